@@ -15,7 +15,7 @@ from load import Figures, Load
 from nats import Nats
 from redis import Redis
 from s2 import Millrace, S2Lite
-from servers import CACHE, Server, run_tool
+from servers import CACHE, Missing, Server, run_tool
 from synced import waits_for_sync
 from table import Row, render
 
@@ -50,7 +50,10 @@ def compare(asked: argparse.Namespace) -> None:
     ]
     servers = [server for server in SERVERS if server.name in asked.servers]
     asked.dir.mkdir(parents=True, exist_ok=True)
-    versions = {server: server.version() for server in servers}
+    try:
+        versions = {server: server.version() for server in servers}
+    except Missing as missing:
+        raise Missing(f"{missing}. --servers leaves it out") from None
     synced = {server: waits_for_sync(server, asked.dir) for server in servers}
 
     runs: dict[tuple[Load, Server], list[Figures]] = {(load, server): [] for load in loads for server in servers}

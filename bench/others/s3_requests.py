@@ -75,8 +75,8 @@ class S2Lite(s2.S2Lite):
 def s3_server() -> Iterator[Bucket]:
     """Its address and credentials are in the environment of whatever is started meanwhile."""
     bucket = Bucket(port=free_port(), metrics_port=free_port())
-    # It also uses ports above the one that it is given.
-    near = 20000 + os.getpid() % 5000 * 5
+    # It also uses ports above the one that it is given: below those that the system hands out, as do those 10000 higher.
+    near = 20000 + os.getpid() % 500 * 5
     with tempfile.TemporaryDirectory(prefix="others-s3-", dir=CACHE) as directory:
         counting = os.environ | {"S3_METRICS_PORT": str(bucket.metrics_port)}
         subprocess.run([S3_SERVER, "up", directory, str(near)], env=counting, check=True)

@@ -21,7 +21,7 @@ CACHE = Path(
 )
 
 
-class Missing(Exception):
+class Missing(RuntimeError):
     """A program is not there. Says how to get it."""
 
 
@@ -93,8 +93,6 @@ def run_tool(tool: Callable[[], None]) -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     try:
         tool()
-    except Missing as missing:
-        sys.exit(str(missing))
     except RuntimeError as failure:
         sys.exit(str(failure))
     except KeyboardInterrupt:
