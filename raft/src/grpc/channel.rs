@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use http::Uri;
 use hyper::client::conn::http2::{self, SendRequest};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tonic::body::Body;
@@ -165,7 +165,7 @@ impl Inner {
             let secured = tls.connector().connect(server_name(address)?, io).await;
             io = Box::new(secured.map_err(|error| format!("TLS: {error}"))?);
         }
-        let handshake = http2::Builder::new(TokioExecutor::new())
+        let handshake = http2::Builder::new(millrace_relay::Executor)
             .timer(TokioTimer::new())
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -173,10 +173,10 @@ impl Inner {
             .keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
             .keep_alive_while_idle(true)
-            .handshake(TokioIo::new(io))
+            .handshake(TokioIo::new(millrace_relay::Corked::new(io)))
             .await;
         let (mut sender, connection) = handshake.map_err(|error| text(&error))?;
-        tokio::spawn(async move {
+        millrace_relay::spawn(async move {
             // Requests hear for themselves how the connection ended.
             let _ = connection.await;
         });

@@ -1,14 +1,20 @@
 //! Serves the calls and snapshots of other members.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::{Stream, StreamExt};
+use hyper::body::Incoming;
+use hyper::server::conn::http2;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tonic::body::Body;
 use tonic::service::Routes;
-use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming};
+use tower::ServiceExt;
 
 use super::MESSAGE_BYTES_MAX;
 use super::connect::Io;
@@ -67,35 +73,40 @@ pub async fn serve<IO: Io, E: std::fmt::Display + Send + 'static>(
     tls: Option<Tls>,
 ) {
     let said = Said::default();
-    let refused = said.clone();
-    let guard = tower::layer::layer_fn(move |inner| Guard::new(inner, slot.clone(), said.clone()));
-    let served = tonic::transport::Server::builder()
+    let service = Guard::new(routes.prepare(), slot, said.clone())
+        .map_request(|request: http::Request<Incoming>| request.map(Body::new));
+    // Not tonic's server, which cannot be told how to spawn its tasks.
+    let mut http = http2::Builder::new(millrace_relay::Executor);
+    http.timer(TokioTimer::new())
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_frame_size(FRAME_BYTES_MAX)
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-        .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
-        .layer(guard)
-        .add_routes(routes)
-        .serve_with_incoming(secured(incoming, tls, refused))
-        .await;
-    if let Err(error) = served {
-        tracing::error!(%error, "members are not served any more");
+        .keep_alive_interval(KEEP_ALIVE_INTERVAL)
+        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
+    let mut connections = pin!(secured(incoming, tls, said));
+    while let Some(Accepted { io, permit }) = connections.next().await {
+        let served = http.serve_connection(TokioIo::new(io), TowerToHyperService::new(service.clone()));
+        millrace_relay::spawn(async move {
+            if let Err(error) = served.await {
+                tracing::debug!(%error, "the connection of a peer ended");
+            }
+            drop(permit);
+        });
     }
 }
 
 /// A connection that is ready for calls.
 struct Accepted {
     io: Box<dyn Io>,
-    _permit: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
 }
 
 impl Accepted {
     fn new(io: impl Io, permit: OwnedSemaphorePermit) -> Self {
         Self {
             io: Box::new(io),
-            _permit: permit,
+            permit,
         }
     }
 }
@@ -105,7 +116,7 @@ fn secured<IO: Io, E: std::fmt::Display + Send + 'static>(
     incoming: impl Stream<Item = Result<IO, E>> + Send + 'static,
     tls: Option<Tls>,
     said: Said,
-) -> impl Stream<Item = Result<Accepted, std::convert::Infallible>> + Send + 'static {
+) -> impl Stream<Item = Accepted> + Send + 'static {
     let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let shake = move |accepted: Result<IO, E>| {
         let acceptor = tls.as_ref().map(Tls::acceptor);
@@ -120,10 +131,10 @@ fn secured<IO: Io, E: std::fmt::Display + Send + 'static>(
                 }
             };
             let Some(acceptor) = acceptor else {
-                return Some(Ok(Accepted::new(io, permit)));
+                return Some(Accepted::new(io, permit));
             };
             match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(io)).await {
-                Ok(Ok(io)) => Some(Ok(Accepted::new(io, permit))),
+                Ok(Ok(io)) => Some(Accepted::new(io, permit)),
                 Ok(Err(error)) => {
                     said.turned_away(&format!("TLS: {error}"));
                     None
@@ -217,63 +228,5 @@ fn status(error: MetaError) -> Status {
         MetaError::Retry(_) | MetaError::Closed(_) => Status::unavailable(text),
         MetaError::Unknown(_) => Status::unknown(text),
         MetaError::Unusable(_) | MetaError::Store(_) => Status::internal(text),
-    }
-}
-
-impl Connected for Accepted {
-    type ConnectInfo = ();
-
-    fn connect_info(&self) {}
-}
-
-mod io {
-    //! A connection is what it wraps.
-
-    use std::io;
-    use std::pin::Pin;
-    use std::task::{Context, Poll};
-
-    use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-
-    use super::Accepted;
-
-    impl AsyncRead for Accepted {
-        fn poll_read(
-            mut self: Pin<&mut Self>,
-            context: &mut Context<'_>,
-            buffer: &mut ReadBuf<'_>,
-        ) -> Poll<io::Result<()>> {
-            Pin::new(&mut self.io).poll_read(context, buffer)
-        }
-    }
-
-    impl AsyncWrite for Accepted {
-        fn poll_write(
-            mut self: Pin<&mut Self>,
-            context: &mut Context<'_>,
-            bytes: &[u8],
-        ) -> Poll<io::Result<usize>> {
-            Pin::new(&mut self.io).poll_write(context, bytes)
-        }
-
-        fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-            Pin::new(&mut self.io).poll_flush(context)
-        }
-
-        fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-            Pin::new(&mut self.io).poll_shutdown(context)
-        }
-
-        fn poll_write_vectored(
-            mut self: Pin<&mut Self>,
-            context: &mut Context<'_>,
-            buffers: &[io::IoSlice<'_>],
-        ) -> Poll<io::Result<usize>> {
-            Pin::new(&mut self.io).poll_write_vectored(context, buffers)
-        }
-
-        fn is_write_vectored(&self) -> bool {
-            self.io.is_write_vectored()
-        }
     }
 }

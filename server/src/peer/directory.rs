@@ -58,7 +58,7 @@ impl Peers {
             std::array::from_fn(|_link| {
                 let (sender, outgoing) = mpsc::channel(QUEUED_MAX);
                 let (dialer, stop) = (self.dialer(node), self.shared.stop.clone());
-                tokio::spawn(async move {
+                millrace_relay::spawn(async move {
                     tokio::select! {
                         () = link::run(dialer, outgoing) => {}
                         () = stop.cancelled() => {}

@@ -174,6 +174,11 @@ impl EpochWriter {
         })
     }
 
+    /// How many chunks may be on their way at a time.
+    pub fn inflight_chunks(&self) -> usize {
+        self.shared.wal.options().inflight_chunks
+    }
+
     /// The slot that the next chunk gets.
     pub fn next_slot(&self) -> ChunkSeq {
         self.next
@@ -230,7 +235,7 @@ impl EpochWriter {
         self.next.0 += 1;
         if !closed {
             self.shared.locked(|progress| progress.inflight += 1);
-            tokio::spawn(run_slot(Arc::clone(&self.shared), Arc::clone(&chunk), watch));
+            millrace_relay::spawn(run_slot(Arc::clone(&self.shared), Arc::clone(&chunk), watch));
         }
         chunk
     }

@@ -2,18 +2,18 @@
 //!
 //! HTTP/2 writes each frame by itself, and often many frames are ready together: a record that a hundred sessions of a
 //! connection wait for would be a hundred system calls. So small writes are collected, every task that is ready gets
-//! one turn, and then everything goes out in one call. A connection without other work loses a microsecond by that.
+//! one turn, and then everything goes out in one call. A connection without other work writes at once.
 //! Large writes are not copied.
 
 use std::future::{Future, poll_fn};
 use std::io::{self, IoSlice};
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use millrace_relay::wake_after_others;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::task::yield_now;
 
 /// Writes of this size or more are not collected. Most clients take frames of at most 16 KiB; gathering these saves a
 /// tenth of a processor while such a client catches up.
@@ -77,10 +77,8 @@ impl<T: AsyncWrite + Unpin> State<T> {
         if self.collected.is_empty() && !self.unflushed {
             return;
         }
-        if !self.collected.is_empty() && !self.waited {
+        if !self.collected.is_empty() && !self.waited && wake_after_others(cx) {
             self.waited = true;
-            // Behind all tasks that are ready. A wake of its own would also wake another thread to help.
-            let _ = pin!(yield_now()).poll(cx);
             return;
         }
         let done = match self.drain(cx) {
@@ -187,6 +185,7 @@ fn locked<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+    use tokio::task::yield_now;
 
     use super::*;
 

@@ -7,8 +7,9 @@ use axum::Router;
 use axum::response::Response;
 use hyper::body::Incoming;
 use hyper::server::conn::http2::Builder;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use millrace_relay::{Executor, rare};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
@@ -46,7 +47,7 @@ where
     let answers = ServiceExt::<hyper::Request<Incoming>>::map_response(router, |answer: Response| {
         answer.map(Joined::new)
     });
-    let connection = Builder::new(TokioExecutor::new())
+    let connection = Builder::new(Executor)
         .timer(TokioTimer::new())
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
@@ -58,9 +59,10 @@ where
         .keep_alive_timeout(PING_TIMEOUT)
         .serve_connection(TokioIo::new(io), TowerToHyperService::new(answers));
     let mut connection = pin!(connection);
+    let shutdown = pin!(shutdown.cancelled());
     tokio::select! {
         served = writes.drive(connection.as_mut()) => served,
-        () = shutdown.cancelled() => {
+        () = rare(shutdown) => {
             connection.as_mut().graceful_shutdown();
             writes.drive(connection).await
         }

@@ -17,10 +17,12 @@ mod sniff;
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use millrace_relay::rare;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -130,13 +132,14 @@ impl Acceptor {
     fn spawn(&self, io: BoxedIo, peer: SocketAddr, permit: OwnedSemaphorePermit) {
         let connection = self.connection.clone();
         let cut = self.cut.clone();
-        self.connections.spawn(async move {
+        millrace_relay::spawn(self.connections.track_future(async move {
             let _permit = permit;
+            let cut = pin!(cut.cancelled());
             tokio::select! {
                 () = connection.serve(io, peer) => {}
-                () = cut.cancelled() => {}
+                () = rare(cut) => {}
             }
-        });
+        }));
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::FutureExt;
 use millrace_api::batch::AppendBatch;
 use millrace_api::error::ErrorCode;
 use millrace_api::name::{BasinName, StreamName};
@@ -104,10 +105,15 @@ impl Frontend {
 
 /// The channel's answer to an append that was handed over, or an error if there is none within `wait`.
 pub(super) async fn settled(
-    reply: Pending<AppendAck>,
+    mut reply: Pending<AppendAck>,
     wait: Duration,
 ) -> Result<Result<AppendAck, Refusal>, ServiceError> {
-    match timeout(wait, reply).await {
+    // Answers of a session come in bunches, and only the first needs a timer.
+    let answer = match (&mut reply).now_or_never() {
+        Some(answer) => Ok(answer),
+        None => timeout(wait, reply).await,
+    };
+    match answer {
         Ok(answer) => Ok(answer.unwrap_or(Err(Refusal::Unknown))),
         Err(_) => Err(ServiceError::new(
             ErrorCode::Other,

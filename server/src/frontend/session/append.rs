@@ -17,6 +17,7 @@ use std::task::Poll;
 
 use bytes::BytesMut;
 use futures::poll;
+use millrace_relay::rare;
 
 use crate::channel::message::AppendAck;
 use crate::error::ServiceError;
@@ -84,9 +85,10 @@ async fn take_inputs<P: Protocol>(
     protocol: &mut P,
     owed: Sender<Owed<P>>,
 ) {
-    let mut ended = pin!(frontend.ended());
+    let ended = pin!(frontend.ended());
+    let mut ended = rare(ended);
     while let Ok(room) = owed.room().await {
-        let submitted = match next_input(ended.as_mut(), protocol).await {
+        let submitted = match next_input(&mut ended, protocol).await {
             Ok(None) => return,
             // Boxed, so that the many sessions that wait for an input have no room for it.
             Ok(Some(input)) => Box::pin(protocol.submit(session, input)),
