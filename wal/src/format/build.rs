@@ -79,6 +79,11 @@ impl ChunkBuilder {
             crc: crc32c::crc32c_append(self.crc, &footer),
         };
         let encoded = Bytes::copy_from_slice(&header.encode());
+        let crc = crc::combine(
+            crc32c::crc32c(&encoded),
+            header.crc,
+            len as usize - CHUNK_HEADER_LEN,
+        );
         match self.parts.first_mut() {
             Some(room) => *room = encoded,
             None => self.parts.push(encoded),
@@ -86,7 +91,7 @@ impl ChunkBuilder {
         self.parts.push(footer);
         Chunk {
             header,
-            payload: Payload::new(self.parts),
+            payload: Payload::new(self.parts).with_crc(crc),
             index: Arc::new(index),
         }
     }

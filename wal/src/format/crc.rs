@@ -39,7 +39,7 @@ pub(crate) fn append_body(crc: u32, body_crc: u32, body: &[u8]) -> u32 {
 }
 
 /// The CRC of two byte strings, one behind the other, from that of each and the second one's length.
-fn combine(first: u32, second: u32, second_len: usize) -> u32 {
+pub(super) fn combine(first: u32, second: u32, second_len: usize) -> u32 {
     let powers = BYTES.iter().enumerate();
     let set = powers.filter(|(n, _)| second_len >> n & 1 == 1);
     set.fold(first, |crc, (_, &power)| multiply(power, crc)) ^ second

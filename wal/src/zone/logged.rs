@@ -125,6 +125,8 @@ pub(super) fn open(
         return Ok(Arc::new(files.locked(lock)));
     }
     let log = match open_log(&dir, blocking) {
+        // It is the only store of its chunks.
+        Ok(log) if alone => Log::Open(log.committing_in_callers()),
         Ok(log) => Log::Open(log),
         // Whoever only looks can still look at all else.
         Err(why) if how == Use::Any => Log::Closed(why),

@@ -6,17 +6,34 @@ use bytes::{Bytes, BytesMut};
 
 /// An object's bytes: its parts, one after the other. Clones share everything, so that several zones and every retry
 /// send the same memory.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Eq)]
 pub struct Payload {
     parts: Arc<[Bytes]>,
     len: u64,
+    crc: Option<u32>,
 }
 
 impl Payload {
     pub fn new(parts: impl Into<Arc<[Bytes]>>) -> Self {
         let parts = parts.into();
         let len = parts.iter().map(|part| part.len() as u64).sum();
-        Self { parts, len }
+        Self {
+            parts,
+            len,
+            crc: None,
+        }
+    }
+
+    /// For a maker who knows the CRC32C of all bytes: that saves a store a pass over them.
+    pub(crate) fn with_crc(self, crc: u32) -> Self {
+        Self {
+            crc: Some(crc),
+            ..self
+        }
+    }
+
+    pub(crate) fn known_crc(&self) -> Option<u32> {
+        self.crc
     }
 
     pub fn parts(&self) -> &[Bytes] {
@@ -72,6 +89,12 @@ impl Payload {
                 all.freeze()
             }
         }
+    }
+}
+
+impl PartialEq for Payload {
+    fn eq(&self, other: &Self) -> bool {
+        self.parts == other.parts
     }
 }
 

@@ -1,13 +1,13 @@
 //! Writes past the page cache. What a node writes it has in memory of its own, and it reads the log when it starts: pages of
 //! the kernel's would only take memory from others, and time to be filled.
 
+use std::cell::RefCell;
 use std::fs::{File, OpenOptions};
-use std::io::{self, IoSlice};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{self, IoSlice, Read};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
 use rustix::fs::OFlags;
-use rustix::io::{Errno, pwritev};
 
 use super::format::BLOCK;
 
@@ -15,10 +15,10 @@ const BLOCK_LEN: usize = BLOCK as usize;
 /// Blocks that are copied and written at a time: so many stay in the processor's caches.
 const BLOCKS_MAX: usize = 256;
 
-/// A block in memory as devices want it.
-#[derive(Clone)]
-#[repr(align(4096))]
-struct Block([u8; BLOCK_LEN]);
+thread_local! {
+    /// Devices want blocks that begin at a multiple of their length in memory, too. As long as the thread's longest write.
+    static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+}
 
 /// Opens a file for [`write`]; `None` if its file system always uses the page cache.
 pub(super) fn open(path: &Path) -> Option<File> {
@@ -33,43 +33,33 @@ pub(super) fn fits(slices: &[IoSlice<'_>], offset: u64) -> bool {
 }
 
 /// Writes whole blocks, one behind the other.
-pub(super) fn write(file: &File, slices: &[IoSlice<'_>], mut offset: u64) -> io::Result<()> {
+pub(super) fn write(file: &File, slices: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
     let len: usize = slices.iter().map(|slice| slice.len()).sum();
-    let mut blocks = vec![Block([0; BLOCK_LEN]); BLOCKS_MAX.min(len / BLOCK_LEN)];
-    let room = blocks.len() * BLOCK_LEN;
+    let room = len.min(BLOCKS_MAX * BLOCK_LEN);
+    BUFFER.with_borrow_mut(|buffer| {
+        if buffer.len() < room + BLOCK_LEN {
+            *buffer = vec![0; room.next_power_of_two() + BLOCK_LEN];
+        }
+        let address = buffer.as_ptr().addr();
+        let aligned = &mut buffer[address.next_multiple_of(BLOCK_LEN) - address..];
+        write_through(&mut aligned[..room], file, slices, offset)
+    })
+}
+
+fn write_through(blocks: &mut [u8], file: &File, slices: &[IoSlice<'_>], mut offset: u64) -> io::Result<()> {
     let mut filled = 0;
     for slice in slices {
         let mut rest: &[u8] = slice;
         while !rest.is_empty() {
-            let block = &mut blocks[filled / BLOCK_LEN].0[filled % BLOCK_LEN..];
-            let (now, later) = rest.split_at(rest.len().min(block.len()));
-            block[..now.len()].copy_from_slice(now);
-            (rest, filled) = (later, filled + now.len());
-            if filled == room {
-                write_blocks(file, &blocks, offset)?;
-                offset += room as u64;
+            filled += rest.read(&mut blocks[filled..])?;
+            if filled == blocks.len() {
+                file.write_all_at(blocks, offset)?;
+                offset += filled as u64;
                 filled = 0;
             }
         }
     }
-    write_blocks(file, &blocks[..filled / BLOCK_LEN], offset)
-}
-
-fn write_blocks(file: &File, mut blocks: &[Block], mut offset: u64) -> io::Result<()> {
-    while !blocks.is_empty() {
-        let slices: Vec<_> = blocks.iter().map(|block| IoSlice::new(&block.0)).collect();
-        match pwritev(file, &slices, offset) {
-            Ok(written) if written >= BLOCK_LEN => {
-                let written = written / BLOCK_LEN;
-                offset += (written * BLOCK_LEN) as u64;
-                blocks = &blocks[written..];
-            }
-            Ok(_) => return Err(io::ErrorKind::WriteZero.into()),
-            Err(Errno::INTR) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Ok(())
+    file.write_all_at(&blocks[..filled], offset)
 }
 
 #[cfg(test)]

@@ -232,7 +232,7 @@ impl Directory {
         let blank = self.file_path(number, "blank");
         let filled = || -> io::Result<bool> {
             let file = OpenOptions::new().write(true).open(&blank)?;
-            let filled = fill_with_zeros(&file, len, go_on)?;
+            let filled = fill_with_zeros(&LogFile::new(number, file, &blank), len, go_on)?;
             if filled {
                 fs::rename(&blank, self.file_path(number, "spare"))?;
             }

@@ -14,7 +14,9 @@ use super::format::{BLOCK, RECORD_HEAD_LEN_MAX, RecordHead, record_len};
 /// Slices that one system call takes.
 const SLICES_MAX: usize = 1024;
 /// Zeros are written and synced in pieces of this size, so that a commit to the file in use never waits behind many of
-/// them. Bodies that are only checked are read in such pieces, too.
+/// them.
+const ZEROS_LEN: usize = 256 << 10;
+/// Bytes that are read at a time.
 const PIECE_LEN: usize = 1 << 20;
 
 /// An open log file. Readers hold it while they read, and it is not used again meanwhile.
@@ -161,19 +163,19 @@ pub(super) fn allocate(file: &File, len: u64) -> io::Result<()> {
 /// Fills the file with zeros behind its head, and syncs them. Writing such blocks again does not change the file
 /// system's own data, so that a sync is one write of the device. Stops when `go_on` says so. Returns whether the file
 /// was filled.
-pub(super) fn fill_with_zeros(file: &File, len: u64, go_on: impl Fn() -> bool) -> io::Result<bool> {
-    let zeros = vec![0; PIECE_LEN];
+pub(super) fn fill_with_zeros(log: &LogFile, len: u64, go_on: impl Fn() -> bool) -> io::Result<bool> {
+    let zeros = vec![0; ZEROS_LEN];
     let mut at = BLOCK;
     while at < len {
-        let piece = &zeros[..PIECE_LEN.min((len - at) as usize)];
-        file.write_all_at(piece, at)?;
+        let piece = &zeros[..ZEROS_LEN.min((len - at) as usize)];
+        log.write(&mut [IoSlice::new(piece)], at)?;
         at += piece.len() as u64;
-        fdatasync(file)?;
+        log.sync()?;
         if !go_on() {
             return Ok(false);
         }
     }
     // Nobody reads them.
-    let _ = fadvise(file, 0, None, Advice::DontNeed);
+    let _ = fadvise(&log.file, 0, None, Advice::DontNeed);
     Ok(true)
 }

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! Creates that arrive while a commit is under way are gathered, written with one call and synced once. So a lone
-//! create costs one write and one sync, and many share them.
+//! create costs one write and one sync, and many share them. On a quick disk a small, lone create may be committed by its
+//! caller, which saves waking the writer and being woken by it.
 //!
 //! [`format`] is what is on the disk, [`directory`] the files, [`file`] one of them. Commits are written past the page
 //! cache ([`direct`]).
@@ -104,6 +105,7 @@ impl Default for DiskOptions {
 #[derive(Debug, Clone)]
 pub struct DiskStore {
     open: Arc<Open>,
+    commits_in_callers: bool,
 }
 
 /// Ends the threads when the last store is gone.
@@ -145,7 +147,19 @@ impl DiskStore {
             shared,
             threads: Mutex::new(threads),
         };
-        Ok(Self { open: Arc::new(open) })
+        Ok(Self {
+            open: Arc::new(open),
+            commits_in_callers: false,
+        })
+    }
+
+    /// The same store, for callers whose task has nothing to do until its create is answered: a create may
+    /// [block](millrace_relay::try_block) it, timeouts and all. Not for one of several stores, which a node has to outlast.
+    pub fn committing_in_callers(self) -> Self {
+        Self {
+            commits_in_callers: true,
+            ..self
+        }
     }
 
     /// Size of its files on the disk.
@@ -170,6 +184,10 @@ impl DiskStore {
             let append = |crc, part: &Bytes| crc32c::crc32c_append(crc, part);
             payload.parts().iter().fold(0, append)
         }
+        if let Some(known) = payload.known_crc() {
+            debug_assert_eq!(known, crc(payload));
+            return Ok(known);
+        }
         if payload.len() <= CHECKED_INLINE_BYTES_MAX {
             return Ok(crc(payload));
         }
@@ -184,7 +202,11 @@ impl DiskStore {
         request: Request,
         answer: oneshot::Receiver<Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
-        self.shared().submit(request)?;
+        if self.commits_in_callers && matches!(request, Request::Create { .. }) {
+            self.shared().commit_or_submit(request)?;
+        } else {
+            self.shared().submit(request)?;
+        }
         self.shared().reclaim_inline();
         answer.await.unwrap_or_else(|_| Err(shared::shutting_down()))
     }

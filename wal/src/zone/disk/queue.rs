@@ -76,6 +76,8 @@ pub(super) struct Queue {
 #[derive(Debug, Default)]
 struct State {
     requests: VecDeque<Request>,
+    /// The writer has served all that it took.
+    writer_waits: bool,
     closed: bool,
 }
 
@@ -101,11 +103,19 @@ impl Queue {
     pub(super) fn wait(&self) -> Option<VecDeque<Request>> {
         let idle = |state: &mut State| state.requests.is_empty() && !state.closed;
         let mut state = self.state();
+        state.writer_waits = true;
         self.changed.wait_while(&mut state, idle);
+        state.writer_waits = false;
         match state.requests.is_empty() {
             true => None,
             false => Some(std::mem::take(&mut state.requests)),
         }
+    }
+
+    /// Whether a request that does not go through the queue overtakes none.
+    pub(super) fn is_idle(&self) -> bool {
+        let state = self.state();
+        state.writer_waits && state.requests.is_empty() && !state.closed
     }
 
     /// Accepts no more requests. Those that wait are still served.

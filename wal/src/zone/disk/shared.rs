@@ -42,7 +42,7 @@ pub(super) struct Shared {
     room_units: u32,
     /// Why the store has failed, once it has.
     failed: OnceLock<String>,
-    /// The current log file will soon be full.
+    /// The current log file will soon be full, of small commits.
     filling: AtomicBool,
     background: Mutex<Background>,
     changed: Condvar,
@@ -131,9 +131,25 @@ impl Shared {
         Ok(())
     }
 
+    /// Commits the request on this thread, if that is quick and keeps nobody waiting. Otherwise hands it to the writer.
+    pub(super) fn commit_or_submit(&self, request: Request) -> Result<(), StoreError> {
+        if let Some(mut writer) = self.writer.try_lock()
+            && writer.is_quick_with(&request)
+            && self.queue.is_idle()
+            && let Some(_blocked) = millrace_relay::try_block()
+        {
+            let _writing = Writing(self);
+            writer.serve([request].into(), self);
+            return Ok(());
+        }
+        self.submit(request)
+    }
+
     /// Commits requests in groups as large as possible.
     pub(super) fn serve(&self, requests: VecDeque<Request>) {
-        self.writer().serve(requests, self);
+        let mut writer = self.writer();
+        let _writing = Writing(self);
+        writer.serve(requests, self);
     }
 
     /// Waits for the answer to a request of the background work.
@@ -159,7 +175,7 @@ impl Shared {
         self.unindexed.lock().pop()
     }
 
-    /// Notes that another log file will be needed soon.
+    /// Notes that another log file will be needed soon, for small commits.
     pub(super) fn head_fills(&self) {
         self.filling.store(true, Ordering::Relaxed);
         self.wake_reclaim();
@@ -257,15 +273,23 @@ pub(super) fn start(shared: &Arc<Shared>) -> io::Result<Vec<JoinHandle<()>>> {
     }
 }
 
-/// Makes sure that nobody waits for a writer that is gone.
-struct Ending(Arc<Shared>);
+/// Makes sure that nobody goes on with a commit that was broken off.
+struct Writing<'a>(&'a Shared);
 
-impl Drop for Ending {
+impl Drop for Writing<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.0
                 .fail("the writer has ended", &io::Error::other("it panicked"));
         }
+    }
+}
+
+/// Makes sure that nobody waits for a writer that is gone.
+struct Ending(Arc<Shared>);
+
+impl Drop for Ending {
+    fn drop(&mut self) {
         self.0.queue.close();
         drop(self.0.queue.take());
     }

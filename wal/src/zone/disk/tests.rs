@@ -5,6 +5,7 @@ use super::*;
 mod crash;
 mod full;
 mod reclaiming;
+mod small_commits;
 mod speed;
 mod torn;
 

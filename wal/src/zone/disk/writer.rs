@@ -3,6 +3,9 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::Shared;
 use super::file::LogFile;
@@ -15,12 +18,18 @@ use crate::zone::StoreError;
 
 /// A group of this size takes no more requests, so that none waits for many others.
 const GROUP_BYTES_MAX: u64 = 16 << 20;
+/// The time of a commit up to this size is that of its sync. Longer ones take their time for their bytes.
+const SMALL_BYTES: u64 = 64 << 10;
+/// A disk is quick if its commits take less.
+const QUICK: Duration = Duration::from_millis(1);
 
 /// Commits requests in groups: all that wait are written together and synced once.
 #[derive(Debug)]
 pub(super) struct Writer {
     head: Option<Head>,
     next_seq: u64,
+    /// A moving average.
+    commit_takes: Duration,
 }
 
 /// The file that is appended to.
@@ -39,7 +48,16 @@ struct Head {
 
 impl Writer {
     pub(super) fn new(next_seq: u64) -> Self {
-        Self { head: None, next_seq }
+        Self {
+            head: None,
+            next_seq,
+            commit_takes: QUICK,
+        }
+    }
+
+    /// Whether the request can be expected to take one small write and one quick sync.
+    pub(super) fn is_quick_with(&self, request: &Request) -> bool {
+        self.commit_takes < QUICK && request.len() <= SMALL_BYTES && self.has_room(&self.group(), request)
     }
 
     /// Serves requests in their order; each is answered.
@@ -166,6 +184,7 @@ impl Writer {
             return group.answer(Ok(()));
         }
         let head = self.head.as_mut().expect("records are given a place in a file");
+        let started = Instant::now();
         let written = group.write(|slices| head.log.write(slices, head.offset));
         if let Err(error) = written {
             let why = shared.no_room(error);
@@ -179,9 +198,12 @@ impl Writer {
                 return group.answer(Err(shared.fail("a sync has failed", &error)));
             }
             head.commit += 1;
+            self.commit_takes = (self.commit_takes * 7 + started.elapsed()) / 8;
         }
         let begun = std::mem::replace(&mut head.offset, group.end());
-        let filling = (begun..head.offset).contains(&(head.len / 4));
+        // Zeros in the next file make each sync cheaper, and have the disk write each byte once more.
+        let filling =
+            (begun..head.offset).contains(&(head.len / 4)) && head.offset / head.commit <= SMALL_BYTES;
         let records = {
             let mut index = shared.index();
             let records = group.apply(&mut index);
