@@ -55,6 +55,10 @@ impl Kept {
         forgets
     }
 
+    pub(super) fn capacity(&self) -> u64 {
+        self.pages.policy().max_capacity().unwrap_or(u64::MAX)
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         self.pages.weighted_size()
     }

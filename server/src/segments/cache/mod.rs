@@ -246,8 +246,12 @@ impl PageCache {
         Ok((found.into_iter().flatten().collect(), origin))
     }
 
-    /// Caches a whole object whose upload has succeeded: its readers are about to come.
+    /// Caches a whole object whose upload has succeeded: its readers are about to come. But none that takes more than half
+    /// of the cache: it would push out what they read now, and be pushed out by the next.
     pub async fn insert_fresh(&self, object: SegmentObjectId, payload: &Payload) {
+        if payload.len() > self.kept.capacity() / 2 {
+            return;
+        }
         for (page, piece) in (0..).zip(payload.pieces(PAGE_BYTES)) {
             self.kept.put(PageKey { object, page }, owned(&piece)).await;
             // Copying a page takes long enough.

@@ -265,6 +265,21 @@ async fn a_fresh_object_is_read_without_a_request_and_holds_no_other_memory() {
 }
 
 #[tokio::test]
+async fn a_fresh_object_does_not_take_the_whole_cache() {
+    let store = TestStore::new();
+    let options = PageCacheOptions {
+        capacity_bytes: 11 * PAGE_BYTES,
+        ..PageCacheOptions::default()
+    };
+    let cache = PageCache::new(store.clone(), &options);
+    let small = content().slice(..2 << 20);
+    cache.insert_fresh(object_id(1), &small.clone().into()).await;
+    cache.insert_fresh(object_id(2), &content().into()).await;
+    let pages = cache.pages(object_id(1), 2 << 20, 0..2).await.unwrap();
+    assert_eq!((pages.concat() == small, store.requests()), (true, 0));
+}
+
+#[tokio::test]
 async fn only_the_copy_that_was_seen_is_forgotten() {
     let (store, cache, _) = cache(64).await;
     let seen = read(&cache, 0..1).await.unwrap().remove(0);
