@@ -18,6 +18,8 @@ mod deletion;
 mod dying;
 #[path = "in_process/express.rs"]
 mod express;
+#[path = "in_process/fairness.rs"]
+mod fairness;
 #[path = "in_process/fixture.rs"]
 mod fixture;
 #[path = "in_process/flood.rs"]

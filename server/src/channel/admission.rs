@@ -8,8 +8,8 @@
 //!   does not wait behind the queue of a busy one. The batches of one stream keep their order.
 //! - A stream that holds nothing may take what is free, so that somebody always goes on.
 
+use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
-use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use millrace_api::batch::AppendBatch;
 use millrace_api::error::ErrorCode;
 use millrace_api::id::{BasinId, StreamId};
 use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -61,9 +62,9 @@ pub struct Permit {
 struct Shares {
     free: usize,
     /// Streams that hold room or wait for some.
-    streams: HashMap<StreamId, Share>,
+    streams: FxHashMap<StreamId, Share>,
     /// Basins that hold room, with their bytes.
-    basins: HashMap<BasinId, usize>,
+    basins: FxHashMap<BasinId, usize>,
     /// Streams that wait, each once. The first is the next to be served.
     turns: VecDeque<StreamId>,
     /// The number of the next one that waits.
@@ -87,8 +88,8 @@ impl Admission {
     pub fn new(bytes: usize, timeout: Duration) -> Self {
         let shares = Shares {
             free: bytes,
-            streams: HashMap::new(),
-            basins: HashMap::new(),
+            streams: FxHashMap::default(),
+            basins: FxHashMap::default(),
             turns: VecDeque::new(),
             next: 0,
         };

@@ -1,4 +1,4 @@
-//! Appends that wait until the channel numbers them: while a full chunk waits for storage, or too much waits for a flush.
+//! Appends that wait until the channel numbers them: while its [gate](super::gate) is closed, or too much waits for a flush.
 //!
 //! - **Streams take turns**, [`TURN_BYTES`] each, so that a quiet stream is not behind everything that a busy one has sent.
 //!   The appends of one stream keep their order.

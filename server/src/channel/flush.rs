@@ -190,9 +190,9 @@ impl Unflushed {
         self.waiting_bytes() >= self.limits.unflushed_bytes_max
     }
 
-    /// How long to write nothing after a chunk of this length. The pause grows with what waits: so writers come down to the
+    /// How long to take no append after one of so many bytes. The pause grows with what waits: so writers come down to the
     /// pace of flushes, instead of standing still for a whole one when nothing more has room.
-    pub fn pause_after(&self, chunk_len: u64) -> Duration {
+    pub fn pause_after(&self, bytes: u64) -> Duration {
         let easy = self.limits.bytes.saturating_mul(FLUSHES_EASY);
         let (over, room) = (
             self.waiting_bytes().saturating_sub(easy),
@@ -202,7 +202,7 @@ impl Unflushed {
             return Duration::ZERO;
         }
         let fullness = (over as f64 / room as f64).min(1.0);
-        PAUSE_MAX.mul_f64(fullness * chunk_len as f64 / f64::from(1 << 20))
+        PAUSE_MAX.mul_f64(fullness * bytes as f64 / f64::from(1 << 20))
     }
 
     /// The next flush does not wait for its time or size.

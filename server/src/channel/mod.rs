@@ -23,6 +23,7 @@ pub mod claims;
 pub mod flush;
 pub(crate) mod flusher;
 pub mod flushing;
+pub mod gate;
 pub(crate) mod gc;
 pub mod handle;
 pub mod index;

@@ -21,6 +21,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::admission::Permit;
+use super::gate::Backlog;
 use super::message::Refusal;
 use super::streamlet::Commanded;
 use crate::channel::message::AppendAck;
@@ -53,6 +54,7 @@ struct OpenChunk {
 /// A chunk that storage has, or is about to get.
 pub struct InFlight {
     pub slot: ChunkSeq,
+    len: u64,
     pub notes: Vec<Note>,
     pub held: Vec<Held>,
 }
@@ -167,9 +169,14 @@ impl Pipeline {
         })
     }
 
-    /// When the open chunk has to be closed, even if something is in flight. `None` if it is empty.
-    pub fn linger_deadline(&self, linger: Duration) -> Option<Instant> {
-        self.open.opened_at.map(|at| at + linger)
+    /// When the next chunk is to be written, if there is a free place: see [`next_chunk`](Self::next_chunk). `None` if there is
+    /// nothing to write.
+    pub fn write_deadline(&self, linger: Duration) -> Option<Instant> {
+        match self.closed.front() {
+            Some(full) => full.opened_at,
+            None if self.in_flight.is_empty() => self.open.opened_at,
+            None => self.open.opened_at.map(|at| at + linger),
+        }
     }
 
     /// The next chunk to write, if its time has come. The caller has a free place and gives the chunk to the writer at
@@ -178,8 +185,7 @@ impl Pipeline {
         let chunk = match self.closed.pop_front() {
             Some(full) => full,
             None => {
-                let due = self.linger_deadline(linger)?;
-                if !self.in_flight.is_empty() && now < due {
+                if now < self.write_deadline(linger)? {
                     return None;
                 }
                 std::mem::take(&mut self.open)
@@ -187,6 +193,7 @@ impl Pipeline {
         };
         self.in_flight.push_back(InFlight {
             slot: self.next_slot,
+            len: chunk.builder.encoded_len(),
             notes: chunk.notes,
             held: chunk.held,
         });
@@ -224,9 +231,18 @@ impl Pipeline {
         self.of_streamlet(streamlet).map(|note| &note.frame)
     }
 
-    /// Whether a full chunk waits for a free place.
-    pub fn is_backed_up(&self) -> bool {
-        !self.closed.is_empty()
+    pub fn backlog(&self, chunk_bytes: usize) -> Backlog {
+        let not_sent = self
+            .closed
+            .iter()
+            .chain([&self.open])
+            .filter(|chunk| !chunk.builder.is_empty());
+        let lens = not_sent.map(|chunk| chunk.builder.encoded_len());
+        let lens = lens.chain(self.in_flight.iter().map(|chunk| chunk.len));
+        Backlog {
+            bytes: lens.map(|len| len.min(chunk_bytes as u64)).sum(),
+            is_backed_up: !self.closed.is_empty(),
+        }
     }
 
     /// Whether every chunk is acknowledged and nothing waits to be written.

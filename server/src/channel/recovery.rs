@@ -19,7 +19,7 @@
 //! other. A lock object would need an expiry, so a clock, and a suspended holder would write all the same. With the
 //! incarnation in the key the two would never meet, and both would acknowledge. The last one that started wins.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -542,7 +542,7 @@ impl Fold {
 
     fn finish(self) -> Finished {
         let now = self.now;
-        let mut streams = HashMap::new();
+        let mut streams = Streamlets::default();
         let (mut brought, mut deleting) = (Vec::new(), Vec::new());
         for (stream, folded) in self.streams {
             if folded.deleting {

@@ -32,6 +32,7 @@ use tokio::time::Instant;
 
 use super::brought;
 use super::flush::{FlushPlan, FlushStart, Flushed, Unflushed};
+use super::gate::Backlog;
 use super::loads::Loads;
 use super::log::{ChunkLog, LogPosition};
 use super::message::{Append, Read, ReadReply, ReadView, Refusal};
@@ -319,9 +320,9 @@ impl ChannelState {
         }
     }
 
-    /// When the open chunk has to be closed, even if something is in flight. `None` if it is empty.
-    pub fn linger_deadline(&self) -> Option<Instant> {
-        self.pipeline.linger_deadline(self.limits.linger)
+    /// When the next chunk is to be written. `None` if there is nothing to write.
+    pub fn write_deadline(&self) -> Option<Instant> {
+        self.pipeline.write_deadline(self.limits.linger)
     }
 
     /// The next chunk to write, if there is one whose time has come. The caller has a free slot and gives the chunk
@@ -361,13 +362,16 @@ impl ChannelState {
     }
 
     /// See [`Unflushed::pause_after`].
-    pub fn pause_after(&self, chunk_len: u64) -> Duration {
-        self.unflushed.pause_after(chunk_len)
+    pub fn pause_after(&self, bytes: u64) -> Duration {
+        self.unflushed.pause_after(bytes)
     }
 
-    /// Whether a full chunk waits for a place at the writer. What is numbered until then cannot be overtaken any more.
-    pub fn is_backed_up(&self) -> bool {
-        self.pipeline.is_backed_up()
+    pub fn backlog(&self) -> Backlog {
+        self.pipeline.backlog(self.limits.chunk_bytes)
+    }
+
+    pub fn chunk_bytes(&self) -> usize {
+        self.limits.chunk_bytes
     }
 
     /// Whether there are more frames in memory than the bound allows.

@@ -76,7 +76,7 @@ impl Channel {
             log_index: 0,
             bytes: 0,
         };
-        let state = ChannelState::new(Epoch(1), ChunkSeq(0), log, Streamlets::new(), flush, limits);
+        let state = ChannelState::new(Epoch(1), ChunkSeq(0), log, Streamlets::default(), flush, limits);
         Self {
             state,
             now: Instant::now(),
@@ -260,7 +260,7 @@ fn chunk_is_written_at_once_when_idle_and_at_linger_otherwise() {
         channel.state.next_chunk(channel.now).is_none(),
         "it may wait for others"
     );
-    let due = channel.state.linger_deadline().expect("a chunk is open");
+    let due = channel.state.write_deadline().expect("a chunk is open");
     assert_eq!(due, channel.now + Duration::from_millis(5));
     assert!(channel.state.next_chunk(due).is_some());
     assert!(channel.state.next_chunk(due).is_none(), "no empty chunks");

@@ -10,7 +10,7 @@
 //!
 //! Conditions are judged against `assigned`, whether that is durable or not. Readers see nothing behind `durable`.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use millrace_api::batch::AppendBatch;
@@ -23,6 +23,7 @@ use millrace_api::position::{SeqNum, StreamPosition, Timestamp};
 use millrace_api::read::Seek;
 use millrace_raft::query::{ChannelStreamlet, Fencing};
 use millrace_wal::Frame;
+use rustc_hash::FxHashMap;
 use tokio::time::Instant;
 
 use super::flush::StreamSnapshot;
@@ -47,6 +48,8 @@ pub struct Streamlet {
     assigned: StreamPosition,
     /// The tail that readers see.
     durable: StreamPosition,
+    /// Metered bytes that were appended here and are not durable.
+    unacknowledged: u64,
     /// Behind the last record of the last flush snapshot.
     cut: StreamPosition,
     /// Behind the last record that is in segments.
@@ -78,8 +81,8 @@ pub struct Streamlet {
 }
 
 /// Every open streamlet. They are boxed because a table has room for up to twice its entries, and for both tables while
-/// it grows.
-pub type Streamlets = HashMap<StreamId, Box<Streamlet>>;
+/// it grows. No client chooses an id, so a plain hash will do.
+pub type Streamlets = FxHashMap<StreamId, Box<Streamlet>>;
 
 /// The state in which a streamlet is opened or recovered, and which the metadata keep of a dormant stream.
 #[derive(Debug, Clone)]
@@ -140,6 +143,7 @@ impl Streamlet {
             config: start.config,
             assigned: start.tail,
             durable: start.tail,
+            unacknowledged: 0,
             cut: start.flushed,
             flushed: start.flushed,
             fencing: start.fencing.clone(),
@@ -189,6 +193,10 @@ impl Streamlet {
 
     pub fn is_durable(&self) -> bool {
         self.durable == self.assigned
+    }
+
+    pub fn unacknowledged(&self) -> u64 {
+        self.unacknowledged
     }
 
     /// Whether the stream can be deactivated: everything is in segments, and only the metadata are needed to open it
@@ -393,6 +401,7 @@ impl Streamlet {
         }
         debug_assert!(end.seq_num > first, "I2: what is assigned moves on");
         self.assigned = end;
+        self.unacknowledged += batch.metered_bytes() as u64;
         self.last_slot = Some(slot);
         (!batch.commands().is_empty()).then(|| {
             Box::new(Commanded {
@@ -454,6 +463,9 @@ impl Streamlet {
         );
         let end = header.first_seq + u64::from(header.record_count);
         debug_assert!(end <= self.assigned.seq_num, "I2: what is durable was assigned");
+        if !self.is_arriving() {
+            self.unacknowledged = self.unacknowledged.saturating_sub(header.metered_bytes);
+        }
         self.durable = StreamPosition::new(end, header.last_timestamp);
         if let Some(commanded) = commanded {
             // The metadata may have dropped more since the batch was numbered.

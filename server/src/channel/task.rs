@@ -13,6 +13,7 @@
 //! - Whatever ends the task, every request gets an answer first.
 
 use std::collections::HashMap;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,23 +24,24 @@ use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::group::Meta;
 use millrace_raft::query::StreamRecord;
 use millrace_raft::refused::Refused;
-use millrace_wal::{EpochWriter, FencedBy, WriteEvent};
+use millrace_relay::rare;
+use millrace_wal::{EpochWriter, FRAME_HEADER_LEN, FencedBy, WriteEvent};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::append_queue::AppendQueue;
 use super::brought::Brought;
 use super::flushing::{Flushing, Outcome};
+use super::gate::Gate;
 use super::message::{Append, Refusal, Request};
 use super::moving::{Decided, Moving};
 use super::state::{ChannelState, Effect};
 use super::stats::ChannelStats;
-use super::streamlet::StreamletStart;
+use super::streamlet::{Streamlet, StreamletStart};
 use crate::channel::lease::Lease;
 use crate::clock::CellClock;
-use crate::deadline::sleep_until;
 use crate::usage::Usage;
 
 /// Requests taken from the queue before chunks are looked at again.
@@ -86,6 +88,7 @@ pub struct ChannelTask {
     pub clock: CellClock,
     pub meta: Meta,
     pub state: ChannelState,
+    pub gate: Gate,
     pub writer: EpochWriter,
     pub written: mpsc::UnboundedReceiver<WriteEvent>,
     pub requests: mpsc::Receiver<Request>,
@@ -100,8 +103,6 @@ pub struct ChannelTask {
     /// The right to answer reads, tails and failed conditions. Acknowledgements need none, because seals fence a former
     /// owner.
     pub lease: Lease,
-    /// No chunk is written before: see [`ChannelState::pause_after`].
-    pub paused_until: Option<Instant>,
     /// The channel ends when a chunk has waited this long for storage.
     pub stuck_after: Option<Duration>,
     /// When the group was last asked whether the epoch is still the channel's.
@@ -160,13 +161,8 @@ enum Event {
     Written(WriteEvent),
     Job(JobDone),
     Flushed(Outcome),
-    /// It is time to look for idle streams and writers.
-    Idle,
-    /// A chunk is to be written.
-    Write,
-    Flush,
-    /// An append has waited for a flush for too long, or a stream that is to move.
-    Expired,
+    /// See [`ChannelTask::deadline`].
+    Deadline,
     /// Nothing else is to be done, and more frames are in memory than the bound allows.
     Evict,
     /// Some channel may have another owner.
@@ -181,9 +177,19 @@ impl ChannelTask {
         let idle_looks = looks_every(self.idle_timeout);
         let mut idle_at = Instant::now() + idle_looks;
         let mut channels = self.meta.channels_changed();
+        // Both outlast the turns: setting them up anew would cost as much as a small append.
+        let mut alarm = pin!(sleep_until(idle_at));
+        let mut stopped = rare(Box::pin(self.stop.clone().cancelled_owned()));
+        let mut now = Instant::now();
         loop {
-            let event = self.next_event(&mut batch, idle_at, &mut channels).await;
-            let now = Instant::now();
+            let deadline = self.deadline(idle_at, now);
+            if deadline != alarm.deadline() {
+                alarm.as_mut().reset(deadline);
+            }
+            let event = self
+                .next_event(&mut batch, alarm.as_mut(), &mut stopped, &mut channels)
+                .await;
+            now = Instant::now();
             match event {
                 Event::Requests => {
                     // Once for all of them.
@@ -221,14 +227,14 @@ impl ChannelTask {
                         return self.end(ended).await;
                     }
                 }
-                Event::Idle => {
+                Event::Deadline if now >= idle_at => {
                     idle_at = now + idle_looks;
                     *self.stats.loads.lock() = self.state.loads(idle_looks);
                     self.state.forget_idle_writers(now);
                     self.deactivate_idle(now);
                 }
                 Event::Evict => self.state.evict(),
-                Event::Write | Event::Flush | Event::Expired => {}
+                Event::Deadline => {}
                 Event::Channels => {
                     if let Some(later) = self.later_epoch() {
                         return self.end(Ended::Replaced(later)).await;
@@ -245,36 +251,42 @@ impl ChannelTask {
         }
     }
 
+    /// When something is due without any event: a look for idle streams and writers, a chunk, a flush, the end of a wait.
+    /// All that was due at `now` has been done.
+    fn deadline(&mut self, idle_at: Instant, now: Instant) -> Instant {
+        let write = self
+            .state
+            .write_deadline()
+            .filter(|_| self.writer.free_slots() > 0);
+        let appends = if self.state.is_full() {
+            self.waiting.appends.deadline()
+        } else {
+            self.gate.pause_ends(now)
+        };
+        let others = [write, appends, self.flush_deadline(now), self.moving.deadline()];
+        others.into_iter().flatten().fold(idle_at, Instant::min)
+    }
+
     async fn next_event(
         &mut self,
         batch: &mut Vec<Request>,
-        idle_at: Instant,
+        alarm: Pin<&mut Sleep>,
+        stopped: impl Future<Output = ()>,
         channels: &mut watch::Receiver<u64>,
     ) -> Event {
-        let write = self.write_deadline(Instant::now());
-        let flush = self.flush_deadline(Instant::now());
-        let expires = match self.state.is_full() {
-            true => self.waiting.appends.deadline(),
-            false => None,
-        };
-        let moves = self.moving.deadline();
         tokio::select! {
             biased;
             Some(written) = self.written.recv() => Event::Written(written),
             Some(done) = self.waiting.jobs.join_next() => Event::Job(done.unwrap_or(JobDone::Nothing)),
             Some(outcome) = self.flushing.next() => Event::Flushed(outcome),
             Ok(()) = channels.changed() => Event::Channels,
-            () = self.stop.cancelled() => Event::Stop,
-            () = tokio::time::sleep_until(idle_at) => Event::Idle,
-            () = sleep_until(flush), if flush.is_some() => Event::Flush,
-            () = sleep_until(expires), if expires.is_some() => Event::Expired,
-            () = sleep_until(moves), if moves.is_some() => Event::Expired,
+            () = stopped => Event::Stop,
+            () = alarm => Event::Deadline,
             // Behind everything that is rare, so that a flood of requests delays none of it.
             received = self.requests.recv_many(batch, REQUESTS_PER_TURN) => match received {
                 0 => Event::Stop,
                 _ => Event::Requests,
             },
-            () = tokio::time::sleep_until(write.unwrap_or(idle_at)), if write.is_some() => Event::Write,
             () = tokio::task::yield_now(), if self.state.has_to_evict() => Event::Evict,
         }
     }
@@ -336,10 +348,8 @@ impl ChannelTask {
         match request {
             Request::Append(append) => match self.moving.hold(append) {
                 None => {}
-                Some(append) if !self.takes_appends() || !self.waiting.appends.is_empty() => {
-                    self.waiting.appends.push(append, now);
-                }
-                Some(append) => self.append(append, now, now_ms),
+                Some(append) if self.takes_at_once(&append, now) => self.append(append, now, now_ms),
+                Some(append) => self.waiting.appends.push(append, now),
             },
             Request::Move(order) => self.begin_move(order, now),
             Request::Read(read) => self.state.read(read, now),
@@ -370,23 +380,38 @@ impl ChannelTask {
     fn append(&mut self, append: Append, now: Instant, now_ms: u64) {
         self.stats
             .append_received(append.batch.len(), append.batch.metered_bytes());
+        self.gate
+            .pause(self.state.pause_after(frame_len_max(&append)), now);
         self.state.append(append, now, now_ms);
     }
 
-    fn takes_appends(&self) -> bool {
-        !self.state.is_full() && !self.state.is_backed_up()
+    fn takes_at_once(&mut self, append: &Append, now: Instant) -> bool {
+        if self.state.is_full() || self.waiting.appends.holds(append.stream) {
+            return false;
+        }
+        let has_its_turn = self.waiting.appends.is_empty() && self.gate.admits(self.state.backlog(), now);
+        let unacknowledged = self
+            .state
+            .streamlet(append.stream)
+            .map_or(0, Streamlet::unacknowledged);
+        // Asked in any case: that is how the gate learns of quiet streams.
+        self.gate.lets_pass(frame_len_max(append), unacknowledged, now) || has_its_turn
     }
 
     /// Serves waiting appends while there is room for them, and refuses those that waited for a flush for too long.
     pub(super) fn go_on(&mut self, now: Instant) {
+        if !self.waiting.appends.is_empty() {
+            // What has passed the queue is durable sooner in a chunk of its own.
+            self.write_chunks(now);
+        }
         while !self.waiting.appends.is_empty() {
-            if self.state.is_backed_up() {
+            if self.state.backlog().is_backed_up {
                 self.write_chunks(now);
             }
             let append = match self.state.is_full() {
                 true => self.waiting.appends.expired(now),
-                false if self.state.is_backed_up() => None,
-                false => self.waiting.appends.next(),
+                false if self.gate.admits(self.state.backlog(), now) => self.waiting.appends.next(),
+                false => None,
             };
             let Some(append) = append else { return };
             let now_ms = self.clock.records_ms();
@@ -518,26 +543,11 @@ impl ChannelTask {
         }
     }
 
-    /// When the next chunk has to be written, if there is a place for it.
-    fn write_deadline(&self, now: Instant) -> Option<Instant> {
-        if self.writer.free_slots() == 0 {
-            return None;
-        }
-        let linger = self.state.linger_deadline();
-        match self.paused_until.filter(|until| *until > now) {
-            Some(until) => (linger.is_some() || self.state.is_backed_up()).then_some(until),
-            None => linger,
-        }
-    }
-
     fn write_chunks(&mut self, now: Instant) {
         while self.writer.free_slots() > 0
-            && self.paused_until.is_none_or(|until| until <= now)
             && let Some(builder) = self.state.next_chunk(now)
         {
             let chunk = self.writer.submit_watched(builder, self.state.watch_puts());
-            let pause = self.state.pause_after(chunk.encoded_len());
-            self.paused_until = (!pause.is_zero()).then(|| now + pause);
             self.stats.chunk_submitted(chunk.encoded_len());
         }
     }
@@ -624,8 +634,7 @@ impl ChannelTask {
 
     /// Hands chunks to the writer without waiting for anything: at least one, if there is a place for it.
     pub(super) fn write_all(&mut self) {
-        self.paused_until = None;
-        if let Some(due) = self.state.linger_deadline() {
+        if let Some(due) = self.state.write_deadline() {
             self.write_chunks(due);
         }
         self.write_chunks(Instant::now());
@@ -680,6 +689,10 @@ impl ChannelTask {
                 .spawn(close_streamlet(self.meta.clone(), command));
         }
     }
+}
+
+fn frame_len_max(append: &Append) -> u64 {
+    (FRAME_HEADER_LEN + append.batch.encoded_len_max()) as u64
 }
 
 /// A refusal that tells of the stream's state, if the lease allows that.

@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use crate::channel::claims::Claims;
 use crate::channel::flusher::Flusher;
 use crate::channel::flushing::Flushing;
+use crate::channel::gate::Gate;
 use crate::channel::gc::Garbage;
 use crate::channel::handle::ChannelHandle;
 use crate::channel::lease::Lease;
@@ -348,6 +349,11 @@ async fn serve(parts: Parts, owner: Owner, channel: ChannelId, stop: Cancellatio
         epoch,
         clock: parts.flusher.clock.clone(),
         meta: parts.meta.clone(),
+        gate: Gate::new(
+            taken.state.chunk_bytes(),
+            taken.writer.inflight_chunks(),
+            Instant::now(),
+        ),
         state: taken.state,
         writer: taken.writer,
         written: taken.written,
@@ -359,7 +365,6 @@ async fn serve(parts: Parts, owner: Owner, channel: ChannelId, stop: Cancellatio
         usage: parts.usage.clone(),
         waiting: Waiting::default(),
         lease: parts.lease.clone(),
-        paused_until: None,
         stuck_after: parts.in_cluster.then_some(STUCK_AFTER),
         flushing: Flushing::new(parts.flusher.clone(), parts.garbage.clone()),
         confirmed: None,
@@ -374,7 +379,10 @@ async fn serve(parts: Parts, owner: Owner, channel: ChannelId, stop: Cancellatio
         lease: parts.lease.clone(),
     });
     let ended = {
-        let (run, replaced) = (task.run(), zones_replaced(&parts, channel, epoch));
+        let (run, replaced) = (
+            millrace_relay::run(task.run()),
+            zones_replaced(&parts, channel, epoch),
+        );
         tokio::pin!(run);
         tokio::select! {
             ended = &mut run => ended,

@@ -326,6 +326,7 @@ pub struct TlsFiles {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::NodeConfig;
 
     fn three() -> Settings {
         Settings {
@@ -349,6 +350,15 @@ mod tests {
         assert_eq!(config.peers[2].address, "[::1]:7003");
         assert_eq!(config.lease.ttl, config.timing.election_timeout_max * 2);
         assert_eq!(config.forward_addr.port(), 0);
+    }
+
+    #[test]
+    fn nodes_that_share_a_directory_have_no_log_and_write_more_chunks_at_a_time() {
+        let settings = Settings {
+            store: Some("file:///shared".into()),
+            ..three()
+        };
+        assert_eq!(NodeConfig::resolve(settings).unwrap().inflight_chunks, 4);
     }
 
     #[test]

@@ -175,7 +175,7 @@ impl Wanted {
 
     /// A portion after which others follow.
     fn portion(&self, mut frames: Vec<Frame>) -> Records {
-        frames.sort_unstable_by_key(place);
+        frames.sort_by_cached_key(place);
         let of_streams = frames.chunk_by(|one, next| one.header.stream == next.header.stream);
         let cuts = of_streams.map(|frames| {
             let stream = frames[0].header.stream;
@@ -199,7 +199,7 @@ impl Wanted {
                 cut.stream
             );
         }
-        frames.sort_unstable_by_key(place);
+        frames.sort_by_cached_key(place);
         Records {
             cuts,
             frames,
