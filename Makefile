@@ -110,8 +110,9 @@ model: deps ## Every order of the steps in which a channel changes hands, or ARG
 	$(CARGO) run --locked -p millrace-model -- $(ARGS)
 
 .PHONY: bench
-bench: deps ## Measure beside `s2 lite`
+bench: deps ## Measure beside `s2 lite`: small appends, then the load of `s2 bench` with ARGS
 	$(CARGO) build --locked --release -p millrace-server
+	@S2=$$(scripts/s2.sh) scripts/env.sh bench/others/versus.py
 	@scripts/env.sh scripts/bench.sh $(ARGS)
 
 .PHONY: fuzz

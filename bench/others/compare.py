@@ -10,22 +10,24 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from floor import BenchFloor, WireFloor
+from floor import BenchFloor, SyncFloor, WireFloor
 from load import Figures, Load
 from nats import Nats
 from redis import Redis
-from s2 import Millrace, S2Lite
+from s2 import Millrace, MillraceOfThree, S2Lite
 from servers import CACHE, Missing, Server, run_tool
 from synced import waits_for_sync
 from table import Row, render
 
-SERVERS: list[Server] = [Millrace(), S2Lite(), Nats(), Redis(), BenchFloor(), WireFloor()]
+ALONE: list[Server] = [Millrace(), S2Lite(), Nats(), Redis(), SyncFloor(), BenchFloor(), WireFloor()]
+SERVERS = [*ALONE, MillraceOfThree()]
 
 
 def arguments() -> argparse.Namespace:
     names = [server.name for server in SERVERS]
+    alone = [server.name for server in ALONE]
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--servers", nargs="+", choices=names, default=names, metavar="NAME", help=", ".join(names))
+    parser.add_argument("--servers", nargs="+", choices=names, default=alone, metavar="NAME", help=", ".join(names))
     parser.add_argument("--rounds", type=int, default=3, help="runs of each load on each server (default: 3)")
     parser.add_argument("--seconds", type=float, default=10, help="measured time of a run (default: 10)")
     parser.add_argument("--warm-up", type=float, default=3, help="seconds before that (default: 3)")

@@ -1,17 +1,19 @@
-"""What the clients themselves take: both against something that acknowledges at once and stores nothing.
+"""What the clients themselves take: both against something that acknowledges at once and stores nothing. And what a
+server takes that does nothing but sync.
 
 As a program it is that something for the wire client: `floor.py PORT`.
 """
 
 import selectors
 import socket
+import subprocess
 import sys
 from pathlib import Path
 
 import redis
 import s2
 from load import Answers, Load
-from servers import Server
+from servers import Server, find
 
 ANSWER = b"$15\r\n0000000000000-0\r\n"
 
@@ -44,6 +46,20 @@ class WireFloor(Floor, redis.Redis):
 
     def commands(self, directory: Path, port: int) -> list[list[str]]:
         return [[self.program(), __file__, str(port)]]
+
+
+class SyncFloor(Floor, redis.Redis):
+    name = "floor-sync"
+    durability = "fdatasync"
+    connections = 1
+
+    def program(self) -> str:
+        return find("CC", "cc", "install a C compiler")
+
+    def commands(self, directory: Path, port: int) -> list[list[str]]:
+        built = directory / "floor"
+        subprocess.run([self.program(), "-O2", "-o", built, Path(__file__).with_suffix(".c")], check=True)
+        return [[str(built), str(port), str(len(redis.append(0))), ANSWER.decode()]]
 
 
 def answer(port: int) -> None:

@@ -8,8 +8,6 @@ from load import BODY_BYTES, Answers, Load
 from servers import Server, find
 from wire import Connection, drive
 
-# It syncs once for all that it reads in one turn. That is most with about so many connections.
-CONNECTIONS = 10
 ADDED = re.compile(rb"\$\d+\r\n\d+-\d+\r\n")
 
 
@@ -21,6 +19,8 @@ def append(stream: int) -> bytes:
 class Redis(Server):
     name = "redis"
     durability = "appendfsync always"
+    # It syncs once for all that it reads in one turn. That is most with about so many connections.
+    connections = 10
 
     def program(self) -> str:
         return find("REDIS_SERVER", "redis-server", "install Debian's package of that name")
@@ -31,5 +31,6 @@ class Redis(Server):
         return [[self.program(), "--bind", "127.0.0.1", "--port", str(port), "--dir", str(directory), *log]]
 
     def drive(self, port: int, load: Load) -> Answers:
-        shares = [range(load.streams)[first::CONNECTIONS] for first in range(min(CONNECTIONS, load.streams))]
+        count = min(self.connections, load.streams)
+        shares = [range(load.streams)[first::count] for first in range(count)]
         return drive([Connection(port, {stream: append(stream) for stream in share}, ADDED) for share in shares], load)

@@ -3,6 +3,7 @@
 import json
 import os
 import subprocess
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -15,12 +16,18 @@ def millrace() -> str:
     return find("MILLRACE", target / "release" / "millrace", "`make build`")
 
 
-def append(*arguments: str) -> dict[str, Any]:
-    """What `millrace bench append` says of its round."""
-    done = subprocess.run([millrace(), "bench", "append", *arguments, "--json", "-"], capture_output=True, text=True)
+def report(*arguments: str) -> dict[str, Any]:
+    """What `millrace bench` says."""
+    done = subprocess.run([millrace(), "bench", *arguments, "--json", "-"], capture_output=True, text=True)
     if done.returncode:
         raise RuntimeError(f"millrace bench failed:\n{done.stderr[-2000:]}")
-    measured: dict[str, Any] = json.loads(done.stdout)["endpoints"][0]["rounds"][0]
+    said: dict[str, Any] = json.loads(done.stdout)
+    return said
+
+
+def append(*arguments: str) -> dict[str, Any]:
+    """What `millrace bench append` says of its round."""
+    measured: dict[str, Any] = report("append", *arguments)["endpoints"][0]["rounds"][0]
     return measured
 
 
@@ -59,6 +66,18 @@ class Millrace(S2Server):
 
     def commands(self, directory: Path, port: int) -> list[list[str]]:
         return [[self.program(), "server", "--data-dir", str(directory / "data"), "--http-addr", f"127.0.0.1:{port}"]]
+
+
+class MillraceOfThree(Millrace):
+    name = "millrace-3"
+
+    def commands(self, directory: Path, port: int) -> list[list[str]]:
+        [[program, _server, *settings]] = super().commands(directory, port)
+        return [[program, "dev", "--nodes", "3", *settings]]
+
+    def prepare(self, port: int, load: Load) -> None:
+        """Until all channels have owners."""
+        self.drive(port, replace(load, warm_up=0, duration=2, rate=100))
 
 
 class S2Lite(S2Server):
