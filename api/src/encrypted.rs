@@ -121,8 +121,8 @@ impl<'a> EncryptedBody<'a> {
     /// The body of a record that is no command.
     pub(crate) fn of_record(input: &'a [u8], record: &RecordFields) -> Result<Self, WireError> {
         match record.header_count {
-            0 => Self::parse(&input[record.body.clone()]).ok_or(WireError("not a encrypted record")),
-            _ => Err(WireError("a encrypted record has no headers in clear")),
+            0 => Self::parse(&input[record.body.clone()]).ok_or(WireError("not an encrypted record")),
+            _ => Err(WireError("an encrypted record has no headers in clear")),
         }
     }
 

@@ -15,7 +15,7 @@ const APPENDED_BODY_KEY: u8 = 0x1a;
 // Fields of an `AppendInput`.
 const MATCH_SEQ_NUM_KEY: u8 = 0x10;
 const FENCING_TOKEN_KEY: u8 = 0x1a;
-/// Bytes in front of a encrypted body, at most.
+/// Bytes in front of an encrypted body, at most.
 const PREFIX_LEN_MAX: usize = 24;
 
 impl AppendBatch {
