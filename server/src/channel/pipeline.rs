@@ -51,6 +51,20 @@ struct OpenChunk {
     opened_at: Option<Instant>,
 }
 
+impl OpenChunk {
+    /// Leaves an empty one with room for about as many appends, so that its lists are not copied as they grow.
+    fn close(&mut self) -> Self {
+        let room = self.notes.len().next_power_of_two();
+        let next = Self {
+            builder: ChunkBuilder::with_capacity(room),
+            notes: Vec::with_capacity(room),
+            held: Vec::with_capacity(room),
+            opened_at: None,
+        };
+        std::mem::replace(self, next)
+    }
+}
+
 /// A chunk that storage has, or is about to get.
 pub struct InFlight {
     pub slot: ChunkSeq,
@@ -139,7 +153,7 @@ impl Pipeline {
 
     fn close_if_full(&mut self, chunk_bytes: usize) {
         if self.open.builder.encoded_len() >= chunk_bytes as u64 {
-            self.closed.push_back(std::mem::take(&mut self.open));
+            self.closed.push_back(self.open.close());
         }
     }
 
@@ -188,7 +202,7 @@ impl Pipeline {
                 if now < self.write_deadline(linger)? {
                     return None;
                 }
-                std::mem::take(&mut self.open)
+                self.open.close()
             }
         };
         self.in_flight.push_back(InFlight {

@@ -25,6 +25,16 @@ impl ChunkBuilder {
         Self::default()
     }
 
+    /// With room for so many frames.
+    pub fn with_capacity(frames: usize) -> Self {
+        Self {
+            entries: Vec::with_capacity(frames),
+            // And for header and footer.
+            parts: Vec::with_capacity(frames + 2),
+            ..Self::default()
+        }
+    }
+
     /// Adds a frame behind the others. Its bytes are shared, not copied.
     pub fn push(&mut self, frame: Frame) {
         if self.parts.is_empty() {
