@@ -1,19 +1,21 @@
 //! Gathers the small writes of one connection into one system call.
 //!
 //! HTTP/2 writes each frame by itself, and often many frames are ready together: a record that a hundred sessions of a
-//! connection wait for would be a hundred system calls. So small writes are collected, every task that is ready gets
-//! one turn, and then everything goes out in one call. A connection without other work writes at once.
-//! Large writes are not copied.
+//! connection wait for would be a hundred system calls. So small writes are collected, the tasks that are ready get
+//! turns for as long as they add to them, and then everything goes out in one call. A connection without other work
+//! writes at once. Large writes are not copied.
 
 use std::future::{Future, poll_fn};
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use millrace_relay::wake_after_others;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Instant;
 
 /// Writes of this size or more are not collected. Most clients take frames of at most 16 KiB; gathering these saves a
 /// tenth of a processor while such a client catches up.
@@ -22,6 +24,8 @@ pub(super) const LARGE: usize = 32 * 1024;
 const COLLECTED_MAX: usize = 128 * 1024;
 /// Size of the buffer that a connection keeps while nothing is collected.
 const KEPT_MAX: usize = 4 * 1024;
+/// What was collected waits for no further turn after this.
+const WAIT_MAX: Duration = Duration::from_millis(1);
 
 /// The half that HTTP reads from and writes to.
 pub(super) struct Gathered<T>(Arc<Mutex<State<T>>>);
@@ -34,11 +38,20 @@ struct State<T> {
     collected: Vec<u8>,
     /// Bytes of `collected` that were sent already.
     written: usize,
-    /// Every task that was ready has had a turn since something was collected.
-    waited: bool,
+    /// `None` until others get their first turn.
+    wait: Option<Wait>,
     unflushed: bool,
     /// The error of a write for which nobody waited.
     failed: Option<io::Error>,
+}
+
+/// For others to add to what is collected.
+struct Wait {
+    since: Instant,
+    /// Bytes that were collected before this turn.
+    len: usize,
+    /// The turn before added to them.
+    grew: bool,
 }
 
 pub(super) fn gather<T>(io: T) -> (Gathered<T>, Gathering<T>) {
@@ -46,7 +59,7 @@ pub(super) fn gather<T>(io: T) -> (Gathered<T>, Gathering<T>) {
         io,
         collected: Vec::new(),
         written: 0,
-        waited: false,
+        wait: None,
         unflushed: false,
         failed: None,
     }));
@@ -77,8 +90,7 @@ impl<T: AsyncWrite + Unpin> State<T> {
         if self.collected.is_empty() && !self.unflushed {
             return;
         }
-        if !self.collected.is_empty() && !self.waited && wake_after_others(cx) {
-            self.waited = true;
+        if !self.collected.is_empty() && self.expects_more() && wake_after_others(cx) {
             return;
         }
         let done = match self.drain(cx) {
@@ -93,6 +105,20 @@ impl<T: AsyncWrite + Unpin> State<T> {
         }
     }
 
+    /// Asked once in each turn. Whoever adds something ends a turn early, so it takes two empty ones to know that nobody
+    /// follows.
+    fn expects_more(&mut self) -> bool {
+        let len = self.collected.len();
+        let Some(wait) = &mut self.wait else {
+            let (since, grew) = (Instant::now(), false);
+            self.wait = Some(Wait { since, len, grew });
+            return true;
+        };
+        let grows = std::mem::replace(&mut wait.len, len) < len;
+        let grew = std::mem::replace(&mut wait.grew, grows);
+        (grows || grew) && wait.since.elapsed() < WAIT_MAX
+    }
+
     fn drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.written < self.collected.len() {
             let rest = &self.collected[self.written..];
@@ -102,7 +128,7 @@ impl<T: AsyncWrite + Unpin> State<T> {
             }
         }
         self.collected.clear();
-        (self.written, self.waited) = (0, false);
+        (self.written, self.wait) = (0, None);
         Poll::Ready(Ok(()))
     }
 
@@ -224,24 +250,37 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn small_writes_go_out_together_when_their_writer_waits() {
+    /// The system calls of a connection that writes one of `turns` in each turn, which takes so long.
+    async fn calls_for(turns: &[&str], takes: Duration) -> Vec<String> {
         let (mut gathered, gathering) = gather(Recorder::default());
         let writes = async {
-            for word in ["one ", "two "] {
-                gathered.write_all(word.as_bytes()).await.unwrap();
+            for text in turns {
+                gathered.write_all(text.as_bytes()).await.unwrap();
                 gathered.flush().await.unwrap();
+                tokio::time::advance(takes).await;
             }
-            yield_now().await;
-            // Its turn has come again before they went out.
-            gathered.write_all(b"three").await.unwrap();
-            yield_now().await;
-            gathered.write_all(b"later").await.unwrap();
             gathered.shutdown().await.unwrap();
         };
         gathering.drive(writes).await;
-        let out = &locked(&gathering.0).io.writes;
-        assert_eq!(out[..], [&b"one two three"[..], b"later"]);
+        let calls = std::mem::take(&mut locked(&gathering.0).io.writes);
+        calls
+            .into_iter()
+            .map(|call| String::from_utf8(call).unwrap())
+            .collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn small_writes_go_out_together_when_no_more_follow() {
+        let turns = ["a", "b", "c", "", "d", "", "", "alone", "", "last"];
+        assert_eq!(calls_for(&turns, Duration::ZERO).await, ["abcd", "alone", "last"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn writes_that_keep_coming_hold_none_back_for_long() {
+        assert_eq!(
+            calls_for(&["a", "b", "c", "d", "e"], WAIT_MAX / 2).await,
+            ["abc", "de"]
+        );
     }
 
     #[tokio::test]
