@@ -97,7 +97,7 @@ fn sources(dir: &Path) -> Vec<PathBuf> {
             .file_stem()
             .and_then(|stem| stem.to_str())
             .unwrap_or_default();
-        stem.ends_with("tests") || stem == "fixture"
+        stem == "tests" || stem == "fixture"
     };
     let files = paths
         .filter(|path| !is_test(path))

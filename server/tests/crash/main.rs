@@ -13,12 +13,10 @@
 //! | `MILLRACE_BIN` | the server to test | the one built with the tests |
 //! | `MILLRACE_CRASH_SEED` | repeats a run's choices (not its timing) | drawn, printed |
 
-#[path = "crash/load.rs"]
 mod load;
-#[path = "crash/model.rs"]
 mod model;
+#[path = "../support/mod.rs"]
 mod support;
-#[path = "crash/two.rs"]
 mod two;
 
 use std::future::Future;

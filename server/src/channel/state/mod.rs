@@ -806,5 +806,4 @@ fn answer_read(
 }
 
 #[cfg(test)]
-#[path = "state_tests.rs"]
 mod tests;

@@ -1,3 +1,5 @@
+mod watch;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -619,6 +621,3 @@ async fn reads_and_seals_can_run_in_tasks_of_their_own() {
         .await
         .expect("preflight passes");
 }
-
-#[path = "watch_tests.rs"]
-mod watch;

@@ -262,5 +262,4 @@ fn list(peers: &[PeerAddress]) -> String {
 }
 
 #[cfg(test)]
-#[path = "formation_tests.rs"]
 mod tests;

@@ -355,5 +355,4 @@ fn is_of(header: &FrameHeader, (stream, streamlet): (StreamId, StreamletId)) -> 
 }
 
 #[cfg(test)]
-#[path = "chunk_reader_tests.rs"]
 mod tests;

@@ -1,5 +1,10 @@
 //! A channel's decisions without a store: appends, conditions, reads, trims, writers.
 
+mod brought;
+mod distant_chunks;
+mod flush;
+mod traced;
+
 use std::time::Duration;
 
 use millrace_api::batch::AppendBatch;
@@ -739,15 +744,6 @@ fn only_unused_streams_without_unflushed_records_rest() {
     );
 }
 
-#[path = "brought_tests.rs"]
-mod brought;
-
-#[path = "distant_chunks_tests.rs"]
-mod distant_chunks;
-
-#[path = "flush_tests.rs"]
-mod flush;
-
 #[test]
 fn data_under_random_nonces_of_96_bits_ends_at_a_number_and_commands_do_not() {
     let last = u64::from(u32::MAX);
@@ -773,6 +769,3 @@ fn data_under_random_nonces_of_96_bits_ends_at_a_number_and_commands_do_not() {
     let mut fence = channel.append(input(vec![command("fence", b"mine")]));
     assert!(waits(&mut fence));
 }
-
-#[path = "traced_tests.rs"]
-mod traced;

@@ -1,11 +1,11 @@
 //! `millrace storage`, as an operator runs it, on what real nodes have stored.
 
-#[path = "support/collector.rs"]
+#[path = "../support/collector.rs"]
 mod collector;
-#[path = "../../jepsen/src/live/ports.rs"]
+#[path = "../../../jepsen/src/live/ports.rs"]
 mod ports;
-#[path = "storage/secrets.rs"]
 mod secrets;
+#[path = "../support/mod.rs"]
 mod support;
 
 use std::path::{Path, PathBuf};

@@ -399,5 +399,4 @@ pub async fn open(mut channel: Channel) -> Result<Opened, Status> {
 }
 
 #[cfg(test)]
-#[path = "link_tests.rs"]
 mod tests;

@@ -189,5 +189,4 @@ impl<T> Outbox<T> {
 }
 
 #[cfg(test)]
-#[path = "outbox_tests.rs"]
 mod tests;

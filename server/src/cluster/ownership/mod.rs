@@ -471,5 +471,4 @@ async fn zones_replaced(parts: &Parts, channel: ChannelId, epoch: Epoch) {
 }
 
 #[cfg(test)]
-#[path = "ownership_tests.rs"]
 mod tests;

@@ -1,8 +1,6 @@
 //! The entries behind a chunk, with which a reader finds out how far the stream's next chunk is.
 
-use millrace_api::id::{ChunkSeq, Epoch};
 use millrace_api::read::Seek;
-use proptest::prelude::*;
 
 use super::*;
 

@@ -1,0 +1,36 @@
+//! Several nodes of one cell, over real connections: in one process, or each in its own.
+
+mod access_tokens;
+mod admin;
+mod alone;
+mod behind;
+mod broken_disk;
+mod cell;
+mod certificates;
+mod clocks;
+#[path = "../support/collector.rs"]
+mod collector;
+mod cut_off;
+mod encryption;
+mod express;
+mod failover;
+mod forwarding;
+mod frontends;
+mod health;
+mod limits;
+#[path = "../support/metrics.rs"]
+#[allow(dead_code, reason = "shared with the tests of gRPC, which use more of it")]
+mod metrics;
+mod moves;
+mod pages;
+mod paused;
+#[path = "../../../jepsen/src/live/ports.rs"]
+mod ports;
+mod processes;
+mod resend;
+#[path = "../support/stored.rs"]
+mod stored;
+mod traces;
+mod upgrade;
+mod usage;
+mod wire;

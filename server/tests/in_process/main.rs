@@ -1,0 +1,25 @@
+//! A node without a network between: races and turns that are hard to bring about from outside.
+
+mod chains;
+mod channels;
+mod clocks;
+mod clouds;
+mod copies;
+mod damage;
+mod deletion;
+mod dying;
+mod express;
+mod fairness;
+mod fixture;
+mod flood;
+mod live_read;
+mod logged;
+mod recoveries;
+mod segments;
+mod sorting;
+#[path = "../support/stored.rs"]
+mod stored;
+mod writers;
+mod zone_segments;
+#[path = "../support/zones.rs"]
+mod zones;
