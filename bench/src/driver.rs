@@ -71,7 +71,7 @@ pub struct Ack {
 /// The connections for a session. Writers and readers never share one, so that their flow control stays apart. Sessions
 /// of one kind take turns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lane {
+pub enum SessionKind {
     Writer(usize),
     Reader(usize),
 }
@@ -92,14 +92,14 @@ pub trait Driver: Send + Sync {
     async fn append_session(
         &self,
         stream: &StreamRef,
-        lane: Lane,
+        lane: SessionKind,
     ) -> Result<(Box<dyn Inputs>, Box<dyn Acks>), DriveError>;
     /// Reads from the first record on, `until` exclusive; without it follows the stream for ever.
     async fn read_session(
         &self,
         stream: &StreamRef,
         until: Option<u64>,
-        lane: Lane,
+        lane: SessionKind,
     ) -> Result<Box<dyn Batches>, DriveError>;
 }
 

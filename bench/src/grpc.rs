@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 
 use super::batch::EncodedBatch;
 use super::driver::{
-    Ack, Acks, Batches, Delivery, DriveError, Driver, Endpoint, Inputs, KEY, Lane, StreamRef,
+    Ack, Acks, Batches, Delivery, DriveError, Driver, Endpoint, Inputs, KEY, SessionKind, StreamRef,
 };
 
 /// How long a call may take, and how long a session may wait for its next ack.
@@ -63,10 +63,10 @@ impl GrpcDriver {
         self.writers[0].basin(basin)
     }
 
-    fn stream(&self, stream: &StreamRef, lane: Lane) -> Result<Stream, Error> {
+    fn stream(&self, stream: &StreamRef, lane: SessionKind) -> Result<Stream, Error> {
         let client = match lane {
-            Lane::Writer(n) => &self.writers[n % self.writers.len()],
-            Lane::Reader(n) => &self.readers[n % self.readers.len()],
+            SessionKind::Writer(n) => &self.writers[n % self.writers.len()],
+            SessionKind::Reader(n) => &self.readers[n % self.readers.len()],
         };
         let stream = client.basin(&stream.basin)?.stream(&stream.stream)?;
         Ok(match self.cipher {
@@ -104,23 +104,25 @@ impl Driver for GrpcDriver {
             storage_class: Some(class),
             ..Default::default()
         };
-        self.stream(stream, Lane::Writer(0))?.create(config).await?;
+        self.stream(stream, SessionKind::Writer(0))?
+            .create(config)
+            .await?;
         Ok(())
     }
 
     async fn delete_stream(&self, stream: &StreamRef) -> Result<(), DriveError> {
-        Ok(self.stream(stream, Lane::Writer(0))?.delete().await?)
+        Ok(self.stream(stream, SessionKind::Writer(0))?.delete().await?)
     }
 
     async fn tail(&self, stream: &StreamRef) -> Result<u64, DriveError> {
-        let tail = self.stream(stream, Lane::Writer(0))?.check_tail().await?;
+        let tail = self.stream(stream, SessionKind::Writer(0))?.check_tail().await?;
         Ok(tail.seq_num)
     }
 
     async fn append_session(
         &self,
         stream: &StreamRef,
-        lane: Lane,
+        lane: SessionKind,
     ) -> Result<(Box<dyn Inputs>, Box<dyn Acks>), DriveError> {
         let session = self.stream(stream, lane)?.append_session(UNBOUNDED)?;
         // Bounded by the batches in flight: a ticket is taken out when its ack has come.
@@ -140,7 +142,7 @@ impl Driver for GrpcDriver {
         &self,
         stream: &StreamRef,
         until: Option<u64>,
-        lane: Lane,
+        lane: SessionKind,
     ) -> Result<Box<dyn Batches>, DriveError> {
         let options = ReadOptions::from_seq_num(0);
         let options = match until {

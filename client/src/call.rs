@@ -14,7 +14,7 @@ use crate::endpoints::{Endpoints, Route};
 use crate::error::Error;
 use crate::retry::{Backoff, Budget, RetryPolicy, Safety};
 use crate::trace;
-use crate::transport::Lane;
+use crate::transport::PoolKind;
 
 /// The metadata field of a reply that names the node that serves the stream.
 const OWNER: &str = "millrace-owner";
@@ -85,7 +85,7 @@ impl Shared {
         loop {
             tries += 1;
             let node = self.endpoints.pick(route, avoid.as_ref(), Instant::now());
-            let place = self.endpoints.place(&node, Lane::Calls);
+            let place = self.endpoints.place(&node, PoolKind::Calls);
             let error = match timeout(limit, call(place.channel)).await {
                 Ok(Ok(response)) => {
                     if tries == 1 {

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tonic::transport::Uri;
 
 use crate::error::Error;
-use crate::transport::{Connections, Lane, Place, TransportConfig};
+use crate::transport::{ConnectionPermit, Connections, PoolKind, TransportConfig};
 
 /// Streams whose owners are remembered.
 const ROUTES_MAX: usize = 10_000;
@@ -147,8 +147,8 @@ impl Endpoints {
     }
 
     /// A connection to the node.
-    pub(crate) fn place(&self, node: &Node, lane: Lane) -> Place {
-        node.connections.place(lane, self.config.connector.as_ref())
+    pub(crate) fn place(&self, node: &Node, kind: PoolKind) -> ConnectionPermit {
+        node.connections.place(kind, self.config.connector.as_ref())
     }
 
     /// The node answered. `owner` is what the answer says of where the stream is served.

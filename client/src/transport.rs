@@ -72,7 +72,7 @@ pub(crate) struct TransportConfig {
 
 /// The purpose of a connection: large and small answers do not wait for each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Lane {
+pub(crate) enum PoolKind {
     /// Calls and append sessions.
     Calls,
     /// Read sessions.
@@ -81,7 +81,7 @@ pub(crate) enum Lane {
 
 /// A connection with a reserved place, which is free again when this is dropped.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct ConnectionPermit {
     pub(crate) channel: Channel,
     _taken: Arc<()>,
     /// Dropped last, when the place is free.
@@ -137,10 +137,10 @@ impl Connections {
     /// A place on a connection. Does not wait: what cannot be reached shows when it is used.
     ///
     /// Must be called on a Tokio runtime.
-    pub(crate) fn place(&self, lane: Lane, connector: Option<&Connector>) -> Place {
-        match lane {
-            Lane::Calls => self.calls.place(connector),
-            Lane::Read => self.read.place(connector),
+    pub(crate) fn place(&self, kind: PoolKind, connector: Option<&Connector>) -> ConnectionPermit {
+        match kind {
+            PoolKind::Calls => self.calls.place(connector),
+            PoolKind::Read => self.read.place(connector),
         }
     }
 }
@@ -162,7 +162,7 @@ struct Connection {
 }
 
 impl Pool {
-    fn place(self: &Arc<Self>, connector: Option<&Connector>) -> Place {
+    fn place(self: &Arc<Self>, connector: Option<&Connector>) -> ConnectionPermit {
         let mut open = self.open();
         let free = open.iter().position(|connection| self.free(connection) > 0);
         let at = free.unwrap_or_else(|| {
@@ -172,7 +172,7 @@ impl Pool {
             });
             open.len() - 1
         });
-        Place {
+        ConnectionPermit {
             channel: open[at].channel.clone(),
             _taken: open[at].taken.clone(),
             _left: Left(self.clone()),
@@ -244,19 +244,22 @@ mod tests {
     #[tokio::test]
     async fn there_are_as_many_connections_as_places_need() {
         let connections = connections();
-        for (lane, pool) in [(Lane::Calls, &connections.calls), (Lane::Read, &connections.read)] {
+        for (kind, pool) in [
+            (PoolKind::Calls, &connections.calls),
+            (PoolKind::Read, &connections.read),
+        ] {
             let count = pool.places as usize;
-            let place = || connections.place(lane, None);
+            let place = || connections.place(kind, None);
             let mut places: Vec<_> = (0..count).map(|_| place()).collect();
-            assert_eq!(pool.open().len(), 1, "{lane:?}");
+            assert_eq!(pool.open().len(), 1, "{kind:?}");
             places.extend((0..=count).map(|_| place()));
-            assert_eq!(pool.open().len(), 3, "{lane:?}");
+            assert_eq!(pool.open().len(), 3, "{kind:?}");
             places.truncate(2 * count);
-            assert_eq!(pool.open().len(), 3, "one is kept for the next caller: {lane:?}");
+            assert_eq!(pool.open().len(), 3, "one is kept for the next caller: {kind:?}");
             places.truncate(count);
-            assert_eq!(pool.open().len(), 2, "{lane:?}");
+            assert_eq!(pool.open().len(), 2, "{kind:?}");
             places.clear();
-            assert_eq!(pool.open().len(), 1, "{lane:?}");
+            assert_eq!(pool.open().len(), 1, "{kind:?}");
         }
     }
 }

@@ -14,7 +14,7 @@
 //!   an epoch is the only truth about it.
 //! - **Flushing.** One entry moves a channel's checkpoint and names the segments. So every record is either in segments
 //!   or in the chunks that a replay reads. The segments of a stream have no gap and no overlap.
-//! - **Placing.** A stream is open on one channel at a time, and each opening is a streamlet. It rests or moves only
+//! - **Placing.** A stream is open on one channel at a time, and each opening is a streamlet. It is deactivated or moves only
 //!   when all of it is in segments, so whoever opens it next needs nothing of earlier chunks.
 //! - **Deletion.** A segment goes when nobody may read it, an object when no segment names it. The state lists the
 //!   bytes to delete until somebody reports that they are deleted.

@@ -6,12 +6,12 @@ use crate::record::MemberNode;
 use crate::refused::Refused;
 
 /// The answer of a log entry; `None` for an entry without a command.
-pub type Answer = Option<Result<Response, Refused>>;
+pub type EntryOutcome = Option<Result<Response, Refused>>;
 
 openraft::declare_raft_types!(
     pub TypeConfig:
         D = Command,
-        R = Answer,
+        R = EntryOutcome,
         NodeId = u64,
         Node = MemberNode,
 );

@@ -30,7 +30,7 @@ impl MayPass for ServiceError {
 }
 
 /// Takes a step until it succeeds or fails for good. It may be taken twice: an outcome is not always known.
-pub async fn patiently<T, E: MayPass, F>(mut step: impl FnMut() -> F) -> Result<T, E>
+pub async fn retry<T, E: MayPass, F>(mut step: impl FnMut() -> F) -> Result<T, E>
 where
     F: Future<Output = Result<T, E>>,
 {
@@ -61,7 +61,7 @@ mod tests {
         let step = |last: Result<(), MetaError>| {
             taken.set(0);
             let taken = &taken;
-            patiently(move || {
+            retry(move || {
                 taken.set(taken.get() + 1);
                 let outcome = match taken.get() {
                     1 => Err(MetaError::Retry("no leader".into())),

@@ -31,7 +31,7 @@ pub struct Claim {
     /// Of the claims of one node, the highest counts.
     pub number: u64,
     /// Random. The directory records it before the claim is in the store.
-    pub life: Incarnation,
+    pub incarnation: Incarnation,
 }
 
 impl Claim {
@@ -51,7 +51,7 @@ impl Claim {
         out.extend_from_slice(&[0; 2]);
         out.extend_from_slice(&self.node.0.to_be_bytes());
         out.extend_from_slice(&self.number.to_be_bytes());
-        out.extend_from_slice(&self.life.to_bytes());
+        out.extend_from_slice(&self.incarnation.to_bytes());
         let crc = crc32c::crc32c(&out);
         out.extend_from_slice(&crc.to_le_bytes());
         out.into()
@@ -76,7 +76,7 @@ impl Claim {
         Ok(Self {
             node: NodeId(number(12)),
             number: number(20),
-            life: Incarnation::from_bytes(bytes[28..CRC_AT].try_into().expect("16 bytes")),
+            incarnation: Incarnation::from_bytes(bytes[28..CRC_AT].try_into().expect("16 bytes")),
         })
     }
 }
@@ -88,7 +88,7 @@ mod tests {
     const CLAIM: Claim = Claim {
         node: NodeId(1),
         number: 0x0203,
-        life: Incarnation(0x0405),
+        incarnation: Incarnation(0x0405),
     };
 
     /// Kept: a release that wrote or read them otherwise would find none.

@@ -21,7 +21,7 @@ use url::Url;
 use self::connection::Connection;
 use self::session::{FrameReader, S2sAcks, S2sBatches, S2sInputs};
 use self::upload::Upload;
-use super::driver::{Acks, Batches, DriveError, Driver, Endpoint, Inputs, Lane, StreamRef};
+use super::driver::{Acks, Batches, DriveError, Driver, Endpoint, Inputs, SessionKind, StreamRef};
 
 const S2S: HeaderValue = HeaderValue::from_static("s2s/proto");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -99,10 +99,10 @@ impl S2sDriver {
         })
     }
 
-    fn lane(&self, lane: Lane) -> &Connection {
+    fn lane(&self, lane: SessionKind) -> &Connection {
         match lane {
-            Lane::Writer(n) => &self.writers[n % self.writers.len()],
-            Lane::Reader(n) => &self.readers[n % self.readers.len()],
+            SessionKind::Writer(n) => &self.writers[n % self.writers.len()],
+            SessionKind::Reader(n) => &self.readers[n % self.readers.len()],
         }
     }
 
@@ -242,7 +242,7 @@ impl Driver for S2sDriver {
     async fn append_session(
         &self,
         stream: &StreamRef,
-        lane: Lane,
+        lane: SessionKind,
     ) -> Result<(Box<dyn Inputs>, Box<dyn Acks>), DriveError> {
         let (inputs, body) = Upload::channel();
         let path = format!("{}/records", stream_path(stream));
@@ -256,7 +256,7 @@ impl Driver for S2sDriver {
         &self,
         stream: &StreamRef,
         until: Option<u64>,
-        lane: Lane,
+        lane: SessionKind,
     ) -> Result<Box<dyn Batches>, DriveError> {
         let count = until.map_or_else(String::new, |count| format!("&count={count}"));
         let path = format!("{}/records?seq_num=0{count}", stream_path(stream));

@@ -18,13 +18,13 @@ use crate::driver::{Ack, Acks, Batches, Delivery, DriveError, Inputs};
 
 /// The messages of one response.
 pub(super) struct FrameReader {
-    response: Answer,
+    response: ResponseState,
     decoder: FrameDecoder,
     /// Received and not decoded yet.
     received: Bytes,
 }
 
-enum Answer {
+enum ResponseState {
     Waiting(BoxFuture<'static, Result<Response<Incoming>, DriveError>>),
     Open(Incoming),
     Ended,
@@ -35,7 +35,7 @@ impl FrameReader {
         response: impl Future<Output = Result<Response<Incoming>, DriveError>> + Send + 'static,
     ) -> Self {
         Self {
-            response: Answer::Waiting(Box::pin(response)),
+            response: ResponseState::Waiting(Box::pin(response)),
             decoder: FrameDecoder::new(),
             received: Bytes::new(),
         }
@@ -63,20 +63,20 @@ impl FrameReader {
     async fn receive(&mut self) -> Result<Option<Bytes>, DriveError> {
         loop {
             match &mut self.response {
-                Answer::Waiting(response) => {
+                ResponseState::Waiting(response) => {
                     let response = response.await;
                     // The future is spent, whatever comes of the rest.
-                    self.response = Answer::Ended;
+                    self.response = ResponseState::Ended;
                     let response = response?;
                     if response.status() != http::StatusCode::OK {
                         let status = response.status().as_u16();
                         let body = read_whole(response.into_body()).await?;
                         return Err(refused(status, &body));
                     }
-                    self.response = Answer::Open(response.into_body());
+                    self.response = ResponseState::Open(response.into_body());
                 }
-                Answer::Open(body) => match body.frame().await {
-                    None => self.response = Answer::Ended,
+                ResponseState::Open(body) => match body.frame().await {
+                    None => self.response = ResponseState::Ended,
                     Some(Err(error)) => return Err(broken(&error)),
                     Some(Ok(frame)) => {
                         if let Ok(data) = frame.into_data() {
@@ -84,7 +84,7 @@ impl FrameReader {
                         }
                     }
                 },
-                Answer::Ended => return Ok(None),
+                ResponseState::Ended => return Ok(None),
             }
         }
     }

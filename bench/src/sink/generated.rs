@@ -21,12 +21,12 @@ const BODY_KEY: u8 = 0x22;
 #[derive(Debug)]
 pub struct ReadTemplate {
     frame: Bytes,
-    records: Vec<Place>,
+    records: Vec<Offsets>,
 }
 
 /// Where a record has what differs.
 #[derive(Debug, Clone, Copy)]
-struct Place {
+struct Offsets {
     seq_num: usize,
     body: usize,
     /// One past its last byte.
@@ -52,7 +52,7 @@ impl ReadTemplate {
             frame.put_bytes(0, body_len);
             filler.fill_bytes(&mut frame[body..]);
             let end = frame.len();
-            records.push(Place { seq_num, body, end });
+            records.push(Offsets { seq_num, body, end });
         }
         Self {
             frame: frame.freeze(),

@@ -5,7 +5,7 @@ use anyhow::{Context, Result, bail};
 use super::Load;
 use crate::chain::Chain;
 use crate::clock::Nanos;
-use crate::driver::{Batches, Lane};
+use crate::driver::{Batches, SessionKind};
 use crate::verify::Verifier;
 
 /// What is to be read.
@@ -27,7 +27,7 @@ pub async fn catch_up(load: &Load, stream: usize, reader: usize, what: CatchUp) 
     let reading = async {
         let session = load
             .driver
-            .read_session(&state.name, Some(what.records), Lane::Reader(reader));
+            .read_session(&state.name, Some(what.records), SessionKind::Reader(reader));
         let mut session = load.in_time("opening a read session", session).await??;
         read(load, reader, &mut *session, &mut verifier, what, began).await
     };

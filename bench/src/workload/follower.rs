@@ -5,14 +5,16 @@ use tokio::sync::watch;
 
 use super::Load;
 use crate::chain::Chain;
-use crate::driver::{Batches, Delivery, Lane};
+use crate::driver::{Batches, Delivery, SessionKind};
 use crate::verify::Verifier;
 
 /// Follows stream number `stream` from its first record until it has all that the writer wrote, and agrees with it.
 /// `reader` is a number among all readers.
 pub async fn follow(load: &Load, stream: usize, reader: usize) -> Result<()> {
     let state = &load.streams[stream];
-    let session = load.driver.read_session(&state.name, None, Lane::Reader(reader));
+    let session = load
+        .driver
+        .read_session(&state.name, None, SessionKind::Reader(reader));
     let mut session = load.in_time("opening a read session", session).await??;
     let mut verifier = Verifier::new(load.content);
     let writer = until_agreed(load, reader, &mut *session, state.finished(), &mut verifier)

@@ -12,7 +12,7 @@ use tokio::sync::mpsc::error::{TryRecvError, TrySendError};
 use super::Load;
 use crate::chain::Chain;
 use crate::clock::{Nanos, nanos};
-use crate::driver::{Ack, Acks, Inputs, Lane};
+use crate::driver::{Ack, Acks, Inputs, SessionKind};
 
 /// How long after the window batches are still sent that were due in it. What cannot be sent even then is counted
 /// with the time that it has waited.
@@ -57,7 +57,9 @@ impl Spares {
 /// stream know its length.
 pub async fn write(load: &Load, stream: usize, until: WriteUntil) -> Result<()> {
     let state = &load.streams[stream];
-    let session = load.driver.append_session(&state.name, Lane::Writer(stream));
+    let session = load
+        .driver
+        .append_session(&state.name, SessionKind::Writer(stream));
     let (inputs, acks) = load.in_time("opening an append session", session).await??;
     // Its capacity is what bounds the batches in flight: a place is free again when the ack has come.
     let (pending, in_flight) = mpsc::channel(load.in_flight);

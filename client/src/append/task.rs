@@ -23,7 +23,7 @@ use crate::info::present;
 use crate::pace::Pace;
 use crate::rpc;
 use crate::stream::Stream;
-use crate::transport::{Lane, Place};
+use crate::transport::{ConnectionPermit, PoolKind};
 
 /// Inputs between the outbox and the connection. The outbox has them too, so this limits no memory.
 const QUEUE: usize = 16;
@@ -54,7 +54,7 @@ struct Call {
     replies: Streaming<AppendSessionResponse>,
     node: Arc<Node>,
     opened: Instant,
-    _place: Place,
+    _place: ConnectionPermit,
 }
 
 /// Why a call has ended.
@@ -202,7 +202,7 @@ impl Task {
             writer: self.outbox.resumes(),
         };
         let _ = requests.try_send(ask(Ask::Open(open)));
-        let place = shared.endpoints.place(&node, Lane::Calls);
+        let place = shared.endpoints.place(&node, PoolKind::Calls);
         let response = rpc::stream(place.channel.clone())
             .append_session(self.stream.with_key(shared.request(messages(queue))))
             .await?;

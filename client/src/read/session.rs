@@ -23,7 +23,7 @@ use crate::error::Error;
 use crate::pace::Pace;
 use crate::rpc;
 use crate::stream::Stream;
-use crate::transport::{Lane, Place};
+use crate::transport::{ConnectionPermit, PoolKind};
 
 /// Time without any message after which a session counts as broken. The server sends a heartbeat three times in it.
 const SILENCE_MAX: Duration = Duration::from_secs(3 * HEARTBEAT_MAX.as_secs());
@@ -231,7 +231,7 @@ struct Reader {
 struct Call {
     replies: Streaming<ReadResponse>,
     node: Arc<Node>,
-    _place: Place,
+    _place: ConnectionPermit,
 }
 
 impl Reader {
@@ -337,7 +337,7 @@ impl Reader {
         let shared = self.stream.shared();
         let route = self.stream.route();
         let message = ReadMessage::new(&route.basin, &route.stream, &self.rest.request);
-        let place = shared.endpoints.place(&node, Lane::Read);
+        let place = shared.endpoints.place(&node, PoolKind::Read);
         let limit = shared.request_timeout;
         let mut stub = rpc::stream(place.channel.clone());
         let opening = stub.read_session(self.stream.with_key(shared.request(message)));

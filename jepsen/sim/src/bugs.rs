@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use crate::{RunArgs, jobs};
 
 /// Where a bug shows.
-struct Place {
+struct Setup {
     /// What runs: a cluster with this workload, or the log alone.
     workload: Option<&'static str>,
     class: &'static str,
@@ -141,7 +141,7 @@ fn look(bug: Bug, how: &Search<'_>) -> anyhow::Result<Row> {
     Ok(row)
 }
 
-impl Place {
+impl Setup {
     /// What the run is told of its workload and its faults.
     fn args(&self, workload: &str) -> String {
         let (faults, which) = match self.goes_wrong {
@@ -165,7 +165,7 @@ impl Place {
 }
 
 /// The run as a command line, without its seed.
-impl fmt::Display for Place {
+impl fmt::Display for Setup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(workload) = self.workload else {
             return f.write_str("millrace-sim log");
@@ -183,7 +183,7 @@ impl fmt::Display for Place {
 /// What the run says that is wrong, if it says something, and how long it took.
 fn try_seed(
     bug: Bug,
-    place: &Place,
+    place: &Setup,
     seed: u64,
     drawn: bool,
     args: &RunArgs,
@@ -239,7 +239,7 @@ fn real_time() -> Duration {
     Duration::new(now.tv_sec.unsigned_abs(), now.tv_nsec as u32)
 }
 
-fn place(bug: Bug) -> Place {
+fn place(bug: Bug) -> Setup {
     use GoesWrong::{Drawn, Planned, Series};
     let (workload, goes_wrong) = match bug {
         Bug::AckBeforeDurable => ("plain", Drawn("crash")),
@@ -321,7 +321,7 @@ fn place(bug: Bug) -> Place {
         | Bug::AdoptOnlyLast
         | Bug::EndBeforeAdopted
         | Bug::BlankZoneCounts => {
-            return Place {
+            return Setup {
                 workload: None,
                 class: "express",
                 haste: false,
@@ -332,7 +332,7 @@ fn place(bug: Bug) -> Place {
             };
         }
     };
-    Place {
+    Setup {
         workload: Some(workload),
         class: match bug {
             Bug::DurableBelowQuorum => "express",

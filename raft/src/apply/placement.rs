@@ -156,7 +156,7 @@ fn leaving(c: &MoveStream) -> DeactivateStream {
         fencing: c.fencing.clone(),
         trim: c.trim,
         forgotten: c.forgotten,
-        // The stream does not rest, so nobody asks since when it is empty.
+        // The stream is not dormant, so nobody asks since when it is empty.
         now_ms: 0,
     }
 }

@@ -41,7 +41,7 @@ pub fn expire(txn: &mut Txn<'_>, c: &ExpireSegments, index: u64) -> Outcome<Resp
     if stream.deletion.is_some() {
         return Err(Refused::StreamDeletionPending(stream.name).into());
     }
-    must_be_let_go(stream.config.retention, c)?;
+    must_be_expired(stream.config.retention, c)?;
     let at = At {
         now_ms: c.now_ms,
         index,
@@ -71,7 +71,7 @@ fn first_old_part(
     Ok(part.flatten())
 }
 
-fn must_be_let_go(retention: RetentionPolicy, c: &ExpireSegments) -> Outcome<()> {
+fn must_be_expired(retention: RetentionPolicy, c: &ExpireSegments) -> Outcome<()> {
     let due = match retention {
         RetentionPolicy::Infinite => None,
         RetentionPolicy::Age(secs) => secs

@@ -13,7 +13,7 @@ use crate::state::txn::Txn;
 
 pub fn record(txn: &mut Txn<'_>, c: &RecordUsage) -> Outcome<Response> {
     let mut reports = txn.row::<UsageReports>(&c.node)?.unwrap_or_default();
-    if !reports.take(c.life, c.number) {
+    if !reports.take(c.incarnation, c.number) {
         return Ok(Response::Done);
     }
     txn.write::<UsageReports>(&c.node, &reports);

@@ -19,7 +19,7 @@ pub fn record_message(c: &RecordUsage) -> pb::RecordUsage {
     });
     pb::RecordUsage {
         node: c.node.0,
-        life: id_bytes(c.life.0),
+        life: id_bytes(c.incarnation.0),
         number: c.number,
         minute: c.minute,
         counted: counted.collect(),
@@ -38,7 +38,7 @@ pub fn record(c: pb::RecordUsage) -> Result<RecordUsage, DecodeError> {
         .map(|stored| Ok((holder(required(stored.holder, "holder")?)?, stored.bytes)));
     Ok(RecordUsage {
         node: NodeId(c.node),
-        life: Incarnation(id(&c.life, "life")?),
+        incarnation: Incarnation(id(&c.life, "life")?),
         number: c.number,
         minute: c.minute,
         counted: counted.collect::<Result<_, DecodeError>>()?,
@@ -140,7 +140,7 @@ pub fn reports_message(reports: &ReportsRow) -> pb::UsageReports {
         number: *number,
     };
     pb::UsageReports {
-        lives: reports.lives.iter().map(life).collect(),
+        lives: reports.incarnations.iter().map(life).collect(),
     }
 }
 
@@ -148,6 +148,6 @@ pub fn reports(message: pb::UsageReports) -> Result<ReportsRow, DecodeError> {
     let life = |life: pb::usage_reports::Life| Ok((Incarnation(id(&life.life, "life")?), life.number));
     let lives = message.lives.into_iter().map(life);
     Ok(ReportsRow {
-        lives: lives.collect::<Result<_, DecodeError>>()?,
+        incarnations: lives.collect::<Result<_, DecodeError>>()?,
     })
 }

@@ -6,13 +6,13 @@ use millrace_api::name::BasinName;
 use crate::record::usage::{Counts, Holder};
 
 /// Adds what a node has counted in one minute, and notes how much is stored. A report that was counted already changes
-/// nothing: reports of one life are proposed in the order of their numbers, each until its outcome is known.
+/// nothing: reports of one incarnation are proposed in the order of their numbers, each until its outcome is known.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordUsage {
     pub node: NodeId,
     /// The start of the node that has counted.
-    pub life: Incarnation,
-    /// Grows with each report of that life, from 1.
+    pub incarnation: Incarnation,
+    /// Grows with each report of that incarnation, from 1.
     pub number: u64,
     /// Since the Unix epoch.
     pub minute: u32,

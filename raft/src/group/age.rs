@@ -29,7 +29,7 @@ pub struct Own<'a> {
     pub identity: Identity,
     /// Index of the last entry in its log; 0 without one.
     pub last_log_index: u64,
-    pub lives: &'a Incarnations,
+    pub incarnations: &'a Incarnations,
 }
 
 /// Asks all other members at once. `members` come from the log, which may be ahead of the state.
@@ -83,7 +83,7 @@ fn objection(own: &Own<'_>, other: &Introduction) -> Option<String> {
             "it has {} entries of the log, and has told node {there} that it has {reached}",
             own.last_log_index
         )),
-        (_, Some(life)) if own.lives.misses(life) => Some(format!(
+        (_, Some(incarnation)) if own.incarnations.misses(incarnation) => Some(format!(
             "node {there} knows of a start of node {node} that it does not know"
         )),
         _ => None,
@@ -101,9 +101,9 @@ mod tests {
     #[test]
     fn a_directory_that_knows_less_of_itself_than_another_member_is_an_old_copy() {
         let dir = tempfile::tempdir().unwrap();
-        let lives = Incarnations::open(dir.path().join("lives")).unwrap();
-        lives.remember(Incarnation(1)).unwrap();
-        lives.remember(Incarnation(2)).unwrap();
+        let incarnations = Incarnations::open(dir.path().join("lives")).unwrap();
+        incarnations.remember(Incarnation(1)).unwrap();
+        incarnations.remember(Incarnation(2)).unwrap();
         let identity = |cluster, node| Identity {
             cluster: Some(ClusterId(cluster)),
             node: NodeId(node),
@@ -112,7 +112,7 @@ mod tests {
         let own = Own {
             identity: identity(1, 1),
             last_log_index: 10,
-            lives: &lives,
+            incarnations: &incarnations,
         };
         let says = |cluster, incarnation: Option<u128>, reached| {
             let other = Introduction {

@@ -40,7 +40,7 @@ pub struct Started {
     pub core: Core,
     pub machine: Arc<Machine>,
     pub identity: Identity,
-    pub lives: Arc<Incarnations>,
+    pub incarnations: Arc<Incarnations>,
     pub book: Book,
     pub followed: Followed,
 }
@@ -62,7 +62,7 @@ impl Core {
                 },
                 machine: parts.machine,
                 identity: parts.identity,
-                lives: parts.lives,
+                incarnations: parts.incarnations,
                 book: parts.book,
                 followed: parts.followed,
             }),
@@ -144,7 +144,7 @@ struct Parts {
     raft: Raft,
     machine: Arc<Machine>,
     identity: Identity,
-    lives: Arc<Incarnations>,
+    incarnations: Arc<Incarnations>,
     book: Book,
     followed: Followed,
     log: Held,
@@ -167,7 +167,7 @@ async fn start(options: MetaOptions) -> Result<Parts, MetaError> {
         mut log,
         machine,
         identity,
-        lives,
+        incarnations,
     } = opened?;
     let held = log.held();
     // Known from here on, before the member can vote or report an entry as stored.
@@ -185,7 +185,7 @@ async fn start(options: MetaOptions) -> Result<Parts, MetaError> {
     let own = age::Own {
         identity,
         last_log_index: has.into_iter().flatten().max().unwrap_or(0),
-        lives: &lives,
+        incarnations: &incarnations,
     };
     let mut state = StateMachine(machine.clone());
     let members = StorageHelper::<TypeConfig, _, _>::new(&mut log, &mut state)
@@ -212,7 +212,7 @@ async fn start(options: MetaOptions) -> Result<Parts, MetaError> {
         raft,
         machine,
         identity,
-        lives,
+        incarnations,
         book,
         followed,
         log: held,
@@ -224,7 +224,7 @@ struct Opened {
     log: LogStore,
     machine: Arc<Machine>,
     identity: Identity,
-    lives: Arc<Incarnations>,
+    incarnations: Arc<Incarnations>,
 }
 
 fn open_stores(
@@ -237,7 +237,7 @@ fn open_stores(
     Ok(Opened {
         log: LogStore::open(&dir.log(), blocking)?,
         identity: dir.identity(),
-        lives: Arc::new(Incarnations::open(dir.lives())?),
+        incarnations: Arc::new(Incarnations::open(dir.incarnations())?),
         machine: Machine::open(dir, blocking, knowledge)?,
     })
 }

@@ -80,7 +80,7 @@ struct Shared {
     core: core::Core,
     machine: Arc<Machine>,
     identity: Identity,
-    lives: Arc<Incarnations>,
+    incarnations: Arc<Incarnations>,
     /// Of this start.
     incarnation: Mutex<Option<Incarnation>>,
     /// The peer list with which this member started; empty if it was to form no group.
@@ -148,7 +148,7 @@ impl Meta {
             core,
             machine: started.machine,
             identity,
-            lives: started.lives,
+            incarnations: started.incarnations,
             incarnation: Mutex::default(),
             peers,
             router,
@@ -190,15 +190,15 @@ impl Meta {
     /// A directory that does not know an incarnation that the group knows is an old copy. It is refused at its start,
     /// if other members answer then.
     pub async fn remember_incarnation(&self, incarnation: Incarnation) -> Result<(), MetaError> {
-        let lives = self.shared.lives.clone();
+        let incarnations = self.shared.incarnations.clone();
         // A directory that begins to remember held the registered incarnation too.
         let registered = self.state().node(self.node())?.map(|record| record.incarnation);
         let remembered = self.shared.blocking.run(move || match registered {
-            Some(before) if lives.is_empty() => {
-                lives.remember(before)?;
-                lives.remember(incarnation)
+            Some(before) if incarnations.is_empty() => {
+                incarnations.remember(before)?;
+                incarnations.remember(incarnation)
             }
-            _ => lives.remember(incarnation),
+            _ => incarnations.remember(incarnation),
         });
         remembered.await?;
         *self.shared.incarnation.lock() = Some(incarnation);

@@ -168,7 +168,7 @@ impl Meta {
                 if members.is_empty() && !caller.names_directory =>
             {
                 Err(refused(
-                    "this node is fresh, and the call means an earlier life of it".into(),
+                    "this node is fresh, and the call means an earlier incarnation of it".into(),
                 ))
             }
             _ => Ok(()),

@@ -23,8 +23,8 @@ const MINUTES_KEPT: u32 = DAY;
 const HOURS_KEPT: u32 = 32 * DAY;
 const DAYS_KEPT: u32 = 400 * DAY;
 
-/// Lives of a node whose last report is remembered, in case that it is proposed again.
-const LIVES_MAX: usize = 4;
+/// Incarnations of a node whose last report is remembered, in case that it is proposed again.
+const INCARNATIONS_MAX: usize = 4;
 
 /// The time that one row stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -192,21 +192,25 @@ impl Readings {
 /// The last reports of a node that were counted.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ReportsRow {
-    /// By life, the newest last.
-    pub lives: Vec<(Incarnation, u64)>,
+    /// By incarnation, the newest last.
+    pub incarnations: Vec<(Incarnation, u64)>,
 }
 
 impl ReportsRow {
     /// Whether the report is a new one, which is remembered then.
     #[must_use]
-    pub fn take(&mut self, life: Incarnation, number: u64) -> bool {
-        match self.lives.iter_mut().find(|(known, _)| *known == life) {
+    pub fn take(&mut self, incarnation: Incarnation, number: u64) -> bool {
+        match self
+            .incarnations
+            .iter_mut()
+            .find(|(known, _)| *known == incarnation)
+        {
             Some((_, last)) if *last >= number => return false,
             Some((_, last)) => *last = number,
             None => {
-                self.lives.push((life, number));
-                let excess = self.lives.len().saturating_sub(LIVES_MAX);
-                self.lives.drain(..excess);
+                self.incarnations.push((incarnation, number));
+                let excess = self.incarnations.len().saturating_sub(INCARNATIONS_MAX);
+                self.incarnations.drain(..excess);
             }
         }
         true
@@ -325,7 +329,7 @@ mod tests {
             (first, 2),
             (second, 1),
         ];
-        let taken = taken.map(|(life, number)| reports.take(life, number));
+        let taken = taken.map(|(incarnation, number)| reports.take(incarnation, number));
         assert_eq!(taken, [true, false, true, false, true, false]);
     }
 

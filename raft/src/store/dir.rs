@@ -77,7 +77,7 @@ impl MetaDir {
     }
 
     /// The file of [`super::incarnations`].
-    pub fn lives(&self) -> PathBuf {
+    pub fn incarnations(&self) -> PathBuf {
         self.path.join("lives")
     }
 

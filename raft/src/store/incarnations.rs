@@ -33,13 +33,13 @@ impl Incarnations {
 
     /// Whether another directory than this one was in use for the node under this incarnation. `false` in a directory
     /// that knows none at all: it was never asked to remember any.
-    pub fn misses(&self, life: Incarnation) -> bool {
+    pub fn misses(&self, incarnation: Incarnation) -> bool {
         let known = self.known();
-        !known.is_empty() && !known.contains(&life)
+        !known.is_empty() && !known.contains(&incarnation)
     }
 
-    pub fn knows(&self, life: Incarnation) -> bool {
-        self.known().contains(&life)
+    pub fn knows(&self, incarnation: Incarnation) -> bool {
+        self.known().contains(&incarnation)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -47,17 +47,20 @@ impl Incarnations {
     }
 
     /// Adds an incarnation as the newest. Durable when this returns. Blocks.
-    pub fn remember(&self, life: Incarnation) -> Result<(), StoreError> {
+    pub fn remember(&self, incarnation: Incarnation) -> Result<(), StoreError> {
         let mut known = self.known();
-        if known.last() == Some(&life) {
+        if known.last() == Some(&incarnation) {
             return Ok(());
         }
         let mut next = known.clone();
-        next.retain(|known| *known != life);
-        next.push(life);
+        next.retain(|known| *known != incarnation);
+        next.push(incarnation);
         let excess = next.len().saturating_sub(INCARNATIONS_MAX);
         next.drain(..excess);
-        let lines: Vec<String> = next.iter().map(|life| format!("{life}\n")).collect();
+        let lines: Vec<String> = next
+            .iter()
+            .map(|incarnation| format!("{incarnation}\n"))
+            .collect();
         write_durably(&self.file, lines.concat().as_bytes())
             .map_err(|error| StoreError::io("write lives", error))?;
         *known = next;
@@ -77,8 +80,9 @@ fn read(file: &Path) -> Result<Vec<Incarnation>, StoreError> {
     };
     let parse = |line: &str| {
         let digits = line.len() == 32 && line.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let life = digits.then(|| u128::from_str_radix(line, 16).ok()).flatten();
-        life.map(Incarnation)
+        let incarnation = digits.then(|| u128::from_str_radix(line, 16).ok()).flatten();
+        incarnation
+            .map(Incarnation)
             .ok_or_else(|| StoreError::corrupt("lives", format_args!("{line:?}")))
     };
     text.lines().map(parse).collect()
@@ -92,14 +96,17 @@ mod tests {
     fn a_life_that_was_remembered_is_known_after_the_next_start_and_others_are_missed() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("lives");
-        let lives = Incarnations::open(file.clone()).unwrap();
-        assert!(!lives.misses(Incarnation(1)), "nothing was to be remembered yet");
-        lives.remember(Incarnation(1)).unwrap();
-        lives.remember(Incarnation(2)).unwrap();
+        let incarnations = Incarnations::open(file.clone()).unwrap();
+        assert!(
+            !incarnations.misses(Incarnation(1)),
+            "nothing was to be remembered yet"
+        );
+        incarnations.remember(Incarnation(1)).unwrap();
+        incarnations.remember(Incarnation(2)).unwrap();
         let copy = std::fs::read(&file).unwrap();
-        lives.remember(Incarnation(3)).unwrap();
+        incarnations.remember(Incarnation(3)).unwrap();
         let again = Incarnations::open(file.clone()).unwrap();
-        assert!((1..=3).all(|life| !again.misses(Incarnation(life))));
+        assert!((1..=3).all(|incarnation| !again.misses(Incarnation(incarnation))));
         std::fs::write(&file, copy).unwrap();
         assert!(
             Incarnations::open(file).unwrap().misses(Incarnation(3)),
@@ -110,15 +117,15 @@ mod tests {
     #[test]
     fn only_so_many_incarnations_are_kept() {
         let dir = tempfile::tempdir().unwrap();
-        let lives = Incarnations::open(dir.path().join("lives")).unwrap();
-        for life in 0..INCARNATIONS_MAX as u128 + 10 {
-            lives.remember(Incarnation(life)).unwrap();
+        let incarnations = Incarnations::open(dir.path().join("lives")).unwrap();
+        for incarnation in 0..INCARNATIONS_MAX as u128 + 10 {
+            incarnations.remember(Incarnation(incarnation)).unwrap();
         }
-        assert!(lives.misses(Incarnation(9)) && !lives.misses(Incarnation(10)));
-        lives.remember(Incarnation(10)).unwrap();
-        lives.remember(Incarnation(0)).unwrap();
+        assert!(incarnations.misses(Incarnation(9)) && !incarnations.misses(Incarnation(10)));
+        incarnations.remember(Incarnation(10)).unwrap();
+        incarnations.remember(Incarnation(0)).unwrap();
         assert!(
-            lives.knows(Incarnation(10)) && !lives.knows(Incarnation(11)),
+            incarnations.knows(Incarnation(10)) && !incarnations.knows(Incarnation(11)),
             "it was remembered anew"
         );
     }

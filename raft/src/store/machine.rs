@@ -25,7 +25,7 @@ use crate::store::blocking::Blocking;
 use crate::store::dir::MetaDir;
 use crate::store::snapshot::{Receiver, Snapshot, View, is_described_by};
 use crate::store::state::StateDb;
-use crate::types::{Answer, Entry, LogId, SnapshotMeta, StoredMembers, TypeConfig};
+use crate::types::{Entry, EntryOutcome, LogId, SnapshotMeta, StoredMembers, TypeConfig};
 use crate::version::{Knowledge, TooNew, Version};
 
 /// Checksums of this node's state that wait to be compared with the leader's.
@@ -193,7 +193,7 @@ impl Machine {
     }
 
     /// Applies a batch and writes it. The answers are in the order of the entries.
-    pub fn apply_batch(&self, entries: &[Entry]) -> Result<Vec<Answer>, StoreError> {
+    pub fn apply_batch(&self, entries: &[Entry]) -> Result<Vec<EntryOutcome>, StoreError> {
         let Some(last) = entries.last() else {
             return Ok(Vec::new());
         };
@@ -249,7 +249,7 @@ impl Machine {
 
     /// Keeps a checksum that an entry asked for, and compares an earlier one with the leader's. If they differ, nothing
     /// of the batch is written.
-    fn compare(&self, entry: &Entry, answer: &Answer) -> Result<(), StoreError> {
+    fn compare(&self, entry: &Entry, answer: &EntryOutcome) -> Result<(), StoreError> {
         let mut checksums = self.checksums.lock();
         if let Some(Ok(Response::StateChecksum(computed))) = answer {
             if checksums.len() == CHECKSUMS_KEPT {

@@ -142,13 +142,13 @@ fn an_object_that_others_share_counts_what_is_packed() {
         )
     };
     assert_eq!(counts(&model), (2, 220, 1, 110));
-    model.rest(2, 10, 10);
+    model.deactivate(2, 10, 10);
     model.ok(drop_of(2));
     assert_eq!(counts(&model), (1, 110, 1, 110));
     assert_eq!(object(&model).dead_at_ms, None, "an index names it");
     model.ok(unpack_of(1, 1, packed));
     assert_eq!(counts(&model), (1, 110, 0, 0));
-    model.rest(1, 10, 10);
+    model.deactivate(1, 10, 10);
     model.ok(drop_of(1));
     assert!(object(&model).dead_at_ms.is_some());
 }
@@ -157,7 +157,7 @@ fn an_object_that_others_share_counts_what_is_packed() {
 fn an_index_over_what_has_changed_is_passed_over_and_dead() {
     let mut model = flushed(&[1, 2], 4);
     let (stale, _) = pack_of(&model, 1, 0, 3);
-    model.rest(2, 20, 10);
+    model.deactivate(2, 20, 10);
     model.ok(drop_of(2));
     // The objects are this stream's alone by now.
     assert_eq!(model.ok(stale.clone()).segments, 0);
@@ -181,7 +181,7 @@ fn an_index_over_what_has_changed_is_passed_over_and_dead() {
         assert!(model.dead().contains(&index(seq)));
     }
     // Trimmed meanwhile; over an index.
-    model.rest(1, 5, 10);
+    model.deactivate(1, 5, 10);
     model.ok(drop_of(1));
     let late = PackChain {
         pack_seq: FlushSeq(7),
@@ -304,7 +304,7 @@ fn what_goes_is_unpacked_first_and_said_to_be_packed() {
     let second = pack(&mut model, 1, 10, 2);
     assert_eq!(model.ok(drop_of(1)), packed(0, false));
     // Into the middle of the first segment, then of the second.
-    model.rest(1, 4, 10);
+    model.deactivate(1, 4, 10);
     assert!(trimmed(&model).is_empty());
     assert_eq!(model.ok(drop_of(1)), packed(0, false));
     let active = ActivateStream {
@@ -312,7 +312,7 @@ fn what_goes_is_unpacked_first_and_said_to_be_packed() {
         channel: CHANNEL,
     };
     model.ok(active.clone());
-    model.rest(1, 7, 10);
+    model.deactivate(1, 7, 10);
     assert_eq!(trimmed(&model), [StreamId(1)]);
     assert_eq!(model.ok(drop_of(1)), packed(0, true));
     model.ok(unpack_of(1, 1, first));
@@ -324,7 +324,7 @@ fn what_goes_is_unpacked_first_and_said_to_be_packed() {
     );
     // Beyond the second index: one step, up to what is packed.
     model.ok(active);
-    model.rest(1, 25, 10);
+    model.deactivate(1, 25, 10);
     assert_eq!(model.ok(drop_of(1)), packed(1, true));
     model.ok(unpack_of(1, 2, second));
     assert_eq!(model.ok(drop_of(1)), packed(3, false));
@@ -378,7 +378,7 @@ fn a_deleting_stream_is_not_packed_and_not_purged_with_an_index() {
     let mut model = flushed(&[1], 4);
     let packed = pack(&mut model, 1, 0, 2);
     let (late, _) = pack_of(&model, 1, 10, 2);
-    model.rest(1, 0, 10);
+    model.deactivate(1, 0, 10);
     model.ok(delete_stream("s1"));
     assert_eq!(model.ok(late).segments, 0);
     let purge = PurgeStream { stream: StreamId(1) };

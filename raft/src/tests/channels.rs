@@ -141,12 +141,12 @@ fn an_incarnation_that_ended_never_comes_back() {
 
 /// Its process has ended before it got into the log, and so has the next one begun.
 #[test]
-fn a_registration_that_comes_after_that_of_a_later_life_changes_nothing() {
+fn a_registration_that_comes_after_that_of_a_later_registration_changes_nothing() {
     let mut model = Model::with_channel();
-    let replaces = |before, life| RegisterNode {
+    let replaces = |before, incarnation| RegisterNode {
         proves_old_dead: true,
         replaces: Some(Incarnation(before)),
-        ..register(1, life)
+        ..register(1, incarnation)
     };
     model.ok(replaces(1, 12));
     model.ok(assign(1, 12));

@@ -310,7 +310,7 @@ fn a_stream_that_is_gone_or_open_elsewhere_is_passed_over() {
         epoch: Epoch(1),
     });
     model.ok(PurgeStream { stream: StreamId(1) });
-    model.rest(2, 0, 10);
+    model.deactivate(2, 0, 10);
     let again = model.ok(ActivateStream {
         stream: StreamId(2),
         channel: CHANNEL,
@@ -327,7 +327,7 @@ fn a_stream_that_is_gone_or_open_elsewhere_is_passed_over() {
 fn an_object_of_which_nothing_was_taken_is_dead_from_the_start() {
     let mut model = Model::with_active(&[1]);
     let late = model.flush_of(&[(1, 5)]);
-    model.rest(1, 0, 10);
+    model.deactivate(1, 0, 10);
     model.ok(late);
     assert_eq!(model.dead(), [flushed_object(1)]);
     let dead = model.view().segment_object(flushed_object(1)).unwrap().unwrap();
@@ -396,11 +396,11 @@ fn a_flush_without_runs_moves_the_trim_point() {
 }
 
 #[test]
-fn a_stream_does_not_rest_before_its_last_record_is_flushed() {
+fn a_stream_is_not_deactivated_before_its_last_record_is_flushed() {
     let mut model = Model::with_active(&[1]);
     model.ok(model.flush_of(&[(1, 5)]));
     let open = model.by_id(1).open.unwrap();
-    let rest = |tail: u64, timestamp: u64| DeactivateStream {
+    let deactivation = |tail: u64, timestamp: u64| DeactivateStream {
         stream: StreamId(1),
         streamlet: open.streamlet,
         channel: CHANNEL,
@@ -412,10 +412,16 @@ fn a_stream_does_not_rest_before_its_last_record_is_flushed() {
         forgotten: 0,
         now_ms: 1,
     };
-    assert_eq!(model.refused(rest(6, 1006)), Refused::NotFlushed);
-    assert!(matches!(model.refused(rest(4, 1004)), Refused::Invalid(_)));
-    assert!(matches!(model.refused(rest(5, 1006)), Refused::Invalid(_)));
-    model.ok(rest(5, 1005));
+    assert_eq!(model.refused(deactivation(6, 1006)), Refused::NotFlushed);
+    assert!(matches!(
+        model.refused(deactivation(4, 1004)),
+        Refused::Invalid(_)
+    ));
+    assert!(matches!(
+        model.refused(deactivation(5, 1006)),
+        Refused::Invalid(_)
+    ));
+    model.ok(deactivation(5, 1005));
     let again = model.ok(ActivateStream {
         stream: StreamId(1),
         channel: CHANNEL,

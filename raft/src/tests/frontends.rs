@@ -32,7 +32,7 @@ fn a_frontend_owns_nothing_and_is_forgotten() {
 
     model.ok(frontend(9, 2));
     model.ok(forget(9, 1));
-    assert!(known(&model).is_some(), "another life of it is registered");
+    assert!(known(&model).is_some(), "another incarnation of it is registered");
     model.ok(forget(9, 2));
     assert_eq!(known(&model), None);
     model.ok(forget(9, 2));

@@ -177,8 +177,8 @@ impl Model {
         self.view().stream_by_id(StreamId(id)).unwrap().unwrap()
     }
 
-    /// Lets a stream rest at its flushed tail, with this trim point.
-    pub fn rest(&mut self, id: u128, trim: u64, now_ms: u64) {
+    /// Deactivates a stream at its flushed tail, with this trim point.
+    pub fn deactivate(&mut self, id: u128, trim: u64, now_ms: u64) {
         let stream = self.by_id(id);
         self.ok(DeactivateStream {
             stream: StreamId(id),

@@ -20,7 +20,7 @@ use crate::codec::log::{log_id_at, membership_of};
 use crate::command::*;
 use crate::identity::DirectoryId;
 use crate::record::{LogPosition, MemberNode, Members, StreamRecord};
-use crate::types::{Answer, Entry};
+use crate::types::{Entry, EntryOutcome};
 
 /// Entries of the log at least, and at most: it ends when it has everything.
 const ENTRIES: Range<usize> = 5000..20_000;
@@ -195,14 +195,14 @@ impl Recorder {
         }
     }
 
-    fn run(&mut self, command: Command) -> Answer {
+    fn run(&mut self, command: Command) -> EntryOutcome {
         let answer = Some(self.model.run(command.clone()));
         self.note(EntryPayload::Normal(command), answer.clone());
         answer
     }
 
     /// What was applied last.
-    fn note(&mut self, payload: EntryPayload<Command, u64, MemberNode>, answer: Answer) {
+    fn note(&mut self, payload: EntryPayload<Command, u64, MemberNode>, answer: EntryOutcome) {
         let at = LogPosition {
             term: 1,
             node: 1,

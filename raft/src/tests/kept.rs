@@ -13,7 +13,7 @@ use super::replicas::machine;
 use crate::codec::forward::{decode_answers, encode_answers};
 use crate::codec::log::{decode_entry, encode_entry};
 use crate::command::outcome::Decided;
-use crate::types::{Answer, Entry};
+use crate::types::{Entry, EntryOutcome};
 
 /// Entries that are applied together.
 const BATCH: usize = 64;
@@ -25,7 +25,7 @@ pub struct Kept {
 }
 
 impl Kept {
-    pub fn new(entry: &Entry, answer: Answer) -> Self {
+    pub fn new(entry: &Entry, answer: EntryOutcome) -> Self {
         let index = entry.log_id.index;
         let told = answer.map(|answer| Ok(Decided { answer, index }));
         Self {

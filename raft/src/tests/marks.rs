@@ -109,7 +109,7 @@ fn expiry_goes_on_into_a_merged_segment_and_keeps_a_trim_point_that_is_further_o
     retain(&mut model, RetentionPolicy::Age(10));
     assert_eq!(model.ok(expire_segments(2000, 13_000)), dropped(1, true));
     assert_eq!((model.segments(1), model.by_id(1).trim), (vec![(5, 20)], 10));
-    model.rest(1, 17, 6000);
+    model.deactivate(1, 17, 6000);
     assert_eq!(model.ok(expire_segments(3000, 13_000)), dropped(0, true));
     assert_eq!(model.by_id(1).trim, 17);
 }

@@ -114,7 +114,7 @@ fn a_merge_takes_the_place_of_its_sources() {
 fn a_run_whose_sources_have_changed_is_passed_over() {
     let mut model = three();
     let gone = merge(&model, vec![run(1, 1, 3), run(2, 1, 2), run(9, 1, 1)]);
-    model.rest(1, 5, 10);
+    model.deactivate(1, 5, 10);
     model.ok(DropSegments {
         stream: StreamId(1),
         limit: 0,
@@ -194,7 +194,7 @@ fn merges_are_counted_and_belong_to_the_current_epoch() {
 #[test]
 fn a_merge_over_the_trim_point_keeps_the_list_of_trimmed_streams_right() {
     let mut model = three();
-    model.rest(1, 7, 10);
+    model.deactivate(1, 7, 10);
     let trimmed = |model: &Model| model.view().trimmed_streams(None, 0).unwrap();
     assert_eq!(trimmed(&model), [StreamId(1)]);
     model.ok(merge(&model, vec![run(1, 1, 2)]));
@@ -214,7 +214,7 @@ fn the_first_run_of_a_stream_may_leave_out_what_was_trimmed() {
         };
         run
     };
-    model.rest(1, 7, 10);
+    model.deactivate(1, 7, 10);
     assert_eq!(
         model.ok(merge(&model, vec![shortened(7)])).replaced,
         0,

@@ -312,7 +312,7 @@ fn a_stream_moves_from_where_it_is() {
     assert_eq!(model.refused(wrong), Refused::StreamletNotOpen(streamlet));
     let wrong = back(&command, command.streamlet);
     assert_eq!(model.refused(wrong), Refused::StreamletNotOpen(command.streamlet));
-    model.rest(1, 0, 400);
+    model.deactivate(1, 0, 400);
     assert_eq!(
         model.refused(command.clone()),
         Refused::StreamletNotOpen(command.streamlet)

@@ -21,7 +21,7 @@ fn fencing(token: &str, seq_num: u64) -> Fencing {
     }
 }
 
-fn rest(streamlet: StreamletId, tail: u64) -> DeactivateStream {
+fn deactivation(streamlet: StreamletId, tail: u64) -> DeactivateStream {
     DeactivateStream {
         stream: StreamId(1),
         streamlet,
@@ -113,13 +113,13 @@ fn a_stream_goes_on_where_it_rested() {
     let mut model = with_stream();
     let first = model.ok(activate());
     model.ok(model.flush_of(&[(1, 10)]));
-    let resting = DeactivateStream {
+    let deactivating = DeactivateStream {
         trim: 3,
         fencing: fencing("x", 4),
-        ..rest(first.streamlet, 10)
+        ..deactivate(first.streamlet, 10)
     };
-    model.ok(resting.clone());
-    model.ok(resting);
+    model.ok(deactivating.clone());
+    model.ok(deactivating);
     assert!(model.view().open_streamlets(CHANNEL).unwrap().is_empty());
     let second = model.ok(activate());
     assert_ne!(second.streamlet, first.streamlet);
@@ -129,7 +129,7 @@ fn a_stream_goes_on_where_it_rested() {
     );
     assert_eq!(second.fencing, fencing("x", 4));
     assert!(matches!(
-        model.refused(rest(first.streamlet, 11)),
+        model.refused(deactivation(first.streamlet, 11)),
         Refused::StreamletNotOpen(_)
     ));
 }
@@ -142,21 +142,21 @@ fn the_token_that_was_set_later_stays() {
     model.ok(DeactivateStream {
         fencing: fencing("new", 8),
         trim: 7,
-        ..rest(first.streamlet, 10)
+        ..deactivate(first.streamlet, 10)
     });
     let second = model.ok(activate());
     model.ok(model.flush_of(&[(1, 2)]));
     model.ok(DeactivateStream {
         fencing: fencing("old", 2),
         trim: 5,
-        ..rest(second.streamlet, 12)
+        ..deactivate(second.streamlet, 12)
     });
     let third = model.ok(activate());
     assert_eq!((third.fencing, third.trim), (fencing("new", 8), 7));
     model.ok(model.flush_of(&[(1, 2)]));
     model.ok(DeactivateStream {
         fencing: fencing("", 13),
-        ..rest(third.streamlet, 14)
+        ..deactivate(third.streamlet, 14)
     });
     assert_eq!(model.ok(activate()).fencing, fencing("", 13));
 }
@@ -169,10 +169,10 @@ fn the_first_record_may_set_the_token() {
 }
 
 #[test]
-fn rest_is_refused_unless_everything_is_flushed_and_fits() {
+fn deactivation_is_refused_unless_everything_is_flushed_and_fits() {
     let mut model = with_stream();
     let first = model.ok(activate());
-    let good = rest(first.streamlet, 10);
+    let good = deactivation(first.streamlet, 10);
     assert_eq!(model.refused(good.clone()), Refused::NotFlushed);
     model.ok(model.flush_of(&[(1, 10)]));
     assert_eq!(
@@ -182,7 +182,10 @@ fn rest_is_refused_unless_everything_is_flushed_and_fits() {
         }),
         Refused::NotFlushed
     );
-    assert_eq!(model.refused(rest(first.streamlet, 11)), Refused::NotFlushed);
+    assert_eq!(
+        model.refused(deactivation(first.streamlet, 11)),
+        Refused::NotFlushed
+    );
     let moved = Refused::EpochMoved {
         channel: CHANNEL,
         epoch: Epoch(1),
@@ -213,12 +216,12 @@ fn rest_is_refused_unless_everything_is_flushed_and_fits() {
     model.ok(good);
     let second = model.ok(activate());
     assert!(matches!(
-        model.refused(rest(second.streamlet, 9)),
+        model.refused(deactivation(second.streamlet, 9)),
         Refused::Invalid(_)
     ));
     model.ok(expire(1, 1));
     assert_eq!(
-        model.refused(rest(second.streamlet, 10)),
+        model.refused(deactivation(second.streamlet, 10)),
         Refused::ChannelInactive(CHANNEL)
     );
 }
@@ -235,7 +238,7 @@ fn a_name_is_free_only_after_the_owner_has_closed_the_streamlet() {
         Refused::StreamletOpen { epoch: Epoch(1), .. }
     ));
     assert!(matches!(
-        model.refused(rest(open.streamlet, 5)),
+        model.refused(deactivation(open.streamlet, 5)),
         Refused::StreamDeletionPending(_)
     ));
     assert!(matches!(
@@ -251,7 +254,10 @@ fn a_name_is_free_only_after_the_owner_has_closed_the_streamlet() {
     model.ok(purge());
     model.ok(close(open.streamlet, 1));
     assert!(model.view().open_streamlets(CHANNEL).unwrap().is_empty());
-    assert_eq!(model.refused(rest(open.streamlet, 5)), Refused::StreamGone);
+    assert_eq!(
+        model.refused(deactivation(open.streamlet, 5)),
+        Refused::StreamGone
+    );
     model.ok(create_stream("s", 2));
 }
 

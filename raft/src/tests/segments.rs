@@ -44,7 +44,7 @@ fn trimmed(model: &Model) -> Vec<StreamId> {
 fn what_is_wholly_below_the_trim_point_is_dropped_in_bounded_steps() {
     let mut model = with_segments(&[5, 5, 5, 5]);
     assert_eq!(model.ok(drop_some(1, 0)), dropped(0, true));
-    model.rest(1, 17, 10);
+    model.deactivate(1, 17, 10);
     assert_eq!(trimmed(&model), [StreamId(1)]);
     assert_eq!(model.ok(drop_some(1, 2)), dropped(2, false));
     assert_eq!(trimmed(&model), [StreamId(1)]);
@@ -61,7 +61,7 @@ fn what_is_wholly_below_the_trim_point_is_dropped_in_bounded_steps() {
 fn an_object_lives_as_long_as_one_segment_names_it() {
     let mut model = Model::with_active(&[1, 2]);
     model.ok(model.flush_of(&[(1, 5), (2, 5)]));
-    model.rest(1, 5, 10);
+    model.deactivate(1, 5, 10);
     model.ok(drop_some(1, 0));
     assert_eq!(model.objects(), [(flushed_object(1), 1, 110)]);
     assert!(model.dead().is_empty());
@@ -69,7 +69,7 @@ fn an_object_lives_as_long_as_one_segment_names_it() {
         model.refused(forget(&[1])),
         Refused::ObjectLive(flushed_object(1))
     );
-    model.rest(2, 5, 10);
+    model.deactivate(2, 5, 10);
     model.ok(drop_some(2, 0));
     assert_eq!(model.objects(), [(flushed_object(1), 0, 0)]);
     let dead = model.view().dead_objects(None, 0).unwrap();
@@ -91,7 +91,7 @@ fn an_object_lives_as_long_as_one_segment_names_it() {
 #[test]
 fn dead_objects_are_forgotten_and_live_ones_are_not() {
     let mut model = with_segments(&[5, 5]);
-    model.rest(1, 5, 10);
+    model.deactivate(1, 5, 10);
     model.ok(drop_some(1, 0));
     assert_eq!(
         model.refused(forget(&[1, 2])),
@@ -210,7 +210,7 @@ fn expiry_goes_in_bounded_steps() {
 #[test]
 fn expiry_keeps_a_trim_point_that_is_further_on() {
     let mut model = aged();
-    model.rest(1, 12, 10);
+    model.deactivate(1, 12, 10);
     assert_eq!(model.ok(expire_segments(1000, 12_000)), dropped(1, true));
     assert_eq!(model.by_id(1).trim, 12);
     assert_eq!(trimmed(&model), [StreamId(1)]);
@@ -251,21 +251,21 @@ fn a_stream_knows_since_when_it_is_empty() {
     };
     assert_eq!(since(&model), Some(200));
     model.ok(activate.clone());
-    model.rest(1, 0, 300);
+    model.deactivate(1, 0, 300);
     assert_eq!(since(&model), Some(200), "it has held nothing meanwhile");
     model.ok(activate.clone());
     model.ok(model.flush_of(&[(1, 5)]));
     assert_eq!(since(&model), None);
-    model.rest(1, 4, 400);
+    model.deactivate(1, 4, 400);
     assert_eq!(since(&model), None);
     model.ok(activate.clone());
-    model.rest(1, 5, 500);
+    model.deactivate(1, 5, 500);
     assert_eq!(since(&model), Some(500));
     model.ok(drop_some(1, 0));
     assert_eq!(since(&model), Some(500));
     model.ok(activate.clone());
     model.ok(model.flush_of(&[(1, 5)]));
-    model.rest(1, 10, 0);
+    model.deactivate(1, 10, 0);
     assert_eq!(since(&model), None, "an entry without a time says nothing");
     model.ok(drop_some(1, 0));
     assert_eq!(since(&model), Some(7000));
@@ -274,7 +274,7 @@ fn a_stream_knows_since_when_it_is_empty() {
     model.ok(expire_segments(3000, 13_000));
     assert_eq!(since(&model), None, "its owner may have sequenced more");
     model.ok(model.flush_of(&[(1, 5)]));
-    model.rest(1, 0, 14_000);
+    model.deactivate(1, 0, 14_000);
     model.ok(expire_segments(5000, 15_000));
     assert_eq!(since(&model), Some(15_000));
 }
@@ -294,7 +294,7 @@ fn an_empty_stream_is_deleted_after_its_time_and_no_other_is() {
         },
     );
     assert_eq!(model.refused(delete(u64::MAX)), Refused::NotEmpty, "active");
-    model.rest(1, 4, 1000);
+    model.deactivate(1, 4, 1000);
     assert_eq!(
         model.refused(delete(u64::MAX)),
         Refused::NotEmpty,
@@ -304,7 +304,7 @@ fn an_empty_stream_is_deleted_after_its_time_and_no_other_is() {
         stream: StreamId(1),
         channel: CHANNEL,
     });
-    model.rest(1, 5, 1000);
+    model.deactivate(1, 5, 1000);
     assert_eq!(
         model.refused(delete(u64::MAX)),
         Refused::NotEmpty,

@@ -22,7 +22,7 @@ fn counts(value: u64) -> Counts {
 fn report(number: u64, minute: u32) -> RecordUsage {
     RecordUsage {
         node: NodeId(1),
-        life: Incarnation(1),
+        incarnation: Incarnation(1),
         number,
         minute,
         counted: vec![(None, counts(1)), (Some(basin_name()), counts(10))],

@@ -134,7 +134,7 @@ fn claim(bytes: &Bytes) -> Inspection {
             let mut seen = Inspection::new("claim", bytes, None);
             seen.say("key", claim.key());
             seen.say("node", claim.node.0);
-            seen.say("life", claim.life.to_string());
+            seen.say("life", claim.incarnation.to_string());
             seen
         }
         Err(error) => Inspection::new("claim", bytes, Some(error.to_string())),

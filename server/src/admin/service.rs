@@ -69,7 +69,7 @@ pub struct AdminService {
     pub node: AdminSlot,
 }
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 impl AdminService {
     fn meta(&self) -> Result<Meta, Status> {
@@ -198,11 +198,14 @@ impl AdminService {
 
 #[async_trait]
 impl admin_server::Admin for AdminService {
-    async fn describe(&self, _: Request<pb::DescribeRequest>) -> Answer<pb::DescribeResponse> {
+    async fn describe(&self, _: Request<pb::DescribeRequest>) -> RpcResult<pb::DescribeResponse> {
         Ok(Response::new(self.describe_now().await?))
     }
 
-    async fn list_channels(&self, _: Request<pb::ListChannelsRequest>) -> Answer<pb::ListChannelsResponse> {
+    async fn list_channels(
+        &self,
+        _: Request<pb::ListChannelsRequest>,
+    ) -> RpcResult<pb::ListChannelsResponse> {
         let meta = self.meta()?;
         let parts = self.node.parts.load_full();
         let loads = parts.and_then(|parts| parts.control.observed_loads());
@@ -225,7 +228,7 @@ impl admin_server::Admin for AdminService {
     async fn list_streams(
         &self,
         request: Request<pb::ListStreamsRequest>,
-    ) -> Answer<pb::ListStreamsResponse> {
+    ) -> RpcResult<pb::ListStreamsResponse> {
         let meta = self.meta()?;
         let request = request.into_inner();
         let basin = BasinName::new(request.basin.clone())
@@ -237,7 +240,10 @@ impl admin_server::Admin for AdminService {
         Ok(Response::new(listed))
     }
 
-    async fn move_stream(&self, request: Request<pb::MoveStreamRequest>) -> Answer<pb::MoveStreamResponse> {
+    async fn move_stream(
+        &self,
+        request: Request<pb::MoveStreamRequest>,
+    ) -> RpcResult<pb::MoveStreamResponse> {
         let (meta, node) = (self.meta()?, self.node()?);
         let request = request.into_inner();
         let to = ChannelId(request.channel);
@@ -266,7 +272,7 @@ impl admin_server::Admin for AdminService {
         }))
     }
 
-    async fn list_moves(&self, _: Request<pb::ListMovesRequest>) -> Answer<pb::ListMovesResponse> {
+    async fn list_moves(&self, _: Request<pb::ListMovesRequest>) -> RpcResult<pb::ListMovesResponse> {
         let (meta, node) = (self.meta()?, self.node()?);
         let entries = node.moves.entries();
         let named = blocking(move || {
@@ -278,7 +284,7 @@ impl admin_server::Admin for AdminService {
         Ok(Response::new(pb::ListMovesResponse { moves: named.await? }))
     }
 
-    async fn add(&self, request: Request<pb::AddRequest>) -> Answer<pb::AddResponse> {
+    async fn add(&self, request: Request<pb::AddRequest>) -> RpcResult<pb::AddResponse> {
         let pb::AddRequest { node, address } = request.into_inner();
         let added = self.meta()?.add_learner(NodeId(node), &address).await;
         added.map_err(status)?;
@@ -286,7 +292,7 @@ impl admin_server::Admin for AdminService {
         Ok(Response::new(pb::AddResponse {}))
     }
 
-    async fn promote(&self, request: Request<pb::PromoteRequest>) -> Answer<pb::PromoteResponse> {
+    async fn promote(&self, request: Request<pb::PromoteRequest>) -> RpcResult<pb::PromoteResponse> {
         let pb::PromoteRequest { node } = request.into_inner();
         let meta = self.meta()?;
         let record = meta
@@ -302,7 +308,7 @@ impl admin_server::Admin for AdminService {
         Ok(Response::new(pb::PromoteResponse {}))
     }
 
-    async fn remove(&self, request: Request<pb::RemoveRequest>) -> Answer<pb::RemoveResponse> {
+    async fn remove(&self, request: Request<pb::RemoveRequest>) -> RpcResult<pb::RemoveResponse> {
         let pb::RemoveRequest { node } = request.into_inner();
         let (meta, own) = (self.meta()?, self.own()?);
         if meta.metrics().role == Role::Leader {
@@ -327,7 +333,7 @@ impl admin_server::Admin for AdminService {
     async fn transfer_leader(
         &self,
         request: Request<pb::TransferLeaderRequest>,
-    ) -> Answer<pb::TransferLeaderResponse> {
+    ) -> RpcResult<pb::TransferLeaderResponse> {
         let meta = self.meta()?;
         let to = match request.into_inner().to {
             Some(to) => NodeId(to),
@@ -338,7 +344,7 @@ impl admin_server::Admin for AdminService {
         Ok(Response::new(pb::TransferLeaderResponse { leader: to.0 }))
     }
 
-    async fn set_aside(&self, request: Request<pb::SetAsideRequest>) -> Answer<pb::SetAsideResponse> {
+    async fn set_aside(&self, request: Request<pb::SetAsideRequest>) -> RpcResult<pb::SetAsideResponse> {
         let pb::SetAsideRequest { node, aside } = request.into_inner();
         let own = self.own()?;
         if node != own.0 {
@@ -351,7 +357,10 @@ impl admin_server::Admin for AdminService {
         Ok(Response::new(pb::SetAsideResponse {}))
     }
 
-    async fn compare_state(&self, _: Request<pb::CompareStateRequest>) -> Answer<pb::CompareStateResponse> {
+    async fn compare_state(
+        &self,
+        _: Request<pb::CompareStateRequest>,
+    ) -> RpcResult<pb::CompareStateResponse> {
         let meta = self.meta()?;
         let computed = meta.compare_state().await.map_err(status)?;
         Ok(Response::new(pb::CompareStateResponse {
@@ -364,19 +373,19 @@ impl admin_server::Admin for AdminService {
 
     type VerifyStream = VerifyEvents;
 
-    async fn verify(&self, request: Request<pb::VerifyRequest>) -> Answer<VerifyEvents> {
+    async fn verify(&self, request: Request<pb::VerifyRequest>) -> RpcResult<VerifyEvents> {
         let pb::VerifyRequest { repair } = request.into_inner();
         Ok(Response::new(self.node()?.storage.verify(repair)?))
     }
 
     type SweepStream = SweepEvents;
 
-    async fn sweep(&self, request: Request<pb::SweepRequest>) -> Answer<SweepEvents> {
+    async fn sweep(&self, request: Request<pb::SweepRequest>) -> RpcResult<SweepEvents> {
         let pb::SweepRequest { dry_run } = request.into_inner();
         Ok(Response::new(self.node()?.storage.sweep(dry_run)?))
     }
 
-    async fn list_zones(&self, request: Request<pb::ListZonesRequest>) -> Answer<pb::ListZonesResponse> {
+    async fn list_zones(&self, request: Request<pb::ListZonesRequest>) -> RpcResult<pb::ListZonesResponse> {
         let pb::ListZonesRequest { count_segments_of } = request.into_inner();
         let (meta, node) = (self.meta()?, self.node()?);
         let state = meta.state();
@@ -396,7 +405,7 @@ impl admin_server::Admin for AdminService {
     async fn replace_zone(
         &self,
         request: Request<pb::ReplaceZoneRequest>,
-    ) -> Answer<pb::ReplaceZoneResponse> {
+    ) -> RpcResult<pb::ReplaceZoneResponse> {
         let pb::ReplaceZoneRequest { zone } = request.into_inner();
         let node = self.node()?;
         let express = node
@@ -414,7 +423,7 @@ impl admin_server::Admin for AdminService {
     async fn describe_upgrade(
         &self,
         _: Request<pb::DescribeUpgradeRequest>,
-    ) -> Answer<pb::DescribeUpgradeResponse> {
+    ) -> RpcResult<pb::DescribeUpgradeResponse> {
         let upgrade = self.meta()?.upgrade().await.map_err(status)?;
         Ok(Response::new(view::upgrade(&upgrade)))
     }
@@ -422,7 +431,7 @@ impl admin_server::Admin for AdminService {
     async fn finalize_upgrade(
         &self,
         _: Request<pb::FinalizeUpgradeRequest>,
-    ) -> Answer<pb::FinalizeUpgradeResponse> {
+    ) -> RpcResult<pb::FinalizeUpgradeResponse> {
         let version = self.meta()?.finalize().await.map_err(status)?;
         tracing::info!(%version, "an operator has finalised the upgrade");
         Ok(Response::new(pb::FinalizeUpgradeResponse { version: version.0 }))

@@ -17,7 +17,7 @@ use millrace_raft::query::AccessTokenRecord;
 
 use super::Secret;
 use crate::env::Env;
-use crate::patience::patiently;
+use crate::patience::retry;
 use crate::text_file;
 
 const ID: &str = "root";
@@ -48,7 +48,7 @@ pub fn read(path: &Path) -> Result<Secret, RootTokenError> {
 /// Has the secret in the operator's file be that of the root token.
 pub async fn take(meta: &Meta, path: &Path) -> Result<(), RootTokenError> {
     let secret = read(path)?;
-    match patiently(|| install(meta, &secret, false)).await? {
+    match retry(|| install(meta, &secret, false)).await? {
         true => tracing::info!(file = %path.display(), "the root token is the one in this file"),
         false => tracing::warn!(
             file = %path.display(),
@@ -60,7 +60,7 @@ pub async fn take(meta: &Meta, path: &Path) -> Result<(), RootTokenError> {
 
 /// Makes the first token of a cell that never had one, and writes it to `path`.
 pub async fn make(meta: &Meta, env: &Env, path: &Path) -> Result<(), RootTokenError> {
-    patiently(|| meta.linearize()).await?;
+    retry(|| meta.linearize()).await?;
     let has_had_one = meta.state().at_once(|state| state.has_had_root_token());
     if has_had_one.map_err(MetaError::from)? {
         return Ok(());
@@ -74,7 +74,7 @@ pub async fn make(meta: &Meta, env: &Env, path: &Path) -> Result<(), RootTokenEr
             secret
         }
     };
-    if patiently(|| install(meta, &secret, true)).await? {
+    if retry(|| install(meta, &secret, true)).await? {
         tracing::info!(file = %path.display(), "the first access token is in this file");
         return Ok(());
     }

@@ -33,7 +33,7 @@ const TURNS_AT_ONCE_MAX: usize = 32;
 /// Gives out permits for the node's appends. Clones share its room.
 #[derive(Clone)]
 pub struct Admission {
-    room: Arc<Room>,
+    room: Arc<Budget>,
     /// How long an append waits for a permit, and then for storage.
     pub timeout: Duration,
 }
@@ -46,15 +46,15 @@ pub struct Holder {
     pub basin: Option<BasinId>,
 }
 
-/// The room of one node.
-pub struct Room {
+/// The bytes that one node admits, and who has them.
+pub struct Budget {
     bytes: usize,
     shares: Mutex<Shares>,
 }
 
 /// Room that an append takes up until this is dropped.
 pub struct Permit {
-    room: Arc<Room>,
+    room: Arc<Budget>,
     holder: Holder,
     bytes: usize,
 }
@@ -93,14 +93,14 @@ impl Admission {
             turns: VecDeque::new(),
             next: 0,
         };
-        let room = Arc::new(Room {
+        let room = Arc::new(Budget {
             bytes,
             shares: Mutex::new(shares),
         });
         Self { room, timeout }
     }
 
-    pub fn room(&self) -> &Arc<Room> {
+    pub fn room(&self) -> &Arc<Budget> {
         &self.room
     }
 
@@ -140,7 +140,7 @@ impl Admission {
 
 /// Gives up the place when whoever waits is gone.
 struct PlaceInQueue<'a> {
-    room: &'a Arc<Room>,
+    room: &'a Arc<Budget>,
     stream: StreamId,
     number: u64,
 }
@@ -151,7 +151,7 @@ impl Drop for PlaceInQueue<'_> {
     }
 }
 
-impl Room {
+impl Budget {
     /// All of it.
     pub fn bytes(&self) -> usize {
         self.bytes

@@ -84,7 +84,7 @@ impl ChannelHandle {
     ///
     /// The caller keeps the batch until then. Many callers may wait, and a future that is given a batch has room for it
     /// several times.
-    pub async fn place(&self) -> Place<'_> {
+    pub async fn place(&self) -> QueuePermit<'_> {
         self.place_in(Kind::Appends).await
     }
 
@@ -167,13 +167,13 @@ impl ChannelHandle {
         self.place_in(Kind::Others).await.take(request);
     }
 
-    async fn place_in(&self, kind: Kind) -> Place<'_> {
+    async fn place_in(&self, kind: Kind) -> QueuePermit<'_> {
         let queue = match (&self.way, kind) {
             (Way::Here(requests), _) => requests.reserve().await.map(Queue::Here),
             (Way::There { appends, .. }, Kind::Appends) => appends.reserve().await.map(Queue::There),
             (Way::There { others, .. }, Kind::Others) => others.reserve().await.map(Queue::There),
         };
-        Place {
+        QueuePermit {
             handle: self,
             queue: queue.ok(),
         }
@@ -198,7 +198,7 @@ enum Kind {
 }
 
 /// A place in the queue of a channel, behind everything that was sent before it was taken.
-pub struct Place<'a> {
+pub struct QueuePermit<'a> {
     handle: &'a ChannelHandle,
     /// `None` if the channel has stopped.
     queue: Option<Queue<'a>>,
@@ -209,7 +209,7 @@ enum Queue<'a> {
     There(mpsc::Permit<'a, Outgoing>),
 }
 
-impl Place<'_> {
+impl QueuePermit<'_> {
     /// Hands the batch over, as a part of a trace if there is one.
     pub fn append(
         self,

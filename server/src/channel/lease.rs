@@ -220,7 +220,7 @@ mod tests {
     #[test]
     fn a_sleep_without_a_grant_is_noticed() {
         let (clocks, lease) = lease();
-        assert!(lease.heard_within(TTL), "its life has just begun");
+        assert!(lease.heard_within(TTL), "its registration has just begun");
         clocks.advance(3001);
         assert!(!lease.heard_within(TTL));
         lease.grant(lease.ask(), TTL);

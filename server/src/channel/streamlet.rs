@@ -201,7 +201,7 @@ impl Streamlet {
 
     /// Whether the stream can be deactivated: everything is in segments, and only the metadata are needed to open it
     /// again.
-    pub fn may_rest(&mut self, now: Instant, grace: TrimGrace) -> bool {
+    pub fn may_deactivate(&mut self, now: Instant, grace: TrimGrace) -> bool {
         let flushed = self.flushed == self.durable || planted(Bug::RestUnflushed);
         self.is_durable() && flushed && !self.closing && self.trims.settle(now, grace)
     }

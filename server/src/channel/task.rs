@@ -595,7 +595,7 @@ impl ChannelTask {
             if self.waiting.appends.holds(stream) || self.moving.is_of(stream) {
                 continue;
             }
-            let Some(standing) = self.state.rest(stream, idle_since, now) else {
+            let Some(standing) = self.state.deactivate(stream, idle_since, now) else {
                 continue;
             };
             let command = deactivation(stream, standing, self.id, self.epoch, self.flushing.now_ms());

@@ -1,4 +1,4 @@
-//! The node's heartbeat: asks the leader for the right to answer, hears which channels to own, and begins another life
+//! The node's heartbeat: asks the leader for the right to answer, hears which channels to own, and registers again
 //! when this one is over.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +33,7 @@ const AVERAGED_OVER: Duration = Duration::from_secs(4);
 const CONDITIONS_MAX: usize = 16;
 const WHY_BYTES_MAX: usize = 400;
 
-/// One life of the node.
+/// One registration of the node.
 pub struct HeartbeatTask {
     pub registration: Registration,
     pub env: Env,
@@ -48,12 +48,12 @@ pub struct HeartbeatTask {
     pub limits: Limits,
 }
 
-/// The group has expired this life, or another process lives it.
+/// The group has expired this registration, or another process has it.
 #[derive(Debug)]
 pub struct Over;
 
 impl HeartbeatTask {
-    /// Beats until `stop`, or until this life is over. A node that the cluster has left behind cannot see which channels
+    /// Beats until `stop`, or until this registration is over. A node that the cluster has left behind cannot see which channels
     /// are its own. It falls silent, so that the leader frees all of them.
     pub async fn run(self, stop: CancellationToken) -> Result<(), Over> {
         let every = self.control.heartbeat_interval();

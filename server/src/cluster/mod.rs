@@ -1,4 +1,4 @@
-//! A node as one of several: its way to the others, and its lives as an owner of channels.
+//! A node as one of several: its way to the others, and its registrations as an owner of channels.
 //!
 //! Consensus and what members say about it run on threads of their own, with a port of their own. Requests for
 //! channels go to another port, on the threads that serve clients.

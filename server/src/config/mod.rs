@@ -356,7 +356,7 @@ pub struct Settings {
     #[serde(default, with = "humantime_serde::option")]
     pub sweep_interval: Option<Duration>,
 
-    /// A stream that was not used for this long rests, if nothing of it is in the WAL [default: 60s]
+    /// A stream that was not used for this long is deactivated, if nothing of it is in the WAL [default: 60s]
     #[arg(long, value_name = "DURATION", env = "MILLRACE_IDLE_TIMEOUT", value_parser = humantime::parse_duration)]
     #[serde(default, with = "humantime_serde::option")]
     pub idle_timeout: Option<Duration>,

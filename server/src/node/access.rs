@@ -17,7 +17,7 @@ use crate::config::{AuthConfig, NodeConfig};
 use crate::data_dir::DataDir;
 use crate::frontend::http::HttpOptions;
 use crate::frontend::listener::Server;
-use crate::patience::patiently;
+use crate::patience::retry;
 
 /// From this version of the cluster on all nodes look at tokens.
 const TOKENS_SINCE: Version = Version(2);
@@ -106,7 +106,7 @@ async fn settle_version(config: &NodeConfig, basis: &Basis) -> Result<(), Access
             return Ok(());
         }
         // It may have been raised a moment ago.
-        patiently(|| basis.meta.linearize()).await?;
+        retry(|| basis.meta.linearize()).await?;
         let version = basis.meta.version()?;
         if version >= TOKENS_SINCE {
             return Ok(());

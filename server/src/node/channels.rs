@@ -324,7 +324,7 @@ async fn create_channels(
     Ok(ids)
 }
 
-/// Begins a life of this node. That the metadata directory is open here proves that the former process has ended.
+/// Begins a registration of this node. That the metadata directory is open here proves that the former process has ended.
 async fn register(meta: &Meta, env: &Env) -> Result<Incarnation, MetaError> {
     let incarnation = Incarnation(env.random_u128());
     meta.propose(RegisterNode {

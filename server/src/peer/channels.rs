@@ -37,7 +37,7 @@ struct Shared {
     peers: Option<Peers>,
     /// Metered bytes a second of every channel.
     loads: ArcSwap<BTreeMap<ChannelId, u64>>,
-    /// The right of this life of the node to answer for its channels.
+    /// The right of this registration of the node to answer for its channels.
     lease: ArcSwap<Lease>,
     /// Tells when this node begins to serve a channel.
     changed: watch::Sender<()>,
@@ -74,7 +74,7 @@ impl Channels {
         }
     }
 
-    /// Another life of this node begins, with a lease of its own.
+    /// Another registration of this node begins, with a lease of its own.
     pub fn set_lease(&self, lease: Lease) {
         self.shared.lease.store(Arc::new(lease));
     }

@@ -127,7 +127,7 @@ async fn unknown() -> Refused {
 }
 
 /// An answer on its way, with the number of its request.
-type Answer = Pin<Box<dyn Future<Output = pb::LinkReply> + Send>>;
+type ReplyFuture = Pin<Box<dyn Future<Output = pb::LinkReply> + Send>>;
 
 /// One link from another node.
 struct Link {
@@ -144,7 +144,7 @@ impl Link {
         mut requests: Messages<Body, pb::LinkRequest>,
         output: Output,
     ) -> Result<(), Broken> {
-        let mut answering = FuturesUnordered::<Answer>::new();
+        let mut answering = FuturesUnordered::<ReplyFuture>::new();
         let mut open = true;
         while open || !answering.is_empty() {
             tokio::select! {

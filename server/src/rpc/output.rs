@@ -43,9 +43,9 @@ pub trait Source: Send {
 }
 
 /// Room for one chunk.
-pub struct Room<'a>(queue::Room<'a, Item>);
+pub struct SendPermit<'a>(queue::SendPermit<'a, Item>);
 
-impl Room<'_> {
+impl SendPermit<'_> {
     pub fn send(self, chunk: Bytes) {
         self.0.send(Item::Chunk(chunk));
     }
@@ -53,8 +53,8 @@ impl Room<'_> {
 
 impl Output {
     /// Waits until the connection has room for a chunk.
-    pub async fn room(&self) -> Result<Room<'_>, Broken> {
-        self.0.room().await.map(Room).map_err(|_| Broken)
+    pub async fn room(&self) -> Result<SendPermit<'_>, Broken> {
+        self.0.room().await.map(SendPermit).map_err(|_| Broken)
     }
 
     /// Sends a chunk once the connection has room. Empty chunks are skipped.

@@ -47,14 +47,14 @@ pub fn queue<T>(items_max: usize) -> (Sender<T>, Receiver<T>) {
 }
 
 /// Room for one item. Nobody else takes it, because there is one sender, and it asks for more only after using this.
-pub struct Room<'a, T>(&'a Sender<T>);
+pub struct SendPermit<'a, T>(&'a Sender<T>);
 
 impl<T> Sender<T> {
     /// Waits for room. Cancel safe.
     ///
     /// A caller that waits often should not have the item yet: a future that is given an item has room for it several
     /// times, and very many sessions wait.
-    pub async fn room(&self) -> Result<Room<'_, T>, Closed> {
+    pub async fn room(&self) -> Result<SendPermit<'_, T>, Closed> {
         // Lets other tasks have their turn when the two halves of this one always find something to do.
         consume_budget().await;
         poll_fn(|cx| {
@@ -69,11 +69,11 @@ impl<T> Sender<T> {
             }
         })
         .await?;
-        Ok(Room(self))
+        Ok(SendPermit(self))
     }
 }
 
-impl<T> Room<'_, T> {
+impl<T> SendPermit<'_, T> {
     /// Sends an item, even if the receiver has gone away since.
     pub fn send(self, item: T) {
         let mut queue = locked(&self.0.0);

@@ -49,7 +49,7 @@ pub enum Area {
 
 /// The place of an object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct ObjectPath {
     pub area: Area,
     pub key: String,
 }
@@ -153,7 +153,7 @@ impl Area {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for ObjectPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.area {
             Area::Segments { zone } | Area::Wal { zone } if zone > 0 => {

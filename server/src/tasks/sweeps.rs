@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::share::Share;
 use crate::channel::claims::Claims;
-use crate::tasks::cell::{Cell, Place};
+use crate::tasks::cell::{Cell, ObjectPath};
 use crate::tasks::sweep::{Remark, Scope, Sweep, SweepError, remove};
 
 /// Orphans that are remembered until the next sweep. Others are found again later.
@@ -52,7 +52,7 @@ impl Sweeps {
     }
 
     /// Deletes the suspects that are still orphans. Returns the others that it found.
-    async fn sweep(&self, suspects: &BTreeSet<Place>) -> Result<BTreeSet<Place>, SweepError> {
+    async fn sweep(&self, suspects: &BTreeSet<ObjectPath>) -> Result<BTreeSet<ObjectPath>, SweepError> {
         let share = Share::of_node(self.node, &self.cell.meta.state())
             .map_err(millrace_raft::error::MetaError::from)?;
         let Some(share) = share else {
@@ -101,7 +101,7 @@ impl Sweeps {
         Ok(found)
     }
 
-    async fn remove(&self, places: Vec<Place>) -> u64 {
+    async fn remove(&self, places: Vec<ObjectPath>) -> u64 {
         if places.is_empty() {
             return 0;
         }

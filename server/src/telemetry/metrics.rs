@@ -18,7 +18,7 @@ use prometheus_client::registry::Registry;
 
 use super::busy::Busy;
 use super::{exposition, wal, zones};
-use crate::channel::admission::Room;
+use crate::channel::admission::Budget;
 use crate::channel::chunk_reader::{ChunkCacheStats, ChunkReader};
 use crate::channel::stats::ChannelStats;
 use crate::channel::wals::Wals;
@@ -40,7 +40,7 @@ pub struct Sources {
     pub chunks: Arc<ChunkReader>,
     pub meta: Meta,
     pub lifecycle: Lifecycle,
-    pub append_room: Arc<Room>,
+    pub append_room: Arc<Budget>,
     pub tracer: Tracer,
 }
 

@@ -34,7 +34,7 @@ const LAST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The reports of one start of a node.
 pub struct Reports {
     node: NodeId,
-    life: Incarnation,
+    incarnation: Incarnation,
     meta: Meta,
     clock: CellClock,
     usage: Usage,
@@ -53,7 +53,7 @@ impl Reports {
     pub fn new(node: NodeId, env: &Env, meta: Meta, clock: CellClock, usage: Usage) -> Self {
         Self {
             node,
-            life: Incarnation(env.random_u128()),
+            incarnation: Incarnation(env.random_u128()),
             meta,
             clock,
             usage,
@@ -140,7 +140,7 @@ impl Reports {
         waiting.last += 1;
         waiting.reports.push_back(RecordUsage {
             node: self.node,
-            life: self.life,
+            incarnation: self.incarnation,
             number: waiting.last,
             minute,
             counted,

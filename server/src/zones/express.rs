@@ -352,7 +352,7 @@ impl Shared {
         }
         match Wal::new(zones, EXPRESS_QUORUM, self.options.clone()) {
             Ok(wal) => {
-                tracing::info!(?gens, "Express is written to these lives of its zones");
+                tracing::info!(?gens, "Express is written to these generations of its zones");
                 self.wals.set_express(wal);
             }
             Err(error) => tracing::error!(%error, "the registered Express zones make no WAL"),

@@ -112,7 +112,7 @@ impl Looking<'_> {
                 "it is the store of zone {zone}: the order of --express must be the same on every node, and each store \
                  be named once"
             ),
-            None => format!("its marker names another life of it, {found}"),
+            None => format!("its marker names another generation of it, {found}"),
         }
     }
 

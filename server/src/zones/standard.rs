@@ -133,7 +133,7 @@ pub async fn open(url: &str, in_cluster: bool, meta: &Meta, env: &Env) -> Result
             });
         }
         (Some(known), Some(found)) if known.gen_id == found.zone_gen => known.gen_id,
-        (Some(_), Some(_)) => return Err(replaced(url, "its marker names another life of it")),
+        (Some(_), Some(_)) => return Err(replaced(url, "its marker names another generation of it")),
         (Some(_), None) => return Err(replaced(url, "it has no marker")),
         (None, Some(found)) => register(url, meta, found.zone_gen).await?,
         (None, None) => {
@@ -209,7 +209,7 @@ pub async fn attach(url: &str, meta: &Meta, env: &Env) -> Result<Zone, StoreErro
             store,
             zone_gen: found.zone_gen,
         }),
-        _ => Err(replaced(url, "its marker names another life of it")),
+        _ => Err(replaced(url, "its marker names another generation of it")),
     }
 }
 

@@ -44,7 +44,7 @@ pub struct Running {
 /// Three nodes on one store.
 pub struct Cell {
     _dir: tempfile::TempDir,
-    places: Vec<Place>,
+    places: Vec<NodeSetup>,
     pub wire: Wire,
     /// Every node's way to zone 2 of [`express`].
     pub second_zone: Faults,
@@ -54,7 +54,7 @@ pub struct Cell {
 }
 
 /// What stays of a node when it stops.
-pub struct Place {
+pub struct NodeSetup {
     path: PathBuf,
     /// Of the metadata group; in order of the nodes.
     cluster_addrs: Vec<SocketAddr>,
@@ -115,7 +115,7 @@ impl Cell {
             let (cluster_addrs, forward_addr) = (addrs[..3].to_vec(), addrs[3 + node]);
             wire.knows(cluster_addrs[node], node);
             wire.knows(forward_addr, node);
-            Place {
+            NodeSetup {
                 path: dir.path().to_owned(),
                 cluster_addrs,
                 forward_addr,
@@ -128,7 +128,7 @@ impl Cell {
             }
         };
         let places: Vec<_> = (0..3).map(place).collect();
-        let started = futures::future::join_all(places.iter().map(Place::start)).await;
+        let started = futures::future::join_all(places.iter().map(NodeSetup::start)).await;
         let cell = Self {
             _dir: dir,
             places,
@@ -294,7 +294,7 @@ impl Cell {
     }
 }
 
-impl Place {
+impl NodeSetup {
     fn store_url(&self) -> String {
         format!("file://{}", self.path.join("store").display())
     }

@@ -6,7 +6,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;
 
 use super::metrics::count;
-use super::read::{Answer, Depth, NoAnswer, ReadError};
+use super::read::{Depth, NoAnswer, ReadError, SlotContent};
 use super::repair::Repaired;
 use super::{Wal, WalInner, ZoneState};
 use crate::format::ChunkId;
@@ -56,9 +56,9 @@ impl Wal {
     pub async fn replace_bad_copy(&self, id: ChunkId, zone: usize) -> Result<Repaired, ReadError> {
         let target = &self.inner.zones[zone];
         match self.inner.look(target, id, Depth::Whole).await {
-            Ok(Answer::Chunk(_)) => return Ok(Repaired::Present),
-            Ok(Answer::Seal) => return Ok(Repaired::Conflict),
-            Ok(Answer::Absent) => return self.repair(id, zone).await,
+            Ok(SlotContent::Chunk(_)) => return Ok(Repaired::Present),
+            Ok(SlotContent::Seal) => return Ok(Repaired::Conflict),
+            Ok(SlotContent::Absent) => return self.repair(id, zone).await,
             Err(NoAnswer::Bad(error)) if error.is_from_later_release() => return Ok(Repaired::Conflict),
             // Stores that check what they read answer `Corrupt`.
             Err(NoAnswer::Bad(_) | NoAnswer::Store(StoreError::Corrupt(_))) => {}

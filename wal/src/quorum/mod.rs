@@ -36,7 +36,7 @@ pub use epochs::EpochGens;
 pub use metrics::{LatencyHistogram, LatencySnapshot, WalMetrics, ZoneMetrics};
 pub use options::WalOptions;
 pub use read::ReadError;
-pub(crate) use read::{Answer, Depth, FoundChunk};
+pub(crate) use read::{Depth, FoundChunk, SlotContent};
 pub use repair::{Repaired, Unlisted};
 pub(crate) use seal::{EpochZones, SlotSeal};
 pub use seal::{SealError, SealOutcome, TooFewZones};

@@ -46,7 +46,7 @@ pub(crate) enum Depth {
 
 /// What a zone has at a slot.
 #[derive(Debug)]
-pub(crate) enum Answer {
+pub(crate) enum SlotContent {
     Chunk(FoundChunk),
     Seal,
     Absent,
@@ -75,8 +75,8 @@ impl Wal {
         self.inner
             .first_good(id, |zone| async move {
                 Ok(match self.inner.look(zone, id, Depth::Footer).await? {
-                    Answer::Chunk(found) => Some(found.index),
-                    Answer::Seal | Answer::Absent => None,
+                    SlotContent::Chunk(found) => Some(found.index),
+                    SlotContent::Seal | SlotContent::Absent => None,
                 })
             })
             .await
@@ -87,8 +87,8 @@ impl Wal {
         self.inner
             .first_good(id, |zone| async move {
                 Ok(match self.inner.look(zone, id, Depth::Whole).await? {
-                    Answer::Chunk(found) => found.whole,
-                    Answer::Seal | Answer::Absent => None,
+                    SlotContent::Chunk(found) => found.whole,
+                    SlotContent::Seal | SlotContent::Absent => None,
                 })
             })
             .await
@@ -216,7 +216,12 @@ impl WalInner {
     }
 
     /// What one zone has at a slot.
-    pub(crate) async fn look(&self, zone: &ZoneState, id: ChunkId, depth: Depth) -> Result<Answer, NoAnswer> {
+    pub(crate) async fn look(
+        &self,
+        zone: &ZoneState,
+        id: ChunkId,
+        depth: Depth,
+    ) -> Result<SlotContent, NoAnswer> {
         let answer = match depth {
             Depth::Footer => self.look_at_footer(zone, id).await,
             Depth::Whole => self.look_at_whole(zone, id).await,
@@ -227,10 +232,10 @@ impl WalInner {
         answer
     }
 
-    async fn look_at_whole(&self, zone: &ZoneState, id: ChunkId) -> Result<Answer, NoAnswer> {
+    async fn look_at_whole(&self, zone: &ZoneState, id: ChunkId) -> Result<SlotContent, NoAnswer> {
         let key = id.key();
         let Some(bytes) = self.read(zone, &key, ReadRange::Full, 64 << 20).await? else {
-            return Ok(Answer::Absent);
+            return Ok(SlotContent::Absent);
         };
         let chunk = decode_chunk(bytes)?;
         let index = Arc::clone(&chunk.index);
@@ -243,7 +248,7 @@ impl WalInner {
         )
     }
 
-    async fn look_at_footer(&self, zone: &ZoneState, id: ChunkId) -> Result<Answer, NoAnswer> {
+    async fn look_at_footer(&self, zone: &ZoneState, id: ChunkId) -> Result<SlotContent, NoAnswer> {
         let key = id.key();
         let mut suffix_len = self.options.footer_suffix;
         // The second answer names the same length as the first, or the object is bad.
@@ -252,7 +257,7 @@ impl WalInner {
                 .read(zone, &key, ReadRange::Suffix(suffix_len), suffix_len)
                 .await?
             else {
-                return Ok(Answer::Absent);
+                return Ok(SlotContent::Absent);
             };
             match Footer::decode(&suffix)? {
                 FooterSuffix::Whole(footer) => {
@@ -322,13 +327,13 @@ impl WalInner {
 }
 
 /// Tells chunks from seals. An object under another's key breaks the rules, and counts as a bad copy.
-fn classify(id: ChunkId, found: FoundChunk) -> Result<Answer, NoAnswer> {
+fn classify(id: ChunkId, found: FoundChunk) -> Result<SlotContent, NoAnswer> {
     if found.index.meta.id != id {
         return Err(FormatError::Mismatch { what: "key" }.into());
     }
     if found.index.meta.kind.is_seal() {
-        Ok(Answer::Seal)
+        Ok(SlotContent::Seal)
     } else {
-        Ok(Answer::Chunk(found))
+        Ok(SlotContent::Chunk(found))
     }
 }

@@ -3,7 +3,7 @@
 use millrace_api::id::ChunkSeq;
 use tokio::time::timeout;
 
-use super::read::{Answer, Depth, NoAnswer, ReadError};
+use super::read::{Depth, NoAnswer, ReadError, SlotContent};
 use super::{Wal, WalOptions, ZoneState};
 use crate::format::{CHUNK_HEADER_LEN, ChunkHeader, ChunkId, decode_chunk, decode_header};
 use crate::zone::{CreateOutcome, Payload, ReadRange, StoreError};
@@ -130,7 +130,7 @@ impl Wal {
 
     async fn whole(&self, zone: &ZoneState, id: ChunkId) -> Result<Option<(Payload, ChunkHeader)>, NoAnswer> {
         // Bad copies are counted and logged there.
-        let Answer::Chunk(_) = self.inner.look(zone, id, Depth::Footer).await? else {
+        let SlotContent::Chunk(_) = self.inner.look(zone, id, Depth::Footer).await? else {
             return Ok(None);
         };
         let bytes = self

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::read::{Answer, Depth, FoundChunk, NoAnswer};
+use super::read::{Depth, FoundChunk, NoAnswer, SlotContent};
 use super::{Wal, WalInner, ZoneState};
 use crate::format::{Chunk, ChunkId, ChunkKind, ChunkMeta, FormatError};
 use crate::zone::{CreateOutcome, StoreError};
@@ -121,7 +121,7 @@ impl EpochZones<'_> {
                 biased;
                 answer = running.next() => match answer {
                     Some(answer) => match answer? {
-                        Answer::Chunk(chunk) => {
+                        SlotContent::Chunk(chunk) => {
                             copies += 1;
                             found = found.or(Some(chunk));
                         }
@@ -141,7 +141,7 @@ impl EpochZones<'_> {
     }
 
     /// Returns `Seal` or `Chunk`, never `Absent`.
-    async fn seal_in_zone(&self, zone: &ZoneState, seal: &Chunk) -> Result<Answer, SealError> {
+    async fn seal_in_zone(&self, zone: &ZoneState, seal: &Chunk) -> Result<SlotContent, SealError> {
         let id = seal.meta().id;
         let key = id.key();
         let mut attempt = 0;
@@ -151,10 +151,10 @@ impl EpochZones<'_> {
                 zone.store.create(&key, &seal.payload),
             );
             match create.await {
-                Ok(Ok(CreateOutcome::Created)) => return Ok(Answer::Seal),
+                Ok(Ok(CreateOutcome::Created)) => return Ok(SlotContent::Seal),
                 Ok(Ok(CreateOutcome::Exists)) => match self.ask(zone, id, Depth::Whole).await? {
                     // It was a conflict with another create: create again.
-                    Answer::Absent => {}
+                    SlotContent::Absent => {}
                     answer => return Ok(answer),
                 },
                 Ok(Err(error)) => self.log(zone, id, &error),
@@ -166,7 +166,12 @@ impl EpochZones<'_> {
     }
 
     /// Asks one zone about a slot until it answers.
-    pub(crate) async fn ask(&self, zone: &ZoneState, id: ChunkId, depth: Depth) -> Result<Answer, SealError> {
+    pub(crate) async fn ask(
+        &self,
+        zone: &ZoneState,
+        id: ChunkId,
+        depth: Depth,
+    ) -> Result<SlotContent, SealError> {
         let mut attempt = 0;
         loop {
             match self.inner.look(zone, id, depth).await {

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::run::Recovery;
 use super::{RecoveryError, UnsealedEpoch};
 use crate::format::{ChunkId, DecodedChunk, Footer};
-use crate::quorum::{Answer, Depth, EpochZones, FoundChunk, SealError, SlotSeal, ZoneState};
+use crate::quorum::{Depth, EpochZones, FoundChunk, SealError, SlotContent, SlotSeal, ZoneState};
 
 /// Keys asked for in one listing.
 const LIST_PAGE: usize = 16 << 10;
@@ -240,12 +240,12 @@ impl Walk<'_> {
             tokio::select! {
                 biased;
                 answer = asked.next() => match answer.transpose()? {
-                    Some(Answer::Chunk(found)) => {
+                    Some(SlotContent::Chunk(found)) => {
                         gathered.copies += 1;
                         gathered.found = gathered.found.take().or(Some(found));
                     }
-                    Some(Answer::Seal) => gathered.seals += 1,
-                    Some(Answer::Absent) => gathered.absent += 1,
+                    Some(SlotContent::Seal) => gathered.seals += 1,
+                    Some(SlotContent::Absent) => gathered.absent += 1,
                     None => return Ok(gathered),
                 },
                 () = sleep_until(patience_ends), if answers >= self.zones.seal_quorum => return Ok(gathered),

@@ -20,11 +20,11 @@ const GROUP_MAX: usize = 256;
 /// A group has as many times the work of one delete, and no byte comes before all is done.
 const LIMIT: Duration = Duration::from_secs(60);
 
-type Answer = oneshot::Sender<Result<(), StoreError>>;
+type ReplySender = oneshot::Sender<Result<(), StoreError>>;
 
 /// Deletes that wait for others.
 #[derive(Debug, Default)]
-pub(super) struct Grouped(Arc<Mutex<Vec<(Path, Answer)>>>);
+pub(super) struct Grouped(Arc<Mutex<Vec<(Path, ReplySender)>>>);
 
 impl Grouped {
     /// Deletes an object; `Ok` also if there was none. The client has no limit of its own for the time of a request.
@@ -53,7 +53,7 @@ impl Grouped {
     }
 }
 
-async fn delete_all(store: &dyn ObjectStore, group: Vec<(Path, Answer)>) {
+async fn delete_all(store: &dyn ObjectStore, group: Vec<(Path, ReplySender)>) {
     let paths: Vec<_> = group.iter().map(|(path, _)| Ok(path.clone())).collect();
     let deleted = store.delete_stream(stream::iter(paths).boxed()).collect();
     // Without an answer each of them is told so.

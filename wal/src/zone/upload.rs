@@ -55,10 +55,10 @@ pub(super) async fn upload(
     };
     if payload.len() <= WHOLE_LEN_MAX {
         let body = body(payload);
-        let put = patiently(|| store.put(path, body.clone())).await;
+        let put = retry(|| store.put(path, body.clone())).await;
         return put.map(drop).map_err(begin);
     }
-    let id = patiently(|| store.create_multipart(path)).await.map_err(begin)?;
+    let id = retry(|| store.create_multipart(path)).await.map_err(begin)?;
     match in_parts(store.clone(), path, id, payload).await {
         Err(error) if is_upload_gone(&error) && is_there(store, path, payload.len()).await => Ok(()),
         sent => sent.map_err(|error| explain(&error)),
@@ -67,7 +67,7 @@ pub(super) async fn upload(
 
 /// Whether there is an object of this length. Under this key it has the right bytes.
 async fn is_there(store: &Arc<dyn Uploads>, path: &Path, len: u64) -> bool {
-    let found = patiently(|| store.head(path)).await;
+    let found = retry(|| store.head(path)).await;
     found.is_ok_and(|found| found.size == len)
 }
 
@@ -98,18 +98,18 @@ async fn send_parts(
     // The body of a part is made when its turn comes.
     let parts = stream::iter(payload.pieces(PART_LEN).enumerate()).map(|(at, piece)| async move {
         let body = body(&piece);
-        let part = patiently(|| store.put_part(path, id, at, body.clone())).await;
+        let part = retry(|| store.put_part(path, id, at, body.clone())).await;
         part.map(|part| (at, part))
     });
     let parts: BTreeMap<usize, PartId> = parts.buffer_unordered(PARTS_PARALLEL).try_collect().await?;
     let parts: Vec<PartId> = parts.into_values().collect();
-    patiently(|| store.complete_multipart(path, id, parts.clone()))
+    retry(|| store.complete_multipart(path, id, parts.clone()))
         .await
         .map(drop)
 }
 
 /// Repeats a request for as long as that may help, up to [`PATIENCE`]. It has to be one that may be repeated.
-async fn patiently<T, F>(ask: impl Fn() -> F) -> Result<T>
+async fn retry<T, F>(ask: impl Fn() -> F) -> Result<T>
 where
     F: Future<Output = Result<T>>,
 {

@@ -9,7 +9,7 @@ use crate::admin::pb;
 use crate::admin::render::{self, ZoneJson};
 
 /// The replica stores as one member sees them.
-struct Answer {
+struct MemberView {
     node: u64,
     address: String,
     zones: pb::ListZonesResponse,
@@ -33,7 +33,7 @@ impl Session {
     }
 
     /// The answers of the members that gave one. All are asked at once, so that one that is down delays no other.
-    async fn ask_members(&mut self, seen: &Seen) -> anyhow::Result<Vec<Answer>> {
+    async fn ask_members(&mut self, seen: &Seen) -> anyhow::Result<Vec<MemberView>> {
         let (client, members) = (&self.client, &seen.best().nodes);
         let asked = members.iter().filter(|node| node.member).map(async |member| {
             let address = member.cluster_address.clone();
@@ -45,7 +45,7 @@ impl Session {
         let mut answers = Vec::new();
         for (node, zones, address) in join_all(asked).await {
             match zones {
-                Ok(zones) => answers.push(Answer { node, address, zones }),
+                Ok(zones) => answers.push(MemberView { node, address, zones }),
                 Err(status) => {
                     let why = self.client.why(&status);
                     self.progress
@@ -116,7 +116,7 @@ impl Session {
 }
 
 /// The node that has another store under this number than the registered one.
-fn has_another(answers: &[Answer], number: u32) -> anyhow::Result<String> {
+fn has_another(answers: &[MemberView], number: u32) -> anyhow::Result<String> {
     let views = answers.iter().filter_map(|answer| {
         let zone = answer.zones.zones.iter().find(|zone| zone.zone == number)?;
         Some((answer, zone))

@@ -8,9 +8,12 @@ use millrace_wal::Claim;
 /// What the newest claims say of a directory.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// No newer directory has claimed the stores. `number` is the highest claim so far, 0 without one. `lives` are the
+    /// No newer directory has claimed the stores. `number` is the highest claim so far, 0 without one. `incarnations` are the
     /// incarnations of this directory that made it, one for each store that has it.
-    Newest { number: u64, lives: Vec<Incarnation> },
+    Newest {
+        number: u64,
+        incarnations: Vec<Incarnation>,
+    },
     /// Another directory has claimed the stores since, and this one does not know of it.
     OldCopy,
     /// It depends on stores that have not answered.
@@ -36,7 +39,9 @@ pub fn judge(
         .max()
         .unwrap_or(0);
     let highest = newest.iter().flatten().filter(|claim| claim.number == number);
-    let (lives, others): (Vec<_>, Vec<_>) = highest.map(|claim| claim.life).partition(|life| knows(*life));
+    let (incarnations, others): (Vec<_>, Vec<_>) = highest
+        .map(|claim| claim.incarnation)
+        .partition(|incarnation| knows(*incarnation));
     let mut counts = BTreeMap::new();
     for other in others {
         *counts.entry(other.0).or_insert(0) += 1;
@@ -44,7 +49,7 @@ pub fn judge(
     match counts.into_values().max() {
         Some(most) if most >= quorum => Verdict::OldCopy,
         Some(most) if most + silent >= quorum => Verdict::Unclear,
-        _ => Verdict::Newest { number, lives },
+        _ => Verdict::Newest { number, incarnations },
     }
 }
 
@@ -57,22 +62,22 @@ mod tests {
     const OWN: u128 = 1;
     const OTHER: u128 = 2;
 
-    fn claim(number: u64, life: u128) -> Option<Claim> {
+    fn claim(number: u64, incarnation: u128) -> Option<Claim> {
         Some(Claim {
             node: NodeId(1),
             number,
-            life: Incarnation(life),
+            incarnation: Incarnation(incarnation),
         })
     }
 
     fn verdict(newest: &[Option<Claim>], stores: usize, quorum: usize) -> Verdict {
-        judge(newest, stores, quorum, |life| life.0 == OWN)
+        judge(newest, stores, quorum, |incarnation| incarnation.0 == OWN)
     }
 
     fn newest(number: u64, own: usize) -> Verdict {
         Verdict::Newest {
             number,
-            lives: vec![Incarnation(OWN); own],
+            incarnations: vec![Incarnation(OWN); own],
         }
     }
 

@@ -167,37 +167,45 @@ impl Claims {
 impl Shared {
     /// Makes one claim, with an incarnation of its own.
     async fn claim(&self) -> Result<(), ClaimError> {
-        let life = Incarnation(self.env.random_u128());
+        let incarnation = Incarnation(self.env.random_u128());
         loop {
             let wal = self.wal().await;
             let (stores, quorum) = (wal.stores(), wal.quorum());
             let looks = stores.iter().map(|store| look(&**store, self.node));
             let (seen, error) = gather(looks, quorum).await;
             let newest: Vec<_> = seen.iter().map(|seen| seen.newest).collect();
-            let known = self.lives(|_| Ok(())).await?;
-            let number = match judge(&newest, stores.len(), quorum, |life| known.knows(life)) {
+            let known = self.incarnations(|_| Ok(())).await?;
+            let number = match judge(&newest, stores.len(), quorum, |incarnation| {
+                known.knows(incarnation)
+            }) {
                 Verdict::OldCopy => return Err(ClaimError::OldCopy(self.directory.display().to_string())),
                 Verdict::Unclear => {
                     pause(error, stores.len()).await?;
                     continue;
                 }
-                Verdict::Newest { lives, .. } if lives.iter().filter(|it| **it == life).count() >= quorum => {
+                Verdict::Newest { incarnations, .. }
+                    if incarnations.iter().filter(|it| **it == incarnation).count() >= quorum =>
+                {
                     delete(&stores, seen).await;
                     return Ok(());
                 }
-                Verdict::Newest { number, lives } => {
+                Verdict::Newest { number, incarnations } => {
                     // The directory records again what counts, so that it cannot forget it over any number of failed
                     // starts.
-                    let lives = lives.into_iter().chain([life]);
-                    self.lives(move |known| lives.into_iter().try_for_each(|life| known.remember(life)))
-                        .await?;
+                    let incarnations = incarnations.into_iter().chain([incarnation]);
+                    self.incarnations(move |known| {
+                        incarnations
+                            .into_iter()
+                            .try_for_each(|incarnation| known.remember(incarnation))
+                    })
+                    .await?;
                     number + 1
                 }
             };
             let claim = Claim {
                 node: self.node,
                 number,
-                life,
+                incarnation,
             };
             let (key, payload) = (claim.key(), Payload::from(claim.encode()));
             let creates = stores.iter().map(|store| store.create(&key, &payload));
@@ -225,15 +233,15 @@ impl Shared {
     }
 
     /// Applies `change` to the incarnations in the directory, durably, and returns them.
-    async fn lives(
+    async fn incarnations(
         &self,
         change: impl FnOnce(&Incarnations) -> Result<(), DirectoryError> + Send + 'static,
     ) -> Result<Incarnations, DirectoryError> {
         let file = self.directory.join(FILE);
         let changed = self.env.blocking.run(move || {
-            let lives = Incarnations::open(file)?;
-            change(&lives)?;
-            Ok(lives)
+            let incarnations = Incarnations::open(file)?;
+            change(&incarnations)?;
+            Ok(incarnations)
         });
         changed.await
     }

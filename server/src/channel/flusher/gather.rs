@@ -81,7 +81,7 @@ fn of_stream(cut: StreamSnapshot, frames: &mut std::vec::IntoIter<Frame>) -> Str
 /// The records that a flush plan names, in portions: of a large backlog only a little is in memory at a time.
 pub struct Gathering {
     channel: ChannelId,
-    wanted: Wanted,
+    wanted: FrameFilter,
     /// Chunks that memory has not kept, the oldest first.
     chunks: VecDeque<ChunkId>,
     /// Frames that memory has kept. They are newer than all of `chunks`.
@@ -95,7 +95,7 @@ impl Gathering {
     pub fn new(channel: ChannelId, plan: &mut FlushPlan) -> Self {
         Self {
             channel,
-            wanted: Wanted::new(std::mem::take(&mut plan.streams)),
+            wanted: FrameFilter::new(std::mem::take(&mut plan.streams)),
             chunks: plan.log.chunks(plan.from, plan.buffered_from).into(),
             buffered: std::mem::take(&mut plan.frames),
             portion_bytes: plan.portion_bytes,
@@ -143,14 +143,14 @@ pub async fn readable(wals: &Wals, chunk: ChunkId) {
 }
 
 /// Which frames belong to a flush.
-struct Wanted {
+struct FrameFilter {
     /// Sorted by stream.
     cuts: Vec<StreamSnapshot>,
     /// For each of them, the first record that was not taken yet.
     next: Vec<SeqNum>,
 }
 
-impl Wanted {
+impl FrameFilter {
     fn new(mut cuts: Vec<StreamSnapshot>) -> Self {
         cuts.sort_unstable_by_key(|cut| cut.stream);
         let next = cuts.iter().map(|cut| cut.first_seq).collect();
@@ -289,7 +289,7 @@ mod tests {
     }
 
     fn records(cuts: Vec<StreamSnapshot>, mut frames: Vec<Frame>) -> Records {
-        let mut wanted = Wanted::new(cuts);
+        let mut wanted = FrameFilter::new(cuts);
         frames.retain(|frame| wanted.take(frame));
         wanted.rest(ChannelId(1), frames)
     }
@@ -355,7 +355,7 @@ mod tests {
         for (portion_bytes, expected) in [(1, vec![READS, READS, 1]), (u64::MAX, vec![CHUNKS as usize])] {
             let mut gathering = Gathering {
                 channel: CHANNEL,
-                wanted: Wanted::new(vec![all.clone()]),
+                wanted: FrameFilter::new(vec![all.clone()]),
                 chunks: chunks.clone().collect(),
                 buffered: Vec::new(),
                 portion_bytes,
@@ -377,7 +377,7 @@ mod tests {
 
     #[test]
     fn a_portion_has_only_the_streams_that_are_in_it() {
-        let mut wanted = Wanted::new(vec![cut(3, 0, 4), cut(5, 2, 2), cut(9, 4, 8)]);
+        let mut wanted = FrameFilter::new(vec![cut(3, 0, 4), cut(5, 2, 2), cut(9, 4, 8)]);
         let mut seen = Vec::new();
         for (of, is_last) in [(vec![(9, 4), (3, 0)], false), (vec![(3, 2), (9, 6)], true)] {
             let frames = of

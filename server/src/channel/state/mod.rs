@@ -85,7 +85,7 @@ const EVICTED_AT_ONCE_MAX: usize = 4096;
 
 /// What a reader asks for: where it stands, the first record that exists for it, and the most records and metered
 /// bytes.
-type Place = (Seek, SeqNum, usize, usize);
+type ReadKey = (Seek, SeqNum, usize, usize);
 
 /// Bounds of a channel.
 #[derive(Debug, Clone)]
@@ -502,7 +502,7 @@ impl ChannelState {
         };
         let waiting = std::mem::take(&mut streamlet.waiting);
         // Followers mostly stand at the same place and ask for as much: they share one list of frames.
-        let mut shared: Option<(Place, Arc<[Frame]>)> = None;
+        let mut shared: Option<(ReadKey, Arc<[Frame]>)> = None;
         for read in waiting {
             if read.reply.is_closed() {
                 continue;
@@ -578,11 +578,16 @@ impl ChannelState {
 
     /// Deactivates a stream: takes its streamlet out of the state if everything of it is in segments. Nothing of it is
     /// answered until it is opened again. `None` if that is not possible now, or if it was used after `idle_since`.
-    pub fn rest(&mut self, stream: StreamId, idle_since: Instant, now: Instant) -> Option<StreamletStart> {
+    pub fn deactivate(
+        &mut self,
+        stream: StreamId,
+        idle_since: Instant,
+        now: Instant,
+    ) -> Option<StreamletStart> {
         let streamlet = self.streams.get_mut(&stream)?;
         streamlet.waiting.retain(|waiting| !waiting.reply.is_closed());
         let idle = streamlet.touched_at <= idle_since && streamlet.waiting.is_empty();
-        if !idle || !streamlet.may_rest(now, self.limits.trims) {
+        if !idle || !streamlet.may_deactivate(now, self.limits.trims) {
             return None;
         }
         self.remove(stream).map(|streamlet| streamlet.standing())
@@ -647,8 +652,9 @@ impl ChannelState {
     pub fn idle_streams(&mut self, now: Instant) -> Vec<StreamId> {
         let grace = self.limits.trims;
         let streams = self.streams.iter_mut();
-        let may_rest = streams.filter_map(|(stream, it)| it.may_rest(now, grace).then_some(*stream));
-        may_rest.collect()
+        let may_deactivate =
+            streams.filter_map(|(stream, it)| it.may_deactivate(now, grace).then_some(*stream));
+        may_deactivate.collect()
     }
 
     /// What streams have written, after another `passed`.

@@ -74,35 +74,38 @@ impl Leases {
 
     /// Notes a lease as of `now`. The caller has confirmed its leadership after the heartbeat arrived, and the
     /// registration is valid in the state that this confirmed.
-    pub fn grant(&mut self, life: Registration, now: Instant) -> Result<(), Condemned> {
-        if self.is_condemned(life) {
+    pub fn grant(&mut self, registration: Registration, now: Instant) -> Result<(), Condemned> {
+        if self.is_condemned(registration) {
             return Err(Condemned);
         }
-        self.heard.insert(life, Some(now));
+        self.heard.insert(registration, Some(now));
         Ok(())
     }
 
     /// Time since the last lease, or since the registration was first seen, or since this term began.
-    pub fn silence(&self, life: Registration, now: Instant) -> Duration {
-        let heard = self.heard.get(&life).copied().flatten();
+    pub fn silence(&self, registration: Registration, now: Instant) -> Duration {
+        let heard = self.heard.get(&registration).copied().flatten();
         now.duration_since(heard.unwrap_or(self.began))
     }
 
     /// The last lease of the registration runs out then, by any clock.
-    fn end(&self, life: Registration) -> Instant {
-        let heard = self.heard.get(&life).copied().flatten();
+    fn end(&self, registration: Registration) -> Instant {
+        let heard = self.heard.get(&registration).copied().flatten();
         heard.unwrap_or(self.others_until) + self.timing.expires_after()
     }
 
     /// When to look again at the latest: the next lease has run out then, unless it is renewed.
     pub fn next_end(&self, now: Instant) -> Option<Instant> {
-        let ends = self.heard.keys().map(|life| self.end(*life) + TICK);
+        let ends = self
+            .heard
+            .keys()
+            .map(|registration| self.end(*registration) + TICK);
         ends.filter(|end| *end > now).min()
     }
 
     /// Whether the registration gets no lease and no channels any more.
-    pub fn is_condemned(&self, life: Registration) -> bool {
-        self.condemned.contains(&life) && !planted(Bug::CondemnedGranted)
+    pub fn is_condemned(&self, registration: Registration) -> bool {
+        self.condemned.contains(&registration) && !planted(Bug::CondemnedGranted)
     }
 
     /// Condemns those of the registrations whose leases have all run out, and returns them. They get no lease in this
@@ -115,11 +118,11 @@ impl Leases {
         let first_seen = self.looked.then_some(now);
         self.looked = true;
         let mut silent = Vec::new();
-        for life in living {
-            self.heard.entry(life).or_insert(first_seen);
-            if self.condemned.contains(&life) || now > self.end(life) {
-                self.condemned.insert(life);
-                silent.push(life);
+        for registration in living {
+            self.heard.entry(registration).or_insert(first_seen);
+            if self.condemned.contains(&registration) || now > self.end(registration) {
+                self.condemned.insert(registration);
+                silent.push(registration);
             }
         }
         silent
@@ -127,15 +130,15 @@ impl Leases {
 
     /// Another registration has replaced this one, which gets no lease any more. `true` if its last lease has run out,
     /// so that its channels are free.
-    pub fn retire(&mut self, life: Registration, now: Instant) -> bool {
-        self.condemned.insert(life);
-        now > self.end(life)
+    pub fn retire(&mut self, registration: Registration, now: Instant) -> bool {
+        self.condemned.insert(registration);
+        now > self.end(registration)
     }
 
     /// Forgets all registrations but these, which the metadata know as nodes or owners.
     pub fn forget(&mut self, known: &BTreeSet<Registration>) {
-        self.heard.retain(|life, _| known.contains(life));
-        self.condemned.retain(|life| known.contains(life));
+        self.heard.retain(|registration, _| known.contains(registration));
+        self.condemned.retain(|registration| known.contains(registration));
     }
 }
 
@@ -199,7 +202,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_life_that_has_just_begun_has_time_to_speak() {
+    async fn a_registration_that_has_just_begun_has_time_to_speak() {
         let start = Instant::now();
         let mut leases = Leases::new(timing(), start);
         assert_eq!(leases.condemn_silent([], start), []);
@@ -240,7 +243,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_replaced_life_keeps_its_channels_until_its_grant_has_run_out() {
+    async fn a_replaced_registration_keeps_its_channels_until_its_grant_has_run_out() {
         let start = Instant::now();
         let mut leases = Leases::new(timing(), start);
         let granted = start + Duration::from_secs(100);

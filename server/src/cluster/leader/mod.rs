@@ -298,7 +298,7 @@ impl Control {
         let mut ended = term.leases.condemn_silent(living.iter().copied(), now);
         // A replaced registration may still own channels and answer for them.
         let replaced = owners.difference(&living);
-        ended.extend(replaced.filter(|life| term.leases.retire(**life, now)));
+        ended.extend(replaced.filter(|registration| term.leases.retire(**registration, now)));
         term.leases.forget(&living.union(&owners).copied().collect());
         Ok((term.number, ended))
     }
@@ -420,7 +420,7 @@ impl Control {
         if !planted(Bug::GrantUnconfirmed) {
             meta.confirm_leadership().await?;
         }
-        let life = (node, incarnation);
+        let registration = (node, incarnation);
         let mut term = self.term();
         let Some(term) = term.as_mut().filter(|term| term.number == number) else {
             return Ok(not_leader(meta));
@@ -430,7 +430,7 @@ impl Control {
         // A node that was removed from the group no longer hears what it decides.
         let removed = !is_member(meta, node);
         let alive = record.is_some_and(|record| record.incarnation == incarnation && !record.expired);
-        if removed || !alive || term.leases.grant(life, Instant::now()).is_err() {
+        if removed || !alive || term.leases.grant(registration, Instant::now()).is_err() {
             return Ok(Answer::Ended(pb::Ended { removed }));
         }
         let now = Instant::now();

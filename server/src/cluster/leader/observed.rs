@@ -34,10 +34,10 @@ impl Control {
         let term = term.as_ref()?;
         let living = nodes.iter().filter(|node| !node.expired);
         let observed = living.filter_map(|node| {
-            let life = (node.node, node.incarnation);
-            let heartbeat_age = term.leases.silence(life, now);
+            let registration = (node.node, node.incarnation);
+            let heartbeat_age = term.leases.silence(registration, now);
             let report = term.reports.get(&node.node);
-            let silent = heartbeat_age > silence_max || term.leases.is_condemned(life);
+            let silent = heartbeat_age > silence_max || term.leases.is_condemned(registration);
             if report.is_none() && !silent {
                 return None;
             }

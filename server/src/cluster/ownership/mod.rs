@@ -90,7 +90,7 @@ impl ClassLimits {
     }
 }
 
-/// One life of the node as an owner of channels.
+/// One registration of the node as an owner of channels.
 pub struct Ownership {
     parts: Parts,
     registration: Registration,
@@ -254,7 +254,7 @@ impl Ownership {
         self.registration.exclude(channels);
     }
 
-    /// Gives back what the group says is this life's and nobody serves or wants here: an assignment may be decided after
+    /// Gives back what the group says is this registration's and nobody serves or wants here: an assignment may be decided after
     /// whoever asked for it was told to stop.
     async fn release_strays(&self, assigned: &BTreeSet<ChannelId>) {
         if !self.parts.in_cluster {

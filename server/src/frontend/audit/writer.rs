@@ -16,7 +16,7 @@ use super::Event;
 use crate::error::ServiceError;
 use crate::frontend::service::Frontend;
 use crate::frontend::service::types::{CreateBasin, CreateStream};
-use crate::patience::{MayPass, patiently};
+use crate::patience::{MayPass, retry};
 
 const STREAM: &str = "events";
 /// With it the basin was created: one that somebody else has created is not written to.
@@ -55,7 +55,7 @@ impl Writer {
 
     /// Creates the basin and the stream, if they are not there.
     pub async fn prepare(&self, frontend: &Frontend) -> Result<(), AuditError> {
-        patiently(|| self.create(frontend)).await
+        retry(|| self.create(frontend)).await
     }
 
     async fn create(&self, frontend: &Frontend) -> Result<(), AuditError> {

@@ -47,7 +47,7 @@ impl Intake {
             inner: body,
             framing: Framing::default(),
             intake: self.clone(),
-            room: Room::None,
+            room: Reservation::None,
             deadline: None,
         })
     }
@@ -109,7 +109,7 @@ impl Framing {
 }
 
 /// The memory for the incomplete message.
-enum Room {
+enum Reservation {
     None,
     Asked(BoxFuture<'static, Result<OwnedSemaphorePermit, Status>>),
     /// For the message after so many complete ones.
@@ -123,7 +123,7 @@ struct Bounded {
     inner: Body,
     framing: Framing,
     intake: Intake,
-    room: Room,
+    room: Reservation,
     /// The time limit of the incomplete message, and the number of complete ones before it.
     deadline: Option<(u64, Pin<Box<Sleep>>)>,
 }
@@ -134,22 +134,22 @@ impl Bounded {
     fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
         loop {
             match (&mut self.room, self.framing.incomplete()) {
-                (Room::Given { after, .. }, Some(_)) if *after == self.framing.complete => {
+                (Reservation::Given { after, .. }, Some(_)) if *after == self.framing.complete => {
                     return Poll::Ready(Ok(()));
                 }
-                (Room::Asked(asked), Some(_)) => {
+                (Reservation::Asked(asked), Some(_)) => {
                     let permit = ready!(asked.as_mut().poll(cx))?;
-                    self.room = Room::Given {
+                    self.room = Reservation::Given {
                         after: self.framing.complete,
                         _permit: permit,
                     };
                 }
                 (_, None) => {
-                    self.room = Room::None;
+                    self.room = Reservation::None;
                     return Poll::Ready(Ok(()));
                 }
-                (Room::None | Room::Given { .. }, Some(len)) => {
-                    self.room = Room::Asked(Box::pin(self.intake.clone().take(len)));
+                (Reservation::None | Reservation::Given { .. }, Some(len)) => {
+                    self.room = Reservation::Asked(Box::pin(self.intake.clone().take(len)));
                 }
             }
         }

@@ -76,7 +76,7 @@ where
     ended
 }
 
-type Answer = BoxFuture<'static, Result<Response, Infallible>>;
+type ResponseFuture = BoxFuture<'static, Result<Response, Infallible>>;
 
 /// What an answer says about the future of its connection. HTTP/1.1 cannot close a connection without the chance that a
 /// request is on its way, so clients have to know beforehand.
@@ -117,7 +117,7 @@ fn asks_to_stay(request: &hyper::Request<Incoming>) -> bool {
 
 /// If a refusal does not wait for the rest of the request, it says that the connection ends. Otherwise the client would
 /// send its next request here, and nobody would read it.
-fn answer(router: Router, persistence: Persistence, request: hyper::Request<Incoming>) -> Answer {
+fn answer(router: Router, persistence: Persistence, request: hyper::Request<Incoming>) -> ResponseFuture {
     Box::pin(async move {
         let stays = asks_to_stay(&request);
         let read = Arc::new(AtomicBool::new(request.body().is_end_stream()));

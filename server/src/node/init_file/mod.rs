@@ -13,7 +13,7 @@ use crate::config::{ConfigError, parse_toml};
 use crate::error::ServiceError;
 use crate::frontend::service::Frontend;
 use crate::frontend::service::types::{CreateBasin, ProvisionOutcome};
-use crate::patience::patiently;
+use crate::patience::retry;
 use crate::text_file;
 
 /// What the file declares, checked.
@@ -80,11 +80,11 @@ impl Declaration {
                 ..CreateBasin::default()
             };
             let ensured = || frontend.ensure_basin(basin.name.clone(), request.clone());
-            let done = patiently(ensured).await;
+            let done = retry(ensured).await;
             converged.count(done.map_err(|cause| refused(&basin.name, cause))?.outcome);
             for (name, config) in basin.streams {
                 let ensured = || frontend.ensure_stream(&basin.name, name.clone(), config.clone());
-                let done = patiently(ensured).await;
+                let done = retry(ensured).await;
                 converged.count(done.map_err(|cause| refused(&name, cause))?.outcome);
             }
         }

@@ -28,13 +28,13 @@ const BATCH_RUNS: usize = 16_384;
 /// A walk over some objects, stream by stream.
 pub struct Walk {
     /// Every run, in the order of streams, and of records within one.
-    runs: Vec<Place>,
+    runs: Vec<RunAddress>,
     /// How many of them were passed.
     done: usize,
 }
 
 /// Where a run is.
-struct Place {
+struct RunAddress {
     stream: StreamId,
     first_seq: SeqNum,
     object: SegmentObjectId,
@@ -56,7 +56,7 @@ impl Compactor {
         let mut runs = Vec::new();
         let mut footers = self.footers(objects);
         while let Some((object, footer)) = footers.try_next().await? {
-            runs.extend(footer.runs.iter().map(|run| Place {
+            runs.extend(footer.runs.iter().map(|run| RunAddress {
                 stream: run.stream,
                 first_seq: run.place.first_seq,
                 object,
@@ -100,7 +100,7 @@ fn parts_worth_it(group: &[SegmentRecord]) -> Vec<Vec<SegmentRecord>> {
 impl Walk {
     /// The runs of the next streams, up to `bytes_max` unless a single run has more; none at the end. A stream is
     /// divided only if it has more by itself.
-    fn next(&mut self, bytes_max: u64) -> &[Place] {
+    fn next(&mut self, bytes_max: u64) -> &[RunAddress] {
         let rest = &self.runs[self.done..];
         let (mut bytes, mut whole, mut cut) = (0u64, 0, rest.len());
         for (at, run) in rest.iter().enumerate() {
@@ -133,7 +133,7 @@ mod tests {
             seq: FlushSeq(1),
             part: 0,
         };
-        let runs = runs.into_iter().map(|(stream, frames_len)| Place {
+        let runs = runs.into_iter().map(|(stream, frames_len)| RunAddress {
             stream: StreamId(stream),
             first_seq: 0,
             object,

@@ -47,7 +47,7 @@ impl Group {
 }
 
 /// The object and the offset of a segment's frames.
-type Place = (SegmentObjectId, u64);
+type FramesAddress = (SegmentObjectId, u64);
 
 impl Compactor {
     /// The live records of the objects, in the order of streams, and of records within one.
@@ -126,7 +126,7 @@ impl Compactor {
             let near = runs_of_neighbours(segments);
             near.into_iter().map(move |near| (object, near))
         });
-        let mut read: HashMap<Place, Vec<Frame>> = stream::iter(near)
+        let mut read: HashMap<FramesAddress, Vec<Frame>> = stream::iter(near)
             .map(|(object, near)| self.read(object, near))
             .buffered(READS)
             .map_ok(|read| stream::iter(read.into_iter().map(Ok::<_, MergeError>)))
@@ -151,7 +151,7 @@ impl Compactor {
         &self,
         object: SegmentObjectId,
         near: Vec<SegmentRecord>,
-    ) -> Result<Vec<(Place, Vec<Frame>)>, MergeError> {
+    ) -> Result<Vec<(FramesAddress, Vec<Frame>)>, MergeError> {
         let start = near.first().map_or(0, |segment| segment.row.place.offset);
         let end = near.last().map_or(0, end_of);
         let wanted: u64 = near.iter().map(|segment| segment.row.place.frames_len).sum();

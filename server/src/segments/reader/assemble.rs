@@ -13,7 +13,7 @@ use super::{SegmentRange, SegmentRef};
 pub(super) struct Assembler {
     range: SegmentRange,
     /// The segment that is being read.
-    at: Option<Place>,
+    at: Option<Cursor>,
     /// The start of a frame that goes on in the next page. Room for all of it is only allocated once its header's CRC
     /// has confirmed the length.
     partial: BytesMut,
@@ -25,7 +25,7 @@ pub(super) struct Assembler {
 }
 
 /// Where the next frame begins.
-struct Place {
+struct Cursor {
     segment: Arc<SegmentRef>,
     /// From the start of the object.
     offset: u64,
@@ -72,7 +72,7 @@ impl Assembler {
         if let Some(first_seq) = unit.begins {
             self.partial.clear();
             self.touched.clear();
-            self.at = Some(Place {
+            self.at = Some(Cursor {
                 segment: unit.segment.clone(),
                 offset: unit.start,
                 first_seq,
@@ -94,7 +94,7 @@ impl Assembler {
         Ok(())
     }
 
-    fn bad(&mut self, place: &Place, error: FormatError) -> BadFrame {
+    fn bad(&mut self, place: &Cursor, error: FormatError) -> BadFrame {
         BadFrame {
             offset: place.offset,
             first_seq: place.first_seq,
@@ -105,7 +105,7 @@ impl Assembler {
 
     fn take_bytes(
         &mut self,
-        place: &mut Place,
+        place: &mut Cursor,
         number: u32,
         page: &Bytes,
         mut rest: Bytes,
@@ -127,7 +127,7 @@ impl Assembler {
     }
 
     /// The bytes of the next frame, if it is complete. Otherwise keeps all of `rest`, or as much as shows the header.
-    fn frame_bytes(&mut self, place: &Place, rest: &mut Bytes) -> Result<Option<Bytes>, FormatError> {
+    fn frame_bytes(&mut self, place: &Cursor, rest: &mut Bytes) -> Result<Option<Bytes>, FormatError> {
         if self.partial.is_empty() && rest.len() >= FRAME_HEADER_LEN {
             let len = place.frame_len(rest)?;
             if len <= rest.len() {
@@ -166,7 +166,7 @@ impl Assembler {
     }
 }
 
-impl Place {
+impl Cursor {
     /// The length of the frame whose header is at the start of `bytes`.
     fn frame_len(&self, bytes: &[u8]) -> Result<usize, FormatError> {
         let (len, room) = (

@@ -134,7 +134,7 @@ impl Scene {
         scene
     }
 
-    /// Waits until Express is written to the registered lives of all zones.
+    /// Waits until Express is written to the registered generations of all zones.
     async fn all_in_use(&self) {
         let in_use = async {
             while self.gens().len() < 3 || self.cell.wals.gens(StorageClass::Express) != self.gens() {
@@ -167,7 +167,7 @@ impl Scene {
         self.stores.0[ZONE as usize - 1].clear();
         let before = self.gens();
         let replacement = Replacement::begin(self.zones.clone(), ZONE).await.unwrap();
-        assert_ne!(self.gens(), before, "another life");
+        assert_ne!(self.gens(), before, "another generation");
         self.all_in_use().await;
         replacement
     }
@@ -234,7 +234,10 @@ async fn the_end_of_a_replacement_is_told_when_nothing_needs_the_former_store_an
         };
         timeout(PATIENCE, answered).await.expect("there is an answer")
     };
-    assert!(!is_settled().await, "an epoch goes on under the former life");
+    assert!(
+        !is_settled().await,
+        "an epoch goes on under the former generation"
+    );
     let begun = scene.next_epoch().await;
     assert!(!is_settled().await, "nobody has said where it ends");
     scene.seal_former(begun, ChunkSeq(3)).await;

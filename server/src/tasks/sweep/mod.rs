@@ -29,7 +29,7 @@ use millrace_wal::{ChunkId, ReadRange, StoreError, ZoneStore};
 
 use self::judge::{ByKey, Judge};
 use self::packed::Suspects;
-use super::cell::{Area, Cell, Place, retry};
+use super::cell::{Area, Cell, ObjectPath, retry};
 use crate::tasks::share::Share;
 
 pub use self::judge::{Orphan, Remark, Unknown};
@@ -71,7 +71,7 @@ pub struct Looked {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
-    pub place: Place,
+    pub place: ObjectPath,
     pub remark: Remark,
 }
 
@@ -187,7 +187,7 @@ impl Sweep {
                 ByKey::UnlessPacked(id, orphan) => packed.judge(id, orphan),
             };
             Ok(remark.map(|remark| Found {
-                place: Place { area, key },
+                place: ObjectPath { area, key },
                 remark,
             }))
         });
@@ -228,7 +228,10 @@ async fn unless_seal(store: &dyn ZoneStore, key: &str, id: ChunkId) -> Result<Op
 }
 
 /// Removes orphans, several at a time, and reports the result for each.
-pub fn remove(cell: &Cell, places: Vec<Place>) -> impl Stream<Item = (Place, Result<(), StoreError>)> + '_ {
+pub fn remove(
+    cell: &Cell,
+    places: Vec<ObjectPath>,
+) -> impl Stream<Item = (ObjectPath, Result<(), StoreError>)> + '_ {
     stream::iter(places)
         .map(move |place| async move {
             let removed = match cell.store(place.area) {

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Found, Remark, Scope, Sweep, SweepError, remove};
-use crate::tasks::cell::{Cell, Place};
+use crate::tasks::cell::{Cell, ObjectPath};
 
 /// Orphans that are remembered until they are removed.
 const ORPHANS_MAX: usize = 100_000;
@@ -37,9 +37,9 @@ pub enum SweepEvent {
     Found(Found),
     /// Removing begins after this time.
     Waiting(Duration),
-    Removed(Place),
+    Removed(ObjectPath),
     Failed {
-        place: Place,
+        place: ObjectPath,
         why: String,
     },
 }
@@ -74,7 +74,7 @@ impl SweepRun {
             if let Some(error) = looked.passed_over {
                 run.swept.failed += 1;
                 let key = looked.area.prefix().into();
-                let place = Place {
+                let place = ObjectPath {
                     area: looked.area,
                     key,
                 };
@@ -98,7 +98,7 @@ struct Running {
     out: mpsc::Sender<SweepEvent>,
     swept: Swept,
     /// To be removed.
-    orphans: Vec<Place>,
+    orphans: Vec<ObjectPath>,
 }
 
 impl Running {

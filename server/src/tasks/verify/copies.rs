@@ -8,7 +8,7 @@ use tokio::sync::Semaphore;
 
 use super::heal::{Healed, Wanting, heal};
 use super::{Broken, Promise, VerifyError, blocking};
-use crate::tasks::cell::{Cell, Place, retry};
+use crate::tasks::cell::{Cell, ObjectPath, retry};
 
 /// Memory for all objects that are read at a time. A larger object is read alone.
 pub(super) const READ_MIB_MAX: u32 = 256;
@@ -70,7 +70,7 @@ where
     let (mut copies, mut silent, mut wanting) = (0, 0, Vec::new());
     let mut good = None;
     for area in areas {
-        let place = Place {
+        let place = ObjectPath {
             area,
             key: named.id.to_string(),
         };
@@ -129,7 +129,7 @@ enum Copy<T> {
 
 async fn copy<T: Send + 'static>(
     cell: &Cell,
-    place: &Place,
+    place: &ObjectPath,
     object_len: u64,
     check: impl Fn(&Bytes) -> Result<T, String> + Send + 'static,
 ) -> Result<Copy<T>, VerifyError> {

@@ -8,7 +8,7 @@ use millrace_wal::{ChunkId, Claim, Marker, ReadRange, StoreError, Zone, read_mar
 
 use super::wal::{Copy, copy, unknown_zones};
 use super::{Broken, Promise, Report, Verify, VerifyError};
-use crate::tasks::cell::{Area, Cell, Place, retry};
+use crate::tasks::cell::{Area, Cell, ObjectPath, retry};
 
 impl Verify {
     pub(super) async fn fences(&self, report: &mut Report) -> Result<(), VerifyError> {
@@ -29,7 +29,7 @@ impl Verify {
             let broken = match marker_and_claims(area, &zone, cell, &nodes).await {
                 Err(error) if area.is_one_of_several() => {
                     let key = MARKER_KEY.into();
-                    vec![Broken::new(Promise::Copied, Place { area, key }, error)]
+                    vec![Broken::new(Promise::Copied, ObjectPath { area, key }, error)]
                 }
                 broken => broken?,
             };
@@ -51,7 +51,7 @@ async fn seal(cell: &Cell, id: ChunkId, epoch: &EpochState) -> Result<Vec<Broken
     let (areas, quorum) = cell.copies(id.channel).map_err(unknown_zones)?;
     let mut copies = Vec::new();
     for area in areas {
-        let place = Place { area, key: id.key() };
+        let place = ObjectPath { area, key: id.key() };
         copies.push((copy(cell, &place, id).await?, place));
     }
     // Read last: a store that was replaced meanwhile never had the seal.
@@ -83,7 +83,7 @@ async fn marker_and_claims(
     let mut broken = Vec::new();
     let mut found = |promise, key: &str, why: &str| {
         let key = key.to_owned();
-        broken.push(Broken::new(promise, Place { area, key }, why));
+        broken.push(Broken::new(promise, ObjectPath { area, key }, why));
     };
     let zone_gen = zone.zone_gen;
     match retry(|| read_marker(&*zone.store)).await {

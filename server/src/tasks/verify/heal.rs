@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use millrace_wal::{Payload, StoreError};
 
-use crate::tasks::cell::{Cell, Place, retry};
+use crate::tasks::cell::{Cell, ObjectPath, retry};
 
 /// A place without a good copy.
 #[derive(Clone)]
 pub(super) struct Wanting {
-    pub place: Place,
+    pub place: ObjectPath,
     /// There is a bad copy. Otherwise there is none.
     pub bad: bool,
 }
@@ -16,7 +16,7 @@ pub(super) struct Wanting {
 /// What was repaired.
 #[derive(Default)]
 pub(super) struct Healed {
-    pub places: Vec<Place>,
+    pub places: Vec<ObjectPath>,
     /// Number of broken promises that hold now.
     pub promises: u64,
 }
@@ -37,7 +37,7 @@ pub(super) async fn heal(cell: &Cell, wanting: Vec<Wanting>, promises: usize, go
     }
 }
 
-async fn put(cell: &Cell, place: &Place, bad: bool, good: &Bytes) -> Result<(), StoreError> {
+async fn put(cell: &Cell, place: &ObjectPath, bad: bool, good: &Bytes) -> Result<(), StoreError> {
     let store = cell.store(place.area)?;
     if bad {
         retry(|| store.delete(&place.key)).await?;

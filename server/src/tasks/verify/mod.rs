@@ -32,7 +32,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use self::heal::Healed;
-use super::cell::{Cell, Place};
+use super::cell::{Cell, ObjectPath};
 
 /// Time between two reports of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -51,7 +51,7 @@ pub enum VerifyEvent {
     Progress(Progress),
     Broken(Broken),
     /// A fault that was just reported is repaired.
-    Repaired(Place),
+    Repaired(ObjectPath),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

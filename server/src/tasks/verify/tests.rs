@@ -311,7 +311,7 @@ async fn a_damaged_claim_is_found_if_it_is_the_newest() {
     let claims = [1, 2].map(|number| Claim {
         node: NODE,
         number,
-        life: Incarnation(1),
+        incarnation: Incarnation(1),
     });
     for claim in &claims {
         fixture.put(claim.key(), claim.encode()).await;

@@ -13,7 +13,7 @@ use millrace_wal::{ChunkId, ReadRange, StoreError};
 use super::heal::{Healed, Wanting, heal};
 use super::{Broken, Phase, Progress, Promise, Report, Verify, VerifyError, blocking};
 use crate::channel::wals::NoWal;
-use crate::tasks::cell::{Area, Cell, Place, retry};
+use crate::tasks::cell::{Area, Cell, ObjectPath, retry};
 
 /// Chunks that are read at a time.
 const READS: usize = 4;
@@ -95,7 +95,7 @@ impl Verify {
                 let store = self.cell.store(area)?;
                 let page = match retry(|| store.list(&prefix, after.as_deref(), PAGE)).await {
                     Err(error) if area.is_one_of_several() => {
-                        let place = Place { area, key: prefix };
+                        let place = ObjectPath { area, key: prefix };
                         report
                             .broken([Broken::new(Promise::Copied, place, error)])
                             .await?;
@@ -170,7 +170,7 @@ async fn in_history(cell: &Cell, id: ChunkId, repair: bool) -> Result<Seen, Veri
     let (mut copies, mut seals, mut lacking, mut bad) = (0, Vec::new(), Vec::new(), Vec::new());
     let (mut good, mut beyond_repair) = (None, 0);
     for area in areas {
-        let place = Place { area, key: id.key() };
+        let place = ObjectPath { area, key: id.key() };
         match copy(cell, &place, id).await? {
             Copy::Chunk(bytes) => {
                 copies += 1;
@@ -189,7 +189,7 @@ async fn in_history(cell: &Cell, id: ChunkId, repair: bool) -> Result<Seen, Veri
             }
         }
     }
-    let of = |places: &[Place], bad| {
+    let of = |places: &[ObjectPath], bad| {
         let wanting = places.iter().map(move |place| Wanting {
             place: place.clone(),
             bad,
@@ -231,7 +231,7 @@ async fn in_history(cell: &Cell, id: ChunkId, repair: bool) -> Result<Seen, Veri
 }
 
 async fn was_listed(cell: &Cell, area: Area, id: ChunkId) -> Result<Seen, VerifyError> {
-    let place = Place { area, key: id.key() };
+    let place = ObjectPath { area, key: id.key() };
     let broken = match copy(cell, &place, id).await? {
         Copy::Chunk(bytes) => {
             return Ok(Seen {
@@ -254,7 +254,7 @@ async fn was_listed(cell: &Cell, area: Area, id: ChunkId) -> Result<Seen, Verify
     })
 }
 
-pub(super) async fn copy(cell: &Cell, place: &Place, id: ChunkId) -> Result<Copy, VerifyError> {
+pub(super) async fn copy(cell: &Cell, place: &ObjectPath, id: ChunkId) -> Result<Copy, VerifyError> {
     let store = cell.store(place.area)?;
     let bytes = retry(|| store.get(&place.key, ReadRange::Range(0..CHUNK_LEN_MAX + 1))).await;
     let bytes = match bytes {

@@ -22,15 +22,15 @@ pub struct Request {
     pub body: Bytes,
 }
 
-pub type Answer = Response<Full<Bytes>>;
+pub type HttpResponse = Response<Full<Bytes>>;
 
-pub fn answer(status: u16, body: impl Into<Bytes>) -> Answer {
+pub fn answer(status: u16, body: impl Into<Bytes>) -> HttpResponse {
     let answer = Response::builder().status(status).header("etag", "\"1\"");
     answer.body(Full::new(body.into())).expect("a good answer")
 }
 
 /// As S3 says it.
-pub fn refusal(status: u16, code: &str) -> Answer {
+pub fn refusal(status: u16, code: &str) -> HttpResponse {
     let xml = format!("<?xml version=\"1.0\"?><Error><Code>{code}</Code><Message>no</Message></Error>");
     answer(status, xml)
 }
@@ -44,7 +44,7 @@ pub struct Server {
 
 impl Server {
     #[allow(clippy::disallowed_methods)] // For tests alone.
-    pub async fn start(answer: impl Fn(&Request) -> Answer + Send + Sync + 'static) -> Self {
+    pub async fn start(answer: impl Fn(&Request) -> HttpResponse + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
         let seen = Arc::<Mutex<Vec<Request>>>::default();

@@ -9,12 +9,12 @@ use http::Method;
 use url::Url;
 
 use super::is_exclusive;
-use super::server::{Answer, Server, answer, refusal};
+use super::server::{HttpResponse, Server, answer, refusal};
 use crate::zone::{
     CreateOutcome, ObjectStoreZone, Payload, ReadRange, StoreEnvOptions, StoreError, ZoneStore,
 };
 
-type Answers = fn() -> Answer;
+type Answers = fn() -> HttpResponse;
 
 const KEY: &str = "wal/1";
 
@@ -156,7 +156,7 @@ async fn a_busy_store_is_asked_again() {
 }
 
 /// A page of a listing, with the token of the next one.
-fn page(keys: &[&str], next: &str) -> Answer {
+fn page(keys: &[&str], next: &str) -> HttpResponse {
     let mut xml = String::from("<ListBucketResult>");
     for key in keys {
         xml += &format!(

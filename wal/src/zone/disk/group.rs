@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::IoSlice;
 
 use super::format::{BLOCK, Kind, RecordHead, block_end, record_len};
-use super::index::{Index, Place};
+use super::index::{Index, RecordAddress};
 use super::queue::{Copied, Reply, Request};
 use super::scan::RecordMeta;
 use crate::zone::{CreateOutcome, Payload, StoreError};
@@ -28,22 +28,36 @@ pub(super) struct Group {
     pub deletes: bool,
     records: Vec<(RecordHead, Box<str>, Payload)>,
     /// What the group changes, by key: where the object will be, or `None` if it will be gone.
-    changed: BTreeMap<Box<str>, Option<Place>>,
+    changed: BTreeMap<Box<str>, Option<RecordAddress>>,
     /// Changes of the index once the group is written.
     effects: Vec<Effect>,
-    answers: Vec<Answer>,
+    answers: Vec<PendingReply>,
 }
 
 #[derive(Debug)]
 enum Effect {
-    Insert { key: Box<str>, place: Place },
-    Remove { key: Box<str>, target: u64 },
-    MoveObject { key: Box<str>, from: u64, place: Place },
-    MoveDeletion { from: u64, target: u64, len: u64 },
+    Insert {
+        key: Box<str>,
+        place: RecordAddress,
+    },
+    Remove {
+        key: Box<str>,
+        target: u64,
+    },
+    MoveObject {
+        key: Box<str>,
+        from: u64,
+        place: RecordAddress,
+    },
+    MoveDeletion {
+        from: u64,
+        target: u64,
+        len: u64,
+    },
 }
 
 #[derive(Debug)]
-enum Answer {
+enum PendingReply {
     Create(
         Reply<CreateOutcome>,
         CreateOutcome,
@@ -96,22 +110,22 @@ impl Group {
                         CreateOutcome::Created
                     }
                 };
-                self.answers.push(Answer::Create(reply, outcome, permit));
+                self.answers.push(PendingReply::Create(reply, outcome, permit));
             }
             Request::Delete { key, reply, permit } => {
-                if let Some(Place { file: target, .. }) = self.standing(&key, index) {
+                if let Some(RecordAddress { file: target, .. }) = self.standing(&key, index) {
                     self.push(Kind::Delete, &key, take(next_seq), target, nothing(), 0);
                     self.changed.insert(key.clone(), None);
                     self.effects.push(Effect::Remove { key, target });
                     self.deletes = true;
                 }
-                self.answers.push(Answer::Delete(reply, permit));
+                self.answers.push(PendingReply::Delete(reply, permit));
             }
             Request::Copy { records, reply } => {
                 for copied in records {
                     self.copy(copied, index);
                 }
-                self.answers.push(Answer::Copy(reply));
+                self.answers.push(PendingReply::Copy(reply));
             }
         }
     }
@@ -129,7 +143,7 @@ impl Group {
         } = copied;
         match kind {
             Kind::Object => {
-                let stands = |place: Place| place.file == from && place.offset == offset;
+                let stands = |place: RecordAddress| place.file == from && place.offset == offset;
                 if !self.standing(&key, index).is_some_and(stands) {
                     return;
                 }
@@ -151,7 +165,7 @@ impl Group {
     }
 
     /// Where the object under the key will be once the group is written.
-    fn standing(&self, key: &str, index: &Index) -> Option<Place> {
+    fn standing(&self, key: &str, index: &Index) -> Option<RecordAddress> {
         match self.changed.get(key) {
             Some(changed) => *changed,
             None => index.objects.get(key).copied(),
@@ -166,7 +180,7 @@ impl Group {
         target: u64,
         payload: Payload,
         body_crc: u32,
-    ) -> Place {
+    ) -> RecordAddress {
         let (offset, body_len) = (self.start.offset + self.len, payload.len());
         let head = RecordHead {
             kind,
@@ -181,7 +195,7 @@ impl Group {
         };
         self.len += record_len(key, body_len);
         self.records.push((head, key.into(), payload));
-        Place {
+        RecordAddress {
             file: head.file,
             offset,
             body_len,
@@ -246,9 +260,11 @@ impl Group {
     pub(super) fn answer(self, result: Result<(), StoreError>) {
         for answer in self.answers {
             match answer {
-                Answer::Create(reply, outcome, _permit) => drop(reply.send(result.clone().map(|()| outcome))),
-                Answer::Delete(reply, _permit) => drop(reply.send(result.clone())),
-                Answer::Copy(reply) => drop(reply.send(result.clone())),
+                PendingReply::Create(reply, outcome, _permit) => {
+                    drop(reply.send(result.clone().map(|()| outcome)))
+                }
+                PendingReply::Delete(reply, _permit) => drop(reply.send(result.clone())),
+                PendingReply::Copy(reply) => drop(reply.send(result.clone())),
             }
         }
     }

@@ -8,7 +8,7 @@ use super::format::record_len;
 
 /// Where an object is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct RecordAddress {
     pub file: u64,
     /// The offset of its record.
     pub offset: u64,
@@ -39,7 +39,7 @@ pub(super) struct FileState {
 ///   before the other. So a deletion that names the newer record outlives the older one as well.
 #[derive(Debug, Default)]
 pub(super) struct Index {
-    pub objects: BTreeMap<Box<str>, Place>,
+    pub objects: BTreeMap<Box<str>, RecordAddress>,
     pub files: BTreeMap<u64, FileState>,
     /// Bytes of deletions, by the file of the deleted object and the file of the deletion.
     deletions: BTreeMap<u64, BTreeMap<u64, u64>>,
@@ -51,7 +51,7 @@ pub(super) struct Index {
 
 impl Index {
     /// Notes where an object is now. It may have been elsewhere.
-    pub(super) fn insert(&mut self, key: &str, place: Place) {
+    pub(super) fn insert(&mut self, key: &str, place: RecordAddress) {
         let len = record_len(key, place.body_len);
         let before = match self.objects.get_mut(key) {
             Some(standing) => Some(std::mem::replace(standing, place)),

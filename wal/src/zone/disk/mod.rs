@@ -40,7 +40,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use directory::Directory;
 use format::{BLOCK, RecordHead, record_len};
-use index::Place;
+use index::RecordAddress;
 use parking_lot::Mutex;
 use queue::Request;
 use shared::Shared;
@@ -323,7 +323,7 @@ impl ZoneStore for DiskStore {
 }
 
 /// The body of a record; `None` if it is not what was written.
-fn read_whole(log: &file::LogFile, key: &str, place: Place) -> std::io::Result<Option<Bytes>> {
+fn read_whole(log: &file::LogFile, key: &str, place: RecordAddress) -> std::io::Result<Option<Bytes>> {
     let len = record_len(key, place.body_len) as usize;
     let record = log.read_up_to(place.offset, len)?;
     let head = RecordHead::decode(&record, place.file, place.offset);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::directory::{Directory, Found};
 use super::file::LogFile;
 use super::format::{BLOCK, Kind, RECORD_HEAD_LEN, block_end, decode_file_head};
-use super::index::{FileState, Index, Place};
+use super::index::{FileState, Index, RecordAddress};
 use super::scan::{RecordMeta, ScanError, scan};
 use super::sidecar;
 use super::writer::write_end;
@@ -118,14 +118,14 @@ fn build(files: Vec<Replayable>) -> io::Result<Replayed> {
         next_seq: 1,
         unindexed: Vec::new(),
     };
-    let mut latest: BTreeMap<Box<str>, (u64, Option<Place>)> = BTreeMap::new();
+    let mut latest: BTreeMap<Box<str>, (u64, Option<RecordAddress>)> = BTreeMap::new();
     let mut deletions = Vec::new();
     for file in files {
         let number = file.log.number;
         for record in &file.records {
             replayed.next_seq = replayed.next_seq.max(record.seq + 1);
             let place = match record.kind {
-                Kind::Object => Some(Place {
+                Kind::Object => Some(RecordAddress {
                     file: number,
                     offset: record.offset,
                     body_len: record.body_len,

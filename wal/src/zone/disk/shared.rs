@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use super::DiskOptions;
 use super::directory::Directory;
 use super::file::LogFile;
-use super::index::{Index, Place};
+use super::index::{Index, RecordAddress};
 use super::queue::{Queue, Request};
 use super::reclaim::reclaim;
 use super::replay::Replayed;
@@ -103,7 +103,7 @@ impl Shared {
         self.index.lock()
     }
 
-    pub(super) fn find(&self, key: &str) -> Option<(Place, Arc<LogFile>)> {
+    pub(super) fn find(&self, key: &str) -> Option<(RecordAddress, Arc<LogFile>)> {
         let index = self.index();
         let place = *index.objects.get(key)?;
         let log = index.files.get(&place.file)?.log.clone();

@@ -125,7 +125,7 @@ fn readers_are_sent_to_segments_for_what_is_flushed_and_to_chunks_for_the_rest()
     assert_eq!(channel.segments_end(Seek::SeqNum(5)), None, "the tail");
     let now = channel.now;
     assert!(
-        channel.state.rest(STREAM, now, now).is_some(),
+        channel.state.deactivate(STREAM, now, now).is_some(),
         "nothing of it is in the WAL only"
     );
 }
@@ -199,7 +199,7 @@ fn what_a_long_flush_leaves_is_dropped_in_steps() {
 }
 
 #[test]
-fn frames_from_before_a_rest_are_evicted_without_those_behind_it() {
+fn frames_from_before_a_deactivation_are_evicted_without_those_behind_it() {
     let mut channel = keeps_one();
     let long = one(&"x".repeat(500));
     channel.acknowledged(long.clone());
@@ -208,7 +208,7 @@ fn frames_from_before_a_rest_are_evicted_without_those_behind_it() {
     let now = channel.now;
     let standing = channel
         .state
-        .rest(STREAM, now, now)
+        .deactivate(STREAM, now, now)
         .expect("all of it is in segments");
     let writers = Writers::new(standing.forgotten);
     channel.state.open(STREAM, standing, writers, now);

@@ -432,7 +432,7 @@ fn a_follower_gets_a_batch_that_trims_itself_and_so_does_who_comes_a_moment_late
 
 /// Its next owner would not know who may still read what.
 #[test]
-fn a_stream_does_not_rest_while_readers_may_get_what_it_trimmed() {
+fn a_stream_is_not_deactivated_while_readers_may_get_what_it_trimmed() {
     let readers = Duration::from_secs(60);
     let mut channel = Channel::new();
     channel.state.limits.trims.readers = readers;
@@ -713,23 +713,30 @@ fn stop_tells_apart_what_may_have_happened() {
 }
 
 #[test]
-fn only_unused_streams_without_unflushed_records_rest() {
+fn only_unused_streams_without_unflushed_records_are_deactivated() {
     let mut channel = Channel::new();
     assert!(
         channel
             .state
-            .rest(STREAM, channel.now - Duration::from_secs(1), channel.now)
+            .deactivate(STREAM, channel.now - Duration::from_secs(1), channel.now)
             .is_none(),
         "just used"
     );
     let reader = channel.read(Seek::SeqNum(0), true);
     assert!(
-        channel.state.rest(STREAM, channel.now, channel.now).is_none(),
+        channel
+            .state
+            .deactivate(STREAM, channel.now, channel.now)
+            .is_none(),
         "somebody waits"
     );
     drop(reader);
     assert_eq!(
-        channel.state.rest(STREAM, channel.now, channel.now).unwrap().tail,
+        channel
+            .state
+            .deactivate(STREAM, channel.now, channel.now)
+            .unwrap()
+            .tail,
         StreamPosition::default()
     );
     assert!(!channel.state.contains(STREAM));

@@ -11,7 +11,7 @@ use millrace_api::error::ErrorCode;
 use millrace_api::scan::CutLimits;
 use millrace_wal::Frame;
 
-use super::{Remaining, Wanted};
+use super::{FirstRecord, Remaining};
 use crate::error::ServiceError;
 use crate::frontend::cipher::StreamKey;
 use crate::frontend::service::types::RecordBatch;
@@ -23,7 +23,7 @@ use crate::frontend::service::types::RecordBatch;
 /// If the first record of the batch cannot be decrypted. Then it stays in `frames`.
 pub fn next_decrypted_batch(
     frames: &mut VecDeque<Frame>,
-    wanted: Wanted,
+    wanted: FirstRecord,
     remaining: &mut Remaining,
     key: &StreamKey,
 ) -> Result<Option<RecordBatch>, ServiceError> {
@@ -57,7 +57,7 @@ struct Decrypter<'a> {
 
 impl Decrypter<'_> {
     /// Adds the wanted records of the frame, as far as they fit. `false` if some are left.
-    fn take(&mut self, frame: &Frame, wanted: Wanted) -> Result<bool, ServiceError> {
+    fn take(&mut self, frame: &Frame, wanted: FirstRecord) -> Result<bool, ServiceError> {
         if frame.header.end_seq() <= wanted.seq_num {
             return Ok(true);
         }
@@ -223,7 +223,7 @@ mod tests {
     /// The numbers of all records that a read gets, batch by batch, and the code with which it fails.
     fn read(
         frames: &[Frame],
-        wanted: Wanted,
+        wanted: FirstRecord,
         limits: ReadLimits,
         key: &StreamKey,
     ) -> (Vec<Vec<u8>>, Option<ErrorCode>) {
@@ -234,7 +234,7 @@ mod tests {
             match next_decrypted_batch(&mut frames, wanted, &mut remaining, key) {
                 Ok(None) => return (batches, None),
                 Ok(Some(batch)) => {
-                    wanted = Wanted::at(batch.end_seq());
+                    wanted = FirstRecord::at(batch.end_seq());
                     let decoded = ReadBatch::decode(&batch.parts.concat()[..]).unwrap();
                     assert_eq!(
                         (decoded.records.len(), batch.metered_bytes),
@@ -259,10 +259,10 @@ mod tests {
             let all = ReadLimits::default;
             let failed = Some(ErrorCode::DecryptionFailed);
             let read = |wanted, limits| read(&frames, wanted, limits, &ours);
-            assert_eq!(read(Wanted::at(0), all()), (vec![], failed));
-            assert_eq!(read(Wanted::at(1), all()), (vec![vec![1, 2, 3]], failed));
-            assert_eq!(read(Wanted::at(5), all()), (vec![vec![5]], None));
-            let at_time = Wanted {
+            assert_eq!(read(FirstRecord::at(0), all()), (vec![], failed));
+            assert_eq!(read(FirstRecord::at(1), all()), (vec![vec![1, 2, 3]], failed));
+            assert_eq!(read(FirstRecord::at(5), all()), (vec![vec![5]], None));
+            let at_time = FirstRecord {
                 seq_num: 0,
                 timestamp: Some(102),
             };
@@ -281,7 +281,7 @@ mod tests {
                     ..all()
                 },
             ] {
-                assert_eq!(read(Wanted::at(1), limits), (vec![vec![1, 2, 3]], None));
+                assert_eq!(read(FirstRecord::at(1), limits), (vec![vec![1, 2, 3]], None));
             }
         }
     }
@@ -290,7 +290,7 @@ mod tests {
     fn a_batch_has_no_gap_and_what_another_cipher_wrote_is_damage() {
         let ours = key(1, Cipher::Aegis256);
         let frames = [joined(0, &[&ours]), joined(4, &[&ours, &ours])];
-        let read = |frames: &[Frame]| read(frames, Wanted::at(0), ReadLimits::default(), &ours);
+        let read = |frames: &[Frame]| read(frames, FirstRecord::at(0), ReadLimits::default(), &ours);
         assert_eq!(read(&frames), (vec![vec![0], vec![4, 5]], None));
         let other = key(1, Cipher::Aes256Gcm);
         assert_eq!(read(&[joined(0, &[&other])]), (vec![], Some(ErrorCode::Storage)));

@@ -17,12 +17,12 @@ use super::types::RecordBatch;
 
 /// The first record to return: at or after both this sequence number and this timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Wanted {
+pub struct FirstRecord {
     pub seq_num: SeqNum,
     pub timestamp: Option<Timestamp>,
 }
 
-impl Wanted {
+impl FirstRecord {
     pub fn at(seq_num: SeqNum) -> Self {
         Self {
             seq_num,
@@ -81,7 +81,7 @@ enum Taken {
 /// The next batch. Removes from `frames` what is in the batch or before it. `None` if no record in them is wanted.
 pub fn next_batch(
     frames: &mut VecDeque<Frame>,
-    wanted: Wanted,
+    wanted: FirstRecord,
     remaining: &mut Remaining,
 ) -> Result<Option<RecordBatch>, ScanError> {
     let mut cutter = Cutter::new(wanted, remaining);
@@ -97,14 +97,14 @@ pub fn next_batch(
 
 /// Fills one batch.
 struct Cutter<'a> {
-    wanted: Wanted,
+    wanted: FirstRecord,
     remaining: &'a mut Remaining,
     room: CutLimits,
     batch: RecordBatch,
 }
 
 impl<'a> Cutter<'a> {
-    pub fn new(wanted: Wanted, remaining: &'a mut Remaining) -> Self {
+    pub fn new(wanted: FirstRecord, remaining: &'a mut Remaining) -> Self {
         let room = CutLimits {
             until: remaining.until,
             ..CutLimits::default()
@@ -221,13 +221,13 @@ mod tests {
     #[test]
     fn a_batch_ends_where_records_are_gone() {
         let mut remaining = Remaining::new(&ReadLimits::default());
-        let mut cutter = Cutter::new(Wanted::default(), &mut remaining);
+        let mut cutter = Cutter::new(FirstRecord::default(), &mut remaining);
         let taken = [batch(0, 2), batch(2, 1), batch(5, 1)].map(|frame| cutter.take(&frame).unwrap());
         assert_eq!(taken, [Taken::Whole, Taken::Whole, Taken::InPart]);
         let mut first = cutter.finish();
         assert_eq!((first.count, first.end_seq()), (3, 3));
 
-        let mut cutter = Cutter::new(Wanted::default(), &mut remaining);
+        let mut cutter = Cutter::new(FirstRecord::default(), &mut remaining);
         assert_eq!(cutter.take(&batch(5, 1)).unwrap(), Taken::Whole);
         let second = cutter.finish();
         assert!(!first.extend(second.clone()));

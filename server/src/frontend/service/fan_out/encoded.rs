@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::channel::message::{ReadReply, ReadView, Refusal};
 use crate::error::ServiceError;
-use crate::frontend::service::cut::{Remaining, Wanted, next_batch};
+use crate::frontend::service::cut::{FirstRecord, Remaining, next_batch};
 use crate::frontend::service::types::ReadEvent;
 
 /// The protocols that write an event in the same way for every session.
@@ -82,7 +82,7 @@ impl EncodedReply {
         let mut frames = frames.iter().cloned().collect();
         let mut endless = Remaining::new(&ReadLimits::default());
         loop {
-            let batch = next_batch(&mut frames, Wanted::at(written.end), &mut endless);
+            let batch = next_batch(&mut frames, FirstRecord::at(written.end), &mut endless);
             let Some(batch) = batch.ok()? else {
                 break;
             };

@@ -43,7 +43,7 @@ use crate::lifecycle::Lifecycle;
 type Waiting = BoxFuture<'static, Arc<EncodedReply>>;
 
 /// A stream, the record that its followers wait for, and the channel that they ask: the stream may have moved.
-type Place = (StreamId, SeqNum, ChannelId);
+type TailKey = (StreamId, SeqNum, ChannelId);
 
 /// The shared reads of this node. Clones share them, too.
 #[derive(Clone, Default)]
@@ -56,7 +56,7 @@ pub struct TailFanOut {
 struct Reads {
     /// The reads that wait, each with a number of its own. An entry goes before its answer is given out, or with the
     /// last waiter.
-    by_place: HashMap<Place, (u64, WeakShared<Waiting>)>,
+    by_place: HashMap<TailKey, (u64, WeakShared<Waiting>)>,
     next: u64,
 }
 
@@ -148,7 +148,7 @@ impl TailFanOut {
 /// Removes its read from the map when the read is answered or has no waiters left.
 struct Entry {
     fan_out: TailFanOut,
-    place: Place,
+    place: TailKey,
     number: u64,
 }
 

@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use millrace_api::read::Seek;
 
-use super::{Extent, ReadSession, Source, Wanted, sounded};
+use super::{Extent, FirstRecord, ReadSession, Source, sounded};
 use crate::error::ServiceError;
 use crate::frontend::service::fan_out::encoded::Form;
 use crate::frontend::service::types::ReadEvent;
@@ -62,7 +62,7 @@ impl ReadSession {
             out.extend(written.chunks.iter().cloned());
             self.used.streamed(written.batches, written.metered_bytes);
             self.look_at(written.view);
-            self.wanted = Wanted::at(written.end);
+            self.wanted = FirstRecord::at(written.end);
             self.seek = Seek::SeqNum(written.end);
             // Time is looked at once for all.
             self.heartbeat_at = written.at + self.heartbeat_after;

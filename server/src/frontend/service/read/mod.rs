@@ -26,7 +26,7 @@ use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use self::alive::Confirming;
 use super::cut::encrypted::next_decrypted_batch;
-use super::cut::{Remaining, Wanted, next_batch};
+use super::cut::{FirstRecord, Remaining, next_batch};
 use super::owner::{OWNER_TIMEOUT, Search, is_unowned};
 use super::resolve::{Dormant, Intent, Resolved};
 use super::stored::{Stored, Unread};
@@ -251,7 +251,7 @@ pub struct ReadSession {
     /// What to ask the channel for next.
     seek: Seek,
     /// The first record to deliver; a walk through chunks may start before it.
-    wanted: Wanted,
+    wanted: FirstRecord,
     remaining: Remaining,
     follow: bool,
     extent: Extent,
@@ -347,7 +347,7 @@ impl ReadSession {
             resolved,
             key: None,
             seek: Seek::SeqNum(0),
-            wanted: Wanted::default(),
+            wanted: FirstRecord::default(),
             remaining: Remaining::new(&request.limits),
             follow: request.may_follow(),
             extent: match request.limits.is_unlimited() && request.wait.is_none() {
@@ -402,8 +402,8 @@ impl ReadSession {
             seek
         };
         self.wanted = match self.seek {
-            Seek::SeqNum(seq_num) => Wanted::at(seq_num),
-            Seek::Timestamp(timestamp) => Wanted {
+            Seek::SeqNum(seq_num) => FirstRecord::at(seq_num),
+            Seek::Timestamp(timestamp) => FirstRecord {
                 seq_num: 0,
                 timestamp: Some(timestamp),
             },
@@ -694,7 +694,7 @@ impl ReadSession {
         let Some(batch) = batch? else {
             return Ok(None);
         };
-        self.wanted = Wanted::at(batch.end_seq());
+        self.wanted = FirstRecord::at(batch.end_seq());
         self.seek = Seek::SeqNum(self.wanted.seq_num);
         Ok(Some(batch.up_to(self.view.map(|view| view.tail))))
     }

@@ -34,7 +34,7 @@ const PAGES_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A node's answer to a request for pages.
 #[derive(Debug)]
-pub(super) enum Answer {
+pub(super) enum PeerPages {
     Pages(Arc<[Bytes]>),
     /// It does not have all of them in memory.
     NotKept,
@@ -65,7 +65,7 @@ pub(super) async fn ask(
     cache_peers: &dyn CachePeers,
     (node, member): (NodeId, &Member),
     asked: &Asked,
-) -> Result<Answer, Unanswered> {
+) -> Result<PeerPages, Unanswered> {
     let begun = timeout(FIRST_ANSWER_TIMEOUT, async {
         let mut replies = open(cache_peers, node, asked).await.map_err(Unanswered::Lost)?;
         let first = next(&mut replies).await?;
@@ -78,7 +78,7 @@ pub(super) async fn ask(
         Reply::Accepted(accepted) => member.report(u64::from(accepted.under_way)),
         Reply::Busy(busy) => {
             member.report(u64::from(busy.under_way));
-            return Ok(Answer::Busy);
+            return Ok(PeerPages::Busy);
         }
         _ => return Err(Unanswered::Malformed("it does not say that it was accepted")),
     }
@@ -110,7 +110,7 @@ async fn collect(
     object: SegmentObjectId,
     object_len: u64,
     pages: Range<u32>,
-) -> Result<Answer, Unanswered> {
+) -> Result<PeerPages, Unanswered> {
     let mut collected = Vec::with_capacity(pages.len());
     let mut piece = Bytes::new();
     for page in pages {
@@ -132,16 +132,16 @@ async fn collect(
         collected.push(page.freeze());
     }
     match piece.is_empty() {
-        true => Ok(Answer::Pages(collected.into())),
+        true => Ok(PeerPages::Pages(collected.into())),
         false => Err(Unanswered::Malformed("more than was asked for")),
     }
 }
 
-fn why(missing: pb::Missing, object: SegmentObjectId) -> Result<Answer, Unanswered> {
+fn why(missing: pb::Missing, object: SegmentObjectId) -> Result<PeerPages, Unanswered> {
     match missing.why {
-        Some(Why::NotKept(_)) => Ok(Answer::NotKept),
-        Some(Why::Gone(_)) => Ok(Answer::None(PageError::Gone(object))),
-        Some(Why::Short(end)) => Ok(Answer::None(PageError::Short { object, end })),
+        Some(Why::NotKept(_)) => Ok(PeerPages::NotKept),
+        Some(Why::Gone(_)) => Ok(PeerPages::None(PageError::Gone(object))),
+        Some(Why::Short(end)) => Ok(PeerPages::None(PageError::Short { object, end })),
         Some(Why::Failed(why)) => Err(Unanswered::Failed(why)),
         None => Err(Unanswered::Malformed("a reason of a later release")),
     }

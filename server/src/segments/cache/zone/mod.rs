@@ -40,7 +40,7 @@ use std::sync::Arc;
 use asked::Asked;
 use async_trait::async_trait;
 use bytes::Bytes;
-use client::Answer;
+use client::PeerPages;
 use members::{Member, Members, with_room};
 use millrace_api::id::NodeId;
 use millrace_api::segment::SegmentObjectId;
@@ -135,9 +135,9 @@ impl Zone {
             if has_room && left > 0 {
                 left -= 1;
                 match self.asking.ask((*node, member), asked).await {
-                    Some(Answer::Pages(pages)) => return Some(Ok(pages)),
-                    Some(Answer::None(why)) => return Some(Err(why)),
-                    Some(Answer::Busy | Answer::NotKept) | None => {}
+                    Some(PeerPages::Pages(pages)) => return Some(Ok(pages)),
+                    Some(PeerPages::None(why)) => return Some(Err(why)),
+                    Some(PeerPages::Busy | PeerPages::NotKept) | None => {}
                 }
             }
             passed_over = true;
@@ -211,7 +211,7 @@ impl Source for FromWriter {
                 bad: Vec::new(),
             };
             let member = self.asking.members.of(writer);
-            if let Some(Answer::Pages(pages)) = self.asking.ask((writer, &member), &asked).await {
+            if let Some(PeerPages::Pages(pages)) = self.asking.ask((writer, &member), &asked).await {
                 return Ok((pages, Origin::Node));
             }
         }
@@ -232,13 +232,13 @@ impl Asking {
     }
 
     /// The node's answer; `None` if there is none, or if the node's breaker is open.
-    async fn ask(&self, (node, member): (NodeId, &Arc<Member>), asked: &Asked) -> Option<Answer> {
+    async fn ask(&self, (node, member): (NodeId, &Arc<Member>), asked: &Asked) -> Option<PeerPages> {
         let pass = member.breaker.admit()?;
         let _under_way = member.begin();
         match client::ask(&*self.cache_peers, (node, member), asked).await {
             Ok(answer) => {
                 pass.answered();
-                if let Answer::Pages(pages) = &answer {
+                if let PeerPages::Pages(pages) = &answer {
                     count(&self.stats.zone_hits, pages.len() as u64);
                     let bytes = pages.iter().map(|page| page.len() as u64).sum();
                     count(&self.stats.zone_hit_bytes, bytes);

@@ -392,7 +392,7 @@ async fn a_node_turns_away_what_is_more_than_it_answers_at_a_time() {
         async move {
             let member = Member::default();
             let answer = client::ask(at, (B, &member), &asked).await.unwrap();
-            (matches!(answer, Answer::Busy), member.under_way())
+            (matches!(answer, PeerPages::Busy), member.under_way())
         }
     });
     let opening = async {

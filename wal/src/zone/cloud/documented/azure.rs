@@ -2,7 +2,7 @@
 
 use http::{HeaderValue, Method};
 
-use super::super::server::{Answer, answer};
+use super::super::server::{HttpResponse, answer};
 use super::bucket::Bucket;
 use super::xml::between;
 use super::{Asked, key, read};
@@ -14,7 +14,7 @@ const STARTS_ANYWHERE: &str = "2026-02-06";
 const BATCH_MAX: usize = 256;
 
 /// The code is in a header, too, since an answer to `HEAD` has no body.
-pub fn refusal(status: u16, code: &str) -> Answer {
+pub fn refusal(status: u16, code: &str) -> HttpResponse {
     let xml = format!(
         "<?xml version=\"1.0\" encoding=\"utf-8\"?><Error><Code>{code}</Code><Message>no</Message></Error>"
     );
@@ -24,7 +24,7 @@ pub fn refusal(status: u16, code: &str) -> Answer {
     refusal
 }
 
-pub fn served(bucket: &mut Bucket, asked: &Asked<'_>) -> Answer {
+pub fn served(bucket: &mut Bucket, asked: &Asked<'_>) -> HttpResponse {
     if bucket.is_gone {
         return refusal(404, "ContainerNotFound");
     }
@@ -69,7 +69,7 @@ pub fn served(bucket: &mut Bucket, asked: &Asked<'_>) -> Answer {
     }
 }
 
-fn listing(bucket: &Bucket, asked: &Asked<'_>) -> Answer {
+fn listing(bucket: &Bucket, asked: &Asked<'_>) -> HttpResponse {
     let knows_start = asked
         .header("x-ms-version")
         .is_some_and(|version| version >= STARTS_ANYWHERE);
@@ -100,7 +100,7 @@ fn listing(bucket: &Bucket, asked: &Asked<'_>) -> Answer {
 }
 
 /// Deletes that came together, each with an answer of its own.
-fn batch(bucket: &mut Bucket, asked: &Asked<'_>) -> Answer {
+fn batch(bucket: &mut Bucket, asked: &Asked<'_>) -> HttpResponse {
     let body = asked.body();
     let body = String::from_utf8_lossy(&body);
     let deletes: Vec<&str> = body

@@ -21,7 +21,7 @@ use url::form_urlencoded;
 
 use self::bucket::Bucket;
 pub use super::server::Request;
-use super::server::{Answer, Server, answer};
+use super::server::{HttpResponse, Server, answer};
 
 /// Whose documentation a store keeps to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -117,7 +117,7 @@ struct Service {
 }
 
 impl Service {
-    fn answer(&self, request: &Request) -> Answer {
+    fn answer(&self, request: &Request) -> HttpResponse {
         let asked = Asked::new(request);
         let is_turn = |count: &AtomicUsize, each: Option<usize>| {
             each.is_some_and(|each| count.fetch_add(1, Ordering::Relaxed) % each == each - 1)
@@ -140,7 +140,7 @@ impl Service {
         done
     }
 
-    fn refusal(&self, status: u16, in_xml: &str, in_azure: &str) -> Answer {
+    fn refusal(&self, status: u16, in_xml: &str, in_azure: &str) -> HttpResponse {
         match self.cloud {
             Cloud::S3 | Cloud::Google => super::server::refusal(status, in_xml),
             Cloud::Azure => azure::refusal(status, in_azure),
@@ -198,7 +198,7 @@ fn key(path: &str) -> String {
 }
 
 /// An object, or the part of it that a request names.
-fn read(asked: &Asked<'_>, object: &Bytes, outside: Answer) -> Answer {
+fn read(asked: &Asked<'_>, object: &Bytes, outside: HttpResponse) -> HttpResponse {
     let (status, body, range) = match asked.header("range") {
         None => (200, object.clone(), None),
         Some(range) => match bucket::within(range, object.len()) {

@@ -2,14 +2,14 @@
 
 use http::{HeaderValue, Method};
 
-use super::super::server::{Answer, answer, refusal};
+use super::super::server::{HttpResponse, answer, refusal};
 use super::bucket::Bucket;
 use super::{Asked, Cloud, read};
 
 /// Every part of an upload but the last has at least so many bytes.
 const PART_LEN_MIN: usize = 5 << 20;
 
-pub fn served(cloud: Cloud, bucket: &mut Bucket, asked: &Asked<'_>) -> Answer {
+pub fn served(cloud: Cloud, bucket: &mut Bucket, asked: &Asked<'_>) -> HttpResponse {
     if bucket.is_gone {
         return refusal(404, "NoSuchBucket");
     }
@@ -68,7 +68,7 @@ fn is_create(cloud: Cloud, asked: &Asked<'_>) -> bool {
 }
 
 /// Google gives every object a generation.
-fn of(cloud: Cloud, mut answer: Answer) -> Answer {
+fn of(cloud: Cloud, mut answer: HttpResponse) -> HttpResponse {
     if cloud == Cloud::Google {
         let generation = HeaderValue::from_static("1767225600000000");
         answer.headers_mut().insert("x-goog-generation", generation);
@@ -76,7 +76,7 @@ fn of(cloud: Cloud, mut answer: Answer) -> Answer {
     answer
 }
 
-fn completed(bucket: &mut Bucket, asked: &Asked<'_>, id: &str) -> Answer {
+fn completed(bucket: &mut Bucket, asked: &Asked<'_>, id: &str) -> HttpResponse {
     let body = asked.body();
     let names: Vec<String> = between(&String::from_utf8_lossy(&body), "PartNumber");
     let Some(parts) = bucket.upload(&asked.key, id) else {
@@ -95,7 +95,7 @@ fn completed(bucket: &mut Bucket, asked: &Asked<'_>, id: &str) -> Answer {
     }
 }
 
-fn listing(bucket: &Bucket, asked: &Asked<'_>) -> Answer {
+fn listing(bucket: &Bucket, asked: &Asked<'_>) -> HttpResponse {
     let page = bucket.page(
         asked.query("prefix").unwrap_or_default(),
         asked.query("start-after"),
