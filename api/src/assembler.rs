@@ -57,9 +57,10 @@ impl Assembler {
             self.partial.reserve(at_once - self.partial.len());
         }
         self.fill(total, input);
-        match self.partial.len() < total {
-            true => Ok(None),
-            false => Ok(Some(std::mem::take(&mut self.partial).freeze())),
+        if self.partial.len() < total {
+            Ok(None)
+        } else {
+            Ok(Some(std::mem::take(&mut self.partial).freeze()))
         }
     }
 

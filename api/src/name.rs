@@ -102,9 +102,10 @@ impl BasinName {
     /// Refuses text that no name begins with.
     pub fn check_prefix(text: &str) -> Result<(), InvalidName> {
         let possible = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
-        match text.len() > BASIN_NAME_LEN_MAX || text.starts_with('-') || !text.bytes().all(possible) {
-            true => Err(InvalidName(format!("no basin name begins with {text:?}"))),
-            false => Ok(()),
+        if text.len() > BASIN_NAME_LEN_MAX || text.starts_with('-') || !text.bytes().all(possible) {
+            Err(InvalidName(format!("no basin name begins with {text:?}")))
+        } else {
+            Ok(())
         }
     }
 }
@@ -163,11 +164,12 @@ fn check_basin(text: &str) -> Result<(), String> {
 
 fn check_location(text: &str) -> Result<(), String> {
     let possible = |b: u8| b.is_ascii_alphanumeric() || b":.-".contains(&b);
-    match (1..=LOCATION_NAME_LEN_MAX).contains(&text.len()) && text.bytes().all(possible) {
-        true => Ok(()),
-        false => Err(format!(
+    if (1..=LOCATION_NAME_LEN_MAX).contains(&text.len()) && text.bytes().all(possible) {
+        Ok(())
+    } else {
+        Err(format!(
             "a location's name has 1 to {LOCATION_NAME_LEN_MAX} of A-Z, a-z, 0-9, ':', '.' and '-'"
-        )),
+        ))
     }
 }
 

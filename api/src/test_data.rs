@@ -205,17 +205,16 @@ fn odd_bytes(field: u8, value: &[u8], quirks: &[Quirk]) -> Vec<u8> {
 
 fn nested(field: u8, message: &[u8], quirks: &[Quirk]) -> Vec<u8> {
     let mut out = vec![(field << 3) | 2];
-    match has(quirks, |q| matches!(q, Quirk::LongLength)) {
-        false => prost::encoding::encode_varint(message.len() as u64, &mut out),
-        true => {
-            let len = message.len() as u64;
-            out.put_slice(&[
-                len as u8 | 0x80,
-                (len >> 7) as u8 | 0x80,
-                (len >> 14) as u8 | 0x80,
-                0,
-            ]);
-        }
+    if has(quirks, |q| matches!(q, Quirk::LongLength)) {
+        let len = message.len() as u64;
+        out.put_slice(&[
+            len as u8 | 0x80,
+            (len >> 7) as u8 | 0x80,
+            (len >> 14) as u8 | 0x80,
+            0,
+        ]);
+    } else {
+        prost::encoding::encode_varint(message.len() as u64, &mut out);
     }
     out.extend_from_slice(message);
     out

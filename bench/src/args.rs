@@ -265,9 +265,10 @@ impl BenchArgs {
             settle: self.settle,
             interval: self.interval,
             patience: self.timeout,
-            content: match self.foreign {
-                true => Content::Foreign,
-                false => Content::Marked,
+            content: if self.foreign {
+                Content::Foreign
+            } else {
+                Content::Marked
             },
             seed,
             ceiling_mib_s: self.ceiling,

@@ -69,9 +69,10 @@ pub async fn run(plan: Plan) -> Result<()> {
 
 fn publish(plan: &Plan, report: &Report) -> Result<()> {
     let table = report::render(report);
-    match plan.output.json_on_stdout() {
-        true => eprint!("{table}"),
-        false => print!("{table}"),
+    if plan.output.json_on_stdout() {
+        eprint!("{table}");
+    } else {
+        print!("{table}");
     }
     if let Some(path) = &plan.output.json {
         write_json(report, path)?;

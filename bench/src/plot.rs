@@ -189,13 +189,14 @@ fn panel(
                 .map_err(failed)?;
         }};
     }
-    match logarithmic {
-        true => draw_on!(
+    if logarithmic {
+        draw_on!(
             builder
                 .build_cartesian_2d(0.0..right, (bottom..top).log_scale())
                 .map_err(failed)?
-        ),
-        false => draw_on!(builder.build_cartesian_2d(0.0..right, 0.0..top).map_err(failed)?),
+        );
+    } else {
+        draw_on!(builder.build_cartesian_2d(0.0..right, 0.0..top).map_err(failed)?);
     }
     Ok(())
 }

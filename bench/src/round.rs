@@ -147,9 +147,10 @@ impl Round<'_> {
         let mut readings = Vec::new();
         for state in streams.iter() {
             let written = state.acked();
-            let records = match ready {
-                true => driver.tail(&state.name).await?,
-                false => written.records,
+            let records = if ready {
+                driver.tail(&state.name).await?
+            } else {
+                written.records
             };
             if records == 0 {
                 bail!("{} is empty: there is nothing to read", state.name.stream);

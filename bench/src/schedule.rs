@@ -112,10 +112,11 @@ fn pace(schedule: Schedule, clock: Clock, released: &[Released], stop: &AtomicBo
     let mut done = 0;
     while !stop.load(Ordering::Relaxed) {
         let now = clock.now();
-        let due = match now < schedule.end {
-            true => schedule.due_until(now),
+        let due = if now < schedule.end {
+            schedule.due_until(now)
+        } else {
             // One more than there may be, so that rounding holds none back; writers ask the schedule and stop.
-            false => schedule.due_until(schedule.end) + streams,
+            schedule.due_until(schedule.end) + streams
         };
         if due > done {
             // Streams whose turn came: all of them if a whole round or more passed.

@@ -37,9 +37,10 @@ pub fn basin_name(plan: &Plan, label: &str, round: usize) -> String {
 /// is free only some time after its stream was deleted.
 fn stream_names(plan: &Plan, basin: &str, label: &str, round: usize) -> Vec<StreamRef> {
     let prefix = &plan.names.stream_prefix;
-    let infix = match plan.names.existing || (round == 1 && label == "A") {
-        true => String::new(),
-        false => format!("{label}{round}/"),
+    let infix = if plan.names.existing || (round == 1 && label == "A") {
+        String::new()
+    } else {
+        format!("{label}{round}/")
     };
     let name = |n| StreamRef {
         basin: basin.to_owned(),

@@ -118,9 +118,10 @@ pub fn compare(a: &EndpointReport, b: &EndpointReport) -> Vec<Comparison> {
 /// Who begins a round: each endpoint as often as the other, so that a machine that grows warm or busy favours none.
 pub fn turns(round: usize, endpoints: usize) -> Vec<usize> {
     let order = 0..endpoints;
-    match round.is_multiple_of(2) {
-        true => order.collect(),
-        false => order.rev().collect(),
+    if round.is_multiple_of(2) {
+        order.collect()
+    } else {
+        order.rev().collect()
     }
 }
 

@@ -49,9 +49,10 @@ impl Pace {
         }
         self.waiting = true;
         let pause = self.backoff.next(error);
-        match self.shared.budget.take() {
-            true => Ok(pause),
-            false => Ok(pause.max(policy.delay_max)),
+        if self.shared.budget.take() {
+            Ok(pause)
+        } else {
+            Ok(pause.max(policy.delay_max))
         }
     }
 }

@@ -302,9 +302,10 @@ impl Live {
         let seed = self.seed.unwrap_or_else(drawn);
         let dir = run_dir(self.dir, seed);
         let all = <Workload as clap::ValueEnum>::value_variants;
-        let nemeses = match self.nemesis.is_empty() {
-            true => Nemesis::mixed(),
-            false => self.nemesis,
+        let nemeses = if self.nemesis.is_empty() {
+            Nemesis::mixed()
+        } else {
+            self.nemesis
         };
         let run = Run {
             plan: Plan {
@@ -319,9 +320,10 @@ impl Live {
                 channels: self.channels,
                 further: self.further,
             },
-            workloads: match self.workload.is_empty() {
-                true => all().to_vec(),
-                false => self.workload,
+            workloads: if self.workload.is_empty() {
+                all().to_vec()
+            } else {
+                self.workload
             },
             nemeses,
             until: match (self.rounds, self.minutes) {
@@ -349,9 +351,10 @@ impl Live {
                 _ = terminated.recv() => Err(anyhow::anyhow!("terminated")),
             }
         })?;
-        match self.json {
-            true => println!("{}", serde_json::to_string_pretty(&report)?),
-            false => println!("\n{report}"),
+        if self.json {
+            println!("{}", serde_json::to_string_pretty(&report)?);
+        } else {
+            println!("\n{report}");
         }
         if report.is_good() && !self.keep {
             std::fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display()))?;

@@ -18,9 +18,10 @@ impl Version {
 
     /// This version, for a program that knows versions up to `knows`.
     pub fn known_up_to(self, knows: Self) -> Result<Self, TooNew> {
-        match self <= knows {
-            true => Ok(self),
-            false => Err(TooNew { needs: self, knows }),
+        if self <= knows {
+            Ok(self)
+        } else {
+            Err(TooNew { needs: self, knows })
         }
     }
 }

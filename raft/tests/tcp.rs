@@ -200,7 +200,7 @@ async fn a_member_with_an_old_copy_of_its_directory_is_refused_and_the_others_go
                 assert!(
                     why.contains("is an old copy") && why.contains("Remove node"),
                     "{why}"
-                )
+                );
             }
             other => panic!("{:?}", other.map(|meta| meta.metrics())),
         }

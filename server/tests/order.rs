@@ -101,10 +101,7 @@ fn sources(dir: &Path) -> Vec<PathBuf> {
     };
     let files = paths
         .filter(|path| !is_test(path))
-        .map(|path| match path.is_dir() {
-            true => sources(&path),
-            false => vec![path],
-        });
+        .map(|path| if path.is_dir() { sources(&path) } else { vec![path] });
     files.flatten().collect()
 }
 

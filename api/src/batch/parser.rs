@@ -156,9 +156,10 @@ impl Parser {
         if let Some(error) = self.invalid {
             return Err(error);
         }
-        match self.canonical {
-            true => Ok(Parsed::Canonical(self)),
-            false => Ok(Parsed::Rewrite),
+        if self.canonical {
+            Ok(Parsed::Canonical(self))
+        } else {
+            Ok(Parsed::Rewrite)
         }
     }
 

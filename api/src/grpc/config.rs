@@ -136,7 +136,7 @@ impl TryFrom<StreamReconfiguration> for config::StreamReconfiguration {
                 Ok(StreamConfigField::Retention) => clear(&mut change.retention, number)?,
                 Ok(StreamConfigField::TimestampingMode) => clear(&mut change.timestamping_mode, number)?,
                 Ok(StreamConfigField::TimestampingUncapped) => {
-                    clear(&mut change.timestamping_uncapped, number)?
+                    clear(&mut change.timestamping_uncapped, number)?;
                 }
                 Ok(StreamConfigField::DeleteOnEmpty) => {
                     clear(&mut change.delete_on_empty_min_age_secs, number)?;

@@ -297,8 +297,9 @@ fn member<T, U>(object: Patch<T>, f: impl FnOnce(T) -> Patch<U>) -> Patch<U> {
 
 /// An object none of whose members changes is left out.
 fn unless_default<T: Default + PartialEq>(object: T) -> Patch<T> {
-    match object == T::default() {
-        true => Patch::Keep,
-        false => Patch::Set(object),
+    if object == T::default() {
+        Patch::Keep
+    } else {
+        Patch::Set(object)
     }
 }

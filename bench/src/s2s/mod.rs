@@ -162,9 +162,10 @@ async fn whole(connection: &Connection, request: Request<Upload>) -> Result<Byte
         let response = connection.send(request).await?;
         let status = response.status();
         let body = read_whole(response.into_body()).await?;
-        match status.is_success() {
-            true => Ok(body),
-            false => Err(refused(status.as_u16(), &body)),
+        if status.is_success() {
+            Ok(body)
+        } else {
+            Err(refused(status.as_u16(), &body))
         }
     };
     let late = |_| DriveError::Broken(format!("no answer within {REPLY_TIMEOUT:?}"));

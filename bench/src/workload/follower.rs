@@ -61,7 +61,7 @@ fn deliver(load: &Load, reader: usize, verifier: &mut Verifier, batch: &Delivery
     let now = load.clock.now();
     let mut followed = load.meters.followed.count(reader);
     let delivered = verifier.delivery(batch, |intended, records| {
-        followed.latency(now, intended, records)
+        followed.latency(now, intended, records);
     })?;
     if delivered.records > 0 {
         followed.batch(now, delivered.records, delivered.bytes);

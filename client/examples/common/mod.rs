@@ -5,9 +5,10 @@ use millrace_client::{BasinConfig, Client, Error, Stream, StreamConfig};
 /// The arguments, or a node on this machine.
 pub fn endpoints() -> Vec<String> {
     let given: Vec<_> = std::env::args().skip(1).collect();
-    match given.is_empty() {
-        true => vec!["http://localhost:8080".to_owned()],
-        false => given,
+    if given.is_empty() {
+        vec!["http://localhost:8080".to_owned()]
+    } else {
+        given
     }
 }
 

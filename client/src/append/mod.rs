@@ -43,12 +43,13 @@ impl AppendAck {
         };
         let fits = ack.start.seq_num.checked_add(records as u64) == Some(ack.end.seq_num)
             && ack.tail.seq_num >= ack.end.seq_num;
-        match fits {
-            true => Ok(ack),
-            false => Err(Error::corrupt(format!(
+        if fits {
+            Ok(ack)
+        } else {
+            Err(Error::corrupt(format!(
                 "{records} records acknowledged as {}..{} below {}",
                 ack.start.seq_num, ack.end.seq_num, ack.tail.seq_num
-            ))),
+            )))
         }
     }
 }

@@ -138,10 +138,13 @@ impl Task {
     /// Whether the session goes on after this error.
     fn settle(&mut self, error: &Error) -> Result<(), Error> {
         match error {
-            Error::WriterUnknown { may_have_happened } => match self.outbox.writer_lost(*may_have_happened) {
-                true => Ok(()),
-                false => Err(error.clone()),
-            },
+            Error::WriterUnknown { may_have_happened } => {
+                if self.outbox.writer_lost(*may_have_happened) {
+                    Ok(())
+                } else {
+                    Err(error.clone())
+                }
+            }
             error if error.retryable() => {
                 self.outbox.call_over(error.may_have_happened());
                 Ok(())

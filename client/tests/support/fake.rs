@@ -286,9 +286,10 @@ async fn session(
             (Err(status), _) => return Some(status),
             (Ok(_), Appends::BreakAfter(left)) => {
                 let broken = left <= 1;
-                fake.state().appends = match broken {
-                    true => Appends::Serve,
-                    false => Appends::BreakAfter(left - 1),
+                fake.state().appends = if broken {
+                    Appends::Serve
+                } else {
+                    Appends::BreakAfter(left - 1)
                 };
                 if broken {
                     return Some(Status::unavailable("broken"));

@@ -181,12 +181,13 @@ mod tests {
         }
 
         fn check(&self, state: &[u8; 2]) -> Result<(), Violation> {
-            match state[0] + state[1] <= self.sum_max {
-                true => Ok(()),
-                false => Err(Violation {
+            if state[0] + state[1] <= self.sum_max {
+                Ok(())
+            } else {
+                Err(Violation {
                     promise: "sum",
                     what: format!("{state:?}"),
-                }),
+                })
             }
         }
 

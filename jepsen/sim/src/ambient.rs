@@ -75,9 +75,10 @@ impl Ambient for Machine {
         let gained = self.gained();
         let by = Duration::from_micros(gained.unsigned_abs());
         let up = self.0.up + trace::now();
-        match gained < 0 {
-            true => up.saturating_sub(by),
-            false => up + by,
+        if gained < 0 {
+            up.saturating_sub(by)
+        } else {
+            up + by
         }
     }
 

@@ -224,9 +224,10 @@ impl SimNode {
     /// Of the file system that the disk is on.
     pub fn lose_power(&mut self, sim: &mut Sim<'_>, rng: &mut SmallRng) -> std::io::Result<u64> {
         self.crash(sim);
-        match self.disk.is_dir() {
-            true => disk::lose_power(&self.disk, rng),
-            false => Ok(0),
+        if self.disk.is_dir() {
+            disk::lose_power(&self.disk, rng)
+        } else {
+            Ok(0)
         }
     }
 
@@ -374,9 +375,10 @@ impl Process {
             finalize_after: self.world.releases.as_ref().map(Releases::finalize_after),
             ..in_haste
         };
-        let settings = match self.shape.tenants {
-            true => tenants::configure(settings),
-            false => settings,
+        let settings = if self.shape.tenants {
+            tenants::configure(settings)
+        } else {
+            settings
         };
         Ok(NodeConfig {
             // Relative, so that no run has the name of its directory in what it does.

@@ -38,9 +38,10 @@ pub fn lose_power(disk: &Path, rng: &mut SmallRng) -> io::Result<u64> {
         let known = std::path::absolute(&log)?;
         let durable = synced.get(&known).copied().unwrap_or(0).min(len);
         // Mostly nothing of it, now and then a torn part.
-        let kept = match rng.random_ratio(2, 3) {
-            true => durable,
-            false => rng.random_range(durable..=len),
+        let kept = if rng.random_ratio(2, 3) {
+            durable
+        } else {
+            rng.random_range(durable..=len)
         };
         let file = OpenOptions::new().write(true).open(&log)?;
         if kept < len {

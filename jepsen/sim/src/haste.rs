@@ -38,9 +38,10 @@ impl Haste {
         wanted.unwrap_or(drawn).then(|| Self {
             // Of all sizes: what is small enough to be merged is an eighth of it.
             flush_bytes: 1 << rng.random_range(11..22),
-            recent_bytes: match rng.random() {
-                true => 0,
-                false => 1 << rng.random_range(10..18),
+            recent_bytes: if rng.random() {
+                0
+            } else {
+                1 << rng.random_range(10..18)
             },
             chain_rows: rng.random_range(4..=10),
             sweep_interval: Duration::from_millis(rng.random_range(1_000..3_000)),

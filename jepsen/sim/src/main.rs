@@ -495,9 +495,10 @@ fn on_seeded_thread<T: Send + 'static>(
 /// it outlives the run.
 fn disks() -> anyhow::Result<tempfile::TempDir> {
     let memory = Path::new("/dev/shm");
-    let made = match memory.is_dir() {
-        true => tempfile::tempdir_in(memory),
-        false => tempfile::tempdir(),
+    let made = if memory.is_dir() {
+        tempfile::tempdir_in(memory)
+    } else {
+        tempfile::tempdir()
     };
     made.context("cannot make a directory for the machines' disks")
 }

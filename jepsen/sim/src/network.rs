@@ -255,9 +255,10 @@ impl AsyncRead for Wire {
     ) -> Poll<io::Result<()>> {
         self.line.whole(0, cx)?;
         let before = to.filled().len();
-        let polled = match self.line.lags.load(Ordering::Relaxed) || !self.late.is_empty() {
-            true => self.poll_late(cx, to),
-            false => Pin::new(&mut self.stream).poll_read(cx, to),
+        let polled = if self.line.lags.load(Ordering::Relaxed) || !self.late.is_empty() {
+            self.poll_late(cx, to)
+        } else {
+            Pin::new(&mut self.stream).poll_read(cx, to)
         };
         if let Poll::Ready(Ok(())) = &polled {
             self.trace.absorb(RECEIVED, &to.filled()[before..]);

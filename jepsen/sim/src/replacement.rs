@@ -107,9 +107,10 @@ impl Replacement {
 impl std::fmt::Display for Replacement {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let number = self.number;
-        match self.accepted.get() {
-            true => write!(f, "something is left in the former store of zone {number}"),
-            false => write!(f, "no other store was accepted for zone {number}"),
+        if self.accepted.get() {
+            write!(f, "something is left in the former store of zone {number}")
+        } else {
+            write!(f, "no other store was accepted for zone {number}")
         }
     }
 }

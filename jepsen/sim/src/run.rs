@@ -321,9 +321,10 @@ impl Run {
         let kinds = self.faults.iter().flatten().copied();
         let planned = self.schedule.iter().flat_map(|schedule| &schedule.0);
         let mut kinds = kinds.chain(planned.map(|planned| planned.kind));
-        match kinds.any(Kind::is_of_zones) || rng.random() {
-            true => StorageClass::Express,
-            false => StorageClass::Standard,
+        if kinds.any(Kind::is_of_zones) || rng.random() {
+            StorageClass::Express
+        } else {
+            StorageClass::Standard
         }
     }
 
@@ -339,9 +340,10 @@ impl Run {
                 findings.add(format!("{}: {text}", judged.stream));
             }
             let history = path.with_extension("jsonl");
-            match judged.findings.is_empty() {
-                true => std::fs::remove_file(history)?,
-                false => histories.push(history),
+            if judged.findings.is_empty() {
+                std::fs::remove_file(history)?;
+            } else {
+                histories.push(history);
             }
         }
         if operations == 0 {

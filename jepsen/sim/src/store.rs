@@ -294,9 +294,10 @@ impl StoreOf {
         if draw < fails {
             let refusal = Err(StoreError::Retry("503".into()));
             // Some say so at once, others after a while.
-            let answers = match inner.rng.random() {
-                true => answers,
-                false => answers + Duration::from_millis(inner.rng.random_range(0..FAILS_WITHIN_MS)),
+            let answers = if inner.rng.random() {
+                answers
+            } else {
+                answers + Duration::from_millis(inner.rng.random_range(0..FAILS_WITHIN_MS))
             };
             // Nobody may wait any more.
             inner.at(answers, from(Box::new(move |_| drop(answer.send(refusal)))));

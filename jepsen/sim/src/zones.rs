@@ -30,9 +30,10 @@ impl Zones {
             .iter()
             .enumerate()
             .map(|(zone, lives)| format!("{URL}{zone}-{}", lives.len() - 1));
-        match zones.is_empty() {
-            true => None,
-            false => Some(urls.collect::<Vec<_>>().join(",")),
+        if zones.is_empty() {
+            None
+        } else {
+            Some(urls.collect::<Vec<_>>().join(","))
         }
     }
 

@@ -172,9 +172,10 @@ impl Used {
     fn toggle(&mut self, index: usize, it: &Unknown<'_>, is_used: bool) {
         self.is[index] = is_used;
         self.set ^= it.mark;
-        self.classes = match is_used {
-            true => self.classes.wrapping_add(it.class),
-            false => self.classes.wrapping_sub(it.class),
+        self.classes = if is_used {
+            self.classes.wrapping_add(it.class)
+        } else {
+            self.classes.wrapping_sub(it.class)
         };
     }
 }
@@ -445,9 +446,10 @@ impl<'a> Search<'a> {
     }
 
     fn configuration(&self, point: Point, used: &Used) -> u128 {
-        let (hash, used) = match point.done < self.hashes_until {
-            true => (point.state.stream_hash, used.set),
-            false => (0, used.classes),
+        let (hash, used) = if point.done < self.hashes_until {
+            (point.state.stream_hash, used.set)
+        } else {
+            (0, used.classes)
         };
         let token = u64::from(point.state.token.0) << 32;
         used ^ mark(hash).rotate_left(1)

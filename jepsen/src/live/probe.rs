@@ -17,10 +17,11 @@ pub async fn probe(basin: &Basin, node: u64) -> Result<(), Error> {
         Err(Error::PastTail { .. }) => false,
         Err(error) => return Err(error),
     };
-    match is_there {
-        true => Ok(()),
-        false => Err(Error::Corrupt(
+    if is_there {
+        Ok(())
+    } else {
+        Err(Error::Corrupt(
             format!("record {seq_num} was acknowledged and is not there").into(),
-        )),
+        ))
     }
 }

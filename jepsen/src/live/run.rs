@@ -111,12 +111,11 @@ impl Run {
                 done.with_context(|| format!("round {round}, {} with {workload:?}", nemesis.name()))?;
             told(&done);
             // What is wrong once may be wrong for good: the next round begins anew, and this cluster's files stay.
-            cluster = match done.findings.is_empty() {
-                true => Some((running, rounds + 1)),
-                false => {
-                    drop(running);
-                    None
-                }
+            cluster = if done.findings.is_empty() {
+                Some((running, rounds + 1))
+            } else {
+                drop(running);
+                None
             };
             report.add(done);
         }
@@ -125,10 +124,11 @@ impl Run {
     }
 
     async fn cluster(&self, round: u64) -> anyhow::Result<Cluster> {
-        let network = match self.loopback {
-            true => Network::loopback("it was asked for"),
+        let network = if self.loopback {
+            Network::loopback("it was asked for")
+        } else {
             // One more than there are nodes: members come and go.
-            false => Network::new(self.plan.nodes + 1),
+            Network::new(self.plan.nodes + 1)
         };
         let plan = Plan {
             dir: self.plan.dir.join(format!("cluster-{round:03}")),
@@ -292,9 +292,10 @@ impl Run {
         std::fs::create_dir_all(&dir)?;
         let mut judged = Vec::new();
         for (number, track) in tracks.iter().enumerate() {
-            let reads = match track.deleted {
-                true => Vec::new(),
-                false => last_reads(track, basins, HEALS_WITHIN).await,
+            let reads = if track.deleted {
+                Vec::new()
+            } else {
+                last_reads(track, basins, HEALS_WITHIN).await
             };
             let name = match tracks.len() {
                 1 => "history".to_owned(),

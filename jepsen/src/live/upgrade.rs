@@ -96,12 +96,11 @@ fn contents(dir: &Path) -> anyhow::Result<Contents> {
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(&dir).with_context(|| format!("cannot read {}", dir.display()))? {
             let path = entry?.path();
-            let hash = match path.is_dir() {
-                true => {
-                    dirs.push(path.clone());
-                    None
-                }
-                false => Some(record_hash(&fs::read(&path)?)),
+            let hash = if path.is_dir() {
+                dirs.push(path.clone());
+                None
+            } else {
+                Some(record_hash(&fs::read(&path)?))
             };
             found.insert(path, hash);
         }

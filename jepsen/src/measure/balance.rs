@@ -54,9 +54,10 @@ impl Sample {
     fn skew(&self) -> f64 {
         let sum = self.bytes_per_second.iter().sum::<u64>() as f64;
         let most = self.bytes_per_second.iter().copied().max().unwrap_or(0) as f64;
-        match sum > 0.0 {
-            true => most * self.bytes_per_second.len() as f64 / sum,
-            false => 1.0,
+        if sum > 0.0 {
+            most * self.bytes_per_second.len() as f64 / sum
+        } else {
+            1.0
         }
     }
 }

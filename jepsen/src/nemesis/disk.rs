@@ -34,9 +34,10 @@ pub(super) async fn install(cluster: &mut Cluster, rng: &mut SmallRng) -> Outcom
         .unwrap_or_default();
     let mount = cluster.data_dir(node);
     if let Err(error) = place(cluster, node, &mount).await {
-        let undo = match cluster.runs(node) {
-            true => Undo::Nothing,
-            false => Undo::Start(vec![node]),
+        let undo = if cluster.runs(node) {
+            Undo::Nothing
+        } else {
+            Undo::Start(vec![node])
         };
         if let Undo::Start(_) = undo {
             let target = format!("node {}", node + 1);

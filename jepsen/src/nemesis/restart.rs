@@ -17,9 +17,10 @@ pub(super) async fn install(cluster: &mut Cluster) -> Outcome {
             cluster.serves(node, SERVES_WITHIN).await
         };
         if let Err(error) = restarted.await {
-            let undo = match cluster.runs(node) {
-                true => Undo::Nothing,
-                false => Undo::Start(vec![node]),
+            let undo = if cluster.runs(node) {
+                Undo::Nothing
+            } else {
+                Undo::Start(vec![node])
             };
             let target = format!("node {}", node + 1);
             return Outcome::Unknown(Fault { target, undo }, format!("{error:#}"));

@@ -53,11 +53,12 @@ impl Judge {
             Frame::Terminal { status, body } => {
                 self.over = true;
                 let told = serde_json::from_slice::<serde_json::Value>(&body);
-                return match told.is_ok_and(|told| told.is_object()) && status >= 400 {
-                    true => Ok(None),
-                    false => Err(format!(
+                return if told.is_ok_and(|told| told.is_object()) && status >= 400 {
+                    Ok(None)
+                } else {
+                    Err(format!(
                         "a terminal frame that tells no failure, but {status}, {body:?}"
-                    )),
+                    ))
                 };
             }
         };
@@ -102,12 +103,13 @@ impl Judge {
         }
         if seq_num > self.next {
             self.told.insert(seq_num, timestamp);
-            return match is_heartbeat {
-                true => Err(format!(
+            return if is_heartbeat {
+                Err(format!(
                     "a heartbeat tells {seq_num}, and record {} is owed",
                     self.next
-                )),
-                false => Ok(()),
+                ))
+            } else {
+                Ok(())
             };
         }
         match self.timestamp {

@@ -97,9 +97,10 @@ impl Actor {
     /// The stream through a node: mostly the actor's own, so that a node that hangs does not stop everybody.
     pub fn node(&mut self) -> Stream {
         let home = self.number as usize % self.nodes.len();
-        let node = match self.rng.random_ratio(1, 20) {
-            true => self.rng.random_range(0..self.nodes.len()),
-            false => home,
+        let node = if self.rng.random_ratio(1, 20) {
+            self.rng.random_range(0..self.nodes.len())
+        } else {
+            home
         };
         self.nodes[node].clone()
     }

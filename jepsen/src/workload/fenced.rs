@@ -84,10 +84,11 @@ impl Fences {
     /// `before`: the newest fence that stood before the actor asked. Whatever it was refused for is not older.
     fn judge(&self, actor: &Actor, track: &Track, before: u64) {
         let Some(in_force) = &actor.in_force else { return };
-        let stands = match in_force.is_empty() {
-            true => Some(0),
+        let stands = if in_force.is_empty() {
+            Some(0)
+        } else {
             // One of unknown outcome stands anywhere.
-            false => self.lock().get(in_force).copied(),
+            self.lock().get(in_force).copied()
         };
         if stands.is_some_and(|stands| stands < before) {
             track.findings.add(format!(

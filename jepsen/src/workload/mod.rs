@@ -348,12 +348,11 @@ impl Prefix {
     /// Becomes the same as a longer one, of which it mostly is the beginning already.
     fn become_as(&mut self, longer: &Self) {
         let own = self.record_hashes.len();
-        match longer.hash_at(self.len()) == Some(self.hash()) {
-            true => {
-                self.record_hashes.extend_from_slice(&longer.record_hashes[own..]);
-                self.stream_hashes.extend_from_slice(&longer.stream_hashes[own..]);
-            }
-            false => *self = longer.clone(),
+        if longer.hash_at(self.len()) == Some(self.hash()) {
+            self.record_hashes.extend_from_slice(&longer.record_hashes[own..]);
+            self.stream_hashes.extend_from_slice(&longer.stream_hashes[own..]);
+        } else {
+            *self = longer.clone();
         }
     }
 

@@ -84,9 +84,10 @@ async fn again_and_again(setting: &Setting, slot: u64) -> Result<Vec<Track>, Err
         let mut open = OpenSession::begin(last, &asked[rng.random_range(0..asked.len())], lives).await?;
         look_back(last, asked, &mut rng).await;
         last.deleted = true;
-        let deleted = match rng.random_ratio(1, 5) {
-            true => delete(&nodes, &mut rng).await,
-            false => delete_through_all(&nodes).await,
+        let deleted = if rng.random_ratio(1, 5) {
+            delete(&nodes, &mut rng).await
+        } else {
+            delete_through_all(&nodes).await
         };
         match deleted {
             Deleted::Once => {

@@ -42,9 +42,10 @@ pub async fn run(setting: Setting) -> Result<Vec<Track>, Error> {
         Ok::<_, Error>(())
     });
     let readers = run_all(&setting, &track, READERS, async |actor| {
-        match actor.rng.random_ratio(2, 3) {
-            true => actor.read().await,
-            false => actor.check_tail().await,
+        if actor.rng.random_ratio(2, 3) {
+            actor.read().await
+        } else {
+            actor.check_tail().await
         };
     });
     let (writers, readers) = tokio::join!(join_all(writers), readers);

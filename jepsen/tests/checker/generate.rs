@@ -127,10 +127,13 @@ impl Stream {
                 tail: self.tail(),
                 stream_hash: stream_hash(self.hashes.iter().copied()),
             },
-            Start::Append(append) => match self.append(append) {
-                true => Finish::AppendSuccess { tail: self.tail() },
-                false => Finish::AppendDefiniteFailure,
-            },
+            Start::Append(append) => {
+                if self.append(append) {
+                    Finish::AppendSuccess { tail: self.tail() }
+                } else {
+                    Finish::AppendDefiniteFailure
+                }
+            }
         }
     }
 

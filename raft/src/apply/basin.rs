@@ -61,9 +61,10 @@ fn existing(txn: &mut Txn<'_>, c: &CreateBasin, mut basin: BasinRecord) -> Outco
         // The id is random, so this is the same command, proposed again because its outcome was unknown.
         _ if basin.id == c.id => answer(Did::Created, basin),
         CreateMode::CreateOnly { request_key } => {
-            match request_key.is_some() && basin.request_key == request_key {
-                true => answer(Did::Noop, basin),
-                false => Err(Refused::BasinExists(c.name.clone()).into()),
+            if request_key.is_some() && basin.request_key == request_key {
+                answer(Did::Noop, basin)
+            } else {
+                Err(Refused::BasinExists(c.name.clone()).into())
             }
         }
         CreateMode::Ensure => {

@@ -98,11 +98,12 @@ pub fn register_node(txn: &mut Txn<'_>, c: &RegisterNode) -> Outcome<Response> {
             remember(&mut former, before.incarnation);
         }
     }
-    let freed = match c.proves_old_dead {
-        true => free_channels(txn, |owner| {
+    let freed = if c.proves_old_dead {
+        free_channels(txn, |owner| {
             owner.node == c.node && owner.incarnation != c.incarnation
-        })?,
-        false => Vec::new(),
+        })?
+    } else {
+        Vec::new()
     };
     let registered_at_ms = match (&before, replaced) {
         (Some(before), None) => before.registered_at_ms,

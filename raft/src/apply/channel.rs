@@ -186,9 +186,10 @@ pub fn epoch(txn: &Txn<'_>, channel: ChannelId, epoch: Epoch) -> Result<EpochSta
 /// The channel, if streams can be activated on it.
 pub fn active(txn: &Txn<'_>, id: ChannelId) -> Outcome<ChannelRow> {
     let row = channel(txn, id)?;
-    match is_active(txn, id, &row)? {
-        true => Ok(row),
-        false => Err(Refused::ChannelInactive(id).into()),
+    if is_active(txn, id, &row)? {
+        Ok(row)
+    } else {
+        Err(Refused::ChannelInactive(id).into())
     }
 }
 
@@ -196,13 +197,14 @@ pub fn active(txn: &Txn<'_>, id: ChannelId) -> Outcome<ChannelRow> {
 /// streams.
 pub fn current(txn: &Txn<'_>, id: ChannelId, epoch: Epoch) -> Outcome<ChannelRow> {
     let row = channel(txn, id)?;
-    match row.epoch == epoch && is_active(txn, id, &row)? {
-        true => Ok(row),
-        false => Err(Refused::EpochMoved {
+    if row.epoch == epoch && is_active(txn, id, &row)? {
+        Ok(row)
+    } else {
+        Err(Refused::EpochMoved {
             channel: id,
             epoch: row.epoch,
         }
-        .into()),
+        .into())
     }
 }
 
@@ -243,11 +245,10 @@ fn must_be_alive(txn: &Txn<'_>, owner: Owner) -> Outcome<()> {
         }
         .into());
     }
-    match node.frontend {
-        true => {
-            Err(Refused::Invalid(format!("node {} is a frontend, and owns no channels", owner.node)).into())
-        }
-        false => Ok(()),
+    if node.frontend {
+        Err(Refused::Invalid(format!("node {} is a frontend, and owns no channels", owner.node)).into())
+    } else {
+        Ok(())
     }
 }
 

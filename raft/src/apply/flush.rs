@@ -19,9 +19,10 @@ use crate::state::table::{ChannelStreamlets, Channels, Epochs, ReadTable, Stream
 use crate::state::txn::Txn;
 
 pub fn commit(txn: &mut Txn<'_>, c: &CommitFlush, index: u64) -> Outcome<Response> {
-    let mut row = match planted(Bug::FlushOfAnyEpoch) {
-        true => channel::channel(txn, c.channel)?,
-        false => channel::current(txn, c.channel, c.epoch)?,
+    let mut row = if planted(Bug::FlushOfAnyEpoch) {
+        channel::channel(txn, c.channel)?
+    } else {
+        channel::current(txn, c.channel, c.epoch)?
     };
     if c.flush_seq.0 == 0 {
         return invalid("flushes are counted from 1".into());
@@ -68,14 +69,15 @@ pub fn commit(txn: &mut Txn<'_>, c: &CommitFlush, index: u64) -> Outcome<Respons
 
 fn must_be_next(row: &ChannelRow, c: &CommitFlush) -> Outcome<()> {
     let next = row.flush_seq.0.checked_add(1) == Some(c.flush_seq.0);
-    match next && c.from == row.checkpoint {
-        true => Ok(()),
-        false => Err(Refused::FlushOutOfOrder {
+    if next && c.from == row.checkpoint {
+        Ok(())
+    } else {
+        Err(Refused::FlushOutOfOrder {
             channel: c.channel,
             last: row.flush_seq,
             checkpoint: row.checkpoint,
         }
-        .into()),
+        .into())
     }
 }
 
@@ -85,9 +87,10 @@ fn must_end_in_history(txn: &Txn<'_>, row: &ChannelRow, c: &CommitFlush) -> Outc
         return invalid(format!("a flush of epoch {} does not go through there", c.epoch));
     }
     let state = channel::epoch(txn, c.channel, c.through.epoch)?;
-    match state.seal.is_some_and(|seal| c.through.slot > seal.end) {
-        true => invalid(format!("epoch {} ended earlier", c.through.epoch)),
-        false => Ok(()),
+    if state.seal.is_some_and(|seal| c.through.slot > seal.end) {
+        invalid(format!("epoch {} ended earlier", c.through.epoch))
+    } else {
+        Ok(())
     }
 }
 
@@ -168,8 +171,9 @@ fn must_continue(stream: &StreamRecord, flushed: &FlushedStream) -> Outcome<()> 
     let fits = flushed.trim <= tail.seq_num
         && flushed.forgotten <= tail.seq_num
         && flushed.fencing.seq_num.is_none_or(|seq| seq < tail.seq_num);
-    match fits {
-        true => Ok(()),
-        false => invalid(format!("the state of stream {} does not fit its tail", stream.id)),
+    if fits {
+        Ok(())
+    } else {
+        invalid(format!("the state of stream {} does not fit its tail", stream.id))
     }
 }

@@ -60,12 +60,13 @@ fn answer(log_index: u64, replaced: u32) -> Outcome<Response> {
 
 fn must_be_bounded(c: &CommitMerge) -> Outcome<()> {
     let sources: usize = c.runs.iter().map(|run| run.sources.len()).sum();
-    match c.runs.len() <= FLUSH_STREAMS_MAX && sources <= FLUSH_STREAMS_MAX {
-        true => Ok(()),
-        false => invalid(format!(
+    if c.runs.len() <= FLUSH_STREAMS_MAX && sources <= FLUSH_STREAMS_MAX {
+        Ok(())
+    } else {
+        invalid(format!(
             "{} runs of {sources} sources; at most {FLUSH_STREAMS_MAX} of each",
             c.runs.len()
-        )),
+        ))
     }
 }
 
@@ -74,9 +75,10 @@ fn must_be_whole(run: &MergedRun, objects: &NewObjects) -> Outcome<()> {
     if run.sources.is_empty() || run.place.first_seq >= run.place.end_seq {
         return invalid("a merged run has records, and sources".into());
     }
-    match run.sources.iter().any(|source| objects.would_name(source)) {
-        true => invalid("a merge does not take from itself".into()),
-        false => Ok(()),
+    if run.sources.iter().any(|source| objects.would_name(source)) {
+        invalid("a merge does not take from itself".into())
+    } else {
+        Ok(())
     }
 }
 
@@ -103,9 +105,10 @@ fn replace(
         object: objects.take(run.part, run.place.bytes()),
         place: run.place,
         appended_before_ms: run.appended_before_ms,
-        marks: match with_marks {
-            true => marks::merged(&found, run.place.first_seq, stream.config.retention, at.now_ms),
-            false => Vec::new(),
+        marks: if with_marks {
+            marks::merged(&found, run.place.first_seq, stream.config.retention, at.now_ms)
+        } else {
+            Vec::new()
         },
     };
     segments::write(txn, run.stream, merged);
@@ -145,21 +148,23 @@ fn must_say_the_same(run: &MergedRun, found: &[(SeqNum, SegmentRow)]) -> Outcome
     let places = || found.iter().map(|(_, segment)| &segment.place);
     let metered = places().fold(0, |sum: u64, source| sum.saturating_add(source.metered_bytes));
     let appended_before_ms = found.iter().map(|(_, segment)| segment.appended_before_ms).max();
-    let starts = places()
-        .next()
-        .is_some_and(|first| match first.first_seq == place.first_seq {
-            true => first.first_timestamp == place.first_timestamp && metered == place.metered_bytes,
-            false => first.first_timestamp <= place.first_timestamp && metered >= place.metered_bytes,
-        });
+    let starts = places().next().is_some_and(|first| {
+        if first.first_seq == place.first_seq {
+            first.first_timestamp == place.first_timestamp && metered == place.metered_bytes
+        } else {
+            first.first_timestamp <= place.first_timestamp && metered >= place.metered_bytes
+        }
+    });
     let same = starts
         && place.first_timestamp <= place.last_timestamp
         && places().next_back().map(|last| last.last_timestamp) == Some(place.last_timestamp)
         && appended_before_ms == Some(run.appended_before_ms);
-    match same {
-        true => Ok(()),
-        false => invalid(format!(
+    if same {
+        Ok(())
+    } else {
+        invalid(format!(
             "a merged run of stream {} is not its sources",
             run.stream
-        )),
+        ))
     }
 }

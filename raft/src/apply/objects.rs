@@ -71,9 +71,10 @@ impl NewObjects {
             .offset
             .checked_add(place.frames_len)
             .and_then(|end| end.checked_add(place.index_len.into()));
-        match place.frames_len > 0 && end.is_some_and(|end| end <= object.len) {
-            true => Ok(()),
-            false => invalid(format!("a run does not fit part {part}")),
+        if place.frames_len > 0 && end.is_some_and(|end| end <= object.len) {
+            Ok(())
+        } else {
+            invalid(format!("a run does not fit part {part}"))
         }
     }
 

@@ -163,13 +163,14 @@ fn leaving(c: &MoveStream) -> DeactivateStream {
 
 fn must_be_owner(txn: &Txn<'_>, c: &DeactivateStream) -> Outcome<ChannelRow> {
     let row = channel::active(txn, c.channel)?;
-    match row.epoch == c.epoch {
-        true => Ok(row),
-        false => Err(Refused::EpochMoved {
+    if row.epoch == c.epoch {
+        Ok(row)
+    } else {
+        Err(Refused::EpochMoved {
             channel: c.channel,
             epoch: row.epoch,
         }
-        .into()),
+        .into())
     }
 }
 
@@ -184,8 +185,9 @@ fn must_be_flushed(c: &DeactivateStream, stream: &StreamRecord) -> Outcome<()> {
         && c.trim <= c.tail.seq_num
         && c.forgotten <= c.tail.seq_num
         && c.fencing.seq_num.is_none_or(|seq| seq < c.tail.seq_num);
-    match fits {
-        true => Ok(()),
-        false => Err(Refused::Invalid("the state of the streamlet does not fit its tail".into()).into()),
+    if fits {
+        Ok(())
+    } else {
+        Err(Refused::Invalid("the state of the streamlet does not fit its tail".into()).into())
     }
 }

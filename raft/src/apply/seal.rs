@@ -91,24 +91,24 @@ fn recorded(txn: &Txn<'_>, c: &SealEpoch) -> Outcome<Response> {
 
 fn must_fit(sealed: &EpochState, c: &SealEpoch) -> Outcome<()> {
     let kept = c.end.0.checked_add(c.adopted);
-    let fits = match sealed.activated {
+    let fits = if sealed.activated {
         // At least what it adopted.
-        true => kept.is_some_and(|kept| kept >= sealed.adopted),
+        kept.is_some_and(|kept| kept >= sealed.adopted)
+    } else {
         // Exactly what it adopted, which is nothing for a void epoch.
-        false => kept == Some(sealed.adopted),
+        kept == Some(sealed.adopted)
     };
-    match fits {
-        true => Ok(()),
-        false => {
-            let message = format!(
-                "epoch {} holds {} adopted slots{}, which does not fit end {} with {} adopted",
-                c.epoch,
-                sealed.adopted,
-                if sealed.activated { " and its own" } else { "" },
-                c.end,
-                c.adopted
-            );
-            Err(Refused::Invalid(message).into())
-        }
+    if fits {
+        Ok(())
+    } else {
+        let message = format!(
+            "epoch {} holds {} adopted slots{}, which does not fit end {} with {} adopted",
+            c.epoch,
+            sealed.adopted,
+            if sealed.activated { " and its own" } else { "" },
+            c.end,
+            c.adopted
+        );
+        Err(Refused::Invalid(message).into())
     }
 }

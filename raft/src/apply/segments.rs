@@ -48,9 +48,10 @@ pub fn expire(txn: &mut Txn<'_>, c: &ExpireSegments, index: u64) -> Outcome<Resp
     };
     let old = |_, appended_before_ms| appended_before_ms <= c.appended_before_ms;
     let dropped = drop_while(txn, stream.id, c.limit, at, old)?;
-    let part = match dropped.done {
-        true => first_old_part(txn, stream.id, c.appended_before_ms)?,
-        false => None,
+    let part = if dropped.done {
+        first_old_part(txn, stream.id, c.appended_before_ms)?
+    } else {
+        None
     };
     for end in dropped.end.into_iter().chain(part) {
         stream.trim = stream.trim.max(end);
@@ -78,9 +79,10 @@ fn must_be_expired(retention: RetentionPolicy, c: &ExpireSegments) -> Outcome<()
             .checked_mul(1000)
             .and_then(|age| c.appended_before_ms.checked_add(age)),
     };
-    match due.is_some_and(|due| due <= c.now_ms) || planted(Bug::RetainedTooShort) {
-        true => Ok(()),
-        false => Err(Refused::Retained.into()),
+    if due.is_some_and(|due| due <= c.now_ms) || planted(Bug::RetainedTooShort) {
+        Ok(())
+    } else {
+        Err(Refused::Retained.into())
     }
 }
 

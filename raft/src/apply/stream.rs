@@ -88,9 +88,10 @@ fn existing(
         // The id is random, so this is the same command, proposed again because its outcome was unknown.
         _ if stream.id == c.id => answer(Did::Created, stream),
         CreateMode::CreateOnly { request_key } => {
-            match request_key.is_some() && stream.request_key == request_key {
-                true => answer(Did::Noop, stream),
-                false => Err(Refused::StreamExists(c.name.clone()).into()),
+            if request_key.is_some() && stream.request_key == request_key {
+                answer(Did::Noop, stream)
+            } else {
+                Err(Refused::StreamExists(c.name.clone()).into())
             }
         }
         CreateMode::Ensure => {

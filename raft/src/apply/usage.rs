@@ -53,9 +53,10 @@ pub fn fold(txn: &mut Txn<'_>, c: &FoldUsage) -> Outcome<Response> {
             continue;
         };
         readings.thin(c.now_minute);
-        match readings.is_empty() {
-            true => txn.remove::<StoredUsage>(&holder),
-            false => txn.write::<StoredUsage>(&holder, &readings),
+        if readings.is_empty() {
+            txn.remove::<StoredUsage>(&holder);
+        } else {
+            txn.write::<StoredUsage>(&holder, &readings);
         }
     }
     Ok(Response::Done)

@@ -66,9 +66,10 @@ pub fn strictly<M: Message + Default, T>(
     let known = message.encoded_len();
     // First, because it names a kind that it does not know.
     let converted = convert(message)?;
-    match known < bytes.len() {
-        true => Err(DecodeError::unknown(what, "a field of a later release")),
-        false => Ok(converted),
+    if known < bytes.len() {
+        Err(DecodeError::unknown(what, "a field of a later release"))
+    } else {
+        Ok(converted)
     }
 }
 

@@ -31,10 +31,7 @@ impl ReconfigureStream {
 }
 
 fn second_if(later: bool) -> Version {
-    match later {
-        true => Version(2),
-        false => Version::FIRST,
-    }
+    if later { Version(2) } else { Version::FIRST }
 }
 
 impl Command {

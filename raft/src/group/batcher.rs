@@ -105,9 +105,10 @@ async fn attempt(router: &Router, mut batch: Vec<Proposed>) -> Vec<Proposed> {
             for one in forwarded {
                 one.answer(Err(Undone::NotLeading(Some(leader.node.0))));
             }
-            match own.is_empty() {
-                true => own,
-                false => send(router, &leader, own).await,
+            if own.is_empty() {
+                own
+            } else {
+                send(router, &leader, own).await
             }
         }
         Leader::Nobody => again(batch, None),
@@ -124,12 +125,11 @@ async fn attempt(router: &Router, mut batch: Vec<Proposed>) -> Vec<Proposed> {
 fn again(batch: Vec<Proposed>, leader: Option<u64>) -> Vec<Proposed> {
     let mut left = Vec::new();
     for one in batch {
-        match one.forwarded {
-            true => one.answer(Err(Undone::NotLeading(leader))),
-            false => {
-                one.fate.put_back();
-                left.push(one);
-            }
+        if one.forwarded {
+            one.answer(Err(Undone::NotLeading(leader)));
+        } else {
+            one.fate.put_back();
+            left.push(one);
         }
     }
     left
@@ -227,9 +227,12 @@ async fn send_part(router: &Router, leader: &Peer, batch: Vec<Proposed>) -> Vec<
         Err(TransportError::Unreachable(_) | TransportError::Rejected(_)) => return again(batch, None),
         Err(TransportError::Failed(why)) => Err(why),
     };
-    let answers = answers.and_then(|answers| match answers.len() == batch.len() {
-        true => Ok(answers),
-        false => Err(format!("{} answers to {} commands", answers.len(), batch.len())),
+    let answers = answers.and_then(|answers| {
+        if answers.len() == batch.len() {
+            Ok(answers)
+        } else {
+            Err(format!("{} answers to {} commands", answers.len(), batch.len()))
+        }
     });
     match answers {
         Ok(answers) => {

@@ -432,9 +432,10 @@ impl Meta {
         let Some(known) = self.member(own.node) else {
             return false;
         };
-        let address = match address.is_empty() {
-            true => known.address.clone(),
-            false => address.to_owned(),
+        let address = if address.is_empty() {
+            known.address.clone()
+        } else {
+            address.to_owned()
         };
         let directory = own.directory.or(known.directory);
         if (known.address.as_str(), known.directory) == (address.as_str(), directory) {

@@ -63,9 +63,10 @@ impl Meta {
                 let (change, budget) = forward::decode_change(request).map_err(bad)?;
                 let deadline = Instant::now() + budget.min(self.shared.timing.propose_timeout);
                 let leadership = *self.shared.router.leadership().borrow();
-                let changed = match leadership.leads {
-                    true => self.change_here(&change, deadline).await,
-                    false => Err(Undone::NotLeading(leadership.leader.map(|node| node.0))),
+                let changed = if leadership.leads {
+                    self.change_here(&change, deadline).await
+                } else {
+                    Err(Undone::NotLeading(leadership.leader.map(|node| node.0)))
                 };
                 Ok(forward::encode_changed(&changed))
             }

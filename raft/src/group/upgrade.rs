@@ -52,9 +52,10 @@ impl Upgrade {
     ///
     /// [`MetaError::Refused`] if a member does not know the version, [`MetaError::Retry`] if one did not answer.
     pub fn finalization(&self) -> Result<Option<SetVersion>, MetaError> {
-        let (old, silent) = match planted(Bug::FinalizedUnasked) {
-            true => Default::default(),
-            false => self.open(),
+        let (old, silent) = if planted(Bug::FinalizedUnasked) {
+            Default::default()
+        } else {
+            self.open()
         };
         if !old.is_empty() {
             return Err(Refused::Invalid(old.join("; ")).into());
@@ -124,12 +125,13 @@ impl Meta {
             directory: member.directory,
         };
         let found = self.identify(&peer).await?;
-        match found.identity.node == member.node {
-            true => Ok(found),
-            false => Err(format!(
+        if found.identity.node == member.node {
+            Ok(found)
+        } else {
+            Err(format!(
                 "node {}: another one is at {}",
                 member.node, member.address
-            )),
+            ))
         }
     }
 

@@ -199,9 +199,10 @@ impl Inner {
             Err(mut error) => {
                 let sent = error.take_message().is_none();
                 let why: Arc<str> = chain(error.error()).into();
-                match sent {
-                    true => Err(Lost::Sent(why)),
-                    false => Err(Lost::NotSent(why)),
+                if sent {
+                    Err(Lost::Sent(why))
+                } else {
+                    Err(Lost::NotSent(why))
                 }
             }
         }

@@ -95,9 +95,10 @@ impl Tls {
 fn certificates(pem: &[u8], what: &'static str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let parsed = parsed.map_err(|cause| TlsError::Pem { what, cause })?;
-    match parsed.is_empty() {
-        true => Err(TlsError::Empty(what)),
-        false => Ok(parsed),
+    if parsed.is_empty() {
+        Err(TlsError::Empty(what))
+    } else {
+        Ok(parsed)
     }
 }
 

@@ -118,9 +118,12 @@ impl Notes {
         if planted(Bug::OneVoterCounts) {
             return self.told.values().map(|told| told.at(drift)).chain([own]).min();
         }
-        let said = |voter: &u64| match *voter == leader.node_id {
-            true => Some(own),
-            false => self.told.get(voter).map(|told| told.at(drift)),
+        let said = |voter: &u64| {
+            if *voter == leader.node_id {
+                Some(own)
+            } else {
+                self.told.get(voter).map(|told| told.at(drift))
+            }
         };
         configs.iter().try_fold(own, |until, voters| {
             let mut said: Vec<Instant> = voters.iter().filter_map(said).collect();

@@ -83,9 +83,10 @@ impl ChainLink {
                 (row.first_end, row.first_appended_before_ms, &row.first_marks)
             }
         };
-        match youngest_ms <= appended_before_ms {
-            true => Some(end),
-            false => old_part(marks, appended_before_ms),
+        if youngest_ms <= appended_before_ms {
+            Some(end)
+        } else {
+            old_part(marks, appended_before_ms)
         }
     }
 }

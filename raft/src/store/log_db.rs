@@ -186,9 +186,10 @@ impl Synced {
             return lost(format!("the file {:06}.log is missing", self.log));
         }
         for log in logs.iter().filter(|log| log.number <= self.log) {
-            let synced = match log.number == self.log {
-                true => self.bytes,
-                false => log.len,
+            let synced = if log.number == self.log {
+                self.bytes
+            } else {
+                log.len
             };
             if log.sound < synced {
                 let (path, sound) = (log.path.display(), log.sound);

@@ -141,7 +141,7 @@ fn an_incarnation_that_ended_never_comes_back() {
 
 /// Its process has ended before it got into the log, and so has the next one begun.
 #[test]
-fn a_registration_that_comes_after_that_of_a_later_registration_changes_nothing() {
+fn a_registration_that_comes_after_a_later_one_changes_nothing() {
     let mut model = Model::with_channel();
     let replaces = |before, incarnation| RegisterNode {
         proves_old_dead: true,

@@ -116,7 +116,7 @@ fn a_stream_goes_on_where_it_rested() {
     let deactivating = DeactivateStream {
         trim: 3,
         fencing: fencing("x", 4),
-        ..deactivate(first.streamlet, 10)
+        ..deactivation(first.streamlet, 10)
     };
     model.ok(deactivating.clone());
     model.ok(deactivating);
@@ -142,21 +142,21 @@ fn the_token_that_was_set_later_stays() {
     model.ok(DeactivateStream {
         fencing: fencing("new", 8),
         trim: 7,
-        ..deactivate(first.streamlet, 10)
+        ..deactivation(first.streamlet, 10)
     });
     let second = model.ok(activate());
     model.ok(model.flush_of(&[(1, 2)]));
     model.ok(DeactivateStream {
         fencing: fencing("old", 2),
         trim: 5,
-        ..deactivate(second.streamlet, 12)
+        ..deactivation(second.streamlet, 12)
     });
     let third = model.ok(activate());
     assert_eq!((third.fencing, third.trim), (fencing("new", 8), 7));
     model.ok(model.flush_of(&[(1, 2)]));
     model.ok(DeactivateStream {
         fencing: fencing("", 13),
-        ..deactivate(third.streamlet, 14)
+        ..deactivation(third.streamlet, 14)
     });
     assert_eq!(model.ok(activate()).fencing, fencing("", 13));
 }

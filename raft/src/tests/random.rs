@@ -158,9 +158,10 @@ fn owning() -> BoxedStrategy<Command> {
                 node, incarnation, zone: "z".into(), address: "a".into(), proves_old_dead, now_ms: 1, replaces: None
             }.into()
         }),
-        1 => (3u64..5, 1u128..4, any::<bool>()).prop_map(|(node, incarnation, forgotten)| match forgotten {
-            true => ForgetFrontend { node: NodeId(node), incarnation: Incarnation(incarnation) }.into(),
-            false => RegisterFrontend(register(node, incarnation)).into(),
+        1 => (3u64..5, 1u128..4, any::<bool>()).prop_map(|(node, incarnation, forgotten)| if forgotten {
+            ForgetFrontend { node: NodeId(node), incarnation: Incarnation(incarnation) }.into()
+        } else {
+            RegisterFrontend(register(node, incarnation)).into()
         }),
         1 => (owner.clone(), 1u64..3).prop_map(|((node, incarnation), term)| {
             ExpireNode { node, incarnation, term, leader: NodeId(0) }.into()

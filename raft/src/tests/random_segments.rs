@@ -53,8 +53,8 @@ prop_compose! {
         FlushedStream {
             stream: StreamId(stream),
             streamlet: StreamletId(streamlet),
-            records: match run {
-                true => FlushedRecords::Run(FlushedRun {
+            records: if run {
+                FlushedRecords::Run(FlushedRun {
                     part,
                     place: RunPlace {
                         first_seq: first,
@@ -66,8 +66,9 @@ prop_compose! {
                         frames_len: 10,
                         index_len,
                     },
-                }),
-                false => FlushedRecords::None { tail: StreamPosition::new(tail, tail) },
+                })
+            } else {
+                FlushedRecords::None { tail: StreamPosition::new(tail, tail) }
             },
             fencing: Fencing { token: FencingToken::new("t").unwrap(), seq_num: token },
             trim,

@@ -57,9 +57,10 @@ fn the_version_is_raised_and_never_lowered_and_has_no_row_before() {
 fn files(dir: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) {
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
-        match path.is_dir() {
-            true => files(&path, found),
-            false => drop(found.insert(path.clone(), std::fs::read(&path).unwrap())),
+        if path.is_dir() {
+            files(&path, found)
+        } else {
+            drop(found.insert(path.clone(), std::fs::read(&path).unwrap()))
         }
     }
 }

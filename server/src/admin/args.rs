@@ -222,9 +222,10 @@ impl ReachArgs {
             None => Settings::default(),
             Some(path) => Settings::from_file(path)?,
         };
-        let nodes = match self.nodes.is_empty() {
-            false => self.nodes.clone(),
-            true => self.own_nodes(&file)?,
+        let nodes = if self.nodes.is_empty() {
+            self.own_nodes(&file)?
+        } else {
+            self.nodes.clone()
         };
         let cluster = self.cluster.clone().or_else(|| file.cluster.clone());
         Ok(Reach {

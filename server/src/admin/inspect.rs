@@ -229,9 +229,10 @@ fn chain_index(bytes: &Bytes) -> Inspection {
     seen.say("stream", index.stream.to_string());
     seen.say("segments", index.entries.len());
     let parts = index.entries.iter().map(|entry| Part {
-        what: match entry.alone {
-            true => "segment, alone in its object",
-            false => "segment",
+        what: if entry.alone {
+            "segment, alone in its object"
+        } else {
+            "segment"
         },
         object: Some(entry.row.object.to_string()),
         offset: entry.row.place.offset,
@@ -278,9 +279,12 @@ fn frames_from(bytes: &Bytes, from: u64, end: u64) -> Vec<Part> {
 fn frame_at(bytes: &Bytes, offset: u64, header: &FrameHeader) -> Part {
     let end = offset.saturating_add(header.frame_len());
     let frame = slice(bytes, offset, end).and_then(|frame| Frame::decode(&frame));
-    let checked = frame.and_then(|frame| match frame.header == *header {
-        true => Ok(()),
-        false => Err(FormatError::Mismatch { what: "frame header" }),
+    let checked = frame.and_then(|frame| {
+        if frame.header == *header {
+            Ok(())
+        } else {
+            Err(FormatError::Mismatch { what: "frame header" })
+        }
     });
     Part {
         what: match header.kind {

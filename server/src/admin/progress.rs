@@ -22,9 +22,10 @@ impl Progress {
         }
         self.said = text.to_owned();
         let mut out = std::io::stderr().lock();
-        let _ = match self.terminal {
-            true => write!(out, "\r\x1b[K{text} ...").and_then(|()| out.flush()),
-            false => writeln!(out, "{text} ..."),
+        let _ = if self.terminal {
+            write!(out, "\r\x1b[K{text} ...").and_then(|()| out.flush())
+        } else {
+            writeln!(out, "{text} ...")
         };
     }
 

@@ -23,9 +23,10 @@ fn line(cells: &[impl AsRef<str>], widths: &[usize], right: &[usize]) -> String 
         if column > 0 {
             text += "  ";
         }
-        text += &match right.contains(&column) {
-            true => format!("{cell:>width$}"),
-            false => format!("{cell:<width$}"),
+        text += &if right.contains(&column) {
+            format!("{cell:>width$}")
+        } else {
+            format!("{cell:<width$}")
         };
     }
     text.truncate(text.trim_end().len());

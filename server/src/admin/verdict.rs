@@ -43,17 +43,19 @@ impl std::fmt::Display for Verdict {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.name())?;
         let reasons = self.reasons();
-        match reasons.is_empty() {
-            true => Ok(()),
-            false => write!(f, ": {}", reasons.join("; ")),
+        if reasons.is_empty() {
+            Ok(())
+        } else {
+            write!(f, ": {}", reasons.join("; "))
         }
     }
 }
 
 pub fn verdict(seen: &Seen) -> Verdict {
-    match seen.has_leader() {
-        true => led(seen.best()),
-        false => Verdict::NoLeader(leaderless(seen)),
+    if seen.has_leader() {
+        led(seen.best())
+    } else {
+        Verdict::NoLeader(leaderless(seen))
     }
 }
 
@@ -101,9 +103,10 @@ fn led(leader: &pb::DescribeResponse) -> Verdict {
             count => reasons.push(format!("{count} of {all} channels {several}")),
         }
     }
-    match reasons.is_empty() {
-        true => Verdict::Healthy { remarks },
-        false => Verdict::Degraded(reasons),
+    if reasons.is_empty() {
+        Verdict::Healthy { remarks }
+    } else {
+        Verdict::Degraded(reasons)
     }
 }
 

@@ -48,12 +48,13 @@ pub fn read(path: &Path) -> Result<Secret, RootTokenError> {
 /// Has the secret in the operator's file be that of the root token.
 pub async fn take(meta: &Meta, path: &Path) -> Result<(), RootTokenError> {
     let secret = read(path)?;
-    match retry(|| install(meta, &secret, false)).await? {
-        true => tracing::info!(file = %path.display(), "the root token is the one in this file"),
-        false => tracing::warn!(
+    if retry(|| install(meta, &secret, false)).await? {
+        tracing::info!(file = %path.display(), "the root token is the one in this file");
+    } else {
+        tracing::warn!(
             file = %path.display(),
             "the root token in this file was revoked or replaced, and is not valid: put another one there"
-        ),
+        );
     }
     Ok(())
 }
@@ -66,13 +67,12 @@ pub async fn make(meta: &Meta, env: &Env, path: &Path) -> Result<(), RootTokenEr
         return Ok(());
     }
     // A start that ended between the two steps has left one.
-    let secret = match path.exists() {
-        true => read(path)?,
-        false => {
-            let secret = Secret::random(env);
-            write(path, &secret).map_err(|error| RootTokenError::file(path, error))?;
-            secret
-        }
+    let secret = if path.exists() {
+        read(path)?
+    } else {
+        let secret = Secret::random(env);
+        write(path, &secret).map_err(|error| RootTokenError::file(path, error))?;
+        secret
     };
     if retry(|| install(meta, &secret, true)).await? {
         tracing::info!(file = %path.display(), "the first access token is in this file");

@@ -36,9 +36,10 @@ impl Secret {
                 text.len()
             ));
         }
-        match text.bytes().all(|byte| byte.is_ascii_graphic()) {
-            true => Ok(Self(text.to_owned())),
-            false => Err("an access token consists of visible ASCII characters, without spaces".into()),
+        if text.bytes().all(|byte| byte.is_ascii_graphic()) {
+            Ok(Self(text.to_owned()))
+        } else {
+            Err("an access token consists of visible ASCII characters, without spaces".into())
         }
     }
 

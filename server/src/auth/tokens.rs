@@ -83,10 +83,9 @@ impl Tokens {
         if !self.is_current() {
             return Err(cut_off());
         }
-        let token = self.find(&hash)?.ok_or_else(|| match is_up_to_date {
-            true => unknown(),
-            false => cut_off(),
-        })?;
+        let token = self
+            .find(&hash)?
+            .ok_or_else(|| if is_up_to_date { unknown() } else { cut_off() })?;
         Ok(Caller::with(token, self.clone()))
     }
 

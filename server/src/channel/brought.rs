@@ -57,7 +57,7 @@ impl Brought {
             match frame.header.kind {
                 FrameKind::Records => brought.records.push(frame),
                 FrameKind::Open => {
-                    brought.writers = Writers::of_table(&WriterTable::parse(frame.body())?, now)
+                    brought.writers = Writers::of_table(&WriterTable::parse(frame.body())?, now);
                 }
             }
         }

@@ -217,9 +217,10 @@ impl Unflushed {
             return None;
         }
         let since = *self.since.get_or_insert(now);
-        match self.at_once || self.bytes >= self.limits.bytes {
-            true => Some(since),
-            false => Some(since + self.limits.interval),
+        if self.at_once || self.bytes >= self.limits.bytes {
+            Some(since)
+        } else {
+            Some(since + self.limits.interval)
         }
     }
 

@@ -48,9 +48,10 @@ impl ChannelTask {
     /// When the next flush has to begin. None does when a stream is about to leave with what is in chunks: it would have to
     /// wait for the end of the flush.
     pub(super) fn flush_deadline(&mut self, now: Instant) -> Option<Instant> {
-        match self.is_about_to_ask() {
-            true => None,
-            false => self.state.flush_deadline(now),
+        if self.is_about_to_ask() {
+            None
+        } else {
+            self.state.flush_deadline(now)
         }
     }
 

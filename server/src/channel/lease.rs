@@ -89,9 +89,10 @@ impl Lease {
             return;
         }
         granted.apart_ms.store(asked.apart_ms, Ordering::Release);
-        let from = match planted(Bug::LeaseFromGrant) {
-            true => granted.ambient.boot(),
-            false => asked.at,
+        let from = if planted(Bug::LeaseFromGrant) {
+            granted.ambient.boot()
+        } else {
+            asked.at
         };
         granted.until.fetch_max(nanos(from + ttl), Ordering::AcqRel);
         granted.heard.fetch_max(nanos(asked.at), Ordering::AcqRel);
@@ -250,9 +251,10 @@ mod tests {
             lease.grant(lease.ask(), TTL);
             clocks.wall_ms.fetch_add(100, Ordering::Relaxed);
             assert!(lease.is_valid(), "within the margin");
-            match hidden {
-                true => clocks.wall_ms.fetch_add(1, Ordering::Relaxed),
-                false => clocks.wall_ms.fetch_sub(201, Ordering::Relaxed),
+            if hidden {
+                clocks.wall_ms.fetch_add(1, Ordering::Relaxed)
+            } else {
+                clocks.wall_ms.fetch_sub(201, Ordering::Relaxed)
             };
             assert!(!lease.is_valid());
             clocks.wall_ms.store(1_000_000, Ordering::Relaxed);

@@ -210,9 +210,10 @@ impl ChannelTask {
         if self.moving.deadline().is_some_and(|until| until <= now) {
             return self.stay(not_moved("its records were not stored in time: try again"), now);
         }
-        match self.moving.holds() && !is_durable {
-            true => self.write_all(),
-            false => self.state.flush_soon(stream),
+        if self.moving.holds() && !is_durable {
+            self.write_all();
+        } else {
+            self.state.flush_soon(stream);
         }
     }
 
@@ -300,9 +301,10 @@ impl ChannelTask {
                 Err(Refusal::Unknown)
             }
             _ => {
-                match planted(Bug::AnsweredAfterMove) {
-                    true => self.state.stays(stream, now),
-                    false => self.state.has_left(stream),
+                if planted(Bug::AnsweredAfterMove) {
+                    self.state.stays(stream, now);
+                } else {
+                    self.state.has_left(stream);
                 }
                 Ok(Moved {
                     stood_still: now - since,

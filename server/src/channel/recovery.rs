@@ -195,7 +195,7 @@ async fn replay(
     let mut fold = Fold::new(meta.state().open_streamlets(channel)?, Instant::now());
     let judge = MetaJudge { meta: meta.clone() };
     let recovered = millrace_wal::recover(wal, &history, &judge, nonce, |chunk, footer| {
-        fold.chunk(chunk, footer)
+        fold.chunk(chunk, footer);
     })
     .await?;
     if let Some(broken) = fold.broken.take() {
@@ -237,13 +237,14 @@ fn channel_record(channel: ChannelId, meta: &Meta) -> Result<ChannelRecord, Reco
 
 /// The epoch may be over before its owner begins to recover it. The owner must not recover into a later one.
 fn must_be_current(record: &ChannelRecord, epoch: Epoch) -> Result<(), RecoveryError> {
-    match record.epoch == epoch {
-        true => Ok(()),
-        false => Err(MetaError::Refused(Refused::EpochMoved {
+    if record.epoch == epoch {
+        Ok(())
+    } else {
+        Err(MetaError::Refused(Refused::EpochMoved {
             channel: record.channel,
             epoch: record.epoch,
         })
-        .into()),
+        .into())
     }
 }
 

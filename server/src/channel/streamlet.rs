@@ -172,9 +172,10 @@ impl Streamlet {
 
     /// The durable tail.
     pub fn tail(&self) -> StreamPosition {
-        match planted(Bug::TailBeforeDurable) {
-            true => self.assigned,
-            false => self.durable,
+        if planted(Bug::TailBeforeDurable) {
+            self.assigned
+        } else {
+            self.durable
         }
     }
 
@@ -246,9 +247,10 @@ impl Streamlet {
             fencing: self.fencing_durable.clone(),
             trim: self.trims.point(),
             // Whoever recovers from behind the snapshot finds none of the inputs in it.
-            forgotten: match planted(Bug::RestUnremembered) {
-                true => self.writers.forgotten(),
-                false => self.writers.end().min(self.durable.seq_num),
+            forgotten: if planted(Bug::RestUnremembered) {
+                self.writers.forgotten()
+            } else {
+                self.writers.end().min(self.durable.seq_num)
             },
         }
     }
@@ -260,9 +262,10 @@ impl Streamlet {
             "I2: what is flushed was durable"
         );
         self.flushed = self.cut;
-        match self.flushed == self.durable {
-            true => self.index.clear(),
-            false => self.index.release(released),
+        if self.flushed == self.durable {
+            self.index.clear();
+        } else {
+            self.index.release(released);
         }
     }
 
@@ -273,16 +276,18 @@ impl Streamlet {
             basin: self.basin,
             config: self.config,
             tail: self.durable,
-            flushed: match planted(Bug::RestUnflushed) {
-                true => self.durable,
-                false => self.flushed,
+            flushed: if planted(Bug::RestUnflushed) {
+                self.durable
+            } else {
+                self.flushed
             },
             fencing: self.fencing_durable.clone(),
             trim: self.trims.point(),
             // Whoever opens it again knows none of its writers.
-            forgotten: match planted(Bug::RestUnremembered) {
-                true => self.writers.forgotten(),
-                false => self.durable.seq_num,
+            forgotten: if planted(Bug::RestUnremembered) {
+                self.writers.forgotten()
+            } else {
+                self.durable.seq_num
             },
         }
     }
@@ -337,9 +342,10 @@ impl Streamlet {
                 actual: token.clone(),
             });
         }
-        let judged = match planted(Bug::ConditionOnDurable) {
-            true => self.durable.seq_num,
-            false => self.assigned.seq_num,
+        let judged = if planted(Bug::ConditionOnDurable) {
+            self.durable.seq_num
+        } else {
+            self.assigned.seq_num
         };
         if batch.match_seq_num().is_some_and(|expected| expected != judged) {
             return Err(Refusal::SeqNumMismatch {
@@ -381,9 +387,10 @@ impl Streamlet {
         } else {
             chosen.min(now_ms)
         };
-        match planted(Bug::TimestampFromClock) {
-            true => capped,
-            false => capped.max(previous),
+        if planted(Bug::TimestampFromClock) {
+            capped
+        } else {
+            capped.max(previous)
         }
     }
 
@@ -538,10 +545,7 @@ fn spared_from(batch: &AppendBatch, first: SeqNum, trim: SeqNum) -> SeqNum {
     let below = trim.saturating_sub(first).min(batch.len() as u64);
     let commands = batch.commands().iter();
     let commands_below = commands.filter(|(index, _)| (*index as u64) < below).count() as u64;
-    match below > commands_below {
-        true => first,
-        false => trim,
-    }
+    if below > commands_below { first } else { trim }
 }
 
 /// Behind the frame's last record.

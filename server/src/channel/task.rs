@@ -355,9 +355,12 @@ impl ChannelTask {
             Request::Read(read) => self.state.read(read, now),
             Request::CheckTail { stream, reply, .. } => {
                 let tail = self.state.check_tail(stream, now);
-                let leased = tail.and_then(|tail| match self.lease.is_valid() {
-                    true => Ok(tail),
-                    false => Err(Refusal::NoLease),
+                let leased = tail.and_then(|tail| {
+                    if self.lease.is_valid() {
+                        Ok(tail)
+                    } else {
+                        Err(Refusal::NoLease)
+                    }
                 });
                 let _ = reply.send(leased);
             }
@@ -369,7 +372,7 @@ impl ChannelTask {
                     Ok(_) if planted(Bug::DeletedStaysOpen) => {}
                     Ok(_) => self.state.close(stream),
                     Err(error) => {
-                        tracing::error!(%stream, %error, "metadata of an open stream cannot be read")
+                        tracing::error!(%stream, %error, "metadata of an open stream cannot be read");
                     }
                 }
                 let _ = reply.send(Ok(()));
@@ -415,10 +418,11 @@ impl ChannelTask {
             };
             let Some(append) = append else { return };
             let now_ms = self.clock.records_ms();
-            match self.state.contains(append.stream) {
-                true => self.append(append, now, now_ms),
+            if self.state.contains(append.stream) {
+                self.append(append, now, now_ms);
+            } else {
                 // The stream was deleted meanwhile: none is deactivated while appends to it wait.
-                false => self.request(Request::Append(append), now, now_ms),
+                self.request(Request::Append(append), now, now_ms);
             }
         }
     }
@@ -562,9 +566,10 @@ impl ChannelTask {
                 }
                 Effect::Append(reply, answer) => drop(reply.send(answer)),
                 Effect::Read(reply, Ok(answer)) => {
-                    let answer = match self.lease.is_valid() {
-                        true => Ok(answer),
-                        false => Err(Refusal::NoLease),
+                    let answer = if self.lease.is_valid() {
+                        Ok(answer)
+                    } else {
+                        Err(Refusal::NoLease)
                     };
                     if let Ok(answer) = &answer {
                         self.stats.read_answered(answer);
@@ -697,9 +702,10 @@ fn frame_len_max(append: &Append) -> u64 {
 
 /// A refusal that tells of the stream's state, if the lease allows that.
 fn leased(lease: &Lease, refusal: Refusal) -> Refusal {
-    match lease.is_valid() {
-        true => refusal,
-        false => Refusal::NoLease,
+    if lease.is_valid() {
+        refusal
+    } else {
+        Refusal::NoLease
     }
 }
 

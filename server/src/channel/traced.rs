@@ -21,9 +21,10 @@ pub const ACKNOWLEDGEMENT: &str = "acknowledgement";
 impl Pipeline {
     /// Spans of the appends whose frames are in the chunk, if it is not durable yet.
     fn chunk_spans(&mut self, slot: ChunkSeq) -> impl Iterator<Item = &mut Span> {
-        let held = match self.traced.contains(&slot) {
-            true => self.held_of(slot),
-            false => None,
+        let held = if self.traced.contains(&slot) {
+            self.held_of(slot)
+        } else {
+            None
         };
         let spans = held
             .into_iter()

@@ -60,9 +60,10 @@ impl WriterTable {
     /// Reads the body of a frame. Refuses tables that no release has written.
     pub fn parse(body: Bytes) -> Result<Self, NotATable> {
         let table = Self::decode(body).map_err(|error| NotATable(error.to_string()))?;
-        match table.writers.iter().all(|it| it.acks.len() as u64 <= it.last) {
-            true => Ok(table),
-            false => Err(NotATable("a writer has more acks than inputs".into())),
+        if table.writers.iter().all(|it| it.acks.len() as u64 <= it.last) {
+            Ok(table)
+        } else {
+            Err(NotATable("a writer has more acks than inputs".into()))
         }
     }
 }

@@ -147,11 +147,12 @@ impl Writers {
         writer.used_at = now;
         self.acks -= writer.release(input.acked_through);
         if input.number == writer.last + 1 {
-            return match writer.acks.len() < SESSION_WINDOW as usize {
-                true => Ok(None),
-                false => Err(Refusal::Invalid(format!(
+            return if writer.acks.len() < SESSION_WINDOW as usize {
+                Ok(None)
+            } else {
+                Err(Refusal::Invalid(format!(
                     "more than {SESSION_WINDOW} inputs wait for their acknowledgement"
-                ))),
+                )))
             };
         }
         if input.number > writer.last {
@@ -176,10 +177,11 @@ impl Writers {
             Some(known) => known.last.checked_add(1) == Some(number),
             None => number == 1,
         };
-        match follows {
-            true => self.sequenced(writer, number, done, now),
+        if follows {
+            self.sequenced(writer, number, done, now);
+        } else {
             // Its earlier inputs are in no frame that was read. So nothing is known of an input that is sent again.
-            false => self.forgotten = self.forgotten.max(done.end.seq_num),
+            self.forgotten = self.forgotten.max(done.end.seq_num);
         }
     }
 

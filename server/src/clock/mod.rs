@@ -164,12 +164,12 @@ impl CellClock {
 
     /// The time for the timestamps of new records.
     pub fn records_ms(&self) -> u64 {
-        match self.alone {
+        if self.alone {
             // Whoever sets it wants to see it.
-            true => self.ambient.now_ms().max(self.seen_ms()),
-            false => self
-                .heard()
-                .map_or_else(|| self.own_for_now_ms(), |heard| heard.records_ms),
+            self.ambient.now_ms().max(self.seen_ms())
+        } else {
+            self.heard()
+                .map_or_else(|| self.own_for_now_ms(), |heard| heard.records_ms)
         }
     }
 
@@ -231,9 +231,10 @@ impl CellClock {
 
     fn middle(&self) -> Option<MedianClock> {
         let clocks = self.heard()?.clocks;
-        match self.alone {
-            true => MedianClock::of(vec![clocks.earlier_ms, self.ambient.now_ms()]),
-            false => Some(clocks),
+        if self.alone {
+            MedianClock::of(vec![clocks.earlier_ms, self.ambient.now_ms()])
+        } else {
+            Some(clocks)
         }
     }
 

@@ -32,11 +32,12 @@ struct Leap {
 impl Leap {
     /// Until when everything is as old as something of `horizon_ms` looks.
     fn settled(&self, horizon_ms: u64) -> u64 {
-        match (self.from_ms..self.until_ms).contains(&horizon_ms) {
-            true => horizon_ms
+        if (self.from_ms..self.until_ms).contains(&horizon_ms) {
+            horizon_ms
                 .saturating_sub(self.by_ms)
-                .max(self.from_ms.saturating_sub(1)),
-            false => horizon_ms,
+                .max(self.from_ms.saturating_sub(1))
+        } else {
+            horizon_ms
         }
     }
 }

@@ -105,9 +105,10 @@ impl HeartbeatTask {
                     return Err(Over);
                 }
                 Some(Answer::NotLeader(_)) | None => {
-                    whom = match self.lease.is_valid() {
-                        true => None,
-                        false => self.other_than(whom, answer),
+                    whom = if self.lease.is_valid() {
+                        None
+                    } else {
+                        self.other_than(whom, answer)
                     };
                     beats.reset_after(every / RETRIES_PER_BEAT);
                     if !silent && !self.lease.is_valid() {

@@ -82,11 +82,12 @@ impl Cluster {
             GrpcTransport::new(Connector(env.clone()), tls.clone(), slot.clone(), runtime.clone());
         let listener = listen(&env, config.cluster_addr).await?;
         runtime.spawn(grpc::serve(accepted(listener), routes, slot.clone(), tls.clone()));
-        let fresh = match config.peers.is_empty() {
-            true => Fresh::Join,
-            false => Fresh::Form {
+        let fresh = if config.peers.is_empty() {
+            Fresh::Join
+        } else {
+            Fresh::Form {
                 peers: config.peers.clone(),
-            },
+            }
         };
         let options = MetaOptions {
             cluster: Some(ClusterId::of_name(&config.name)),

@@ -160,9 +160,10 @@ impl Registrations {
                 now_ms: self.env.now_ms(),
                 replaces: Some(incarnation_before(meta, self.node).await?),
             };
-            match self.is_frontend {
-                true => meta.propose(RegisterFrontend(command)).await,
-                false => meta.propose(command).await,
+            if self.is_frontend {
+                meta.propose(RegisterFrontend(command)).await
+            } else {
+                meta.propose(command).await
             }
         };
         while let Err(error) = begun().await {

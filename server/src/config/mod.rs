@@ -562,9 +562,10 @@ impl NodeConfig {
         // The system keeps files in memory by itself. And a disk writes one chunk after the other: whoever comes next waits
         // for all that are on their way. A node that is alone has a log, which needs but one chunk that is ready when another
         // is written. Nodes that share a directory sync several files at a time.
-        let (cache_default, inflight_default, chunk_default) = match store.as_ref().is_some_and(is_local) {
-            true => (32 * MIB, if cluster.is_some() { 4 } else { 2 }, MIB),
-            false => (256 * MIB, 16, 4 * MIB),
+        let (cache_default, inflight_default, chunk_default) = if store.as_ref().is_some_and(is_local) {
+            (32 * MIB, if cluster.is_some() { 4 } else { 2 }, MIB)
+        } else {
+            (256 * MIB, 16, 4 * MIB)
         };
         let config = Self {
             cluster,
@@ -689,9 +690,10 @@ fn bytes(name: &str, value: Option<ByteSize>, default: u64, min: u64) -> Result<
 fn http_idle_timeout(value: Option<Duration>, default: Duration) -> Result<Duration, ConfigError> {
     const DAY: Duration = Duration::from_secs(24 * 3600);
     let timeout = value.unwrap_or(default);
-    match (Duration::from_secs(1)..=DAY).contains(&timeout) {
-        true => Ok(timeout),
-        false => Err(ConfigError::Invalid("http-idle-timeout is 1s to 24h".into())),
+    if (Duration::from_secs(1)..=DAY).contains(&timeout) {
+        Ok(timeout)
+    } else {
+        Err(ConfigError::Invalid("http-idle-timeout is 1s to 24h".into()))
     }
 }
 

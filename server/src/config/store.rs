@@ -11,13 +11,14 @@ pub(super) fn check_shared(store: Option<&str>, express: Option<&ExpressConfig>)
         ExpressZone::Url(url) => Some(url.as_str()),
         ExpressZone::Disk(_) => None,
     });
-    match store.into_iter().chain(zones).any(is_exclusive) {
-        true => Err(ConfigError::Invalid(
+    if store.into_iter().chain(zones).any(is_exclusive) {
+        Err(ConfigError::Invalid(
             "exclusive=true is for a node that is alone: nothing would keep the nodes of a cluster apart. Use a store that \
              honours conditional creates"
                 .into(),
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

@@ -231,9 +231,10 @@ impl State {
     fn part(&self, rate: Rate, allowed: u64) -> f64 {
         let (own, others) = (self.own.rates[rate as usize], self.others.rates[rate as usize]);
         let left = 1.0 - others / allowed.max(1) as f64;
-        match others > 0.0 {
-            true => (own / (own + others)).max(left).max(PART_MIN),
-            false => 1.0,
+        if others > 0.0 {
+            (own / (own + others)).max(left).max(PART_MIN)
+        } else {
+            1.0
         }
     }
 }

@@ -277,10 +277,7 @@ impl ReadOff {
     /// The number, unless it is too old for this limit.
     fn believed(&self, most: u64) -> Option<u64> {
         let (at, value) = (*self.0.lock())?;
-        let for_long = match value >= most {
-            true => REFUSED_FOR,
-            false => READ_OFF_FOR,
-        };
+        let for_long = if value >= most { REFUSED_FOR } else { READ_OFF_FOR };
         (at.elapsed() < for_long).then_some(value)
     }
 

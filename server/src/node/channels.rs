@@ -205,9 +205,10 @@ async fn own_all(
     let incarnation = register(&parts.meta, &parts.env).await?;
     let (meta, wals) = (parts.meta.clone(), parts.wals.clone());
     let asked = config.channels;
-    let ids = match wals.has_standard() {
-        true => create_channels(&meta, StorageClass::Standard, asked).await?,
-        false => BTreeSet::new(),
+    let ids = if wals.has_standard() {
+        create_channels(&meta, StorageClass::Standard, asked).await?
+    } else {
+        BTreeSet::new()
     };
     let express = express_channels(&meta, asked).await?;
     let channels = parts.channels.clone();
@@ -299,9 +300,10 @@ pub(super) fn channel_failure(ended: Result<Result<(), ExitReason>, JoinError>) 
 /// Of those that are there, and of those that are asked for once their zones are registered.
 async fn express_channels(meta: &Meta, asked: u32) -> Result<BTreeSet<ChannelId>, MetaError> {
     let registered = meta.state().zones()?;
-    let asked = match class_is_there(StorageClass::Express, &registered) {
-        true => asked,
-        false => 0,
+    let asked = if class_is_there(StorageClass::Express, &registered) {
+        asked
+    } else {
+        0
     };
     create_channels(meta, StorageClass::Express, asked).await
 }

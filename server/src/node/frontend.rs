@@ -92,11 +92,12 @@ pub fn must_have_a_place(meta: &Meta) -> Result<(), NodeError> {
             RegisterFrontend::SINCE
         )));
     }
-    match meta.state().zones().map_err(MetaError::from)?.is_empty() {
-        true => Err(NodeError::Frontend(
+    if meta.state().zones().map_err(MetaError::from)?.is_empty() {
+        Err(NodeError::Frontend(
             "the cluster has no store yet: start its nodes first".into(),
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 
@@ -114,7 +115,7 @@ pub async fn leave(meta: &Meta, node: NodeId) {
     match timeout(LEAVES_WITHIN, left).await {
         Ok(Ok(())) => tracing::info!(%node, "this frontend has left the cluster"),
         Ok(Err(error)) => {
-            tracing::info!(%error, "this frontend could not leave; the leader removes it later")
+            tracing::info!(%error, "this frontend could not leave; the leader removes it later");
         }
         Err(_) => tracing::info!("this frontend could not leave in time; the leader removes it later"),
     }

@@ -216,9 +216,10 @@ impl Channels {
         let second = candidates[((stream.0 >> 64) % count) as usize];
         let loads = self.shared.loads.load();
         let load = |record: &ChannelRecord| loads.get(&record.channel).copied().unwrap_or(0);
-        let chosen = match is_overloaded(load(first), load(second)) {
-            true => second,
-            false => first,
+        let chosen = if is_overloaded(load(first), load(second)) {
+            second
+        } else {
+            first
         };
         self.get(chosen.channel)
     }

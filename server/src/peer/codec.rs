@@ -37,9 +37,10 @@ pub fn append(batch: &AppendBatch, source: &Source) -> pb::Append {
 }
 
 pub fn batch(append: &pb::Append) -> Result<AppendBatch, Malformed> {
-    let form = match append.encrypted {
-        true => Form::Encrypted,
-        false => Form::Clear,
+    let form = if append.encrypted {
+        Form::Encrypted
+    } else {
+        Form::Clear
     };
     AppendBatch::decode_as(form, append.input.clone()).map_err(|_| Malformed("an append"))
 }

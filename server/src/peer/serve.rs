@@ -304,9 +304,10 @@ impl<'a> Answers<'a> {
             return Ok(());
         }
         put_message(&answer, &mut self.joined);
-        match self.joined.len() < JOINED_MAX {
-            true => Ok(()),
-            false => self.send().await,
+        if self.joined.len() < JOINED_MAX {
+            Ok(())
+        } else {
+            self.send().await
         }
     }
 

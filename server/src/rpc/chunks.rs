@@ -19,9 +19,10 @@ pub fn join_small(parts: Vec<Bytes>) -> Vec<Bytes> {
         if !joined.is_empty() && (!small || joined.len() + part.len() > JOINED_MAX) {
             chunks.push(joined.split().freeze());
         }
-        match small {
-            true => joined.extend_from_slice(&part),
-            false => chunks.push(part),
+        if small {
+            joined.extend_from_slice(&part);
+        } else {
+            chunks.push(part);
         }
     }
     if !joined.is_empty() {

@@ -60,9 +60,10 @@ where
         let len =
             checked_len(&head, MESSAGE_MAX).map_err(|_| Malformed("a message too long, or compressed"))?;
         if self.received.remaining() < HEAD_LEN + len {
-            return match self.received.count() > PIECES_MAX {
-                true => Err(Malformed("a message in too many pieces")),
-                false => Ok(None),
+            return if self.received.count() > PIECES_MAX {
+                Err(Malformed("a message in too many pieces"))
+            } else {
+                Ok(None)
             };
         }
         self.received.advance(HEAD_LEN);

@@ -150,9 +150,10 @@ mod tests {
             for (len, skip) in takes {
                 let len = len.min(left.len());
                 let (expected, rest) = left.split_at(len);
-                match skip {
-                    true => pieces.advance(len),
-                    false => prop_assert_eq!(&pieces.copy_to_bytes(len)[..], expected),
+                if skip {
+                    pieces.advance(len);
+                } else {
+                    prop_assert_eq!(&pieces.copy_to_bytes(len)[..], expected);
                 }
                 left = rest;
                 prop_assert_eq!(pieces.remaining(), left.len());

@@ -35,7 +35,7 @@ struct State<T> {
 
 /// A queue in which at most `items_max` items wait.
 pub fn queue<T>(items_max: usize) -> (Sender<T>, Receiver<T>) {
-    assert!(items_max > 0, "a lane has room");
+    assert!(items_max > 0, "a queue has room");
     let queue = Arc::new(Mutex::new(State {
         items: VecDeque::new(),
         items_max,

@@ -258,8 +258,9 @@ pub fn decode(record: &ManifestRecord, bytes: &[u8]) -> Result<Manifest, FormatE
         && index.stream == record.stream
         && entries.len() == row.segments as usize
         && (first, end) == (Some(row.first_seq), Some(record.end_seq));
-    match meant {
-        true => Ok(index),
-        false => Err(FormatError::Mismatch { what: "chain index" }),
+    if meant {
+        Ok(index)
+    } else {
+        Err(FormatError::Mismatch { what: "chain index" })
     }
 }

@@ -71,9 +71,10 @@ impl Cell {
 
     /// The stores with copies of segment objects, and how many copies each object has at least.
     pub fn segment_copies(&self) -> (Vec<Area>, usize) {
-        let class = match self.wals.has_standard() {
-            true => StorageClass::Standard,
-            false => StorageClass::Express,
+        let class = if self.wals.has_standard() {
+            StorageClass::Standard
+        } else {
+            StorageClass::Express
         };
         let zones = zone_numbers(class).map(|zone| Area::Segments { zone });
         let quorum = self.wals.of_class(class).map_or(1, |wal| wal.quorum());

@@ -125,9 +125,10 @@ impl Retention {
             tracing::warn!(stream = %stream.name, %error, "the first segment of a stream cannot be looked up");
         }
         if let RetentionPolicy::Age(age_secs) = stream.config.retention {
-            let age_ms = match planted(Bug::RetainedTooShort) {
-                true => 0,
-                false => age_secs.saturating_mul(1000),
+            let age_ms = if planted(Bug::RetainedTooShort) {
+                0
+            } else {
+                age_secs.saturating_mul(1000)
             };
             let Some(now_ms) = self.clock.time_for_age(age_ms) else {
                 return Ok(());

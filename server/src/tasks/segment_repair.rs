@@ -300,9 +300,10 @@ impl Lacking {
         let own = self.own(&last).await?;
         self.after = Some(last);
         let missing: Vec<String> = there.difference(&own).cloned().collect();
-        let needed = match missing.is_empty() {
-            true => Vec::new(),
-            false => needed(&self.cell, area(self.place), missing).await?,
+        let needed = if missing.is_empty() {
+            Vec::new()
+        } else {
+            needed(&self.cell, area(self.place), missing).await?
         };
         Ok(Some(needed.iter().filter_map(|key| key.parse().ok()).collect()))
     }
@@ -338,9 +339,10 @@ pub async fn lacking(cell: &Cell, number: u32) -> Result<usize, SweepError> {
             return Ok(step.len());
         }
     }
-    match lacking.is_complete {
-        true => Ok(0),
-        false => Err(StoreError::Retry("not every zone answers".into()).into()),
+    if lacking.is_complete {
+        Ok(0)
+    } else {
+        Err(StoreError::Retry("not every zone answers".into()).into())
     }
 }
 

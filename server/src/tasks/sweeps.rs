@@ -43,7 +43,7 @@ impl Sweeps {
                 match self.sweep(&suspects).await {
                     Ok(found) => suspects = found,
                     Err(error) => {
-                        tracing::warn!(%error, "orphans in the store are not looked for at the moment")
+                        tracing::warn!(%error, "orphans in the store are not looked for at the moment");
                     }
                 }
             }

@@ -148,9 +148,10 @@ fn spawn<E: Exporter + 'static>(export: Export<E>, ratio: f64, env: &Env) -> (Tr
 
 /// What makes the spans. `OTEL_RESOURCE_ATTRIBUTES` wins over what the node knows, `OTEL_SERVICE_NAME` over both.
 fn resource(cluster: Option<&str>, node: NodeId, release: &str) -> Resource {
-    let version = match release.is_empty() {
-        true => env!("CARGO_PKG_VERSION"),
-        false => release,
+    let version = if release.is_empty() {
+        env!("CARGO_PKG_VERSION")
+    } else {
+        release
     };
     let own = [
         KeyValue::new("service.name", "millrace"),
@@ -238,7 +239,7 @@ impl<E: Exporter> Export<E> {
                 "traces are lost: the collector takes none. It is asked by OTLP over HTTP, mostly port 4318"
             ),
             None if self.fails => {
-                tracing::info!(collector = self.collector, "the collector takes traces again")
+                tracing::info!(collector = self.collector, "the collector takes traces again");
             }
             _ => {}
         }

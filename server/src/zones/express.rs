@@ -283,7 +283,7 @@ impl Shared {
                         guard.admit(store, same.map(|(_, since)| since).unwrap_or_default());
                     }
                     Err(error) => {
-                        tracing::debug!(zone = zone.number, %error, "the zone's store cannot be opened")
+                        tracing::debug!(zone = zone.number, %error, "the zone's store cannot be opened");
                     }
                 },
                 ZoneState::Blank | ZoneState::Foreign(_) => guard.shut(),

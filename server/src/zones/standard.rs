@@ -85,12 +85,13 @@ pub async fn none(meta: &Meta) -> Result<(), StoreError> {
 /// The same for a cell that is only looked at.
 pub fn attach_none(meta: &Meta) -> Result<(), StoreError> {
     let zones = meta.state().zones().map_err(MetaError::from)?;
-    match zones
+    if zones
         .iter()
         .any(|zone| zone.zone == STANDARD_ZONE && zone.gen_id == NO_STORE)
     {
-        true => Ok(()),
-        false => Err(StoreError::Missing),
+        Ok(())
+    } else {
+        Err(StoreError::Missing)
     }
 }
 
@@ -102,9 +103,10 @@ pub async fn open(url: &str, in_cluster: bool, meta: &Meta, env: &Env) -> Result
         cause: cause.to_string(),
     };
     // An earlier release would not look for chunks where a node that is alone may put them.
-    let how = match !in_cluster && meta.version()? >= ALONE_SINCE {
-        true => Use::Alone,
-        false => Use::Together,
+    let how = if !in_cluster && meta.version()? >= ALONE_SINCE {
+        Use::Alone
+    } else {
+        Use::Together
     };
     let store = open_for(url, how, env).await.map_err(|error| unusable(&error))?;
     answered(&name, || preflight(store.as_ref(), env.random_u128()))

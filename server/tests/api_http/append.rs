@@ -150,11 +150,12 @@ async fn api_065_a_record_is_as_long_as_what_it_says_and_not_as_its_json() {
             let request = api
                 .request(Method::POST, &path)
                 .header("content-type", "application/json");
-            let request = match gzip {
-                false => request.body(body.clone()),
-                true => request
+            let request = if gzip {
+                request
                     .header("content-encoding", "gzip")
-                    .body(crate::transport::gzip(body.as_bytes())),
+                    .body(crate::transport::gzip(body.as_bytes()))
+            } else {
+                request.body(body.clone())
             };
             Reply::of(request).await.expect(status);
         }

@@ -170,9 +170,10 @@ async fn an_empty_stream_waits_its_whole_time_once_delete_on_empty_is_switched_o
         // It has been empty for long enough.
         sleep(Duration::from_millis(1100)).await;
         let changed = Instant::now();
-        match by_put {
-            true => api.put(&path, config.clone()).await.expect(200),
-            false => api.patch(&path, config.clone()).await.expect(200),
+        if by_put {
+            api.put(&path, config.clone()).await.expect(200)
+        } else {
+            api.patch(&path, config.clone()).await.expect(200)
         };
         while api.get(&path).await.status == 200 {
             assert!(changed.elapsed() < PATIENCE, "it stays");

@@ -79,9 +79,10 @@ struct NodeStores {
 impl Stores for NodeStores {
     fn open(&self, url: &str) -> Result<Arc<dyn ZoneStore>, StoreError> {
         let store = self.all.open(url)?;
-        match url.ends_with("/zone-2") {
-            true => Ok(Arc::new(FaultStore::new(store, self.second_zone.clone()))),
-            false => Ok(store),
+        if url.ends_with("/zone-2") {
+            Ok(Arc::new(FaultStore::new(store, self.second_zone.clone())))
+        } else {
+            Ok(store)
         }
     }
 }

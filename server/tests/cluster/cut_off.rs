@@ -326,14 +326,13 @@ async fn an_owner_that_wakes_before_a_create_acknowledges_nothing_any_more() {
     let mut owned_by_0 = Vec::new();
     for (name, append) in names.iter().zip(held) {
         let tail = append_for_sure(&cell, 1, name).await;
-        match append.is_finished() {
-            true => drop(
-                append
-                    .await
-                    .unwrap()
-                    .expect("an owner that is served by its store"),
-            ),
-            false => owned_by_0.push((name, append, tail)),
+        if append.is_finished() {
+            append
+                .await
+                .unwrap()
+                .expect("an owner that is served by its store");
+        } else {
+            owned_by_0.push((name, append, tail));
         }
     }
     assert!(!owned_by_0.is_empty(), "node 0 owned something");

@@ -42,9 +42,10 @@ pub fn start_as(mut program: Command, dir: &Path, ports: &[u16], node: usize, mo
         .collect();
     let http = at(ports[3 + node]);
     let store = format!("file://{}", dir.join("store").display());
-    let store: &[&str] = match more.contains(&"--store") {
-        true => &[],
-        false => &["--store", &store],
+    let store: &[&str] = if more.contains(&"--store") {
+        &[]
+    } else {
+        &["--store", &store]
     };
     let child = program
         .arg("server")

@@ -133,9 +133,10 @@ impl Ambient for World {
         let now = self.inner.now() + Duration::from_millis(self.ahead_ms.load(Ordering::SeqCst));
         let set_ms = self.set_ms.load(Ordering::SeqCst);
         let set = Duration::from_millis(set_ms.unsigned_abs());
-        match set_ms < 0 {
-            true => now.saturating_sub(set),
-            false => now + set,
+        if set_ms < 0 {
+            now.saturating_sub(set)
+        } else {
+            now + set
         }
     }
 

@@ -18,7 +18,7 @@ async fn api_130_a_reader_that_waits_for_storage_is_not_caught_up() {
     let faults = Faults::new(1);
     let store = Arc::new(FaultStore::new(Arc::new(MemoryStore::new()), faults.clone()));
     let node = TestNode::start_on(store, |settings| {
-        settings.recent_bytes = Some(bytesize::ByteSize(0))
+        settings.recent_bytes = Some(bytesize::ByteSize(0));
     });
     let s2 = client_of(node.addr);
     let stream = stream_in(&basin_on(&s2, BasinConfig::new()).await).await;

@@ -168,9 +168,10 @@ impl Trace {
     pub fn assert_nested(&self, between_nodes_ns: u64) {
         for made in &self.0 {
             let Some(parent) = self.parent(made) else { continue };
-            let slack = match made.instance == parent.instance {
-                true => 0,
-                false => between_nodes_ns,
+            let slack = if made.instance == parent.instance {
+                0
+            } else {
+                between_nodes_ns
             };
             let (inner, outer) = (&made.span, &parent.span);
             assert!(inner.start_time_unix_nano <= inner.end_time_unix_nano);

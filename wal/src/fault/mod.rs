@@ -131,7 +131,7 @@ impl Faults {
                     Fault::FailBefore => plan.fail_before = true,
                     Fault::FailAfter => plan.fail_after = true,
                     Fault::Delay { least, most } => {
-                        plan.delay += state.rng.random_range(*least..=*most.max(least))
+                        plan.delay += state.rng.random_range(*least..=*most.max(least));
                     }
                     Fault::Duplicate => plan.duplicate = true,
                     Fault::Damage => plan.damage = Some(state.rng.random()),

@@ -70,9 +70,10 @@ impl Wal {
             .iter()
             .filter(|zone| gens.contains(&zone.zone_gen) || planted(Bug::BlankZoneCounts))
             .collect();
-        let seal_quorum = match planted(Bug::SealInOneZone) {
-            true => 1,
-            false => (gens.len() + 1).saturating_sub(inner.quorum).max(1),
+        let seal_quorum = if planted(Bug::SealInOneZone) {
+            1
+        } else {
+            (gens.len() + 1).saturating_sub(inner.quorum).max(1)
         };
         if zones.len() < seal_quorum {
             return Err(TooFewZones {

@@ -80,9 +80,10 @@ async fn drive(shared: &EpochShared, chunk: &Chunk, watch: Option<&PutWatch>) {
         match end {
             ZoneEnd::Created => {
                 created += 1;
-                let enough = match planted(Bug::DurableBelowQuorum) {
-                    true => 1,
-                    false => shared.wal.quorum(),
+                let enough = if planted(Bug::DurableBelowQuorum) {
+                    1
+                } else {
+                    shared.wal.quorum()
                 };
                 if created == enough {
                     shared.durable(chunk, submitted);

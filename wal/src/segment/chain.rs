@@ -198,11 +198,12 @@ impl Manifest {
         let sound = (1..=CHAIN_ENTRIES_MAX).contains(&self.entries.len())
             && self.entries.iter().all(whole)
             && self.entries.windows(2).all(follow);
-        match sound {
-            true => Ok(()),
-            false => Err(FormatError::BadField {
+        if sound {
+            Ok(())
+        } else {
+            Err(FormatError::BadField {
                 what: "chain index entry",
-            }),
+            })
         }
     }
 }

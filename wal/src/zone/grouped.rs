@@ -67,9 +67,10 @@ async fn delete_all(store: &dyn ObjectStore, group: Vec<(Path, ReplySender)>) {
     let of_all = deleted.last().map(said);
     let is_whole = deleted.len() != group.len();
     for (at, (_, answer)) in group.into_iter().enumerate() {
-        let own = match is_whole {
-            true => of_all.clone(),
-            false => deleted.get(at).map(said),
+        let own = if is_whole {
+            of_all.clone()
+        } else {
+            deleted.get(at).map(said)
         };
         let unanswered = || Err(StoreError::Retry("the store did not answer a delete".into()));
         // An error: the caller went away.

@@ -168,9 +168,10 @@ enum Locked {
 
 fn lock(root: &Path, alone: bool) -> Result<Locked, StoreError> {
     let directory = File::open(root).map_err(|error| explain(&root.display(), error))?;
-    let locked = match alone {
-        true => directory.try_lock(),
-        false => directory.try_lock_shared(),
+    let locked = if alone {
+        directory.try_lock()
+    } else {
+        directory.try_lock_shared()
     };
     Ok(match locked {
         Ok(()) => Locked::Yes(directory),
@@ -184,13 +185,14 @@ fn is_alone(root: &Path, has_log: bool) -> Result<bool, StoreError> {
     let file_system = statfs(root).map_err(|error| explain(&root.display(), error.into()))?;
     // Its type is not equally wide everywhere.
     let is_local = LOCAL_FILE_SYSTEMS.contains(&(file_system.f_type as u32));
-    match has_log && !is_local {
-        true => Err(StoreError::Invalid(format!(
+    if has_log && !is_local {
+        Err(StoreError::Invalid(format!(
             "{}: its log was written on another file system, and here a lock may not keep other machines out. Bring the \
              store back to a local disk, or start this node with cluster-addr, which needs no log",
             root.display()
-        ))),
-        false => Ok(is_local),
+        )))
+    } else {
+        Ok(is_local)
     }
 }
 
@@ -232,9 +234,10 @@ impl LoggedStore {
 
     /// The log, if the object is there or would be; `None` if it is a file.
     fn log_of(&self, key: &str) -> Result<Option<DiskStore>, StoreError> {
-        match key.starts_with(self.logged) && !self.kept.lock().contains(key) {
-            true => self.log(),
-            false => Ok(None),
+        if key.starts_with(self.logged) && !self.kept.lock().contains(key) {
+            self.log()
+        } else {
+            Ok(None)
         }
     }
 }

@@ -251,10 +251,7 @@ pub fn take(rules: Rules, state: &State, step: Step) -> State {
         }
         Step::Forget { leader } => next.accounts[leader].standing = Standing::Forgotten,
         Step::Restart { voter } => {
-            next.voters[voter] = match rules.kept(Rule::UnknownIsNow) {
-                true => 0,
-                false => OVER,
-            };
+            next.voters[voter] = if rules.kept(Rule::UnknownIsNow) { 0 } else { OVER };
         }
         Step::Say => next.said = Some(silence_of_voters(rules, state)),
         Step::Elect { has_expiry } => {
@@ -312,9 +309,10 @@ pub fn take(rules: Rules, state: &State, step: Step) -> State {
 fn silence_of_voters(rules: Rules, state: &State) -> u8 {
     let mut voters = state.voters;
     voters.sort();
-    match rules.kept(Rule::LastAnswerCounts) {
-        true => voters[VOTERS / 2],
-        false => voters[VOTERS - 1],
+    if rules.kept(Rule::LastAnswerCounts) {
+        voters[VOTERS / 2]
+    } else {
+        voters[VOTERS - 1]
     }
 }
 

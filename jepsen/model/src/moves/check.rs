@@ -69,12 +69,13 @@ fn records_are_somewhere(rules: Rules, state: &State) -> Result<(), Violation> {
     };
     let durable = state.channels[at].streamlet.map_or(0, |it| it.durable);
     let found = owner::in_chunks(rules, state, at, durable);
-    match found.continue_from(&state.shown) {
-        true => Ok(()),
-        false => broken(
+    if found.continue_from(&state.shown) {
+        Ok(())
+    } else {
+        broken(
             "I4",
             format!("{} was shown, and {} has {found}", state.shown, name(at)),
-        ),
+        )
     }
 }
 

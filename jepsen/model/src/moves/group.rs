@@ -32,14 +32,15 @@ pub fn decide(rules: Rules, state: &mut State, attempt: usize) {
         state.record.last = command.last;
         moved = true;
     }
-    state.attempts[attempt] = match state.channels[from].has_ended(command.from_epoch) {
-        true => Attempt::None,
-        false => Attempt::Answered {
+    state.attempts[attempt] = if state.channels[from].has_ended(command.from_epoch) {
+        Attempt::None
+    } else {
+        Attempt::Answered {
             to: from,
             awaited,
             moved,
             seen: false,
-        },
+        }
     };
 }
 

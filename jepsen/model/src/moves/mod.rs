@@ -91,9 +91,10 @@ impl Model for MovesModel {
 
     fn check(&self, state: &State) -> Result<(), Violation> {
         check::safety(self.rules, state)?;
-        match self.progress {
-            true => check::progress(self.rules, self.bounds, state),
-            false => Ok(()),
+        if self.progress {
+            check::progress(self.rules, self.bounds, state)
+        } else {
+            Ok(())
         }
     }
 

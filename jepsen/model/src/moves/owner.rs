@@ -43,9 +43,10 @@ pub fn ask(rules: Rules, state: &mut State, at: usize, to_epoch: u8) {
 pub fn ask_again(rules: Rules, state: &mut State, at: usize) {
     let newest = state.channels[1 - at].epoch;
     if let Doing::Asks { to_epoch, .. } = streamlet(state, at).doing {
-        let to_epoch = match rules.kept(Rule::AskedAgainAlike) {
-            true => to_epoch,
-            false => newest,
+        let to_epoch = if rules.kept(Rule::AskedAgainAlike) {
+            to_epoch
+        } else {
+            newest
         };
         streamlet(state, at).doing = Doing::Asks {
             to_epoch,
@@ -69,9 +70,10 @@ fn send(rules: Rules, state: &mut State, at: usize, to_epoch: u8) {
             true => streamlet.durable(),
             false => segments,
         },
-        last: match rules.kept(Rule::WritersGoAlong) {
-            true => streamlet.last,
-            false => Some(0),
+        last: if rules.kept(Rule::WritersGoAlong) {
+            streamlet.last
+        } else {
+            Some(0)
         },
     };
     let mut attempts = state.attempts.iter_mut();

@@ -194,9 +194,10 @@ fn travel(rules: Rules, state: &State, attempt: usize, steps: &mut Vec<Step>) {
             moved,
             seen,
         } => {
-            let rule = match moved {
-                true => Rule::MoveIsSeen,
-                false => Rule::RefusalIsSeen,
+            let rule = if moved {
+                Rule::MoveIsSeen
+            } else {
+                Rule::RefusalIsSeen
             };
             let waits = state.channels[to].active().is_some_and(Streamlet::asks);
             let is_meant = awaited || rules.dropped(Rule::AnswerNamesItsMove);

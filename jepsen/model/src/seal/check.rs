@@ -159,9 +159,10 @@ pub fn progress(rules: Rules, state: &State) -> Result<(), Violation> {
     ) {
         return Ok(());
     }
-    let dark = match state.any_replaced() {
-        true => usize::from(state.replaced)..usize::from(state.replaced) + 1,
-        false => 0..ZONES,
+    let dark = if state.any_replaced() {
+        usize::from(state.replaced)..usize::from(state.replaced) + 1
+    } else {
+        0..ZONES
     };
     for dark in dark {
         if !comes_through(rules, state, newest, dark) {

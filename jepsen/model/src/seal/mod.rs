@@ -62,9 +62,10 @@ impl Model for SealModel {
 
     fn check(&self, state: &State) -> Result<(), Violation> {
         check::safety(self.rules, state)?;
-        match self.progress {
-            true => check::progress(self.rules, state),
-            false => Ok(()),
+        if self.progress {
+            check::progress(self.rules, state)
+        } else {
+            Ok(())
         }
     }
 
@@ -90,9 +91,10 @@ impl Model for SealModel {
                         }
                         Cell::Chunk(version) => {
                             let said = state.said[epoch][slot][version].name();
-                            let _ = match said == format!("{}/{slot}", epoch + 1) {
-                                true => write!(text, " {said}"),
-                                false => write!(text, " {}/{slot}={said}", epoch + 1),
+                            let _ = if said == format!("{}/{slot}", epoch + 1) {
+                                write!(text, " {said}")
+                            } else {
+                                write!(text, " {}/{slot}={said}", epoch + 1)
                             };
                         }
                     }

@@ -188,9 +188,10 @@ impl State {
 
     /// The store that is meant by a zone under the generation that an epoch is written under.
     pub fn store(&self, zone: usize, under_replacement: bool) -> usize {
-        match under_replacement && zone == usize::from(self.replaced) {
-            true => REPLACEMENT,
-            false => zone,
+        if under_replacement && zone == usize::from(self.replaced) {
+            REPLACEMENT
+        } else {
+            zone
         }
     }
 

@@ -132,9 +132,10 @@ impl Faults {
     pub fn planned(schedule: &Schedule, nodes: u64, began: Duration, rng: &mut SmallRng) -> Self {
         let fault = |planned: &Planned| {
             let drawn = Fault::draw(planned.kind, nodes, began, began, rng);
-            let zone = match planned.kind.is_of_a_zone_alone() {
-                true => Some(planned.whom),
-                false => planned.with,
+            let zone = if planned.kind.is_of_a_zone_alone() {
+                Some(planned.whom)
+            } else {
+                planned.with
             };
             let zone = match zone {
                 Some(Whom::Node(number)) if planned.kind.is_of_zones() => {
@@ -234,13 +235,15 @@ impl Fault {
         let node = rng.random_range(1..=nodes);
         let everybody_else: Vec<u64> = (1..=nodes).filter(|other| *other != node).collect();
         // Mostly from all of them; now and then from one, so that the group has a way around.
-        let others = match rng.random_ratio(1, 3) {
-            true => vec![everybody_else[rng.random_range(0..everybody_else.len())]],
-            false => everybody_else,
+        let others = if rng.random_ratio(1, 3) {
+            vec![everybody_else[rng.random_range(0..everybody_else.len())]]
+        } else {
+            everybody_else
         };
-        let lasts = match rng.random_ratio(1, 2) {
-            true => rng.random_range(50..1_500),
-            false => rng.random_range(1_500..10_000),
+        let lasts = if rng.random_ratio(1, 2) {
+            rng.random_range(50..1_500)
+        } else {
+            rng.random_range(1_500..10_000)
         };
         // Nothing lasts but a start.
         let lasts = if kind == Kind::Release { lasts / 5 } else { lasts };
@@ -305,9 +308,12 @@ impl Fault {
             let others = nodes.iter().map(|node| node.number);
             let others: Vec<u64> = others.filter(|other| *other != self.node).collect();
             let with = self.with.map(|with| with.number(nodes));
-            let with = with.map(|with| match with == self.node {
-                true => others[self.draw as usize % others.len()],
-                false => with,
+            let with = with.map(|with| {
+                if with == self.node {
+                    others[self.draw as usize % others.len()]
+                } else {
+                    with
+                }
             });
             self.others = match self.others.len() {
                 _ if with.is_some() => with.into_iter().collect(),
@@ -538,9 +544,10 @@ impl Fault {
     }
 
     fn farewell(&self) -> &'static str {
-        match self.is_lost() {
-            true => "which was lost",
-            false => "and used until then",
+        if self.is_lost() {
+            "which was lost"
+        } else {
+            "and used until then"
         }
     }
 

@@ -183,9 +183,10 @@ mod judge {
                     sleep(world.pause(1..10)).await;
                     let decided = decide(&world.group, &question);
                     let lost = world.draw().is_multiple_of(8);
-                    let decided = match lost {
-                        true => Err(JudgeError::Retry("no answer".into())),
-                        false => decided,
+                    let decided = if lost {
+                        Err(JudgeError::Retry("no answer".into()))
+                    } else {
+                        decided
                     };
                     sleep(world.pause(1..10)).await;
                     // Whoever asked may have ended.

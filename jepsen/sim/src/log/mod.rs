@@ -274,9 +274,10 @@ impl Play {
     }
 
     fn lasting(&mut self) -> Duration {
-        Duration::from_millis(match self.rng.random() {
-            true => self.rng.random_range(50..800),
-            false => self.rng.random_range(800..6_000),
+        Duration::from_millis(if self.rng.random() {
+            self.rng.random_range(50..800)
+        } else {
+            self.rng.random_range(800..6_000)
         })
     }
 
@@ -294,9 +295,10 @@ impl Play {
             _ => ExitReason::default(),
         };
         self.world.trace.line(&format!("a zone is not well: {trouble:?}"));
-        match trouble == ExitReason::default() {
-            true => (1..=OWNERS_MAX).for_each(|owner| store.cut_off(owner, true)),
-            false => store.set_trouble(trouble),
+        if trouble == ExitReason::default() {
+            (1..=OWNERS_MAX).for_each(|owner| store.cut_off(owner, true));
+        } else {
+            store.set_trouble(trouble);
         }
     }
 

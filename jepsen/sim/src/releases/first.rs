@@ -53,9 +53,10 @@ impl First {
             }
             Err(_) => bytes.to_vec(),
         };
-        match unknown.is_empty() {
-            true => (bytes.to_vec(), unknown),
-            false => (left, unknown),
+        if unknown.is_empty() {
+            (bytes.to_vec(), unknown)
+        } else {
+            (left, unknown)
         }
     }
 

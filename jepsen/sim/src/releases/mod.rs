@@ -98,9 +98,10 @@ impl Releases {
         let mut rng = SmallRng::seed_from_u64(seed ^ !SEED);
         let upgraded = rng.random_range(0..nodes);
         let machine = |number| {
-            let program = match number <= upgraded {
-                true => Program::Later,
-                false => Program::Earlier,
+            let program = if number <= upgraded {
+                Program::Later
+            } else {
+                Program::Earlier
             };
             let machine = Machine {
                 installed: program,
@@ -164,13 +165,12 @@ impl Releases {
             .all
             .iter()
             .filter(|(_, machine)| machine.installed == Program::Earlier);
-        let (node, program) = match back {
-            true => (node, Program::Earlier),
-            false => {
-                let first = lacking.next().map_or(node, |(number, _)| *number);
-                let others = lacking.any(|(number, _)| *number == node);
-                (if others { node } else { first }, Program::Later)
-            }
+        let (node, program) = if back {
+            (node, Program::Earlier)
+        } else {
+            let first = lacking.next().map_or(node, |(number, _)| *number);
+            let others = lacking.any(|(number, _)| *number == node);
+            (if others { node } else { first }, Program::Later)
         };
         machines.of(node).installed = program;
         (node, program)

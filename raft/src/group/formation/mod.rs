@@ -65,9 +65,10 @@ pub fn check(peers: &[PeerAddress], options: &MetaOptions) -> Result<(), MetaErr
             return unusable(format!("address {} is there twice", peer.address));
         }
     }
-    match peers.iter().any(|peer| peer.node == options.node) {
-        true => Ok(()),
-        false => unusable(format!("node {}, this one, is not there", options.node)),
+    if peers.iter().any(|peer| peer.node == options.node) {
+        Ok(())
+    } else {
+        unusable(format!("node {}, this one, is not there", options.node))
     }
 }
 

@@ -150,12 +150,13 @@ impl Snapshot {
         };
         unpack().map_err(|error| StoreError::io("unpack snapshot", error))?;
         let (version, applied) = look_into(to)?;
-        match version == self.manifest.version && applied == self.manifest.applied {
-            true => Ok(()),
-            false => Err(StoreError::corrupt(
+        if version == self.manifest.version && applied == self.manifest.applied {
+            Ok(())
+        } else {
+            Err(StoreError::corrupt(
                 "snapshot",
                 "it is not what its manifest says",
-            )),
+            ))
         }
     }
 }

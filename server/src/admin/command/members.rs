@@ -70,9 +70,10 @@ impl Session {
             if !again(&status) {
                 bail!("adding node {node}: {why}");
             }
-            silent_since = match is_silent(&why, node, address) {
-                true => silent_since.or_else(|| Some(Instant::now())),
-                false => None,
+            silent_since = if is_silent(&why, node, address) {
+                silent_since.or_else(|| Some(Instant::now()))
+            } else {
+                None
             };
             if silent_since.is_some_and(|since| since.elapsed() >= ANSWERS_WITHIN) {
                 bail!(

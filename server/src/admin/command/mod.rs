@@ -95,9 +95,10 @@ struct Session {
 impl Session {
     /// Prints the JSON or the text, as requested.
     fn print(&mut self, json: &impl Serialize, text: &str) -> anyhow::Result<()> {
-        let text = match self.json {
-            true => serde_json::to_string_pretty(json)? + "\n",
-            false => text.to_owned(),
+        let text = if self.json {
+            serde_json::to_string_pretty(json)? + "\n"
+        } else {
+            text.to_owned()
         };
         match std::io::stdout().lock().write_all(text.as_bytes()) {
             // The reader has read enough.

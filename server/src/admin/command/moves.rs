@@ -40,12 +40,13 @@ impl Session {
             })
             .await?;
         let pause = Duration::from_micros(moved.stood_still_us);
-        let text = match moved.from == channel {
-            true => format!("stream {stream:?} is on channel {channel}\n"),
-            false => format!(
+        let text = if moved.from == channel {
+            format!("stream {stream:?} is on channel {channel}\n")
+        } else {
+            format!(
                 "stream {stream:?} went from channel {} to {channel}; appends waited for {pause:?}\n",
                 moved.from
-            ),
+            )
         };
         let json = json!({
             "stream": stream, "from": moved.from, "to": channel, "stood_still_ms": pause.as_secs_f64() * 1000.0,

@@ -53,13 +53,12 @@ impl Session {
                 }
             }
         }
-        match answers.iter().any(|answer| !answer.zones.zones.is_empty()) {
-            true => Ok(answers),
-            false => {
-                bail!(
-                    "no node that answers has Express zones: they are named with --express when a node is started"
-                )
-            }
+        if answers.iter().any(|answer| !answer.zones.zones.is_empty()) {
+            Ok(answers)
+        } else {
+            bail!(
+                "no node that answers has Express zones: they are named with --express when a node is started"
+            )
         }
     }
 

@@ -446,9 +446,10 @@ pub fn zones(zones: &[ZoneJson]) -> String {
             format!("{ok}/{}", zone.nodes.len()),
             ByteSize(zone.lag_bytes).to_string(),
             zone.repair_backlog.to_string(),
-            match zone.generation.is_empty() {
-                true => "-".into(),
-                false => zone.generation.clone(),
+            if zone.generation.is_empty() {
+                "-".into()
+            } else {
+                zone.generation.clone()
             },
             zone.store.clone(),
         ]

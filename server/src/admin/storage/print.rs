@@ -32,9 +32,10 @@ impl Printer {
     /// One line of JSON, or the text.
     pub fn print(&mut self, object: &impl Serialize, text: &str) -> anyhow::Result<()> {
         self.progress.clear();
-        let text = match self.json {
-            true => [&json::to_vec(object)[..], b"\n"].concat(),
-            false => text.into(),
+        let text = if self.json {
+            [&json::to_vec(object)[..], b"\n"].concat()
+        } else {
+            text.into()
         };
         let mut out = std::io::stdout().lock();
         match out.write_all(&text).and_then(|()| out.flush()) {

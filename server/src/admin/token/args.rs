@@ -83,9 +83,10 @@ pub struct IssueArgs {
 impl IssueArgs {
     pub fn scope(&self) -> Scope {
         let names = |given: &Option<Names>| Some(given.clone().unwrap_or_else(Names::all));
-        let all = match self.ops.is_empty() {
-            true => Groups::ALL,
-            false => Groups::default(),
+        let all = if self.ops.is_empty() {
+            Groups::ALL
+        } else {
+            Groups::default()
         };
         Scope {
             basins: names(&self.basins),

@@ -39,22 +39,24 @@ pub async fn run(args: TokenArgs, env: Env) -> anyhow::Result<()> {
         TokenCommand::Issue(asked) => {
             let request = request(&asked, &env)?;
             let answer = node.ask(Method::POST, PATH, json::to_vec(&request)).await?;
-            match args.json {
-                true => print_json(&answer),
-                false => println!(
+            if args.json {
+                print_json(&answer);
+            } else {
+                println!(
                     "{}",
                     json::parse::<IssueAccessTokenResponse>(&answer)?.access_token
-                ),
+                );
             }
         }
         TokenCommand::List { prefix } => {
             let tokens = node.list(&prefix).await?;
-            match args.json {
-                true => print_json(&json::to_vec(&ListAccessTokensResponse {
+            if args.json {
+                print_json(&json::to_vec(&ListAccessTokensResponse {
                     access_tokens: tokens,
                     has_more: false,
-                })),
-                false => print!("{}", listed(&tokens)),
+                }));
+            } else {
+                print!("{}", listed(&tokens));
             }
         }
         TokenCommand::Revoke { id } => {
@@ -187,8 +189,9 @@ fn operations(scope: &Scope) -> String {
         .iter()
         .filter(|operation| scope.grants(**operation));
     let granted: Vec<_> = granted.map(|operation| operation.as_str()).collect();
-    match granted.len() == Operation::ALL.len() {
-        true => "all".into(),
-        false => granted.join(","),
+    if granted.len() == Operation::ALL.len() {
+        "all".into()
+    } else {
+        granted.join(",")
     }
 }

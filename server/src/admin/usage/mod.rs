@@ -54,9 +54,10 @@ pub async fn run(args: UsageArgs, env: Env) -> anyhow::Result<()> {
     let now = u32::try_from(env.now_ms() / 1000)?;
     let period = args.period(now)?;
     let endpoint = Endpoint::new(&args)?;
-    let basins = match args.basins.is_empty() {
-        true => endpoint.active_basins(&period).await?,
-        false => args.basins.iter().map(ToString::to_string).collect(),
+    let basins = if args.basins.is_empty() {
+        endpoint.active_basins(&period).await?
+    } else {
+        args.basins.iter().map(ToString::to_string).collect()
     };
     let basins = stream::iter(basins)
         .map(|basin| endpoint.basin(basin, &period))
@@ -67,9 +68,10 @@ pub async fn run(args: UsageArgs, env: Env) -> anyhow::Result<()> {
         account_operations: endpoint.sum("", "account-ops", &period).await?,
         basins: basins.try_collect().await?,
     };
-    match args.json {
-        true => println!("{}", serde_json::to_string(&bill)?),
-        false => print!("{}", rendered(&bill)),
+    if args.json {
+        println!("{}", serde_json::to_string(&bill)?);
+    } else {
+        print!("{}", rendered(&bill));
     }
     Ok(())
 }

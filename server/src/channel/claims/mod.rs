@@ -219,9 +219,10 @@ impl Shared {
 
     /// The stores that decide: those that have the segments.
     async fn wal(&self) -> Wal {
-        let class = match self.wals.has_standard() {
-            true => StorageClass::Standard,
-            false => StorageClass::Express,
+        let class = if self.wals.has_standard() {
+            StorageClass::Standard
+        } else {
+            StorageClass::Express
         };
         let mut changed = self.wals.changed();
         loop {
@@ -268,15 +269,16 @@ async fn look(store: &dyn ZoneStore, node: NodeId) -> Result<Seen, StoreError> {
     let bytes = store.get(&key, ReadRange::Full).await?;
     let bytes = bytes.ok_or_else(|| StoreError::Retry("the newest claim has been replaced".into()))?;
     let newest = Claim::decode(&bytes)?;
-    match newest.key() == key {
-        true => Ok(Seen {
+    if newest.key() == key {
+        Ok(Seen {
             newest: Some(newest),
             older,
-        }),
-        false => Err(StoreError::Corrupt(format!(
+        })
+    } else {
+        Err(StoreError::Corrupt(format!(
             "{key} is the claim {}",
             newest.key()
-        ))),
+        )))
     }
 }
 

@@ -127,9 +127,10 @@ impl Gathering {
         }
         let mut buffered = std::mem::take(&mut self.buffered);
         buffered.retain(|frame| self.wanted.take(frame));
-        match frames.is_empty() {
-            true => frames = buffered,
-            false => frames.append(&mut buffered),
+        if frames.is_empty() {
+            frames = buffered;
+        } else {
+            frames.append(&mut buffered);
         }
         Ok(self.wanted.rest(self.channel, frames))
     }
@@ -232,10 +233,10 @@ async fn read(wals: &Wals, chunk: ChunkId) -> Option<Vec<Frame>> {
     match read {
         Ok(Some(decoded)) => return Some(decoded.frames),
         Ok(None) => {
-            tracing::error!(chunk = %chunk.key(), "a chunk is missing that was acknowledged; it cannot be flushed")
+            tracing::error!(chunk = %chunk.key(), "a chunk is missing that was acknowledged; it cannot be flushed");
         }
         Err(error) => {
-            tracing::warn!(chunk = %chunk.key(), %error, "a chunk cannot be read to flush it; it is tried again")
+            tracing::warn!(chunk = %chunk.key(), %error, "a chunk cannot be read to flush it; it is tried again");
         }
     }
     None
@@ -384,9 +385,10 @@ mod tests {
                 .into_iter()
                 .map(|(stream, first_seq)| frame(stream, STREAMLET, first_seq));
             let frames: Vec<_> = frames.filter(|frame| wanted.take(frame)).collect();
-            let records = match is_last {
-                false => wanted.portion(frames),
-                true => wanted.rest(ChannelId(1), frames),
+            let records = if is_last {
+                wanted.rest(ChannelId(1), frames)
+            } else {
+                wanted.portion(frames)
             };
             assert_eq!(records.is_last, is_last);
             let streams = records.shares().flatten();

@@ -180,9 +180,10 @@ impl ChannelState {
         let missing = records.iter().filter(is_missing);
         let notes = missing.map(|frame| {
             let frame = buffer.encode_again(frame, streamlet.id);
-            let last_timestamp = match planted(Bug::BroughtUntimed) {
-                true => 0,
-                false => frame.header.last_timestamp,
+            let last_timestamp = if planted(Bug::BroughtUntimed) {
+                0
+            } else {
+                frame.header.last_timestamp
             };
             let end = StreamPosition::new(frame.header.end_seq(), last_timestamp);
             streamlet.brought(end, slot);
@@ -454,9 +455,10 @@ impl ChannelState {
                 let streamlet = self.streamlet(stream);
                 // One that has left and come back answers for nothing before it has arrived.
                 let tail = streamlet.filter(|it| !it.is_arriving()).map_or(end, |streamlet| {
-                    match planted(Bug::AckTailBeforeDurable) {
-                        true => streamlet.assigned(),
-                        false => streamlet.tail(),
+                    if planted(Bug::AckTailBeforeDurable) {
+                        streamlet.assigned()
+                    } else {
+                        streamlet.tail()
                     }
                 });
                 Ok(AppendAck { start, end, tail })
@@ -672,9 +674,10 @@ impl ChannelState {
 
     /// When the next flush has to begin; `None` while none may begin, or when there is nothing to flush.
     pub fn flush_deadline(&mut self, now: Instant) -> Option<Instant> {
-        match self.is_leaving {
-            true => None,
-            false => self.unflushed.deadline(&self.log, now),
+        if self.is_leaving {
+            None
+        } else {
+            self.unflushed.deadline(&self.log, now)
         }
     }
 

@@ -372,9 +372,12 @@ impl Control {
         }
         // A new leader leaves their share to the nodes that it has not heard yet.
         let early = now.duration_since(term.since) < patience;
-        let share_of = |count: usize| match early && unheard > 0 {
-            true => count.div_ceil(all.len() + unheard),
-            false => usize::MAX,
+        let share_of = |count: usize| {
+            if early && unheard > 0 {
+                count.div_ceil(all.len() + unheard)
+            } else {
+                usize::MAX
+            }
         };
         // Each class by itself: a node that cannot reach the stores of one may still reach those of the other.
         let mut placement = Placement::new();

@@ -47,7 +47,7 @@ pub fn place(
         match owner {
             // A silent owner may still answer.
             Some(owner) if !placement.contains_key(owner) && planted(Bug::OwnerReplaced) => {
-                free.push(*channel)
+                free.push(*channel);
             }
             Some(owner) => {
                 if let Some(owned) = placement.get_mut(owner) {

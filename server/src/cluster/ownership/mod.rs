@@ -195,7 +195,7 @@ impl Ownership {
         let alone = !self.parts.in_cluster;
         match gone {
             Exit::Stopped(epoch, sealed_end) => {
-                self.release(vec![released(channel, epoch, sealed_end)]).await
+                self.release(vec![released(channel, epoch, sealed_end)]).await;
             }
             Exit::Fenced(_, by) if alone => return Err(ExitReason::Fenced { channel, by }),
             // Standard streams do not suffer for what the Express zones lack.
@@ -288,7 +288,7 @@ impl Ownership {
         match timeout(RELEASE_TIMEOUT, self.parts.meta.propose(command)).await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => {
-                tracing::warn!(%error, "channels were not given back; their lease has to run out")
+                tracing::warn!(%error, "channels were not given back; their lease has to run out");
             }
             Err(_) => tracing::warn!("channels were not given back in time; their lease has to run out"),
         }

@@ -248,9 +248,10 @@ impl Shared {
             state.refusals = (Instant::now(), 0);
         }
         let sampled = state.refusals.1 < REFUSALS_MAX;
-        match sampled {
-            true => state.refusals.1 += 1,
-            false => state.left_out += 1,
+        if sampled {
+            state.refusals.1 += 1;
+        } else {
+            state.left_out += 1;
         }
         sampled
     }

@@ -35,9 +35,10 @@ impl HealthService for Health {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
-        match known(request.get_ref()) {
-            true => Ok(Response::new(health(&self.0))),
-            false => Err(Status::not_found("there is no such service")),
+        if known(request.get_ref()) {
+            Ok(Response::new(health(&self.0)))
+        } else {
+            Err(Status::not_found("there is no such service"))
         }
     }
 
@@ -81,9 +82,10 @@ fn watch(frontend: Arc<Frontend>, known: bool) -> BoxStream<'static, Result<Heal
                 Awaited::Nothing | Awaited::Readiness => Some(Awaited::Stop),
                 Awaited::Stop => None,
             };
-            let now = match known {
-                true => health(&frontend),
-                false => answer(ServingStatus::ServiceUnknown),
+            let now = if known {
+                health(&frontend)
+            } else {
+                answer(ServingStatus::ServiceUnknown)
             };
             Some((Ok(now), next))
         }
@@ -92,9 +94,10 @@ fn watch(frontend: Arc<Frontend>, known: bool) -> BoxStream<'static, Result<Heal
 }
 
 fn health(frontend: &Frontend) -> HealthCheckResponse {
-    answer(match frontend.ready() {
-        true => ServingStatus::Serving,
-        false => ServingStatus::NotServing,
+    answer(if frontend.ready() {
+        ServingStatus::Serving
+    } else {
+        ServingStatus::NotServing
     })
 }
 

@@ -178,9 +178,10 @@ async fn collect(mut body: Body, kind: Kind, share: &mut Share<'_>) -> Result<By
         joined.extend_from_slice(&std::mem::take(&mut first));
         joined.extend_from_slice(&chunk);
     }
-    match joined.is_empty() {
-        true => Ok(first),
-        false => Ok(joined.into()),
+    if joined.is_empty() {
+        Ok(first)
+    } else {
+        Ok(joined.into())
     }
 }
 

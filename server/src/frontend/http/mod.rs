@@ -149,9 +149,10 @@ fn api_routes() -> Router<App> {
 
 /// Answers gRPC clients in their own way: their services are paths, too.
 async fn unknown_path(headers: HeaderMap) -> Response {
-    match grpc::is_grpc(&headers) {
-        true => grpc::unknown_service(),
-        false => Failure::unknown_path().into_response(),
+    if grpc::is_grpc(&headers) {
+        grpc::unknown_service()
+    } else {
+        Failure::unknown_path().into_response()
     }
 }
 

@@ -11,9 +11,10 @@ const TEXT: &str = "text/plain; charset=utf-8";
 
 /// 200 while the node can serve, else 503.
 pub(super) async fn health(State(app): State<App>) -> Response {
-    match app.frontend.ready() {
-        true => reply::bytes(StatusCode::OK, TEXT, "OK".into()),
-        false => reply::bytes(StatusCode::SERVICE_UNAVAILABLE, TEXT, "not ready".into()),
+    if app.frontend.ready() {
+        reply::bytes(StatusCode::OK, TEXT, "OK".into())
+    } else {
+        reply::bytes(StatusCode::SERVICE_UNAVAILABLE, TEXT, "not ready".into())
     }
 }
 
@@ -21,9 +22,10 @@ pub(super) async fn health(State(app): State<App>) -> Response {
 pub(super) async fn readyz(State(app): State<App>) -> Response {
     let mut conditions = app.frontend.lifecycle().conditions();
     conditions.retain(|condition| condition.holds);
-    let (status, first) = match conditions.iter().any(|condition| condition.unready) {
-        true => (StatusCode::SERVICE_UNAVAILABLE, "not ready"),
-        false => (StatusCode::OK, "ready"),
+    let (status, first) = if conditions.iter().any(|condition| condition.unready) {
+        (StatusCode::SERVICE_UNAVAILABLE, "not ready")
+    } else {
+        (StatusCode::OK, "ready")
     };
     let lines = conditions.iter().map(|condition| {
         // Stores may have said anything.
@@ -36,9 +38,10 @@ pub(super) async fn readyz(State(app): State<App>) -> Response {
 
 /// 503 if only a restart helps.
 pub(super) async fn livez(State(app): State<App>) -> Response {
-    match app.frontend.lifecycle().is_stuck() {
-        true => reply::bytes(StatusCode::SERVICE_UNAVAILABLE, TEXT, "stuck\n".into()),
-        false => reply::bytes(StatusCode::OK, TEXT, "alive\n".into()),
+    if app.frontend.lifecycle().is_stuck() {
+        reply::bytes(StatusCode::SERVICE_UNAVAILABLE, TEXT, "stuck\n".into())
+    } else {
+        reply::bytes(StatusCode::OK, TEXT, "alive\n".into())
     }
 }
 

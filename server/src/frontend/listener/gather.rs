@@ -155,13 +155,14 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
         }
         if len >= LARGE {
             let io = Pin::new(&mut state.io);
-            return match io.is_write_vectored() {
-                true => io.poll_write_vectored(cx, slices),
+            return if io.is_write_vectored() {
+                io.poll_write_vectored(cx, slices)
+            } else {
                 // The longest of them alone, with what comes before it in turn.
-                false => io.poll_write(
+                io.poll_write(
                     cx,
                     slices.iter().find(|slice| !slice.is_empty()).map_or(&[], |it| it),
-                ),
+                )
             };
         }
         let collected = state.collected.len();
@@ -183,9 +184,10 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut state = locked(&self.0);
         state.check()?;
-        match state.collected.is_empty() {
-            true => Pin::new(&mut state.io).poll_flush(cx),
-            false => Poll::Ready(Ok(())),
+        if state.collected.is_empty() {
+            Pin::new(&mut state.io).poll_flush(cx)
+        } else {
+            Poll::Ready(Ok(()))
         }
     }
 

@@ -34,9 +34,10 @@ pub(super) async fn sniff<T: AsyncRead + Unpin>(mut io: T, idle_timeout: Duratio
         end: len,
         io,
     };
-    match head == *PREFACE {
-        true => Ok(Sniffed::Http2(rewound)),
-        false => Ok(Sniffed::Http1(rewound)),
+    if head == *PREFACE {
+        Ok(Sniffed::Http2(rewound))
+    } else {
+        Ok(Sniffed::Http1(rewound))
     }
 }
 

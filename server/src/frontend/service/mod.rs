@@ -200,12 +200,13 @@ impl Frontend {
 
     /// Refuses new requests while the node stops.
     fn admit(&self) -> Result<(), ServiceError> {
-        match self.lifecycle.is_draining() {
-            true => Err(ServiceError::new(
+        if self.lifecycle.is_draining() {
+            Err(ServiceError::new(
                 ErrorCode::ServerDraining,
                 "this node is stopping",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 

@@ -79,13 +79,14 @@ impl Dormant {
     /// The answer that an owner would give to a read: everything is in segments, and this node's metadata name them.
     pub fn answer(self, seek: Seek) -> ReadReply {
         let view = self.view();
-        match view.is_at_tail(seek) {
-            true => ReadReply::AtTail { view },
-            false => ReadReply::Segments {
+        if view.is_at_tail(seek) {
+            ReadReply::AtTail { view }
+        } else {
+            ReadReply::Segments {
                 end: view.tail.seq_num,
                 known_at: 0,
                 view,
-            },
+            }
         }
     }
 }

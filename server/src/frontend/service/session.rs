@@ -516,9 +516,10 @@ impl UnderWay {
     /// applied it. An owner that judged the input knows better: it has the former one's frames.
     fn honest(&self, error: ServiceError) -> ServiceError {
         let unjudged = matches!(&error, ServiceError::Code { code, .. } if code.retryable());
-        match self.maybe_applied > 0 && unjudged {
-            true => refusal_error(Refusal::Unknown),
-            false => error,
+        if self.maybe_applied > 0 && unjudged {
+            refusal_error(Refusal::Unknown)
+        } else {
+            error
         }
     }
 }

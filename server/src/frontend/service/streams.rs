@@ -96,11 +96,11 @@ impl Frontend {
         if let Ok(None) = self.look_up(basin, &name) {
             self.limits.check_streams(basin).await?;
         }
-        let id = match planted(Bug::StreamIdReused) {
-            true => name
-                .bytes()
-                .fold(1, |id: u128, byte| id.wrapping_mul(257).wrapping_add(byte.into())),
-            false => self.env.random_u128(),
+        let id = if planted(Bug::StreamIdReused) {
+            name.bytes()
+                .fold(1, |id: u128, byte| id.wrapping_mul(257).wrapping_add(byte.into()))
+        } else {
+            self.env.random_u128()
         };
         let command = command::CreateStream {
             basin: basin.clone(),
@@ -264,10 +264,11 @@ impl Frontend {
                 // Nobody answers for the stream, and the next owner will know the change.
                 (None, None) => return Ok(()),
             };
-            match refused.is_elsewhere() {
-                true => search.again(self, refused).await?,
+            if refused.is_elsewhere() {
+                search.again(self, refused).await?;
+            } else {
                 // The stream is not open there, so no old metadata are in use.
-                false => return Ok(()),
+                return Ok(());
             }
         }
     }

@@ -61,12 +61,13 @@ impl Declaration {
         let named = path
             .extension()
             .is_some_and(|extension| extension.eq_ignore_ascii_case("json"));
-        let spec: Spec = match named || text.trim_start().starts_with('{') {
-            true => serde_json::from_str(&text).map_err(|cause| InitError::Json {
+        let spec: Spec = if named || text.trim_start().starts_with('{') {
+            serde_json::from_str(&text).map_err(|cause| InitError::Json {
                 path: path.to_owned(),
                 cause,
-            })?,
-            false => parse_toml(path, &text).map_err(InitError::Config)?,
+            })?
+        } else {
+            parse_toml(path, &text).map_err(InitError::Config)?
         };
         spec.check()
     }

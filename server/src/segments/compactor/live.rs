@@ -167,10 +167,11 @@ impl Compactor {
                         have: bytes.len() as u64,
                     });
                 }
-                let run = match mostly_dead {
+                let run = if mostly_dead {
                     // The runs do not keep alive what is between them.
-                    true => Bytes::copy_from_slice(&bytes[from..to]),
-                    false => bytes.slice(from..to),
+                    Bytes::copy_from_slice(&bytes[from..to])
+                } else {
+                    bytes.slice(from..to)
                 };
                 Ok(((object, place.offset), frames(run)?))
             });

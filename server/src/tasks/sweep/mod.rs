@@ -137,12 +137,11 @@ impl Sweep {
         let in_scope = |key: &String| self.scope.has(area.channel_of(key));
         let keys: Vec<String> = keys.into_iter().filter(in_scope).collect();
         let objects = keys.len() as u64;
-        let found = match keys.is_empty() {
-            true => Vec::new(),
-            false => {
-                self.cell.linearize().await?;
-                self.judge(area, keys).await?
-            }
+        let found = if keys.is_empty() {
+            Vec::new()
+        } else {
+            self.cell.linearize().await?;
+            self.judge(area, keys).await?
         };
         match next {
             Some(_) => self.after = next,

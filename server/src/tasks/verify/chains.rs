@@ -76,16 +76,15 @@ async fn segment(
     room: Arc<Semaphore>,
 ) -> Result<Seen, VerifyError> {
     let id = entry.row.object;
-    let looked = match entry.alone {
-        true => {
-            let named = Named {
-                id,
-                object_len: entry.object_len,
-            };
-            let is_named = || is_named(cell, record);
-            copies::look_at(cell, named, repair, &room, copies::footer(id), is_named).await?
-        }
-        false => read_footer(cell, record, &entry).await?,
+    let looked = if entry.alone {
+        let named = Named {
+            id,
+            object_len: entry.object_len,
+        };
+        let is_named = || is_named(cell, record);
+        copies::look_at(cell, named, repair, &room, copies::footer(id), is_named).await?
+    } else {
+        read_footer(cell, record, &entry).await?
     };
     let mut seen = Seen {
         objects: u64::from(entry.alone),

@@ -99,9 +99,10 @@ where
             Broken::new(Promise::Copied, &wanting.place, why)
         }));
     } else if lacking.count() > 0 {
-        let why = match several {
-            false => "it is not in the store".to_owned(),
-            true => format!("it is in {copies} zones, not in {quorum}"),
+        let why = if several {
+            format!("it is in {copies} zones, not in {quorum}")
+        } else {
+            "it is not in the store".to_owned()
         };
         looked.broken.push(Broken::new(Promise::Present, named.id, why));
     }
@@ -149,9 +150,10 @@ async fn copy<T: Send + 'static>(
     blocking(move || {
         let len = bytes.len() as u64;
         if len != object_len {
-            let has = match len > object_len {
-                true => "more".to_owned(),
-                false => len.to_string(),
+            let has = if len > object_len {
+                "more".to_owned()
+            } else {
+                len.to_string()
             };
             return Copy::Bad(format!(
                 "metadata say that it has {object_len} bytes, and it has {has}"

@@ -145,9 +145,10 @@ impl Verify {
 
 /// The first slot of an epoch that a replay reads.
 fn start(channel: &ChannelRecord, epoch: Epoch) -> u64 {
-    match epoch == channel.checkpoint.epoch {
-        true => channel.checkpoint.slot.0,
-        false => 0,
+    if epoch == channel.checkpoint.epoch {
+        channel.checkpoint.slot.0
+    } else {
+        0
     }
 }
 
@@ -200,16 +201,17 @@ async fn in_history(cell: &Cell, id: ChunkId, repair: bool) -> Result<Seen, Veri
     if copies < quorum {
         beyond_repair += seals.len();
     }
-    match copies < quorum {
+    if copies < quorum {
         // Where there are several zones a recovery may have put a seal beside chunks that it then found.
-        true => seen.broken.extend(seals.into_iter().map(|place| {
+        seen.broken.extend(seals.into_iter().map(|place| {
             let why = "it is a seal, and metadata have a chunk there";
             Broken::new(Promise::Agreed, place, why)
-        })),
-        false => seen.broken.extend(lacking.into_iter().map(|place| {
+        }));
+    } else {
+        seen.broken.extend(lacking.into_iter().map(|place| {
             let why = "other zones have it: it is copied from there by itself";
             Broken::new(Promise::Copied, place, why)
-        })),
+        }));
     }
     if copies < quorum && seen.broken.is_empty() {
         let why = match quorum {
@@ -244,9 +246,10 @@ async fn was_listed(cell: &Cell, area: Area, id: ChunkId) -> Result<Seen, Verify
         Copy::Absent => Broken::new(Promise::Present, place, "it was listed, and it is not there"),
         Copy::Bad(why) => Broken::new(Promise::Whole, place, why),
     };
-    let broken = match released(cell, id).await? {
-        true => Vec::new(),
-        false => vec![broken],
+    let broken = if released(cell, id).await? {
+        Vec::new()
+    } else {
+        vec![broken]
     };
     Ok(Seen {
         broken,

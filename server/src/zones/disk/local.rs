@@ -51,9 +51,10 @@ impl ZoneDisk {
     }
 
     fn log(&self, key: &str) -> &DiskStore {
-        match key.starts_with(SEGMENT_PREFIX) {
-            true => &self.segments,
-            false => &self.chunks,
+        if key.starts_with(SEGMENT_PREFIX) {
+            &self.segments
+        } else {
+            &self.chunks
         }
     }
 
@@ -66,9 +67,10 @@ impl ZoneDisk {
             Some(standing) => standing == marker,
             None => !self.has_two_logs()?,
         };
-        match is_whole {
-            true => Ok(Some(marker)),
-            false => Err(not_its_segments()),
+        if is_whole {
+            Ok(Some(marker))
+        } else {
+            Err(not_its_segments())
         }
     }
 
@@ -82,9 +84,10 @@ impl ZoneDisk {
             return Ok(());
         };
         let standing = self.mark_segments(&marker.clone().into()).await?;
-        match standing.to_bytes() == marker {
-            true => self.note_two_logs().await,
-            false => Err(not_its_segments()),
+        if standing.to_bytes() == marker {
+            self.note_two_logs().await
+        } else {
+            Err(not_its_segments())
         }
     }
 

@@ -130,9 +130,10 @@ impl RemoteDisk {
         let channel = self.channel(kind)?;
         let answers = call(channel, CREATE, create_parts(&first, payload)).await?;
         let answer: pb::CreateResponse = only(answers).await?;
-        Ok(match answer.exists {
-            true => CreateOutcome::Exists,
-            false => CreateOutcome::Created,
+        Ok(if answer.exists {
+            CreateOutcome::Exists
+        } else {
+            CreateOutcome::Created
         })
     }
 }

@@ -89,11 +89,12 @@ impl ZoneService {
     fn disk(&self, zone_gen: &[u8]) -> Result<Arc<Served>, Status> {
         let disk = self.disk.load_full();
         let disk = disk.ok_or_else(|| Status::unavailable("this node serves no disk at the moment"))?;
-        match disk.zone_gen.to_bytes() == zone_gen {
-            true => Ok(disk),
-            false => Err(Status::failed_precondition(
+        if disk.zone_gen.to_bytes() == zone_gen {
+            Ok(disk)
+        } else {
+            Err(Status::failed_precondition(
                 "the disk of this node is another zone than the one that is meant",
-            )),
+            ))
         }
     }
 }

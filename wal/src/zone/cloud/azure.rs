@@ -19,15 +19,14 @@ const MISSING: &str =
 
 pub(super) fn open(container: &str, settings: &Settings) -> Result<Opened, StoreError> {
     let known = known(settings)?;
-    let machine = match asks_machine(&known)? {
-        true => {
-            let client = client(container, &known, Purpose::Other);
-            Some(from_machine(
-                client.build().map_err(refused)?.credentials(),
-                MISSING,
-            ))
-        }
-        false => None,
+    let machine = if asks_machine(&known)? {
+        let client = client(container, &known, Purpose::Other);
+        Some(from_machine(
+            client.build().map_err(refused)?.credentials(),
+            MISSING,
+        ))
+    } else {
+        None
     };
     Opened::new(lists_in_order(&known), |purpose| {
         let client = client(container, &known, purpose);

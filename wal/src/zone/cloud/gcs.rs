@@ -22,12 +22,11 @@ const LOGIN: &str = ".config/gcloud/application_default_credentials.json";
 
 pub(super) fn open(bucket: &str, settings: &Settings) -> Result<Opened, StoreError> {
     let known = settings.known("google_")?;
-    let machine = match asks_machine(&known, settings)? {
-        true => {
-            let client = client(bucket, &known, Purpose::Other).build().map_err(refused)?;
-            Some(from_machine(client.credentials(), MISSING))
-        }
-        false => None,
+    let machine = if asks_machine(&known, settings)? {
+        let client = client(bucket, &known, Purpose::Other).build().map_err(refused)?;
+        Some(from_machine(client.credentials(), MISSING))
+    } else {
+        None
     };
     Opened::new(lists_in_order(&known), |purpose| {
         let client = client(bucket, &known, purpose);
@@ -52,11 +51,12 @@ fn asks_machine(known: &[(Key, String)], settings: &Settings) -> Result<bool, St
     if named || home.is_some_and(|home| Path::new(home).join(LOGIN).exists()) {
         return Ok(false);
     }
-    match settings.variable("no_gce_check").is_some_and(is_on) {
-        true => Err(StoreError::Invalid(format!(
+    if settings.variable("no_gce_check").is_some_and(is_on) {
+        Err(StoreError::Invalid(format!(
             "{MISSING}. The machine is not asked for others, since NO_GCE_CHECK is set"
-        ))),
-        false => Ok(true),
+        )))
+    } else {
+        Ok(true)
     }
 }
 
@@ -74,12 +74,13 @@ fn client(bucket: &str, known: &[(Key, String)], purpose: Purpose) -> GoogleClou
         .fold(builder, |builder, (key, value)| builder.with_config(*key, value))
         .with_bucket_name(bucket)
         .with_retry(purpose.config());
-    match last(known, Key::SkipSignature).is_some_and(is_on) {
+    if last(known, Key::SkipSignature).is_some_and(is_on) {
         // The client skips it only where it reads. To write, it would ask the machine for credentials.
-        true => builder.with_credentials(Arc::new(StaticCredentialProvider::new(GcpCredential {
+        builder.with_credentials(Arc::new(StaticCredentialProvider::new(GcpCredential {
             bearer: String::new(),
-        }))),
-        false => builder,
+        })))
+    } else {
+        builder
     }
 }
 

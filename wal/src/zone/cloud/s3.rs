@@ -33,12 +33,11 @@ struct Bucket {
 
 pub(super) fn open(bucket: &str, settings: &Settings) -> Result<Opened, StoreError> {
     let bucket = Bucket::new(bucket, settings)?;
-    let machine = match bucket.asks_machine {
-        true => {
-            let client = bucket.client(Purpose::Other).build().map_err(refused)?;
-            Some(from_machine(client.credentials(), MISSING))
-        }
-        false => None,
+    let machine = if bucket.asks_machine {
+        let client = bucket.client(Purpose::Other).build().map_err(refused)?;
+        Some(from_machine(client.credentials(), MISSING))
+    } else {
+        None
     };
     Opened::new(bucket.lists_in_order(), |purpose| {
         let client = bucket.client(purpose);

@@ -197,9 +197,10 @@ impl Directory {
     /// Makes sure that one more file is available, even if the disk fills up.
     pub(super) fn keep_reserve(&self, used: u64) -> io::Result<()> {
         let mut stock = self.stock();
-        match stock.free.is_empty() {
-            true => self.make_blank(&mut stock, 0, used),
-            false => Ok(()),
+        if stock.free.is_empty() {
+            self.make_blank(&mut stock, 0, used)
+        } else {
+            Ok(())
         }
     }
 
@@ -295,9 +296,10 @@ impl Directory {
     pub(super) fn retire(&self, number: u64, len: u64, unread: bool) -> io::Result<()> {
         let log = self.file_path(number, "log");
         let keep = self.in_place && unread && len == self.file_bytes && self.stock().free.len() < SPARES_MAX;
-        match keep {
-            true => fs::rename(&log, self.file_path(number, "spare"))?,
-            false => remove_if_there(&log)?,
+        if keep {
+            fs::rename(&log, self.file_path(number, "spare"))?;
+        } else {
+            remove_if_there(&log)?;
         }
         remove_if_there(&self.index_path(number))?;
         fsync(&self.handle)?;
@@ -326,10 +328,7 @@ impl Directory {
 }
 
 fn free_name(written: bool) -> &'static str {
-    match written {
-        true => "spare",
-        false => "blank",
-    }
+    if written { "spare" } else { "blank" }
 }
 
 fn parse_name(name: &str) -> Option<(u64, &str)> {

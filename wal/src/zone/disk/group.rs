@@ -206,10 +206,7 @@ impl Group {
     /// The offset behind it.
     pub(super) fn end(&self) -> u64 {
         let end = self.start.offset + self.len;
-        match self.synced {
-            true => block_end(end),
-            false => end,
-        }
+        if self.synced { block_end(end) } else { end }
     }
 
     /// Hands all records to `write` at once. A group that has to be synced fills its last block.
@@ -261,7 +258,7 @@ impl Group {
         for answer in self.answers {
             match answer {
                 PendingReply::Create(reply, outcome, _permit) => {
-                    drop(reply.send(result.clone().map(|()| outcome)))
+                    drop(reply.send(result.clone().map(|()| outcome)));
                 }
                 PendingReply::Delete(reply, _permit) => drop(reply.send(result.clone())),
                 PendingReply::Copy(reply) => drop(reply.send(result.clone())),

@@ -106,9 +106,10 @@ impl Queue {
         state.writer_waits = true;
         self.changed.wait_while(&mut state, idle);
         state.writer_waits = false;
-        match state.requests.is_empty() {
-            true => None,
-            false => Some(std::mem::take(&mut state.requests)),
+        if state.requests.is_empty() {
+            None
+        } else {
+            Some(std::mem::take(&mut state.requests))
         }
     }
 

@@ -73,9 +73,10 @@ pub(super) fn scan(log: &LogFile) -> Result<Scanned, ScanError> {
             break;
         }
         let end = head.offset + record_len(&key, head.body_len);
-        (scanned.end, scanned.commit) = match head.last {
-            true => (block_end(end), head.commit + 1),
-            false => (end, head.commit),
+        (scanned.end, scanned.commit) = if head.last {
+            (block_end(end), head.commit + 1)
+        } else {
+            (end, head.commit)
         };
         if head.kind == Kind::End {
             scanned.ended = true;
@@ -83,9 +84,10 @@ pub(super) fn scan(log: &LogFile) -> Result<Scanned, ScanError> {
         }
         scanned.records.push(RecordMeta::new(&head, &key));
     }
-    match later_commit(log, &scanned)? {
-        true => Err(ScanError::Damaged(scanned.end)),
-        false => Ok(scanned),
+    if later_commit(log, &scanned)? {
+        Err(ScanError::Damaged(scanned.end))
+    } else {
+        Ok(scanned)
     }
 }
 

@@ -60,9 +60,10 @@ impl TempFiles {
                 continue;
             }
             let removed = statat(&self.dir, name, AtFlags::SYMLINK_NOFOLLOW).and_then(|found| {
-                match now.saturating_sub(found.st_mtime) > LEFT_AFTER_SECS {
-                    true => unlinkat(&self.dir, name, AtFlags::empty()),
-                    false => Ok(()),
+                if now.saturating_sub(found.st_mtime) > LEFT_AFTER_SECS {
+                    unlinkat(&self.dir, name, AtFlags::empty())
+                } else {
+                    Ok(())
                 }
             });
             match removed {

@@ -350,9 +350,10 @@ impl ReadSession {
             wanted: FirstRecord::default(),
             remaining: Remaining::new(&request.limits),
             follow: request.may_follow(),
-            extent: match request.limits.is_unlimited() && request.wait.is_none() {
-                true => Extent::Endless,
-                false => Extent::Limited,
+            extent: if request.limits.is_unlimited() && request.wait.is_none() {
+                Extent::Endless
+            } else {
+                Extent::Limited
             },
             wait: request.wait,
             live: false,

@@ -131,9 +131,10 @@ async fn collect(
         }
         collected.push(page.freeze());
     }
-    match piece.is_empty() {
-        true => Ok(PeerPages::Pages(collected.into())),
-        false => Err(Unanswered::Malformed("more than was asked for")),
+    if piece.is_empty() {
+        Ok(PeerPages::Pages(collected.into()))
+    } else {
+        Err(Unanswered::Malformed("more than was asked for"))
     }
 }
 

@@ -44,21 +44,21 @@ pub fn served(bucket: &mut Bucket, asked: &Asked<'_>) -> HttpResponse {
         (&Method::PUT, Some("blocklist")) => {
             let body = asked.body();
             let ids = between(&String::from_utf8_lossy(&body), "Uncommitted");
-            match bucket.complete(key, UNCOMMITTED, &ids) {
-                true => answer(201, ""),
-                false => refusal(400, "InvalidBlockList"),
+            if bucket.complete(key, UNCOMMITTED, &ids) {
+                answer(201, "")
+            } else {
+                refusal(400, "InvalidBlockList")
             }
         }
         (&Method::PUT, None) if asked.header("x-ms-blob-type") == Some("BlockBlob") => {
             if asked.header("if-none-match") != Some("*") {
                 bucket.objects.remove(key);
             }
-            match bucket.create(key, asked.body()) {
-                true => {
-                    bucket.abort(key, UNCOMMITTED);
-                    answer(201, "")
-                }
-                false => refusal(409, "BlobAlreadyExists"),
+            if bucket.create(key, asked.body()) {
+                bucket.abort(key, UNCOMMITTED);
+                answer(201, "")
+            } else {
+                refusal(409, "BlobAlreadyExists")
             }
         }
         (&Method::DELETE, None) => match bucket.objects.remove(key) {

@@ -31,10 +31,13 @@ pub fn served(cloud: Cloud, bucket: &mut Bucket, asked: &Asked<'_>) -> HttpRespo
                 None => refusal(404, "NoSuchUpload"),
             }
         }
-        (&Method::PUT, None) if is_create(cloud, asked) => match bucket.create(key, asked.body()) {
-            true => of(cloud, answer(200, "")),
-            false => refusal(412, "PreconditionFailed"),
-        },
+        (&Method::PUT, None) if is_create(cloud, asked) => {
+            if bucket.create(key, asked.body()) {
+                of(cloud, answer(200, ""))
+            } else {
+                refusal(412, "PreconditionFailed")
+            }
+        }
         (&Method::PUT, None) => {
             bucket.objects.insert(key.to_owned(), asked.body());
             of(cloud, answer(200, ""))
@@ -47,10 +50,13 @@ pub fn served(cloud: Cloud, bucket: &mut Bucket, asked: &Asked<'_>) -> HttpRespo
             );
             answer(200, begun)
         }
-        (&Method::DELETE, Some(id)) => match bucket.abort(key, id) {
-            true => answer(204, ""),
-            false => refusal(404, "NoSuchUpload"),
-        },
+        (&Method::DELETE, Some(id)) => {
+            if bucket.abort(key, id) {
+                answer(204, "")
+            } else {
+                refusal(404, "NoSuchUpload")
+            }
+        }
         (&Method::DELETE, None) => match (bucket.objects.remove(key), cloud) {
             (None, Cloud::Google) => refusal(404, "NoSuchKey"),
             _ => answer(204, ""),
@@ -86,12 +92,13 @@ fn completed(bucket: &mut Bucket, asked: &Asked<'_>, id: &str) -> HttpResponse {
     if names.iter().rev().skip(1).any(is_small) {
         return refusal(400, "EntityTooSmall");
     }
-    match bucket.complete(&asked.key, id, &names) {
-        true => answer(
+    if bucket.complete(&asked.key, id, &names) {
+        answer(
             200,
             "<CompleteMultipartUploadResult><ETag>\"1\"</ETag></CompleteMultipartUploadResult>",
-        ),
-        false => refusal(400, "InvalidPart"),
+        )
+    } else {
+        refusal(400, "InvalidPart")
     }
 }
 

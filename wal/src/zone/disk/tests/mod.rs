@@ -23,9 +23,10 @@ fn options() -> DiskOptions {
 /// A directory in memory where there is one: what is tested is what is written, not the disk.
 fn directory() -> tempfile::TempDir {
     let memory = Path::new("/dev/shm");
-    match memory.is_dir() {
-        true => tempfile::tempdir_in(memory).expect("a directory"),
-        false => tempfile::tempdir().expect("a directory"),
+    if memory.is_dir() {
+        tempfile::tempdir_in(memory).expect("a directory")
+    } else {
+        tempfile::tempdir().expect("a directory")
     }
 }
 

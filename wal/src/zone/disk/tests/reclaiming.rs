@@ -258,9 +258,10 @@ proptest! {
                 match step {
                     Step::Create(n, len) => {
                         let (key, body) = (key(n.into()), body(at as u32, len.into()));
-                        let expected = match model.contains_key(&key) {
-                            true => CreateOutcome::Exists,
-                            false => CreateOutcome::Created,
+                        let expected = if model.contains_key(&key) {
+                            CreateOutcome::Exists
+                        } else {
+                            CreateOutcome::Created
                         };
                         assert_eq!(store.create(&key, &body).await, Ok(expected));
                         model.entry(key).or_insert(body.to_bytes());
