@@ -4,7 +4,7 @@
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
 
-# What `run` builds: `quick`, or `release` for the program of `make build`, which takes twice as long to compile.
+# What `run` builds: `quick`, or `release` for the program of `make build`, which takes four times as long to compile.
 PROFILE ?= quick
 # Further arguments: make run ARGS="--http-addr 127.0.0.1:9000", make test ARGS="-p millrace-wal"
 ARGS ?=
@@ -38,7 +38,8 @@ deps: ## Install what the machine lacks besides Rust
 
 .PHONY: run
 run: deps ## Build and start a node: data in ./millrace-data, HTTP on 127.0.0.1:8080
-	$(CARGO) run --locked --profile $(PROFILE) -p millrace-server --bin millrace -- dev $(ARGS)
+	$(CARGO) run --locked --profile $(PROFILE) $(if $(filter quick,$(PROFILE)),--no-default-features) \
+	  -p millrace-server --bin millrace -- dev $(ARGS)
 
 .PHONY: build
 build: deps ## Build the release binary, with its debug information beside it, and say where it is

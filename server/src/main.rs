@@ -1,5 +1,6 @@
 //! The `millrace` program.
 
+#[cfg(feature = "jemalloc")]
 mod allocator;
 mod dev_cluster;
 mod environment;
@@ -304,9 +305,10 @@ fn announce(url: &str, express: bool) {
 }
 
 fn print_examples(url: &str, unsigned: bool, data_dir: &str) {
-    let (no_verify, curl) = match unsigned {
-        true => (" S2_SSL_NO_VERIFY=1", "curl -k"),
-        false => ("", "curl"),
+    let (no_verify, curl) = if unsigned {
+        (" S2_SSL_NO_VERIFY=1", "curl -k")
+    } else {
+        ("", "curl")
     };
     println!(
         r#"
