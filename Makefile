@@ -66,6 +66,10 @@ fix: deps ## Mend formatting and what clippy can mend
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
+.PHONY: package
+package: deps ## Build as others do: each crate from its package, and the program by `cargo install --git`
+	@scripts/env.sh scripts/package.sh $(ARGS)
+
 .PHONY: crash
 crash: ## kill -9 under load, ROUNDS times on a local directory and on a real S3 server
 	@scripts/crash.sh $(ROUNDS)

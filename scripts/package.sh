@@ -1,0 +1,27 @@
+#!/usr/bin/env bash
+# Builds Millrace as those do who have no checkout: each crate from its package, and the program by `cargo install --git`.
+#
+#   scripts/env.sh scripts/package.sh [crates|program]     default: both. `program` takes what is committed
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+work=$(mktemp -d "$MILLRACE_CACHE/package.XXXXXX")
+trap 'rm -rf "$work"' EXIT
+
+# In a directory of its own: Cargo takes the packages of an earlier run there for the present ones, if versions are equal.
+crates() {
+  CARGO_TARGET_DIR="$work" CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
+    cargo package --locked --workspace --allow-dirty
+}
+
+program() {
+  cargo install --locked --git "file://$PWD" --root "$work" millrace-server
+  "$work/bin/millrace" --version
+}
+
+case "${1:-both}" in
+  crates) crates ;;
+  program) program ;;
+  both) crates; program ;;
+  *) sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//p}' "$0"; exit 2 ;;
+esac
