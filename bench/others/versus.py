@@ -17,6 +17,12 @@ LOADS = {
         "tail --streams 4 --readers 3 --batch-records 16 --record-bytes 1KiB --rate-bytes 8MiB",
         "append --streams 100 --batch-records 1 --record-bytes 256 --in-flight 8",
     ],
+    "large": [
+        "append --record-bytes 1KiB --batch-records 64",
+        "append --record-bytes 8KiB --batch-records 16",
+        "catch-up --record-bytes 1KiB --batch-records 64 --preload 128MiB",
+        "catch-up --record-bytes 8KiB --batch-records 16 --preload 256MiB",
+    ],
     "ciphers": [
         f"{workload} --record-bytes {size} --cipher {cipher}"
         for workload in ("append", "catch-up")
