@@ -58,9 +58,9 @@ fn files(dir: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) {
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            files(&path, found)
+            files(&path, found);
         } else {
-            drop(found.insert(path.clone(), std::fs::read(&path).unwrap()))
+            found.insert(path.clone(), std::fs::read(&path).unwrap());
         }
     }
 }
