@@ -16,6 +16,7 @@ use millrace_api::id::NodeId;
 use millrace_raft::command::{RegisterFrontend, RegisterNode};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
+use millrace_raft::refused::Refused;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -108,6 +109,25 @@ pub async fn incarnation_before(meta: &Meta, node: NodeId) -> Result<Incarnation
     Ok(known.map_or(Incarnation::NONE, |known| known.incarnation))
 }
 
+/// Asks until the group takes a registration, and returns its incarnation.
+///
+/// A question is repeated under its incarnation, since it may have been decided. If it was, and the node stood still
+/// long enough to expire before it heard of that, the group never takes that incarnation again.
+async fn until_registered<F>(env: &Env, register: impl Fn(Incarnation) -> F) -> Incarnation
+where
+    F: Future<Output = Result<(), MetaError>>,
+{
+    let mut incarnation = Incarnation(env.random_u128());
+    while let Err(error) = register(incarnation).await {
+        tracing::warn!(%error, "the group did not register this node yet");
+        if matches!(error, MetaError::Refused(Refused::IncarnationEnded { .. })) {
+            incarnation = Incarnation(env.random_u128());
+        }
+        sleep(PAUSE).await;
+    }
+    incarnation
+}
+
 /// The node's registrations, one after the other, each with its ownership of channels.
 pub struct Registrations {
     pub node: NodeId,
@@ -132,11 +152,10 @@ impl Registrations {
     /// Until `stop`; then every channel has stopped and was given back.
     pub async fn run(self, stop: CancellationToken) {
         while !stop.is_cancelled() {
-            let incarnation = Incarnation(self.env.random_u128());
-            tokio::select! {
-                () = self.register(incarnation) => {}
+            let incarnation = tokio::select! {
+                incarnation = until_registered(&self.env, |incarnation| self.register(incarnation)) => incarnation,
                 () = stop.cancelled() => return,
-            }
+            };
             self.registered.send_replace(true);
             if self.live(incarnation, &stop).await {
                 return;
@@ -147,28 +166,22 @@ impl Registrations {
     }
 
     /// Whoever held this directory before has ended, and so have all channels of this process's former registration.
-    async fn register(&self, incarnation: Incarnation) {
+    async fn register(&self, incarnation: Incarnation) -> Result<(), MetaError> {
         let meta = &self.parts.meta;
-        let begun = async || {
-            meta.remember_incarnation(incarnation).await?;
-            let command = RegisterNode {
-                node: self.node,
-                incarnation,
-                zone: self.zone.clone(),
-                address: self.address.clone(),
-                proves_old_dead: true,
-                now_ms: self.env.now_ms(),
-                replaces: Some(incarnation_before(meta, self.node).await?),
-            };
-            if self.is_frontend {
-                meta.propose(RegisterFrontend(command)).await
-            } else {
-                meta.propose(command).await
-            }
+        meta.remember_incarnation(incarnation).await?;
+        let command = RegisterNode {
+            node: self.node,
+            incarnation,
+            zone: self.zone.clone(),
+            address: self.address.clone(),
+            proves_old_dead: true,
+            now_ms: self.env.now_ms(),
+            replaces: Some(incarnation_before(meta, self.node).await?),
         };
-        while let Err(error) = begun().await {
-            tracing::warn!(%error, "the group did not register this node yet");
-            sleep(PAUSE).await;
+        if self.is_frontend {
+            meta.propose(RegisterFrontend(command)).await.map(drop)
+        } else {
+            meta.propose(command).await.map(drop)
         }
     }
 
@@ -221,5 +234,51 @@ impl Registrations {
             tracing::error!(?trouble, "a channel has failed; the node begins anew");
         }
         beaten.is_ok() && stop.is_cancelled()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use millrace_raft::command::ExpireNode;
+    use millrace_raft::group::MetaOptions;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_node_that_expires_before_it_hears_of_its_registration_registers_anew() {
+        let (dir, node) = (tempfile::tempdir().unwrap(), NodeId(1));
+        let meta = Meta::open(MetaOptions::new(dir.path(), node)).await.unwrap();
+        let (meta, questions) = (&meta, &Cell::new(0));
+        let register = |incarnation| async move {
+            questions.set(questions.get() + 1);
+            assert!(questions.get() <= 3, "it asks again for what is refused for good");
+            let command = RegisterNode {
+                node,
+                incarnation,
+                zone: String::new(),
+                address: String::new(),
+                proves_old_dead: true,
+                now_ms: 1,
+                replaces: Some(incarnation_before(meta, node).await?),
+            };
+            meta.propose(command).await?;
+            if questions.get() > 1 {
+                return Ok(());
+            }
+            let expiry = ExpireNode {
+                node,
+                incarnation,
+                term: 0,
+                leader: NodeId(0),
+            };
+            meta.propose(expiry).await.unwrap();
+            Err(MetaError::Unknown("the answer was lost".into()))
+        };
+        let incarnation = until_registered(&Env::system(), register).await;
+        let known = meta.state().node(node).unwrap().unwrap();
+        assert_eq!((known.incarnation, known.expired), (incarnation, false));
+        assert_eq!(known.former.len(), 1, "the first was taken, and has ended");
     }
 }
