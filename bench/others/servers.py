@@ -77,8 +77,6 @@ class Server(ABC):
 @contextmanager
 def running(server: Server, parent: Path) -> Iterator[tuple[int, Processes]]:
     """Its port and processes, in a directory of their own that goes with them."""
-    # The disk stalls when the files of the run before are given back, which the file system does seconds later otherwise.
-    os.sync()
     with tempfile.TemporaryDirectory(prefix=f"others-{server.name}-", dir=parent) as directory:
         port = free_port()
         processes = Processes(server.commands(Path(directory), port), Path(directory))
