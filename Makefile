@@ -4,7 +4,7 @@
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
 
-# What `run` builds: `quick`, or `release` for the program of `make build`, which takes four times as long to compile.
+# What `run` builds: `quick`, or `release` for the program of `make build`, which takes three times as long to compile.
 PROFILE ?= quick
 # Further arguments: make run ARGS="--http-addr 127.0.0.1:9000", make test ARGS="-p millrace-wal"
 ARGS ?=
