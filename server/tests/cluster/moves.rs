@@ -19,7 +19,7 @@ use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, stream};
+use crate::cell::{Cell, PATIENCE, batch, stream};
 
 const MOVES: usize = 20;
 /// Inputs of the session that may wait for their acknowledgements.
@@ -192,12 +192,45 @@ async fn a_stream_that_moved_and_is_not_used_any_more_rests() {
         there.iter().any(|streamlet| !streamlet.frames.is_empty()),
         "the other owner has to know what may be sent again"
     );
+    rests(&cell, &name).await;
+    cell.stop_all().await;
+}
+
+async fn rests(cell: &Cell, name: &StreamName) {
     let rests = async {
-        while channel_of(&cell, &name).is_some() {
+        while channel_of(cell, name).is_some() {
             sleep(Duration::from_millis(50)).await;
         }
     };
     timeout(PATIENCE, rests).await.expect("it rests");
+}
+
+/// A stream that rests forgets its writers.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_goes_on_after_its_stream_has_rested() {
+    let cell = Cell::start_with(|settings| Settings {
+        idle_timeout: Some(Duration::from_millis(500)),
+        flush_interval: Some(Duration::from_millis(200)),
+        ..settings
+    })
+    .await;
+    let name = stream("now-and-then");
+    cell.create(0, &name).await;
+    let session = cell.node(0).append_session(&cell.basin, &name, &RequestKey::NONE);
+    let session = session.await.expect("a session");
+    // Without a condition, which would hide an input that is applied twice.
+    for numbers in [0..3, 3..6, 6..9] {
+        let mut pending = Vec::new();
+        for number in numbers.clone() {
+            let submitted = session.submit(batch(&body(number))).await;
+            pending.push(submitted.expect("there is room"));
+        }
+        for (number, ack) in numbers.zip(pending) {
+            assert_eq!(ack.wait().await.map(|ack| ack.start.seq_num), Ok(number));
+        }
+        rests(&cell, &name).await;
+    }
+    assert_eq!(cell.bodies(1, &name).await, (0..9).map(body).collect::<Vec<_>>());
     cell.stop_all().await;
 }
 

@@ -2,7 +2,8 @@
 //!
 //! Inputs of a session are numbered under a writer (see [`crate::channel::writers`]), so that what has no
 //! acknowledgement when an owner goes away is sent to the next one again and applied once. Where that cannot be known
-//! the session says so and ends. A node that is alone has no other owner: its own sessions go without numbers.
+//! the session says so and ends. If the owner has forgotten the writer and nothing is in doubt, it goes on under a new one.
+//! A node that is alone has no other owner: its own sessions go without numbers.
 
 mod under_way;
 
@@ -290,6 +291,7 @@ impl AppendSession {
                 number,
                 bytes,
                 reply: Some(reply),
+                may_still_arrive: false,
                 span,
             });
             Ok(PendingAck {
@@ -333,15 +335,20 @@ impl Shared {
             {
                 let mut under_way = self.under_way.lock().await;
                 under_way.note(&refused);
-                if !under_way.can_be_sent_again(&refused) {
+                let renews = under_way.can_be_numbered_anew(&refused);
+                if !renews && !under_way.can_be_sent_again(&refused) {
                     return Err(under_way.honest(refusal_error(refused)));
                 }
                 // What the former owner refused because of an earlier refusal is sent again too.
                 under_way.gate = SessionGate::default();
-                let found = match search.again(&self.frontend, refused).await {
-                    Ok(()) => self.go_on(&mut under_way, &mut search).await,
-                    Err(error) => Err(error),
+                let found = async {
+                    search.again(&self.frontend, refused).await?;
+                    if renews {
+                        self.renew(&mut under_way).await?;
+                    }
+                    self.go_on(&mut under_way, &mut search).await
                 };
+                let found = found.await;
                 found.map_err(|error| under_way.honest(error))?;
             }
             match self.oldest().await? {
@@ -360,31 +367,17 @@ impl Shared {
             // In memory of its own, since it is rare.
             Box::pin(self.renew(under_way)).await?;
         }
-        let Numbering::Own { writer, .. } = &under_way.numbering else {
-            return Ok(None);
-        };
-        let number = WriterInput {
-            writer: writer.id,
-            opened_at: writer.opened_at,
-            number: under_way.next,
-            acked_through: under_way.acked_through,
-        };
-        under_way.next += 1;
-        Ok(Some(number))
+        Ok(under_way.next_number())
     }
 
-    /// Another writer for a session of which nothing is under way.
+    /// Another writer, for a session of which nothing under way can be applied under the present one.
     async fn renew(&self, under_way: &mut UnderWay) -> Result<(), ServiceError> {
         let (resolved, writer) = self.frontend.new_writer(&self.basin, &self.name, None).await?;
         if resolved.stream != self.stream {
             return Err(refusal_error(Refusal::NotFound));
         }
         under_way.channel = resolved.channel;
-        under_way.numbering = Numbering::Own {
-            writer,
-            opened: Instant::now(),
-        };
-        (under_way.next, under_way.acked_through) = (1, 0);
+        under_way.number_anew(writer, Instant::now());
         Ok(())
     }
 
@@ -418,7 +411,7 @@ impl Shared {
             let place = under_way.channel.place().await;
             let trace = under_way.inputs[index].span.as_deref().map(Span::below);
             let reply = place.append(self.stream, batch, source, permit, trace);
-            under_way.inputs[index].reply = Some(reply);
+            under_way.inputs[index].sent_again(reply);
         }
         Ok(())
     }

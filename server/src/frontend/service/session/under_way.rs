@@ -54,8 +54,16 @@ pub(super) struct Input {
     pub bytes: Bytes,
     /// Taken by whoever waits for it.
     pub reply: Option<Pending<AppendAck>>,
+    /// It was sent again before an earlier sending was answered, which may be on its way for any time.
+    pub may_still_arrive: bool,
     /// Of the whole append, if it is traced.
     pub span: Option<Box<Span>>,
+}
+
+impl Input {
+    pub fn sent_again(&mut self, reply: Pending<AppendAck>) {
+        self.may_still_arrive |= self.reply.replace(reply).is_some();
+    }
 }
 
 impl UnderWay {
@@ -63,6 +71,30 @@ impl UnderWay {
         match number {
             Some(number) => Source::Writer(self.gate.clone(), number),
             None => Source::Session(self.gate.clone()),
+        }
+    }
+
+    /// The number of the session's next input, if it numbers them.
+    pub fn next_number(&mut self) -> Option<WriterInput> {
+        let Numbering::Own { writer, .. } = &self.numbering else {
+            return None;
+        };
+        let number = self.next;
+        self.next += 1;
+        Some(WriterInput {
+            writer: writer.id,
+            opened_at: writer.opened_at,
+            number,
+            acked_through: self.acked_through,
+        })
+    }
+
+    /// Goes on under another writer, whose first inputs are those that are under way.
+    pub fn number_anew(&mut self, writer: Writer, opened: Instant) {
+        self.numbering = Numbering::Own { writer, opened };
+        (self.next, self.acked_through) = (1, 0);
+        for index in 0..self.inputs.len() {
+            self.inputs[index].number = self.next_number();
         }
     }
 
@@ -103,6 +135,16 @@ impl UnderWay {
         numbered && (refused.is_elsewhere() || *refused == Refusal::Unknown)
     }
 
+    /// Whether everything under way can be sent under another writer. An owner forgets writers when their stream rests or has
+    /// very many, and cannot know what the session does: that each sending of the oldest input was refused. So neither that
+    /// nor any behind it will ever be applied under this writer.
+    pub fn can_be_numbered_anew(&self, refused: &Refusal) -> bool {
+        *refused == Refusal::WriterUnknown
+            && matches!(self.numbering, Numbering::Own { .. })
+            && self.maybe_applied == 0
+            && self.inputs.front().is_some_and(|input| !input.may_still_arrive)
+    }
+
     /// The failure of the first input, which must not promise that nothing was applied when a former owner may have
     /// applied it. An owner that judged the input knows better: it has the former one's frames.
     pub fn honest(&self, error: ServiceError) -> ServiceError {
@@ -134,6 +176,7 @@ mod tests {
             number: Some(number(at)),
             bytes: Bytes::new(),
             reply: None,
+            may_still_arrive: false,
             span: None,
         };
         UnderWay {
@@ -183,6 +226,66 @@ mod tests {
         assert!(!goes_on(&mut under_way, &refused));
         let told = under_way.honest(refusal_error(refused));
         assert_eq!(told, ServiceError::SeqNumMismatch { next: 3 });
+    }
+
+    fn writer(id: u64) -> Writer {
+        Writer {
+            id: WriterId(id),
+            stream: StreamId(1),
+            opened_at: 10 * id,
+        }
+    }
+
+    /// As `sent`, by a session that numbers its inputs itself.
+    fn own(count: u64) -> UnderWay {
+        let mut under_way = sent(count);
+        under_way.number_anew(writer(7), Instant::now());
+        under_way
+    }
+
+    #[test]
+    fn what_a_forgotten_writer_has_under_way_are_the_first_inputs_of_the_next() {
+        let mut under_way = own(3);
+        under_way.acknowledged();
+        assert!(under_way.can_be_numbered_anew(&Refusal::WriterUnknown));
+        assert!(!under_way.can_be_numbered_anew(&Refusal::Stopped));
+        under_way.number_anew(writer(8), Instant::now());
+        let mut numbers: Vec<_> = under_way.inputs.iter().map(|input| input.number).collect();
+        numbers.push(under_way.next_number());
+        let expected = [1, 2, 3].map(|number| {
+            Some(WriterInput {
+                writer: WriterId(8),
+                opened_at: 80,
+                number,
+                acked_through: 0,
+            })
+        });
+        assert_eq!(numbers, expected);
+    }
+
+    #[test]
+    fn nothing_gets_another_number_that_may_be_applied_under_the_one_it_has() {
+        let forgotten = Refusal::WriterUnknown;
+        assert!(
+            !sent(1).can_be_numbered_anew(&forgotten),
+            "the numbers are the caller's"
+        );
+
+        let mut unknown = own(1);
+        assert!(goes_on(&mut unknown, &Refusal::Unknown));
+        assert!(!unknown.can_be_numbered_anew(&forgotten));
+
+        // The first is refused, and both are sent again before the second is answered.
+        let reply = || tokio::sync::oneshot::channel().1;
+        let mut overtaken = own(2);
+        overtaken.inputs[1].reply = Some(reply());
+        assert!(goes_on(&mut overtaken, &Refusal::Stopped));
+        for input in &mut overtaken.inputs {
+            input.sent_again(reply());
+        }
+        assert!(overtaken.can_be_numbered_anew(&forgotten));
+        overtaken.acknowledged();
+        assert!(!overtaken.can_be_numbered_anew(&forgotten));
     }
 
     #[test]
