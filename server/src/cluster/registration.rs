@@ -239,12 +239,26 @@ impl Registrations {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
+    use std::cell::{Cell, RefCell};
 
     use millrace_raft::command::ExpireNode;
     use millrace_raft::group::MetaOptions;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_question_that_may_have_been_decided_is_repeated_under_its_incarnation() {
+        let asked = &RefCell::new(Vec::new());
+        let register = |incarnation| async move {
+            asked.borrow_mut().push(incarnation);
+            if asked.borrow().len() < 3 {
+                return Err(MetaError::Unknown("the answer was lost".into()));
+            }
+            Ok(())
+        };
+        let incarnation = until_registered(&Env::system(), register).await;
+        assert_eq!(*asked.borrow(), [incarnation; 3]);
+    }
 
     #[tokio::test]
     async fn a_node_that_expires_before_it_hears_of_its_registration_registers_anew() {
