@@ -120,11 +120,8 @@ fn start(
         .kill_on_drop(true)
         .spawn()
         .with_context(|| format!("cannot start node {number}"))?;
-    if let Some(stdout) = process.stdout.take() {
-        tokio::spawn(pass_on(number, stdout, lines.clone()));
-    }
-    if let Some(stderr) = process.stderr.take() {
-        tokio::spawn(pass_on(number, stderr, lines.clone()));
+    if let (Some(stdout), Some(stderr)) = (process.stdout.take(), process.stderr.take()) {
+        tokio::spawn(until_ended(number, stdout, stderr, lines.clone()));
     }
     Ok(Node {
         number,
@@ -154,14 +151,24 @@ fn at(first: SocketAddr, distance: u16) -> SocketAddr {
     SocketAddr::new(first.ip(), first.port() + distance)
 }
 
-async fn pass_on(number: u16, output: impl AsyncRead + Unpin, lines: mpsc::Sender<String>) {
+/// Passes on all that a node prints, and then that it has ended.
+async fn until_ended(
+    number: u16,
+    stdout: impl AsyncRead + Unpin,
+    stderr: impl AsyncRead + Unpin,
+    lines: mpsc::Sender<String>,
+) {
+    tokio::join!(pass_on(number, stdout, &lines), pass_on(number, stderr, &lines));
+    let _ = lines.send(format!("[node {number}] ended")).await;
+}
+
+async fn pass_on(number: u16, output: impl AsyncRead + Unpin, lines: &mpsc::Sender<String>) {
     let mut output = BufReader::new(output).lines();
     while let Ok(Some(line)) = output.next_line().await {
         if lines.send(format!("[node {number}] {line}")).await.is_err() {
             return;
         }
     }
-    let _ = lines.send(format!("[node {number}] ended")).await;
 }
 
 /// Asks the node to stop. Ctrl-C in a terminal has reached it already, which does no harm.
@@ -199,6 +206,15 @@ Kill one and see the others go on; start it again with Ctrl-C and the same comma
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn the_end_of_a_node_is_told_once_and_last() {
+        let (lines, mut printed) = mpsc::channel(8);
+        until_ended(2, &b""[..], &b"no room\n"[..], lines).await;
+        let mut all = Vec::new();
+        printed.recv_many(&mut all, 8).await;
+        assert_eq!(all, ["[node 2] no room", "[node 2] ended"]);
+    }
 
     #[test]
     fn three_nodes_share_a_directory_if_they_are_told_to_or_did_before() {
