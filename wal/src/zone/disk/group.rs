@@ -168,7 +168,7 @@ impl Group {
     fn standing(&self, key: &str, index: &Index) -> Option<RecordAddress> {
         match self.changed.get(key) {
             Some(changed) => *changed,
-            None => index.objects.get(key).copied(),
+            None => index.get(key),
         }
     }
 

@@ -50,16 +50,17 @@ pub(super) struct Index {
 }
 
 impl Index {
+    /// Where the object is. Most keys that are asked for are those of new chunks: behind all others, and known to be absent
+    /// without a search.
+    pub(super) fn get(&self, key: &str) -> Option<RecordAddress> {
+        let (last, _) = self.objects.last_key_value()?;
+        (key <= &**last).then(|| self.objects.get(key).copied())?
+    }
+
     /// Notes where an object is now. It may have been elsewhere.
     pub(super) fn insert(&mut self, key: &str, place: RecordAddress) {
         let len = record_len(key, place.body_len);
-        let before = match self.objects.get_mut(key) {
-            Some(standing) => Some(std::mem::replace(standing, place)),
-            None => {
-                self.objects.insert(key.into(), place);
-                None
-            }
-        };
+        let before = self.objects.insert(key.into(), place);
         self.grow(place.file, len);
         if let Some(before) = before {
             self.shrink(before.file, record_len(key, before.body_len));

@@ -105,7 +105,7 @@ impl Shared {
 
     pub(super) fn find(&self, key: &str) -> Option<(RecordAddress, Arc<LogFile>)> {
         let index = self.index();
-        let place = *index.objects.get(key)?;
+        let place = index.get(key)?;
         let log = index.files.get(&place.file)?.log.clone();
         Some((place, log))
     }
