@@ -86,7 +86,7 @@ impl ChunkBuilder {
         let header = ChunkHeader {
             meta,
             len,
-            crc: crc32c::crc32c_append(self.crc, &footer),
+            crc: crc::append(self.crc, &footer),
         };
         let encoded = Bytes::copy_from_slice(&header.encode());
         let crc = crc::combine(

@@ -1,13 +1,17 @@
-//! The CRC32C of a frame without a second pass over its body.
+//! The CRC32C of bodies, and of a frame without a second pass over its body.
 //!
 //! A CRC is the remainder of a polynomial over GF(2). Bytes that follow multiply it by a power of x. With the powers
 //! for each power of two at hand, joining two CRCs takes one multiplication for each bit that is set in the second
 //! one's length.
 
+use crc_fast::{CrcAlgorithm, Digest};
+
 use super::frame::{FRAME_HEADER_LEN, FrameHeader};
 
+/// From this many bytes on `crc-fast` is the faster library: it takes longer to begin, and less than half for each byte.
+const LONG: usize = 2 << 10;
 /// Joining two CRCs costs about as much as summing this many bytes.
-const COMBINE_ABOVE: usize = 8 << 10;
+const COMBINE_ABOVE: usize = 4 << 10;
 /// Castagnoli's polynomial without its highest term; the bit for x^0 is the highest, as everywhere here.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 /// The polynomial 1.
@@ -23,10 +27,26 @@ const BYTES: [u32; usize::BITS as usize] = {
     powers
 };
 
+/// The CRC of bytes that may be many.
+pub(crate) fn of(bytes: &[u8]) -> u32 {
+    append(0, bytes)
+}
+
+/// Continues `crc` over bytes that may be many.
+pub(crate) fn append(crc: u32, bytes: &[u8]) -> u32 {
+    if bytes.len() < LONG {
+        return crc32c::crc32c_append(crc, bytes);
+    }
+    // Its state is the CRC before the final inversion.
+    let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc32Iscsi, u64::from(!crc));
+    digest.update(bytes);
+    digest.finalize() as u32
+}
+
 /// Continues `crc` over a frame as stored. `header.body_crc` must be the CRC of the body that `bytes` holds.
 pub(super) fn append_frame(crc: u32, header: &FrameHeader, bytes: &[u8]) -> u32 {
     let (head, body) = bytes.split_at(FRAME_HEADER_LEN);
-    append_body(crc32c::crc32c_append(crc, head), header.body_crc, body)
+    append_body(append(crc, head), header.body_crc, body)
 }
 
 /// Continues `crc` over a body, whose own CRC is `body_crc`.
@@ -34,15 +54,18 @@ pub(crate) fn append_body(crc: u32, body_crc: u32, body: &[u8]) -> u32 {
     if body.len() > COMBINE_ABOVE {
         combine(crc, body_crc, body.len())
     } else {
-        crc32c::crc32c_append(crc, body)
+        append(crc, body)
     }
 }
 
 /// The CRC of two byte strings, one behind the other, from that of each and the second one's length.
 pub(super) fn combine(first: u32, second: u32, second_len: usize) -> u32 {
-    let powers = BYTES.iter().enumerate();
-    let set = powers.filter(|(n, _)| second_len >> n & 1 == 1);
-    set.fold(first, |crc, (_, &power)| multiply(power, crc)) ^ second
+    let (mut crc, mut bits) = (first, second_len);
+    while bits != 0 {
+        crc = multiply(BYTES[bits.trailing_zeros() as usize], crc);
+        bits &= bits - 1;
+    }
+    crc ^ second
 }
 
 /// The product of two polynomials, modulo Castagnoli's.
@@ -66,6 +89,16 @@ mod tests {
     use super::*;
 
     proptest! {
+        #[test]
+        fn both_libraries_give_the_same_crc(
+            crc: u32,
+            skipped in 0..64_usize,
+            bytes in prop::collection::vec(any::<u8>(), 64..8 * LONG),
+        ) {
+            let bytes = &bytes[skipped..];
+            prop_assert_eq!(append(crc, bytes), crc32c::crc32c_append(crc, bytes));
+        }
+
         #[test]
         fn joined_crcs_are_those_of_the_joined_bytes(
             first in prop::collection::vec(any::<u8>(), 0..2000),

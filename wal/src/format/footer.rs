@@ -13,7 +13,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::field::{u32_at, u64_at};
 use super::header::{CHUNK_HEADER_LEN, ChunkMeta, HEADER_COPY_LEN, decode_copy, encode_copy};
-use super::{CHUNK_LEN_MAX, FRAME_HEADER_LEN, FormatError, FrameHeader};
+use super::{CHUNK_LEN_MAX, FRAME_HEADER_LEN, FormatError, FrameHeader, crc};
 
 /// Bytes of one entry.
 pub const FOOTER_ENTRY_LEN: usize = 8 + FRAME_HEADER_LEN;
@@ -75,7 +75,7 @@ impl Footer {
         out.put_slice(&encode_copy(&self.meta, self.len));
         out.put_u32_le(self.entries.len() as u32);
         out.put_u32_le(len as u32);
-        let crc = crc32c::crc32c(&out);
+        let crc = crc::of(&out);
         out.put_u32_le(crc);
         out.put_slice(&MAGIC);
         out.freeze()
@@ -111,7 +111,7 @@ impl Footer {
         }
         let footer = &suffix[suffix.len() - len as usize..];
         let crc_at = footer.len() - FOOTER_TRAILER_LEN + CRC_IN_TRAILER;
-        if crc32c::crc32c(&footer[..crc_at]) != u32_at(footer, crc_at) {
+        if crc::of(&footer[..crc_at]) != u32_at(footer, crc_at) {
             return Err(FormatError::BadCrc { what: "footer" });
         }
         Self::decode_checked(footer, count as usize).map(FooterSuffix::Whole)

@@ -24,8 +24,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use millrace_api::id::{StreamId, StreamletId, WriterId};
 use millrace_api::position::{SeqNum, Timestamp};
 
-use super::FormatError;
 use super::field::{array, put, u16_at, u32_at, u64_at};
+use super::{FormatError, crc};
 
 /// Bytes of a frame's header.
 pub const FRAME_HEADER_LEN: usize = 92;
@@ -208,7 +208,7 @@ impl Frame {
             });
         }
         let bytes = bytes.slice(..len as usize);
-        if crc32c::crc32c(&bytes[FRAME_HEADER_LEN..]) != header.body_crc {
+        if crc::of(&bytes[FRAME_HEADER_LEN..]) != header.body_crc {
             return Err(FormatError::BadCrc { what: "frame body" });
         }
         Ok(Self { header, bytes })
@@ -258,7 +258,7 @@ impl<'a> FrameWriter<'a> {
             "a batch is far smaller than a chunk"
         );
         header.body_len = body.len() as u32;
-        header.body_crc = crc32c::crc32c(body);
+        header.body_crc = crc::of(body);
         bytes[..FRAME_HEADER_LEN].copy_from_slice(&header.encode());
         Frame {
             header,

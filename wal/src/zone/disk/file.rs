@@ -10,6 +10,7 @@ use rustix::io::{Errno, pwritev};
 
 use super::direct;
 use super::format::{BLOCK, RECORD_HEAD_LEN_MAX, RecordHead, record_len};
+use crate::format::crc;
 
 /// Slices that one system call takes.
 const SLICES_MAX: usize = 1024;
@@ -145,7 +146,7 @@ impl<'a> Reader<'a> {
             if piece.is_empty() {
                 return Ok(false);
             }
-            crc = crc32c::crc32c_append(crc, piece);
+            crc = crc::append(crc, piece);
             at += piece.len() as u64;
         }
         Ok(crc == head.body_crc)

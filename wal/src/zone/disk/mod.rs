@@ -49,6 +49,7 @@ use tokio::sync::oneshot;
 use super::{
     Blocking, CreateOutcome, Payload, ReadRange, StoreError, ZoneStore, check_key, check_prefix, local,
 };
+use crate::format::crc;
 
 /// Bytes of the longest object.
 pub const DISK_OBJECT_BYTES_MAX: u64 = 256 << 20;
@@ -181,7 +182,7 @@ impl DiskStore {
 
     async fn body_crc(&self, payload: &Payload) -> Result<u32, StoreError> {
         fn crc(payload: &Payload) -> u32 {
-            let append = |crc, part: &Bytes| crc32c::crc32c_append(crc, part);
+            let append = |crc, part: &Bytes| crc::append(crc, part);
             payload.parts().iter().fold(0, append)
         }
         if let Some(known) = payload.known_crc() {
@@ -224,7 +225,7 @@ impl ZoneStore for DiskStore {
         }
         let shared = self.shared();
         shared.check()?;
-        if shared.index().objects.contains_key(key) {
+        if shared.index().get(key).is_some() {
             return Ok(CreateOutcome::Exists);
         }
         let permit = shared.permit(payload.len()).await?;
@@ -312,7 +313,7 @@ impl ZoneStore for DiskStore {
         let shared = self.shared();
         shared.check()?;
         // An object whose create has not been answered may be taken as created later.
-        if !shared.index().objects.contains_key(key) {
+        if shared.index().get(key).is_none() {
             return Ok(());
         }
         let permit = shared.permit(0).await?;
@@ -330,7 +331,7 @@ fn read_whole(log: &file::LogFile, key: &str, place: RecordAddress) -> std::io::
     let body_at = record_len(key, 0) as usize;
     let whole = record.len() == len
         && head.is_some_and(|(head, found)| {
-            found == key && head.seq == place.seq && head.body_crc == crc32c::crc32c(&record[body_at..])
+            found == key && head.seq == place.seq && head.body_crc == crc::of(&record[body_at..])
         });
     Ok(whole.then(|| Bytes::from(record).slice(body_at..)))
 }

@@ -16,6 +16,7 @@ use super::format::{BLOCK, Kind, record_len};
 use super::queue::{Copied, Request};
 use super::scan::{RecordMeta, scan};
 use super::sidecar;
+use crate::format::crc;
 use crate::zone::{Blocking, StoreError};
 
 /// Bytes of bodies that are copied with one request, unless one record has more. Less if files are small.
@@ -184,7 +185,7 @@ fn read_record(reader: &mut Reader<'_>, record: &RecordMeta, file: u64) -> io::R
     let body = reader.read(body_at, body_len)?;
     let whole = RecordMeta::new(&head, &key) == *record
         && body.len() as u64 == record.body_len
-        && crc32c::crc32c(body) == head.body_crc;
+        && crc::of(body) == head.body_crc;
     Ok(whole.then(|| Copied {
         kind: record.kind,
         key: record.key.clone(),
