@@ -18,9 +18,10 @@ from s2 import Millrace, MillraceOfThree, S2Lite
 from servers import CACHE, Missing, Server, run_tool
 from synced import waits_for_sync
 from table import Row, render
+from ursula import UrsulaOfThree
 
 ALONE: list[Server] = [Millrace(), S2Lite(), Nats(), Redis(), SyncFloor(), BenchFloor(), WireFloor()]
-SERVERS = [*ALONE, MillraceOfThree()]
+SERVERS = [*ALONE, MillraceOfThree(), UrsulaOfThree()]
 
 
 def arguments() -> argparse.Namespace:

@@ -34,6 +34,7 @@ class Answers:
 class Figures(Answers):
     """With what the server used for the whole load. Absent where it is a part of the client."""
 
-    server_cores: float | None
-    server_cpu_us: float | None
-    server_peak_mib: float | None
+    server_cores: float | None = None
+    server_cpu_us: float | None = None
+    busiest_cpu_us: float | None = None
+    server_peak_mib: float | None = None

@@ -10,6 +10,7 @@ from pathlib import Path
 from compare import ALONE, SERVERS
 from load import Load
 from servers import CACHE, Server, find, run_tool, running
+from table import print_markdown
 
 EVENTS = ["raw_syscalls:sys_enter", "context-switches"]
 COLUMNS = ["server", "system calls", "context switches", "disk flushes", "CPU µs"]
@@ -61,10 +62,9 @@ def counted(server: Server, asked: argparse.Namespace) -> list[float]:
 
 def per_append(asked: argparse.Namespace) -> None:
     asked.dir.mkdir(parents=True, exist_ok=True)
-    print(f"| {' | '.join(COLUMNS)} |\n{'|---' * len(COLUMNS)}|", flush=True)
-    for server in (server for server in SERVERS if server.name in asked.servers):
-        figures = [f"{figure:.1f}" for figure in counted(server, asked)]
-        print(f"| {' | '.join([server.name, *figures])} |", flush=True)
+    servers = [server for server in SERVERS if server.name in asked.servers]
+    rows = ([server.name, *(f"{figure:.1f}" for figure in counted(server, asked))] for server in servers)
+    print_markdown(COLUMNS, rows)
 
 
 if __name__ == "__main__":

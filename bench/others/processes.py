@@ -1,20 +1,25 @@
 """The processes of one server: their start, what they use, their end."""
 
 import os
+import random
 import socket
 import subprocess
 import time
+from contextlib import suppress
 from pathlib import Path
 
 TICKS = os.sysconf("SC_CLK_TCK")
 START_SECONDS = 60
 STOP_SECONDS = 20
+# Below those that Linux gives to connections, and with room between them: a cluster takes further ports near its first.
+PORTS = iter(random.sample(range(10_000, 30_000, 10), k=2000))
 
 
 def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        port: int = taken.getsockname()[1]
-        return port
+    for port in PORTS:
+        with suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            return port
+    raise RuntimeError("no port is free")
 
 
 class Processes:
@@ -49,9 +54,12 @@ class Processes:
             found += [child for child, its_parent in parents.items() if its_parent == parent]
         return found
 
-    def cpu_seconds(self) -> float:
+    def cpu_seconds_of_each(self) -> dict[int, float]:
         """User and system time so far, with that of children that have ended."""
-        return sum(int(ticks) for pid in self.ids() for ticks in _stat(pid)[11:15]) / TICKS
+        return {pid: sum(map(int, _stat(pid)[11:15])) / TICKS for pid in self.ids()}
+
+    def cpu_seconds(self) -> float:
+        return sum(self.cpu_seconds_of_each().values())
 
     def peak_mib(self) -> float:
         """The largest resident memory that each has had, added up."""

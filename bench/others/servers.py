@@ -61,15 +61,17 @@ class Server(ABC):
     def measure(self, load: Load, parent: Path) -> Figures:
         with running(self, parent) as (port, processes):
             self.prepare(port, load)
-            before = processes.cpu_seconds()
+            before = processes.cpu_seconds_of_each()
             answers = self.drive(port, load)
             if not processes.started:
-                return Figures(**vars(answers), server_cores=None, server_cpu_us=None, server_peak_mib=None)
-            cpu = processes.cpu_seconds() - before
+                return Figures(**vars(answers))
+            each = [seconds - before.get(pid, 0) for pid, seconds in processes.cpu_seconds_of_each().items()]
+            cpu = sum(each)
             return Figures(
                 **vars(answers),
                 server_cores=cpu / (load.warm_up + load.duration),
                 server_cpu_us=1e6 * cpu / answers.appends,
+                busiest_cpu_us=1e6 * max(each) / answers.appends,
                 server_peak_mib=processes.peak_mib(),
             )
 

@@ -1,5 +1,6 @@
 """The results, as a table."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from load import Figures
@@ -11,6 +12,7 @@ FIGURES = [
     ("p99 ms", "ack_p99_ms", 2),
     ("server cores", "server_cores", 2),
     ("CPU µs/append", "server_cpu_us", 1),
+    ("busiest process", "busiest_cpu_us", 1),
     ("peak MiB", "server_peak_mib", 0),
     ("client cores", "client_cores", 2),
 ]
@@ -44,6 +46,13 @@ def render(rows: list[Row]) -> str:
             table += ["", load]
         table.append(line)
     return "\n".join(table)
+
+
+def print_markdown(columns: list[str], rows: Iterable[list[str]]) -> None:
+    """Each row as soon as it is there: one takes long."""
+    print(f"| {' | '.join(columns)} |\n{'|---' * len(columns)}|", flush=True)
+    for row in rows:
+        print(f"| {' | '.join(row)} |", flush=True)
 
 
 def _aligned(cells: list[str], widths: list[int]) -> str:

@@ -11,6 +11,7 @@ import nats
 import redis
 from floor import WireFloor
 from load import Load
+from quiet import uploads
 from synced import waits_for_sync
 from wire import Connection
 
@@ -45,6 +46,18 @@ class Loads(unittest.TestCase):
             figures = WireFloor().measure(Load("", warm_up=0.1, duration=0.4, streams=7, rate=500), Path(directory))
         self.assertAlmostEqual(figures.appends, 250, delta=1)
         self.assertAlmostEqual(figures.records_s, 500, delta=50)
+
+
+class Uploads(unittest.TestCase):
+    def metrics(self, seconds: float, counts: list[int]) -> str:
+        bounds = zip(["0.002", "0.004", "0.008", "+Inf"], counts, strict=True)
+        lines = [f'millrace_wal_put_seconds_bucket{{le="{bound}",zone="0"}} {count}' for bound, count in bounds]
+        return "\n".join([f'millrace_wal_put_seconds_sum{{zone="0"}} {seconds}', *lines])
+
+    def test_only_those_between_two_readings_count(self) -> None:
+        mean, p99 = uploads(self.metrics(5, [0, 0, 0, 7]), self.metrics(5.3, [10, 98, 100, 107]))
+        self.assertAlmostEqual(mean, 3)
+        self.assertAlmostEqual(p99, 6)
 
 
 class LateRedis(redis.Redis):

@@ -9,6 +9,7 @@ from typing import Any
 
 from s2 import Millrace, S2Lite, local, report
 from servers import CACHE, run_tool, running
+from table import print_markdown
 
 LOADS = {
     "small": [
@@ -70,9 +71,7 @@ def row(load: str, asked: argparse.Namespace) -> list[str]:
 def versus(asked: argparse.Namespace) -> None:
     asked.dir.mkdir(parents=True, exist_ok=True)
     print(f"Medians of {asked.rounds} rounds, lite's in brackets. CPU is in seconds per GiB.\n", file=sys.stderr)
-    print(f"| {' | '.join(COLUMNS)} |\n{'|---' * len(COLUMNS)}|", flush=True)
-    for load in LOADS[asked.loads]:
-        print(f"| {' | '.join(row(load, asked))} |", flush=True)
+    print_markdown(COLUMNS, (row(load, asked) for load in LOADS[asked.loads]))
 
 
 if __name__ == "__main__":
