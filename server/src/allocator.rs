@@ -11,8 +11,7 @@ static GLOBAL: Jemalloc = Jemalloc;
 /// The options of the allocator. `_RJEM_MALLOC_CONF` in the environment overrides them.
 ///
 /// - `percpu_arena`: a heap for each processor, instead of four. Each keeps memory that nothing uses.
-/// - `background_thread`, `dirty_decay_ms`: freed memory returns to the system within ten seconds, by threads of its own.
-///   Any sooner, and a busy node has the kernel clear the same pages again between two flushes.
+/// - `background_thread`, `dirty_decay_ms`: freed memory returns to the system after a second, by threads of its own.
 /// - `thp`: huge pages, where the system gives them on request. A cache that fills is then half as much work for the
 ///   kernel.
 /// - `cache_oblivious` off: no random offset, which would take one page more for each page of a cache.
@@ -23,8 +22,8 @@ static GLOBAL: Jemalloc = Jemalloc;
     reason = "the library reads its options from a symbol of this name"
 )]
 #[unsafe(export_name = "_rjem_malloc_conf")]
-static OPTIONS: &[u8; 122] =
-    b"percpu_arena:percpu,background_thread:true,dirty_decay_ms:10000,thp:always,cache_oblivious:false,oversize_threshold:65536\0";
+static OPTIONS: &[u8; 121] =
+    b"percpu_arena:percpu,background_thread:true,dirty_decay_ms:1000,thp:always,cache_oblivious:false,oversize_threshold:65536\0";
 
 #[cfg(test)]
 mod tests {
