@@ -13,8 +13,8 @@ ROUNDS ?= 200
 # Rounds of `make jepsen`; empty for five minutes.
 jepsen: ROUNDS :=
 stores: ROUNDS := 3
-# `make upgrade`: what nodes begin with, rounds, and how often all change and go back while pauses are measured.
-RELEASE ?= 030deb2
+# `make upgrade`: the releases that nodes begin with, one after the other; rounds, and how often all change and go back while pauses are measured.
+RELEASE ?= $(notdir $(wildcard releases/*))
 upgrade: ROUNDS := 2
 ROLLS ?= 10
 # Seeds of `make sim`: the first, and the one behind the last; empty for the runs in jepsen/sim/bank.
@@ -85,13 +85,15 @@ jepsen: deps ## Faults on a live cluster, judged by what clients saw: ROUNDS=100
 	  --millrace "$$CARGO_TARGET_DIR/release/millrace" $(if $(ROUNDS),--rounds $(ROUNDS)) $(ARGS)'
 
 .PHONY: upgrade
-upgrade: deps ## A cluster changes from an earlier RELEASE to this program and back, under load (docs/testing.md)
+upgrade: deps ## A cluster changes from each earlier release, or from RELEASE, to this program and back, under load (docs/testing.md)
 	$(NAMED) $(CARGO) build --locked --release -p millrace-server --bin millrace -p millrace-jepsen --bin millrace-jepsen
-	@set -e; old=$$(scripts/release.sh $(RELEASE)); \
-	  built=$$(source scripts/env.sh; echo "$$CARGO_TARGET_DIR/release"); \
+	@set -e; built=$$(source scripts/env.sh; echo "$$CARGO_TARGET_DIR/release"); \
 	  export MILLRACE_BIN="$$built/millrace"; \
-	  "$$built/millrace-jepsen" live --also "$$old" --nemesis release --workload followers,sessions --rounds $(ROUNDS) $(ARGS); \
-	  "$$built/millrace-jepsen" measure upgrade --also "$$old" --rolls $(ROLLS)
+	  for release in $(RELEASE); do \
+	    old=$$(scripts/release.sh $$release); \
+	    "$$built/millrace-jepsen" live --also "$$old" --nemesis release --workload followers,sessions --rounds $(ROUNDS) $(ARGS); \
+	    "$$built/millrace-jepsen" measure upgrade --also "$$old" --rolls $(ROLLS); \
+	  done
 
 .PHONY: sim
 sim: deps ## A simulated cluster under faults, for the bank of runs or SEEDS=100..200 ARGS="--seconds 60" (docs/testing.md)

@@ -10,7 +10,7 @@ use std::fmt;
 pub struct Version(pub u32);
 
 /// The newest version that this program knows.
-pub const VERSION_MAX: Version = Version(2);
+pub const VERSION_MAX: Version = Version(3);
 
 impl Version {
     /// Of a state that names none.

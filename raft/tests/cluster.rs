@@ -14,7 +14,7 @@ use millrace_raft::error::MetaError;
 use millrace_raft::group::{Fresh, Meta, MetaOptions, Role, Timing};
 use millrace_raft::network::{Call, Peer, Pieces, Transport, TransportError};
 use millrace_raft::refused::Refused;
-use millrace_raft::version::Version;
+use millrace_raft::version::{VERSION_MAX, Version};
 use parking_lot::Mutex;
 
 #[derive(Debug, Clone, Default)]
@@ -319,7 +319,7 @@ async fn an_upgrade_is_finalised_once_every_member_answers_and_knows_the_version
 
     let third = member(&wire, dir.path(), 3, Fresh::Join).await;
     for member in [&second, &first] {
-        assert_eq!(member.finalize().await.unwrap(), Version(2));
+        assert_eq!(member.finalize().await.unwrap(), VERSION_MAX);
     }
     third
         .wait_applied(first.linearize().await.unwrap())

@@ -60,7 +60,7 @@ impl Members {
         let dir = tempfile::tempdir().unwrap();
         releases::unpack(&release.path("cluster.tar.zst"), dir.path());
         let kept = Kept::read(&release.path("cluster.json"));
-        let tap = Tap::new();
+        let tap = Tap::of(release);
         let world = kept.world(tap.clone());
         let collector = Collector::start();
         let peers = MEMBERS.iter().enumerate();

@@ -5,6 +5,7 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use millrace_api::name::AccessTokenId;
 use millrace_raft::group::Meta;
 use millrace_server::config::{AuthMode, NodeConfig, Settings};
 use millrace_server::node::{Ended, Node};
@@ -144,7 +145,7 @@ pub async fn verify(args: &[&str]) {
 }
 
 /// An archive with the directory of a node that was alone, and its store below that.
-async fn assert_node_opens(archive: &Path, shown: &Path) {
+async fn assert_node_opens(archive: &Path, shown: &Path, besides: impl AsyncFnOnce(&Running)) {
     let dir = tempfile::tempdir().unwrap();
     releases::unpack(archive, dir.path());
     let kept = Kept::read(shown);
@@ -153,8 +154,9 @@ async fn assert_node_opens(archive: &Path, shown: &Path) {
         data_dir: Some(data_dir.clone()),
         ..Settings::default()
     };
-    let node = Running::start(settings, &kept.world(Tap::new())).await;
+    let node = Running::start(settings, &kept.world(Tap::default())).await;
     kept.assert_shown_by(&node.url).await;
+    besides(&node).await;
     node.stop().await;
     verify(&["--data-dir", data_dir.to_str().expect("a path")]).await;
 }
@@ -162,17 +164,22 @@ async fn assert_node_opens(archive: &Path, shown: &Path) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_earlier_releases_open_whole() {
     for release in releases::all() {
-        assert_node_opens(&release.path("node.tar.zst"), &release.path("node.json")).await;
+        assert_node_opens(
+            &release.path("node.tar.zst"),
+            &release.path("node.json"),
+            async |_| (),
+        )
+        .await;
     }
 }
 
-/// An earlier release lets everybody in, so a node that may be its own again does not promise otherwise.
+/// The first release lets everybody in, so a node that may be its own again does not promise otherwise.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_are_asked_for_when_there_is_no_way_back() {
-    for release in releases::all() {
+    for release in releases::all().iter().filter(|release| release.name == "030deb2") {
         let dir = tempfile::tempdir().unwrap();
         releases::unpack(&release.path("node.tar.zst"), dir.path());
-        let world = Kept::read(&release.path("node.json")).world(Tap::new());
+        let world = Kept::read(&release.path("node.json")).world(Tap::default());
         let settings = |auth| Settings {
             data_dir: Some(dir.path().join("one")),
             http_addr: Some(([127, 0, 0, 1], 0).into()),
@@ -197,19 +204,45 @@ async fn tokens_are_asked_for_when_there_is_no_way_back() {
     }
 }
 
-/// Larger ones, which are not in the repository: `RELEASE.tar.xz` with `RELEASE.json` beside it.
+/// What the larger node of 1a52e65 has beyond its JSON file: a token, and a stream for each cipher.
+async fn assert_token_and_encrypted_streams(node: &Running) {
+    let id = AccessTokenId::new("kept-reader").unwrap();
+    assert!(node.meta.state().access_token(&id).unwrap().is_some());
+    for basin in ["secret-aegis-256", "secret-aes-256-gcm"] {
+        let read = reqwest::Client::new()
+            .get(format!("{}/v1/streams/s/records?seq_num=0", node.url))
+            .header("s2-basin", basin)
+            // The bytes 0 to 31.
+            .header(
+                "s2-encryption-key",
+                "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=",
+            );
+        let read: Value = read.send().await.unwrap().json().await.unwrap();
+        let records = read["records"].as_array().unwrap_or_else(|| panic!("{read}"));
+        let bodies: Vec<_> = records.iter().map(|record| &record["body"]).collect();
+        assert_eq!(bodies, ["first secret", "second secret"]);
+    }
+}
+
+fn archives_below(dir: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten();
+    let found = entries.map(|entry| entry.unwrap().path()).flat_map(|path| {
+        if path.is_dir() {
+            archives_below(&path)
+        } else {
+            Vec::from_iter(Some(path).filter(|file| file.extension() == Some(OsStr::new("xz"))))
+        }
+    });
+    found.collect()
+}
+
+/// Larger ones, which are not in the repository: `RELEASE.tar.xz` with `RELEASE.json` beside it, at any depth.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn larger_nodes_of_earlier_releases_open_whole() {
     let beside = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/compat");
     let told = std::env::var_os("MILLRACE_KEPT_NODES").map(PathBuf::from);
     let dir = told.clone().unwrap_or(beside);
-    let files = std::fs::read_dir(&dir)
-        .into_iter()
-        .flatten()
-        .map(|entry| entry.unwrap().path());
-    let archives: Vec<_> = files
-        .filter(|file| file.extension() == Some(OsStr::new("xz")))
-        .collect();
+    let archives = archives_below(&dir);
     if archives.is_empty() {
         assert_eq!(told, None, "there are no archives");
         return eprintln!(
@@ -218,6 +251,12 @@ async fn larger_nodes_of_earlier_releases_open_whole() {
         );
     }
     for archive in archives {
-        assert_node_opens(&archive, &archive.with_extension("").with_extension("json")).await;
+        let shown = archive.with_extension("").with_extension("json");
+        let besides = async |node: &Running| {
+            if archive.ends_with("1a52e65.tar.xz") {
+                assert_token_and_encrypted_streams(node).await;
+            }
+        };
+        assert_node_opens(&archive, &shown, besides).await;
     }
 }

@@ -37,7 +37,7 @@ const CALL: &str = "/millrace.node.v1.Group/Call";
 const SNAPSHOT: &str = "/millrace.node.v1.Group/InstallSnapshot";
 
 /// Clones note down together what they have heard.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Tap(Arc<Vec<Ear>>);
 
 /// That of one release.
@@ -48,13 +48,13 @@ struct Ear {
 }
 
 impl Tap {
-    pub fn new() -> Self {
-        let ear = |release: releases::Release| Ear {
+    /// For a cluster that this release has left, at its version.
+    pub fn of(release: &releases::Release) -> Self {
+        Self(Arc::new(vec![Ear {
             known: Known::read(&[release.path("proto")]),
-            release: release.name,
+            release: release.name.clone(),
             seen: Mutex::default(),
-        };
-        Self(Arc::new(releases::all().into_iter().map(ear).collect()))
+        }]))
     }
 
     /// Whether something was heard that has this field; for each release.

@@ -26,6 +26,10 @@ pub async fn everything(node: &str) -> Value {
     for basin in api.list("basins", "").await {
         let name = basin["name"].as_str().expect("a name");
         let (status, config) = api.get(&["basins", name], "", "").await;
+        // Their records cannot be read without a key.
+        if config["stream_cipher"].is_string() {
+            continue;
+        }
         let mut streams = Map::new();
         // Of a basin that is being deleted nobody is told more.
         if status == 200 {
