@@ -10,7 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use millrace_raft::group::Blocking;
 use millrace_raft::version::{Knowledge, Release};
-use millrace_wal::{StoreEnvOptions, StoreError, Use, ZoneStore, open_url};
+use millrace_wal::{LogSettings, StoreEnvOptions, StoreError, Use, ZoneStore, open_url};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::socket;
@@ -72,8 +72,8 @@ pub trait Ambient: Send + Sync {
 pub trait Stores: Send + Sync {
     /// The store with this URL. Sends no request to it.
     fn open(&self, url: &str) -> Result<Arc<dyn ZoneStore>, StoreError>;
-    /// The same for a node that writes chunks there, alone or with others.
-    fn open_for(&self, url: &str, _how: Use) -> Result<Arc<dyn ZoneStore>, StoreError> {
+    /// The same for a particular use. `log` applies if the store is a directory with a log.
+    fn open_for(&self, url: &str, _how: Use, _log: &LogSettings) -> Result<Arc<dyn ZoneStore>, StoreError> {
         self.open(url)
     }
 }
@@ -158,11 +158,11 @@ struct SystemStores;
 
 impl Stores for SystemStores {
     fn open(&self, url: &str) -> Result<Arc<dyn ZoneStore>, StoreError> {
-        self.open_for(url, Use::Any)
+        self.open_for(url, Use::Any, &LogSettings::default())
     }
 
     /// Credentials come from the process environment.
-    fn open_for(&self, url: &str, how: Use) -> Result<Arc<dyn ZoneStore>, StoreError> {
+    fn open_for(&self, url: &str, how: Use, log: &LogSettings) -> Result<Arc<dyn ZoneStore>, StoreError> {
         open_url(
             url,
             &StoreEnvOptions {
@@ -171,6 +171,7 @@ impl Stores for SystemStores {
                     .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
                     .collect(),
                 how,
+                log: log.clone(),
                 ..StoreEnvOptions::default()
             },
         )

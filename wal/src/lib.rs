@@ -54,6 +54,7 @@ pub use segment::{
     verify_object,
 };
 pub use zone::{
-    Blocking, CreateOutcome, DiskOptions, DiskStore, LocalStore, MemoryStore, ObjectStoreZone, Payload,
-    ReadRange, StoreEnvOptions, StoreError, Use, ZoneStore, check_whole, open_url, preflight,
+    Blocking, CreateOutcome, DiskOptions, DiskStore, LocalStore, LogSettings, MemoryStore, ObjectStoreZone,
+    Payload, ReadRange, Salvage, StoreEnvOptions, StoreError, Use, ZoneStore, check_whole, open_url,
+    preflight,
 };

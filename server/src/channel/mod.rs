@@ -30,6 +30,7 @@ pub mod index;
 pub(crate) mod lease;
 pub mod loads;
 pub mod log;
+pub mod losses;
 pub mod message;
 pub mod moving;
 mod pipeline;

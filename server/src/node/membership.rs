@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use millrace_api::id::NodeId;
 use millrace_raft::group::{MemberSlot, Meta, MetaOptions};
 use millrace_raft::grpc;
+use millrace_wal::LogSettings;
 use tokio_util::sync::CancellationToken;
 
 use crate::admin::pb::admin_server::AdminServer;
@@ -93,10 +94,11 @@ impl Membership {
     }
 
     /// The disks of the cluster's nodes, as Express zones.
-    pub fn disks(&self, data_dir: &DataDir, stop: &CancellationToken) -> Option<Disks> {
+    pub fn disks(&self, data_dir: &DataDir, log: &LogSettings, stop: &CancellationToken) -> Option<Disks> {
         self.member().map(|member| Disks {
             node: member.cluster.config().node,
             directory: data_dir.zone(),
+            log: log.clone(),
             service: member.cluster.disk.clone(),
             peers: member.peers.clone(),
             stop: stop.clone(),

@@ -15,11 +15,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, NodeId};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::version::TooNew;
-use millrace_wal::Zone;
+use millrace_wal::{LogSettings, Zone};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
@@ -28,6 +29,7 @@ use self::access::AccessError;
 use self::channels::{channel_failure, parts};
 pub use self::check::check;
 use crate::channel::claims::{ClaimError, Claims};
+use crate::channel::losses::{LossError, Survey};
 use crate::channel::recovery::RecoveryError;
 use crate::clock::CellClock;
 use crate::cluster::ClusterError;
@@ -88,6 +90,8 @@ pub enum NodeError {
     },
     #[error(transparent)]
     Claim(#[from] ClaimError),
+    #[error(transparent)]
+    Loss(#[from] LossError),
     #[error("{0}")]
     Channels(String),
     #[error(transparent)]
@@ -211,11 +215,14 @@ impl Node {
         upkeep::finalizing(&basis, &config).begin().await;
         let mut tasks = JoinSet::new();
         let auth = access::begin(&config, &data_dir, &basis, &mut tasks, &stop.serving).await?;
-        let standard = standard_store(&config, &basis).await?;
-        let disks = membership.disks(&data_dir, &stop.serving);
+        let log = zones::logs::settings(&config, meta);
+        tasks.spawn(zones::logs::follow_version(log.clone(), meta.clone()));
+        let standard = standard_store(&config, &log, &basis).await?;
+        let disks = membership.disks(&data_dir, &log, &stop.serving);
         let stores = Stores::new(standard, disks, &config, meta, env)?;
         let cache_peers = membership.cache_peers(&stop.serving)?;
         let (storage, collector) = Storage::new(&stores, cache_peers, &config, &basis);
+        refuse_losses(&stores, &storage.claims, &config, &basis).await?;
         let peers = membership.member().map(|member| member.peers.clone());
         let channels = Channels::new(basis.node, meta.clone(), peers);
         let lifecycle = Lifecycle::default();
@@ -478,10 +485,14 @@ async fn follow_version(mut left_behind: watch::Receiver<Option<TooNew>>, lifecy
 }
 
 /// The standard store, if the node has one; otherwise its cell has to be one without.
-async fn standard_store(config: &NodeConfig, basis: &Basis) -> Result<Option<Zone>, StoreError> {
+async fn standard_store(
+    config: &NodeConfig,
+    log: &LogSettings,
+    basis: &Basis,
+) -> Result<Option<Zone>, StoreError> {
     match &config.store {
         Some(url) => {
-            let opened = standard::open(url, basis.in_cluster, &basis.meta, &basis.env);
+            let opened = standard::open(url, basis.in_cluster, log, &basis.meta, &basis.env);
             opened.await.map(Some)
         }
         None => {
@@ -489,6 +500,31 @@ async fn standard_store(config: &NodeConfig, basis: &Basis) -> Result<Option<Zon
             Ok(None)
         }
     }
+}
+
+/// Ends the start of a standalone node whose store lacks chunks, before a recovery records anything. In a cluster the
+/// channel waits for them instead.
+async fn refuse_losses(
+    stores: &Stores,
+    claims: &Claims,
+    config: &NodeConfig,
+    basis: &Basis,
+) -> Result<(), NodeError> {
+    let wal = stores.wals.of_class(StorageClass::Standard);
+    let (Some(url), Some(wal), false) = (&config.store, wal, basis.in_cluster) else {
+        return Ok(());
+    };
+    // An old copy of the data directory misses chunks too, and has another remedy.
+    claims.renew(Duration::MAX).await?;
+    let options = wal.options();
+    let survey = Survey {
+        store: &*wal.stores()[0],
+        name: &zones::redacted(url),
+        meta: &basis.meta,
+        window: (options.inflight_chunks * options.window_factor) as u64,
+    };
+    // Reading them all is cheap only on a local disk.
+    Ok(survey.check(url.starts_with("file:")).await?)
 }
 
 async fn start_zones(

@@ -12,6 +12,7 @@
 //! - [`guard`]: lets no request through to a store that has not proved it.
 //! - [`mirror`]: segments in the replica stores, in a cell without a standard store.
 //! - [`source`]: how a store is reached. [`disk`]: disks of nodes as replica stores.
+//! - [`logs`]: the settings of the logs on this node's disk.
 //! - [`replace`]: accepts another store for good, as the operator says.
 //!
 //! Left out: giving a replica store what it missed (`tasks`).
@@ -19,6 +20,7 @@
 pub mod disk;
 pub mod express;
 pub mod guard;
+pub mod logs;
 mod look;
 pub mod mirror;
 pub mod replace;

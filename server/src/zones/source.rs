@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use millrace_api::id::{NodeId, ZoneGen};
-use millrace_wal::{DiskOptions, StoreError, ZoneStore};
+use millrace_wal::{DiskOptions, LogSettings, StoreError, ZoneStore};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -84,6 +84,7 @@ impl Source for UrlSource {
 pub struct OwnDisk {
     node: NodeId,
     directory: PathBuf,
+    log: LogSettings,
     service: ZoneService,
     stop: CancellationToken,
     opened: Mutex<Option<ZoneDisk>>,
@@ -91,10 +92,17 @@ pub struct OwnDisk {
 }
 
 impl OwnDisk {
-    pub fn new(node: NodeId, directory: PathBuf, service: ZoneService, stop: CancellationToken) -> Self {
+    pub fn new(
+        node: NodeId,
+        directory: PathBuf,
+        log: LogSettings,
+        service: ZoneService,
+        stop: CancellationToken,
+    ) -> Self {
         Self {
             node,
             directory,
+            log,
             service,
             stop,
             opened: Mutex::default(),
@@ -117,11 +125,22 @@ impl Source for OwnDisk {
             return Ok(Arc::new(store.clone()));
         }
         let directory = self.directory.clone();
+        let options = DiskOptions {
+            log: self.log.clone(),
+            ..DiskOptions::default()
+        };
         // Opening reads the files on the disk.
-        let opening = tokio::task::spawn_blocking(move || ZoneDisk::open(&directory, DiskOptions::default()));
+        let opening = tokio::task::spawn_blocking(move || ZoneDisk::open(&directory, options));
         let store = opening
             .await
-            .map_err(|_| StoreError::Retry("the node is stopping".into()))??;
+            .map_err(|_| StoreError::Retry("the node is stopping".into()))?
+            .map_err(|error| match error {
+                StoreError::Corrupt(why) => StoreError::Corrupt(format!(
+                    "{why}. Stop the node, move {} away, start it, and run `millrace cluster zones replace`",
+                    self.directory.display()
+                )),
+                error => error,
+            })?;
         *opened = Some(store.clone());
         Ok(Arc::new(store))
     }
@@ -191,6 +210,7 @@ pub struct Disks {
     pub node: NodeId,
     /// The directory on this node's disk.
     pub directory: PathBuf,
+    pub log: LogSettings,
     /// Serves it to other nodes.
     pub service: ZoneService,
     pub peers: Peers,
@@ -204,7 +224,13 @@ pub(crate) fn sources(config: &ExpressConfig, disks: Option<Disks>, env: &Env) -
             (ExpressZone::Url(url), _) => Arc::new(UrlSource::new(url.clone(), env.stores.clone())),
             (ExpressZone::Disk(node), Some(disks)) if *node == disks.node => {
                 let (directory, service) = (disks.directory.clone(), disks.service.clone());
-                Arc::new(OwnDisk::new(*node, directory, service, disks.stop.clone()))
+                Arc::new(OwnDisk::new(
+                    *node,
+                    directory,
+                    disks.log.clone(),
+                    service,
+                    disks.stop.clone(),
+                ))
             }
             (ExpressZone::Disk(node), Some(disks)) => Arc::new(OthersDisk::new(disks.peers.clone(), *node)),
             (ExpressZone::Disk(node), None) => {

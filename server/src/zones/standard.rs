@@ -17,8 +17,10 @@ use millrace_raft::group::Meta;
 use millrace_raft::query::ZoneRecord;
 use millrace_raft::refused::Refused;
 use millrace_raft::version::Version;
-use millrace_wal::zone::answered;
-use millrace_wal::{Marker, Use, Zone, ZoneStore, check_whole, create_marker, preflight, read_marker};
+use millrace_wal::zone::{PreflightError, answered};
+use millrace_wal::{
+    LogSettings, Marker, Use, Zone, ZoneStore, check_whole, create_marker, preflight, read_marker,
+};
 use tokio::time::{Instant, sleep};
 
 use super::redacted;
@@ -38,6 +40,10 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub enum StoreError {
     #[error("store {url}: {cause}")]
     Unusable { url: String, cause: String },
+    #[error(
+        "store {url}: {cause}. Restore the files, or see with `millrace storage repair` what starting without them would lose"
+    )]
+    Damaged { url: String, cause: String },
     #[error(
         "store {url} belongs to another cell ({found:032x}, this is {cell:032x}): give this node a store or a prefix \
          of its own, or the data directory that belongs to the store"
@@ -96,7 +102,13 @@ pub fn attach_none(meta: &Meta) -> Result<(), StoreError> {
 }
 
 /// Opens the store, and registers it with the cell if both are new. Waits for a store that does not answer.
-pub async fn open(url: &str, in_cluster: bool, meta: &Meta, env: &Env) -> Result<Zone, StoreError> {
+pub async fn open(
+    url: &str,
+    in_cluster: bool,
+    log: &LogSettings,
+    meta: &Meta,
+    env: &Env,
+) -> Result<Zone, StoreError> {
     let name = redacted(url);
     let unusable = |cause: &dyn std::fmt::Display| StoreError::Unusable {
         url: redacted(url),
@@ -108,13 +120,15 @@ pub async fn open(url: &str, in_cluster: bool, meta: &Meta, env: &Env) -> Result
     } else {
         Use::Together
     };
-    let store = open_for(url, how, env).await.map_err(|error| unusable(&error))?;
+    let store = open_for(url, how, log, env)
+        .await
+        .map_err(|error| not_whole(url, error.into()))?;
     answered(&name, || preflight(store.as_ref(), env.random_u128()))
         .await
         .map_err(|error| unusable(&error))?;
     answered(&name, || check_whole(store.as_ref()))
         .await
-        .map_err(|error| unusable(&error))?;
+        .map_err(|error| not_whole(url, error))?;
     let cell = cell_id(meta, env).await?;
     let found = answered(&name, || read_marker(store.as_ref()))
         .await
@@ -165,30 +179,43 @@ pub async fn open(url: &str, in_cluster: bool, meta: &Meta, env: &Env) -> Result
 }
 
 /// A process that used the store until now may take a moment to end, or another node to make it one for a cluster.
-async fn open_for(url: &str, how: Use, env: &Env) -> Result<Arc<dyn ZoneStore>, millrace_wal::StoreError> {
+async fn open_for(
+    url: &str,
+    how: Use,
+    log: &LogSettings,
+    env: &Env,
+) -> Result<Arc<dyn ZoneStore>, millrace_wal::StoreError> {
     let deadline = Instant::now()
         + match how {
             Use::Together => SHARED_WITHIN,
-            Use::Alone | Use::Any => OTHER_ENDS_WITHIN,
+            Use::Alone | Use::Any | Use::ReadOnly => OTHER_ENDS_WITHIN,
         };
     loop {
-        match env.stores.open_for(url, how) {
+        match env.stores.open_for(url, how, log) {
             Err(error) if error.retryable() && Instant::now() < deadline => sleep(PAUSE).await,
             opened => return opened,
         }
     }
 }
 
-/// Opens the store of a cell to look at it. Nothing is written.
-pub async fn attach(url: &str, meta: &Meta, env: &Env) -> Result<Zone, StoreError> {
+/// Opens the store of a stopped node. Unless the caller `writes`, its log is left as it is.
+pub async fn attach(url: &str, writes: bool, meta: &Meta, env: &Env) -> Result<Zone, StoreError> {
+    let how = if writes { Use::Any } else { Use::ReadOnly };
+    let failed = |error: millrace_wal::StoreError| not_whole(url, error.into());
+    let store = env
+        .stores
+        .open_for(url, how, &LogSettings::default())
+        .map_err(failed)?;
+    check_whole(store.as_ref()).await.map_err(failed)?;
+    identify(url, store, meta).await
+}
+
+/// Makes sure that the store is the one that the metadata know. Writes nothing.
+pub async fn identify(url: &str, store: Arc<dyn ZoneStore>, meta: &Meta) -> Result<Zone, StoreError> {
     let unusable = |cause: &dyn std::fmt::Display| StoreError::Unusable {
         url: redacted(url),
         cause: cause.to_string(),
     };
-    let store = env.stores.open(url).map_err(|error| unusable(&error))?;
-    check_whole(store.as_ref())
-        .await
-        .map_err(|error| unusable(&error))?;
     let found = read_marker(store.as_ref())
         .await
         .map_err(|error| unusable(&error))?
@@ -242,6 +269,17 @@ async fn register(url: &str, meta: &Meta, gen_id: ZoneGen) -> Result<ZoneGen, St
             Err(not_wanted(url))
         }
         Err(error) => Err(error.into()),
+    }
+}
+
+fn not_whole(url: &str, error: PreflightError) -> StoreError {
+    let url = redacted(url);
+    match error {
+        PreflightError::Store(millrace_wal::StoreError::Corrupt(cause)) => StoreError::Damaged { url, cause },
+        error => StoreError::Unusable {
+            url,
+            cause: error.to_string(),
+        },
     }
 }
 

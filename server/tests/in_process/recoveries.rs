@@ -45,7 +45,9 @@ impl Bare {
         let meta = Meta::open(MetaOptions::new(dir.join("meta"), NODE)).await;
         let meta = meta.expect("the metadata of the node that ran here");
         let url = format!("file://{}", dir.join("store").display());
-        let zone = standard::open(&url, false, &meta, &env).await.expect("the store");
+        let zone = standard::open(&url, false, &Default::default(), &meta, &env)
+            .await
+            .expect("the store");
         let gens = vec![zone.zone_gen];
         let wal = Wal::new(vec![zone], 1, WalOptions::default()).unwrap();
         Self {

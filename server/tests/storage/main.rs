@@ -2,6 +2,7 @@
 
 #[path = "../support/collector.rs"]
 mod collector;
+mod log;
 #[path = "../../../jepsen/src/live/ports.rs"]
 mod ports;
 mod secrets;

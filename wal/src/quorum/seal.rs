@@ -173,12 +173,15 @@ impl EpochZones<'_> {
         id: ChunkId,
         depth: Depth,
     ) -> Result<SlotContent, SealError> {
-        let mut attempt = 0;
+        let mut attempt = 0u32;
         loop {
             match self.inner.look(zone, id, depth).await {
                 Ok(answer) => return Ok(answer),
                 Err(NoAnswer::Bad(error)) if error.is_from_later_release() => {
                     return Err(SealError::LaterRelease(error));
+                }
+                Err(NoAnswer::Store(error @ StoreError::Corrupt(_))) if attempt.count_ones() <= 1 => {
+                    tracing::error!(chunk = id.key(), zone = zone.number, %error, "a recovery cannot read a chunk");
                 }
                 Err(error) => self.log(zone, id, &error),
             }

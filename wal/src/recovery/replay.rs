@@ -61,7 +61,12 @@ impl<V> Recovery<'_, V> {
     async fn missing(&self, id: ChunkId, attempt: &mut u32, error: Option<ReadError>) {
         *attempt = attempt.saturating_add(1);
         if *attempt >= WARN_AFTER && attempt.is_power_of_two() {
-            tracing::warn!(chunk = %id, attempt, ?error, "a chunk of the history is missing; waiting for it");
+            tracing::error!(
+                chunk = id.key(),
+                attempt,
+                ?error,
+                "a chunk with acknowledged records is missing or unreadable; its channel is not served until it is restored"
+            );
         }
         self.pause(*attempt).await;
     }

@@ -157,6 +157,14 @@ impl<V: FnMut(ChunkId, &Arc<Footer>) + Send> Recovery<'_, V> {
     async fn decide(&mut self, unsealed: &UnsealedEpoch) -> Result<(), RecoveryError> {
         let epoch = unsealed.epoch;
         let Walked { start, mut slots } = self.walk(unsealed).await?;
+        if start + slots.len() as u64 == unsealed.adopted.unwrap_or(0) {
+            tracing::warn!(
+                channel = %self.history.channel,
+                %epoch,
+                "an epoch that was active has no chunk, not even its claim: either its owner ended before it served, or the \
+                 store has lost chunks"
+            );
+        }
         let kept = slots
             .iter()
             .position(|slot| !slot.at_quorum)

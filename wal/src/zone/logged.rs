@@ -13,7 +13,7 @@
 //! Chunks that are files already stay so until they are deleted. [`ZoneStore::share`] makes files of the others.
 //!
 //! Whoever copies the store's objects elsewhere, to a bucket for example, leaves the log behind. The object [`SIGN`] comes
-//! along, and [`check_whole`] finds it without its log.
+//! along, and [`check_whole`] finds it without its log. No new log is begun where the sign says that there is one.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
@@ -29,14 +29,14 @@ use rustix::fs::{fsync, statfs};
 
 use super::local::explain;
 use super::{
-    Blocking, CreateOutcome, DiskOptions, DiskStore, LocalStore, Payload, ReadRange, StoreError, ZoneStore,
-    check_prefix,
+    Blocking, CreateOutcome, DiskOptions, DiskStore, LocalStore, LogSettings, Payload, ReadRange, StoreError,
+    ZoneStore, check_prefix,
 };
 
 /// Beside the files of the store. No key is like it, so no store lists it.
-const LOG_DIR: &str = "wal+log";
+pub(super) const LOG_DIR: &str = "wal+log";
 /// An object that is there as long as the log is.
-const SIGN: &str = "wal-in-log";
+pub(super) const SIGN: &str = "wal-in-log";
 /// What the directory is called while it is removed.
 const GONE_DIR: &str = "wal+gone";
 /// Keys of chunks begin with it.
@@ -63,6 +63,8 @@ const LOCAL_FILE_SYSTEMS: [u32; 8] = [
 /// What a process does with a store that is a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Use {
+    /// It only reads, and leaves the log as it is.
+    ReadOnly,
     /// It looks at it, or writes to it as to a bucket.
     #[default]
     Any,
@@ -102,13 +104,16 @@ pub(super) fn open(
     files: LocalStore,
     how: Use,
     blocking: Blocking,
+    settings: &LogSettings,
 ) -> Result<Arc<dyn ZoneStore>, StoreError> {
-    // What is left of one that is not needed any more.
-    let _ = fs::remove_dir_all(root.join(GONE_DIR));
+    if how != Use::ReadOnly {
+        // What is left of one that is not needed any more.
+        let _ = fs::remove_dir_all(root.join(GONE_DIR));
+    }
     let dir = root.join(LOG_DIR);
     let is_there = dir.is_dir();
     let (locked, alone) = match how {
-        Use::Any => (Locked::Not, false),
+        Use::ReadOnly | Use::Any => (Locked::Not, false),
         Use::Together => (lock(root, false)?, false),
         Use::Alone => match lock(root, true)? {
             // Whoever writes files there is met by files.
@@ -121,18 +126,27 @@ pub(super) fn open(
         Locked::Yes(lock) => (Some(lock), alone && is_alone(root, is_there)?),
         Locked::Not => (None, false),
     };
-    if !is_there && !begins {
+    // In this order: the sign is made after the log, and removed before it.
+    let is_there = dir.is_dir();
+    let is_lost = (!is_there || DiskStore::is_blank(&dir)?) && root.join(SIGN).exists();
+    if !is_there && (!begins || is_lost) {
         return Ok(Arc::new(files.locked(lock)));
     }
-    let log = match open_log(&dir, blocking) {
+    let opened = match how {
+        _ if is_lost => Err(log_is_missing()),
+        Use::ReadOnly => DiskStore::open_read_only(&dir, blocking),
+        _ => open_log(&dir, blocking, settings),
+    };
+    let writes_chunks = matches!(how, Use::Together | Use::Alone);
+    let log = match opened {
         // It is the only store of its chunks.
         Ok(log) if alone => Log::Open(log.committing_in_callers()),
         Ok(log) => Log::Open(log),
         // Whoever only looks can still look at all else.
-        Err(why) if how == Use::Any => Log::Closed(why),
+        Err(why) if !writes_chunks => Log::Closed(why),
         Err(error) => return Err(error),
     };
-    if how != Use::Any {
+    if writes_chunks && !root.join(SIGN).exists() {
         files.create_now(SIGN, &Payload::new(Vec::new()))?;
     }
     LoggedStore::new(root, files, log, lock, blocking, CHUNKS)
@@ -143,30 +157,35 @@ pub(super) fn open(
 pub async fn check_whole(store: &dyn ZoneStore) -> Result<(), StoreError> {
     match store.get(SIGN, ReadRange::Full).await? {
         None => Ok(()),
-        Some(_) => Err(StoreError::Invalid(format!(
-            "it was copied without {LOG_DIR}, which has its newest records. Start a node once with the directory that it was \
-             copied from and with cluster-addr, stop it, and copy again"
-        ))),
+        Some(_) => Err(log_is_missing()),
     }
 }
 
-fn open_log(dir: &Path, blocking: Blocking) -> Result<DiskStore, StoreError> {
+fn log_is_missing() -> StoreError {
+    StoreError::Corrupt(format!(
+        "its directory {LOG_DIR}, which holds the newest records, is missing or empty. If the store was copied or restored, \
+         bring {LOG_DIR} along. To copy it to a bucket, first start a node once on the original with cluster-addr"
+    ))
+}
+
+fn open_log(dir: &Path, blocking: Blocking, settings: &LogSettings) -> Result<DiskStore, StoreError> {
     let options = DiskOptions {
         file_bytes: FILE_BYTES,
         blocking,
+        log: settings.clone(),
         ..DiskOptions::default()
     };
     DiskStore::open(dir, options)
 }
 
-enum Locked {
+pub(super) enum Locked {
     Yes(File),
     ByOthers,
     /// The file system has no locks, or nobody asked for one.
     Not,
 }
 
-fn lock(root: &Path, alone: bool) -> Result<Locked, StoreError> {
+pub(super) fn lock(root: &Path, alone: bool) -> Result<Locked, StoreError> {
     let directory = File::open(root).map_err(|error| explain(&root.display(), error))?;
     let locked = if alone {
         directory.try_lock()
@@ -196,7 +215,7 @@ fn is_alone(root: &Path, has_log: bool) -> Result<bool, StoreError> {
     }
 }
 
-fn in_use(root: &Path) -> StoreError {
+pub(super) fn in_use(root: &Path) -> StoreError {
     StoreError::Retry(format!(
         "{} is in use by another process: stop it first, or use another directory",
         root.display()
@@ -368,6 +387,15 @@ mod tests {
         LocalStore::open(root, Blocking::Inline).expect("a directory")
     }
 
+    fn open(
+        root: &Path,
+        files: LocalStore,
+        how: Use,
+        blocking: Blocking,
+    ) -> Result<Arc<dyn ZoneStore>, StoreError> {
+        super::open(root, files, how, blocking, &LogSettings::default())
+    }
+
     fn logged(root: &Path) -> Arc<dyn ZoneStore> {
         open(root, files(root), Use::Alone, Blocking::Inline).expect("a store")
     }
@@ -385,7 +413,12 @@ mod tests {
     async fn it_keeps_every_promise_of_a_zone_whatever_is_in_the_log() {
         for prefix in ["", "race/", "list/"] {
             let root = tempfile::tempdir().expect("a directory");
-            let log = open_log(&root.path().join(LOG_DIR), Blocking::Pool).expect("a log");
+            let log = open_log(
+                &root.path().join(LOG_DIR),
+                Blocking::Pool,
+                &LogSettings::default(),
+            )
+            .expect("a log");
             let files = LocalStore::open(root.path(), Blocking::Pool).expect("a directory");
             let store = LoggedStore::new(root.path(), files, Log::Open(log), None, Blocking::Pool, prefix);
             crate::conformance::suite(Arc::new(store.expect("a store"))).await;
@@ -449,6 +482,24 @@ mod tests {
         let store = logged(root.path());
         store.share().await.expect("files");
         assert_eq!(check_whole(&files(root.path())).await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn no_new_log_is_begun_in_place_of_a_lost_one() {
+        let root = tempfile::tempdir().expect("a directory");
+        let dir = root.path().join(LOG_DIR);
+        logged(root.path())
+            .create(CHUNK, &payload("x"))
+            .await
+            .expect("a create");
+        fs::remove_dir_all(&dir).expect("it is there");
+        assert_eq!(check_whole(&*logged(root.path())).await, Err(log_is_missing()));
+        assert!(!dir.exists());
+        fs::create_dir(&dir).expect("a directory");
+        for how in [Use::Alone, Use::Together, Use::Alone] {
+            let refused = open(root.path(), files(root.path()), how, Blocking::Inline);
+            assert_eq!(refused.err(), Some(log_is_missing()));
+        }
     }
 
     #[tokio::test]

@@ -8,8 +8,8 @@ use std::time::Duration;
 use url::Url;
 
 use super::{
-    Blocking, LocalStore, MemoryStore, ObjectStoreOptions, Shape, ShapedStore, StoreError, Use, ZoneStore,
-    cloud, logged,
+    Blocking, LocalStore, LogSettings, MemoryStore, ObjectStoreOptions, Shape, ShapedStore, StoreError, Use,
+    ZoneStore, cloud, logged,
 };
 
 /// What a store may need besides its URL.
@@ -25,6 +25,8 @@ pub struct StoreEnvOptions {
     pub create_timeout: Duration,
     /// What the store is for. See [`LoggedStore`](super::LoggedStore).
     pub how: Use,
+    /// For the log of a directory.
+    pub log: LogSettings,
 }
 
 impl Default for StoreEnvOptions {
@@ -34,6 +36,7 @@ impl Default for StoreEnvOptions {
             blocking: Blocking::default(),
             create_timeout: ObjectStoreOptions::default().create_timeout,
             how: Use::default(),
+            log: LogSettings::default(),
         }
     }
 }
@@ -46,6 +49,7 @@ impl fmt::Debug for StoreEnvOptions {
             .field("blocking", &self.blocking)
             .field("create_timeout", &self.create_timeout)
             .field("how", &self.how)
+            .field("log", &self.log)
             .finish()
     }
 }
@@ -80,13 +84,22 @@ fn open_file(url: &Url, options: &StoreEnvOptions) -> Result<Arc<dyn ZoneStore>,
         .map_err(|()| StoreError::Invalid("file:// takes an absolute path: file:///directory".into()))?;
     // What is wrong with the URL is said before a directory is made.
     let shape = shape(url)?;
+    if options.how == Use::ReadOnly && !path.is_dir() {
+        return Err(StoreError::Invalid(format!(
+            "{} is not a directory",
+            path.display()
+        )));
+    }
     let files = LocalStore::open(&path, options.blocking)?;
     // One that is as slow as a store far away is to be used like that.
     let how = match options.how {
         Use::Alone if shape.is_some() => Use::Together,
         how => how,
     };
-    shaped(url, logged::open(&path, files, how, options.blocking)?)
+    shaped(
+        url,
+        logged::open(&path, files, how, options.blocking, &options.log)?,
+    )
 }
 
 fn shape(url: &Url) -> Result<Option<Shape>, StoreError> {

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 
 use crate::admin::args::ReachArgs;
 
-/// Look after what is stored: print an object, check all of it, remove what nothing names
+/// Look after what is stored: print an object, check all of it, remove what nothing names, repair a damaged log
 ///
 /// `verify` and `sweep` go through everything that a cluster, or a node that is alone, has stored. In a cluster one of
 /// its nodes does the work and tells how it goes; which one, and how it is reached, is said as with `millrace cluster`.
@@ -76,6 +76,30 @@ pub enum StorageCommand {
         #[command(flatten)]
         source: Source,
     },
+    /// Let a standalone node start again whose log or unflushed chunks are damaged or missing
+    ///
+    /// Without --accept-data-loss it only prints what is damaged and what a repair would lose, and ends with 1 if there is
+    /// damage. Restore the files instead if you can.
+    ///
+    /// A repair keeps every record that can be read and has no lost record before it in its stream. New appends reuse the
+    /// sequence numbers of lost records. The damaged files are kept aside.
+    Repair(RepairArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct RepairArgs {
+    /// Data directory of the stopped node
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: PathBuf,
+    /// The node's store [default: that of a node without --store]
+    #[arg(long, value_name = "URL")]
+    pub store: Option<String>,
+    /// Carry the repair out
+    #[arg(long)]
+    pub accept_data_loss: bool,
+    /// Print JSON, for programs
+    #[arg(long)]
+    pub json: bool,
 }
 
 /// Whose storage it is.

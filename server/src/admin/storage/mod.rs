@@ -1,15 +1,16 @@
-//! `millrace storage`: prints objects, checks everything, removes orphans.
+//! `millrace storage`: prints objects, checks everything, removes orphans, repairs a damaged log.
 
 pub mod args;
 mod print;
+mod repair;
 mod source;
 
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
-use millrace_wal::ReadRange;
 use millrace_wal::segment::SEGMENT_OBJECT_LEN_MAX;
+use millrace_wal::{LogSettings, ReadRange, Use};
 use serde_json::json;
 
 use self::args::{Source, StorageArgs, StorageCommand};
@@ -39,17 +40,19 @@ pub async fn run(args: StorageArgs, env: Env) -> anyhow::Result<bool> {
             Ok(seen.fault.is_none())
         }
         StorageCommand::Verify { repair, source } => {
-            let worker = Worker::new(&source, env).await?;
+            // Only replica stores are repaired.
+            let worker = Worker::new(&source, false, env).await?;
             let done = verify(&worker, &source, repair).await;
             worker.close().await;
             done
         }
         StorageCommand::Sweep { dry_run, source } => {
-            let worker = Worker::new(&source, env).await?;
+            let worker = Worker::new(&source, !dry_run, env).await?;
             let done = sweep(&worker, &source, dry_run).await;
             worker.close().await;
             done
         }
+        StorageCommand::Repair(args) => repair::run(args, env).await,
     }
 }
 
@@ -64,7 +67,8 @@ async fn read(object: &str, store: Option<&str>, env: &Env) -> anyhow::Result<By
         let bytes = std::fs::read(object).with_context(|| format!("cannot read {object}"))?;
         return Ok(bytes.into());
     };
-    let opened = env.stores.open(url).with_context(|| redacted(url))?;
+    let opened = env.stores.open_for(url, Use::ReadOnly, &LogSettings::default());
+    let opened = opened.with_context(|| redacted(url))?;
     let range = ReadRange::Range(0..SEGMENT_OBJECT_LEN_MAX + 1);
     let found = opened.get(object, range).await.with_context(|| redacted(url))?;
     found.with_context(|| format!("there is no object {object} in {}", redacted(url)))

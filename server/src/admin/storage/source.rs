@@ -37,16 +37,26 @@ pub enum Worker {
 
 /// The directory and the stores of a stopped node.
 pub struct Here {
-    meta: Meta,
     maintenance: Maintenance,
     _looking: JoinSet<()>,
+    node: Stopped,
+}
+
+/// The locked data directory of a stopped standalone node. Shut its metadata down when done.
+pub struct Stopped {
+    pub config: NodeConfig,
+    pub meta: Meta,
     _data_dir: DataDir,
 }
 
 impl Worker {
-    pub async fn new(source: &Source, env: Env) -> anyhow::Result<Self> {
+    /// `writes` says whether the work changes the standard store.
+    pub async fn new(source: &Source, writes: bool, env: Env) -> anyhow::Result<Self> {
         match &source.data_dir {
-            Some(dir) => Here::open(dir, source, env).await.map(Box::new).map(Self::Here),
+            Some(dir) => Here::open(dir, source, writes, env)
+                .await
+                .map(Box::new)
+                .map(Self::Here),
             None => {
                 let timeout = source.reach.timeout.unwrap_or(NO_TIMEOUT);
                 let client = Client::new(source.reach.resolve()?, env, timeout)?;
@@ -112,7 +122,7 @@ impl Worker {
 
     pub async fn close(self) {
         if let Self::Here(here) = self {
-            here.meta.shutdown().await;
+            here.node.meta.shutdown().await;
         }
     }
 }
@@ -125,12 +135,17 @@ fn refused(client: &Client, address: &str, status: &Status) -> anyhow::Error {
     anyhow::Error::msg(format!("{address}: {}", client.why(status)))
 }
 
-impl Here {
-    async fn open(dir: &Path, source: &Source, env: Env) -> anyhow::Result<Self> {
+impl Stopped {
+    pub async fn open(
+        dir: &Path,
+        store: Option<String>,
+        express: Option<String>,
+        env: &Env,
+    ) -> anyhow::Result<Self> {
         let settings = Settings {
             data_dir: Some(dir.to_owned()),
-            store: source.store.clone(),
-            express: source.express.clone(),
+            store,
+            express,
             ..Settings::default()
         };
         let config = NodeConfig::resolve(settings)?;
@@ -153,15 +168,33 @@ impl Here {
             ..MetaOptions::new(data_dir.metadata(), NodeId::ALONE)
         };
         let meta = Meta::open(options).await.context("metadata")?;
-        match Self::maintenance(&config, &meta, &env).await {
+        if meta.introduction().identity.cluster.is_some() {
+            meta.shutdown().await;
+            bail!(
+                "{} is the directory of a cluster's node, which alone does not know what the cluster has decided: start \
+                 it, and ask it with --node",
+                config.data_dir.display()
+            );
+        }
+        Ok(Self {
+            config,
+            meta,
+            _data_dir: data_dir,
+        })
+    }
+}
+
+impl Here {
+    async fn open(dir: &Path, source: &Source, writes: bool, env: Env) -> anyhow::Result<Self> {
+        let node = Stopped::open(dir, source.store.clone(), source.express.clone(), &env).await?;
+        match Self::maintenance(&node.config, writes, &node.meta, &env).await {
             Ok((maintenance, looking)) => Ok(Self {
-                meta,
                 maintenance,
                 _looking: looking,
-                _data_dir: data_dir,
+                node,
             }),
             Err(error) => {
-                meta.shutdown().await;
+                node.meta.shutdown().await;
                 Err(error)
             }
         }
@@ -170,18 +203,12 @@ impl Here {
     /// Also returns the task that watches the replica stores. Keep it as long as the work goes on.
     async fn maintenance(
         config: &NodeConfig,
+        writes: bool,
         meta: &Meta,
         env: &Env,
     ) -> anyhow::Result<(Maintenance, JoinSet<()>)> {
-        if meta.introduction().identity.cluster.is_some() {
-            bail!(
-                "{} is the directory of a cluster's node, which alone does not know what the cluster has decided: start \
-                 it, and ask it with --node",
-                config.data_dir.display()
-            );
-        }
         let standard = match &config.store {
-            Some(url) => Some(standard::attach(url, meta, env).await?),
+            Some(url) => Some(standard::attach(url, writes, meta, env).await?),
             None => {
                 standard::attach_none(meta)?;
                 None

@@ -3,9 +3,10 @@
 //! | name | what it is |
 //! |---|---|
 //! | `lock` | held by the process that uses the directory |
+//! | `manifest` | which log files must exist |
 //! | `<number>.log` | a log file |
 //! | `<number>.index` | the index of a complete log file |
-//! | `<number>.spare` | a log file that is not needed any more, to be used again |
+//! | `<number>.spare` | a log file that is not needed any more, to be used again. It holds only zeros if its first block does |
 //! | `<number>.blank` | room that was taken and never written |
 //!
 //! Numbers are 16 hexadecimal digits. One that ever named a file is never given to another log.
@@ -17,12 +18,17 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use parking_lot::{Mutex, MutexGuard};
+use rand::TryRngCore;
+use rand::rngs::OsRng;
 use rustix::fs::{fdatasync, fsync, statfs};
 use rustix::io::Errno;
 
-use super::file::{LogFile, allocate, fill_with_zeros};
-use super::format::{BLOCK, encode_file_head};
+use super::file::{LogFile, allocate, erase, fill_with_zeros};
+use super::format::{BLOCK, FileHead, encode_file_head};
+use super::manifest::{self, Manifest, Recorded};
+use super::{DiskOptions, LogSettings};
 
+const LOCK: &str = "lock";
 /// The most files that are kept for use again.
 const SPARES_MAX: usize = 2;
 /// On a disk that is nearly full, a part in so many of a file's room is enough for another one: all that makes room again
@@ -39,7 +45,11 @@ const NEVER_IN_PLACE: [u32; 4] = [0x9123_683e, 0x2fc1_2fc1, 0xca45_1a4e, 0xf2f5_
 pub(super) struct Directory {
     path: PathBuf,
     handle: File,
-    _lock: File,
+    /// `None` if it is only read, and has no such file.
+    _lock: Option<File>,
+    /// `None` if it is only read.
+    manifest: Option<Mutex<Manifest>>,
+    settings: LogSettings,
     /// Size of a new file, unless it has to be longer.
     file_bytes: u64,
     /// Size that all files may have together.
@@ -47,6 +57,18 @@ pub(super) struct Directory {
     /// Whether files that were written before are worth keeping.
     in_place: bool,
     stock: Mutex<Stock>,
+    /// Held while a log file is removed: the manifest allows for one at a time.
+    removing: Mutex<()>,
+}
+
+/// What becomes of a log file that is not needed any more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reuse {
+    No,
+    /// It is removed, and a blank file takes its space.
+    Space,
+    /// It is used again if there are few such files, after so many of its bytes were overwritten with zeros.
+    Zeroed(u64),
 }
 
 /// Files that wait for use.
@@ -80,25 +102,50 @@ impl Stock {
 }
 
 /// The files in a directory that was opened.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Found {
     pub logs: Vec<u64>,
-    pub indexes: Vec<u64>,
+    pub recorded: Recorded,
+    /// Nothing shows that there ever was a log in the directory.
+    pub is_blank: bool,
+    /// All other numbered files, with their extensions.
+    others: Vec<(u64, String)>,
 }
 
 impl Directory {
-    /// Locks an existing directory and looks at its files.
-    pub(super) fn open(path: &Path, file_bytes: u64, bytes_max: u64) -> io::Result<(Self, Found)> {
+    /// Locks an existing directory and lists its files. Unless it is `writable`, other readers may have it open too.
+    pub(super) fn open(path: &Path, options: &DiskOptions, writable: bool) -> io::Result<(Self, Found)> {
         let path = path.canonicalize()?;
         let handle = File::open(&path)?;
-        let lock = File::create(path.join("lock"))?;
-        lock.try_lock().map_err(|error| match error {
-            TryLockError::WouldBlock => io::Error::new(
-                io::ErrorKind::ResourceBusy,
-                "in use by another process: stop it first, or use another directory",
-            ),
-            TryLockError::Error(error) => error,
-        })?;
+        let (lock, lock_len) = lock(&path, writable)?;
+        let recorded = Recorded::read(&path, lock_len)?;
+        let (mut logs, mut others) = (Vec::new(), Vec::new());
+        let mut next_number = match recorded {
+            Recorded::Current(digest) => digest.end,
+            _ => 0,
+        };
+        for entry in fs::read_dir(&path)? {
+            let name = entry?.file_name();
+            let Some((number, kind)) = name.to_str().and_then(parse_name) else {
+                continue;
+            };
+            next_number = next_number.max(number + 1);
+            match kind {
+                "log" => logs.push(number),
+                kind => others.push((number, kind.to_owned())),
+            }
+        }
+        logs.sort_unstable();
+        let found = Found {
+            is_blank: logs.is_empty() && lock_len.is_none() && recorded == Recorded::Nothing,
+            logs,
+            recorded,
+            others,
+        };
+        let manifest = match lock.as_ref().filter(|_| writable) {
+            Some(lock) => Some(Mutex::new(Manifest::new(&path, lock.try_clone()?))),
+            None => None,
+        };
         // Its type is not equally wide everywhere.
         let file_system = statfs(&path)?.f_type as u32;
         let directory = Self {
@@ -106,39 +153,57 @@ impl Directory {
             path,
             handle,
             _lock: lock,
-            file_bytes,
-            bytes_max,
-            stock: Mutex::default(),
+            manifest,
+            settings: options.log.clone(),
+            file_bytes: options.file_bytes,
+            bytes_max: options.bytes_max,
+            stock: Mutex::new(Stock {
+                next_number,
+                ..Stock::default()
+            }),
+            removing: Mutex::default(),
         };
-        let found = directory.look()?;
         Ok((directory, found))
     }
 
-    fn look(&self) -> io::Result<Found> {
-        let (mut found, mut stock) = (Found::default(), self.stock());
-        for entry in fs::read_dir(&self.path)? {
-            let entry = entry?;
-            let name = entry.file_name();
-            let Some((number, kind)) = name.to_str().and_then(parse_name) else {
-                continue;
-            };
-            stock.next_number = stock.next_number.max(number + 1);
-            match kind {
-                "log" => found.logs.push(number),
-                "index" => found.indexes.push(number),
-                "spare" | "blank" if entry.metadata()?.len() == self.file_bytes => {
-                    let free = Free {
-                        written: kind == "spare",
-                        len: self.file_bytes,
-                    };
-                    stock.free.insert(number, free);
+    /// Whether the directory lacks every file that shows that a log was there. Writes nothing.
+    pub(super) fn is_blank(path: &Path) -> io::Result<bool> {
+        for entry in fs::read_dir(path)? {
+            let name = entry?.file_name();
+            let is_log = matches!(name.to_str().and_then(parse_name), Some((_, "log")));
+            if is_log || name == LOCK || name == manifest::NAME {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Prepares for writing, once the log files were found complete: takes stock of free files, removes leftovers, and
+    /// writes the manifest.
+    pub(super) fn begin(&self, found: &Found) -> io::Result<()> {
+        for (number, kind) in &found.others {
+            let path = self.file_path(*number, kind);
+            match kind.as_str() {
+                "spare" | "blank" if fs::metadata(&path)?.len() == self.file_bytes => {
+                    let (written, len) = (kind == "spare", self.file_bytes);
+                    if written && !begins_with_zeros(&path)? {
+                        self.keep_zeroed(*number, len)?;
+                    } else {
+                        self.stock().free.insert(*number, Free { written, len });
+                    }
                 }
-                "spare" | "blank" | "new" => fs::remove_file(entry.path())?,
+                "index" if found.logs.binary_search(number).is_ok() => {}
+                "spare" | "blank" | "new" | "index" => fs::remove_file(path)?,
                 _ => {}
             }
         }
-        found.logs.sort_unstable();
-        Ok(found)
+        fsync(&self.handle)?;
+        let end = self.stock().next_number;
+        self.manifest()?.reset(found.logs.iter().copied(), end)
+    }
+
+    pub(super) fn is_writable(&self) -> bool {
+        self.manifest.is_some()
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -149,14 +214,23 @@ impl Directory {
         self.file_path(number, "index")
     }
 
+    pub(super) fn log_path(&self, number: u64) -> PathBuf {
+        self.file_path(number, "log")
+    }
+
+    /// Without its salt, which is in its head.
     pub(super) fn open_log(&self, number: u64) -> io::Result<LogFile> {
-        let path = self.file_path(number, "log");
+        let path = self.log_path(number);
+        if !self.is_writable() {
+            return Ok(LogFile::read_only(number, File::open(path)?));
+        }
         let file = OpenOptions::new().read(true).write(true).open(&path)?;
         Ok(LogFile::new(number, file, &path))
     }
 
     /// A log file to append to, and its length, which is at least `len_min`. `used` is the size of all other log files.
     pub(super) fn new_log(&self, len_min: u64, used: u64) -> io::Result<(LogFile, u64)> {
+        self.manifest()?.check()?;
         let mut stock = self.stock();
         if stock.find(len_min).is_none() {
             self.make_blank(&mut stock, len_min, used)?;
@@ -176,13 +250,21 @@ impl Directory {
             }
             Err(_) => {}
         }
-        Ok((taken?, free.len))
+        drop(stock);
+        let log = taken?;
+        self.manifest()?.add(number)?;
+        Ok((log, free.len))
     }
 
     fn put_to_use(&self, from: u64, written: bool, number: u64) -> io::Result<LogFile> {
         let old = self.file_path(from, free_name(written));
         let file = OpenOptions::new().read(true).write(true).open(&old)?;
-        file.write_all_at(&encode_file_head(number), 0)?;
+        let salt = if self.settings.is_salted() {
+            OsRng.try_next_u64().map_err(io::Error::other)?.max(1)
+        } else {
+            0
+        };
+        file.write_all_at(&encode_file_head(FileHead { file: number, salt }), 0)?;
         fdatasync(&file)?;
         let log = self.file_path(number, "log");
         fs::rename(&old, &log)?;
@@ -191,7 +273,9 @@ impl Directory {
             fs::rename(&log, &old)?;
             return Err(error.into());
         }
-        Ok(LogFile::new(number, file, &log))
+        let mut log = LogFile::new(number, file, &log);
+        log.salt = salt;
+        Ok(log)
     }
 
     /// Makes sure that one more file is available, even if the disk fills up.
@@ -202,6 +286,15 @@ impl Directory {
         } else {
             Ok(())
         }
+    }
+
+    /// Makes a blank file if few are free.
+    pub(super) fn restock(&self, used: u64) -> io::Result<()> {
+        let mut stock = self.stock();
+        if stock.free.len() < SPARES_MAX {
+            self.make_blank_of(&mut stock, self.file_bytes, used)?;
+        }
+        Ok(())
     }
 
     /// Size of the files that wait for use.
@@ -291,31 +384,60 @@ impl Directory {
         }
     }
 
-    /// Takes a log file of `len` bytes out of use, durably. It is kept for use again if nobody reads it and there are
-    /// few.
-    pub(super) fn retire(&self, number: u64, len: u64, unread: bool) -> io::Result<()> {
-        let log = self.file_path(number, "log");
-        let keep = self.in_place && unread && len == self.file_bytes && self.stock().free.len() < SPARES_MAX;
-        if keep {
-            fs::rename(&log, self.file_path(number, "spare"))?;
-        } else {
-            remove_if_there(&log)?;
+    /// Takes a log file out of use, durably. May be repeated after an error.
+    pub(super) fn retire(&self, number: u64, reuse: Reuse) -> io::Result<()> {
+        let dirty_len = match reuse {
+            Reuse::Zeroed(len) if self.in_place && self.stock().free.len() < SPARES_MAX => Some(len),
+            _ => None,
+        };
+        let removing = self.removing.lock();
+        self.manifest()?.remove(number)?;
+        let log = self.log_path(number);
+        // A rename may need disk space.
+        let renamed = dirty_len.filter(|_| fs::rename(&log, self.file_path(number, "spare")).is_ok());
+        if renamed.is_none()
+            && let Err(error) = remove_if_there(&log)
+        {
+            self.manifest()?.keep(number);
+            return Err(error);
         }
-        remove_if_there(&self.index_path(number))?;
-        fsync(&self.handle)?;
-        if keep {
-            self.stock().free.insert(number, Free { written: true, len });
+        if let Err(error) = fsync(&self.handle) {
+            self.manifest()?.fail();
+            return Err(error.into());
+        }
+        drop(removing);
+        if let Some(dirty_len) = renamed {
+            self.keep_zeroed(number, dirty_len)?;
+        }
+        remove_if_there(&self.index_path(number))
+    }
+
+    /// Makes a spare file free for use once its old contents are durably overwritten: they are deleted data, and replay
+    /// could take them for records. Removes the file if that fails.
+    fn keep_zeroed(&self, number: u64, dirty_len: u64) -> io::Result<()> {
+        let (path, len) = (self.file_path(number, "spare"), self.file_bytes);
+        if !self.in_place {
+            return remove_if_there(&path);
+        }
+        self.stock().filling += len;
+        let file = OpenOptions::new().write(true).open(&path);
+        let erased = file.and_then(|file| erase(&LogFile::new(number, file, &path), dirty_len));
+        let mut stock = self.stock();
+        stock.filling -= len;
+        match erased {
+            Ok(()) => drop(stock.free.insert(number, Free { written: true, len })),
+            Err(error) => {
+                drop(stock);
+                tracing::warn!(%error, file = %path.display(), "cannot overwrite a used log file; removing it");
+                remove_if_there(&path)?;
+            }
         }
         Ok(())
     }
 
-    pub(super) fn remove_index(&self, number: u64) -> io::Result<()> {
-        remove_if_there(&self.index_path(number))
-    }
-
-    /// Makes the names of files durable.
-    pub(super) fn sync(&self) -> io::Result<()> {
-        Ok(fsync(&self.handle)?)
+    fn manifest(&self) -> io::Result<MutexGuard<'_, Manifest>> {
+        let manifest = self.manifest.as_ref().ok_or(Errno::ROFS)?;
+        Ok(manifest.lock())
     }
 
     fn file_path(&self, number: u64, kind: &str) -> PathBuf {
@@ -325,6 +447,41 @@ impl Directory {
     fn stock(&self) -> MutexGuard<'_, Stock> {
         self.stock.lock()
     }
+}
+
+/// Locks the directory. Also returns how long the file `lock` was, if there was one.
+fn lock(directory: &Path, writable: bool) -> io::Result<(Option<File>, Option<u64>)> {
+    let path = directory.join(LOCK);
+    let (lock, existed) = match OpenOptions::new().read(true).write(writable).open(&path) {
+        Ok(lock) => (lock, true),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        Err(_) if writable => (File::create_new(&path)?, false),
+        Err(_) => return Ok((None, None)),
+    };
+    let locked = if writable {
+        lock.try_lock()
+    } else {
+        lock.try_lock_shared()
+    };
+    locked.map_err(|error| match error {
+        TryLockError::WouldBlock => io::Error::new(
+            io::ErrorKind::ResourceBusy,
+            "in use by another process: stop it first, or use another directory",
+        ),
+        TryLockError::Error(error) => error,
+    })?;
+    let len = lock.metadata()?.len();
+    // A lock file that was removed does not make the manifest stale, now or at the next open.
+    if !existed && directory.join(manifest::NAME).exists() {
+        manifest::mark_current(&lock)?;
+    }
+    Ok((Some(lock), existed.then_some(len)))
+}
+
+fn begins_with_zeros(path: &Path) -> io::Result<bool> {
+    let mut block = [0; BLOCK as usize];
+    File::open(path)?.read_exact_at(&mut block, 0)?;
+    Ok(block == [0; BLOCK as usize])
 }
 
 fn free_name(written: bool) -> &'static str {
@@ -354,7 +511,12 @@ mod tests {
     #[test]
     fn a_file_that_is_being_written_counts_against_the_bound() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (directory, _) = Directory::open(dir.path(), FILE_BYTES, FILE_BYTES).expect("it opens");
+        let options = DiskOptions {
+            file_bytes: FILE_BYTES,
+            bytes_max: FILE_BYTES,
+            ..DiskOptions::default()
+        };
+        let (directory, _) = Directory::open(dir.path(), &options, true).expect("it opens");
         let meanwhile = || {
             let refused = directory.keep_reserve(0).expect_err("there is room for one");
             assert_eq!(refused.kind(), io::ErrorKind::StorageFull);

@@ -24,6 +24,8 @@ const PIECE_LEN: usize = 1 << 20;
 #[derive(Debug)]
 pub(super) struct LogFile {
     pub number: u64,
+    /// 0 if it has none. See [`format`](super::format).
+    pub salt: u64,
     pub file: File,
     /// The same file, for [`direct`].
     direct: Option<File>,
@@ -36,7 +38,30 @@ impl LogFile {
             // Read ahead, blocks would be in the page cache that are still to be written past it. Advice may be ignored.
             let _ = fadvise(&file, 0, None, Advice::Random);
         }
-        Self { number, file, direct }
+        Self {
+            number,
+            salt: 0,
+            file,
+            direct,
+        }
+    }
+
+    pub(super) fn read_only(number: u64, file: File) -> Self {
+        Self {
+            number,
+            salt: 0,
+            file,
+            direct: None,
+        }
+    }
+
+    /// What its records name as their file.
+    pub(super) fn tag(&self) -> u64 {
+        self.number ^ self.salt
+    }
+
+    pub(super) fn is_salted(&self) -> bool {
+        self.salt != 0
     }
 
     /// Writes all slices, one behind the other.
@@ -73,6 +98,19 @@ impl LogFile {
 
     pub(super) fn sync(&self) -> io::Result<()> {
         Ok(fdatasync(&self.file)?)
+    }
+
+    /// Makes later reads show what is on the disk. After a failed sync the kernel keeps pages that it could not write,
+    /// marked as clean, and no later sync writes them.
+    pub(super) fn sync_and_drop_cache(&self) -> io::Result<()> {
+        self.file.sync_all()?;
+        Ok(fadvise(&self.file, 0, None, Advice::DontNeed)?)
+    }
+
+    /// Shortens the file, and syncs all of it.
+    pub(super) fn truncate(&self, len: u64) -> io::Result<()> {
+        self.file.set_len(len)?;
+        self.file.sync_all()
     }
 
     pub(super) fn len(&self) -> io::Result<u64> {
@@ -126,8 +164,8 @@ impl<'a> Reader<'a> {
 
     /// The head and the key of the record at `offset`, if one was written there. Its body is not checked.
     pub(super) fn record_at(&mut self, offset: u64) -> io::Result<Option<(RecordHead, String)>> {
-        let number = self.log.number;
-        let record = RecordHead::decode(self.read(offset, RECORD_HEAD_LEN_MAX)?, number, offset);
+        let tag = self.log.tag();
+        let record = RecordHead::decode(self.read(offset, RECORD_HEAD_LEN_MAX)?, tag, offset);
         Ok(record.map(|(head, key)| (head, key.to_owned())))
     }
 
@@ -179,4 +217,12 @@ pub(super) fn fill_with_zeros(log: &LogFile, len: u64, go_on: impl Fn() -> bool)
     // Nobody reads them.
     let _ = fadvise(&log.file, 0, None, Advice::DontNeed);
     Ok(true)
+}
+
+/// Overwrites the first `len` bytes of a used file with zeros, durably. The first block comes last, so a file that begins
+/// with zeros has nothing else.
+pub(super) fn erase(log: &LogFile, len: u64) -> io::Result<()> {
+    fill_with_zeros(log, len, || true)?;
+    log.write(&mut [IoSlice::new(&[0; BLOCK as usize])], 0)?;
+    log.sync()
 }

@@ -8,7 +8,7 @@
 //! | 4 | 1 | kind: 1 object, 2 deletion, 3 end |
 //! | 5 | 1 | 1 if it is the last of its commit: the next record begins a block |
 //! | 6 | 2 | bytes of the key |
-//! | 8 | 8 | number of the file |
+//! | 8 | 8 | number of the file, XOR its salt |
 //! | 16 | 8 | offset of the record in the file |
 //! | 24 | 8 | sequence: the higher of two records of a key counts |
 //! | 32 | 8 | bytes of the body |
@@ -20,6 +20,11 @@
 //!
 //! All numbers are little-endian. Numbers of files are never used twice, so that what a file held in an earlier use is
 //! no record of it.
+//!
+//! The file's head is the magic `MRDISK\0\0`, the format version (2 bytes), 6 zeros, the number of the file (8), from
+//! format 2 on its salt (8), and a CRC32C of all that. A second copy is at byte 2048; files of earlier releases lack it.
+//! The salt is random and never leaves the disk, so no client can put bytes into a body that pass for a record. Format 1
+//! has none, which counts as 0.
 
 use crate::zone::KEY_LEN_MAX;
 
@@ -31,34 +36,57 @@ pub(super) const RECORD_HEAD_LEN_MAX: usize = RECORD_HEAD_LEN + KEY_LEN_MAX;
 
 pub(super) const RECORD_MAGIC: [u8; 4] = *b"MRDR";
 const FILE_MAGIC: [u8; 8] = *b"MRDISK\0\0";
-const VERSION: u16 = 1;
+const UNSALTED: u16 = 1;
+const SALTED: u16 = 2;
+/// Where the copies of a file's head are.
+const FILE_HEADS_AT: [usize; 2] = [0, 2048];
 
 /// Where the next block begins.
 pub(super) fn block_end(offset: u64) -> u64 {
     offset.next_multiple_of(BLOCK)
 }
 
-/// The first block of a file.
-pub(super) fn encode_file_head(file: u64) -> Vec<u8> {
-    let mut head = Vec::with_capacity(BLOCK as usize);
-    head.extend_from_slice(&FILE_MAGIC);
-    head.extend_from_slice(&VERSION.to_le_bytes());
-    head.extend_from_slice(&[0; 6]);
-    head.extend_from_slice(&file.to_le_bytes());
-    let crc = crc32c::crc32c(&head);
-    head.extend_from_slice(&crc.to_le_bytes());
-    head.resize(BLOCK as usize, 0);
-    head
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct FileHead {
+    pub file: u64,
+    /// 0 if the file has none.
+    pub salt: u64,
 }
 
-/// The number of the file that begins like this; `None` if no file does.
-pub(super) fn decode_file_head(block: &[u8]) -> Option<u64> {
-    let head = block.get(..24)?;
-    let crc = block.get(24..28)?;
-    let good = head[..8] == FILE_MAGIC
-        && head[8..10] == VERSION.to_le_bytes()
-        && crc32c::crc32c(head).to_le_bytes() == crc;
-    good.then(|| u64_at(head, 16))
+/// The first block of a file.
+pub(super) fn encode_file_head(FileHead { file, salt }: FileHead) -> Vec<u8> {
+    let mut head = FILE_MAGIC.to_vec();
+    head.extend_from_slice(&if salt == 0 { UNSALTED } else { SALTED }.to_le_bytes());
+    head.extend_from_slice(&[0; 6]);
+    head.extend_from_slice(&file.to_le_bytes());
+    if salt != 0 {
+        head.extend_from_slice(&salt.to_le_bytes());
+    }
+    let crc = crc32c::crc32c(&head);
+    head.extend_from_slice(&crc.to_le_bytes());
+    let mut block = vec![0; BLOCK as usize];
+    for at in FILE_HEADS_AT {
+        block[at..at + head.len()].copy_from_slice(&head);
+    }
+    block
+}
+
+/// The head of the file that begins like this; `None` if no file does.
+pub(super) fn decode_file_head(block: &[u8]) -> Option<FileHead> {
+    let decode = |bytes: &[u8]| {
+        let version = u16::from_le_bytes(*bytes.get(8..)?.first_chunk()?);
+        let len = match version {
+            UNSALTED => 24,
+            SALTED => 32,
+            _ => return None,
+        };
+        let (head, crc) = (bytes.get(..len)?, bytes.get(len..len + 4)?);
+        (head[..8] == FILE_MAGIC && crc32c::crc32c(head).to_le_bytes() == crc).then(|| FileHead {
+            file: u64_at(head, 16),
+            salt: if version == SALTED { u64_at(head, 24) } else { 0 },
+        })
+    };
+    FILE_HEADS_AT.into_iter().find_map(|at| decode(block.get(at..)?))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,6 +113,7 @@ impl Kind {
 pub(super) struct RecordHead {
     pub kind: Kind,
     pub last: bool,
+    /// The [tag](super::file::LogFile::tag) of its file.
     pub file: u64,
     pub offset: u64,
     pub seq: u64,
@@ -191,15 +220,32 @@ mod tests {
     }
 
     #[test]
-    fn the_head_of_a_file_gives_its_number() {
-        let head = encode_file_head(0x0102_0304_0506);
-        assert_eq!(head.len() as u64, BLOCK);
-        assert_eq!(decode_file_head(&head), Some(0x0102_0304_0506));
-        for i in 0..28 {
-            let mut bad = head.clone();
-            bad[i] ^= 4;
-            assert_eq!(decode_file_head(&bad), None, "byte {i}");
+    fn the_head_of_a_file_survives_damage_to_one_copy_only() {
+        for (salt, len) in [(0, 28), (0x0708_090a_0b0c_0d0e, 36)] {
+            let head = FileHead {
+                file: 0x0102_0304_0506,
+                salt,
+            };
+            let block = encode_file_head(head);
+            assert_eq!(block.len() as u64, BLOCK);
+            for i in 0..len {
+                let mut bad = block.clone();
+                bad[i] ^= 4;
+                assert_eq!(decode_file_head(&bad), Some(head), "byte {i}");
+                bad[2048 + i] ^= 4;
+                assert_eq!(decode_file_head(&bad), None, "byte {i}");
+            }
         }
+    }
+
+    #[test]
+    fn the_bytes_of_a_file_head_stay_as_they_are() {
+        let fields = |salt, len| encode_file_head(FileHead { file: 3, salt })[..len].to_vec();
+        assert_eq!(fields(0, 24), b"MRDISK\0\0\x01\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0");
+        assert_eq!(
+            fields(9, 32),
+            b"MRDISK\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0"
+        );
     }
 
     #[test]

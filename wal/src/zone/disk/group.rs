@@ -13,6 +13,8 @@ use crate::zone::{CreateOutcome, Payload, StoreError};
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Start {
     pub file: u64,
+    /// The [tag](super::file::LogFile::tag) of that file.
+    pub tag: u64,
     pub offset: u64,
     pub commit: u64,
 }
@@ -127,6 +129,7 @@ impl Group {
                 }
                 self.answers.push(PendingReply::Copy(reply));
             }
+            Request::Rotate { .. } => unreachable!("the writer serves it between two groups"),
         }
     }
 
@@ -185,7 +188,7 @@ impl Group {
         let head = RecordHead {
             kind,
             last: false,
-            file: self.start.file,
+            file: self.start.tag,
             offset,
             seq,
             body_len,
@@ -196,7 +199,7 @@ impl Group {
         self.len += record_len(key, body_len);
         self.records.push((head, key.into(), payload));
         RecordAddress {
-            file: head.file,
+            file: self.start.file,
             offset,
             body_len,
             seq,

@@ -2,6 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::file::LogFile;
 use super::format::record_len;
@@ -22,6 +25,10 @@ pub(super) struct FileState {
     pub log: Arc<LogFile>,
     /// Its size on the disk.
     pub len: u64,
+    /// It has only zeros from here on.
+    pub dirty_len: u64,
+    /// When it has to be emptied and removed, because it holds the bytes of a deleted object.
+    pub erase_at: Option<Instant>,
     /// Bytes of records that must not be lost: existing objects, and deletions of objects whose record is still in
     /// another file.
     pub live: u64,
@@ -45,8 +52,10 @@ pub(super) struct Index {
     deletions: BTreeMap<u64, BTreeMap<u64, u64>>,
     /// Files that are being emptied, with the files that their records were copied to.
     pub moving: BTreeMap<u64, BTreeSet<u64>>,
-    /// Files with a record that cannot be read. They remain.
-    pub damaged: BTreeSet<u64>,
+    /// Files with a record that cannot be read. They remain, until its object is deleted if the key is known.
+    pub damaged: BTreeMap<u64, Option<Box<str>>>,
+    /// As in [`LogSettings`](super::LogSettings).
+    pub erase_within: Option<Duration>,
 }
 
 impl Index {
@@ -68,8 +77,24 @@ impl Index {
     }
 
     pub(super) fn remove(&mut self, key: &str) {
-        if let Some(place) = self.objects.remove(key) {
-            self.shrink(place.file, record_len(key, place.body_len));
+        let Some(place) = self.objects.remove(key) else {
+            return;
+        };
+        self.shrink(place.file, record_len(key, place.body_len));
+        if self
+            .damaged
+            .get(&place.file)
+            .is_some_and(|bad| bad.as_deref() == Some(key))
+        {
+            self.damaged.remove(&place.file);
+        }
+        if let Some(state) = self.files.get_mut(&place.file)
+            && state.erase_at.is_none()
+            && place.body_len > 0
+        {
+            state.erase_at = self
+                .erase_within
+                .and_then(|within| Instant::now().checked_add(within));
         }
     }
 
@@ -131,7 +156,7 @@ impl Index {
     /// small, or of whose records less than half is needed, are emptied. Most chunks are short-lived: what only has room
     /// between its records will soon be empty by itself.
     pub(super) fn file_to_empty(&self, small: u64) -> Option<u64> {
-        let whole = |file: &u64| !self.damaged.contains(file);
+        let whole = |file: &u64| !self.damaged.contains_key(file);
         if let Some(begun) = self.moving.keys().copied().find(whole) {
             return Some(begun);
         }
@@ -142,6 +167,21 @@ impl Index {
             .filter(|(file, state)| sparse(state) && whole(file) && !self.received(**file))
             .min_by_key(|(_, state)| state.live)
             .map(|(file, _)| *file)
+    }
+
+    /// The next step towards erasing deleted objects: when it is due, and the file that has to be emptied then, or ended
+    /// if it is still appended to. That happens after a quarter of the time, so that most of what the file holds is
+    /// deleted by the end of it and need not be copied.
+    pub(super) fn next_erasure(&self) -> Option<(Instant, u64)> {
+        let early = self.erase_within? / 4 * 3;
+        let due = |(file, state): (&u64, &FileState)| {
+            let at = state.erase_at?;
+            if !state.sealed {
+                return Some((at.checked_sub(early).unwrap_or(at), *file));
+            }
+            (!self.damaged.contains_key(file) && !self.received(*file)).then_some((at, *file))
+        };
+        self.files.iter().filter_map(due).min()
     }
 
     /// Whether the file has copies of records that another file still has, too.

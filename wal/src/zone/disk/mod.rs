@@ -14,8 +14,9 @@
 //! [`format`] is what is on the disk, [`directory`] the files, [`file`] one of them. Commits are written past the page
 //! cache ([`direct`]).
 //!
-//! Left out: protection against a disk that loses or changes what it has synced. Records have checksums, so that this
-//! is noticed when a whole object is read.
+//! The log has one copy of everything, so it cannot undo damage, but it never hides any. A missing file ([`manifest`]) or
+//! records that cannot be parsed ([`scan`]) fail the open. A damaged object fails the read of it, and does no harm once
+//! it is deleted. Only the last commit before a crash cannot be told from a torn one, and is discarded with a warning.
 
 mod direct;
 mod directory;
@@ -23,10 +24,12 @@ mod file;
 mod format;
 mod group;
 mod index;
+mod manifest;
 mod queue;
 mod reclaim;
 mod replay;
 mod scan;
+mod settings;
 mod shared;
 mod sidecar;
 mod writer;
@@ -43,6 +46,7 @@ use format::{BLOCK, RecordHead, record_len};
 use index::RecordAddress;
 use parking_lot::Mutex;
 use queue::Request;
+pub use settings::LogSettings;
 use shared::Shared;
 use tokio::sync::oneshot;
 
@@ -71,6 +75,7 @@ pub struct DiskOptions {
     /// Where reads make their system calls. Commits and background work have threads of their own, except with
     /// [`Blocking::Inline`]: then everything is done within the calls.
     pub blocking: Blocking,
+    pub log: LogSettings,
 }
 
 impl Default for DiskOptions {
@@ -80,6 +85,7 @@ impl Default for DiskOptions {
             pending_bytes_max: 64 << 20,
             bytes_max: u64::MAX,
             blocking: Blocking::default(),
+            log: LogSettings::default(),
         }
     }
 }
@@ -102,7 +108,7 @@ impl Default for DiskOptions {
 /// the file grew, the file system would write its journal too. On a file system that never writes in place this gains
 /// nothing.
 ///
-/// Dropping the last clone waits until all requests are committed.
+/// Dropping the last clone waits until all requests are committed, and closes the log.
 #[derive(Debug, Clone)]
 pub struct DiskStore {
     open: Arc<Open>,
@@ -123,7 +129,7 @@ impl DiskStore {
     /// # Errors
     ///
     /// `Invalid` if a bound is out of reason; `Retry` if another process uses the directory; `Corrupt` if committed
-    /// data are damaged where that cannot be a torn commit.
+    /// records are missing or cannot be parsed. Then nothing was changed.
     pub fn open(directory: impl AsRef<Path>, options: DiskOptions) -> Result<Self, StoreError> {
         if options.file_bytes < 4 * BLOCK
             || !options.file_bytes.is_multiple_of(BLOCK)
@@ -134,24 +140,62 @@ impl DiskStore {
             )));
         }
         let path = directory.as_ref();
-        let opened = local::create_dir_durably(path)
-            .and_then(|()| Directory::open(path, options.file_bytes, options.bytes_max));
-        let (directory, found) = opened.map_err(|error| local::explain(&path.display(), error))?;
-        let replayed = replay::replay(&directory, found)?;
+        let io = |error| local::explain(&path.display(), error);
+        local::create_dir_durably(path).map_err(io)?;
+        let (directory, found) = Directory::open(path, &options, true).map_err(io)?;
+        let mut contents = replay::read(&directory, &found).map_err(io)?;
+        refuse(path, &contents.faults)?;
+        contents.complete(&directory).map_err(io)?;
+        directory.begin(&found).map_err(io)?;
+        let replayed = contents.build(options.log.erase_within).map_err(io)?;
         let shared = Arc::new(Shared::new(directory, options, replayed));
         let threads = match shared.blocking {
             Blocking::Inline => Vec::new(),
             Blocking::Pool => shared::start(&shared)
                 .map_err(|error| StoreError::Retry(format!("cannot start a thread: {error}")))?,
         };
-        let open = Open {
-            shared,
-            threads: Mutex::new(threads),
+        Ok(Self::new(shared, threads))
+    }
+
+    /// Opens an existing directory without changing anything in it. Creates and deletes are `Denied`. Blocks.
+    ///
+    /// # Errors
+    ///
+    /// As for [`open`](Self::open).
+    pub fn open_read_only(directory: &Path, blocking: Blocking) -> Result<Self, StoreError> {
+        let (store, faults) = Self::salvage(directory, blocking)?;
+        refuse(directory, &faults).map(|()| store)
+    }
+
+    /// The same for a log that may be damaged: the objects that can be found, and why others may be missing or deleted
+    /// ones may be back.
+    pub(super) fn salvage(path: &Path, blocking: Blocking) -> Result<(Self, Vec<String>), StoreError> {
+        let io = |error| local::explain(&path.display(), error);
+        let options = DiskOptions {
+            blocking,
+            ..DiskOptions::default()
         };
-        Ok(Self {
-            open: Arc::new(open),
+        let (directory, found) = Directory::open(path, &options, false).map_err(io)?;
+        let mut contents = replay::read(&directory, &found).map_err(io)?;
+        let faults = std::mem::take(&mut contents.faults);
+        let mut replayed = contents.build(None).map_err(io)?;
+        // No index is written for them.
+        replayed.unindexed.clear();
+        let shared = Arc::new(Shared::new(directory, options, replayed));
+        Ok((Self::new(shared, Vec::new()), faults))
+    }
+
+    /// Whether an existing directory shows no sign that a log ever was in it.
+    pub(super) fn is_blank(path: &Path) -> Result<bool, StoreError> {
+        Directory::is_blank(path).map_err(|error| local::explain(&path.display(), error))
+    }
+
+    fn new(shared: Arc<Shared>, threads: Vec<JoinHandle<()>>) -> Self {
+        let threads = Mutex::new(threads);
+        Self {
+            open: Arc::new(Open { shared, threads }),
             commits_in_callers: false,
-        })
+        }
     }
 
     /// The same store, for callers whose task has nothing to do until its create is answered: a create may
@@ -178,6 +222,15 @@ impl DiskStore {
 
     fn shared(&self) -> &Arc<Shared> {
         &self.open.shared
+    }
+
+    fn writable(&self) -> Result<&Arc<Shared>, StoreError> {
+        let shared = self.shared();
+        if !shared.directory.is_writable() {
+            let path = shared.directory.path().display();
+            return Err(StoreError::Denied(format!("{path} is open read-only")));
+        }
+        shared.check().map(|()| shared)
     }
 
     async fn body_crc(&self, payload: &Payload) -> Result<u32, StoreError> {
@@ -223,8 +276,7 @@ impl ZoneStore for DiskStore {
                 payload.len()
             )));
         }
-        let shared = self.shared();
-        shared.check()?;
+        let shared = self.writable()?;
         if shared.index().get(key).is_some() {
             return Ok(CreateOutcome::Exists);
         }
@@ -264,11 +316,13 @@ impl ZoneStore for DiskStore {
                 }
             };
             // Before the read has ended, neither the file may be used again, nor the directory by another process.
-            drop((log, reading));
+            drop(log);
             match read {
                 Ok(Some(bytes)) => Ok(Some(bytes)),
                 Ok(None) => Err(StoreError::Corrupt(format!(
-                    "{key}: its record in the log is damaged"
+                    "{key}: its record at byte {} of {} is damaged",
+                    place.offset,
+                    reading.directory.log_path(place.file).display()
                 ))),
                 Err(error) => Err(local::explain(&key, error)),
             }
@@ -310,8 +364,7 @@ impl ZoneStore for DiskStore {
 
     async fn delete(&self, key: &str) -> Result<(), StoreError> {
         check_key(key)?;
-        let shared = self.shared();
-        shared.check()?;
+        let shared = self.writable()?;
         // An object whose create has not been answered may be taken as created later.
         if shared.index().get(key).is_none() {
             return Ok(());
@@ -323,11 +376,22 @@ impl ZoneStore for DiskStore {
     }
 }
 
+fn refuse(directory: &Path, faults: &[String]) -> Result<(), StoreError> {
+    if faults.is_empty() {
+        return Ok(());
+    }
+    Err(StoreError::Corrupt(format!(
+        "the log in {} is incomplete: {}",
+        directory.display(),
+        faults.join("; ")
+    )))
+}
+
 /// The body of a record; `None` if it is not what was written.
 fn read_whole(log: &file::LogFile, key: &str, place: RecordAddress) -> std::io::Result<Option<Bytes>> {
     let len = record_len(key, place.body_len) as usize;
     let record = log.read_up_to(place.offset, len)?;
-    let head = RecordHead::decode(&record, place.file, place.offset);
+    let head = RecordHead::decode(&record, log.tag(), place.offset);
     let body_at = record_len(key, 0) as usize;
     let whole = record.len() == len
         && head.is_some_and(|(head, found)| {
@@ -344,6 +408,7 @@ impl Drop for Open {
             // What it panicked with was reported, and the store refuses everything.
             let _ = thread.join();
         }
+        self.shared.finish();
     }
 }
 

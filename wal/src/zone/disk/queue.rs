@@ -28,6 +28,8 @@ pub(super) enum Request {
     },
     /// Writes records of a file again, those that are still needed.
     Copy { records: Vec<Copied>, reply: Reply<()> },
+    /// Ends this file if it is the one that is appended to.
+    Rotate { file: u64, reply: Reply<()> },
 }
 
 /// A record to be written again, unchanged.
@@ -54,6 +56,7 @@ impl Request {
                 let len = |copied: &Copied| record_len(&copied.key, copied.body.len() as u64);
                 records.iter().map(len).sum()
             }
+            Self::Rotate { .. } => 0,
         }
     }
 
@@ -61,7 +64,9 @@ impl Request {
     pub(super) fn refuse(self, error: StoreError) {
         match self {
             Self::Create { reply, .. } => drop(reply.send(Err(error))),
-            Self::Delete { reply, .. } | Self::Copy { reply, .. } => drop(reply.send(Err(error))),
+            Self::Delete { reply, .. } | Self::Copy { reply, .. } | Self::Rotate { reply, .. } => {
+                drop(reply.send(Err(error)));
+            }
         }
     }
 }

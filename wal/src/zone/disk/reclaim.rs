@@ -3,14 +3,19 @@
 //! A file that is not needed any more is removed or used again. One that is needed only a little is emptied first: its
 //! remaining records are written again at the end of the log, unchanged, and synced. So the log takes about twice the
 //! bytes that are needed, and a few files.
+//!
+//! A file that holds a deleted object is also emptied when [its time](super::LogSettings::erase_within) is over, however
+//! much of it is needed. Files are overwritten with zeros before they are used again.
 
 use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::Shared;
+use super::directory::Reuse;
 use super::file::{LogFile, Reader};
 use super::format::{BLOCK, Kind, record_len};
 use super::queue::{Copied, Request};
@@ -27,16 +32,22 @@ const SMALL_PART: u64 = 8;
 /// Works until nothing is left to do.
 pub(super) fn reclaim(shared: &Shared) -> Result<(), StoreError> {
     while !shared.closing() {
-        write_indexes(shared)?;
-        let (empty, sparse) = {
+        write_indexes(shared);
+        let (empty, overdue, sparse) = {
             let index = shared.index();
             // A commit takes a block at least, and each file two more.
             let small = (shared.options.file_bytes / SMALL_PART).max(8 * BLOCK);
-            (index.empty_file(), index.file_to_empty(small))
+            let overdue = index.next_erasure().filter(|(at, _)| *at <= Instant::now());
+            let overdue = overdue.map(|(_, file)| (file, index.files[&file].sealed));
+            (index.empty_file(), overdue, index.file_to_empty(small))
         };
         if let Some(number) = empty {
             remove(shared, number)?;
-        } else if let Some(number) = sparse {
+        } else if let Some((file, false)) = overdue {
+            let (reply, answer) = oneshot::channel();
+            shared.submit(Request::Rotate { file, reply })?;
+            shared.wait(answer)?;
+        } else if let Some(number) = sparse.or(overdue.map(|(file, _)| file)) {
             move_away(shared, number)?;
         } else {
             make_spare(shared);
@@ -46,7 +57,7 @@ pub(super) fn reclaim(shared: &Shared) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn write_indexes(shared: &Shared) -> Result<(), StoreError> {
+pub(super) fn write_indexes(shared: &Shared) {
     while let Some((number, records)) = shared.next_unindexed() {
         let path = shared.directory.index_path(number);
         if let Err(error) = sidecar::write(&path, number, &records) {
@@ -54,7 +65,6 @@ fn write_indexes(shared: &Shared) -> Result<(), StoreError> {
             tracing::warn!(%error, path = %path.display(), "cannot write the index of a log file");
         }
     }
-    Ok(())
 }
 
 fn make_spare(shared: &Shared) {
@@ -73,16 +83,32 @@ fn make_spare(shared: &Shared) {
 }
 
 fn remove(shared: &Shared, number: u64) -> Result<(), StoreError> {
-    let file = shared.index().files.get(&number).map(|state| {
+    let reuse = shared.index().files.get(&number).map(|state| {
         // Nothing in the index leads to it: nobody can begin to read it.
-        (state.len, Arc::strong_count(&state.log) == 1)
+        if Arc::strong_count(&state.log) > 1 || state.len != shared.options.file_bytes {
+            Reuse::No
+        } else if shared.has_small_commits() {
+            Reuse::Zeroed(state.dirty_len)
+        } else {
+            // Zeros would double what the disk has to write, and gain large commits little.
+            Reuse::Space
+        }
     });
-    let Some((len, unread)) = file else {
+    let Some(reuse) = reuse else {
         return Ok(());
     };
-    let retired = shared.directory.retire(number, len, unread);
+    let retired = shared.directory.retire(number, reuse);
     retired.map_err(|error| shared.no_room(error))?;
-    shared.index().forget(number);
+    // Closes the file, which frees its space.
+    let forgotten = shared.index().forget(number);
+    drop(forgotten);
+    if reuse == Reuse::Space {
+        let used = shared.index().bytes();
+        if let Err(error) = shared.directory.restock(used) {
+            // Whoever needs the file makes it, or gets the reason why that fails.
+            tracing::debug!(%error, "no log file is made in advance");
+        }
+    }
     Ok(())
 }
 
@@ -93,12 +119,16 @@ fn move_away(shared: &Shared, number: u64) -> Result<(), StoreError> {
     };
     let begun = shared.index().moving.contains_key(&number);
     let needed = match needed_records(shared, &log).and_then(|needed| {
-        let readable = begun || is_readable(&log, &needed)?;
-        Ok(readable.then_some(needed))
+        let unreadable = if begun {
+            None
+        } else {
+            first_unreadable(&log, &needed)?
+        };
+        Ok(unreadable.map_or(Ok(needed), Err))
     }) {
-        Ok(Some(needed)) => needed,
-        Ok(None) => return damaged(shared, number, "a record is damaged"),
-        Err(error) => return damaged(shared, number, &error.to_string()),
+        Ok(Ok(needed)) => needed,
+        Ok(Err(key)) => return damaged(shared, number, Some(key), "an object is damaged"),
+        Err(error) => return damaged(shared, number, None, &error.to_string()),
     };
     let batch_bytes_max = COPY_BYTES.min(shared.options.file_bytes / 4);
     let (mut batch, mut batch_bytes) = (Vec::new(), 0);
@@ -107,7 +137,7 @@ fn move_away(shared: &Shared, number: u64) -> Result<(), StoreError> {
         let Some(copied) =
             read_record(&mut reader, &record, number).map_err(|error| shared.no_room(error))?
         else {
-            return damaged(shared, number, "a record is damaged");
+            return damaged(shared, number, Some(record.key), "an object is damaged");
         };
         if batch_bytes + record.len() > batch_bytes_max && !batch.is_empty() {
             copy(shared, std::mem::take(&mut batch))?;
@@ -126,7 +156,12 @@ fn move_away(shared: &Shared, number: u64) -> Result<(), StoreError> {
     match left {
         0 => Ok(()),
         // Its index does not say where.
-        _ => damaged(shared, number, "something that is needed was not found in it"),
+        _ => damaged(
+            shared,
+            number,
+            None,
+            "something that is needed was not found in it",
+        ),
     }
 }
 
@@ -136,12 +171,22 @@ fn copy(shared: &Shared, records: Vec<Copied>) -> Result<(), StoreError> {
     shared.wait(answer)
 }
 
-/// Leaves a file alone until a restart, because a person should look at it. Its readable records can still be read.
-fn damaged(shared: &Shared, number: u64, why: &str) -> Result<(), StoreError> {
-    let path = shared.directory.path().display();
-    tracing::error!(%path, file = format!("{number:016x}"), why, "a log file cannot be emptied and is kept");
+/// Leaves a file alone until the damaged object is deleted, or until a restart. Its other objects can still be read.
+fn damaged(shared: &Shared, number: u64, key: Option<Box<str>>, why: &str) -> Result<(), StoreError> {
     let mut index = shared.index();
-    index.damaged.insert(number);
+    if key.as_ref().is_some_and(|key| index.get(key).is_none()) {
+        // It was deleted meanwhile.
+        return Ok(());
+    }
+    index.damaged.insert(number, key.clone());
+    drop(index);
+    let path = shared.directory.log_path(number);
+    tracing::error!(
+        file = %path.display(),
+        key = key.as_deref(),
+        why,
+        "a log file cannot be emptied and is kept, with any deleted data in it; run `millrace storage verify`"
+    );
     Ok(())
 }
 
@@ -149,7 +194,7 @@ fn needed_records(shared: &Shared, log: &LogFile) -> io::Result<Vec<RecordMeta>>
     let path = shared.directory.index_path(log.number);
     let records = match sidecar::read(&path, log.number)? {
         Some(records) => records,
-        None => scan(log).map_err(io::Error::other)?.records,
+        None => scan(log)?.records,
     };
     let index = shared.index();
     let needed = |record: &RecordMeta| match record.kind {
@@ -163,20 +208,38 @@ fn needed_records(shared: &Shared, log: &LogFile) -> io::Result<Vec<RecordMeta>>
     Ok(records.into_iter().filter(needed).collect())
 }
 
-fn is_readable(log: &LogFile, records: &[RecordMeta]) -> io::Result<bool> {
+/// The key of the first object among the records that is not as it was written.
+fn first_unreadable(log: &LogFile, records: &[RecordMeta]) -> io::Result<Option<Box<str>>> {
     let (end, mut reader) = (log.len()?, Reader::new(log));
-    for record in records {
-        let Some((head, key)) = reader.record_at(record.offset)? else {
-            return Ok(false);
+    for record in records.iter().filter(|record| record.kind == Kind::Object) {
+        let whole = match reader.record_at(record.offset)? {
+            Some((head, key)) => {
+                RecordMeta::new(&head, &key) == *record && reader.body_is_whole(&head, &key, end)?
+            }
+            None => false,
         };
-        if RecordMeta::new(&head, &key) != *record || !reader.body_is_whole(&head, &key, end)? {
-            return Ok(false);
+        if !whole {
+            return Ok(Some(record.key.clone()));
         }
     }
-    Ok(true)
+    Ok(None)
 }
 
 fn read_record(reader: &mut Reader<'_>, record: &RecordMeta, file: u64) -> io::Result<Option<Copied>> {
+    let copied = |body: &[u8], body_crc| Copied {
+        kind: record.kind,
+        key: record.key.clone(),
+        seq: record.seq,
+        target: record.target,
+        file,
+        offset: record.offset,
+        body: Bytes::copy_from_slice(body),
+        body_crc,
+    };
+    if record.kind == Kind::Delete {
+        // All of it is known, even if its bytes are damaged.
+        return Ok(Some(copied(&[], 0)));
+    }
     let Some((head, key)) = reader.record_at(record.offset)? else {
         return Ok(None);
     };
@@ -186,14 +249,5 @@ fn read_record(reader: &mut Reader<'_>, record: &RecordMeta, file: u64) -> io::R
     let whole = RecordMeta::new(&head, &key) == *record
         && body.len() as u64 == record.body_len
         && crc::of(body) == head.body_crc;
-    Ok(whole.then(|| Copied {
-        kind: record.kind,
-        key: record.key.clone(),
-        seq: record.seq,
-        target: record.target,
-        file,
-        offset: record.offset,
-        body: Bytes::copy_from_slice(body),
-        body_crc: head.body_crc,
-    }))
+    Ok(whole.then(|| copied(body, head.body_crc)))
 }

@@ -1,18 +1,23 @@
 //! Rebuilds the state of a disk store from its files when it is opened.
+//!
+//! [`read`] changes nothing, and lists what is wrong. Only if nothing is, [`Contents::complete`] prepares the files for
+//! writing.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::directory::{Directory, Found};
 use super::file::LogFile;
-use super::format::{BLOCK, Kind, RECORD_HEAD_LEN, block_end, decode_file_head};
+use super::format::{BLOCK, FileHead, Kind, RECORD_HEAD_LEN, block_end, decode_file_head};
 use super::index::{FileState, Index, RecordAddress};
-use super::scan::{RecordMeta, ScanError, scan};
+use super::manifest::{self, Recorded};
+use super::scan::{RecordMeta, scan};
 use super::sidecar;
 use super::writer::write_end;
-use crate::zone::StoreError;
-use crate::zone::local::explain;
 
 /// The state in which the last process left the directory.
 pub(super) struct Replayed {
@@ -22,6 +27,13 @@ pub(super) struct Replayed {
     pub unindexed: Vec<(u64, Vec<RecordMeta>)>,
 }
 
+/// All records that could be read.
+pub(super) struct Contents {
+    files: Vec<Replayable>,
+    /// Why committed records may be missing from them.
+    pub faults: Vec<String>,
+}
+
 /// One log file and its records.
 struct Replayable {
     log: LogFile,
@@ -29,86 +41,142 @@ struct Replayable {
     /// Where the file goes on, if nothing says that it ends.
     open_at: Option<(u64, u64)>,
     indexed: bool,
+    /// See [`Scanned::torn_bytes`](super::scan::Scanned::torn_bytes).
+    torn_bytes: u64,
 }
 
-/// Reads all files, and ends the one that was in use. A torn commit there is cut off, durably, before anything else is
-/// written. Everything found is synced, because a process that was killed may not have done so.
-pub(super) fn replay(directory: &Directory, found: Found) -> Result<Replayed, StoreError> {
-    let io = |error: io::Error| explain(&directory.path().display(), error);
-    for index in &found.indexes {
-        if found.logs.binary_search(index).is_err() {
-            directory.remove_index(*index).map_err(io)?;
+/// Reads all files. Everything found is synced, because a process that was killed may not have done so.
+pub(super) fn read(directory: &Directory, found: &Found) -> io::Result<Contents> {
+    let (mut files, mut faults) = (Vec::new(), Vec::new());
+    for number in &found.logs {
+        let mut fault = |why: String| faults.push(format!("{number:016x}.log {why}"));
+        match read_file(directory, *number, &mut fault) {
+            Ok(file) => files.push(file),
+            Err(error) if error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()) => {
+                fault(format!("cannot be read: {error}"));
+            }
+            Err(error) => return Err(error),
         }
-    }
-    let mut files = Vec::new();
-    for number in found.logs {
-        files.push(read_file(directory, number)?);
     }
     let in_use = |file: &Replayable| !file.records.is_empty() || file.open_at.is_none();
     let last_used = files.iter().rposition(in_use);
-    let mut kept = Vec::new();
-    for (at, mut file) in files.into_iter().enumerate() {
-        let Some((end, commit)) = file.open_at.take() else {
-            kept.push(file);
-            continue;
-        };
-        if last_used.is_some_and(|last| at < last) {
-            return Err(corrupt(
-                directory,
-                file.log.number,
-                "it breaks off, and a later one was begun",
+    for file in &files[..last_used.unwrap_or(0)] {
+        if let Some((end, _)) = file.open_at {
+            let number = file.log.number;
+            faults.push(format!(
+                "{number:016x}.log is truncated or damaged at byte {end}, and a later file was begun"
             ));
         }
-        if file.records.is_empty() {
-            let len = file.log.len().map_err(io)?;
-            directory.retire(file.log.number, len, true).map_err(io)?;
-            continue;
-        }
-        write_end(&file.log, end, commit).map_err(io)?;
-        file.log
-            .file
-            .set_len(block_end(end + RECORD_HEAD_LEN as u64))
-            .map_err(io)?;
-        file.log.file.sync_all().map_err(io)?;
-        kept.push(file);
     }
-    directory.sync().map_err(io)?;
-    build(kept).map_err(io)
+    let newest = last_used.map(|at| files[at].log.number);
+    faults.extend(missing_files(directory, found, newest));
+    Ok(Contents { files, faults })
 }
 
-fn read_file(directory: &Directory, number: u64) -> Result<Replayable, StoreError> {
-    let io = |error: io::Error| explain(&directory.path().display(), error);
-    let log = directory.open_log(number).map_err(io)?;
-    let block = log.read_up_to(0, BLOCK as usize).map_err(io)?;
-    if decode_file_head(&block) != Some(number) {
-        return Err(corrupt(directory, number, "it does not begin as it should"));
+/// Compares the files with the manifest. `newest` is the last file that was written to.
+fn missing_files(directory: &Directory, found: &Found, newest: Option<u64>) -> Option<String> {
+    match found.recorded {
+        // Otherwise a release that keeps no manifest has written since.
+        Recorded::Current(digest) if newest.is_none_or(|newest| newest < digest.end) => {
+            digest.mismatch(&found.logs)
+        }
+        Recorded::Current(_) | Recorded::Nothing => {
+            if !found.is_blank {
+                tracing::warn!(
+                    directory = %directory.path().display(),
+                    "the log has no current manifest, as after an earlier release used it: this start cannot tell whether a \
+                     log file is missing"
+                );
+            }
+            None
+        }
+        Recorded::Missing => Some(format!(
+            "the file {} is missing, so log files may be missing too",
+            manifest::NAME
+        )),
+        Recorded::Damaged => Some(format!(
+            "the file {} is damaged, so log files may be missing",
+            manifest::NAME
+        )),
     }
-    if let Some(records) = sidecar::read(&directory.index_path(number), number).map_err(io)? {
+}
+
+fn read_file(directory: &Directory, number: u64, fault: &mut impl FnMut(String)) -> io::Result<Replayable> {
+    let mut log = directory.open_log(number)?;
+    let index = sidecar::read(&directory.index_path(number), number)?;
+    // An index is written only after its file was synced.
+    if index.is_none() {
+        log.sync_and_drop_cache()?;
+    }
+    match decode_file_head(&log.read_up_to(0, BLOCK as usize)?) {
+        Some(FileHead { file, salt }) if file == number => log.salt = salt,
+        Some(FileHead { file, .. }) => fault(format!("is a copy of {file:016x}.log")),
+        None => fault("has a damaged header, or is from a later release".into()),
+    }
+    if let Some(records) = index {
+        let needed = records.last().map_or(BLOCK, |last| last.offset + last.len());
+        let len = log.len()?;
+        if len < needed {
+            fault(format!("is truncated: it has {len} of {needed} bytes"));
+        }
         return Ok(Replayable {
             log,
             records,
             open_at: None,
             indexed: true,
+            torn_bytes: 0,
         });
     }
-    log.file.sync_all().map_err(io)?;
-    let scanned = scan(&log).map_err(|error| match error {
-        ScanError::Io(error) => io(error),
-        ScanError::Damaged(_) => corrupt(directory, number, &error.to_string()),
-    })?;
+    let scanned = scan(&log)?;
+    for bytes in &scanned.unreadable {
+        let (from, to) = (bytes.start, bytes.end);
+        fault(format!("has damaged records from byte {from} to {to}"));
+    }
+    for record in &scanned.damaged {
+        tracing::warn!(
+            file = %directory.log_path(number).display(),
+            offset = record.offset,
+            key = &*record.key,
+            "an object in the log is damaged; reading it fails, which does not matter if it was deleted"
+        );
+    }
     Ok(Replayable {
         log,
         records: scanned.records,
         open_at: (!scanned.ended).then_some((scanned.end, scanned.commit)),
         indexed: false,
+        torn_bytes: scanned.torn_bytes,
     })
 }
 
-fn corrupt(directory: &Directory, number: u64, why: &str) -> StoreError {
-    StoreError::Corrupt(format!(
-        "{}: file {number:016x}: {why}",
-        directory.path().display()
-    ))
+impl Contents {
+    /// Ends the files that were in use. A torn commit is cut off, durably, before anything else is written.
+    pub(super) fn complete(&mut self, directory: &Directory) -> io::Result<()> {
+        for file in &mut self.files {
+            let Some((end, commit)) = file.open_at.take() else {
+                continue;
+            };
+            if file.torn_bytes > 0 {
+                tracing::warn!(
+                    file = %directory.log_path(file.log.number).display(),
+                    offset = end,
+                    bytes = file.torn_bytes,
+                    "discarding an incomplete write at the end of the log. After a crash this is expected, and it was not \
+                     acknowledged; otherwise check the disk"
+                );
+            }
+            write_end(&file.log, end, commit)?;
+            file.log.truncate(block_end(end + RECORD_HEAD_LEN as u64))?;
+        }
+        Ok(())
+    }
+
+    /// `erase_within` is as in [`LogSettings`](super::LogSettings).
+    pub(super) fn build(self, erase_within: Option<Duration>) -> io::Result<Replayed> {
+        let mut replayed = build(self.files)?;
+        replayed.index.erase_within = erase_within;
+        Ok(replayed)
+    }
 }
 
 /// Of all records of a key, the one with the highest sequence counts. Of an object that was copied, the copy counts.
@@ -120,6 +188,8 @@ fn build(files: Vec<Replayable>) -> io::Result<Replayed> {
     };
     let mut latest: BTreeMap<Box<str>, (u64, Option<RecordAddress>)> = BTreeMap::new();
     let mut deletions = Vec::new();
+    // By file: bytes of bodies, and in the end those of deleted objects only.
+    let mut bodies: BTreeMap<u64, u64> = BTreeMap::new();
     for file in files {
         let number = file.log.number;
         for record in &file.records {
@@ -148,8 +218,13 @@ fn build(files: Vec<Replayable>) -> io::Result<Replayed> {
                 None => drop(latest.insert(record.key.clone(), (record.seq, place))),
             }
         }
+        let len = file.log.len()?;
+        let objects = file.records.iter().filter(|record| record.kind == Kind::Object);
+        bodies.insert(number, objects.map(|record| record.body_len).sum());
         let state = FileState {
-            len: file.log.len()?,
+            len,
+            dirty_len: len,
+            erase_at: None,
             log: Arc::new(file.log),
             live: 0,
             written: file.records.iter().map(RecordMeta::len).sum(),
@@ -163,7 +238,14 @@ fn build(files: Vec<Replayable>) -> io::Result<Replayed> {
     for (key, (_, place)) in latest {
         if let Some(place) = place {
             replayed.index.insert(&key, place);
+            bodies
+                .entry(place.file)
+                .and_modify(|bytes| *bytes -= place.body_len);
         }
+    }
+    for (number, state) in &mut replayed.index.files {
+        // It is not known when they were deleted.
+        state.erase_at = (bodies[number] > 0).then(Instant::now);
     }
     for (holder, target, len) in deletions {
         replayed.index.add_deletion(holder, target, len);

@@ -1,6 +1,7 @@
 //! Reads a log file from its beginning.
 
 use std::io;
+use std::ops::Range;
 
 use super::file::{LogFile, Reader};
 use super::format::{BLOCK, Kind, RECORD_HEAD_LEN, RECORD_MAGIC, RecordHead, block_end, record_len};
@@ -39,6 +40,7 @@ impl RecordMeta {
 /// The contents of a log file.
 #[derive(Debug)]
 pub(super) struct Scanned {
+    /// Includes committed records with a damaged body. Reading one of those fails.
     pub records: Vec<RecordMeta>,
     /// Where the next record would begin.
     pub end: u64,
@@ -46,35 +48,57 @@ pub(super) struct Scanned {
     pub commit: u64,
     /// Whether the file says that nothing follows. Otherwise it was in use when its process ended.
     pub ended: bool,
+    /// Committed records with a damaged body.
+    pub damaged: Vec<RecordMeta>,
+    /// Committed bytes that cannot be parsed, because a record head is damaged.
+    pub unreadable: Vec<Range<u64>>,
+    /// Bytes from `end` to the last one that is not zero, if the file is not ended: a commit that was not completed.
+    pub torn_bytes: u64,
 }
 
-/// Why a file cannot be read.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum ScanError {
-    #[error(transparent)]
-    Io(#[from] io::Error),
-    #[error("the record at byte {0} is damaged, though later ones were committed")]
-    Damaged(u64),
-}
-
-/// Reads every record up to the file's end, or to the first one that is torn. A bad record before a later commit is not
-/// torn but damaged: its own commit had been synced.
-pub(super) fn scan(log: &LogFile) -> Result<Scanned, ScanError> {
+/// Reads every record up to the file's end, or to a torn commit.
+///
+/// A commit is written only after the one before it was synced. So a bad record is damaged if a later commit or the end
+/// of the file follows, and torn otherwise.
+pub(super) fn scan(log: &LogFile) -> io::Result<Scanned> {
     let file_len = log.len()?;
     let mut scanned = Scanned {
         records: Vec::new(),
         end: BLOCK,
         commit: 1,
         ended: false,
+        damaged: Vec::new(),
+        unreadable: Vec::new(),
+        torn_bytes: 0,
     };
+    // Records with a bad body in the newest commit seen so far, and that commit.
+    let (mut suspects, mut suspect_commit) = (Vec::<RecordMeta>::new(), 0);
     let mut reader = Reader::new(log);
-    while let Some((head, key)) = reader.record_at(scanned.end)? {
-        if !reader.body_is_whole(&head, &key, file_len)? {
-            break;
+    loop {
+        let Some((head, key)) = reader.record_at(scanned.end)? else {
+            match search(log, scanned.end, scanned.commit)? {
+                Rest::LaterCommit(offset) => {
+                    scanned.unreadable.push(scanned.end..offset);
+                    scanned.end = offset;
+                    continue;
+                }
+                Rest::Torn { data_end } => {
+                    if let Some(first) = suspects.first() {
+                        scanned.records.retain(|record| record.offset < first.offset);
+                        (scanned.end, scanned.commit) = (first.offset, suspect_commit);
+                    }
+                    scanned.torn_bytes = data_end.min(file_len).saturating_sub(scanned.end);
+                    return Ok(scanned);
+                }
+            }
+        };
+        if head.commit > suspect_commit || head.kind == Kind::End {
+            scanned.damaged.append(&mut suspects);
         }
-        let end = head.offset + record_len(&key, head.body_len);
+        let end = (head.offset + record_len(&key, 0)).saturating_add(head.body_len);
+        let end = end.min(file_len);
         (scanned.end, scanned.commit) = if head.last {
-            (block_end(end), head.commit + 1)
+            (block_end(end), head.commit.saturating_add(1))
         } else {
             (end, head.commit)
         };
@@ -82,29 +106,56 @@ pub(super) fn scan(log: &LogFile) -> Result<Scanned, ScanError> {
             scanned.ended = true;
             return Ok(scanned);
         }
-        scanned.records.push(RecordMeta::new(&head, &key));
-    }
-    if later_commit(log, &scanned)? {
-        Err(ScanError::Damaged(scanned.end))
-    } else {
-        Ok(scanned)
+        let record = RecordMeta::new(&head, &key);
+        if !reader.body_is_whole(&head, &key, file_len)? {
+            suspects.push(record.clone());
+            suspect_commit = head.commit;
+        }
+        scanned.records.push(record);
     }
 }
 
-/// Whether a record of a later commit follows the first bad one.
-fn later_commit(log: &LogFile, scanned: &Scanned) -> io::Result<bool> {
-    let (mut at, mut reader) = (scanned.end, Reader::new(log));
+/// What follows the last record that could be parsed.
+enum Rest {
+    /// The offset of a record of a later commit.
+    LaterCommit(u64),
+    /// Nothing that was committed. There are only zeros from `data_end` on.
+    Torn { data_end: u64 },
+}
+
+/// Looks for a commit after `commit`, from an offset at which no record can be parsed.
+///
+/// This searches bytes that clients may have chosen. They cannot imitate a record of a salted file. In another file only
+/// a record at the start of a block counts, where commits begin, and only with a commit number that is possible there.
+fn search(log: &LogFile, from: u64, commit: u64) -> io::Result<Rest> {
+    let (mut at, mut data_end, mut reader) = (from, from, Reader::new(log));
     loop {
         let bytes = log.read_up_to(at, SEARCH_LEN + RECORD_HEAD_LEN)?;
         for found in memchr::memmem::find_iter(&bytes, &RECORD_MAGIC) {
-            let record = reader.record_at(at + found as u64)?;
-            if record.is_some_and(|(head, _)| head.commit > scanned.commit) {
-                return Ok(true);
+            let offset = at + found as u64;
+            if !log.is_salted() && !offset.is_multiple_of(BLOCK) {
+                continue;
+            }
+            // A commit takes at least one block.
+            let latest = commit.saturating_add(offset / BLOCK - from / BLOCK);
+            let record = reader.record_at(offset)?;
+            if record.is_some_and(|(head, _)| commit < head.commit && head.commit <= latest) {
+                return Ok(Rest::LaterCommit(offset));
             }
         }
+        if let Some(last) = last_nonzero(&bytes) {
+            data_end = at + last as u64 + 1;
+        }
         if bytes.len() < SEARCH_LEN {
-            return Ok(false);
+            return Ok(Rest::Torn { data_end });
         }
         at += SEARCH_LEN as u64;
     }
+}
+
+fn last_nonzero(bytes: &[u8]) -> Option<usize> {
+    const ZEROS: [u8; BLOCK as usize] = [0; BLOCK as usize];
+    let mut blocks = bytes.chunks(ZEROS.len()).enumerate();
+    let (number, block) = blocks.rfind(|(_, block)| **block != ZEROS[..block.len()])?;
+    Some(number * ZEROS.len() + block.iter().rposition(|byte| *byte != 0)?)
 }

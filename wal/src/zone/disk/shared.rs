@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::Instant;
 
 use super::DiskOptions;
 use super::directory::Directory;
 use super::file::LogFile;
 use super::index::{Index, RecordAddress};
 use super::queue::{Queue, Request};
-use super::reclaim::reclaim;
+use super::reclaim::{reclaim, write_indexes};
 use super::replay::Replayed;
 use super::scan::RecordMeta;
 use super::writer::Writer;
@@ -44,6 +45,8 @@ pub(super) struct Shared {
     failed: OnceLock<String>,
     /// The current log file will soon be full, of small commits.
     filling: AtomicBool,
+    /// The last complete log file had small commits.
+    small_commits: AtomicBool,
     background: Mutex<Background>,
     changed: Condvar,
 }
@@ -70,6 +73,7 @@ impl Shared {
             room_units,
             failed: OnceLock::new(),
             filling: AtomicBool::new(false),
+            small_commits: AtomicBool::new(true),
             background: Mutex::new(Background {
                 due: true,
                 closing: false,
@@ -165,7 +169,8 @@ impl Shared {
     }
 
     /// Notes that a log file is complete.
-    pub(super) fn ended(&self, number: u64, records: Vec<RecordMeta>) {
+    pub(super) fn ended(&self, number: u64, records: Vec<RecordMeta>, small_commits: bool) {
+        self.small_commits.store(small_commits, Ordering::Relaxed);
         self.unindexed.lock().push((number, records));
         self.filling.store(false, Ordering::Relaxed);
         self.wake_reclaim();
@@ -183,6 +188,10 @@ impl Shared {
 
     pub(super) fn head_is_filling(&self) -> bool {
         self.filling.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn has_small_commits(&self) -> bool {
+        self.small_commits.load(Ordering::Relaxed)
     }
 
     pub(super) fn wake_reclaim(&self) {
@@ -217,8 +226,19 @@ impl Shared {
         self.background.lock().closing = true;
         self.changed.notify_all();
         self.queue.close();
-        if self.blocking == Blocking::Inline {
-            self.writer().finish(self);
+    }
+
+    /// Leaves every file complete and indexed. Call it when the threads have ended.
+    pub(super) fn finish(&self) {
+        // The directory is renamed when a log is given up.
+        if self.check().is_err() || !self.directory.path().is_dir() {
+            return;
+        }
+        match self.writer().finish(self) {
+            Ok(()) => write_indexes(self),
+            Err(error) => {
+                tracing::warn!(%error, "the log was not closed; the next start treats it as after a crash")
+            }
         }
     }
 
@@ -241,7 +261,12 @@ impl Shared {
             }
             background.due = false;
             drop(background);
-            pause = (!self.reclaim()).then_some(RECLAIM_PAUSE);
+            pause = if self.reclaim() {
+                let next = self.index().next_erasure();
+                next.map(|(at, _)| at.saturating_duration_since(Instant::now()))
+            } else {
+                Some(RECLAIM_PAUSE)
+            };
         }
     }
 
@@ -249,7 +274,6 @@ impl Shared {
         while let Some(requests) = self.queue.wait() {
             self.serve(requests);
         }
-        self.writer().finish(self);
     }
 }
 

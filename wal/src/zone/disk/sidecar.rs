@@ -19,9 +19,14 @@ const ENTRY_HEAD_LEN: usize = 35;
 pub(super) fn write(path: &Path, number: u64, records: &[RecordMeta]) -> io::Result<()> {
     let new = path.with_extension("new");
     let mut file = File::create(&new)?;
-    file.write_all(&encode(number, records))?;
-    file.sync_data()?;
-    fs::rename(&new, path)
+    let written = file
+        .write_all(&encode(number, records))
+        .and_then(|()| file.sync_data());
+    if written.is_err() {
+        // The next open removes it otherwise.
+        let _ = fs::remove_file(&new);
+    }
+    written.and_then(|()| fs::rename(&new, path))
 }
 
 /// The records of file `number`; `None` if there is no good index of it.

@@ -8,8 +8,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Shared;
+use super::directory::Reuse;
 use super::file::LogFile;
-use super::format::{BLOCK, Kind, RecordHead, block_end};
+use super::format::{BLOCK, Kind, RECORD_HEAD_LEN, RecordHead, block_end};
 use super::group::{Group, Start};
 use super::index::FileState;
 use super::queue::Request;
@@ -68,9 +69,16 @@ impl Writer {
                 request.refuse(error);
                 continue;
             }
+            if let Request::Rotate { file, reply } = request {
+                self.commit(group, shared);
+                drop(reply.send(self.rotate(file, shared)));
+                group = self.group();
+                continue;
+            }
             if !self.has_room(&group, &request) || group.len >= GROUP_BYTES_MAX {
                 self.commit(group, shared);
-                let room = self.make_room(&request, shared);
+                let is_create = matches!(request, Request::Create { .. });
+                let room = self.make_room(request.len(), is_create, shared);
                 group = self.group();
                 if let Err(error) = room {
                     request.refuse(error);
@@ -86,11 +94,13 @@ impl Writer {
     fn group(&self) -> Group {
         let start = self.head.as_ref().map(|head| Start {
             file: head.log.number,
+            tag: head.log.tag(),
             offset: head.offset,
             commit: head.commit,
         });
         Group::new(start.unwrap_or(Start {
             file: 0,
+            tag: 0,
             offset: 0,
             commit: 0,
         }))
@@ -105,21 +115,24 @@ impl Writer {
         welcome && block_end(head.offset + group.len + request.len()) + BLOCK <= head.len
     }
 
-    /// Begins another file if the request does not fit.
-    fn make_room(&mut self, request: &Request, shared: &Shared) -> Result<(), StoreError> {
+    /// Begins another file if a request of so many bytes does not fit.
+    fn make_room(&mut self, bytes: u64, is_create: bool, shared: &Shared) -> Result<(), StoreError> {
+        // The commit before it may have failed.
+        shared.check()?;
         if self.head.as_ref().is_some_and(|head| head.torn) {
             self.end_file(shared)?;
         }
-        let is_create = matches!(request, Request::Create { .. });
-        let fits = |head: &Head| block_end(head.offset + request.len()) + BLOCK <= head.len;
+        let fits = |head: &Head| block_end(head.offset + bytes) + BLOCK <= head.len;
         let used = shared.index().bytes();
         if !self.head.as_ref().is_some_and(fits) {
-            let len_min = BLOCK + block_end(request.len()) + BLOCK;
+            let len_min = BLOCK + block_end(bytes) + BLOCK;
             let opened = shared.directory.new_log(len_min, used);
             let (log, len) = opened.map_err(|error| shared.no_room(error))?;
             if let Err(error) = self.end_file(shared) {
-                // What cannot be removed is empty, and the next open removes it.
-                let _ = shared.directory.retire(log.number, len, true);
+                // Left behind without an end, it would look truncated once a later file has records.
+                if let Err(error) = shared.directory.retire(log.number, Reuse::No) {
+                    return Err(shared.fail("an unused file cannot be removed", &error));
+                }
                 return Err(error);
             }
             self.begin_file(log, len, shared);
@@ -133,11 +146,27 @@ impl Writer {
         Ok(())
     }
 
+    /// Ends the file early, and begins the next one so that no request has to wait for that.
+    fn rotate(&mut self, file: u64, shared: &Shared) -> Result<(), StoreError> {
+        shared.check()?;
+        if self.head.as_ref().is_none_or(|head| head.log.number != file) {
+            return Ok(());
+        }
+        self.end_file(shared)?;
+        if self.make_room(0, true, shared).is_err() {
+            // The disk is nearly full. The next request finds the space that this file did not use.
+            shorten(file, shared)?;
+        }
+        Ok(())
+    }
+
     fn begin_file(&mut self, log: LogFile, len: u64, shared: &Shared) {
         let log = Arc::new(log);
         let state = FileState {
             log: log.clone(),
             len,
+            dirty_len: len,
+            erase_at: None,
             live: 0,
             written: 0,
             sealed: false,
@@ -171,8 +200,15 @@ impl Writer {
         }
         if let Some(state) = shared.index().files.get_mut(&head.log.number) {
             state.sealed = true;
+            if !head.torn {
+                state.dirty_len = block_end(head.offset + RECORD_HEAD_LEN as u64);
+            }
         }
-        shared.ended(head.log.number, head.records);
+        shared.ended(
+            head.log.number,
+            head.records,
+            head.offset / head.commit <= SMALL_BYTES,
+        );
         Ok(())
     }
 
@@ -223,15 +259,31 @@ impl Writer {
         }
     }
 
-    /// Makes the last deletions durable.
-    pub(super) fn finish(&mut self, shared: &Shared) {
-        if shared.check().is_ok()
-            && let Some(head) = &self.head
-            && let Err(error) = head.log.sync()
-        {
-            tracing::warn!(%error, "the last deletions may be undone by a power loss");
-        }
+    /// Ends the file in use, so that the next open takes no damage in it for a torn commit. Nothing else may be running.
+    pub(super) fn finish(&mut self, shared: &Shared) -> Result<(), StoreError> {
+        let Some(file) = self.head.as_ref().map(|head| head.log.number) else {
+            return Ok(());
+        };
+        self.end_file(shared)?;
+        shorten(file, shared)
     }
+}
+
+/// Gives back the space behind the end of a complete file. The background work must not be running.
+fn shorten(file: u64, shared: &Shared) -> Result<(), StoreError> {
+    let state = shared
+        .index()
+        .files
+        .get(&file)
+        .map(|state| (state.log.clone(), state.dirty_len));
+    let Some((log, len)) = state else {
+        return Ok(());
+    };
+    log.truncate(len).map_err(|error| shared.no_room(error))?;
+    if let Some(state) = shared.index().files.get_mut(&file) {
+        state.len = len;
+    }
+    Ok(())
 }
 
 /// Ends a file at `offset`. To be synced, with everything before it.
@@ -239,7 +291,7 @@ pub(super) fn write_end(log: &LogFile, offset: u64, commit: u64) -> io::Result<(
     let head = RecordHead {
         kind: Kind::End,
         last: true,
-        file: log.number,
+        file: log.tag(),
         offset,
         seq: 0,
         body_len: 0,

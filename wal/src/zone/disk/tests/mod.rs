@@ -1,8 +1,12 @@
 use std::path::{Path, PathBuf};
 
+use super::file::LogFile;
 use super::*;
 
 mod crash;
+mod damage;
+mod erasing;
+mod forged;
 mod full;
 mod reclaiming;
 mod small_commits;
@@ -18,6 +22,12 @@ fn options() -> DiskOptions {
         blocking: Blocking::Inline,
         ..DiskOptions::default()
     }
+}
+
+fn salted() -> DiskOptions {
+    let options = options();
+    options.log.salt_new_files();
+    options
 }
 
 /// A directory in memory where there is one: what is tested is what is written, not the disk.
@@ -55,14 +65,43 @@ async fn full(store: &DiskStore, key: &str) -> Option<Bytes> {
     store.get(key, ReadRange::Full).await.expect("a read")
 }
 
-fn files(path: &Path, kind: &str) -> Vec<PathBuf> {
+fn all_files(path: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(path).expect("a directory");
-    let paths = entries.map(|entry| entry.expect("an entry").path());
-    let mut files: Vec<_> = paths
-        .filter(|path| path.extension().is_some_and(|extension| extension == kind))
-        .collect();
+    let mut files: Vec<_> = entries.map(|entry| entry.expect("an entry").path()).collect();
     files.sort();
     files
+}
+
+fn files(path: &Path, kind: &str) -> Vec<PathBuf> {
+    let mut files = all_files(path);
+    files.retain(|path| path.extension().is_some_and(|extension| extension == kind));
+    files
+}
+
+fn copy_files(from: &Path, to: &Path) {
+    for file in all_files(from) {
+        std::fs::copy(&file, to.join(file.file_name().expect("a name"))).expect("a copy");
+    }
+}
+
+/// Of a store that is open, this is what a kill leaves.
+fn copy_of(path: &Path) -> tempfile::TempDir {
+    let copy = directory();
+    copy_files(path, copy.path());
+    copy
+}
+
+/// The file that has these bytes, and where. Looks again if a file is renamed meanwhile.
+fn find_bytes(path: &Path, bytes: &[u8]) -> Option<(PathBuf, usize)> {
+    for file in all_files(path) {
+        let Ok(content) = std::fs::read(&file) else {
+            return find_bytes(path, bytes);
+        };
+        if let Some(at) = memchr::memmem::find(&content, bytes) {
+            return Some((file, at));
+        }
+    }
+    None
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -220,7 +220,7 @@ async fn a_file_with_a_damaged_record_is_kept() {
     for n in 3..40 {
         store.delete(&key(n)).await.expect("a delete");
     }
-    assert!(store.shared().index().damaged.contains(&place.file));
+    assert!(store.shared().index().damaged.contains_key(&place.file));
     for n in [0, 2] {
         assert_eq!(full(&store, &key(n)).await, Some(body(n, 5_000).to_bytes()));
     }

@@ -198,8 +198,19 @@ async fn a_damaged_commit_with_others_behind_it_is_not_taken_for_torn() {
         let mut bytes = torn.whole.clone();
         bytes[at] ^= 0x55;
         let copy = torn.copy(&bytes);
-        let opened = DiskStore::open(copy.path(), small());
-        assert!(matches!(opened, Err(StoreError::Corrupt(_))), "garbled at {at}");
+        let store = match DiskStore::open(copy.path(), small()) {
+            Err(StoreError::Corrupt(_)) => continue,
+            opened => opened.expect("a store"),
+        };
+        // Only a body is damaged.
+        let last = torn.keys.iter().zip(&torn.bodies);
+        for (key, body) in torn.earlier.iter().map(|(key, body)| (key, body)).chain(last) {
+            match store.get(key, ReadRange::Full).await {
+                Err(StoreError::Corrupt(_)) => assert!(key.starts_with("early/"), "garbled at {at}"),
+                read => assert_eq!(read, Ok(Some(body.to_bytes())), "garbled at {at}: {key}"),
+            }
+        }
+        assert_eq!(full(&store, "early/1").await, None, "garbled at {at}");
     }
 }
 

@@ -1,0 +1,234 @@
+//! Finds unflushed chunks that a standalone node's standard store has lost.
+//!
+//! A recovery takes the first empty slot for the end of an epoch, so a store that lost chunks would be served as if they
+//! had never been acknowledged. A slot is known to have had a chunk if
+//!
+//! - it is below the recorded end of its epoch, or was adopted;
+//! - it is the epoch's claim, and a stream was opened in the epoch: a channel opens streams only after its claim is
+//!   durable. This does not hold in a cluster, where a former owner or a move can open one;
+//! - a chunk a whole write window further on exists.
+//!
+//! Nothing here shows that the last chunks before a crash are gone. The local log finds that out by itself.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use futures::stream::{self, StreamExt};
+use millrace_api::config::StorageClass;
+use millrace_api::id::{ChunkSeq, Epoch};
+use millrace_raft::error::MetaError;
+use millrace_raft::group::Meta;
+use millrace_raft::query::{ChannelRecord, ChannelStreamlet};
+use millrace_wal::format::decode_chunk;
+use millrace_wal::zone::{PreflightError, answered};
+use millrace_wal::{ChunkId, DecodedChunk, ReadRange, StoreError, ZoneStore};
+
+/// Keys that are listed at a time.
+const PAGE: usize = 16 << 10;
+/// Chunks that are read at a time.
+const READS: usize = 8;
+
+#[derive(Debug, thiserror::Error)]
+pub enum LossError {
+    #[error(
+        "store {store} has lost acknowledged records, or may have: chunk {} {why}. Restore it, or see with `millrace storage \
+         repair` what starting without it would lose",
+        chunk.key()
+    )]
+    Lost {
+        store: String,
+        chunk: ChunkId,
+        why: String,
+    },
+    #[error("store {store}: {cause}")]
+    Store { store: String, cause: PreflightError },
+    #[error("metadata: {0}")]
+    Meta(#[from] MetaError),
+}
+
+/// A slot that a recovery may read.
+#[derive(Debug, Clone, Copy)]
+pub struct Slot {
+    pub id: ChunkId,
+    pub listed: bool,
+    /// It is known to have had a chunk. Otherwise its epoch may end here.
+    pub proven: bool,
+}
+
+/// What a store has at a slot.
+pub enum Content {
+    Chunk(DecodedChunk),
+    Seal,
+    Missing,
+    Damaged(String),
+}
+
+impl Content {
+    /// Why there is no chunk, to follow the chunk's name.
+    pub fn fault(&self) -> Option<String> {
+        match self {
+            Self::Chunk(_) => None,
+            Self::Seal => Some("is missing, and a seal is in its place".into()),
+            Self::Missing => Some("is missing".into()),
+            Self::Damaged(why) => Some(format!("is damaged ({why})")),
+        }
+    }
+}
+
+/// The standard store of a standalone node, to which this process does not write yet.
+pub struct Survey<'a> {
+    pub store: &'a dyn ZoneStore,
+    /// Without secrets.
+    pub name: &'a str,
+    pub meta: &'a Meta,
+    /// A writer is never so many slots ahead of the first one that is not durable.
+    pub window: u64,
+}
+
+impl Survey<'_> {
+    /// Fails at the first loss. With `read_all` every chunk is read and checked, and otherwise only listed.
+    pub async fn check(&self, read_all: bool) -> Result<(), LossError> {
+        for (channel, open) in self.channels().await? {
+            for slots in self.slots(&channel, &open).await? {
+                let slots = slots.into_iter().take_while(|slot| slot.listed || slot.proven);
+                let slots: Vec<_> = slots.filter(|slot| read_all || !slot.listed).collect();
+                let mut contents = stream::iter(slots)
+                    .map(|slot| async move { (slot, self.read(slot.id).await) })
+                    .buffered(READS);
+                while let Some((slot, content)) = contents.next().await {
+                    let content = content?;
+                    if matches!(content, Content::Seal) && !slot.proven {
+                        break;
+                    }
+                    if let Some(why) = content.fault() {
+                        let (store, chunk) = (self.name.to_owned(), slot.id);
+                        return Err(LossError::Lost { store, chunk, why });
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The channels that write to the store, with their open streams.
+    pub async fn channels(&self) -> Result<Vec<(ChannelRecord, Vec<ChannelStreamlet>)>, MetaError> {
+        // Chunks may be deleted on the strength of a flush that is committed and not applied again yet.
+        self.meta.linearize().await?;
+        let state = self.meta.state();
+        let mut channels = Vec::new();
+        for channel in state.channels()? {
+            if channel.class == StorageClass::Standard {
+                let open = state.open_streamlets(channel.channel)?;
+                channels.push((channel, open));
+            }
+        }
+        Ok(channels)
+    }
+
+    /// For each epoch from the checkpoint on: its slots up to the last one that has or had a chunk.
+    pub async fn slots(
+        &self,
+        channel: &ChannelRecord,
+        open: &[ChannelStreamlet],
+    ) -> Result<Vec<Vec<Slot>>, LossError> {
+        let mut epochs = Vec::new();
+        // The log index at which the epoch before was sealed. The id of a streamlet is the index of its opening.
+        let mut begun_after = 0;
+        for (epoch, state) in &channel.epochs {
+            let id = |slot| ChunkId::new(channel.channel, *epoch, ChunkSeq(slot));
+            let start = first_slot(channel, *epoch);
+            let is_open = state.activated && state.seal.is_none();
+            let mut proven = state.seal.map_or(state.adopted, |seal| seal.end.0);
+            if is_open && open.iter().any(|open| open.streamlet.0 > begun_after) {
+                proven += 1;
+            }
+            begun_after = state.seal.map_or(u64::MAX, |seal| seal.log_index);
+            if !is_open && proven <= start {
+                continue;
+            }
+            let listed = self.list(id(start)).await?;
+            let mut end = proven;
+            if is_open {
+                end = (start.max(proven)..)
+                    .find(|slot| !listed.contains(slot))
+                    .unwrap_or(end);
+                // Seals of recoveries that were interrupted lie behind all chunks.
+                for slot in listed.range(end..).rev() {
+                    let content = self.read(id(*slot)).await?;
+                    if matches!(content, Content::Chunk(_)) {
+                        proven = proven.max((slot + 1).saturating_sub(self.window));
+                        end = slot + 1;
+                        break;
+                    }
+                }
+            }
+            let slot = |slot| Slot {
+                id: id(slot),
+                listed: listed.contains(&slot),
+                proven: slot < proven,
+            };
+            epochs.push((start..end).map(slot).collect());
+        }
+        Ok(epochs)
+    }
+
+    /// The slots of an epoch that have an object, from this one on.
+    async fn list(&self, from: ChunkId) -> Result<BTreeSet<u64>, LossError> {
+        let prefix = ChunkId::epoch_prefix(from.channel, from.epoch);
+        let before = from.slot.0.checked_sub(1).map(ChunkSeq);
+        let mut after = before.map(|slot| ChunkId { slot, ..from }.key());
+        let mut slots = BTreeSet::new();
+        loop {
+            let page = answered(self.name, || self.store.list(&prefix, after.as_deref(), PAGE)).await;
+            let mut page = page.map_err(|cause| self.failed(cause))?;
+            slots.extend(
+                page.iter()
+                    .filter_map(|key| ChunkId::parse(key))
+                    .map(|id| id.slot.0),
+            );
+            if page.len() < PAGE {
+                return Ok(slots);
+            }
+            after = page.pop();
+        }
+    }
+
+    pub async fn read(&self, id: ChunkId) -> Result<Content, LossError> {
+        let bytes = match self.bytes(id).await {
+            Ok(Some(bytes)) => bytes,
+            Ok(None) => return Ok(Content::Missing),
+            Err(PreflightError::Store(StoreError::Corrupt(why))) => return Ok(Content::Damaged(why)),
+            Err(cause) => return Err(self.failed(cause)),
+        };
+        Ok(match decode_chunk(bytes) {
+            Ok(chunk) if chunk.meta().id != id => {
+                Content::Damaged(format!("it holds chunk {}", chunk.meta().id.key()))
+            }
+            Ok(chunk) if chunk.meta().kind.is_seal() => Content::Seal,
+            Ok(chunk) => Content::Chunk(chunk),
+            Err(error) if error.is_from_later_release() => {
+                let why = format!("{} was written by a later release: {error}", id.key());
+                return Err(self.failed(StoreError::Invalid(why).into()));
+            }
+            Err(error) => Content::Damaged(error.to_string()),
+        })
+    }
+
+    pub async fn bytes(&self, id: ChunkId) -> Result<Option<Bytes>, PreflightError> {
+        let key = id.key();
+        answered(self.name, || self.store.get(&key, ReadRange::Full)).await
+    }
+
+    fn failed(&self, cause: PreflightError) -> LossError {
+        let store = self.name.to_owned();
+        LossError::Store { store, cause }
+    }
+}
+
+fn first_slot(channel: &ChannelRecord, epoch: Epoch) -> u64 {
+    if epoch == channel.checkpoint.epoch {
+        channel.checkpoint.slot.0
+    } else {
+        0
+    }
+}
