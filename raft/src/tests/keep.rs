@@ -21,6 +21,7 @@ use crate::command::*;
 use crate::identity::DirectoryId;
 use crate::record::{LogPosition, MemberNode, Members, StreamRecord};
 use crate::types::{Entry, EntryOutcome};
+use crate::version::{VERSION_MAX, Version};
 
 /// Entries of the log at least, and at most: it ends when it has everything.
 const ENTRIES: Range<usize> = 5000..20_000;
@@ -91,6 +92,17 @@ fn rare() -> BoxedStrategy<Command> {
         }),
     ]
     .boxed()
+}
+
+/// The generator's world at a version of the cluster. Its basin is encrypted where the version allows that.
+fn world_at(version: Version) -> Vec<Command> {
+    let mut world = random::world();
+    for command in &mut world {
+        if let Command::CreateBasin(c) = command {
+            c.config.stream_cipher = (version > Version::FIRST).then_some(Cipher::Aes256Gcm);
+        }
+    }
+    [vec![SetVersion { version }.into()], world].concat()
 }
 
 /// As the generator's, and with an eye to what is being deleted.
@@ -251,6 +263,7 @@ fn keep_a_log() {
     let known = Known::read(&[Path::new(env!("CARGO_MANIFEST_DIR")).join("proto")]);
     let mut runner = TestRunner::deterministic();
     let mut recorder = Recorder::default();
+    let mut versions = (1..=VERSION_MAX.0).map(Version).cycle();
     while recorder.kept.len() < ENTRIES.start || !recorder.missing(&known).is_empty() {
         assert!(
             recorder.kept.len() < ENTRIES.end,
@@ -261,7 +274,8 @@ fn keep_a_log() {
         let with_rare = prop_oneof![12 => random::command(), 1 => rare()];
         let more = proptest::collection::vec(with_rare, COMMANDS);
         let more = more.new_tree(&mut runner).unwrap().current();
-        for (n, command) in random::world().into_iter().chain(more).enumerate() {
+        let world = world_at(versions.next().expect("it cycles"));
+        for (n, command) in world.into_iter().chain(more).enumerate() {
             recorder.propose(n, command);
         }
         recorder.compare();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use millrace_api::access::{Expiry, Names, Operation, Scope};
+use millrace_api::access::{Expiry, Groups, Names, Operation, Rights, Scope};
 use millrace_api::name::AccessTokenId;
 use proptest::prelude::*;
 
@@ -11,6 +11,13 @@ use crate::command::*;
 use crate::record::AccessTokenRecord;
 use crate::state::kv::Read;
 use crate::state::table::*;
+
+fn rights(bits: u8) -> Rights {
+    Rights {
+        read: bits & 1 != 0,
+        write: bits & 2 != 0,
+    }
+}
 
 fn token() -> impl Strategy<Value = AccessTokenRecord> {
     (
@@ -26,11 +33,16 @@ fn token() -> impl Strategy<Value = AccessTokenRecord> {
             scope: Scope {
                 basins: Some(Names::all()),
                 streams: streams.map(Names::Exact),
+                access_tokens: auto_prefix.then(Names::all),
+                op_groups: Groups {
+                    account: rights(secret),
+                    basin: rights(secret + 1),
+                    stream: rights(secret + 2),
+                },
                 ops: vec![Operation::Append],
-                ..Scope::default()
             },
             auto_prefix,
-            stream_prefix: String::new(),
+            stream_prefix: "p/".repeat(usize::from(secret % 2)),
             expires_at: expires.map(|s| Expiry::parse(format!("1970-01-01T00:00:0{s}.5Z")).unwrap()),
         })
 }

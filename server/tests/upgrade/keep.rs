@@ -129,7 +129,12 @@ async fn keep_a_cluster() -> Result<()> {
     // The last node dies without a channel, and for an hour nobody does its share of the work: trimmed segments stay where
     // it would have dropped them. What the second node has stays in chunks.
     let long = ["--lease-ttl", "1h"];
-    let how = [&HASTY[..], &SLOW, &HASTY].map(|how| [how, &long].concat());
+    // A node reports that it is drained with its next heartbeat, which a long lease would delay.
+    let how = [
+        [&HASTY[..], &long].concat(),
+        [&SLOW[..], &long].concat(),
+        HASTY.to_vec(),
+    ];
     let servers = start([1, 2, 3].map(|number| member(scratch.path(), number, &how[number - 1]))).await?;
     let drained = Command::new(program())
         .args([

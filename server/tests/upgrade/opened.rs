@@ -207,7 +207,8 @@ async fn tokens_are_asked_for_when_there_is_no_way_back() {
 /// What the larger node of 1a52e65 has beyond its JSON file: a token, and a stream for each cipher.
 async fn assert_token_and_encrypted_streams(node: &Running) {
     let id = AccessTokenId::new("kept-reader").unwrap();
-    assert!(node.meta.state().access_token(&id).unwrap().is_some());
+    let token = node.meta.state().at_once(|state| state.access_token(&id));
+    assert!(token.unwrap().is_some());
     for basin in ["secret-aegis-256", "secret-aes-256-gcm"] {
         let read = reqwest::Client::new()
             .get(format!("{}/v1/streams/s/records?seq_num=0", node.url))
