@@ -95,6 +95,10 @@ bugs! {
     MovedInFlight => "moved-in-flight",
     /// Records that are in no segment go along with a stream that moves.
     MovedUnflushed => "moved-unflushed",
+    /// Records that went along with a move have an unknown outcome when their channel ends, even if their chunk is unsent.
+    MovedAsRefused => "moved-as-refused",
+    /// A session does not answer "not applied" for an input that it has sent again and that is still unanswered.
+    ResentAsRefused => "resent-as-refused",
     /// An owner answers nothing more for a stream that has moved.
     AnsweredAfterMove => "answered-after-move",
     /// An owner that does not know whether a stream has moved waits until it does.

@@ -68,6 +68,17 @@ impl ServiceError {
         }
     }
 
+    /// Whether the request may have been applied although it failed. `false` is a promise.
+    pub fn may_have_happened(&self) -> bool {
+        match self {
+            Self::Code { code, .. } => code.may_have_happened(),
+            Self::WriterUnknown => true,
+            Self::FencingTokenMismatch { .. } | Self::SeqNumMismatch { .. } | Self::ReadPastTail { .. } => {
+                false
+            }
+        }
+    }
+
     /// HTTP status of the answer.
     pub fn status(&self) -> u16 {
         match self {

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 
 use super::sequence::FrameBuffer;
 use super::streamlet::Streamlet;
+use super::unsent::Outline;
 use super::writer_table::{NotATable, WriterTable};
 use super::writers::Writers;
 
@@ -66,16 +67,18 @@ impl Brought {
 }
 
 /// Whether the stream can move as it is, with these records behind the durable ones.
-pub fn fits<'a>(streamlet: &'a Streamlet, in_flight: impl Iterator<Item = &'a Frame>) -> bool {
+pub fn fits<'a>(streamlet: &'a Streamlet, in_flight: impl Iterator<Item = Outline<'a>>) -> bool {
     let Some(records) = streamlet.unflushed() else {
         return false;
     };
     let mut room = RECORDS_BYTES_MAX;
     // The next owner does not look into the records.
-    records.chain(in_flight).all(|frame| {
-        let left = room.checked_sub(frame.bytes.len());
+    let records = records.map(|frame| (&frame.header, frame.bytes.len()));
+    let in_flight = in_flight.map(|frame| (frame.header, frame.len));
+    records.chain(in_flight).all(|(header, len)| {
+        let left = room.checked_sub(len);
         room = left.unwrap_or(0);
-        left.is_some() && !frame.header.flags.has_commands()
+        left.is_some() && !header.flags.has_commands()
     })
 }
 

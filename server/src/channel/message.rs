@@ -272,7 +272,7 @@ pub enum Refusal {
     /// The channel stopped before the request was carried out; nothing was applied.
     #[error("the channel has stopped")]
     Stopped,
-    /// The channel stopped after it had sent the batch to storage.
+    /// The channel stopped after the batch had left it: for storage, or for another channel in a move.
     #[error("the channel stopped while the append was on its way to storage; it may or may not be applied")]
     Unknown,
     /// The node has no right to answer at the moment; nothing was applied.
@@ -287,6 +287,26 @@ pub enum Refusal {
 }
 
 impl Refusal {
+    /// Whether the attempt that it answers may have been applied. It says nothing about other attempts with the same input.
+    pub fn may_have_happened(&self) -> bool {
+        match self {
+            Self::Unknown => true,
+            Self::NotHere { .. }
+            | Self::Deleting
+            | Self::NotFound
+            | Self::FencingTokenMismatch { .. }
+            | Self::SeqNumMismatch { .. }
+            | Self::Invalid(_)
+            | Self::SessionEnded
+            | Self::WriterUnknown
+            | Self::Full
+            | Self::Stopped
+            | Self::NoLease
+            | Self::Unreachable
+            | Self::Metadata(_) => false,
+        }
+    }
+
     /// Whether it tells of the stream's state.
     pub fn is_condition(&self) -> bool {
         matches!(

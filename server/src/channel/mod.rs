@@ -43,6 +43,7 @@ pub mod streamlet;
 pub mod task;
 mod traced;
 pub mod trims;
+mod unsent;
 pub mod wals;
 pub mod writer_table;
 pub mod writers;

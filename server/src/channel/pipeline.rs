@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use super::admission::Permit;
 use super::gate::Backlog;
 use super::message::Refusal;
-use super::streamlet::Commanded;
+use super::unsent::{NeverLeft, Note, Outline, Unsent, of_streamlet};
 use crate::channel::message::AppendAck;
 use crate::traces::Span;
 
@@ -43,9 +43,7 @@ pub struct Pipeline {
 
 #[derive(Default)]
 struct OpenChunk {
-    builder: ChunkBuilder,
-    /// The streams that change when the chunk is durable.
-    notes: Vec<Note>,
+    frames: Unsent,
     /// Answers that wait for the chunk.
     held: Vec<Held>,
     opened_at: Option<Instant>,
@@ -54,10 +52,9 @@ struct OpenChunk {
 impl OpenChunk {
     /// Leaves an empty one with room for about as many appends, so that its lists are not copied as they grow.
     fn close(&mut self) -> Self {
-        let room = self.notes.len().next_power_of_two();
+        let room = self.frames.batches().next_power_of_two();
         let next = Self {
-            builder: ChunkBuilder::with_capacity(room),
-            notes: Vec::with_capacity(room),
+            frames: Unsent::with_capacity(room),
             held: Vec::with_capacity(room),
             opened_at: None,
         };
@@ -71,16 +68,6 @@ pub struct InFlight {
     len: u64,
     pub notes: Vec<Note>,
     pub held: Vec<Held>,
-}
-
-/// A frame that becomes visible with its chunk.
-pub struct Note {
-    pub stream: StreamId,
-    pub frame: Frame,
-    /// What its commands do.
-    pub commanded: Option<Box<Commanded>>,
-    /// Its batch was appended here, and not on a channel that the stream has left.
-    pub is_new: bool,
 }
 
 /// An answer that leaves when its chunk is acknowledged.
@@ -97,6 +84,8 @@ pub enum HeldAnswer {
         stream: StreamId,
         start: StreamPosition,
         end: StreamPosition,
+        /// The input was sent again. Its records were numbered earlier, perhaps by another owner.
+        is_repeat: bool,
     },
     Refusal(Refusal),
 }
@@ -113,6 +102,16 @@ impl Held {
             answer,
             span,
             _permit: permit,
+        }
+    }
+
+    /// The answer if the epoch ends before the chunk is acknowledged. "Not applied" needs proof.
+    fn abandoned(&self, chunk: Option<&NeverLeft>) -> Refusal {
+        match (&self.answer, chunk) {
+            (HeldAnswer::Ack { is_repeat: false, .. }, Some(_)) => Refusal::Stopped,
+            _ if planted(Bug::UnknownAsRefused) => Refusal::Stopped,
+            // A held refusal was judged against state that may be lost, so it may be wrong.
+            _ => Refusal::Unknown,
         }
     }
 }
@@ -138,8 +137,7 @@ impl Pipeline {
     pub fn push(&mut self, notes: impl IntoIterator<Item = Note>, chunk_bytes: usize, now: Instant) {
         for note in notes {
             self.open.opened_at.get_or_insert(now);
-            self.open.builder.push(note.frame.clone());
-            self.open.notes.push(note);
+            self.open.frames.push(note);
         }
         self.close_if_full(chunk_bytes);
     }
@@ -147,12 +145,12 @@ impl Pipeline {
     /// Adds a frame without records to the open chunk. Nothing becomes visible with it.
     pub fn push_alone(&mut self, frame: Frame, chunk_bytes: usize, now: Instant) {
         self.open.opened_at.get_or_insert(now);
-        self.open.builder.push(frame);
+        self.open.frames.push_alone(frame);
         self.close_if_full(chunk_bytes);
     }
 
     fn close_if_full(&mut self, chunk_bytes: usize) {
-        if self.open.builder.encoded_len() >= chunk_bytes as u64 {
+        if self.open.frames.encoded_len() >= chunk_bytes as u64 {
             self.closed.push_back(self.open.close());
         }
     }
@@ -205,14 +203,15 @@ impl Pipeline {
                 self.open.close()
             }
         };
+        let (builder, notes) = chunk.frames.send();
         self.in_flight.push_back(InFlight {
             slot: self.next_slot,
-            len: chunk.builder.encoded_len(),
-            notes: chunk.notes,
+            len: builder.encoded_len(),
+            notes,
             held: chunk.held,
         });
         self.next_slot.0 += 1;
-        Some(chunk.builder)
+        Some(builder)
     }
 
     /// A quorum holds the chunk at `slot`. Returns the end of what is acknowledged, if it has moved.
@@ -232,17 +231,25 @@ impl Pipeline {
         Some(chunk)
     }
 
-    /// What is not acknowledged yet of a streamlet, in its order.
-    pub fn of_streamlet(&self, streamlet: StreamletId) -> impl Iterator<Item = &Note> {
-        let in_flight = self.in_flight.iter().map(|chunk| &chunk.notes);
-        let not_sent = self.closed.iter().chain([&self.open]).map(|chunk| &chunk.notes);
-        let notes = in_flight.chain(not_sent).flatten();
-        notes.filter(move |note| note.frame.header.streamlet == streamlet)
+    /// Describes what is not acknowledged yet of a streamlet, in its order.
+    pub fn outlines(&self, streamlet: StreamletId) -> impl Iterator<Item = Outline<'_>> {
+        let not_sent = self.closed.iter().chain([&self.open]);
+        let not_sent = not_sent.flat_map(move |chunk| chunk.frames.outlines(streamlet));
+        self.sent_of(streamlet).map(Outline::of).chain(not_sent)
     }
 
-    /// The frames of these.
-    pub fn frames_of(&self, streamlet: StreamletId) -> impl Iterator<Item = &Frame> {
-        self.of_streamlet(streamlet).map(|note| &note.frame)
+    /// Copies these frames for another channel. Their appends can no longer be answered with "not applied".
+    pub fn export(&mut self, streamlet: StreamletId) -> Vec<Frame> {
+        let mut frames = self.sent_of(streamlet).map(|note| note.frame.clone()).collect();
+        for chunk in self.closed.iter_mut().chain([&mut self.open]) {
+            chunk.frames.export(streamlet, &mut frames);
+        }
+        frames
+    }
+
+    fn sent_of(&self, streamlet: StreamletId) -> impl Iterator<Item = &Note> {
+        let chunks = self.in_flight.iter();
+        chunks.flat_map(move |chunk| of_streamlet(&chunk.notes, streamlet))
     }
 
     pub fn backlog(&self, chunk_bytes: usize) -> Backlog {
@@ -250,8 +257,8 @@ impl Pipeline {
             .closed
             .iter()
             .chain([&self.open])
-            .filter(|chunk| !chunk.builder.is_empty());
-        let lens = not_sent.map(|chunk| chunk.builder.encoded_len());
+            .filter(|chunk| !chunk.frames.is_empty());
+        let lens = not_sent.map(|chunk| chunk.frames.encoded_len());
         let lens = lens.chain(self.in_flight.iter().map(|chunk| chunk.len));
         Backlog {
             bytes: lens.map(|len| len.min(chunk_bytes as u64)).sum(),
@@ -261,24 +268,28 @@ impl Pipeline {
 
     /// Whether every chunk is acknowledged and nothing waits to be written.
     pub fn is_settled(&self) -> bool {
-        self.in_flight.is_empty() && self.closed.is_empty() && self.open.builder.is_empty()
+        self.in_flight.is_empty() && self.closed.is_empty() && self.open.frames.is_empty()
     }
 
     pub fn in_flight_chunks(&self) -> usize {
         self.in_flight.len()
     }
 
-    /// The epoch is over. Returns every answer that is owed, and whether its chunk was sent to storage.
-    pub fn abandon(&mut self) -> Vec<(Held, bool)> {
-        let sent = std::mem::take(&mut self.in_flight)
-            .into_iter()
-            .flat_map(|chunk| chunk.held)
-            .map(|held| (held, true));
-        let never_sent = std::mem::take(&mut self.closed)
-            .into_iter()
-            .chain([std::mem::take(&mut self.open)])
-            .flat_map(|chunk| chunk.held)
-            .map(|held| (held, false));
-        sent.chain(never_sent).collect()
+    /// The epoch is over. Returns every answer that is owed, with the refusal that takes its place.
+    pub fn abandon(&mut self) -> Vec<(Held, Refusal)> {
+        let sent = std::mem::take(&mut self.in_flight).into_iter();
+        let not_sent = std::mem::take(&mut self.closed).into_iter();
+        let not_sent = not_sent.chain([std::mem::take(&mut self.open)]);
+        let chunks = sent
+            .map(|chunk| (chunk.held, None))
+            .chain(not_sent.map(|chunk| (chunk.held, chunk.frames.discard())));
+        let mut answers = Vec::new();
+        for (held, proof) in chunks {
+            answers.extend(held.into_iter().map(|held| {
+                let refusal = held.abandoned(proof.as_ref());
+                (held, refusal)
+            }));
+        }
+        answers
     }
 }

@@ -22,6 +22,7 @@ mod limits;
 #[allow(dead_code, reason = "shared with the tests of gRPC, which use more of it")]
 mod metrics;
 mod moves;
+mod not_applied;
 mod pages;
 mod paused;
 #[path = "../../../jepsen/src/live/ports.rs"]

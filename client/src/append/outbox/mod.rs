@@ -150,10 +150,16 @@ impl<T> Outbox<T> {
     /// The call is over. `true`: what it sent may have been applied. `false`: the server promised that nothing of what
     /// it did not acknowledge was.
     pub(crate) fn call_over(&mut self, may_have_happened: bool) {
-        if may_have_happened {
+        if self.leaves_doubt(may_have_happened) {
             self.maybe_applied = self.maybe_applied.max(self.sent);
         }
         self.sent = 0;
+    }
+
+    /// Whether inputs that were sent on this call may have been applied. A refusal of the first one covers only this
+    /// call. If an earlier call applied that input, those behind it can be applied too.
+    fn leaves_doubt(&self, may_have_happened: bool) -> bool {
+        may_have_happened || self.maybe_applied > 0
     }
 
     /// The server does not know the writer any more. True if the session can go on under a new one, because nothing
@@ -177,7 +183,9 @@ impl<T> Outbox<T> {
             () if cause.is_condition() => Error::NotApplied(shared.clone()),
             () if index == 0 && index < self.sent && index >= self.maybe_applied => cause.clone(),
             () if index < self.maybe_applied => Error::Unknown(shared.clone()),
-            () if index < self.sent && cause.may_have_happened() => Error::Unknown(shared.clone()),
+            () if index < self.sent && self.leaves_doubt(cause.may_have_happened()) => {
+                Error::Unknown(shared.clone())
+            }
             () => Error::NotApplied(shared.clone()),
         };
         pending

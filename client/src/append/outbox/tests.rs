@@ -183,6 +183,28 @@ fn what_an_earlier_call_may_have_applied_stays_unknown_whatever_the_refusal() {
     assert_eq!(outcomes(outbox, Error::invalid("x")), "uunn");
 }
 
+/// Input 1 was applied on the first call. The second call refuses it, and input 2 is applied all the same.
+#[test]
+fn what_is_sent_behind_an_input_in_doubt_is_in_doubt_too() {
+    let resumed = || {
+        let mut outbox = opened(2, 1);
+        send_all(&mut outbox);
+        outbox.call_over(true);
+        outbox.opened(W, 2).unwrap();
+        send_all(&mut outbox);
+        outbox
+    };
+    assert_eq!(outcomes(resumed(), Error::invalid("x")), "uu");
+
+    let mut outbox = resumed();
+    outbox.call_over(false);
+    outbox.opened(W, 2).unwrap();
+    send_all(&mut outbox);
+    outbox.acked(1, ack(0, 1)).unwrap();
+    outbox.call_over(false);
+    assert_eq!(outbox.resumes(), Some(W), "input 2 keeps its number");
+}
+
 #[test]
 fn a_break_that_ends_the_session_leaves_all_that_was_sent_unknown() {
     let mut outbox = opened(4, 3);

@@ -36,11 +36,12 @@ use super::gate::Backlog;
 use super::loads::Loads;
 use super::log::{ChunkLog, LogPosition};
 use super::message::{Append, Read, ReadReply, ReadView, Refusal};
-use super::pipeline::{Held, HeldAnswer, InFlight, Note, Pipeline};
+use super::pipeline::{Held, HeldAnswer, InFlight, Pipeline};
 use super::recent::Recent;
 use super::sequence::FrameBuffer;
 use super::streamlet::{Streamlet, StreamletStart, Streamlets};
 use super::traced::{ACKNOWLEDGEMENT, CHUNK};
+use super::unsent::Note;
 use super::writers::{Sequenced, Writers};
 use crate::channel::message::AppendAck;
 use crate::config::FlushLimits;
@@ -250,7 +251,12 @@ impl ChannelState {
         if let Some(Sequenced { start, end, slot }) = again {
             let arrives_in = streamlet.last_slot().filter(|_| streamlet.is_arriving());
             let slot = slot.or(arrives_in);
-            let answer = HeldAnswer::Ack { stream, start, end };
+            let answer = HeldAnswer::Ack {
+                stream,
+                start,
+                end,
+                is_repeat: true,
+            };
             go_on(&mut span, ACKNOWLEDGEMENT, now);
             return self.answer_with(slot, Held::new(reply, answer, permit, span));
         }
@@ -276,7 +282,12 @@ impl ChannelState {
             streamlet.writers.sequenced(input.writer, input.number, done, now);
         }
         let awaited = Some(slot).filter(|_| !planted(Bug::AckBeforeDurable));
-        let answer = HeldAnswer::Ack { stream, start, end };
+        let answer = HeldAnswer::Ack {
+            stream,
+            start,
+            end,
+            is_repeat: false,
+        };
         go_on(&mut span, CHUNK, now);
         self.answer_with(awaited, Held::new(reply, answer, permit, span));
         if planted(Bug::ShownBeforeDurable) {
@@ -451,7 +462,9 @@ impl ChannelState {
 
     fn release(&mut self, held: Held) {
         let answer = match held.answer {
-            HeldAnswer::Ack { stream, start, end } => {
+            HeldAnswer::Ack {
+                stream, start, end, ..
+            } => {
                 let streamlet = self.streamlet(stream);
                 // One that has left and come back answers for nothing before it has arrived.
                 let tail = streamlet.filter(|it| !it.is_arriving()).map_or(end, |streamlet| {
@@ -599,7 +612,7 @@ impl ChannelState {
     pub fn may_leave(&self, stream: StreamId) -> bool {
         self.streamlet(stream).is_some_and(|it| {
             let settled = !it.is_being_flushed() && !it.is_arriving();
-            settled && brought::fits(it, self.pipeline.frames_of(it.id))
+            settled && brought::fits(it, self.pipeline.outlines(it.id))
         })
     }
 
@@ -607,8 +620,8 @@ impl ChannelState {
     /// caller asks nothing of it until it [stays](Self::stays) or [has left](Self::has_left). No flush begins meanwhile.
     pub fn leaves(&mut self, stream: StreamId) -> Option<Leaving> {
         let streamlet = self.streams.get_mut(&stream)?;
-        let in_flight = self.pipeline.frames_of(streamlet.id);
-        let frames = brought::pack(stream, streamlet, in_flight);
+        let in_flight = self.pipeline.export(streamlet.id);
+        let frames = brought::pack(stream, streamlet, in_flight.iter());
         self.is_leaving = true;
         Some(Leaving {
             start: streamlet.leaving(),
@@ -632,10 +645,10 @@ impl ChannelState {
         let Some(streamlet) = self.remove(stream) else {
             return;
         };
-        let notes = self.pipeline.of_streamlet(streamlet.id);
-        for note in notes.filter(|note| note.is_new) {
+        let frames = self.pipeline.outlines(streamlet.id);
+        for frame in frames.filter(|frame| frame.is_new) {
             let (basin, class) = (streamlet.basin, streamlet.storage_class());
-            self.appended.note(basin, class, note.frame.header.metered_bytes);
+            self.appended.note(basin, class, frame.header.metered_bytes);
         }
     }
 
@@ -736,13 +749,9 @@ impl ChannelState {
         self.pipeline.in_flight_chunks()
     }
 
-    /// The epoch is over. What was given to storage has an unknown outcome; what was not given was not applied.
+    /// The epoch is over. Records that have left the channel in any way have an unknown outcome; the others were not applied.
     pub fn stop(&mut self) {
-        for (held, sent) in self.pipeline.abandon() {
-            // A refusal was judged against state that may be lost, so nobody knows whether it was right.
-            let sent = sent || matches!(held.answer, HeldAnswer::Refusal(_));
-            let sent = sent && !planted(Bug::UnknownAsRefused);
-            let refusal = if sent { Refusal::Unknown } else { Refusal::Stopped };
+        for (held, refusal) in self.pipeline.abandon() {
             self.effects.push(Effect::Append(held.reply, Err(refusal)));
         }
         for (_, streamlet) in self.streams.drain() {

@@ -265,7 +265,11 @@ impl Frontend {
                 (None, None) => return Ok(()),
             };
             if refused.is_elsewhere() {
-                search.again(self, refused).await?;
+                // The change is in the metadata, so the refusal's "not applied" would be wrong.
+                search.again(self, refused).await.map_err(|_| {
+                    let why = "the change is stored, but the stream's owner has not confirmed it yet; retry";
+                    ServiceError::new(ErrorCode::Unavailable, why)
+                })?;
             } else {
                 // The stream is not open there, so no old metadata are in use.
                 return Ok(());

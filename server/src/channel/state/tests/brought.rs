@@ -197,3 +197,34 @@ fn a_stream_that_is_too_much_to_go_along_is_flushed_first() {
     }
     assert!(!may_leave(&channel), "not all of it is in memory");
 }
+
+/// The move may be committed after the channel has ended, so it is enough that it was proposed.
+#[test]
+fn what_a_move_has_taken_from_an_unsent_chunk_has_an_unknown_outcome_when_the_channel_ends() {
+    for is_decided in [false, true] {
+        let mut channel = Channel::new();
+        let unsent = channel.append(one("a"));
+        channel.state.leaves(STREAM).expect("it is open");
+        if is_decided {
+            channel.state.has_left(STREAM);
+        }
+        channel.state.stop();
+        channel.carry_out();
+        assert_eq!(refusal(unsent), Refusal::Unknown);
+    }
+}
+
+#[test]
+fn an_input_that_came_along_is_not_denied_when_its_new_channel_ends() {
+    let mut channel = Channel::new();
+    let _first = channel.append_in(one("a"), numbered(1));
+    let mut there = moved(&mut channel);
+    let again = there.append_in(one("a"), numbered(1));
+    let new = there.append(one("b"));
+    there.state.stop();
+    there.carry_out();
+    assert_eq!(
+        (refusal(again), refusal(new)),
+        (Refusal::Unknown, Refusal::Stopped)
+    );
+}

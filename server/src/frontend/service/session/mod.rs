@@ -5,6 +5,7 @@
 //! the session says so and ends. If the owner has forgotten the writer and nothing is in doubt, it goes on under a new one.
 //! A node that is alone has no other owner: its own sessions go without numbers.
 
+mod attempts;
 mod under_way;
 
 use std::collections::VecDeque;
@@ -13,13 +14,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millrace_api::batch::{AppendBatch, Form};
+use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{StreamId, WriterId};
 use millrace_api::name::{BasinName, StreamName};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use self::attempts::{Attempts, Next, NotApplied};
 pub use self::under_way::Writer;
-use self::under_way::{Input, Numbering, UnderWay};
+use self::under_way::{Failure, Input, Numbering, UnderWay};
 use super::append::settled;
 use super::owner::{OWNER_TIMEOUT, Search, is_unowned};
 use super::resolve::{Intent, Resolved};
@@ -64,7 +67,13 @@ impl Frontend {
         key: &RequestKey,
     ) -> Result<(AppendSession, Writer), ServiceError> {
         let (resolved, writer) = self.new_writer(basin, stream, Some(key)).await?;
-        let session = self.session(basin, stream, resolved, Numbering::Callers, key)?;
+        let session = self.session(
+            basin,
+            stream,
+            resolved,
+            Numbering::Callers { resumed: false },
+            key,
+        )?;
         Ok((session, writer))
     }
 
@@ -82,7 +91,7 @@ impl Frontend {
         if resolved.stream != writer.stream {
             return Err(ServiceError::WriterUnknown);
         }
-        self.session(basin, stream, resolved, Numbering::Callers, key)
+        self.session(basin, stream, resolved, Numbering::Callers { resumed: true }, key)
     }
 
     async fn new_writer(
@@ -129,7 +138,6 @@ impl Frontend {
                     next: 1,
                     acked_through: 0,
                     inputs: VecDeque::new(),
-                    maybe_applied: 0,
                 }),
             }),
         })
@@ -290,8 +298,7 @@ impl AppendSession {
             under_way.submitted(Input {
                 number,
                 bytes,
-                reply: Some(reply),
-                may_still_arrive: false,
+                attempts: Attempts::first(reply),
                 span,
             });
             Ok(PendingAck {
@@ -308,48 +315,53 @@ impl PendingAck {
         match self.shared.oldest().await? {
             Ok(ack) => Ok(ack),
             // In memory of its own: it is rare, and sessions that wait are many.
-            Err(refused) => Box::pin(self.shared.search(refused)).await,
+            Err(refused) => Ok(Box::pin(self.shared.search(refused)).await?),
         }
     }
 }
 
 impl Shared {
     /// What becomes of the oldest input.
-    async fn oldest(&self) -> Result<Result<AppendAck, Refusal>, ServiceError> {
-        let reply = {
+    async fn oldest(&self) -> Result<Result<AppendAck, Refusal>, Failure> {
+        let next = {
             let mut under_way = self.under_way.lock().await;
-            under_way.inputs.front_mut().and_then(|input| input.reply.take())
+            under_way.inputs.front_mut().map(|input| input.attempts.next())
         };
-        let reply = reply.ok_or_else(|| refusal_error(Refusal::Unknown))?;
-        let settled = settled(reply, self.admission.timeout).await?;
-        if settled.is_ok() {
-            self.under_way.lock().await.acknowledged();
+        let settled = match next {
+            Some(Next::Await(reply)) => settled(reply, self.admission.timeout).await,
+            // There was no room to send it again together with the inputs before it.
+            Some(Next::Send) => Ok(Err(Refusal::NotHere { applied: 0 })),
+            Some(Next::GiveUp) | None => Err(refusal_error(Refusal::Unknown)),
+        };
+        let mut under_way = self.under_way.lock().await;
+        if matches!(settled, Ok(Ok(_))) {
+            under_way.acknowledged();
         }
-        Ok(settled)
+        settled.map_err(|error| under_way.failure(error))
     }
 
     /// Looks for the stream's owner until the oldest input is taken there or must not be sent again.
-    async fn search(&self, mut refused: Refusal) -> Result<AppendAck, ServiceError> {
+    async fn search(&self, mut refused: Refusal) -> Result<AppendAck, Failure> {
         let mut search = Search::new(OWNER_TIMEOUT);
         loop {
             {
                 let mut under_way = self.under_way.lock().await;
                 under_way.note(&refused);
                 let renews = under_way.can_be_numbered_anew(&refused);
-                if !renews && !under_way.can_be_sent_again(&refused) {
-                    return Err(under_way.honest(refusal_error(refused)));
+                if renews.is_none() && !under_way.can_be_sent_again(&refused) {
+                    return Err(under_way.failure(refusal_error(refused)));
                 }
                 // What the former owner refused because of an earlier refusal is sent again too.
                 under_way.gate = SessionGate::default();
                 let found = async {
                     search.again(&self.frontend, refused).await?;
-                    if renews {
-                        self.renew(&mut under_way).await?;
+                    if renews.is_some() {
+                        self.renew(&mut under_way, renews).await?;
                     }
                     self.go_on(&mut under_way, &mut search).await
                 };
                 let found = found.await;
-                found.map_err(|error| under_way.honest(error))?;
+                found.map_err(|error| under_way.failure(error))?;
             }
             match self.oldest().await? {
                 Ok(ack) => return Ok(ack),
@@ -365,23 +377,24 @@ impl Shared {
         };
         if under_way.inputs.is_empty() && opened.elapsed() > WRITER_AGE_MAX {
             // In memory of its own, since it is rare.
-            Box::pin(self.renew(under_way)).await?;
+            Box::pin(self.renew(under_way, None)).await?;
         }
         Ok(under_way.next_number())
     }
 
     /// Another writer, for a session of which nothing under way can be applied under the present one.
-    async fn renew(&self, under_way: &mut UnderWay) -> Result<(), ServiceError> {
+    async fn renew(&self, under_way: &mut UnderWay, oldest: Option<NotApplied>) -> Result<(), ServiceError> {
         let (resolved, writer) = self.frontend.new_writer(&self.basin, &self.name, None).await?;
         if resolved.stream != self.stream {
             return Err(refusal_error(Refusal::NotFound));
         }
         under_way.channel = resolved.channel;
-        under_way.number_anew(writer, Instant::now());
+        under_way.number_anew(writer, Instant::now(), oldest);
         Ok(())
     }
 
-    /// Finds who serves the stream now and sends everything again that has no acknowledgement.
+    /// Finds who serves the stream now and sends again what has no acknowledgement, as far as there is room for it. The
+    /// rest is sent when the inputs before it are acknowledged.
     async fn go_on(&self, under_way: &mut UnderWay, search: &mut Search) -> Result<(), ServiceError> {
         let resolved = loop {
             match self
@@ -390,9 +403,8 @@ impl Shared {
                 .await
             {
                 Ok(resolved) => break resolved,
-                Err(error) if is_unowned(&error) => search.again(&self.frontend, Refusal::Unknown).await?,
-                // Nobody knows what became of the inputs of a stream that is gone or cannot be looked up.
-                Err(_) => return Err(refusal_error(Refusal::Unknown)),
+                Err(error) if is_unowned(&error) => search.again(&self.frontend, Refusal::Stopped).await?,
+                Err(error) => return Err(error),
             }
         };
         if resolved.stream != self.stream {
@@ -403,15 +415,22 @@ impl Shared {
             Some(_) => Form::Encrypted,
             None => Form::Clear,
         };
+        for input in &mut under_way.inputs {
+            input.attempts.supersede();
+        }
         for index in 0..under_way.inputs.len() {
             let input = &under_way.inputs[index];
             let batch = AppendBatch::decode_as(form, input.bytes.clone()).expect("it was decoded before");
             let source = under_way.source(input.number);
-            let permit = self.admission.permit(self.holder, &batch).await?;
+            let permit = match self.admission.permit(self.holder, &batch).await {
+                Ok(permit) => permit,
+                Err(error) if index == 0 || planted(Bug::ResentAsRefused) => return Err(error),
+                Err(_) => break,
+            };
             let place = under_way.channel.place().await;
             let trace = under_way.inputs[index].span.as_deref().map(Span::below);
             let reply = place.append(self.stream, batch, source, permit, trace);
-            under_way.inputs[index].sent_again(reply);
+            under_way.inputs[index].attempts.sent_again(reply);
         }
         Ok(())
     }

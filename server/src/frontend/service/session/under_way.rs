@@ -3,15 +3,16 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use millrace_api::error::ErrorCode;
 use millrace_api::id::{StreamId, WriterId};
 use millrace_api::position::SeqNum;
 use tokio::time::Instant;
 
-use crate::channel::handle::{ChannelHandle, Pending};
-use crate::channel::message::{AppendAck, Refusal, SessionGate, Source};
+use super::attempts::{Attempts, NotApplied};
+use crate::channel::handle::ChannelHandle;
+use crate::channel::message::{Refusal, SessionGate, Source};
 use crate::channel::writers::WriterInput;
 use crate::error::ServiceError;
-use crate::frontend::service::refusal_error;
 use crate::traces::Span;
 
 /// Who numbers the inputs of a session, from 1 and without gap. As long as the writer is known, an input that is
@@ -32,7 +33,10 @@ pub(super) enum Numbering {
     /// The session itself.
     Own { writer: Writer, opened: Instant },
     /// Whoever submits them.
-    Callers,
+    Callers {
+        /// The writer had an earlier session, in which any input may have been applied.
+        resumed: bool,
+    },
 }
 
 /// What was submitted and is not acknowledged.
@@ -44,25 +48,23 @@ pub(super) struct UnderWay {
     pub next: u64,
     pub acked_through: u64,
     pub inputs: VecDeque<Input>,
-    /// How many of them, from the front, a former owner may have applied.
-    pub maybe_applied: usize,
 }
 
 pub(super) struct Input {
     pub number: Option<WriterInput>,
     /// To be sent again, encrypted if the stream is; empty where inputs have no number.
     pub bytes: Bytes,
-    /// Taken by whoever waits for it.
-    pub reply: Option<Pending<AppendAck>>,
-    /// It was sent again before an earlier sending was answered, which may be on its way for any time.
-    pub may_still_arrive: bool,
+    pub attempts: Attempts,
     /// Of the whole append, if it is traced.
     pub span: Option<Box<Span>>,
 }
 
-impl Input {
-    pub fn sent_again(&mut self, reply: Pending<AppendAck>) {
-        self.may_still_arrive |= self.reply.replace(reply).is_some();
+/// The error that ends a session. Only [`UnderWay::failure`] makes one, so it says "not applied" only with proof.
+pub(super) struct Failure(ServiceError);
+
+impl From<Failure> for ServiceError {
+    fn from(failure: Failure) -> Self {
+        failure.0
     }
 }
 
@@ -89,8 +91,16 @@ impl UnderWay {
         })
     }
 
-    /// Goes on under another writer, whose first inputs are those that are under way.
-    pub fn number_anew(&mut self, writer: Writer, opened: Instant) {
+    /// Goes on under another writer, whose first inputs are those that are under way. If there are any, this needs proof
+    /// that the oldest is never applied under its present number.
+    pub fn number_anew(&mut self, writer: Writer, opened: Instant, oldest: Option<NotApplied>) {
+        match oldest {
+            Some(proof) => self
+                .inputs
+                .iter_mut()
+                .for_each(|input| input.attempts.void(&proof)),
+            None => assert!(self.inputs.is_empty(), "an input in doubt keeps its number"),
+        }
         self.numbering = Numbering::Own { writer, opened };
         (self.next, self.acked_through) = (1, 0);
         for index in 0..self.inputs.len() {
@@ -115,18 +125,21 @@ impl UnderWay {
             // Sessions that send one input at a time are many.
             self.inputs = VecDeque::new();
         }
-        self.maybe_applied = self.maybe_applied.saturating_sub(1);
         if let Some(number) = input.and_then(|input| input.number) {
             self.acked_through = number.number;
         }
     }
 
-    /// The oldest input was refused. If it was refused for sure, nothing behind it was applied either: its number is
-    /// missing.
+    /// The latest attempt with the oldest input was refused.
     pub fn note(&mut self, refused: &Refusal) {
-        if *refused == Refusal::Unknown {
-            self.maybe_applied = self.inputs.len();
+        if let Some(oldest) = self.inputs.front_mut() {
+            oldest.attempts.refused(refused);
         }
+    }
+
+    /// Proof for the oldest input. It covers all later ones: none of them is applied before the oldest.
+    fn not_applied(&mut self) -> Option<NotApplied> {
+        self.inputs.front_mut()?.attempts.not_applied()
     }
 
     /// Whether everything under way can be sent to the next owner after the oldest input was refused like that.
@@ -138,94 +151,74 @@ impl UnderWay {
     /// Whether everything under way can be sent under another writer. An owner forgets writers when their stream rests or has
     /// very many, and cannot know what the session does: that each sending of the oldest input was refused. So neither that
     /// nor any behind it will ever be applied under this writer.
-    pub fn can_be_numbered_anew(&self, refused: &Refusal) -> bool {
-        *refused == Refusal::WriterUnknown
-            && matches!(self.numbering, Numbering::Own { .. })
-            && self.maybe_applied == 0
-            && self.inputs.front().is_some_and(|input| !input.may_still_arrive)
+    pub fn can_be_numbered_anew(&mut self, refused: &Refusal) -> Option<NotApplied> {
+        let is_own = matches!(self.numbering, Numbering::Own { .. });
+        self.not_applied()
+            .filter(|_| is_own && *refused == Refusal::WriterUnknown)
     }
 
-    /// The failure of the first input, which must not promise that nothing was applied when a former owner may have
-    /// applied it. An owner that judged the input knows better: it has the former one's frames.
-    pub fn honest(&self, error: ServiceError) -> ServiceError {
-        let unjudged = matches!(&error, ServiceError::Code { code, .. } if code.retryable());
-        if self.maybe_applied > 0 && unjudged {
-            refusal_error(Refusal::Unknown)
-        } else {
-            error
+    /// What the client is told when the oldest input fails with `error`.
+    pub fn failure(&mut self, error: ServiceError) -> Failure {
+        // The client of a resumed session knows which inputs it has sent before. But once one of those is applied, new
+        // ones can follow it. That is ruled out only if an owner has judged the oldest input to be the writer's next.
+        let is_judged = matches!(
+            error,
+            ServiceError::FencingTokenMismatch { .. }
+                | ServiceError::SeqNumMismatch { .. }
+                | ServiceError::Code {
+                    code: ErrorCode::Invalid,
+                    ..
+                }
+        );
+        let is_resumed = matches!(self.numbering, Numbering::Callers { resumed: true });
+        let proof = self.not_applied().filter(|_| is_judged || !is_resumed);
+        if proof.is_some() || error.may_have_happened() {
+            return Failure(error);
         }
+        let cause = error.kind();
+        let message =
+            format!("the append failed ({cause}), but another attempt with it may have been applied");
+        Failure(ServiceError::new(ErrorCode::Other, message))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use millrace_api::error::ErrorCode;
     use millrace_api::id::ChannelId;
+    use tokio::sync::oneshot;
 
     use super::*;
+    use crate::channel::message::AppendAck;
+    use crate::frontend::service::refusal_error;
 
-    /// Inputs 1 to `count` of a writer, sent to somebody who does not answer.
-    fn sent(count: u64) -> UnderWay {
-        let number = |number| WriterInput {
-            writer: WriterId(7),
-            opened_at: 0,
-            number,
-            acked_through: 0,
-        };
-        let input = |at| Input {
-            number: Some(number(at)),
-            bytes: Bytes::new(),
-            reply: None,
-            may_still_arrive: false,
-            span: None,
-        };
-        UnderWay {
+    type Reply = oneshot::Sender<Result<AppendAck, Refusal>>;
+
+    /// Inputs 1 to `count` of a writer, and the ways to answer their first attempts.
+    fn sent(count: u64) -> (UnderWay, Vec<Reply>) {
+        let mut under_way = UnderWay {
             channel: ChannelHandle::new(ChannelId(1)).0,
             gate: SessionGate::default(),
-            numbering: Numbering::Callers,
+            numbering: Numbering::Own {
+                writer: writer(7),
+                opened: Instant::now(),
+            },
             next: 1,
             acked_through: 0,
-            inputs: (1..=count).map(input).collect(),
-            maybe_applied: 0,
-        }
-    }
-
-    fn goes_on(under_way: &mut UnderWay, refused: &Refusal) -> bool {
-        under_way.note(refused);
-        under_way.can_be_sent_again(refused)
-    }
-
-    fn code(error: &ServiceError) -> ErrorCode {
-        match error {
-            ServiceError::Code { code, .. } => *code,
-            other => panic!("{other}"),
-        }
-    }
-
-    #[test]
-    fn what_a_former_owner_may_have_applied_is_never_said_not_to_have_happened() {
-        let mut under_way = sent(2);
-        assert!(goes_on(&mut under_way, &Refusal::Unknown));
-        for _ in 0..2 {
-            // The next owner refuses without having looked.
-            assert!(goes_on(&mut under_way, &Refusal::Stopped));
-            let told = under_way.honest(refusal_error(Refusal::Stopped));
-            assert!(code(&told).may_have_happened(), "{told}");
-            under_way.acknowledged();
-        }
-        under_way.inputs = sent(1).inputs;
-        let told = under_way.honest(refusal_error(Refusal::Stopped));
-        assert_eq!(code(&told), ErrorCode::HotServer, "sent to one owner alone");
-    }
-
-    #[test]
-    fn an_owner_that_judged_an_input_is_believed() {
-        let mut under_way = sent(1);
-        assert!(goes_on(&mut under_way, &Refusal::Unknown));
-        let refused = Refusal::SeqNumMismatch { next: 3 };
-        assert!(!goes_on(&mut under_way, &refused));
-        let told = under_way.honest(refusal_error(refused));
-        assert_eq!(told, ServiceError::SeqNumMismatch { next: 3 });
+            inputs: VecDeque::new(),
+        };
+        let submit = |_| {
+            let (reply, pending) = oneshot::channel();
+            let number = under_way.next_number();
+            under_way.submitted(Input {
+                number,
+                bytes: Bytes::new(),
+                attempts: Attempts::first(pending),
+                span: None,
+            });
+            reply
+        };
+        let replies = (0..count).map(submit).collect();
+        (under_way, replies)
     }
 
     fn writer(id: u64) -> Writer {
@@ -236,20 +229,97 @@ mod tests {
         }
     }
 
-    /// As `sent`, by a session that numbers its inputs itself.
-    fn own(count: u64) -> UnderWay {
-        let mut under_way = sent(count);
-        under_way.number_anew(writer(7), Instant::now());
-        under_way
+    fn send_again(under_way: &mut UnderWay) -> Vec<Reply> {
+        let again = |input: &mut Input| {
+            let (reply, pending) = oneshot::channel();
+            input.attempts.sent_again(pending);
+            reply
+        };
+        under_way.inputs.iter_mut().map(again).collect()
+    }
+
+    /// What the client hears if the session ends because the oldest input is refused like this.
+    fn told(under_way: &mut UnderWay, refused: Refusal) -> ServiceError {
+        under_way.note(&refused);
+        under_way.failure(refusal_error(refused)).into()
+    }
+
+    fn refusals() -> [Refusal; 6] {
+        [
+            Refusal::Stopped,
+            Refusal::Full,
+            Refusal::NotFound,
+            Refusal::Deleting,
+            Refusal::SeqNumMismatch { next: 3 },
+            Refusal::Invalid("no".into()),
+        ]
+    }
+
+    #[test]
+    fn a_refusal_of_every_attempt_is_passed_on() {
+        for refused in refusals() {
+            let (mut under_way, _first) = sent(3);
+            under_way.note(&Refusal::NotHere { applied: 0 });
+            let _second = send_again(&mut under_way);
+            assert_eq!(told(&mut under_way, refused.clone()), refusal_error(refused));
+        }
+    }
+
+    #[test]
+    fn what_a_former_owner_may_have_applied_is_never_said_not_to_have_happened() {
+        for refused in refusals() {
+            let (mut under_way, mut first) = sent(2);
+            first.pop().unwrap().send(Err(Refusal::Unknown)).unwrap();
+            under_way.note(&Refusal::Unknown);
+            assert!(under_way.can_be_sent_again(&Refusal::Unknown));
+            let _second = send_again(&mut under_way);
+            for _ in 0..2 {
+                let told = told(&mut under_way, refused.clone());
+                assert!(told.may_have_happened(), "{told}");
+                under_way.acknowledged();
+            }
+        }
+    }
+
+    #[test]
+    fn an_input_that_was_sent_again_is_in_doubt_until_it_is_answered() {
+        let (mut under_way, _first) = sent(2);
+        under_way.note(&Refusal::NotHere { applied: 0 });
+        let _second = send_again(&mut under_way);
+        let no_room = ServiceError::new(ErrorCode::HotServer, "no room");
+        assert!(ServiceError::from(under_way.failure(no_room)).may_have_happened());
+    }
+
+    /// Its first attempt follows the second attempt of the input before it, and is applied.
+    #[test]
+    fn an_input_whose_first_attempt_is_unanswered_is_in_doubt() {
+        let (mut under_way, _first) = sent(2);
+        under_way.note(&Refusal::Unreachable);
+        let _second = send_again(&mut under_way);
+        under_way.acknowledged();
+        assert!(told(&mut under_way, Refusal::Full).may_have_happened());
+        assert!(under_way.can_be_numbered_anew(&Refusal::WriterUnknown).is_none());
+    }
+
+    #[test]
+    fn a_resumed_session_passes_on_only_what_an_owner_has_judged() {
+        for refused in refusals() {
+            let (mut under_way, _first) = sent(2);
+            under_way.numbering = Numbering::Callers { resumed: true };
+            let is_judged = refused.is_condition() || matches!(refused, Refusal::Invalid(_));
+            assert_eq!(told(&mut under_way, refused).may_have_happened(), !is_judged);
+        }
     }
 
     #[test]
     fn what_a_forgotten_writer_has_under_way_are_the_first_inputs_of_the_next() {
-        let mut under_way = own(3);
+        let (mut under_way, _first) = sent(3);
         under_way.acknowledged();
-        assert!(under_way.can_be_numbered_anew(&Refusal::WriterUnknown));
-        assert!(!under_way.can_be_numbered_anew(&Refusal::Stopped));
-        under_way.number_anew(writer(8), Instant::now());
+        under_way.note(&Refusal::WriterUnknown);
+        assert!(under_way.can_be_numbered_anew(&Refusal::Stopped).is_none());
+        let proof = under_way.can_be_numbered_anew(&Refusal::WriterUnknown);
+        assert!(proof.is_some());
+        under_way.number_anew(writer(8), Instant::now(), proof);
         let mut numbers: Vec<_> = under_way.inputs.iter().map(|input| input.number).collect();
         numbers.push(under_way.next_number());
         let expected = [1, 2, 3].map(|number| {
@@ -266,33 +336,15 @@ mod tests {
     #[test]
     fn nothing_gets_another_number_that_may_be_applied_under_the_one_it_has() {
         let forgotten = Refusal::WriterUnknown;
-        assert!(
-            !sent(1).can_be_numbered_anew(&forgotten),
-            "the numbers are the caller's"
-        );
+        let (mut callers, _first) = sent(1);
+        callers.numbering = Numbering::Callers { resumed: false };
+        callers.note(&forgotten);
+        assert!(callers.can_be_numbered_anew(&forgotten).is_none());
 
-        let mut unknown = own(1);
-        assert!(goes_on(&mut unknown, &Refusal::Unknown));
-        assert!(!unknown.can_be_numbered_anew(&forgotten));
-
-        // The first is refused, and both are sent again before the second is answered.
-        let reply = || tokio::sync::oneshot::channel().1;
-        let mut overtaken = own(2);
-        overtaken.inputs[1].reply = Some(reply());
-        assert!(goes_on(&mut overtaken, &Refusal::Stopped));
-        for input in &mut overtaken.inputs {
-            input.sent_again(reply());
-        }
-        assert!(overtaken.can_be_numbered_anew(&forgotten));
-        overtaken.acknowledged();
-        assert!(!overtaken.can_be_numbered_anew(&forgotten));
-    }
-
-    #[test]
-    fn nothing_may_be_applied_after_a_refusal() {
-        let mut under_way = sent(3);
-        assert!(goes_on(&mut under_way, &Refusal::NotHere { applied: 0 }));
-        let told = under_way.honest(refusal_error(Refusal::Stopped));
-        assert!(!code(&told).may_have_happened());
+        let (mut unknown, _first) = sent(1);
+        unknown.note(&Refusal::Unknown);
+        let _second = send_again(&mut unknown);
+        unknown.note(&forgotten);
+        assert!(unknown.can_be_numbered_anew(&forgotten).is_none());
     }
 }

@@ -1,0 +1,179 @@
+//! An error that says "not applied" is true, and no node resends an append that may have been applied.
+
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use futures::future::{join, join_all};
+use millrace_api::id::ChannelId;
+use millrace_api::name::StreamName;
+use millrace_server::config::Settings;
+use millrace_server::frontend::cipher::RequestKey;
+use millrace_wal::fault::{Fault, Op, Rule};
+use tokio::time::{sleep, timeout};
+
+use crate::cell::{Cell, PATIENCE, batch, stream};
+use crate::moves::cluster;
+
+/// A stream with one record, its owner, and a channel of another node.
+struct Placed {
+    name: StreamName,
+    owner: usize,
+    target: ChannelId,
+    target_owner: usize,
+}
+
+impl Placed {
+    async fn new(cell: &Cell) -> Self {
+        let name = stream("placed");
+        cell.create(0, &name).await;
+        let placed = async {
+            let owners = || {
+                let channels = cell.meta(0).state().channels().unwrap().into_iter();
+                let served = channels.filter(|it| it.activated);
+                let owners = served.filter_map(|it| Some((it.channel, it.owner?.node.0 as usize - 1)));
+                owners.collect::<Vec<_>>()
+            };
+            while !owners().windows(2).any(|pair| pair[0].1 != pair[1].1) {
+                sleep(Duration::from_millis(20)).await;
+            }
+            cell.append(0, &name, "first").await.unwrap();
+            cell.meta(0).linearize().await.unwrap();
+            let state = cell.meta(0).state();
+            let basin = state.basin(&cell.basin).unwrap().unwrap();
+            let open = state.stream(basin.id, &name).unwrap().unwrap().open.unwrap();
+            let owners = owners();
+            let (_, owner) = *owners.iter().find(|it| it.0 == open.channel).unwrap();
+            (owner, *owners.iter().find(|it| it.1 != owner).unwrap())
+        };
+        let (owner, (target, target_owner)) = timeout(PATIENCE, placed).await.unwrap();
+        Self {
+            name,
+            owner,
+            target,
+            target_owner,
+        }
+    }
+
+    async fn move_to_target(&self, cell: &Cell) {
+        let to = self.target.to_string();
+        cluster(cell, &["move", cell.basin.as_ref(), self.name.as_ref(), &to]).await;
+    }
+}
+
+fn chunk_writes(fault: Fault) -> Rule {
+    Rule::new(fault).op(Op::Create).key(|key| key.starts_with("wal/"))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn appends_that_a_move_takes_out_of_unsent_chunks_are_stored_once() {
+    const APPENDS: u64 = 6;
+    let cell = Cell::start_with(|settings| Settings {
+        inflight_chunks: Some(1),
+        ..settings
+    })
+    .await;
+    let placed = Placed::new(&cell).await;
+    let (name, through) = (&placed.name, placed.target_owner);
+    let taken = async || cell.counted("millrace_channel_appends_total").await;
+    let before = taken().await;
+    // The old owner gives its channel up once its first chunk has failed for long enough.
+    cell.faults(placed.owner).add(chunk_writes(Fault::FailBefore));
+    let append = async |n| {
+        while taken().await < before + n {
+            sleep(Duration::from_millis(10)).await;
+        }
+        cell.append(through, name, &format!("r{n}")).await
+    };
+    let moved = async {
+        while taken().await < before + APPENDS {
+            sleep(Duration::from_millis(10)).await;
+        }
+        placed.move_to_target(&cell).await;
+    };
+    let both = join(join_all((0..APPENDS).map(append)), moved);
+    let (answers, ()) = timeout(PATIENCE, both).await.unwrap();
+    cell.faults(placed.owner).heal();
+
+    let bodies = cell.bodies(through, name).await;
+    assert_eq!(bodies, ["first", "r0", "r1", "r2", "r3", "r4", "r5"]);
+    for error in answers.into_iter().filter_map(Result::err) {
+        assert!(error.may_have_happened(), "{error}");
+    }
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_without_room_to_resend_everything_does_not_deny_what_it_has_resent() {
+    let cell = Cell::start_with(|settings| Settings {
+        append_bytes_in_flight: Some(ByteSize::mib(4)),
+        append_timeout: Some(Duration::from_secs(5)),
+        ..settings
+    })
+    .await;
+    let placed = Placed::new(&cell).await;
+    let (name, through) = (&placed.name, placed.target_owner);
+    let session = cell
+        .node(through)
+        .append_session(&cell.basin, name, &RequestKey::NONE);
+    let session = session.await.unwrap();
+    placed.move_to_target(&cell).await;
+    // The old owner refuses each of them, which frees its room. Together they need more than there is.
+    let mut pending = Vec::new();
+    for n in 0..8 {
+        pending.push(
+            session
+                .submit(batch(&n.to_string().repeat(700_000)))
+                .await
+                .unwrap(),
+        );
+    }
+    let store = cell.faults(through).stall(chunk_writes(Fault::None), false);
+    let first = timeout(PATIENCE, pending.remove(0).wait()).await.unwrap();
+    let error = first.expect_err("the store has not confirmed it");
+    store.open();
+
+    let applied = async {
+        let tail = async || cell.node(through).check_tail(&cell.basin, name).await;
+        while !tail().await.is_ok_and(|tail| tail.seq_num > 1) {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(PATIENCE, applied).await.unwrap();
+    assert!(error.may_have_happened(), "{error}");
+    drop((session, pending));
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stored_deletion_is_not_denied_because_its_owner_cannot_be_told() {
+    let mut cell = Cell::start().await;
+    let placed = Placed::new(&cell).await;
+    // With a channel's new owner stuck in its takeover, nobody can confirm a change.
+    let others: Vec<_> = (0..3).filter(|node| *node != placed.owner).collect();
+    let stall = |node: &usize| cell.faults(*node).stall(chunk_writes(Fault::None), false);
+    let stores: Vec<_> = others.iter().map(stall).collect();
+    cell.stop(placed.owner).await;
+    let through = others[0];
+    let taken_over = async {
+        let channels = || cell.meta(through).state().channels().unwrap();
+        let is_taken = |owner: u64| owner != placed.owner as u64 + 1;
+        while !channels()
+            .iter()
+            .all(|it| it.owner.is_some_and(|owner| is_taken(owner.node.0)))
+        {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(PATIENCE, taken_over).await.unwrap();
+
+    let deleted = cell.node(through).delete_stream(&cell.basin, &placed.name).await;
+    let error = deleted.expect_err("no owner has confirmed it");
+    let state = cell.meta(through).state();
+    let basin = state.basin(&cell.basin).unwrap().unwrap();
+    let record = state.stream(basin.id, &placed.name).unwrap();
+    assert!(record.is_none_or(|record| record.deletion.is_some()));
+    assert!(error.may_have_happened(), "{error}");
+    stores.iter().for_each(|store| store.open());
+    drop(state);
+    cell.stop_all().await;
+}
