@@ -277,6 +277,7 @@ fn place(bug: Bug) -> Setup {
         Bug::MissUnconfirmed => ("recreate", Drawn("hold")),
         Bug::MovedInFlight => ("plain", Drawn("move,store-slow")),
         Bug::MovedUnflushed | Bug::AnsweredAfterMove => ("plain", Drawn("move")),
+        Bug::MovedAsRefused | Bug::ResentAsRefused => ("mixed", Series("handover")),
         Bug::MoveForgotten => ("many", Planned(LEADER_DIES_DURING_MOVES)),
         Bug::BroughtUnwritten => ("plain", Drawn("move")),
         Bug::BroughtTwice => ("sessions", Planned(NEXT_OWNER_DIES)),

@@ -14,6 +14,7 @@ use millrace_raft::version::Release;
 use millrace_server::cluster::ClusterError;
 use millrace_server::config::{NodeConfig, Settings};
 use millrace_server::env::Env;
+use millrace_server::lifecycle::Lifecycle;
 use millrace_server::node::{Ended, Node, NodeError};
 use millrace_server::peer::channels::{Channels, Owned};
 use millrace_server::zones::standard::StoreError;
@@ -30,6 +31,7 @@ use crate::operator::Orders;
 use crate::releases::Releases;
 use crate::store::{Store, StoresOf};
 use crate::tenants;
+use crate::tight::Tight;
 use crate::trace::{self, Trace};
 use crate::zones::Zones;
 
@@ -77,6 +79,8 @@ pub struct Shape {
     pub lease_ttl: Option<Duration>,
     /// `None`: what is not drawn here is as usual.
     pub haste: Option<Haste>,
+    /// `None`: the usual limits.
+    pub tight: Option<Tight>,
     /// See [`tenants`].
     pub tenants: bool,
 }
@@ -106,6 +110,7 @@ pub struct SimNode {
 struct Shown {
     meta: Meta,
     channels: Channels,
+    lifecycle: Lifecycle,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -238,6 +243,13 @@ impl SimNode {
         }
     }
 
+    /// Has the leader take the process's channels away, as `millrace cluster drain` does, or lets it have some again.
+    pub fn set_drained(&self, drained: bool) {
+        if let Some(shown) = &*self.shown.borrow() {
+            shown.lifecycle.set_cordoned(drained);
+        }
+    }
+
     /// Ends the process at once, if there is one, and starts another.
     pub fn start_anew(&mut self, sim: &mut Sim<'_>) {
         if self.is_on() {
@@ -301,6 +313,7 @@ impl Process {
         self.shown.replace(Some(Shown {
             meta: node.meta().clone(),
             channels: node.channels().clone(),
+            lifecycle: node.lifecycle().clone(),
         }));
         let (meta, express) = (node.meta().clone(), node.express().cloned());
         let orders = self
@@ -372,7 +385,11 @@ impl Process {
             deletion_grace: Some(Duration::from_millis(100)),
             append_timeout: Some(Duration::from_secs(10)),
             lease_ttl: self.shape.lease_ttl.or(in_haste.lease_ttl),
-            finalize_after: self.world.releases.as_ref().map(Releases::finalize_after),
+            finalize_after: self
+                .world
+                .releases
+                .as_ref()
+                .map(|it| it.finalize_after(self.number)),
             ..in_haste
         };
         let settings = if self.shape.tenants {
@@ -380,11 +397,16 @@ impl Process {
         } else {
             settings
         };
-        Ok(NodeConfig {
+        let config = NodeConfig {
             // Relative, so that no run has the name of its directory in what it does.
             data_dir: self.dir.clone(),
             ..NodeConfig::resolve(settings)?
-        })
+        };
+        Ok(self
+            .shape
+            .tight
+            .into_iter()
+            .fold(config, |config, tight| tight.limit(config)))
     }
 }
 

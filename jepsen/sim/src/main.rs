@@ -29,6 +29,7 @@ mod shrink;
 mod speed;
 mod store;
 mod tenants;
+mod tight;
 mod trace;
 mod twice;
 mod zones;
@@ -218,6 +219,11 @@ struct RunArgs {
     #[arg(long)]
     tenants: Option<bool>,
 
+    /// Whether nodes have tiny limits: one or two chunks in flight, little room for appends, and other timeouts
+    /// [default: drawn from the seed, unless the faults are given]
+    #[arg(long)]
+    tight: Option<bool>,
+
     /// Nodes of the cluster
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(2..=9))]
     nodes: u64,
@@ -314,6 +320,7 @@ fn run(seed: u64, args: RunArgs) -> anyhow::Result<bool> {
         keep: args.keep.as_deref().map(indices).transpose()?,
         haste: args.haste,
         tenants: args.tenants,
+        tight: args.tight,
         nodes: args.nodes,
         pause: Duration::from_millis(args.pause_ms),
         patience: Duration::from_millis(args.patience_ms),
@@ -422,6 +429,9 @@ impl RunArgs {
         }
         if let Some(tenants) = self.tenants {
             add("--tenants", tenants.to_string());
+        }
+        if let Some(tight) = self.tight {
+            add("--tight", tight.to_string());
         }
         #[cfg(feature = "bugs")]
         if let Some(bug) = self.bug {

@@ -10,7 +10,7 @@ use millrace_raft::command::Probe;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::ChannelRecord;
-use millrace_raft::version::{VERSION_MAX, Version};
+use millrace_raft::version::VERSION_MAX;
 use millrace_server::peer::channels::Channels;
 use millrace_server::zones::express::ExpressZones;
 use millrace_server::zones::replace::ReplaceError;
@@ -18,6 +18,7 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{SimNode, World};
+use crate::releases::Releases;
 use crate::schedule::{Whom, open_streams};
 use crate::trace::Trace;
 
@@ -34,7 +35,7 @@ enum Change {
     Zone(u32, Rc<Cell<bool>>),
     /// An upgrade is finalised.
     Finalize,
-    /// A command of the version behind the first.
+    /// A command that the earlier release does not know.
     Probe,
     /// Some stream goes to some other channel: this decides which.
     Move(u64),
@@ -112,7 +113,7 @@ impl Orders {
         self.add(Change::Finalize);
     }
 
-    /// Has the node propose a command that the first release does not know.
+    /// Has the node propose a command that the earlier release does not know.
     pub fn probe(&self) {
         self.add(Change::Probe);
     }
@@ -142,9 +143,14 @@ async fn finalize(meta: &Meta, trace: &Trace) -> bool {
 
 /// The command is taken when the upgrade is finalised, and refused before.
 async fn probe(meta: &Meta, world: &World) -> bool {
-    let is_finalised = || meta.version().is_ok_and(|version| version > Version::FIRST);
+    let probe = world
+        .releases
+        .as_ref()
+        .map_or(Probe { later: false }, Releases::probe);
+    let needs = probe.fields_need();
+    let is_finalised = || meta.version().is_ok_and(|version| version >= needs);
     let was_finalised = is_finalised();
-    let probed = meta.propose(Probe { later: false }).await;
+    let probed = meta.propose(probe).await;
     let wrong = match &probed {
         Ok(()) if !is_finalised() => Some("was taken before the upgrade was finalised".to_owned()),
         Err(MetaError::Refused(why)) if was_finalised => Some(format!("was refused afterwards: {why}")),

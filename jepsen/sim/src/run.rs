@@ -30,6 +30,7 @@ use crate::schedule::Schedule;
 use crate::store::Store;
 use crate::tenants::usage::Appends;
 use crate::tenants::{self, Door, Tenants};
+use crate::tight::Tight;
 use crate::trace::{self, Trace};
 use crate::zones::Zones;
 
@@ -48,6 +49,8 @@ const CALM: Duration = Duration::from_millis(500);
 const DRIFT_PPM: i64 = 9_900;
 /// What is drawn about zones depends on the seed with this.
 const ZONES_SEED: u64 = 0x5a4f_4e45;
+/// Mixed into the seed for the choice of a run with handovers.
+const HANDOVER_SEED: u64 = 0x4841_4e44;
 /// Beyond the time for faults: no run takes longer than this.
 const ENDS_WITHIN: Duration = Duration::from_secs(600);
 
@@ -73,6 +76,8 @@ pub struct Run {
     pub haste: Option<bool>,
     /// Whether nodes ask for access tokens; see [`tenants`]. `None`: drawn.
     pub tenants: Option<bool>,
+    /// Whether nodes have tiny limits. `None`: drawn, if the faults are.
+    pub tight: Option<bool>,
     pub nodes: u64,
     /// Mean pause of a client between two operations.
     pub pause: Duration,
@@ -105,7 +110,18 @@ impl Run {
     /// What kept the simulator itself from going on. That is no verdict, and never a good one.
     pub fn run(&self, trace: &Trace, findings: &Findings) -> anyhow::Result<Outcome> {
         let mut rng = StdRng::seed_from_u64(self.seed);
-        let workload = self.workload.unwrap_or_else(|| draw_workload(&mut rng));
+        let draws_faults = self.faults.is_none() && self.schedule.is_none();
+        // One ordinary run in three has an operator at work. Half of those have the workload that resends the most.
+        let mut of_handovers = SmallRng::seed_from_u64(self.seed ^ HANDOVER_SEED);
+        let hands_over = draws_faults && self.series.is_none() && of_handovers.random_ratio(1, 3);
+        let series = hands_over.then_some(Series::Handover).or(self.series);
+        let mixed = (hands_over && of_handovers.random()).then_some(Workload::Mixed);
+        let workload = self.workload.or(mixed).unwrap_or_else(|| draw_workload(&mut rng));
+        let wants_tight = match series {
+            Some(Series::Handover) => Some(of_handovers.random_ratio(7, 8)),
+            _ => (!draws_faults).then_some(false),
+        };
+        let tight = Tight::draw(self.seed, self.tight.or(wants_tight));
         // What an owner has in memory is not looked up, and so not missed when it is gone.
         let wants_haste = (workload == Workload::Retention).then_some(true);
         let haste = Haste::draw(self.seed, self.haste.or(wants_haste));
@@ -113,10 +129,7 @@ impl Run {
         // Drawn apart, so that a run over one store does not depend on there being zones.
         let mut of_zones = SmallRng::seed_from_u64(self.seed ^ ZONES_SEED);
         let class = self.class.unwrap_or_else(|| self.draw_class(&mut of_zones));
-        let series = match (&self.faults, &self.schedule) {
-            (None, None) => self.series.or_else(|| Series::draw(workload, &mut drawn)),
-            _ => self.series,
-        };
+        let series = series.or_else(|| draws_faults.then(|| Series::draw(workload, &mut drawn))?);
         let kinds = self.faults.clone().unwrap_or_else(|| {
             let mut kinds = draw_kinds(series, &mut drawn);
             if class == StorageClass::Express {
@@ -139,12 +152,16 @@ impl Run {
         }
         let shape = Shape {
             nodes: self.nodes,
-            channels: rng.random_range(1..=4),
+            // A stream needs another channel to move to.
+            channels: rng
+                .random_range(1..=4)
+                .max(if series == Some(Series::Handover) { 3 } else { 1 }),
             linger: Duration::from_millis(rng.random_range(1..20)),
             idle_timeout: Duration::from_millis(rng.random_range(500..5_000)),
             flush_interval: Duration::from_millis(rng.random_range(200..4_000)),
             lease_ttl: series.and_then(Series::lease_ttl),
             haste,
+            tight,
             tenants: has_tenants,
         };
         trace.line(&format!(
@@ -193,7 +210,7 @@ impl Run {
             workload,
             seed: rng.random(),
             pause: self.pause,
-            patience: self.patience,
+            patience: self.patience * tight.map_or(1, |tight| tight.patience_factor),
             clocks_agree,
             phase: phase.clone(),
             ready: ready.clone(),

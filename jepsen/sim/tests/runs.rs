@@ -94,7 +94,7 @@ fn a_cluster_is_upgraded_and_its_nodes_cannot_go_back_afterwards() {
     let has = |lines: [&str; 3]| runs.iter().any(|run| lines.iter().all(|line| run.contains(line)));
     assert!(has([
         "not finalised: node",
-        "the cluster has version 2",
+        "the cluster has version 3",
         "cannot go back to the earlier release"
     ]));
 }

@@ -1,5 +1,6 @@
 //! Read sessions over S2S, frame by frame, without a library that hides mistakes of the server.
 
+pub mod append;
 mod judge;
 
 use std::io;

@@ -9,6 +9,7 @@ pub mod followers;
 pub mod lagging;
 pub mod many;
 pub mod matched;
+pub mod mixed;
 pub mod plain;
 pub mod recreate;
 pub mod resting;
@@ -45,6 +46,8 @@ pub enum Workload {
     Fenced,
     /// Append sessions with many batches on their way.
     Sessions,
+    /// Unary appends, gRPC sessions and S2S sessions on the same streams.
+    Mixed,
     /// Plain, with readers that follow the tail.
     Followers,
     /// Plain, with readers over S2S that lag.
@@ -138,6 +141,7 @@ impl Workload {
             Self::Matched => matched::run(setting).await,
             Self::Fenced => fenced::run(setting).await,
             Self::Sessions => sessions::run(setting).await,
+            Self::Mixed => mixed::run(setting).await,
             Self::Followers => followers::run(setting).await,
             Self::Lagging => lagging::run(setting).await,
             Self::Trims => trims::run(setting).await,

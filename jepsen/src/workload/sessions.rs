@@ -55,7 +55,7 @@ pub async fn run(setting: Setting) -> Result<Vec<Track>, Error> {
 }
 
 /// One session, until it fails or has done enough.
-async fn session(setting: &Setting, track: &Track, actor: &mut Actor) -> Result<(), Error> {
+pub(super) async fn session(setting: &Setting, track: &Track, actor: &mut Actor) -> Result<(), Error> {
     let options = AppendSessionOptions {
         batches_inflight_max: INFLIGHT_MAX,
         ..AppendSessionOptions::default()

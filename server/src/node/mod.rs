@@ -371,6 +371,11 @@ impl Node {
         &self.channels
     }
 
+    /// Whether it is ready, cordoned or stopping.
+    pub fn lifecycle(&self) -> &Lifecycle {
+        &self.lifecycle
+    }
+
     /// The Express zones; `None` if the node has none.
     pub fn express(&self) -> Option<&ExpressZones> {
         self.express.as_ref()

@@ -58,8 +58,10 @@ pub enum Kind {
     ClockStep,
     /// The leader of the metadata group hands over, or a node has no vote for a while.
     Membership,
-    /// A stream is handed over to another channel. Drawn only where somebody asks for it.
+    /// A stream is handed over to another channel. Drawn in the series `handover`.
     Move,
+    /// A node is drained, and takes channels again later. Drawn in the series `handover`.
+    Drain,
     /// The store says of a create that it was done, and throws away what stood there. No store may do that: whoever
     /// looks for faults must find this one. Never drawn.
     StoreLies,
@@ -70,7 +72,7 @@ impl Kind {
     pub fn fair() -> Vec<Self> {
         let all = <Self as clap::ValueEnum>::value_variants().iter().copied();
         all.filter(|kind| {
-            !matches!(kind, Self::StoreLies | Self::Release | Self::Move) && !kind.is_of_zones()
+            !matches!(kind, Self::StoreLies | Self::Release | Self::Move | Self::Drain) && !kind.is_of_zones()
         })
         .collect()
     }
@@ -126,6 +128,7 @@ impl Kind {
             Self::ZoneReplaced => 9,
             Self::Lag => 10,
             Self::Move => 11,
+            Self::Drain => 12,
         }
     }
 }

@@ -338,6 +338,7 @@ impl Fault {
             Kind::Pause => format!("node {node} is suspended"),
             Kind::StoreHold => format!("what node {node} and the store send each other is late"),
             Kind::Move => format!("node {node} is asked to move a stream"),
+            Kind::Drain => format!("node {node} is drained"),
             Kind::Membership => format!("the membership of node {node} changes"),
             Kind::Hold => format!("what nodes {node} and {others:?} send each other is late"),
             Kind::Partition => format!("what nodes {node} and {others:?} send each other is lost"),
@@ -405,6 +406,7 @@ impl Fault {
             Kind::StoreHold => self.stores(world, |store| store.hold(self.node)),
             Kind::Membership => change_membership(self.node, self.draw, nodes),
             Kind::Move => move_a_stream(self.node, self.draw, nodes),
+            Kind::Drain => self.crashed(nodes).for_each(|node| node.set_drained(true)),
             Kind::Hold => self.pairs(|a, b| sim.hold(a, b)),
             Kind::Partition => self.pairs(|a, b| sim.partition(a, b)),
             Kind::OneWay => self.pairs(|a, b| sim.partition_oneway(a, b)),
@@ -444,6 +446,7 @@ impl Fault {
             Kind::Restart | Kind::RestartRolling => {}
             // It stays where it is.
             Kind::Move => {}
+            Kind::Drain => self.crashed(nodes).for_each(|node| node.set_drained(false)),
             Kind::Release => {
                 if self.finalizes() {
                     self.finalize(sim.elapsed(), nodes, world);

@@ -20,6 +20,9 @@ const LOSSES: usize = 3;
 /// Between two of them.
 const BETWEEN_LOSSES_MS: Range<u64> = 3_500..5_000;
 
+/// Handovers of one run.
+const HANDOVERS: usize = 2;
+
 /// What happens to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Series {
@@ -35,6 +38,8 @@ pub enum Series {
     Behind,
     /// A node is so far behind that names are free and taken again before it has done what it was asked for.
     FarBehind,
+    /// An operator moves streams, or drains or restarts an owner, while that owner or another node has a fault.
+    Handover,
 }
 
 impl Series {
@@ -62,7 +67,7 @@ impl Series {
         match self {
             Self::SlowGrant | Self::OtherLeader => Some(Duration::from_secs(6)),
             Self::Behind | Self::FarBehind => Some(Duration::from_secs(9)),
-            Self::Loss | Self::Absence => None,
+            Self::Loss | Self::Absence | Self::Handover => None,
         }
     }
 
@@ -108,6 +113,7 @@ impl Series {
                     series.begins += between;
                 }
             }
+            Self::Handover => (0..HANDOVERS).for_each(|number| series.handover(number)),
             Self::Absence => {
                 let (alone, gone) = (series.ms(800..2_500), series.ms(7_000..10_000));
                 let by = series.ms(500..1_500);
@@ -151,6 +157,64 @@ impl Drawing<'_> {
         ms(self.rng, range)
     }
 
+    /// One operator action, with a fault of the store, of the network or of the process on either side, or several.
+    fn handover(&mut self, number: usize) {
+        // The longer ones outlast a channel's patience with its store.
+        let lasts = if self.rng.random() {
+            1_500..5_000
+        } else {
+            11_000..13_000
+        };
+        let (acts, lasts) = (self.ms(100..800), self.ms(lasts));
+        let areas: [(&[Kind], u32); 3] = [
+            (
+                &[Kind::StoreCut, Kind::StoreCut, Kind::StoreHold, Kind::StoreSlow],
+                7,
+            ),
+            (&[Kind::Hold, Kind::Partition, Kind::OneWay, Kind::Lag], 2),
+            (&[Kind::Crash, Kind::Restart], 2),
+        ];
+        for (area, (kinds, in_eight)) in areas.into_iter().enumerate() {
+            if !self.rng.random_ratio(in_eight, 8) {
+                continue;
+            }
+            let kind = kinds[self.rng.random_range(0..kinds.len())];
+            // The store mostly fails first, so that appends are waiting when the operator acts.
+            let after = if area == 0 {
+                self.ms(0..200)
+            } else {
+                acts + self.ms(0..600)
+            };
+            let is_old_owner = self.rng.random_ratio(2, 3);
+            self.hit(number, is_old_owner);
+            self.add(kind, after, lasts - after);
+        }
+        self.hit(number, true);
+        if self.rng.random_ratio(1, 4) {
+            self.add(Kind::Drain, acts, lasts - acts);
+        } else {
+            let mut after = acts;
+            for _ in 0..self.rng.random_range(2..8) {
+                let order = self.add(Kind::Move, after, Duration::from_millis(10));
+                // Any node takes the order.
+                (order.whom, order.series) = (None, None);
+                after += self.ms(20..250);
+            }
+        }
+        let between = self.ms(2_000..4_000);
+        self.begins += lasts + between;
+    }
+
+    /// The next faults hit the node that owns a stream when the handover begins, or one that may get it.
+    fn hit(&mut self, handover: usize, old_owner: bool) {
+        self.number = 2 * handover + usize::from(old_owner);
+        self.whom = if old_owner {
+            Whom::Owner
+        } else {
+            Whom::Node(self.rng.random_range(1..=self.nodes))
+        };
+    }
+
     /// A fault that begins so long after the series, between the node and all that it is about.
     fn add(&mut self, kind: Kind, after: Duration, lasts: Duration) -> &mut Fault {
         let from = self.begins + after;
@@ -182,9 +246,7 @@ mod tests {
         let workloads = [Workload::Watched, Workload::Recreate, Workload::Resting];
         let mut drawn = Vec::new();
         for workload in workloads.into_iter().cycle().take(300) {
-            let Some(series) = Series::draw(workload, &mut rng) else {
-                continue;
-            };
+            let series = Series::draw(workload, &mut rng).unwrap_or(Series::Handover);
             let faults = series.faults(3, Duration::from_secs(1), &mut rng);
             for (at, fault) in faults.iter().enumerate() {
                 let meets = |other: &&Fault| other.until >= fault.from && other.from <= fault.until;
@@ -195,6 +257,6 @@ mod tests {
                 drawn.push(series);
             }
         }
-        assert_eq!(drawn.len(), 6, "{drawn:?}");
+        assert_eq!(drawn.len(), 7, "{drawn:?}");
     }
 }

@@ -91,10 +91,18 @@ impl Earlier {
     /// The same of a row; `None` if it has none like this.
     pub fn read_row(&self, family: &str, key: &[u8], row: &[u8]) -> (Option<Vec<u8>>, BTreeSet<String>) {
         let name = match family {
-            "system" => SYSTEM_ROWS.iter().find(|(start, _)| key.starts_with(start)).map(|row| row.1),
+            "system" => SYSTEM_ROWS
+                .iter()
+                .find(|(start, _)| key.starts_with(start))
+                .map(|row| row.1),
             _ => ROWS.iter().find(|(known, _)| *known == family).map(|row| row.1),
         };
-        let name = name.filter(|name| self.known.pool.get_message_by_name(&format!("{PACKAGE}{name}")).is_some());
+        let name = name.filter(|name| {
+            self.known
+                .pool
+                .get_message_by_name(&format!("{PACKAGE}{name}"))
+                .is_some()
+        });
         let Some(name) = name else {
             let key = String::from_utf8_lossy(key);
             return (None, [format!("{family} {key}")].into());

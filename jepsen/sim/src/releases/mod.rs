@@ -1,16 +1,17 @@
 //! Nodes of two releases in one cluster, as while it is upgraded.
 //!
 //! A machine has one of them installed, and its next process runs that. The earlier one is this program, too, with what
-//! [`first`] leaves it. Until the upgrade is finalised every node may go back to it. So until then nobody may send or store
+//! [`earlier`] leaves it. Until the upgrade is finalised every node may go back to it. So until then nobody may send or store
 //! what it does not know.
 
-mod first;
+mod earlier;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use millrace_raft::command::Probe;
 use millrace_raft::state::table::{Table, VERSION, VersionTable};
 use millrace_raft::version::{Knowledge, Release, TooNew, VERSION_MAX, Version};
 use millrace_server::config::FinalizeAfter;
@@ -19,7 +20,7 @@ use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use self::first::First;
+use self::earlier::{Earlier, RELEASES};
 use crate::findings::Findings;
 
 /// What is drawn about releases depends on the seed with this, so that nothing else does.
@@ -32,7 +33,7 @@ const NOTICED_AFTER: Duration = Duration::from_secs(3);
 /// What a machine runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Program {
-    /// The first release.
+    /// One of the kept releases.
     Earlier,
     /// This one.
     Later,
@@ -41,7 +42,7 @@ pub enum Program {
 /// What all machines of a run have installed. Clones share it.
 #[derive(Clone)]
 pub struct Releases {
-    first: Arc<First>,
+    earlier: Arc<Earlier>,
     machines: Arc<Mutex<Machines>>,
     findings: Findings,
     finalize_after: FinalizeAfter,
@@ -51,7 +52,7 @@ pub struct Releases {
 struct Machines {
     /// By the node's number.
     all: BTreeMap<u64, Machine>,
-    /// The state of some node is of a later version than the first.
+    /// The state of some node is of a version that the earlier release does not know.
     is_finalised: bool,
 }
 
@@ -62,7 +63,7 @@ struct Machine {
     runs: Program,
     /// A process of the later release was there. It may have said that this node can follow.
     could_follow: bool,
-    /// Its state is of a later version than the first.
+    /// Its state is of a version that the earlier release does not know.
     has_gone_on: bool,
     /// When it was seen to run the earlier release in a cluster that is finalised.
     left_behind: Option<Duration>,
@@ -97,6 +98,13 @@ impl Releases {
         // Another number than the one that decides whether there is an upgrade.
         let mut rng = SmallRng::seed_from_u64(seed ^ !SEED);
         let upgraded = rng.random_range(0..nodes);
+        let earlier = Earlier::read(RELEASES[seed as usize % RELEASES.len()]);
+        // A cluster reaches the earlier release's version only if all nodes begin with that release.
+        let upgraded = if earlier.version == Version::FIRST {
+            upgraded
+        } else {
+            0
+        };
         let machine = |number| {
             let program = if number <= upgraded {
                 Program::Later
@@ -118,7 +126,7 @@ impl Releases {
             .random::<bool>()
             .then(|| Duration::from_millis(rng.random_range(500..4_000)));
         Self {
-            first: Arc::new(First::read()),
+            earlier: Arc::new(earlier),
             machines: Arc::new(Mutex::new(Machines {
                 all: (1..=nodes).map(machine).collect(),
                 is_finalised: false,
@@ -128,9 +136,17 @@ impl Releases {
         }
     }
 
-    /// As nodes are configured.
-    pub fn finalize_after(&self) -> FinalizeAfter {
-        self.finalize_after
+    /// The setting of the node's process. The earlier release raises the cluster to its own version at once.
+    pub fn finalize_after(&self, node: u64) -> FinalizeAfter {
+        match self.lock().of(node).runs {
+            Program::Earlier if self.earlier.version > Version::FIRST => FinalizeAfter(Some(Duration::ZERO)),
+            _ => self.finalize_after,
+        }
+    }
+
+    /// A command that the earlier release does not know.
+    pub fn probe(&self) -> Probe {
+        self.earlier.probe()
     }
 
     /// Begins a process of what the machine has installed, and answers its surroundings.
@@ -148,8 +164,8 @@ impl Releases {
         Env {
             release: match machine.runs {
                 Program::Earlier => Release {
-                    name: first::NAME.into(),
-                    version_max: Version::FIRST,
+                    name: self.earlier.name.into(),
+                    version_max: self.earlier.version,
                 },
                 Program::Later => Release::default(),
             },
@@ -182,7 +198,7 @@ impl Releases {
         let machine = machines.of(node);
         let too_new = TooNew {
             needs: VERSION_MAX,
-            knows: Version::FIRST,
+            knows: self.earlier.version,
         };
         let refuses = machine.runs == Program::Earlier && why.contains(&too_new.to_string());
         if refuses {
@@ -229,15 +245,15 @@ impl Machines {
 
 impl Process {
     fn wrong(&self, what: &str, unknown: &BTreeSet<String>) {
-        let (node, first) = (self.node, first::NAME);
-        let text = format!("upgrade: node {node} {what} what {first} does not know: {unknown:?}");
+        let (node, earlier) = (self.node, self.releases.earlier.name);
+        let text = format!("upgrade: node {node} {what} what {earlier} does not know: {unknown:?}");
         self.releases.findings.add(text);
     }
 }
 
 impl Knowledge for Process {
     fn request(&self, message: &str, bytes: &[u8]) -> Vec<u8> {
-        let (left, unknown) = self.releases.first.read_message(message, bytes);
+        let (left, unknown) = self.releases.earlier.read_message(message, bytes);
         let mut machines = self.releases.lock();
         let is_finalised = machines.is_finalised;
         let machine = *machines.of(self.node);
@@ -245,14 +261,13 @@ impl Knowledge for Process {
         if self.program == Program::Earlier && machine.has_gone_on {
             let text = format!(
                 "upgrade: node {} went back to {} after its state had gone on",
-                self.node,
-                first::NAME
+                self.node, self.releases.earlier.name
             );
             self.releases.findings.add(text);
         }
         if !unknown.is_empty() {
             // It is finalised by a command that the first release does not know.
-            let is_about_to_be = unknown.iter().eq([first::SET_VERSION]);
+            let is_about_to_be = unknown.iter().eq([earlier::SET_VERSION]);
             match machine.could_follow {
                 false => self.wrong("never could follow, and is sent", &unknown),
                 true if is_finalised || is_about_to_be => {}
@@ -268,14 +283,14 @@ impl Knowledge for Process {
     fn row(&self, family: &str, key: &[u8], row: Vec<u8>) -> Option<Vec<u8>> {
         if family == VersionTable::FAMILY.name()
             && key == VERSION
-            && VersionTable::decode(&(), &row).is_ok_and(|version| version > Version::FIRST)
+            && VersionTable::decode(&(), &row).is_ok_and(|version| version > self.releases.earlier.version)
         {
             let mut machines = self.releases.lock();
             machines.is_finalised = true;
             machines.of(self.node).has_gone_on = true;
             return Some(row);
         }
-        let (left, unknown) = self.releases.first.read_row(family, key, &row);
+        let (left, unknown) = self.releases.earlier.read_row(family, key, &row);
         if !unknown.is_empty() && !self.releases.lock().is_finalised {
             self.wrong("stores", &unknown);
         }
