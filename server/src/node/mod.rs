@@ -528,8 +528,8 @@ async fn refuse_losses(
         meta: &basis.meta,
         window: (options.inflight_chunks * options.window_factor) as u64,
     };
-    // Reading them all is cheap only on a local disk.
-    Ok(survey.check(url.starts_with("file:")).await?)
+    // A damaged object of another store holds up only its own channel, and can be restored while the node runs.
+    Ok(survey.check(survey.store.has_log()).await?)
 }
 
 async fn start_zones(

@@ -193,7 +193,9 @@ async fn a_repair_ends_a_stream_before_its_first_lost_record_and_keeps_the_other
         let node = make(scratch.path());
         stop(started_with_records(&node).await?, gently).await?;
         damage(&store_dir(&node), "record-a1")?;
-        refusal(&node).await?;
+        if log_dir(&node).exists() {
+            refusal(&node).await?;
+        }
         assert_eq!(repair(&node).await?, json!([["a", 1, 2], ["b", 3, 0]]));
         assert!(find(scratch.path(), "record-a2").is_some(), "it is kept aside");
         let node = hasty(scratch.path());
@@ -224,6 +226,17 @@ async fn a_store_without_a_log_that_lacks_chunks_is_refused_until_they_are_back(
         fs::rename(&away, &chunks)?;
         assert_eq!(bodies(&node.start().await?, "a").await?.len(), 3);
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_loss_of_only_the_last_chunk_is_noticed_after_a_clean_stop() -> Result<()> {
+    let scratch = Scratch::new("last-chunk-missing")?;
+    let node = without_log(scratch.path());
+    stop(started_with_records(&node).await?, true).await?;
+    fs::remove_file(find(&store_dir(&node), "record-b2").expect("it is stored").0)?;
+    assert!(refusal(&node).await?.contains("is missing"));
+    assert_eq!(repair(&node).await?, json!([["a", 3, 0], ["b", 2, 0]]));
     Ok(())
 }
 

@@ -323,6 +323,10 @@ impl ZoneStore for LoggedStore {
         Ok(())
     }
 
+    fn has_log(&self) -> bool {
+        !matches!(*self.log.lock(), Log::Gone)
+    }
+
     async fn share(&self) -> Result<(), StoreError> {
         let Some(log) = self.log()? else { return Ok(()) };
         let mut last: Option<String> = None;

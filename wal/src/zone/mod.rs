@@ -181,6 +181,11 @@ pub trait ZoneStore: Debug + Send + Sync + 'static {
         Ok(())
     }
 
+    /// Whether its chunks are in a log on this machine, where one of them cannot be restored on its own.
+    fn has_log(&self) -> bool {
+        false
+    }
+
     /// A hint that what was read of the object is not what was written. A store with several copies reads another one
     /// from now on; others ignore it.
     fn mark_corrupt(&self, _key: &str) {}

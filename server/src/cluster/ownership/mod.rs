@@ -309,12 +309,10 @@ impl Ownership {
                 Err(panic) => tracing::error!(%panic, "a channel has failed"),
             }
         }
-        // A node that is alone keeps its channels: it takes them over again at its next start.
-        if self.parts.in_cluster {
-            self.release(stopped).await;
-            self.running.clear();
-            self.release_strays(&BTreeSet::new()).await;
-        }
+        // A standalone node does this too: with the recorded ends, its next start notices chunks that are lost.
+        self.release(stopped).await;
+        self.running.clear();
+        self.release_strays(&BTreeSet::new()).await;
     }
 }
 
