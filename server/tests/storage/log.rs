@@ -6,7 +6,7 @@ use std::fs;
 use super::*;
 
 /// A node that flushes nothing while a test runs.
-fn patient(dir: &Path) -> Node {
+pub fn patient(dir: &Path) -> Node {
     let mut node = Node::local(dir, "node");
     node.args.extend(["--flush-interval", "1h"].map(Into::into));
     node

@@ -130,8 +130,11 @@ fn plant(node: &Node, key: &str) -> PathBuf {
 async fn what_a_stopped_node_has_stored_is_checked_swept_and_printed() -> Result<()> {
     let scratch = Scratch::new("storage")?;
     let node = hasty(scratch.path());
-    let server = node.start().await?;
+    // So that one flush has all streams, however slow the appends are.
+    let server = log::patient(scratch.path()).start().await?;
     append(&server, 5).await?;
+    assert!(server.terminate().await?.success());
+    let server = node.start().await?;
     flushed(&node).await;
 
     let refused = offline(&node, &["verify"]).await;
