@@ -11,6 +11,8 @@
 //!   deleted by the earlier.
 //! - Records themselves get the time that goes on best from the one before, and at first the earlier: the timestamps of a
 //!   stream never fall, so that one from a year ahead would stay for good.
+//! - The median arrives late by the transit time of heartbeats, and a client's timestamp is capped at the time for new
+//!   records. So that valid ones are not lowered, a node uses its own clock while that is only slightly ahead.
 //! - A node that has not heard a median yet deletes nothing by age.
 //! - The leader's clock alone would be wrong for the whole cell when it is wrong. Refusing commands whose time is far
 //!   from the leader's would refuse every flush then. A bound on each step would hold up what is due after a week
@@ -32,6 +34,9 @@ use crate::env::Ambient;
 
 /// Clocks that differ by less count as equal.
 const APART_MAX_MS: u64 = 60_000;
+/// How far a node's clock may be ahead of the median and still stamp records. It covers a slow heartbeat in both
+/// directions, and bounds how far a wrong clock can move the timestamps of a stream into the future.
+const OWN_LEAD_MAX_MS: u64 = 2_000;
 
 /// The median of several clocks, in milliseconds since the Unix epoch. Both values are equal if the number of clocks is
 /// odd.
@@ -166,10 +171,15 @@ impl CellClock {
     pub fn records_ms(&self) -> u64 {
         if self.alone {
             // Whoever sets it wants to see it.
-            self.ambient.now_ms().max(self.seen_ms())
-        } else {
-            self.heard()
-                .map_or_else(|| self.own_for_now_ms(), |heard| heard.records_ms)
+            return self.ambient.now_ms().max(self.seen_ms());
+        }
+        let Some(Heard { records_ms, .. }) = self.heard() else {
+            return self.own_for_now_ms();
+        };
+        let own_ms = self.ambient.now_ms();
+        match own_ms.checked_sub(records_ms) {
+            Some(..=OWN_LEAD_MAX_MS) => own_ms,
+            _ => records_ms,
         }
     }
 
@@ -423,6 +433,25 @@ mod tests {
             "nor does it stand still for one that is behind"
         );
         assert_eq!(hear(7, 1000), 1000);
+    }
+
+    #[test]
+    fn records_get_the_own_time_while_it_is_slightly_ahead_of_the_median() {
+        let clock = CellClock::among_others(Machine::new());
+        let own_ms = 100 * DAY_MS;
+        let too_early_ms = own_ms - OWN_LEAD_MAX_MS - 1;
+        for (median_ms, records_ms) in [
+            (own_ms - 4, own_ms),
+            (own_ms - OWN_LEAD_MAX_MS, own_ms),
+            (too_early_ms, too_early_ms),
+            // A clock that is behind would lower valid timestamps.
+            (own_ms + 4, own_ms + 4),
+        ] {
+            clock.hear(MedianClock::of(vec![median_ms]).unwrap());
+            assert_eq!(clock.records_ms(), records_ms);
+            assert_eq!(clock.time_for_age(1), Some(median_ms), "deletions use the median");
+            assert_eq!(clock.later_ms(), median_ms);
+        }
     }
 
     #[test]

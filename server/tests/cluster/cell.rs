@@ -162,6 +162,15 @@ impl Cell {
         self.wire.deafen(self.places[node].cluster_addrs[node]);
     }
 
+    /// The node that owns an active stream, according to the metadata of `node`.
+    pub fn owner(&self, node: usize, stream: &StreamName) -> Option<usize> {
+        let state = self.meta(node).state();
+        let basin = state.basin(&self.basin).unwrap()?;
+        let open = state.stream(basin.id, stream).unwrap()?.open?;
+        let owner = state.channel(open.channel).unwrap()?.owner?;
+        Some(owner.node.0 as usize - 1)
+    }
+
     /// Where the node answers clients.
     pub fn http(&self, node: usize) -> SocketAddr {
         self.nodes[node].as_ref().expect("the node runs").http

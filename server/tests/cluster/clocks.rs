@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use millrace_api::batch::AppendBatch;
 use millrace_api::config::StreamConfig;
+use millrace_api::proto::{AppendInput, AppendRecord};
 use millrace_server::env::Env;
 use millrace_server::frontend::service::types::CreateStream;
 use tokio::time::sleep;
@@ -103,6 +105,38 @@ async fn an_empty_stream_does_not_go_because_a_clock_was_wrong_when_it_became_em
         cell.world(node).set_clock(0);
         for name in names {
             cell.append(node, &name, "it is there").await.expect("an ack");
+        }
+    }
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_timestamp_that_the_client_took_before_sending_is_kept() {
+    let cell = Cell::start().await;
+    // Two slow clocks make the median late, as the transit time of heartbeats does, but by a known amount.
+    for node in [1, 2] {
+        cell.world(node).set_clock(-200);
+    }
+    sleep(ROUNDS).await;
+    let mut checked = 0;
+    for name in (0..).map(stream) {
+        cell.create(0, &name).await;
+        let now_ms = Env::system().now_ms();
+        let input = AppendInput {
+            records: vec![AppendRecord {
+                timestamp: Some(now_ms),
+                ..AppendRecord::default()
+            }],
+            ..AppendInput::default()
+        };
+        let batch = AppendBatch::from_proto(input).unwrap();
+        let ack = cell.node(0).append(&cell.basin, &name, batch).await.unwrap();
+        if cell.owner(0, &name) == Some(0) {
+            assert_eq!(ack.start.timestamp, now_ms, "{name}");
+            checked += 1;
+        }
+        if checked == 3 {
+            break;
         }
     }
     cell.stop_all().await;
