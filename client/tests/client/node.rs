@@ -208,3 +208,38 @@ async fn a_handle_with_a_key_uses_an_encrypted_stream() {
     assert_eq!(refused.code(), Some("decryption_failed"));
     node.stop().await;
 }
+
+/// h2 closes a connection with too many small unread frames, about 2,300 with these windows. The sessions resume.
+#[tokio::test]
+async fn readers_that_stall_on_many_small_batches_lose_nothing() {
+    const RECORDS: usize = 400;
+    let node = Running::start().await;
+    let windows = Windows {
+        stream_bytes: 16 << 10,
+        ..Windows::default()
+    };
+    let client = Client::builder().endpoints([node.url()]).windows(windows);
+    let basin = client.build().unwrap().basin("stalled-readers").unwrap();
+    basin.create(BasinConfig::default()).await.unwrap();
+    let stream = basin.stream("s").unwrap();
+    stream.create(StreamConfig::default()).await.unwrap();
+    stream.append(Batch::new(["x"]).unwrap()).await.unwrap();
+    let mut sessions = Vec::new();
+    for _ in 0..32 {
+        let mut session = stream.read_session(ReadOptions::from_seq_num(0));
+        session.next().await.unwrap().unwrap();
+        sessions.push(session);
+    }
+    for _ in 1..RECORDS {
+        stream.append(Batch::new(["x"]).unwrap()).await.unwrap();
+    }
+    for mut session in sessions {
+        let mut seq_nums = vec![0];
+        while seq_nums.len() < RECORDS {
+            let batch = session.next().await.unwrap().unwrap();
+            seq_nums.extend(batch.into_iter().map(|record| record.seq_num));
+        }
+        assert!(seq_nums.into_iter().eq(0..RECORDS as u64));
+    }
+    node.stop().await;
+}

@@ -15,6 +15,7 @@ use tonic::body::Body;
 use super::connect::{Connect, Io};
 use super::signer::Signer;
 use super::tls::{Tls, server_name};
+use super::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 use crate::group::GroupRuntime;
 
 /// A connection that takes longer would come too late.
@@ -30,8 +31,6 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// A peer that does not answer a ping within this time is lost.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 const FRAME_BYTES_MAX: u32 = 1 << 20;
 
 /// Why a request has no response.

@@ -37,3 +37,10 @@ pub use self::transport::GrpcTransport;
 /// Encoded bytes of one message: twice the largest command. Batches of entries and of proposals have the size of one
 /// such command at most, pieces of a snapshot are far smaller.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
+
+/// Unread bytes of one call, in each direction.
+const STREAM_WINDOW_BYTES: u32 = 2 << 20;
+/// Much larger than what peers use, because h2 derives another limit from it: it closes a connection whose unread DATA
+/// frames, at up to 256 bytes each, exceed half of this window. The two links of a peer can each fill their stream window
+/// with frames of 16 bytes on average without reaching that.
+const CONNECTION_WINDOW_BYTES: u32 = 2 * (2 * (STREAM_WINDOW_BYTES / 16) * 256);

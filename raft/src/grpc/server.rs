@@ -16,10 +16,10 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 use tower::ServiceExt;
 
-use super::MESSAGE_BYTES_MAX;
 use super::connect::Io;
 use super::guard::{Guard, Said};
 use super::tls::Tls;
+use super::{CONNECTION_WINDOW_BYTES, MESSAGE_BYTES_MAX, STREAM_WINDOW_BYTES};
 use crate::error::MetaError;
 use crate::group::{MemberSlot, Meta};
 use crate::identity::Caller;
@@ -37,8 +37,6 @@ const HANDSHAKES_MAX: usize = 64;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
-const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 const FRAME_BYTES_MAX: u32 = 1 << 20;
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);

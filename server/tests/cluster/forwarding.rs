@@ -1,11 +1,15 @@
 //! Any node serves any request.
 
+use std::time::Duration;
+
 use futures::StreamExt;
 use millrace_api::error::ErrorCode;
 use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
+use millrace_server::config::Settings;
 use millrace_server::error::ServiceError;
 use millrace_server::frontend::cipher::RequestKey;
 use millrace_server::frontend::service::types::ReadEvent;
+use millrace_wal::fault::{Op, Rule};
 
 use crate::cell::{Cell, PATIENCE, batch, stream};
 
@@ -112,5 +116,44 @@ async fn conditions_and_deletions_hold_whichever_node_is_asked() {
     // The name is free again, and what was there is not.
     cell.create_again(1, &name).await;
     assert_eq!(cell.append(2, &name, "new").await.unwrap().start.seq_num, 0);
+    cell.stop_all().await;
+}
+
+/// The owner reads about 8,000 of them. The others wait in HTTP/2 as two small frames each.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_link_keeps_its_connection_while_many_small_appends_wait() {
+    const APPENDS: u64 = 25_000;
+    let patient = |settings| Settings {
+        append_timeout: Some(10 * PATIENCE),
+        election_timeout: Some(Duration::from_secs(3)),
+        ..settings
+    };
+    let cell = Cell::start_with(patient).await;
+    let name = stream("s");
+    cell.create(0, &name).await;
+    cell.append(0, &name, "first").await.unwrap();
+    let owner = cell.owner(0, &name).expect("it is active");
+    let chunks = Rule::default().op(Op::Create).key(|key| key.starts_with("wal/"));
+    let stall = cell.faults(owner).stall(chunks, false);
+    let mut appends = tokio::task::JoinSet::new();
+    for count in 0..APPENDS {
+        let (node, basin, name) = (
+            cell.node((owner + 1) % 3).clone(),
+            cell.basin.clone(),
+            name.clone(),
+        );
+        appends.spawn(async move { node.append(&basin, &name, batch("x")).await });
+        if count % 100 == 0 {
+            // Heartbeats share these threads.
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    stall.open();
+    while let Some(answer) = appends.join_next().await {
+        answer.unwrap().expect("the link did not break");
+    }
+    let tail = cell.node(owner).check_tail(&cell.basin, &name).await.unwrap();
+    assert_eq!(tail.seq_num, APPENDS + 1);
     cell.stop_all().await;
 }

@@ -1,0 +1,98 @@
+//! Lets h2 read in rounds of a fixed size, so that its unread frames can be compacted in between.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::time::Instant;
+
+/// Bytes that are read in one round. With one byte in each frame, h2 holds about 6 MiB for them until the round ends.
+pub(super) const ROUND_BYTES: usize = 256 * 1024;
+
+/// What was read from a connection. Only the connection's task uses it.
+pub(super) struct Meter(Arc<Mutex<Reads>>);
+
+struct Reads {
+    /// Of the current round.
+    bytes_left: usize,
+    last: Instant,
+}
+
+/// At the end of a round its reads are pending **without a wake-up**: whoever polls it must then call
+/// [`Meter::next_round`] and poll again.
+pub(super) struct Metered<T> {
+    io: T,
+    reads: Arc<Mutex<Reads>>,
+}
+
+impl Meter {
+    pub(super) fn new() -> Self {
+        Self(Arc::new(Mutex::new(Reads {
+            bytes_left: ROUND_BYTES,
+            last: Instant::now(),
+        })))
+    }
+
+    pub(super) fn wrap<T>(&self, io: T) -> Metered<T> {
+        let reads = self.0.clone();
+        Metered { io, reads }
+    }
+
+    /// Starts another round if the current one is used up, and returns whether it did.
+    pub(super) fn next_round(&self) -> bool {
+        let mut reads = self.0.lock();
+        let used_up = reads.bytes_left == 0;
+        if used_up {
+            reads.bytes_left = ROUND_BYTES;
+        }
+        used_up
+    }
+
+    pub(super) fn last_read(&self) -> Instant {
+        self.0.lock().last
+    }
+}
+
+impl<T: AsyncRead + Unpin> AsyncRead for Metered<T> {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let Self { io, reads } = self.get_mut();
+        let mut reads = reads.lock();
+        if reads.bytes_left == 0 {
+            return Poll::Pending;
+        }
+        let before = buf.filled().len();
+        ready!(Pin::new(&mut io.take(reads.bytes_left as u64)).poll_read(cx, buf))?;
+        reads.bytes_left -= buf.filled().len() - before;
+        reads.last = Instant::now();
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<T: AsyncWrite + Unpin> AsyncWrite for Metered<T> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.io.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}

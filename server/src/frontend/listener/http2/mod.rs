@@ -1,0 +1,136 @@
+//! One HTTP/2 connection: many requests at once.
+//!
+//! This uses h2 directly instead of through hyper. h2 keeps each unread DATA frame as an entry of about 256 bytes, and
+//! closes the connection when there are too many. A session that waits with many small inputs would get there long before
+//! its flow-control window is full. So the connection regularly moves unread frames into the compact buffers of their
+//! [`request`] bodies, without reopening the window. hyper cannot do that: it reopens the window for every frame it takes.
+
+mod metered;
+mod request;
+mod response;
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use axum::Router;
+use h2::server::{Builder, Connection};
+use h2::{Ping, PingPong};
+use millrace_relay::rare;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::{sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+
+use self::metered::Meter;
+use self::request::Bodies;
+use super::gather::gather;
+use crate::rpc::pieces::Pieces;
+
+/// Bytes a client may send on one stream before we have read them. More than the 5 MiB that SDKs let wait for
+/// acknowledgement, so that their own bound decides and not ours; and 400 MiB/s over a round trip of 20 ms. Messages
+/// of 1 MiB over one local connection were measured at 4.6 GB/s with these windows and frames, and at 1.7 GB/s with
+/// the defaults of tonic.
+const STREAM_WINDOW: u32 = 8 * 1024 * 1024;
+/// The same for all streams of a connection. Two appending sessions at full speed do not slow each other down, and a
+/// client that sends and never reads answers holds no more than this.
+const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
+/// Largest DATA frame, and so the most that a connection holds of an incomplete one. A batch of 1 MiB comes in one or
+/// two pieces and is put together with one copy. Another stream waits for one such frame at most.
+const FRAME_BYTES_MAX: u32 = 1024 * 1024;
+/// Bytes of one stream that wait for the client's window: one full batch, so that the next is prepared meanwhile.
+const SEND_BUFFER_BYTES_MAX: usize = 1024 * 1024;
+/// Clients expect at least 100 and open further connections at about that many.
+const CONCURRENT_STREAMS_MAX: u32 = 250;
+/// All headers of a request together, as for HTTP/1.1.
+const HEADER_LIST_BYTES_MAX: u32 = 64 * 1024;
+/// A client that vanished without closing is noticed after both times together.
+const PING_INTERVAL: Duration = Duration::from_secs(20);
+const PING_TIMEOUT: Duration = Duration::from_secs(20);
+/// Streams that a client may have reset by protocol errors before its connection is closed.
+const ERROR_RESETS_MAX: usize = 1024;
+/// Turns off h2's limit on small DATA frames. Compaction bounds their memory instead, and h2 would also charge for good
+/// the frames that it discards, such as those that follow a refused input.
+const DATA_FRAME_BUDGET: usize = usize::MAX;
+
+type Error = Box<dyn std::error::Error + Send + Sync>;
+
+/// Serves requests until the client leaves or, after `shutdown`, until the current ones are answered.
+pub(super) async fn serve<T>(io: T, router: Router, shutdown: CancellationToken) -> Result<(), Error>
+where
+    T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+{
+    let (io, writes) = gather(io);
+    let meter = Meter::new();
+    let handshake = Builder::new()
+        .initial_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .data_frame_budget(DATA_FRAME_BUDGET)
+        .max_frame_size(FRAME_BYTES_MAX)
+        .max_send_buffer_size(SEND_BUFFER_BYTES_MAX)
+        .max_concurrent_streams(CONCURRENT_STREAMS_MAX)
+        .max_header_list_size(HEADER_LIST_BYTES_MAX)
+        .max_local_error_reset_streams(Some(ERROR_RESETS_MAX))
+        .handshake(meter.wrap(io));
+    let mut connection = writes.drive(handshake).await?;
+    let pings = connection.ping_pong().expect("it is taken once");
+    let lost = pin!(keep_alive(pings, &meter));
+    let mut lost = rare(lost);
+    let shutdown = pin!(shutdown.cancelled());
+    let mut bodies = Bodies::default();
+    tokio::select! {
+        biased;
+        served = writes.drive(accept(&mut connection, &router, &meter, &mut bodies)) => return served,
+        why = &mut lost => return Err(why),
+        () = rare(shutdown) => {}
+    }
+    connection.graceful_shutdown();
+    tokio::select! {
+        biased;
+        served = writes.drive(accept(&mut connection, &router, &meter, &mut bodies)) => served,
+        why = lost => Err(why),
+    }
+}
+
+/// Drives the connection until it ends, and starts a task for each request. Cancel safe.
+async fn accept<T: AsyncRead + AsyncWrite + Unpin>(
+    connection: &mut Connection<T, Pieces>,
+    router: &Router,
+    meter: &Meter,
+    bodies: &mut Bodies,
+) -> Result<(), Error> {
+    poll_fn(|cx| {
+        loop {
+            match connection.poll_accept(cx)? {
+                Poll::Ready(Some((request, respond))) => {
+                    millrace_relay::spawn(response::answer(router, bodies.open(request), respond));
+                }
+                Poll::Ready(None) => return Poll::Ready(Ok(())),
+                Poll::Pending if meter.next_round() => bodies.compact(),
+                Poll::Pending => return Poll::Pending,
+            }
+        }
+    })
+    .await
+}
+
+/// Pings a silent client. Returns only if it does not answer.
+async fn keep_alive(mut pings: PingPong, meter: &Meter) -> Error {
+    loop {
+        let last_read = meter.last_read();
+        sleep_until(last_read + PING_INTERVAL).await;
+        if meter.last_read() > last_read {
+            continue;
+        }
+        match timeout(PING_TIMEOUT, pings.ping(Ping::opaque())).await {
+            Ok(Ok(_)) => {}
+            // The connection is closing, and reports why.
+            Ok(Err(_)) => return std::future::pending().await,
+            Err(_) => return io::Error::new(io::ErrorKind::TimedOut, "no answer to an HTTP/2 ping").into(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,187 @@
+//! Time is paused: a timeout fires only when client and server both have nothing left to do.
+
+use axum::body::Body;
+use axum::routing::post;
+use bytes::Bytes;
+use futures::StreamExt;
+use h2::SendStream;
+use h2::client::{ResponseFuture, SendRequest};
+use http::{Request, StatusCode, header};
+use tokio::io::{AsyncWriteExt, duplex};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use super::metered::ROUND_BYTES;
+use super::*;
+
+const IDLE: Duration = Duration::from_secs(1);
+
+struct Client {
+    requests: SendRequest<Bytes>,
+    /// Handlers do not read their bodies before this is cancelled.
+    go: CancellationToken,
+    server: JoinHandle<Result<(), Error>>,
+}
+
+async fn connect() -> Client {
+    let go = CancellationToken::new();
+    let (echo, count, ignore) = (go.clone(), go.clone(), go.clone());
+    let count = async move |body: Body| {
+        count.cancelled().await;
+        body.into_data_stream().count().await.to_string()
+    };
+    let echo = async move |body: Body| {
+        echo.cancelled().await;
+        axum::body::to_bytes(body, usize::MAX).await.unwrap()
+    };
+    // Its response stays open, and so does the stream.
+    let ignore = async move |body: Body| {
+        ignore.cancelled().await;
+        drop(body);
+        let never = futures::stream::pending::<io::Result<Bytes>>();
+        ([(header::CONNECTION, "close")], Body::from_stream(never))
+    };
+    let router = Router::new()
+        .route("/echo", post(echo))
+        .route("/count", post(count))
+        .route("/ignore", post(ignore));
+    let (near, far) = duplex(4 << 20);
+    let server = tokio::spawn(serve(far, router, CancellationToken::new()));
+    let (requests, connection) = h2::client::handshake(near).await.unwrap();
+    tokio::spawn(connection);
+    sleep(IDLE).await;
+    Client { requests, go, server }
+}
+
+impl Client {
+    fn post(&mut self, path: &str) -> (ResponseFuture, SendStream<Bytes>) {
+        let request = Request::post(format!("http://test{path}")).body(()).unwrap();
+        self.requests.send_request(request, false).unwrap()
+    }
+}
+
+/// Sends frames with the sizes of `lens`, again and again, until the server lets no more in. Returns their bytes.
+async fn fill(stream: &mut SendStream<Bytes>, lens: &[usize]) -> Vec<u8> {
+    let mut sent = Vec::new();
+    for (number, len) in lens.iter().cycle().enumerate() {
+        stream.reserve_capacity(*len);
+        while stream.capacity() == 0 {
+            match timeout(IDLE, poll_fn(|cx| stream.poll_capacity(cx))).await {
+                Ok(capacity) => drop(capacity.expect("the stream is open").unwrap()),
+                Err(_) => return sent,
+            }
+        }
+        let frame = vec![number as u8; stream.capacity().min(*len)];
+        sent.extend(&frame);
+        stream.send_data(frame.into(), false).unwrap();
+        assert!(
+            sent.len() <= STREAM_WINDOW as usize,
+            "flow control does not push back"
+        );
+    }
+    sent
+}
+
+async fn body_of(response: ResponseFuture) -> Vec<u8> {
+    let (mut body, mut all) = (response.await.unwrap().into_body(), Vec::new());
+    while let Some(data) = body.data().await {
+        let data = data.unwrap();
+        body.flow_control().release_capacity(data.len()).unwrap();
+        all.extend(&data);
+    }
+    all
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_request_may_fill_its_window_with_small_frames() {
+    let mut client = connect().await;
+    let (response, mut stream) = client.post("/echo");
+    let mut lens = vec![1; 100_000];
+    lens.extend([200; 10_000]);
+    lens.extend([5000, 7, 5000]);
+    let sent = fill(&mut stream, &lens).await;
+    assert_eq!(sent.len(), STREAM_WINDOW as usize);
+    client.go.cancel();
+    stream.send_data(Bytes::from_static(b"end"), true).unwrap();
+    assert!(body_of(response).await == [&sent[..], b"end"].concat());
+}
+
+/// Frames that stayed in h2 would reach the handler one by one.
+#[tokio::test(start_paused = true)]
+async fn unread_small_frames_are_stored_compactly() {
+    const FRAMES: usize = 100_000;
+    let mut client = connect().await;
+    let (response, mut stream) = client.post("/count");
+    for frame in 1..=FRAMES {
+        stream
+            .send_data(Bytes::from_static(b"x"), frame == FRAMES)
+            .unwrap();
+    }
+    sleep(IDLE).await;
+    client.go.cancel();
+    let pieces: usize = String::from_utf8(body_of(response).await)
+        .unwrap()
+        .parse()
+        .unwrap();
+    // Those of the last round, at 10 bytes each, and a few joined ones.
+    assert!(pieces < ROUND_BYTES / 10 + 100, "{pieces}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn unread_bodies_give_their_part_of_the_connection_window_back() {
+    let mut client = connect().await;
+    let mut ignored = Vec::new();
+    for _ in 0..CONNECTION_WINDOW / STREAM_WINDOW {
+        let (response, mut stream) = client.post("/ignore");
+        fill(&mut stream, &[16_000]).await;
+        ignored.push((response, stream));
+    }
+    let (response, mut stream) = client.post("/echo");
+    assert!(fill(&mut stream, &[1]).await.is_empty());
+    client.go.cancel();
+    let large = Bytes::from(vec![7; 4 << 20]);
+    stream.send_data(large.clone(), true).unwrap();
+    assert!(
+        timeout(IDLE, body_of(response))
+            .await
+            .expect("the window reopens")
+            == large
+    );
+    for (response, _stream) in ignored {
+        let response = response.await.unwrap();
+        assert_eq!(response.status(), StatusCode::OK);
+        assert!(response.headers().contains_key(header::DATE));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_handler_is_still_woken_after_a_compaction() {
+    let mut client = connect().await;
+    client.go.cancel();
+    let (quiet_response, mut quiet) = client.post("/echo");
+    sleep(IDLE).await;
+    let (busy_response, mut busy) = client.post("/echo");
+    busy.send_data(vec![0; 2 * ROUND_BYTES].into(), true).unwrap();
+    assert_eq!(body_of(busy_response).await.len(), 2 * ROUND_BYTES);
+    quiet.send_data(Bytes::from_static(b"late"), true).unwrap();
+    assert_eq!(timeout(IDLE, body_of(quiet_response)).await.unwrap(), b"late");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_client_is_kept_while_it_answers_pings() {
+    let client = connect().await;
+    sleep(10 * (PING_INTERVAL + PING_TIMEOUT)).await;
+    assert!(!client.server.is_finished());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_answers_no_ping_is_disconnected() {
+    let (mut near, far) = duplex(1 << 16);
+    near.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+    let start = Instant::now();
+    let error = serve(far, Router::new(), CancellationToken::new())
+        .await
+        .unwrap_err();
+    assert!(error.to_string().contains("ping"), "{error}");
+    assert_eq!(start.elapsed(), PING_INTERVAL + PING_TIMEOUT);
+}
