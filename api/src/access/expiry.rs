@@ -14,7 +14,7 @@ use crate::name::InvalidName;
 const TEXT_LEN_MAX: usize = 64;
 const NANOS_PER_MILLI: i128 = 1_000_000;
 
-/// A time to the nanosecond. It is shown as it was written, and compared as a time.
+/// A time to the nanosecond. It is stored as it was written, and compared as a time.
 #[derive(Debug, Clone)]
 pub struct Expiry {
     text: String,
@@ -41,6 +41,17 @@ impl Expiry {
 
     pub fn as_str(&self) -> &str {
         &self.text
+    }
+
+    /// The same time in the form that every RFC 3339 parser accepts. [`Expiry::parse`] is more lenient: it also takes a
+    /// space for the `T`, lower case and leap seconds, which Go's parser rejects. The offset is kept.
+    #[must_use]
+    pub fn normalized(&self) -> Self {
+        let time = OffsetDateTime::parse(&self.text, &Rfc3339).expect("it was parsed before");
+        Self {
+            text: time.format(&Rfc3339).expect("a parsed time can be formatted"),
+            nanos: self.nanos,
+        }
     }
 
     /// Whether it has come when so many milliseconds have passed since the Unix epoch.
@@ -90,5 +101,27 @@ impl Serialize for Expiry {
 impl<'de> Deserialize<'de> for Expiry {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Self::parse(String::deserialize(deserializer)?).map_err(D::Error::custom)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lenient_forms_are_normalized_to_the_same_instant() {
+        for (written, listed) in [
+            ("2031-02-03 04:05:06+00:00", "2031-02-03T04:05:06Z"),
+            ("2031-02-03t04:05:06.120z", "2031-02-03T04:05:06.12Z"),
+            ("2031-02-03 04:05:06-23:59", "2031-02-03T04:05:06-23:59"),
+            ("2031-12-31T23:59:60Z", "2031-12-31T23:59:59.999999999Z"),
+            ("9999-12-31T23:59:59-23:59", "9999-12-31T23:59:59-23:59"),
+            ("0000-01-01T00:00:00+23:59", "0000-01-01T00:00:00+23:59"),
+        ] {
+            let expiry = Expiry::parse(written).unwrap();
+            assert_eq!(expiry.as_str(), written, "replicas must store the same bytes");
+            assert_eq!(expiry.normalized().as_str(), listed);
+            assert_eq!(Expiry::parse(listed).unwrap(), expiry);
+        }
     }
 }

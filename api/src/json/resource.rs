@@ -98,6 +98,11 @@ pub struct StreamInfo {
 pub struct LocationInfo {
     pub name: LocationName,
     pub is_private: bool,
+    /// The classes that streams may ask for. Older servers send neither this nor the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage_classes: Option<Vec<String>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_storage_class: Option<String>,
 }
 
 /// A page of `GET /basins`, in order of names.

@@ -237,7 +237,7 @@ fn seen(own: Option<Own<'_>>, token: &AccessTokenRecord) -> Option<AccessTokenIn
     };
     Some(AccessTokenInfo {
         id: token.id.clone(),
-        expires_at: token.expires_at.clone(),
+        expires_at: token.expires_at.as_ref().map(Expiry::normalized),
         auto_prefix_streams: token.auto_prefix,
         scope: Scope {
             streams,

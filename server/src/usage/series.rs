@@ -9,7 +9,7 @@ use super::counter::Counter;
 
 const MINUTE_SECS: u32 = 60;
 /// Longest period.
-const PERIOD_MAX_SECS: u32 = 30 * 24 * 3600;
+const PERIOD_MAX_SECS: u32 = 90 * 24 * 3600;
 /// A period may end so far ahead of the server's clock.
 const AHEAD_MAX_SECS: u64 = 60;
 
@@ -33,7 +33,7 @@ impl Period {
             return Err("the period ends in the future".into());
         }
         if end - start > PERIOD_MAX_SECS {
-            return Err("a period has at most 30 days".into());
+            return Err("a period has at most 90 days".into());
         }
         Ok(Self { start, end })
     }
@@ -138,7 +138,7 @@ mod tests {
             (None, None),
             (Some(NOW), Some(NOW - 1)),
             (Some(NOW), Some(NOW + 61)),
-            (Some(NOW - 30 * DAY - 1), Some(NOW)),
+            (Some(NOW - 90 * DAY - 1), Some(NOW)),
             (Some(0), Some(u32::MAX)),
         ] {
             assert!(
@@ -149,7 +149,7 @@ mod tests {
         for (start, end) in [
             (NOW, NOW),
             (NOW, NOW + 60),
-            (NOW - 30 * DAY, NOW),
+            (NOW - 90 * DAY, NOW),
             (0, HOUR),
             (0, 0),
         ] {

@@ -779,3 +779,54 @@ async fn a_node_that_asks_for_no_tokens_issues_them_all_the_same() {
         .await
         .expect(204);
 }
+
+#[tokio::test]
+async fn an_expiry_is_listed_in_strict_rfc_3339() {
+    let api = operator().await;
+    let id = unique("spaced");
+    let asked = json!({"id": id, "scope": {"ops": ["read"]}, "expires_at": "2131-02-03 04:05:06+00:00"});
+    issue(&api, asked).await;
+    assert_eq!(listed(&api, &id).await["expires_at"], "2131-02-03T04:05:06Z");
+}
+
+#[tokio::test]
+async fn listing_an_unknown_basin_fails_even_if_the_scope_matches_no_stream() {
+    let api = operator().await;
+    for streams in [json!({"prefix": "mine/"}), json!({"exact": ""})] {
+        let known = user(&api, &["list-streams"], json!({"streams": streams})).await;
+        let page = known.get("/streams?prefix=other/").await.expect(200).json();
+        assert_eq!(page["streams"], json!([]));
+        let unknown = Api {
+            basin: unique("missing"),
+            ..known
+        };
+        unknown
+            .get("/streams?prefix=other/")
+            .await
+            .expect_error(404, "basin_not_found");
+    }
+}
+
+#[tokio::test]
+async fn no_response_may_be_cached() {
+    let api = operator().await;
+    let records = api.stream().await;
+    let appended = api.post(&records, json!({"records": [{"body": "x"}]})).await;
+    for reply in [
+        appended.expect(200),
+        api.get(&format!("{records}?seq_num=0")).await.expect(200),
+        api.get(&format!("{records}?seq_num=9")).await.expect(416),
+        api.get(&format!("{records}/tail")).await.expect(200),
+        api.get("/basins").await.expect(200),
+        api.get("/streams/missing").await.expect(404),
+        api.get("/no-such-path").await.expect(404),
+        api.delete("/locations/default").await.expect(405),
+        with(&api, "made-up").get("/basins").await.expect(401),
+    ] {
+        assert_eq!(
+            reply.header("cache-control"),
+            Some("private, no-store"),
+            "{reply:?}"
+        );
+    }
+}

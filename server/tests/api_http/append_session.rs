@@ -34,7 +34,10 @@ async fn api_015_093_acks_come_while_the_request_goes_on() {
         let path = api.stream().await;
         let mut session = api.append_session(&path).await;
         assert_eq!(session.headers["content-type"], "s2s/proto");
-        assert_eq!(session.headers["cache-control"], "no-cache, no-transform");
+        assert_eq!(
+            session.headers["cache-control"],
+            "private, no-store, no-cache, no-transform"
+        );
         assert_eq!(session.headers["x-accel-buffering"], "no");
         for n in 0..3 {
             session.submit(&input(&["x"])).await;

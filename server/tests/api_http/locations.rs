@@ -9,7 +9,8 @@ use crate::support::{Api, Reply, TestNode};
 async fn a_cell_is_one_location_with_the_name_that_its_operator_gives_it() {
     let node = TestNode::start(|settings| settings.location = Some("eu:home-1".into()));
     let api = Api::on(&node).await;
-    let location = json!({"name": "eu:home-1", "is_private": false});
+    let location = json!({"name": "eu:home-1", "is_private": false,
+        "storage_classes": ["standard", "express"], "default_storage_class": "express"});
     assert_eq!(api.get("/locations").await.expect(200).json(), json!([location]));
     assert_eq!(api.get("/locations/default").await.expect(200).json(), location);
     let chosen = api.put("/locations/default", json!("eu:home-1")).await;

@@ -34,7 +34,10 @@ async fn api_128_130_140_catch_up_then_follow_without_gap() {
         api.append(&path, &["a", "b"]).await;
         let mut session = open(&api, &format!("{path}?seq_num=0")).await;
         assert_eq!(session.headers["content-type"], "s2s/proto");
-        assert_eq!(session.headers["cache-control"], "no-cache, no-transform");
+        assert_eq!(
+            session.headers["cache-control"],
+            "private, no-store, no-cache, no-transform"
+        );
         assert_eq!(session.headers["x-accel-buffering"], "no");
         assert_eq!(texts(&session.records().await), ["a", "b"]);
         let caught_up = session.batch().await;

@@ -75,7 +75,10 @@ async fn api_138_139_140_events_have_ids_and_a_clean_end() {
     let request = request(&api, &format!("{path}?seq_num=0&count=3")).header("accept-encoding", "gzip, zstd");
     let reply = Reply::of(request).await.expect(200);
     assert_eq!(reply.header("content-type"), Some("text/event-stream"));
-    assert_eq!(reply.header("cache-control"), Some("no-cache, no-transform"));
+    assert_eq!(
+        reply.header("cache-control"),
+        Some("private, no-store, no-cache, no-transform")
+    );
     assert_eq!(reply.header("x-accel-buffering"), Some("no"));
     assert_eq!(reply.header("content-encoding"), None);
     let events = parse(std::str::from_utf8(&reply.body).unwrap());

@@ -217,7 +217,7 @@ async fn what_cannot_be_told_is_refused_and_what_is_unknown_is_empty() {
         ),
         (
             "",
-            format!("{account}&start={}&end={now}", now - 31 * day),
+            format!("{account}&start={}&end={now}", now - 91 * day),
             422,
             "invalid",
         ),

@@ -16,7 +16,7 @@ use self::args::UsageArgs;
 use super::table::table;
 use crate::env::Env;
 
-/// Longest period that one request may ask for.
+/// Longest period that one request asks for. Older servers accept no more.
 const REQUEST_SECS_MAX: u32 = 30 * 24 * 3600;
 /// Basins that are asked for at once.
 const BASINS_AT_ONCE: usize = 8;

@@ -25,6 +25,7 @@ impl Access {
             limit: request.limit,
         };
         let Some(whole) = narrowed(whole, &names) else {
+            self.frontend.require_basin(basin).await?;
             return Ok(Page::empty());
         };
         let page = self.frontend.list_streams(basin, whole).await?;

@@ -3,6 +3,7 @@
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
+use millrace_api::config::{ResolvedStreamConfig, StorageClass};
 use millrace_api::json::LocationInfo;
 use millrace_api::name::LocationName;
 
@@ -28,9 +29,14 @@ pub(super) async fn set_default(app: Call, headers: HeaderMap, body: Body) -> Re
     Ok(reply::json(StatusCode::OK, &info(chosen)))
 }
 
+/// Both classes are always offered: a cell that has stores for only one serves the other from them too.
 fn info(name: &LocationName) -> LocationInfo {
+    let classes = [StorageClass::Standard, StorageClass::Express];
+    let default = ResolvedStreamConfig::default().storage_class;
     LocationInfo {
         name: name.clone(),
         is_private: false,
+        storage_classes: Some(classes.map(|class| class.name().to_owned()).into()),
+        default_storage_class: Some(default.name().to_owned()),
     }
 }

@@ -27,6 +27,7 @@ struct MetricsQuery<S> {
 enum OfAccount {
     ActiveBasins,
     AccountOps,
+    EstimatedBillableUsage,
 }
 
 #[derive(Debug, Deserialize)]
@@ -51,6 +52,7 @@ pub(super) async fn account(app: Call, uri: Uri) -> Result<Response, Failure> {
     let set = match set {
         OfAccount::ActiveBasins => AccountSet::ActiveBasins,
         OfAccount::AccountOps => AccountSet::AccountOps,
+        OfAccount::EstimatedBillableUsage => AccountSet::EstimatedBillableUsage,
     };
     Ok(answer(app.frontend.account_usage(set, asked).await?))
 }

@@ -41,6 +41,7 @@ use axum::Router;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get};
+use tower::util::MapResponseLayer;
 
 use self::body::BodyBudget;
 use self::call::Call;
@@ -101,7 +102,7 @@ pub fn router(frontend: Arc<Frontend>, options: HttpOptions) -> Router {
         .route("/metrics", get(operate::metrics))
         .fallback(unknown_path)
         .method_not_allowed_fallback(unknown_method)
-        .layer(CompressLayer)
+        .layer((MapResponseLayer::new(reply::uncached), CompressLayer))
         .with_state(app);
     match cors::layer(options.cors) {
         Some(cors) => router.layer(cors),

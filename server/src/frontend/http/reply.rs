@@ -66,9 +66,18 @@ pub(super) fn stream(content_type: &'static str, body: Body) -> Response {
     let map = response.headers_mut();
     map.insert(
         header::CACHE_CONTROL,
-        HeaderValue::from_static("no-cache, no-transform"),
+        HeaderValue::from_static("private, no-store, no-cache, no-transform"),
     );
     map.insert(headers::ACCEL_BUFFERING, HeaderValue::from_static("no"));
+    response
+}
+
+/// Forbids caching. All basins and tenants share each URL, and only request headers tell them apart.
+pub(super) fn uncached(mut response: Response) -> Response {
+    response
+        .headers_mut()
+        .entry(header::CACHE_CONTROL)
+        .or_insert(HeaderValue::from_static("private, no-store"));
     response
 }
 

@@ -51,6 +51,13 @@ impl Frontend {
         })
     }
 
+    /// Fails with `basin_not_found` unless the basin exists.
+    pub async fn require_basin(&self, basin: &BasinName) -> Result<(), ServiceError> {
+        self.admit()?;
+        self.linearize().await?;
+        self.basin(basin).map(drop)
+    }
+
     /// Creates the stream. Fails if the name is taken, unless the same request created it.
     pub async fn create_stream(
         &self,

@@ -29,6 +29,8 @@ pub struct Asked {
 pub enum AccountSet {
     ActiveBasins,
     AccountOps,
+    /// Always empty: Millrace has no prices.
+    EstimatedBillableUsage,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,6 +81,10 @@ impl Frontend {
                 let rows = self.meta.state().usage(None, period.minutes());
                 rows.map(|rows| accumulations(&rows, &ACCOUNT_OPERATIONS, Unit::Operations, interval))
             }
+            AccountSet::EstimatedBillableUsage if asked.interval == Some(Interval::Minute) => {
+                return Err(ServiceError::invalid("the interval of this set is hour or day"));
+            }
+            AccountSet::EstimatedBillableUsage => Ok(Vec::new()),
         };
         self.usage.account_did(Counter::AccountMetrics);
         metrics.map_err(|error| read_error(&error.into()))
