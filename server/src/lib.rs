@@ -4,7 +4,7 @@
 //! each with its own [`env::Env`]. A module uses only those before it:
 //!
 //! ```text
-//!  error, patience, config, env, clock, tls ─► traces, auth ─► rpc ─► read_ahead ─► usage, limits ─► segments ─► channel ─► peer ─► zones
+//!  error, patience, config, env, space, clock, tls ─► traces, auth ─► rpc ─► read_ahead ─► usage, limits ─► segments ─► channel ─► peer ─► zones
 //!                          ─► frontend ─► tasks ─► cluster ─► telemetry ─► admin ─► node
 //! ```
 
@@ -28,6 +28,7 @@ mod read_ahead;
 pub mod rpc;
 pub mod segments;
 mod socket;
+pub mod space;
 mod tasks;
 pub mod telemetry;
 mod text_file;

@@ -15,6 +15,7 @@ const SERVER: &[&str] = &[
     "patience",
     "config",
     "env",
+    "space",
     "clock",
     "tls",
     "deadline",

@@ -17,6 +17,7 @@
 pub mod blocking;
 pub(crate) mod dir;
 mod flusher;
+mod footprint;
 mod identity_file;
 pub mod incarnations;
 pub(crate) mod log;

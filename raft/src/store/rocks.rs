@@ -8,22 +8,20 @@ use rocksdb::{
 };
 
 use crate::error::StoreError;
+use crate::store::footprint::{Footprint, release_preallocated};
 
-/// Memory for writes that are not in table files yet, per database.
-const WRITE_BUFFER_BYTES: usize = 32 << 20;
 /// Memory for blocks of table files, per database.
 const CACHE_BYTES: usize = 32 << 20;
-/// A write-ahead log larger than this makes the oldest family flush.
-const WAL_BYTES_MAX: u64 = 256 << 20;
 
-fn options(recovery: DBRecoveryMode) -> Options {
+fn options(recovery: DBRecoveryMode, footprint: Footprint) -> Options {
     let mut options = Options::default();
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     options.set_wal_recovery_mode(recovery);
     options.set_paranoid_checks(true);
-    options.set_db_write_buffer_size(WRITE_BUFFER_BYTES);
-    options.set_max_total_wal_size(WAL_BYTES_MAX);
+    options.set_db_write_buffer_size(footprint.write_buffer_bytes);
+    options.set_max_total_wal_size(footprint.wal_bytes_max);
+    options.set_manifest_preallocation_size(footprint.write_buffer_bytes / 8);
     options.set_max_background_jobs(2);
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
@@ -32,7 +30,7 @@ fn options(recovery: DBRecoveryMode) -> Options {
     options
 }
 
-fn family_options(cache: &Cache) -> Options {
+fn family_options(cache: &Cache, footprint: Footprint) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
     table.set_bloom_filter(10.0, false);
@@ -40,37 +38,42 @@ fn family_options(cache: &Cache) -> Options {
     let mut options = Options::default();
     options.set_block_based_table_factory(&table);
     options.set_compression_type(DBCompressionType::Lz4);
+    // Each family that is written to takes one block at least, and all of them share the write buffer.
+    options.set_arena_block_size(footprint.write_buffer_bytes / 32);
     options.set_ttl(0);
     options.set_periodic_compaction_seconds(0);
     options
 }
 
-fn families(names: &[&'static str]) -> Vec<ColumnFamilyDescriptor> {
+fn families(names: &[&'static str], footprint: Footprint) -> Vec<ColumnFamilyDescriptor> {
     let cache = Cache::new_lru_cache(CACHE_BYTES);
     ["default"]
         .iter()
         .chain(names)
-        .map(|name| ColumnFamilyDescriptor::new(*name, family_options(&cache)))
+        .map(|name| ColumnFamilyDescriptor::new(*name, family_options(&cache, footprint)))
         .collect()
 }
 
 /// Opens or creates a database with these column families. A family that exists and is not named is an error: a later
 /// release wrote it. `recovery` says what becomes of write-ahead logs that are torn or damaged.
 pub fn open(path: &Path, names: &[&'static str], recovery: DBRecoveryMode) -> Result<DB, StoreError> {
-    DB::open_cf_descriptors(&options(recovery), path, families(names))
+    release_preallocated(path).map_err(|error| StoreError::io("release preallocated space", error))?;
+    let footprint = Footprint::at(path);
+    DB::open_cf_descriptors(&options(recovery, footprint), path, families(names, footprint))
         .map_err(|error| StoreError::io("open database", error))
 }
 
 /// Opens a database without writing to it, except for an information log. Families that an earlier release did not
 /// write are missing, and reading them fails.
 pub fn open_read_only(path: &Path, names: &[&'static str]) -> Result<DB, StoreError> {
-    let mut options = options(DBRecoveryMode::TolerateCorruptedTailRecords);
+    let footprint = Footprint::at(path);
+    let mut options = options(DBRecoveryMode::TolerateCorruptedTailRecords, footprint);
     options.create_if_missing(false);
     options.create_missing_column_families(false);
     let there = DB::list_cf(&options, path).map_err(|error| StoreError::io("look into snapshot", error))?;
     let mut names = names.to_vec();
     names.retain(|name| there.iter().any(|there| there == name));
-    DB::open_cf_descriptors_read_only(&options, path, families(&names), false)
+    DB::open_cf_descriptors_read_only(&options, path, families(&names, footprint), false)
         .map_err(|error| StoreError::io("open snapshot", error))
 }
 

@@ -33,6 +33,9 @@ const FLUSHES_EASY: u64 = 3;
 /// After each MiB, when appends are about to be throttled. That is slower than any store takes segments.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
+/// On a full disk, so much is flushed without waiting for `flush-interval`.
+const EARLY_FLUSH_BYTES_MIN: u64 = 1 << 20;
+
 /// The flush snapshot of one stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamSnapshot {
@@ -208,6 +211,12 @@ impl Unflushed {
     /// The next flush does not wait for its time or size.
     pub fn flush_soon(&mut self) {
         self.at_once = true;
+    }
+
+    /// An append was refused for lack of disk space. Chunks give theirs back only after a flush, so begin one, unless there
+    /// is too little to gain.
+    pub fn disk_is_full(&mut self) {
+        self.at_once |= self.bytes >= EARLY_FLUSH_BYTES_MIN;
     }
 
     /// When the next flush has to begin; `None` while one is under way, or if there is nothing to flush.

@@ -269,6 +269,11 @@ pub enum Refusal {
     /// Too much waits to be flushed. Nothing was applied.
     #[error("the channel takes nothing until what it holds is flushed")]
     Full,
+    /// A disk has no room beyond its reserve. Nothing was applied.
+    #[error(
+        "disk full: the server accepts no records until streams are deleted or trimmed, or space is freed"
+    )]
+    DiskFull,
     /// The channel stopped before the request was carried out; nothing was applied.
     #[error("the channel has stopped")]
     Stopped,
@@ -300,6 +305,7 @@ impl Refusal {
             | Self::SessionEnded
             | Self::WriterUnknown
             | Self::Full
+            | Self::DiskFull
             | Self::Stopped
             | Self::NoLease
             | Self::Unreachable

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::channel::lease::Lease;
 use crate::clock::{CellClock, MedianClock};
+use crate::cluster::disks;
 use crate::cluster::leader::{Control, limited};
 use crate::cluster::registration::Registration;
 use crate::env::Env;
@@ -22,6 +23,7 @@ use crate::peer::channels::Channels;
 use crate::peer::directory::Peers;
 use crate::peer::pb::{self, heartbeat_response::Answer};
 use crate::peer::serve::Heartbeats;
+use crate::space::Space;
 
 /// A heartbeat that was not granted is tried again after this part of the interval.
 const RETRIES_PER_BEAT: u32 = 4;
@@ -46,6 +48,7 @@ pub struct HeartbeatTask {
     pub clock: CellClock,
     pub lifecycle: Lifecycle,
     pub limits: Limits,
+    pub space: Space,
 }
 
 /// The group has expired this registration, or another process has it.
@@ -209,6 +212,7 @@ impl HeartbeatTask {
             now_ms: self.env.now_ms(),
             conditions: told(&self.lifecycle.conditions()),
             demands: limited::told(self.limits.demands()),
+            disk: disks::told(self.registration.owner.node, &self.space, &self.meta),
         }
     }
 
@@ -226,6 +230,8 @@ impl HeartbeatTask {
             });
         }
         self.limits.hear(limited::heard(&granted.demands));
+        self.space
+            .hear(self.registration.owner.node, disks::heard(&granted.disks));
         if !self.lifecycle.is_draining() {
             let assigned = granted.wanted.into_iter().map(ChannelId);
             self.registration.assign(assigned.collect());

@@ -3,6 +3,7 @@
 //! Consensus and what members say about it run on threads of their own, with a port of their own. Requests for
 //! channels go to another port, on the threads that serve clients.
 
+mod disks;
 pub(crate) mod heartbeat;
 pub(crate) mod identity;
 pub mod leader;

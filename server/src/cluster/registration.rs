@@ -33,6 +33,7 @@ use crate::env::Env;
 use crate::lifecycle::Lifecycle;
 use crate::limits::Limits;
 use crate::peer::directory::Peers;
+use crate::space::Space;
 
 /// How long a node that is to stop tries to tell the leader so, before it gives its channels back all the same.
 const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -140,6 +141,7 @@ pub struct Registrations {
     pub peers: Peers,
     pub lifecycle: Lifecycle,
     pub limits: Limits,
+    pub space: Space,
     pub margin: Duration,
     pub clock: CellClock,
     /// What channels are made with; each registration has a lease of its own.
@@ -205,6 +207,7 @@ impl Registrations {
             clock: self.clock.clone(),
             lifecycle: self.lifecycle.clone(),
             limits: self.limits.clone(),
+            space: self.space.clone(),
         };
         // The heartbeat goes on until the channels have stopped: what they still answer needs the lease.
         let (stop_owning, stop_heartbeat) = (CancellationToken::new(), CancellationToken::new());

@@ -323,6 +323,11 @@ pub struct Settings {
     #[serde(default, with = "humantime_serde::option")]
     pub flush_interval: Option<Duration>,
 
+    /// Free space that appends leave on each volume that holds records, so that flushes, compaction, deletions and restarts
+    /// still work when it is full [default: a sixteenth of the volume, from 32MiB to 1GiB]
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_DISK_RESERVE")]
+    pub disk_reserve: Option<ByteSize>,
+
     /// Memory for parts of segments that were read or written lately [default: 32MiB with a store at file:
     /// or memory:, 256MiB otherwise]
     #[arg(long, value_name = "SIZE", env = "MILLRACE_CACHE_BYTES")]
@@ -489,6 +494,8 @@ pub struct NodeConfig {
     pub footer_cache_bytes: usize,
     pub chunk_cache_bytes: usize,
     pub flush: FlushLimits,
+    /// `None`: it depends on the size of each volume.
+    pub disk_reserve: Option<u64>,
     pub cache_bytes: usize,
     pub trims: TrimGrace,
     pub housekeeping_interval: Duration,
@@ -625,6 +632,7 @@ impl NodeConfig {
                 )?,
                 settings.flush_interval.unwrap_or(flush.interval),
             ),
+            disk_reserve: settings.disk_reserve.map(|size| size.as_u64()),
             cache_bytes: bytes("cache-bytes", settings.cache_bytes, cache_default, 0)?,
             trims: TrimGrace {
                 readers: settings.reader_grace.unwrap_or(Duration::from_secs(60)),

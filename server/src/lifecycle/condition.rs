@@ -123,6 +123,14 @@ pub static DISK_FULL: Rule = rule(
     Unready::Never,
     Status::Degraded,
 );
+/// Data appends are refused for lack of disk space. The node stays ready: reads and deletions have to reach it.
+pub static DISK_RESERVE_REACHED: Rule = rule(
+    "disk_reserve_reached",
+    Level::ERROR,
+    0,
+    Unready::Never,
+    Status::Degraded,
+);
 /// This node's clock and those that count are apart.
 pub static CLOCK_OFF: Rule = rule("clock_off", Level::WARN, 10, Unready::Never, Status::Remark);
 /// The cure of these two is a restart, which nothing should keep an operator from.
@@ -136,7 +144,7 @@ pub static CERTIFICATE_ENDS_SOON: Rule = rule(
 );
 
 /// Every rule.
-pub static RULES: [&Rule; 18] = [
+pub static RULES: [&Rule; 19] = [
     &STARTING,
     &STOPPING,
     &LEFT_BEHIND,
@@ -152,6 +160,7 @@ pub static RULES: [&Rule; 18] = [
     &UNFLUSHED,
     &DISK_LOW,
     &DISK_FULL,
+    &DISK_RESERVE_REACHED,
     &CLOCK_OFF,
     &CERTIFICATE_ENDS,
     &CERTIFICATE_ENDS_SOON,

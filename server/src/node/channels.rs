@@ -88,10 +88,12 @@ pub(super) fn parts(
         recent_bytes: config.recent_bytes / expected,
         flush: config.flush.clone(),
         trims: config.trims,
+        disk: basis.space.allowance(StorageClass::Standard),
     };
     let linger = config.express.as_ref().map(|express| express.linger);
     let express = ChannelLimits {
         linger: linger.unwrap_or(config.linger),
+        disk: basis.space.allowance(StorageClass::Express),
         ..standard.clone()
     };
     Parts {
@@ -187,6 +189,7 @@ impl TakingOver<'_> {
             peers: peers.clone(),
             lifecycle: self.lifecycle.clone(),
             limits: self.frontend.limits().clone(),
+            space: self.basis.space.clone(),
             margin: settings.lease.margin,
             clock: self.basis.clock.clone(),
             parts: self.parts,

@@ -19,6 +19,7 @@ use crate::node::NodeError;
 use crate::node::frontend::Joining;
 use crate::peer::directory::Peers;
 use crate::segments::cache::zone::ZonePeers;
+use crate::space::Space;
 use crate::zones::source::Disks;
 
 pub enum Membership {
@@ -94,13 +95,20 @@ impl Membership {
     }
 
     /// The disks of the cluster's nodes, as Express zones.
-    pub fn disks(&self, data_dir: &DataDir, log: &LogSettings, stop: &CancellationToken) -> Option<Disks> {
+    pub fn disks(
+        &self,
+        data_dir: &DataDir,
+        log: &LogSettings,
+        space: &Space,
+        stop: &CancellationToken,
+    ) -> Option<Disks> {
         self.member().map(|member| Disks {
             node: member.cluster.config().node,
             directory: data_dir.zone(),
             log: log.clone(),
             service: member.cluster.disk.clone(),
             peers: member.peers.clone(),
+            space: space.clone(),
             stop: stop.clone(),
         })
     }

@@ -6,8 +6,10 @@ mod check;
 mod frontend;
 pub mod init_file;
 mod membership;
+mod space;
 mod storage;
 mod upkeep;
+mod waiting;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -51,6 +53,7 @@ use crate::node::membership::Membership;
 use crate::node::storage::Storage;
 use crate::node::upkeep::Upkeep;
 use crate::peer::channels::Channels;
+use crate::space::{Monitor, Space};
 use crate::tasks::cell::Cell;
 use crate::tasks::replace_alone::Replacement;
 use crate::telemetry::conditions::{self, Watch};
@@ -155,6 +158,7 @@ pub(crate) struct Basis {
     pub env: Env,
     pub clock: CellClock,
     pub meta: Meta,
+    pub space: Space,
 }
 
 /// They end in this order when the node stops.
@@ -171,6 +175,8 @@ impl Node {
     pub async fn start(config: NodeConfig, env: Env) -> Result<Self, NodeError> {
         check::check_files(&config, &env)?;
         let data_dir = lock_with_retry(&config.data_dir).await?;
+        let space = Space::new(&config);
+        let monitor = Monitor::start(space.clone(), env.clone()).await;
         let metadata_dir = match &config.cluster {
             Some(cluster) if cluster.is_frontend() => data_dir.metadata_of_a_frontend()?,
             _ if config.is_in_memory() => data_dir.metadata_in_memory()?,
@@ -184,11 +190,12 @@ impl Node {
             clock: membership.clock(&env, &data_dir),
             env,
             meta: meta.clone(),
+            space,
         };
         let frontend = membership.is_frontend().then_some(basis.node);
         let started = tokio::select! {
             biased;
-            started = Self::start_on(config, data_dir, basis, membership, stop) => started,
+            started = Self::start_on(config, data_dir, basis, membership, monitor, stop) => started,
             // Nobody waits for a group that will not answer any more.
             why = meta.failed() => Err(MetaError::Closed(why).into()),
         };
@@ -206,25 +213,32 @@ impl Node {
         data_dir: DataDir,
         basis: Basis,
         membership: Membership,
+        monitor: Monitor,
         stop: Stops,
     ) -> Result<Self, NodeError> {
-        let Basis { env, meta, .. } = &basis;
+        let Basis { env, meta, space, .. } = &basis;
         if membership.is_frontend() {
             frontend::must_have_a_place(meta)?;
         }
-        upkeep::finalizing(&basis, &config).begin().await;
+        let peers = membership.member().map(|member| member.peers.clone());
+        let channels = Channels::new(basis.node, meta.clone(), peers);
         let mut tasks = JoinSet::new();
+        tasks.spawn(space::monitor(monitor, channels.clone(), meta.clone()));
+        upkeep::finalizing(&basis, &config).begin().await;
         let auth = access::begin(&config, &data_dir, &basis, &mut tasks, &stop.serving).await?;
         let log = zones::logs::settings(&config, meta);
         tasks.spawn(zones::logs::follow_version(log.clone(), meta.clone()));
-        let standard = standard_store(&config, &log, &basis).await?;
-        let disks = membership.disks(&data_dir, &log, &stop.serving);
-        let stores = Stores::new(standard, disks, &config, meta, env)?;
+        let causes = || Vec::from_iter(space.shortage());
+        let standard = standard_store(&config, &log, &basis);
+        let standard = waiting::logged("opening the store", causes, standard).await?;
+        let disks = membership.disks(&data_dir, &log, space, &stop.serving);
+        let mut stores = Stores::new(standard, disks, &config, meta, env)?;
+        stores.segments = stores.segments.within(space);
         let cache_peers = membership.cache_peers(&stop.serving)?;
         let (storage, collector) = Storage::new(&stores, cache_peers, &config, &basis);
-        refuse_losses(&stores, &storage.claims, &config, &basis).await?;
-        let peers = membership.member().map(|member| member.peers.clone());
-        let channels = Channels::new(basis.node, meta.clone(), peers);
+        let causes = || waiting::store_troubles(&stores.wals, space);
+        let checked = refuse_losses(&stores, &storage.claims, &config, &basis);
+        waiting::logged("checking the store", causes, checked).await?;
         let lifecycle = Lifecycle::default();
         let (tracer, traces) = trace(&config, &basis)?;
         let usage = Usage::new(meta.clone());
@@ -254,6 +268,7 @@ impl Node {
             usage: usage.clone(),
             limits: limits.clone(),
             audit,
+            space: space.clone(),
         }));
         tasks.spawn(limits.run(stop.tasks.clone()));
         tasks.spawn(follow_version(meta.left_behind(), lifecycle.clone()));
@@ -273,7 +288,8 @@ impl Node {
             tracer: &tracer,
             parts: parts(&config, &basis, &stores, &storage, &channels, &usage),
         };
-        let (ownership, control) = taking_over.start(&membership, &mut tasks, &stop).await?;
+        let taken_over = taking_over.start(&membership, &mut tasks, &stop);
+        let (ownership, control) = waiting::logged("taking over channels", causes, taken_over).await?;
         if let Some(auditor) = auditor {
             auditor.prepare(&frontend).await?;
             tasks.spawn(auditor.run(frontend.clone(), stop.tasks.clone()));
@@ -292,6 +308,7 @@ impl Node {
             lifecycle: lifecycle.clone(),
             append_room: frontend.admission().room().clone(),
             tracer,
+            space: space.clone(),
         });
         let watched = conditions::Sources {
             node: basis.node,
@@ -303,6 +320,7 @@ impl Node {
             wals: stores.wals.clone(),
             express: stores.express.clone(),
             control,
+            space: space.clone(),
         };
         tasks.spawn(Watch::new(watched, &config).run());
         let options = HttpOptions {

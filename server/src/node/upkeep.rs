@@ -141,6 +141,8 @@ impl Upkeep<'_> {
             cell: self.cell(),
             claims: self.storage.claims.clone(),
             interval: self.sweep_interval(),
+            interval_min: config.trims.readers.max(SWEEP_INTERVAL_MIN),
+            space: basis.space.clone(),
         };
         tasks.spawn(sweeps.run(stop.clone()));
     }

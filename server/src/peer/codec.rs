@@ -263,6 +263,7 @@ pub fn refusal_reply(refused: Refusal, applied: u64) -> Reply {
         Refusal::NoLease => Kind::NoLease(true),
         Refusal::Metadata(why) => Kind::Metadata(why),
         Refusal::Full => Kind::Full(true),
+        Refusal::DiskFull => Kind::Full(false),
     };
     Reply::Refusal(pb::Refusal { refusal: Some(kind) })
 }
@@ -286,7 +287,8 @@ pub fn from_refusal(refused: pb::Refusal) -> Result<Refusal, Malformed> {
             Kind::Metadata(why) => Refusal::Metadata(why),
             Kind::NoLease(_) => Refusal::NoLease,
             Kind::Busy(_) => Refusal::Stopped,
-            Kind::Full(_) => Refusal::Full,
+            Kind::Full(true) => Refusal::Full,
+            Kind::Full(false) => Refusal::DiskFull,
         },
     )
 }

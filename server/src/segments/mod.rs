@@ -20,10 +20,25 @@ use std::sync::Arc;
 
 use millrace_wal::ZoneStore;
 
+use crate::space::Space;
+
 /// Where segments are written.
 #[derive(Clone)]
 pub struct SegmentTarget {
     pub store: Arc<dyn ZoneStore>,
     /// An object is closed when it has this many bytes.
     pub object_bytes: u64,
+    /// The room that the store has.
+    pub space: Space,
+}
+
+impl SegmentTarget {
+    /// The same store, within the free space of its disks.
+    pub fn within(self, space: &Space) -> Self {
+        Self {
+            object_bytes: space.object_bytes(self.object_bytes),
+            space: space.clone(),
+            ..self
+        }
+    }
 }

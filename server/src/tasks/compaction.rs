@@ -108,7 +108,15 @@ impl Compaction {
     async fn merge(&mut self, channel: ChannelId, epoch: Epoch) -> Result<(), MergeError> {
         loop {
             let objects = self.objects(channel)?;
-            if let Some(chosen) = choose::objects(&objects, self.compactor.small_bytes) {
+            let (small_bytes, room) = (
+                self.compactor.small_bytes,
+                self.compactor.to.space.room_to_reclaim(),
+            );
+            let chosen = match room {
+                Some(room) => choose::within_room(&objects, small_bytes, room),
+                None => choose::objects(&objects, small_bytes),
+            };
+            if let Some(chosen) = chosen {
                 let Some(name) = self.next_name(channel, epoch)? else {
                     return Ok(());
                 };
@@ -118,6 +126,10 @@ impl Compaction {
                 }
                 tokio::time::sleep(pause_after(written.bytes)).await;
                 continue;
+            }
+            if room.is_some() {
+                // Sorting frees nothing, and needs room for a second copy.
+                return Ok(());
             }
             let interleaved = self.interleaved(channel, &objects).await?;
             match interleaved::choose(&interleaved) {
@@ -147,6 +159,11 @@ impl Compaction {
             match self.compactor.shorten(name, stream, trim).await {
                 Ok(written) => tokio::time::sleep(pause_after(written.bytes)).await,
                 Err(error @ MergeError::Meta(_)) => return Err(error),
+                // It is tried again when the next walk over the streams notes it.
+                Err(error @ MergeError::NoRoom(_)) => {
+                    self.shortened.remove(&stream);
+                    return Err(error);
+                }
                 // Other streams do not wait for it.
                 Err(error) => tracing::warn!(%stream, %error, "a trimmed segment is not shortened for now"),
             }

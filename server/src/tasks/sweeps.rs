@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::share::Share;
 use crate::channel::claims::Claims;
+use crate::space::Space;
 use crate::tasks::cell::{Cell, ObjectPath};
 use crate::tasks::sweep::{Remark, Scope, Sweep, SweepError, remove};
 
@@ -29,8 +30,12 @@ pub struct Sweeps {
     pub node: NodeId,
     pub cell: Cell,
     pub claims: Claims,
-    /// Pause between two sweeps. At least as long as readers may go on with released objects.
+    /// Pause between two sweeps.
     pub interval: Duration,
+    /// The same while the store's disk is full: what a crash has left may be the room that a flush needs. At least as long as
+    /// readers may go on with released objects, and no longer than `interval`.
+    pub interval_min: Duration,
+    pub space: Space,
 }
 
 impl Sweeps {
@@ -39,7 +44,7 @@ impl Sweeps {
         stop.run_until_cancelled(async {
             let mut suspects = BTreeSet::new();
             loop {
-                tokio::time::sleep(self.interval).await;
+                self.pause().await;
                 match self.sweep(&suspects).await {
                     Ok(found) => suspects = found,
                     Err(error) => {
@@ -49,6 +54,19 @@ impl Sweeps {
             }
         })
         .await;
+    }
+
+    async fn pause(&self) {
+        let until_full = async {
+            loop {
+                tokio::time::sleep(self.interval_min).await;
+                if self.space.room_to_reclaim().is_some() && self.space.shortage().is_some() {
+                    return;
+                }
+            }
+        };
+        // Either way the sweep is due.
+        let _ = tokio::time::timeout(self.interval, until_full).await;
     }
 
     /// Deletes the suspects that are still orphans. Returns the others that it found.
@@ -106,7 +124,7 @@ impl Sweeps {
             return 0;
         }
         // They were orphans a sweep ago, but an older copy of the metadata may need them.
-        if let Err(error) = self.claims.renew(self.interval).await {
+        if let Err(error) = self.claims.renew(self.interval_min).await {
             tracing::info!(%error, "orphans are not removed");
             return 0;
         }
@@ -140,6 +158,8 @@ mod tests {
             cell: fixture.cell.clone(),
             claims: fixture.claims(),
             interval: Duration::ZERO,
+            interval_min: Duration::ZERO,
+            space: Space::default(),
         };
         let orphan = |part| SegmentObjectId {
             part,

@@ -17,7 +17,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
 use super::busy::Busy;
-use super::{exposition, wal, zones};
+use super::{exposition, space, wal, zones};
 use crate::channel::admission::Budget;
 use crate::channel::chunk_reader::{ChunkCacheStats, ChunkReader};
 use crate::channel::stats::ChannelStats;
@@ -27,6 +27,7 @@ use crate::lifecycle::Lifecycle;
 use crate::lifecycle::condition::RULES;
 use crate::peer::channels::Channels;
 use crate::segments::cache::{CacheStats, PageCache};
+use crate::space::Space;
 use crate::traces::Tracer;
 use crate::zones::express::ExpressZones;
 
@@ -42,6 +43,7 @@ pub struct Sources {
     pub lifecycle: Lifecycle,
     pub append_room: Arc<Budget>,
     pub tracer: Tracer,
+    pub space: Space,
 }
 
 /// The registry of a node.
@@ -250,6 +252,7 @@ impl Collector for NodeCollector {
             kept,
         )?;
         wal::encode(&mut encoder, &sources.wals)?;
+        space::encode(&mut encoder, &sources.space)?;
         if let Some(express) = &sources.express {
             zones::encode(&mut encoder, &express.views())?;
         }

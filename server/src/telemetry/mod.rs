@@ -5,6 +5,7 @@ pub mod conditions;
 mod exposition;
 mod filter;
 mod metrics;
+mod space;
 mod wal;
 mod zones;
 

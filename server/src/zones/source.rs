@@ -14,6 +14,7 @@ use crate::config::{ExpressConfig, ExpressZone};
 use crate::env::Env;
 use crate::env::Stores;
 use crate::peer::directory::Peers;
+use crate::space::Space;
 use crate::zones::disk::local::ZoneDisk;
 use crate::zones::disk::remote::RemoteDisk;
 use crate::zones::disk::serve::ZoneService;
@@ -86,6 +87,7 @@ pub struct OwnDisk {
     directory: PathBuf,
     log: LogSettings,
     service: ZoneService,
+    space: Space,
     stop: CancellationToken,
     opened: Mutex<Option<ZoneDisk>>,
     served: parking_lot::Mutex<Option<ZoneGen>>,
@@ -97,6 +99,7 @@ impl OwnDisk {
         directory: PathBuf,
         log: LogSettings,
         service: ZoneService,
+        space: Space,
         stop: CancellationToken,
     ) -> Self {
         Self {
@@ -104,6 +107,7 @@ impl OwnDisk {
             directory,
             log,
             service,
+            space,
             stop,
             opened: Mutex::default(),
             served: parking_lot::Mutex::default(),
@@ -140,7 +144,8 @@ impl Source for OwnDisk {
                     self.directory.display()
                 )),
                 error => error,
-            })?;
+            })?
+            .within(self.space.clone());
         *opened = Some(store.clone());
         Ok(Arc::new(store))
     }
@@ -214,6 +219,7 @@ pub struct Disks {
     /// Serves it to other nodes.
     pub service: ZoneService,
     pub peers: Peers,
+    pub space: Space,
     pub stop: CancellationToken,
 }
 
@@ -229,6 +235,7 @@ pub(crate) fn sources(config: &ExpressConfig, disks: Option<Disks>, env: &Env) -
                     directory,
                     disks.log.clone(),
                     service,
+                    disks.space.clone(),
                     disks.stop.clone(),
                 ))
             }

@@ -20,6 +20,7 @@ use crate::channel::wals::{RecordedGens, Wals};
 use crate::config::NodeConfig;
 use crate::env::Env;
 use crate::segments::SegmentTarget;
+use crate::space::Space;
 
 /// A segment object in a standard store is closed when it has so many bytes.
 const OBJECT_BYTES: u64 = 64 << 20;
@@ -58,14 +59,19 @@ impl Stores {
         let wals = Wals::new(meta.clone(), standard.transpose()?);
         let (segments, mirror) = match standard_store {
             Some(store) => {
-                let object_bytes = OBJECT_BYTES;
-                (SegmentTarget { store, object_bytes }, None)
+                let target = SegmentTarget {
+                    store,
+                    object_bytes: OBJECT_BYTES,
+                    space: Space::default(),
+                };
+                (target, None)
             }
             None => {
                 let mirror = MirroredStore::new(wals.clone());
                 let target = SegmentTarget {
                     store: mirror.clone(),
                     object_bytes: mirror::OBJECT_BYTES,
+                    space: Space::default(),
                 };
                 (target, Some(mirror))
             }

@@ -11,6 +11,7 @@ mod clocks;
 #[path = "../support/collector.rs"]
 mod collector;
 mod cut_off;
+mod disk_full;
 mod encryption;
 mod express;
 mod failover;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -10,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use millrace_server::env::{Ambient, BoxedIo, Env, Listener, Network, Stores};
+use millrace_server::env::{Ambient, BoxedIo, Disk, Env, Listener, Network, Stores};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -90,6 +91,8 @@ pub struct World {
     ahead_ms: Arc<AtomicU64>,
     /// Milliseconds by which its wall clock alone was set, ahead or back.
     set_ms: Arc<AtomicI64>,
+    /// The volume of all its directories.
+    disk: Arc<Mutex<Disk>>,
 }
 
 impl World {
@@ -100,6 +103,11 @@ impl World {
             wire,
             ahead_ms: Arc::default(),
             set_ms: Arc::default(),
+            disk: Arc::new(Mutex::new(Disk {
+                id: 1,
+                bytes: 1 << 40,
+                free_bytes: 1 << 40,
+            })),
         }
     }
 
@@ -116,6 +124,12 @@ impl World {
     pub fn sleep(&self, time: Duration) {
         let ms = u64::try_from(time.as_millis()).unwrap();
         self.ahead_ms.fetch_add(ms, Ordering::SeqCst);
+    }
+
+    /// From now on the node is on a volume of 200 MiB with so much free.
+    pub fn set_free_bytes(&self, free_bytes: u64) {
+        let mut disk = self.disk.lock();
+        (disk.bytes, disk.free_bytes) = (200 << 20, free_bytes);
     }
 
     /// The wall clock is wrong by so many milliseconds from now on.
@@ -146,6 +160,10 @@ impl Ambient for World {
 
     fn random_u128(&self) -> u128 {
         self.inner.random_u128()
+    }
+
+    fn disk(&self, _: &Path) -> Option<Disk> {
+        Some(*self.disk.lock())
     }
 }
 

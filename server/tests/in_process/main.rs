@@ -7,6 +7,7 @@ mod clouds;
 mod copies;
 mod damage;
 mod deletion;
+mod disk_full;
 mod dying;
 mod express;
 mod fairness;
@@ -19,6 +20,7 @@ mod segments;
 mod sorting;
 #[path = "../support/stored.rs"]
 mod stored;
+mod waiting;
 mod writers;
 mod zone_segments;
 #[path = "../support/zones.rs"]

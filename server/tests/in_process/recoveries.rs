@@ -12,6 +12,7 @@ use millrace_server::channel::state::ChannelLimits;
 use millrace_server::config::FlushLimits;
 use millrace_server::config::TrimGrace;
 use millrace_server::env::Env;
+use millrace_server::space::Allowance;
 use millrace_server::zones::standard;
 use millrace_wal::fault::{Faults, Rule};
 use millrace_wal::{Wal, WalOptions};
@@ -80,6 +81,7 @@ impl Bare {
             recent_bytes: 1 << 20,
             flush: FlushLimits::default(),
             trims: TrimGrace::NONE,
+            disk: Allowance::default(),
         };
         let owner = Owner {
             node: NODE,

@@ -158,8 +158,13 @@ impl EpochZones<'_> {
                     SlotContent::Absent => {}
                     answer => return Ok(answer),
                 },
-                Ok(Err(error)) => self.log(zone, id, &error),
-                Err(_) => self.log(zone, id, &StoreError::Retry("no answer to a create".into())),
+                Ok(Err(error)) => self.log(zone, id, attempt, &error),
+                Err(_) => self.log(
+                    zone,
+                    id,
+                    attempt,
+                    &StoreError::Retry("no answer to a create".into()),
+                ),
             }
             attempt += 1;
             sleep(self.backoff(attempt)).await;
@@ -183,7 +188,7 @@ impl EpochZones<'_> {
                 Err(NoAnswer::Store(error @ StoreError::Corrupt(_))) if attempt.count_ones() <= 1 => {
                     tracing::error!(chunk = id.key(), zone = zone.number, %error, "a recovery cannot read a chunk");
                 }
-                Err(error) => self.log(zone, id, &error),
+                Err(error) => self.log(zone, id, attempt, &error),
             }
             attempt += 1;
             sleep(self.backoff(attempt)).await;
@@ -195,7 +200,12 @@ impl EpochZones<'_> {
         self.inner.options.backoff(attempt, &mut *rng)
     }
 
-    fn log(&self, zone: &ZoneState, id: ChunkId, error: &dyn std::error::Error) {
-        tracing::debug!(chunk = %id, zone = zone.number, %error, "zone gave no answer; asking again");
+    /// A takeover waits here, and so may a start. A failure that lasts is a warning, less and less often.
+    fn log(&self, zone: &ZoneState, id: ChunkId, attempt: u32, error: &dyn std::error::Error) {
+        if attempt >= 4 && attempt.is_power_of_two() {
+            tracing::warn!(chunk = %id, zone = zone.number, %error, attempt, "waiting for the store to seal an epoch");
+        } else {
+            tracing::debug!(chunk = %id, zone = zone.number, %error, "zone gave no answer; asking again");
+        }
     }
 }

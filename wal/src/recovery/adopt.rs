@@ -69,7 +69,7 @@ async fn wait_until(
             Some(WriteEvent::Fenced { by, .. }) => return Err(by.into()),
             Some(WriteEvent::Durable { .. }) => {}
             Some(WriteEvent::Retrying { slot, error, since }) => {
-                tracing::debug!(%slot, %error, ?since, "adopted chunk is not durable yet");
+                tracing::warn!(%slot, %error, ?since, "adopted chunk is not durable yet");
             }
             None => return Err(RecoveryError::Fenced("the writer was closed".into())),
         }

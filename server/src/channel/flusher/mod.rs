@@ -16,6 +16,7 @@
 
 mod build;
 mod gather;
+mod room;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +30,7 @@ use millrace_raft::group::Meta;
 use millrace_raft::query::Slot;
 use millrace_raft::refused::Refused;
 use millrace_wal::segment::SegmentObject;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use self::build::Built;
 use self::gather::{Gathering, Records};
@@ -113,7 +114,8 @@ impl Flusher {
             match gathering.next(&self.wals).await {
                 Ok(records) => {
                     let is_last = records.is_last;
-                    self.write((channel, epoch), &plan, records, &mut done).await?;
+                    self.write((channel, epoch), &plan, records, &mut done, turn)
+                        .await?;
                     if is_last {
                         return Ok(done);
                     }
@@ -134,10 +136,20 @@ impl Flusher {
         plan: &FlushPlan,
         records: Records,
         done: &mut Done,
+        turn: SemaphorePermit<'_>,
     ) -> Result<(), FlushError> {
+        let mut turn = Some(turn);
         let is_last = records.is_last;
         let mut shares = records.shares().peekable();
-        while let Some(share) = shares.next() {
+        while let Some(mut share) = shares.next() {
+            let room = match room::reserve(&self.to.space, &share) {
+                Some(room) => room,
+                None => {
+                    // The flush of another channel may be what frees the space.
+                    drop(turn.take());
+                    room::wait(&self.to.space, &self.meta, channel, &mut share).await
+                }
+            };
             let id = |part| SegmentObjectId {
                 channel,
                 epoch,
@@ -149,6 +161,7 @@ impl Flusher {
             stream::iter(&objects)
                 .for_each_concurrent(UPLOADS, |object| self.upload(object))
                 .await;
+            drop(room);
             let objects = objects.iter().map(|object| FlushedObject {
                 part: object.id.part,
                 len: object.payload.len(),

@@ -46,6 +46,7 @@ use super::writers::{Sequenced, Writers};
 use crate::channel::message::AppendAck;
 use crate::config::FlushLimits;
 use crate::config::TrimGrace;
+use crate::space::Allowance;
 use crate::traces::{FROM, Span};
 use crate::usage::Appended;
 
@@ -101,6 +102,8 @@ pub struct ChannelLimits {
     pub flush: FlushLimits,
     /// How long trimmed records can still be read, and by whom.
     pub trims: TrimGrace,
+    /// The disk space that data appends may use.
+    pub disk: Allowance,
 }
 
 /// The state of one channel in one epoch.
@@ -264,6 +267,12 @@ impl ChannelState {
         if self.unflushed.is_full() {
             source.end();
             self.effects.push(Effect::Append(reply, Err(Refusal::Full)));
+            return;
+        }
+        if !self.limits.disk.admit_batch(&batch) {
+            source.end();
+            self.unflushed.disk_is_full();
+            self.effects.push(Effect::Append(reply, Err(Refusal::DiskFull)));
             return;
         }
         let start = streamlet.assigned();

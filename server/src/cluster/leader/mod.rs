@@ -95,6 +95,7 @@ struct Report {
     now_ms: u64,
     conditions: Vec<pb::Condition>,
     demands: HashMap<u64, Demand>,
+    disk: Option<pb::ZoneDisk>,
 }
 
 impl Report {
@@ -107,6 +108,7 @@ impl Report {
             now_ms: request.now_ms,
             conditions: request.conditions.clone(),
             demands: limited::heard(&request.demands),
+            disk: request.disk,
         }
     }
 
@@ -472,6 +474,7 @@ impl Control {
                 later_ms: clocks.later_ms,
             }),
             demands: limited::told(demands),
+            disks: term.reports.values().filter_map(|report| report.disk).collect(),
         }))
     }
 

@@ -88,6 +88,7 @@ fn ownership(dir: &tempfile::TempDir, meta: &Meta, in_cluster: bool) -> (Ownersh
         recent_bytes: 1 << 20,
         flush: FlushLimits::default(),
         trims: crate::config::TrimGrace::NONE,
+        disk: crate::space::Allowance::default(),
     };
     let claims = crate::channel::claims::tests::apart(dir.path());
     let parts = Parts {
@@ -101,6 +102,7 @@ fn ownership(dir: &tempfile::TempDir, meta: &Meta, in_cluster: bool) -> (Ownersh
             crate::segments::SegmentTarget {
                 store,
                 object_bytes: 64 << 20,
+                space: crate::space::Space::default(),
             },
             cache,
         ),

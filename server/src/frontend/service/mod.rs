@@ -54,6 +54,7 @@ use crate::lifecycle::Lifecycle;
 use crate::limits::Limits;
 use crate::peer::channels::Channels;
 use crate::segments::reader::SegmentReader;
+use crate::space::Space;
 use crate::traces::{BASIN, Caller, STREAM, Span, Tracer};
 use crate::usage::Usage;
 
@@ -81,6 +82,7 @@ pub struct ServiceParts {
     pub usage: Usage,
     pub limits: Limits,
     pub audit: Audit,
+    pub space: Space,
 }
 
 /// The service that every protocol calls. There is one for each node.
@@ -105,6 +107,7 @@ pub struct Frontend {
     usage: Usage,
     limits: Limits,
     audit: Audit,
+    space: Space,
 }
 
 impl Frontend {
@@ -124,6 +127,7 @@ impl Frontend {
             usage,
             limits,
             audit,
+            space,
         } = parts;
         Self {
             env,
@@ -142,6 +146,7 @@ impl Frontend {
             usage,
             limits,
             audit,
+            space,
         }
     }
 
@@ -254,6 +259,7 @@ fn refusal_error(refusal: Refusal) -> ServiceError {
         | Refusal::Unreachable
         | Refusal::SessionEnded
         | Refusal::Full
+        | Refusal::DiskFull
         | Refusal::Metadata(_) => ErrorCode::HotServer,
         Refusal::NoLease => ErrorCode::Unavailable,
         Refusal::Deleting => ErrorCode::StreamDeletionPending,

@@ -102,6 +102,11 @@ impl Frontend {
             .map_err(|error| ServiceError::invalid(error.to_string()))?;
         if let Ok(None) = self.look_up(basin, &name) {
             self.limits.check_streams(basin).await?;
+            // The init file and the audit pass, so that a full disk never keeps a node from starting.
+            if !self.space.has_room_for_metadata() && self.lifecycle.is_ready() {
+                let why = "disk full: the server creates no streams until some are deleted or space is freed";
+                return Err(ServiceError::new(ErrorCode::QuotaExhausted, why));
+            }
         }
         let id = if planted(Bug::StreamIdReused) {
             name.bytes()

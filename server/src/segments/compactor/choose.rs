@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 use millrace_raft::command::FLUSH_STREAMS_MAX;
 use millrace_raft::query::SegmentObjectRecord;
+use millrace_wal::segment::{SEGMENT_HEADER_LEN, SegmentFooter};
 
 /// Objects with more live bytes are never small: joining them would save little. Such an object with records of many
 /// streams is [sorted](super::interleaved) instead.
@@ -29,6 +30,9 @@ const LIVE_PART_MIN: u64 = 4;
 const REWRITTEN_PART: u64 = 4;
 /// Objects smaller than this are never mostly dead: most of them is header and footer, however often they are copied.
 const REWRITTEN_BYTES_MIN: u64 = 4 << 10;
+
+/// On a nearly full disk, an object is rewritten if one part in this many is dead.
+const RECLAIMED_PART: u64 = 8;
 
 /// The size of a small object if a flush takes `flush_bytes`.
 pub fn small_bytes(flush_bytes: u64) -> u64 {
@@ -66,6 +70,36 @@ pub fn objects(all: &[SegmentObjectRecord], small_bytes: u64) -> Option<Vec<Segm
         let enough = if chosen.is_all_that_fits { 2 } else { MERGED_MIN };
         (chosen.objects.len() >= enough).then_some(chosen.objects)
     })
+}
+
+/// As [`objects`], on a nearly full disk where the new objects may take `room` bytes. First come those that free the most
+/// for each byte that is copied. Small objects are still joined, as long as that takes little of the room.
+pub fn within_room(all: &[SegmentObjectRecord], small_bytes: u64, room: u64) -> Option<Vec<SegmentObjectId>> {
+    let dead_bytes = |object: &SegmentObjectRecord| object.len.saturating_sub(rewritten_len(object));
+    let is_worth_it = |object: &&SegmentObjectRecord| {
+        may_be_taken(object) && dead_bytes(object) >= REWRITTEN_BYTES_MIN.max(object.len / RECLAIMED_PART)
+    };
+    let mut wasteful: Vec<_> = all.iter().filter(is_worth_it).collect();
+    wasteful.sort_by_key(|object| rewritten_len(object) * 1000 / object.len);
+    let mut left = room;
+    wasteful.retain(|object| {
+        let rest = left.checked_sub(rewritten_len(object));
+        left = rest.unwrap_or(left);
+        rest.is_some()
+    });
+    let reclaimed = within_bounds(wasteful.into_iter()).objects;
+    if reclaimed.is_empty() {
+        let is_tiny = |object: &&SegmentObjectRecord| object.len < room / (4 * MERGED_MAX as u64);
+        let tiny: Vec<_> = all.iter().filter(is_tiny).copied().collect();
+        objects(&tiny, small_bytes)
+    } else {
+        Some(reclaimed)
+    }
+}
+
+/// The size of an object with only the live runs of this one.
+fn rewritten_len(object: &SegmentObjectRecord) -> u64 {
+    object.live_bytes + (SEGMENT_HEADER_LEN + SegmentFooter::encoded_len(object.live_runs as usize)) as u64
 }
 
 /// Whether the object can be compacted: it is no manifest, and no manifest names it.
@@ -164,6 +198,38 @@ mod tests {
         assert_eq!(chosen(&all[..2]), [] as [u64; 0], "too few, and more would fit");
         let all: Vec<_> = (1..9).map(|seq| many(seq, 40_000)).collect();
         assert_eq!(chosen(&all), [] as [u64; 0], "no two fit");
+    }
+
+    #[test]
+    fn a_nearly_full_disk_gets_back_the_most_that_its_room_allows() {
+        const MIB: u64 = 1 << 20;
+        let chosen = |all: &[SegmentObjectRecord], room| -> Vec<u64> {
+            let chosen = within_room(all, SMALL_BYTES_MAX, room).unwrap_or_default();
+            chosen.into_iter().map(|object| object.seq.0).collect()
+        };
+        let all = [
+            object(1, 8 * MIB, 6 * MIB),
+            object(2, 8 * MIB, 4 * MIB),
+            object(3, 60 * MIB, 20 * MIB),
+            object(4, 8 * MIB, 7 * MIB + 1),
+        ];
+        assert_eq!(chosen(&all, 100 * MIB), [3, 2, 1]);
+        assert_eq!(chosen(&all, 11 * MIB), [2, 1]);
+        assert_eq!(chosen(&all, 5 * MIB), [2]);
+        assert_eq!(chosen(&all, 4 * MIB), [] as [u64; 0]);
+        let footer = SegmentFooter::encoded_len(10_000) as u64;
+        let many_runs = SegmentObjectRecord {
+            live_runs: 10_000,
+            ..object(1, MIB + footer, MIB)
+        };
+        assert_eq!(
+            chosen(&[many_runs], 10 * MIB),
+            [] as [u64; 0],
+            "a footer is not dead"
+        );
+        let small: Vec<_> = (0..8).map(|seq| object(seq, 1000, 900)).collect();
+        assert_eq!(chosen(&small, MIB).len(), 8);
+        assert_eq!(chosen(&small, 10_000), [] as [u64; 0]);
     }
 
     #[test]

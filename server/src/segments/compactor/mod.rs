@@ -8,7 +8,7 @@
 //! - Small objects, and those that are mostly dead, are joined whole ([`choose`]). Of [`interleaved`] objects the runs
 //!   of each stream are joined ([`by_stream`]). The rest of a segment that was mostly [`trimmed`] takes its place.
 //! - Small objects of about one size are joined eight or more at a time. Live records are copied out of objects of
-//!   which less than a quarter is live.
+//!   which less than a quarter is live; on a nearly full disk, out of those of which an eighth is dead.
 //! - Segments that differ in age by more than a tenth of the stream's retention are not joined to one, because their
 //!   bytes are deleted together. A joined segment keeps up to 32 marks of where its older parts end.
 //! - Segments that are listed in a manifest are not compacted.
@@ -90,6 +90,8 @@ pub enum MergeError {
     },
     #[error("segment object {0} is missing")]
     Missing(SegmentObjectId),
+    #[error("disk full: no room for {0} bytes of new segment objects")]
+    NoRoom(u64),
 }
 
 impl From<millrace_raft::error::StoreError> for MergeError {
@@ -105,7 +107,7 @@ impl MergeError {
             Self::Unread { object, .. } | Self::Corrupt { object, .. } | Self::Missing(object) => {
                 Some(*object)
             }
-            Self::Meta(_) | Self::Store(_) => None,
+            Self::Meta(_) | Self::Store(_) | Self::NoRoom(_) => None,
         }
     }
 }
@@ -144,6 +146,9 @@ impl Compactor {
             part: name.attempt.wrapping_mul(PARTS_MAX).wrapping_add(part),
         };
         let built = build(groups, self.to.object_bytes, self.small_bytes, id);
+        let bytes = built.0.iter().map(|object| object.payload.len()).sum();
+        let room = self.to.space.reserve_for_compaction(bytes);
+        let _room = room.ok_or(MergeError::NoRoom(bytes))?;
         for object in &built.0 {
             let key = object.id.to_string();
             self.to.store.upload(&key, &object.payload).await?;

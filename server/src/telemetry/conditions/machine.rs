@@ -1,19 +1,15 @@
 //! The machine that the node is on: disks, clock, certificates.
 
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
-use millrace_raft::error::StoreError;
-use tokio::time::sleep;
-use url::Url;
-
+use super::Watch;
 use super::certificate::Certificate;
 use super::tracker::Sighting;
-use super::{SLOW_INTERVAL, Watch};
-use crate::config::{ExpressZone, NodeConfig};
 use crate::env::Disk;
 use crate::lifecycle::condition::{
-    CERTIFICATE_ENDS, CERTIFICATE_ENDS_SOON, CLOCK_OFF, DISK_FULL, DISK_LOW, Rule,
+    CERTIFICATE_ENDS, CERTIFICATE_ENDS_SOON, CLOCK_OFF, DISK_FULL, DISK_LOW, DISK_RESERVE_REACHED, Rule,
 };
 
 /// Of a disk, in percent. There is a condition when less is free.
@@ -22,53 +18,21 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Days until a certificate ends.
 static LEFT: [(u32, &Rule); 2] = [(30, &CERTIFICATE_ENDS), (7, &CERTIFICATE_ENDS_SOON)];
 
-/// What the node writes to on file systems.
-pub fn paths(config: &NodeConfig) -> Vec<PathBuf> {
-    let zones = config.express.iter().flat_map(|express| &express.zones);
-    let urls = zones.filter_map(|zone| match zone {
-        ExpressZone::Url(url) => Some(url),
-        // In the data directory, if it is this node's.
-        ExpressZone::Disk(_) => None,
-    });
-    let urls = config.store.iter().chain(urls);
-    let urls = urls.filter_map(|url| Url::parse(url).ok());
-    let directories = urls.filter(|url| url.scheme() == "file");
-    let directories = directories.filter_map(|url| url.to_file_path().ok());
-    [config.data_dir.clone()].into_iter().chain(directories).collect()
-}
-
 impl Watch {
     pub(super) fn see_machine(&self) -> Vec<Sighting> {
         let now_ms = self.of.env.now_ms();
         let clock = self.of.clock.trouble().map(|why| Sighting::new(&CLOCK_OFF, why));
-        let disks = self.disks.lock().clone();
-        let disks = disks.iter().flat_map(|(path, disk)| see_disk(path, disk));
+        let (mut disks, mut volumes) = (self.of.space.disks(), BTreeSet::new());
+        disks.retain(|(_, disk)| volumes.insert(disk.id));
+        let disks = disks
+            .iter()
+            .flat_map(|(directory, disk)| see_disk(&directory.path, disk));
+        let shortage = self.of.space.shortage();
+        let disks = disks.chain(shortage.map(|why| Sighting::new(&DISK_RESERVE_REACHED, why)));
         let certificates = (0..).zip(&self.certificates);
         let certificates =
             certificates.flat_map(|(at, certificate)| see_certificate(at, certificate, now_ms));
         clock.into_iter().chain(disks).chain(certificates).collect()
-    }
-
-    /// A file system of other machines may hang for as long as it likes.
-    pub(super) async fn measure_disks(&self) {
-        loop {
-            let (ambient, paths) = (self.of.env.ambient.clone(), self.paths.clone());
-            let measured = self.of.env.blocking.run(move || {
-                let mut disks: Vec<(PathBuf, Disk)> = Vec::new();
-                for path in paths {
-                    let disk = ambient.disk(&path);
-                    if let Some(disk) = disk.filter(|disk| disks.iter().all(|(_, known)| known.id != disk.id))
-                    {
-                        disks.push((path, disk));
-                    }
-                }
-                Ok::<_, StoreError>(disks)
-            });
-            if let Ok(disks) = measured.await {
-                *self.disks.lock() = disks;
-            }
-            sleep(SLOW_INTERVAL).await;
-        }
     }
 }
 

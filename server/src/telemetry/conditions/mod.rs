@@ -14,12 +14,10 @@ mod machine;
 mod stores;
 mod tracker;
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use millrace_api::id::NodeId;
 use millrace_raft::group::Meta;
-use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tracing::Level;
 
@@ -29,9 +27,10 @@ use crate::channel::wals::Wals;
 use crate::clock::CellClock;
 use crate::cluster::leader::Control;
 use crate::config::NodeConfig;
-use crate::env::{Disk, Env};
+use crate::env::Env;
 use crate::lifecycle::Lifecycle;
 use crate::peer::channels::Channels;
+use crate::space::Space;
 use crate::zones::express::ExpressZones;
 
 /// Time between two looks.
@@ -52,6 +51,7 @@ pub struct Sources {
     pub express: Option<ExpressZones>,
     /// `None` on a node that is alone.
     pub control: Option<Control>,
+    pub space: Space,
 }
 
 /// Watches over a node.
@@ -60,9 +60,6 @@ pub struct Watch {
     certificates: Vec<Certificate>,
     /// Bytes that a channel may hold for flushes before it refuses appends.
     unflushed_bytes_max: u64,
-    paths: Vec<PathBuf>,
-    /// As they were seen last, each once, by a path on it.
-    disks: Mutex<Vec<(PathBuf, Disk)>>,
 }
 
 impl Watch {
@@ -71,19 +68,12 @@ impl Watch {
             of,
             certificates: certificate::of_node(config),
             unflushed_bytes_max: config.flush.unflushed_bytes_max,
-            paths: machine::paths(config),
-            disks: Mutex::default(),
         }
     }
 
     /// Never ends.
     pub async fn run(self) {
-        tokio::join!(
-            self.look(),
-            self.run_threads(),
-            self.ask_stores(),
-            self.measure_disks()
-        );
+        tokio::join!(self.look(), self.run_threads(), self.ask_stores());
     }
 
     /// Until the node stops. That it loses its lease and its channels then is as it should be.

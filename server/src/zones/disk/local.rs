@@ -18,6 +18,8 @@ use millrace_api::segment::SEGMENT_PREFIX;
 use millrace_wal::marker::MARKER_KEY;
 use millrace_wal::{CreateOutcome, DiskOptions, DiskStore, Payload, ReadRange, StoreError, ZoneStore};
 
+use crate::space::Space;
+
 /// The directory of the log of segments.
 const SEGMENTS_DIR: &str = "segments";
 /// The note in the log of chunks that a log of segments belongs to it.
@@ -30,6 +32,7 @@ const SEGMENT_FILE_BYTES: u64 = 16 << 20;
 pub struct ZoneDisk {
     chunks: DiskStore,
     segments: DiskStore,
+    space: Space,
 }
 
 impl ZoneDisk {
@@ -42,7 +45,14 @@ impl ZoneDisk {
         Ok(Self {
             chunks: DiskStore::open(directory, options)?,
             segments: DiskStore::open(directory.join(SEGMENTS_DIR), of_segments)?,
+            space: Space::default(),
         })
+    }
+
+    /// The same disk, which refuses objects before they take the room that this node's metadata need.
+    #[must_use]
+    pub fn within(self, space: Space) -> Self {
+        Self { space, ..self }
     }
 
     /// Size of an object; `None` if there is none. Needs no I/O.
@@ -121,7 +131,13 @@ impl ZoneStore for ZoneDisk {
             self.note_two_logs().await?;
             return self.chunks.create(key, &standing).await;
         }
-        if key.starts_with(SEGMENT_PREFIX) {
+        let is_segment = key.starts_with(SEGMENT_PREFIX);
+        if self.object_len(key)?.is_none() && !self.space.admit_to_own_zone(payload.len(), is_segment) {
+            return Err(StoreError::Retry(
+                "disk full: the rest is reserved for metadata".into(),
+            ));
+        }
+        if is_segment {
             self.join_logs().await?;
         }
         self.log(key).create(key, payload).await

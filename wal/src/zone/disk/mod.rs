@@ -66,7 +66,7 @@ const LIST_PAGE: usize = 1024;
 #[derive(Debug, Clone)]
 pub struct DiskOptions {
     /// Size of a log file. A file for an object that does not fit is longer. The space is taken from the disk when the
-    /// file is made.
+    /// file is made. On a small volume files are smaller.
     pub file_bytes: u64,
     /// Bytes of creates that may wait for their commit, over all callers. Others wait before they are accepted.
     pub pending_bytes_max: u64,
@@ -76,6 +76,24 @@ pub struct DiskOptions {
     /// [`Blocking::Inline`]: then everything is done within the calls.
     pub blocking: Blocking,
     pub log: LogSettings,
+}
+
+impl DiskOptions {
+    /// Makes files smaller on a small volume. The log keeps up to three of them even when it is empty, and grows by a whole
+    /// one at a time, which has to fit into half of the node's default disk reserve.
+    fn fitted_to_volume(self, directory: &Path) -> Self {
+        const FILE_BYTES_MIN: u64 = 4 << 20;
+        let volume = directory
+            .ancestors()
+            .find_map(|path| rustix::fs::statvfs(path).ok());
+        let volume_bytes = volume.map(|volume| volume.f_blocks.saturating_mul(volume.f_frsize));
+        let fitting = volume_bytes.and_then(|bytes| (bytes / 32).checked_ilog2());
+        let file_bytes = fitting.map_or(u64::MAX, |log2| FILE_BYTES_MIN.max(1 << log2));
+        Self {
+            file_bytes: self.file_bytes.min(file_bytes),
+            ..self
+        }
+    }
 }
 
 impl Default for DiskOptions {
@@ -140,6 +158,7 @@ impl DiskStore {
             )));
         }
         let path = directory.as_ref();
+        let options = options.fitted_to_volume(path);
         let io = |error| local::explain(&path.display(), error);
         local::create_dir_durably(path).map_err(io)?;
         let (directory, found) = Directory::open(path, &options, true).map_err(io)?;

@@ -17,6 +17,7 @@ fn forgetful() -> Channel {
         recent_bytes: 0,
         flush: FlushLimits::default(),
         trims: TrimGrace::NONE,
+        disk: Allowance::default(),
     });
     let start = StreamletStart {
         id: StreamletId(4),
@@ -131,6 +132,7 @@ fn a_distant_chunk_that_is_in_memory_is_not_the_end() {
         recent_bytes: 900,
         flush: none_waits(),
         trims: TrimGrace::NONE,
+        disk: Allowance::default(),
     });
     for timestamp in 0..10 {
         channel.put(STREAM, timestamp);

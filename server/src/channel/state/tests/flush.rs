@@ -21,6 +21,7 @@ pub(super) fn forgetful(unflushed_bytes_max: u64) -> Channel {
             ..FlushLimits::default()
         },
         trims: TrimGrace::NONE,
+        disk: Allowance::default(),
     })
 }
 
@@ -326,4 +327,31 @@ fn the_more_waits_for_flushes_the_longer_a_channel_pauses() {
     assert_eq!(pause(4000, MIB / 4), Duration::from_millis(5));
     assert_eq!(pause(8000, MIB), Duration::from_millis(100));
     assert_eq!(pause(9000, MIB), pause(8000, MIB), "it never stands still");
+}
+
+#[test]
+fn a_full_disk_refuses_new_data_but_neither_trims_nor_inputs_that_were_applied() {
+    let mut channel = Channel::with_limits(ChannelLimits {
+        disk: Allowance::of_bytes(2000),
+        ..forgetful(u64::MAX).state.limits
+    });
+    let large = || one(&"x".repeat(1500));
+    let first = channel.append_in(large(), numbered(1));
+    assert_eq!(
+        refusal(channel.append_in(large(), numbered(2))),
+        Refusal::DiskFull
+    );
+    let again = channel.append_in(large(), numbered(1));
+    let trim = || command("trim", &1u64.to_be_bytes());
+    let mixed = input(vec![trim(), record(&"x".repeat(1500))]);
+    assert_eq!(refusal(channel.append(mixed)), Refusal::DiskFull);
+    let fences = input(vec![command("fence", b"token"); 100]);
+    assert_eq!(refusal(channel.append(fences)), Refusal::DiskFull);
+    let trims = channel.append(input(vec![trim(); 100]));
+    let slot = channel.write();
+    channel.durable(slot);
+    assert_eq!(
+        [first, again, trims].map(|reply| ack(reply).start.seq_num),
+        [0, 0, 1]
+    );
 }

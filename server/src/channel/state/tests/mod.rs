@@ -57,6 +57,7 @@ impl Channel {
             recent_bytes: 1 << 20,
             flush: FlushLimits::default(),
             trims: TrimGrace::NONE,
+            disk: Allowance::default(),
         };
         let mut channel = Self::without_streams(limits);
         channel.open_at(ResolvedStreamConfig::default(), tail);
@@ -279,6 +280,7 @@ fn full_chunks_wait_for_slots_in_order() {
         recent_bytes: 1 << 20,
         flush: FlushLimits::default(),
         trims: TrimGrace::NONE,
+        disk: Allowance::default(),
     };
     let mut channel = Channel::with_limits(limits);
     let answers: Vec<_> = ["a", "b", "c"].map(|body| channel.append(one(body))).into();
@@ -391,6 +393,7 @@ fn a_follower_gets_a_batch_that_trims_itself_and_so_does_who_comes_a_moment_late
         recent_bytes: 1 << 20,
         flush: FlushLimits::default(),
         trims: grace,
+        disk: Allowance::default(),
     });
     let firsts = |answer: &mut ReadAnswer| match answer.try_recv() {
         Ok(Ok(ReadReply::Frames { frames, view })) => {
@@ -642,6 +645,7 @@ fn evicted_frames_are_found_in_chunks_and_memory_takes_over_without_gap() {
         recent_bytes: 1500,
         flush: none_waits(),
         trims: TrimGrace::NONE,
+        disk: Allowance::default(),
     };
     let mut channel = Channel::with_limits(limits);
     for _ in 0..10 {

@@ -1,0 +1,75 @@
+//! Where a node's settings put its data.
+
+use std::path::PathBuf;
+
+use millrace_api::id::NodeId;
+use url::Url;
+
+use crate::config::{ExpressZone, NodeConfig};
+
+/// The index of the data directory in [`Layout::directories`].
+pub(super) const DATA: usize = 0;
+
+/// Where a store keeps its objects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Place {
+    /// In one of [`Layout::directories`].
+    Local(usize),
+    /// On the disk of another node.
+    Node(NodeId),
+    /// In a bucket or in memory, which have no size.
+    Unbounded,
+}
+
+#[derive(Debug, Clone)]
+pub struct Directory {
+    /// For the labels of metrics: `data`, `store`, or `zone-1` to `zone-3`.
+    pub name: String,
+    pub path: PathBuf,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Layout {
+    pub directories: Vec<Directory>,
+    /// `None`: the segments are in the replica stores.
+    pub store: Option<Place>,
+    /// The replica stores; empty without Express.
+    pub zones: Vec<Place>,
+}
+
+impl Layout {
+    pub fn of(config: &NodeConfig) -> Self {
+        let mut layout = Self::default();
+        layout.add("data".into(), config.data_dir.clone());
+        layout.store = config.store.as_ref().map(|url| layout.place("store".into(), url));
+        let own = config.cluster.as_ref().map(|cluster| cluster.node);
+        let zones = config.express.iter().flat_map(|express| &express.zones);
+        for (number, zone) in (1..).zip(zones) {
+            let place = match zone {
+                ExpressZone::Url(url) => layout.place(format!("zone-{number}"), url),
+                ExpressZone::Disk(node) if Some(*node) == own => Place::Local(DATA),
+                ExpressZone::Disk(node) => Place::Node(*node),
+            };
+            layout.zones.push(place);
+        }
+        layout
+    }
+
+    /// Whether this node's disk is a replica store.
+    pub fn has_own_zone(&self) -> bool {
+        self.zones.contains(&Place::Local(DATA))
+    }
+
+    fn place(&mut self, name: String, url: &str) -> Place {
+        let url = Url::parse(url).ok().filter(|url| url.scheme() == "file");
+        match url.and_then(|url| url.to_file_path().ok()) {
+            Some(path) => self.add(name, path),
+            None => Place::Unbounded,
+        }
+    }
+
+    fn add(&mut self, name: String, path: PathBuf) -> Place {
+        self.directories.push(Directory { name, path });
+        Place::Local(self.directories.len() - 1)
+    }
+}

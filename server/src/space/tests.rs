@@ -1,0 +1,166 @@
+use super::*;
+use crate::config::Settings;
+
+const MIB: u64 = 1 << 20;
+
+fn space(settings: &str) -> Space {
+    let settings: Settings = toml::from_str(settings).unwrap();
+    Space::new(&NodeConfig::resolve(settings).unwrap())
+}
+
+/// Node `node` of a cluster whose first three nodes keep all records on their disks.
+fn on_disks(node: u64) -> Space {
+    space(&format!(
+        "node-id = {node}\ncluster-addr = '127.0.0.1:1'\ncluster-plain = true\nexpress = 'disk://1,disk://2,disk://3'"
+    ))
+}
+
+/// Each directory is on a volume of 200 MiB, given by its id and its free MiB. So the reserve is 32 MiB.
+fn measure(space: &Space, volumes: &[(u64, u64)], unflushed_mib: u64, writers: u64) {
+    let disk = |(id, free_mib): &(u64, u64)| {
+        Some(Disk {
+            id: *id,
+            bytes: 200 * MIB,
+            free_bytes: free_mib * MIB,
+        })
+    };
+    let load = Load {
+        unflushed_bytes: unflushed_mib * MIB,
+        writers,
+    };
+    space.measured(space.mark(), volumes.iter().map(disk).collect(), load);
+}
+
+fn report(space: &Space, own: u64, free_mib: [u64; 3]) {
+    let level = |free_mib| Level {
+        free_bytes: free_mib * MIB,
+        reserve_bytes: 32 * MIB,
+    };
+    space.hear(NodeId(own), (1..).map(NodeId).zip(free_mib.map(level)).collect());
+}
+
+/// MiB that are admitted until the first refusal, up to 1000.
+fn admitted_mib(space: &Space, class: StorageClass) -> usize {
+    let allowance = space.allowance(class);
+    (0..1000).take_while(|_| allowance.admit(MIB)).count()
+}
+
+#[test]
+fn appends_leave_the_reserve_and_room_for_their_flush() {
+    for (free, unflushed, writers, admitted) in [
+        (132, 0, 1, 50),
+        (132, 40, 1, 30),
+        (132, 100, 1, 0),
+        (152, 20, 3, 10),
+        (35, 0, 1, 0),
+        (0, 0, 1, 0),
+    ] {
+        let space = space("");
+        measure(&space, &[(1, free), (1, free)], unflushed, writers);
+        assert_eq!(admitted_mib(&space, StorageClass::Standard), admitted);
+        assert_eq!(space.shortage().is_some(), admitted == 0);
+        assert_eq!(space.refusals(), 1);
+    }
+}
+
+#[test]
+fn admitted_bytes_count_until_a_measurement_has_had_time_to_see_them() {
+    let space = space("");
+    for admitted in [50, 0, 50] {
+        measure(&space, &[(1, 132), (1, 132)], 0, 1);
+        assert_eq!(admitted_mib(&space, StorageClass::Standard), admitted);
+    }
+}
+
+#[test]
+fn the_setting_replaces_the_default_reserve() {
+    let space = space("disk-reserve = '100MiB'");
+    measure(&space, &[(1, 132), (1, 132)], 0, 1);
+    assert_eq!(admitted_mib(&space, StorageClass::Standard), 16);
+}
+
+#[test]
+fn with_a_bucket_only_the_metadata_need_room() {
+    let space = space("store = 's3://bucket/prefix'");
+    measure(&space, &[(1, 4)], 500, 1);
+    assert_eq!(admitted_mib(&space, StorageClass::Standard), 1000);
+    assert!(space.has_room_for_metadata());
+    assert_eq!(space.object_bytes(64 * MIB), 64 * MIB);
+    measure(&space, &[(1, 3)], 0, 1);
+    assert_eq!(admitted_mib(&space, StorageClass::Standard), 0);
+    assert!(!space.has_room_for_metadata());
+    assert!(space.reserve_for_flush(500 * MIB).is_some());
+}
+
+#[test]
+fn express_stops_when_two_replica_stores_are_full_and_standard_goes_on() {
+    let settings = "store = 's3://bucket/prefix'\nexpress = 'file:///a,file:///b,file:///c'";
+    for (zones, admitted) in [
+        ([(2, 0), (3, 52), (4, 132)], 10),
+        ([(2, 0), (3, 132), (4, 20)], 0),
+        // All three copies are on one volume.
+        ([(2, 92), (2, 92), (2, 92)], 10),
+    ] {
+        let space = space(settings);
+        measure(&space, &[&[(1, 100)], &zones[..]].concat(), 0, 1);
+        assert_eq!(admitted_mib(&space, StorageClass::Express), admitted);
+        assert_eq!(admitted_mib(&space, StorageClass::Standard), 1000);
+    }
+}
+
+#[test]
+fn other_disks_count_as_reported_less_what_was_written_since() {
+    for (own, own_free, reported, admitted) in [
+        (1, 92, None, 30),
+        (1, 20, None, 0),
+        (1, 20, Some([20, 132, 132]), 50),
+        (1, 132, Some([132, 20, 20]), 0),
+        (1, 52, Some([132, 132, 132]), 10),
+        // A node whose own disk holds no records.
+        (4, 20, None, 1000),
+        (4, 20, Some([20, 52, 132]), 10),
+    ] {
+        let space = on_disks(own);
+        reported.into_iter().for_each(|free| report(&space, own, free));
+        measure(&space, &[(1, own_free)], 0, 1);
+        assert_eq!(
+            admitted_mib(&space, StorageClass::Express),
+            admitted,
+            "{reported:?}"
+        );
+    }
+}
+
+#[test]
+fn a_replica_store_that_alone_is_full_protects_the_metadata() {
+    let space = on_disks(1);
+    report(&space, 1, [10, 132, 132]);
+    measure(&space, &[(1, 10)], 0, 1);
+    assert!(space.admit_to_own_zone(2 * MIB, false));
+    for is_segment in [false, true] {
+        assert!(!space.admit_to_own_zone(MIB, is_segment));
+    }
+    assert!(space.admit_to_own_zone(100, false), "a seal");
+    report(&space, 1, [10, 10, 10]);
+    assert!(space.admit_to_own_zone(MIB, false), "a takeover adopts it");
+    assert!(!space.admit_to_own_zone(MIB, true));
+}
+
+#[test]
+fn flushes_and_compaction_share_half_of_the_reserve() {
+    let space = space("");
+    measure(&space, &[(1, 132), (1, 132)], 0, 1);
+    assert_eq!(space.room_to_reclaim(), None);
+    assert_eq!(space.object_bytes(64 * MIB), 8 * MIB);
+    measure(&space, &[(1, 42), (1, 42)], 10, 1);
+    assert_eq!(space.room_to_reclaim(), Some(16 * MIB));
+    assert!(space.reserve_for_compaction(17 * MIB).is_none());
+    let flush = space.reserve_for_flush(20 * MIB).unwrap();
+    assert!(space.reserve_for_flush(7 * MIB).is_none());
+    drop(flush);
+    assert!(space.reserve_for_flush(7 * MIB).is_none(), "until it is measured");
+    measure(&space, &[(1, 23), (1, 23)], 0, 1);
+    assert!(space.reserve_for_flush(7 * MIB).is_some());
+    measure(&space, &[(1, 0), (1, 0)], 0, 1);
+    assert!(space.reserve_for_flush(100).is_some(), "a trim");
+}
