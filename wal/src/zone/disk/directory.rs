@@ -412,6 +412,17 @@ impl Directory {
         remove_if_there(&self.index_path(number))
     }
 
+    /// Retires a file that got no record, and has zeros from `dirty_len` on. It keeps its space: on a full disk it is the
+    /// reserve for deletions.
+    pub(super) fn retire_unused(&self, log: &LogFile, dirty_len: u64) -> io::Result<()> {
+        let reuse = if log.len()? == self.file_bytes {
+            Reuse::Zeroed(dirty_len)
+        } else {
+            Reuse::No
+        };
+        self.retire(log.number, reuse)
+    }
+
     /// Makes a spare file free for use once its old contents are durably overwritten: they are deleted data, and replay
     /// could take them for records. Removes the file if that fails.
     fn keep_zeroed(&self, number: u64, dirty_len: u64) -> io::Result<()> {

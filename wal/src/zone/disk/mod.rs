@@ -164,8 +164,8 @@ impl DiskStore {
         let (directory, found) = Directory::open(path, &options, true).map_err(io)?;
         let mut contents = replay::read(&directory, &found).map_err(io)?;
         refuse(path, &contents.faults)?;
-        contents.complete(&directory).map_err(io)?;
         directory.begin(&found).map_err(io)?;
+        contents.complete(&directory).map_err(io)?;
         let replayed = contents.build(options.log.erase_within).map_err(io)?;
         let shared = Arc::new(Shared::new(directory, options, replayed));
         let threads = match shared.blocking {

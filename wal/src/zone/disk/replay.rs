@@ -152,8 +152,9 @@ fn read_file(directory: &Directory, number: u64, fault: &mut impl FnMut(String))
 impl Contents {
     /// Ends the files that were in use. A torn commit is cut off, durably, before anything else is written.
     pub(super) fn complete(&mut self, directory: &Directory) -> io::Result<()> {
-        for file in &mut self.files {
+        for mut file in std::mem::take(&mut self.files) {
             let Some((end, commit)) = file.open_at.take() else {
+                self.files.push(file);
                 continue;
             };
             if file.torn_bytes > 0 {
@@ -165,8 +166,13 @@ impl Contents {
                      acknowledged; otherwise check the disk"
                 );
             }
+            if file.records.is_empty() {
+                directory.retire_unused(&file.log, block_end(end + file.torn_bytes))?;
+                continue;
+            }
             write_end(&file.log, end, commit)?;
             file.log.truncate(block_end(end + RECORD_HEAD_LEN as u64))?;
+            self.files.push(file);
         }
         Ok(())
     }

@@ -261,9 +261,14 @@ impl Writer {
 
     /// Ends the file in use, so that the next open takes no damage in it for a torn commit. Nothing else may be running.
     pub(super) fn finish(&mut self, shared: &Shared) -> Result<(), StoreError> {
-        let Some(file) = self.head.as_ref().map(|head| head.log.number) else {
+        let Some(head) = &self.head else {
             return Ok(());
         };
+        if head.records.is_empty() && !head.torn {
+            let retired = shared.directory.retire_unused(&head.log, BLOCK);
+            return retired.map_err(|error| shared.no_room(error));
+        }
+        let file = head.log.number;
         self.end_file(shared)?;
         shorten(file, shared)
     }

@@ -207,6 +207,23 @@ async fn a_full_disk_refuses_objects_and_harms_none_and_goes_on_when_there_is_ro
 }
 
 #[tokio::test]
+async fn the_reserve_of_a_full_disk_is_kept_over_a_stop_and_a_kill() {
+    let root = directory();
+    let store = with_bytes_max(root.path(), 3 * FILE_BYTES);
+    let mut n = 0;
+    while store.create(&key(n), &body(n, 5_000)).await.is_ok() {
+        n += 1;
+    }
+    let killed = copy_of(root.path());
+    drop(store);
+    for path in [killed.path(), root.path()] {
+        // Whatever was given back, others have taken.
+        let store = with_bytes_max(path, 0);
+        assert_eq!(store.delete(&key(0)).await, Ok(()));
+    }
+}
+
+#[tokio::test]
 async fn a_file_with_a_damaged_record_is_kept() {
     let root = directory();
     let store = open(root.path());
