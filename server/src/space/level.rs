@@ -5,7 +5,7 @@
 //! | appends | the reserve, and room to flush everything that is not in segments |
 //! | compaction | half of the reserve, and the same room |
 //! | flushes | half of the reserve |
-//! | writes to this node's replica store | a quarter of the reserve |
+//! | writes to this node's replica store | three eighths of the reserve |
 //! | whatever makes the metadata grow | an eighth of the reserve |
 
 use crate::env::Disk;
@@ -60,7 +60,7 @@ impl Level {
     }
 
     pub(super) fn for_own_zone(self) -> u64 {
-        self.free_bytes.saturating_sub(self.reserve_bytes / 4)
+        self.free_bytes.saturating_sub(self.reserve_bytes / 8 * 3)
     }
 
     pub(super) fn has_room_for_metadata(self) -> bool {

@@ -162,14 +162,17 @@ impl Space {
     }
 
     /// Whether this node's replica store may take an object. If it alone is full, the cluster goes on with the other two,
-    /// and must not fill the volume that this node's metadata are on. Once appends have stopped, chunks pass: they were
-    /// admitted before, or a takeover needs them.
+    /// and must not fill the volume that this node's metadata are on. Once two stores are full, appends have stopped
+    /// and chunks pass: they were admitted before, or a takeover needs them.
     pub fn admit_to_own_zone(&self, bytes: u64, is_segment: bool) -> bool {
         let mut state = self.0.state.lock();
         let room = state.volumes.data().map_or(u64::MAX, Level::for_own_zone);
         let room = room.saturating_sub(state.now.zone_written - state.measured.zone_written);
-        let admitted = bytes <= room.max(SMALL_WRITE_BYTES)
-            || (!is_segment && state.append_room(&self.0.layout, StorageClass::Express).bytes == 0);
+        let is_quorum_full = || {
+            let bytes = |level: Level, copies| level.for_appends(copies, Load::default());
+            state.volumes.of_quorum(&self.0.layout, bytes).bytes < APPEND_ROOM_MIN
+        };
+        let admitted = bytes <= room.max(SMALL_WRITE_BYTES) || (!is_segment && is_quorum_full());
         if admitted {
             state.now.zone_written += bytes;
         }

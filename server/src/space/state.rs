@@ -70,7 +70,7 @@ impl Volumes {
     }
 
     /// Two of the three replica stores are enough, so the second fullest one decides.
-    fn of_quorum(&self, layout: &Layout, bytes: impl Fn(Level, u64) -> u64) -> Room {
+    pub fn of_quorum(&self, layout: &Layout, bytes: impl Fn(Level, u64) -> u64) -> Room {
         let rooms = layout.zones.iter().map(|place| self.room(layout, *place, &bytes));
         let mut rooms: Vec<_> = rooms.collect();
         rooms.sort_by_key(|room| room.bytes);

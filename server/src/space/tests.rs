@@ -134,14 +134,20 @@ fn other_disks_count_as_reported_less_what_was_written_since() {
 #[test]
 fn a_replica_store_that_alone_is_full_protects_the_metadata() {
     let space = on_disks(1);
-    report(&space, 1, [10, 132, 132]);
-    measure(&space, &[(1, 10)], 0, 1);
+    report(&space, 1, [3, 132, 132]);
+    measure(&space, &[(1, 3)], 0, 1);
+    assert!(
+        !space.admit_to_own_zone(MIB, false),
+        "other nodes go on appending"
+    );
+    report(&space, 1, [14, 132, 132]);
+    measure(&space, &[(1, 14)], 0, 1);
     assert!(space.admit_to_own_zone(2 * MIB, false));
     for is_segment in [false, true] {
         assert!(!space.admit_to_own_zone(MIB, is_segment));
     }
     assert!(space.admit_to_own_zone(100, false), "a seal");
-    report(&space, 1, [10, 10, 10]);
+    report(&space, 1, [14, 14, 14]);
     assert!(space.admit_to_own_zone(MIB, false), "a takeover adopts it");
     assert!(!space.admit_to_own_zone(MIB, true));
 }
