@@ -56,7 +56,8 @@ impl Default for AppendSessionOptions {
 /// writer that is not known any more, or no progress for as long as the policy's
 /// [`patience`](crate::RetryPolicy::patience). After a failure all tickets that are open, and all later ones, get an
 /// error. The one that failed gets its own; the others say whether they may have happened, and a batch behind a
-/// condition that failed did not.
+/// condition that failed did not. The exception is a batch that was also sent before a connection broke: that copy may
+/// still arrive, so its error is [`Error::Unknown`] with the condition as its cause.
 ///
 /// Dropping the session does not undo: what was submitted is still sent, and its tickets resolve.
 ///

@@ -32,7 +32,8 @@ const READS: usize = 8;
 pub enum LossError {
     #[error(
         "store {store} has lost acknowledged records, or may have: chunk {} {why}. Restore it, or see with `millrace storage \
-         repair` what starting without it would lose",
+         repair` what starting without it would lose. If inflight-chunks was higher before a crash, first start once with \
+         that value",
         chunk.key()
     )]
     Lost {

@@ -212,7 +212,7 @@ impl Space {
         };
         Some(format!(
             "disk full, appends are refused: {disk} has {} free, disk-reserve is {}, and {} wait for a flush. Delete or \
-             trim streams, or free space on it",
+             trim streams, free space on it, or lower disk-reserve",
             ByteSize::b(level.free_bytes),
             ByteSize::b(level.reserve_bytes),
             ByteSize::b(state.volumes.load.unflushed_bytes),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use millrace_server::config::Settings;
 use tokio::time::sleep;
 
@@ -52,45 +53,49 @@ async fn chunks_that_cannot_be_read_hold_up_the_flushes_of_their_channels_alone(
         settings.channels = Some(4);
         // So many of the last chunks a start reads whole; of the others it takes the footers.
         settings.inflight_chunks = Some(1);
+        settings.flush_interval = Some(Duration::from_secs(3600));
+        settings.flush_bytes = Some(ByteSize::kib(256));
     };
     let dir = tempfile::tempdir().unwrap();
     let names: Vec<_> = (0..32)
         .map(|number| stream(format!("stream-{number:02}")))
         .collect();
-    let node = Running::start(dir.path(), |settings| {
-        channels(settings);
-        settings.flush_interval = Some(Duration::from_secs(3600));
-    })
-    .await;
+    let node = Running::start(dir.path(), channels).await;
     for name in &names {
         node.create(name).await.unwrap();
         let body = format!("{name}{}", BODY.repeat(100));
         node.append(name, &[body.as_bytes()]).await.unwrap();
     }
     node.stop().await;
+    // A node refuses to start on a damaged chunk, so the damage comes afterwards.
+    let node = Running::start(dir.path(), channels).await;
     let mut damaged = chunks(dir.path(), BODY);
     let (whole, _) = damaged.pop_last().expect("a channel");
     assert!(damaged.len() >= 2, "as many as may flush at a time");
     for chunks in damaged.values() {
         damage(chunks.iter().min().expect("the first chunk"));
     }
-    let served = names
-        .iter()
-        .find(|name| chunks(dir.path(), name).contains_key(&whole));
-    let served = served.expect("a stream of the channel that is whole");
-
-    let node = Running::start(dir.path(), channels).await;
+    let stream_of = |channel: &PathBuf| {
+        let mut names = names.iter();
+        let found = names.find(|name| chunks(dir.path(), name).contains_key(channel));
+        found.expect("a stream of the channel")
+    };
+    let served = stream_of(&whole);
+    let enough_to_flush = BODY.repeat(5000);
+    for name in damaged.keys().map(stream_of).chain([served]) {
+        node.append(name, &[enough_to_flush.as_bytes()]).await.unwrap();
+    }
     for round in 0..3 {
         eventually("what is whole is flushed", async || {
             !chunks(dir.path(), BODY).contains_key(&whole)
         })
         .await;
-        assert_eq!(tail(&node, served).await, 1 + round);
+        assert_eq!(tail(&node, served).await, 2 + round);
         // Until the others have tried.
         sleep(Duration::from_millis(500)).await;
-        node.append(served, &[BODY.as_bytes()]).await.unwrap();
+        node.append(served, &[enough_to_flush.as_bytes()]).await.unwrap();
     }
-    assert_eq!(node.count(served).await, 4);
+    assert_eq!(tail(&node, served).await, 5);
     node.stop().await;
 }
 

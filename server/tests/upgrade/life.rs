@@ -102,6 +102,12 @@ impl Life {
         Ok(())
     }
 
+    /// Trims all records of one stream, so that whole segments are dropped.
+    pub async fn trim_all(&self) -> Result<(), Error> {
+        let stream = self.stream(0, 7)?;
+        stream.trim(stream.check_tail().await?.seq_num).await.map(drop)
+    }
+
     fn basin(&self, b: usize, through: usize) -> Result<Basin, Error> {
         self.nodes[through % self.nodes.len()].basin(format!("{}-{b}", self.name))
     }

@@ -155,6 +155,7 @@ async fn nodes_say_nothing_that_earlier_releases_do_not_know() {
             life.go_on(2, Duration::from_millis(200))
                 .await
                 .expect("appends go on");
+            life.trim_all().await.expect("a trim");
             everything(&members.running[0].url).await;
             sleep(Duration::from_millis(100)).await;
         }

@@ -177,10 +177,12 @@ impl<T> Outbox<T> {
     pub(crate) fn failed(mut self, cause: Error) -> Vec<(T, Error)> {
         let shared = Arc::new(cause.clone());
         let pending = std::mem::take(&mut self.pending);
+        let is_final = cause.is_condition() && self.maybe_applied == 0;
         let outcome = |index: usize| match () {
-            // The owner looked at this input as the writer's next, so neither it nor a later one had been applied.
-            () if cause.is_condition() && index == 0 => cause.clone(),
-            () if cause.is_condition() => Error::NotApplied(shared.clone()),
+            // The owner looked at this input as the writer's next, so neither it nor a later one had been applied. What an
+            // earlier call sent may still arrive, though, and find that the condition holds by then.
+            () if is_final && index == 0 => cause.clone(),
+            () if is_final => Error::NotApplied(shared.clone()),
             () if index == 0 && index < self.sent && index >= self.maybe_applied => cause.clone(),
             () if index < self.maybe_applied => Error::Unknown(shared.clone()),
             () if index < self.sent && self.leaves_doubt(cause.may_have_happened()) => {

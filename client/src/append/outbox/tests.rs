@@ -162,10 +162,17 @@ fn a_lost_writer_is_replaced_only_while_nothing_can_have_been_applied() {
 fn a_failed_condition_is_the_firsts_and_the_later_ones_did_not_happen() {
     let mut outbox = opened(4, 2);
     send_all(&mut outbox);
+    assert_eq!(outcomes(outbox, Error::SeqNumMismatch { next: 1 }), "cnnn");
+}
+
+#[test]
+fn a_failed_condition_says_nothing_of_what_an_earlier_call_may_still_deliver() {
+    let mut outbox = opened(4, 2);
+    send_all(&mut outbox);
     outbox.call_over(true);
     outbox.opened(W, 2).unwrap();
     send_all(&mut outbox);
-    assert_eq!(outcomes(outbox, Error::SeqNumMismatch { next: 1 }), "cnnn");
+    assert_eq!(outcomes(outbox, Error::SeqNumMismatch { next: 1 }), "uunn");
 }
 
 #[test]

@@ -159,7 +159,7 @@ impl Stopped {
         let data_dir = match DataDir::lock(&config.data_dir) {
             Err(error @ DataDirError::InUse { .. }) => {
                 return Err(error)
-                    .context("a node runs there; one that is in a cluster can be asked with --node");
+                    .context("a node runs there: stop it first. `verify` and `sweep` can ask a cluster's node with --node");
             }
             locked => locked?,
         };

@@ -319,8 +319,10 @@ mod tests {
 
         let full = || ZoneDisk::open(directory.path(), options.clone()).unwrap();
         let segment = Payload::from(Bytes::from_static(b"x"));
-        for _ in 0..2 {
+        for round in 1..3 {
             let disk = full();
+            // A clean stop gives back the unused end of the last file.
+            fill(&disk.chunks, round).await;
             assert_eq!(read_marker(&disk).await, Ok(Some(MARKER)));
             let chunk = disk.get(&chunks[0], ReadRange::Full).await.unwrap();
             assert_eq!(chunk.map(|chunk| chunk.len()), Some(100_000));

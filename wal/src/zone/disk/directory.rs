@@ -347,7 +347,7 @@ impl Directory {
             .max(RESERVE_BYTES_MIN);
         let lens = [len_min.max(self.file_bytes), len_min.max(small)];
         match self.make_blank_of(stock, lens[0], used) {
-            Err(error) if error.kind() == io::ErrorKind::StorageFull && lens[1] < lens[0] => {
+            Err(error) if super::file::is_full(&error) && lens[1] < lens[0] => {
                 self.make_blank_of(stock, lens[1], used)
             }
             made => made,

@@ -109,6 +109,8 @@ impl LogFile {
 
     /// Shortens the file, and syncs all of it.
     pub(super) fn truncate(&self, len: u64) -> io::Result<()> {
+        // A short file whose end record is missing counts as damaged.
+        self.sync()?;
         self.file.set_len(len)?;
         self.file.sync_all()
     }
@@ -189,6 +191,14 @@ impl<'a> Reader<'a> {
         }
         Ok(crc == head.body_crc)
     }
+}
+
+/// Whether the error means that the disk or a quota is full.
+pub(super) fn is_full(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    )
 }
 
 /// Takes space for a file of `len` bytes. If the file system cannot do that, the file grows as it is written.

@@ -21,6 +21,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use super::file::is_full;
 use super::format::u64_at;
 
 pub(super) const NAME: &str = "manifest";
@@ -68,6 +69,10 @@ impl Recorded {
 }
 
 impl Digest {
+    pub(super) fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
     /// What is wrong if these are the log files that exist.
     pub(super) fn mismatch(&self, logs: &[u64]) -> Option<String> {
         let counted = logs
@@ -186,7 +191,7 @@ impl Manifest {
         self.check()?;
         let stored = match self.write() {
             // The first write, or any on a copy-on-write file system. Deletions must go on.
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+            Err(error) if is_full(&error) => {
                 tracing::warn!(
                     directory = %self.directory.display(),
                     "no disk space for the log's manifest: a missing log file is not detected until it is written"

@@ -76,6 +76,8 @@ pub(super) fn read(directory: &Directory, found: &Found) -> io::Result<Contents>
 /// Compares the files with the manifest. `newest` is the last file that was written to.
 fn missing_files(directory: &Directory, found: &Found, newest: Option<u64>) -> Option<String> {
     match found.recorded {
+        // All files were missing when the first manifest was written, and have been restored since.
+        Recorded::Current(digest) if digest.is_empty() => None,
         // Otherwise a release that keeps no manifest has written since.
         Recorded::Current(digest) if newest.is_none_or(|newest| newest < digest.end) => {
             digest.mismatch(&found.logs)
@@ -128,6 +130,9 @@ fn read_file(directory: &Directory, number: u64, fault: &mut impl FnMut(String))
         });
     }
     let scanned = scan(&log)?;
+    if scanned.truncated {
+        fault(format!("is truncated at byte {}", log.len()?));
+    }
     for bytes in &scanned.unreadable {
         let (from, to) = (bytes.start, bytes.end);
         fault(format!("has damaged records from byte {from} to {to}"));

@@ -54,6 +54,9 @@ pub(super) struct Scanned {
     pub unreadable: Vec<Range<u64>>,
     /// Bytes from `end` to the last one that is not zero, if the file is not ended: a commit that was not completed.
     pub torn_bytes: u64,
+    /// The file is not ended, and has no room for the record that would end it. A crash never leaves that: files are
+    /// allocated before they are used, and their last block stays free.
+    pub truncated: bool,
 }
 
 /// Reads every record up to the file's end, or to a torn commit.
@@ -70,6 +73,7 @@ pub(super) fn scan(log: &LogFile) -> io::Result<Scanned> {
         damaged: Vec::new(),
         unreadable: Vec::new(),
         torn_bytes: 0,
+        truncated: false,
     };
     // Records with a bad body in the newest commit seen so far, and that commit.
     let (mut suspects, mut suspect_commit) = (Vec::<RecordMeta>::new(), 0);
@@ -83,6 +87,7 @@ pub(super) fn scan(log: &LogFile) -> io::Result<Scanned> {
                     continue;
                 }
                 Rest::Torn { data_end } => {
+                    scanned.truncated = scanned.end + BLOCK > file_len;
                     if let Some(first) = suspects.first() {
                         scanned.records.retain(|record| record.offset < first.offset);
                         (scanned.end, scanned.commit) = (first.offset, suspect_commit);

@@ -5,6 +5,7 @@
 
 mod plan;
 mod report;
+mod swap;
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -16,13 +17,11 @@ use anyhow::{Context, bail};
 use millrace_api::id::{NodeId, Nonce, StreamId};
 use millrace_raft::group::Meta;
 use millrace_wal::zone::PreflightError;
-use millrace_wal::{
-    ChunkBuilder, ChunkId, ChunkKind, ChunkMeta, CreateOutcome, Salvage, StoreError, Wal, WalOptions,
-    ZoneStore,
-};
+use millrace_wal::{ChunkBuilder, ChunkId, ChunkKind, ChunkMeta, Salvage, StoreError, Wal, WalOptions};
 
 use self::plan::{Change, Plan, Remainder};
 use self::report::{LostChunk, Report, StreamLoss};
+use self::swap::Swap;
 use super::args::RepairArgs;
 use super::print::Printer;
 use super::source::Stopped;
@@ -52,6 +51,10 @@ async fn repair(node: &Stopped, is_accepted: bool, env: &Env) -> anyhow::Result<
         Some(salvage) => standard::identify(url, salvage.clone(), &node.meta).await?,
         None => standard::attach(url, is_accepted, &node.meta, env).await?,
     };
+    let swap = Swap::new(&*zone.store, &node.config.data_dir);
+    if is_accepted {
+        swap.finish_interrupted().await?;
+    }
     let survey = Survey {
         store: &*zone.store,
         name: &name,
@@ -76,7 +79,7 @@ async fn repair(node: &Stopped, is_accepted: bool, env: &Env) -> anyhow::Result<
     let aside = data_dir.join(format!("damaged-chunks-{}", env.now_ms()));
     for (id, change) in changes.iter().rev() {
         keep_original(&survey, *id, &aside).await?;
-        replace(&survey, *id, change).await?;
+        replace(&survey, &swap, *id, change).await?;
     }
     report.kept_in.extend(aside.exists().then_some(aside));
     if let Some(salvage) = salvage {
@@ -161,7 +164,7 @@ async fn keep_original(survey: &Survey<'_>, id: ChunkId, directory: &Path) -> an
     write().with_context(|| format!("cannot write {}", path.display()))
 }
 
-async fn replace(survey: &Survey<'_>, id: ChunkId, change: &Change) -> anyhow::Result<()> {
+async fn replace(survey: &Survey<'_>, swap: &Swap<'_>, id: ChunkId, change: &Change) -> anyhow::Result<()> {
     let (key, mut chunk) = (id.key(), ChunkBuilder::new());
     let mut meta = ChunkMeta {
         id,
@@ -179,11 +182,5 @@ async fn replace(survey: &Survey<'_>, id: ChunkId, change: &Change) -> anyhow::R
             }
         }
     }
-    let (store, payload): (&dyn ZoneStore, _) = (survey.store, chunk.finish(meta).payload);
-    let failed = || format!("cannot replace {key}; run the repair again before you start the node");
-    store.delete(&key).await.with_context(failed)?;
-    match store.create(&key, &payload).await.with_context(failed)? {
-        CreateOutcome::Created => Ok(()),
-        CreateOutcome::Exists => bail!("another process has written {key} during the repair; stop it"),
-    }
+    swap.replace(&key, &chunk.finish(meta).payload).await
 }

@@ -175,9 +175,9 @@ impl UnderWay {
         if proof.is_some() || error.may_have_happened() {
             return Failure(error);
         }
-        let cause = error.kind();
-        let message =
-            format!("the append failed ({cause}), but another attempt with it may have been applied");
+        let message = format!(
+            "an earlier attempt with this append may have been applied; the latest one failed with: {error}"
+        );
         Failure(ServiceError::new(ErrorCode::Other, message))
     }
 }

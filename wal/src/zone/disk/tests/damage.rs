@@ -159,6 +159,27 @@ async fn a_manifest_that_an_earlier_release_left_behind_is_replaced() {
 }
 
 #[tokio::test]
+async fn files_that_are_restored_after_the_first_manifest_was_written_without_them_are_accepted() {
+    let (root, away) = (directory(), directory());
+    let store = fill(root.path()).await;
+    let keys = store.list("", None, 1000).await.expect("keys");
+    drop(store);
+    let logs = files(root.path(), "log");
+    let moved = |log: &Path| away.path().join(log.file_name().expect("a name"));
+    for log in &logs {
+        std::fs::rename(log, moved(log)).expect("a move");
+    }
+    // As a release without a manifest leaves it.
+    std::fs::write(root.path().join("lock"), "").expect("a write");
+    drop(DiskStore::open(root.path(), options()).expect("it cannot know"));
+    for log in &logs {
+        std::fs::rename(moved(log), log).expect("a move");
+    }
+    let store = DiskStore::open(root.path(), options()).expect("the files are back");
+    assert_eq!(store.list("", None, 1000).await, Ok(keys));
+}
+
+#[tokio::test]
 async fn a_truncated_file_is_refused_although_it_has_an_index() {
     let root = directory();
     drop(fill(root.path()).await);

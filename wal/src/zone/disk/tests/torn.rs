@@ -138,18 +138,22 @@ impl Torn {
 }
 
 #[tokio::test]
-async fn a_commit_that_was_cut_anywhere_is_whole_in_parts_and_never_comes_back() {
+async fn a_file_that_was_cut_anywhere_is_refused_because_no_crash_shortens_one() {
     let root = directory();
     let torn = last_commit(root.path(), LENS).await;
     assert!(torn.range.len() > LENS.iter().sum());
     for at in torn.range.clone() {
         let copy = torn.copy(&torn.whole[..at]);
-        torn.check(copy.path(), &format!("cut at {at}")).await;
+        let refused = DiskStore::open(copy.path(), small()).expect_err("records may be missing");
+        assert!(
+            refused.to_string().contains("truncated"),
+            "cut at {at}: {refused}"
+        );
     }
 }
 
 #[tokio::test]
-async fn so_is_one_of_which_the_rest_was_not_written() {
+async fn a_commit_whose_rest_was_not_written_is_whole_in_parts_and_never_comes_back() {
     let root = directory();
     let torn = last_commit(root.path(), LENS).await;
     for at in torn.range.clone() {
