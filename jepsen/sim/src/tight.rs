@@ -31,14 +31,14 @@ impl Tight {
         let (timeout_ms, room_bits) = if rng.random() {
             (400..2_000, 12..15)
         } else {
-            (15_000..20_000, 13..18)
+            (17_000..21_000, 13..18)
         };
         wanted.unwrap_or(drawn).then(|| Self {
             inflight_chunks: rng.random_range(1..=2),
             chunk_bytes: 1 << rng.random_range(10..18),
             append_bytes: 1 << rng.random_range(room_bits),
             append_timeout: Duration::from_millis(rng.random_range(timeout_ms)),
-            patience_factor: if rng.random_ratio(1, 4) { 1 } else { 7 },
+            patience_factor: if rng.random_ratio(1, 6) { 1 } else { 7 },
         })
     }
 

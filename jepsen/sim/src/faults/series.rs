@@ -163,15 +163,22 @@ impl Drawing<'_> {
         let lasts = if self.rng.random() {
             1_500..5_000
         } else {
-            11_000..13_000
+            14_000..16_000
         };
         let (acts, lasts) = (self.ms(100..800), self.ms(lasts));
         let areas: [(&[Kind], u32); 3] = [
             (
-                &[Kind::StoreCut, Kind::StoreCut, Kind::StoreHold, Kind::StoreSlow],
+                &[
+                    Kind::StoreCut,
+                    Kind::StoreCut,
+                    Kind::StoreCut,
+                    Kind::StoreCut,
+                    Kind::StoreHold,
+                    Kind::StoreSlow,
+                ],
                 7,
             ),
-            (&[Kind::Hold, Kind::Partition, Kind::OneWay, Kind::Lag], 2),
+            (&[Kind::Hold, Kind::Partition, Kind::OneWay, Kind::Lag], 1),
             (&[Kind::Crash, Kind::Restart], 2),
         ];
         for (area, (kinds, in_eight)) in areas.into_iter().enumerate() {
@@ -185,7 +192,7 @@ impl Drawing<'_> {
             } else {
                 acts + self.ms(0..600)
             };
-            let is_old_owner = self.rng.random_ratio(2, 3);
+            let is_old_owner = self.rng.random_ratio(3, 4);
             self.hit(number, is_old_owner);
             self.add(kind, after, lasts - after);
         }
