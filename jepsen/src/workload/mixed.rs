@@ -73,18 +73,23 @@ async fn s2s_session(setting: &Setting, track: &Track, actor: &mut Actor) {
     while !setting.is_over() || !sent.is_empty() {
         let may_send = !setting.is_over() && sent.len() < INFLIGHT_MAX;
         let wait = if may_send {
-            setting.pause.mul_f64(2.0 * actor.rng.random::<f64>())
+            setting
+                .pause
+                .mul_f64(INFLIGHT_MAX as f64 * actor.rng.random::<f64>())
         } else {
             S2S_PATIENCE
         };
         match timeout(wait, session.next()).await {
             Err(_) if may_send => {
-                let bodies = actor.bodies();
-                let hashes = bodies.iter().map(|body| record_hash(body.as_bytes()));
-                let mut client = track.recorder.client();
-                let open = client.start(Start::Append(Append::of(hashes.collect())));
-                sent.push_back((client, open));
-                session.send(bodies);
+                // In bursts, so that a change of owner finds several inputs under way.
+                for _ in 0..actor.rng.random_range(1..=INFLIGHT_MAX - sent.len()) {
+                    let bodies = actor.bodies();
+                    let hashes = bodies.iter().map(|body| record_hash(body.as_bytes()));
+                    let mut client = track.recorder.client();
+                    let open = client.start(Start::Append(Append::of(hashes.collect())));
+                    sent.push_back((client, open));
+                    session.send(bodies);
+                }
             }
             Ok(Ok(Answer::Ack(tail))) => {
                 let Some((mut client, open)) = sent.pop_front() else {
