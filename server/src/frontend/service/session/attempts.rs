@@ -82,6 +82,11 @@ impl Attempts {
         (self.latest, self.unanswered, self.in_doubt) = (Latest::Settled, Vec::new(), false);
     }
 
+    /// The session has failed, and its client may have been told "not applied". The input must not be sent again.
+    pub fn give_up(&mut self) {
+        self.latest = Latest::Awaited;
+    }
+
     pub fn not_applied(&mut self) -> Option<NotApplied> {
         self.collect_answers();
         let settled = matches!(self.latest, Latest::Settled) || planted(Bug::ResentAsRefused);

@@ -172,6 +172,9 @@ impl UnderWay {
         );
         let is_resumed = matches!(self.numbering, Numbering::Callers { resumed: true });
         let proof = self.not_applied().filter(|_| is_judged || !is_resumed);
+        if let Some(oldest) = self.inputs.front_mut() {
+            oldest.attempts.give_up();
+        }
         if proof.is_some() || error.may_have_happened() {
             return Failure(error);
         }
