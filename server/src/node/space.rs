@@ -15,8 +15,8 @@ pub(super) async fn monitor(monitor: Monitor, channels: Channels, meta: Meta) {
 fn load(channels: &Channels, meta: &Meta) -> Load {
     let owned = channels.owned();
     let unflushed = owned
-        .iter()
-        .map(|(_, owned)| owned.stats.unflushed_bytes.load(Relaxed));
+        .values()
+        .map(|owned| owned.stats.unflushed_bytes.load(Relaxed));
     // Metadata that cannot be read end the node.
     let nodes = meta.state().nodes().unwrap_or_default();
     let writers = nodes.iter().filter(|node| !node.expired && !node.frontend);

@@ -26,7 +26,7 @@ pub(super) async fn logged<T>(
 
 /// What the stores have answered to the last writes that failed, and whether a disk is full.
 pub(super) fn store_troubles(wals: &Wals, space: &Space) -> Vec<String> {
-    let refusals = wals.all().into_iter().flat_map(|(_, wal)| wal.refusals());
+    let refusals = wals.all().flat_map(|(_, wal)| wal.refusals());
     refusals.flatten().chain(space.shortage()).collect()
 }
 

@@ -237,7 +237,7 @@ impl Shared {
         match self.writer().finish(self) {
             Ok(()) => write_indexes(self),
             Err(error) => {
-                tracing::warn!(%error, "the log was not closed; the next start treats it as after a crash")
+                tracing::warn!(%error, "the log was not closed; the next start treats it as after a crash");
             }
         }
     }

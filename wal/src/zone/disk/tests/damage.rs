@@ -266,9 +266,10 @@ async fn history(path: &Path, options: &DiskOptions, rng: &mut SmallRng) -> Obje
             store.delete(&key).await.expect("a delete");
         } else {
             let len = rng.random_range(0..15_000);
-            let body = match rng.random_ratio(1, 3) {
-                true => forged_heads(&store, &key, len, rng.random_range(0..3)),
-                false => body(step, len),
+            let body = if rng.random_ratio(1, 3) {
+                forged_heads(&store, &key, len, rng.random_range(0..3))
+            } else {
+                body(step, len)
             };
             create(&store, &key, &body).await;
             objects.insert(key, body.to_bytes());
