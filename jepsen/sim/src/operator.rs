@@ -39,6 +39,8 @@ enum Change {
     Probe,
     /// Some stream goes to some other channel: this decides which.
     Move(u64),
+    /// The same for a stream that leaves this node or comes to it, if there is one.
+    MoveHere(u64),
 }
 
 /// What a node is asked for. Clones share it.
@@ -73,16 +75,19 @@ impl Orders {
                     Change::Leader(node) => meta.transfer_leader(*node).await.is_ok(),
                     Change::Finalize => finalize(&meta, trace).await,
                     Change::Probe => probe(&meta, world).await,
-                    Change::Move(draw) => match hand_over(&meta, &channels, *draw).await {
-                        Ok(moved) => {
-                            trace.line(&moved);
-                            true
+                    Change::Move(draw) | Change::MoveHere(draw) => {
+                        match hand_over(&meta, &channels, *draw, matches!(change, Change::MoveHere(_))).await
+                        {
+                            Ok(moved) => {
+                                trace.line(&moved);
+                                true
+                            }
+                            Err(why) => {
+                                trace.line(&format!("not moved: {why}"));
+                                false
+                            }
                         }
-                        Err(why) => {
-                            trace.line(&format!("not moved: {why}"));
-                            false
-                        }
-                    },
+                    }
                     Change::Zone(number, accepted) => match replace(express.as_ref(), *number).await {
                         Ok(()) => {
                             accepted.set(true);
@@ -174,7 +179,7 @@ async fn replace(express: Option<&ExpressZones>, number: u32) -> Result<(), Stri
 }
 
 /// Hands an open stream over to another channel, through whatever node owns it.
-async fn hand_over(meta: &Meta, channels: &Channels, draw: u64) -> Result<String, String> {
+async fn hand_over(meta: &Meta, channels: &Channels, draw: u64, here: bool) -> Result<String, String> {
     let (open, all) = meta.state().at_once(|view| {
         let open = open_streams(&view).map_err(|error| error.to_string())?;
         let all = view.channels().map_err(|error| error.to_string())?;
@@ -186,7 +191,12 @@ async fn hand_over(meta: &Meta, channels: &Channels, draw: u64) -> Result<String
         .find(|channel| channel.channel == from)
         .map(|it| it.class);
     let is_other = |it: &&ChannelRecord| it.channel != from && Some(it.class) == class;
-    let others: Vec<_> = all.iter().filter(is_other).collect();
+    let mut others: Vec<_> = all.iter().filter(is_other).collect();
+    let crosses =
+        |to: &&ChannelRecord| channels.local(from).is_some() != channels.local(to.channel).is_some();
+    if here && others.iter().any(crosses) {
+        others.retain(crosses);
+    }
     let to = pick(&others, draw >> 32)
         .ok_or("no other channel has its class")?
         .channel;
@@ -202,10 +212,14 @@ fn pick<T>(all: &[T], draw: u64) -> Option<&T> {
     all.get(draw as usize % all.len().max(1))
 }
 
-/// Has a node move a stream.
-pub fn move_a_stream(node: u64, draw: u64, nodes: &[SimNode]) {
+/// Has a node move a stream; with `here`, away from that node or to it.
+pub fn move_a_stream(node: u64, draw: u64, here: bool, nodes: &[SimNode]) {
     if let Some(node) = nodes.iter().find(|it| it.number == node) {
-        node.orders.add(Change::Move(draw));
+        node.orders.add(if here {
+            Change::MoveHere(draw)
+        } else {
+            Change::Move(draw)
+        });
     }
 }
 

@@ -158,7 +158,13 @@ impl Run {
                 .max(if series == Some(Series::Handover) { 3 } else { 1 }),
             linger: Duration::from_millis(rng.random_range(1..20)),
             idle_timeout: Duration::from_millis(rng.random_range(500..5_000)),
-            flush_interval: Duration::from_millis(rng.random_range(200..4_000)),
+            // A flush that waits for a failed store keeps its streams from moving.
+            flush_interval: Duration::from_millis(rng.random_range(200..4_000))
+                * if workload == Workload::Mixed && haste.is_none() {
+                    20
+                } else {
+                    1
+                },
             lease_ttl: series.and_then(Series::lease_ttl),
             haste,
             tight,

@@ -405,7 +405,7 @@ impl Fault {
             }
             Kind::StoreHold => self.stores(world, |store| store.hold(self.node)),
             Kind::Membership => change_membership(self.node, self.draw, nodes),
-            Kind::Move => move_a_stream(self.node, self.draw, nodes),
+            Kind::Move => move_a_stream(self.node, self.draw, self.series.is_some(), nodes),
             Kind::Drain => self.crashed(nodes).for_each(|node| node.set_drained(true)),
             Kind::Hold => self.pairs(|a, b| sim.hold(a, b)),
             Kind::Partition => self.pairs(|a, b| sim.partition(a, b)),

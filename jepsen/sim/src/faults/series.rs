@@ -201,11 +201,9 @@ impl Drawing<'_> {
             self.add(Kind::Drain, acts, lasts - acts);
         } else {
             let mut after = acts;
-            for _ in 0..self.rng.random_range(2..8) {
-                let order = self.add(Kind::Move, after, Duration::from_millis(10));
-                // Any node takes the order.
-                (order.whom, order.series) = (None, None);
-                after += self.ms(20..250);
+            for _ in 0..self.rng.random_range(1..5) {
+                self.add(Kind::Move, after, Duration::from_millis(10));
+                after += self.ms(50..500);
             }
         }
         let between = self.ms(2_000..4_000);
