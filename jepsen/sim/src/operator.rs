@@ -185,21 +185,17 @@ async fn hand_over(meta: &Meta, channels: &Channels, draw: u64, here: bool) -> R
         let all = view.channels().map_err(|error| error.to_string())?;
         Ok::<_, String>((open, all))
     })?;
-    let (stream, from) = *pick(&open, draw).ok_or("no stream is in use")?;
-    let class = all
-        .iter()
-        .find(|channel| channel.channel == from)
-        .map(|it| it.class);
-    let is_other = |it: &&ChannelRecord| it.channel != from && Some(it.class) == class;
-    let mut others: Vec<_> = all.iter().filter(is_other).collect();
-    let crosses =
-        |to: &&ChannelRecord| channels.local(from).is_some() != channels.local(to.channel).is_some();
-    if here && others.iter().any(crosses) {
-        others.retain(crosses);
+    let class_of = |channel| all.iter().find(|it| it.channel == channel).map(|it| it.class);
+    let mut moves = Vec::new();
+    for (stream, from) in open {
+        let is_other = |it: &&ChannelRecord| it.channel != from && Some(it.class) == class_of(from);
+        moves.extend(all.iter().filter(is_other).map(|to| (stream, from, to.channel)));
     }
-    let to = pick(&others, draw >> 32)
-        .ok_or("no other channel has its class")?
-        .channel;
+    let crosses = |&(_, from, to): &_| channels.local(from).is_some() != channels.local(to).is_some();
+    if here && moves.iter().any(crosses) {
+        moves.retain(crosses);
+    }
+    let (stream, from, to) = *pick(&moves, draw).ok_or("no open stream has another channel to go to")?;
     let moved = channels.move_stream(stream, from, to).await;
     let moved = moved.map_err(|why| why.to_string())?;
     Ok(format!(

@@ -111,17 +111,18 @@ impl Run {
     pub fn run(&self, trace: &Trace, findings: &Findings) -> anyhow::Result<Outcome> {
         let mut rng = StdRng::seed_from_u64(self.seed);
         let draws_faults = self.faults.is_none() && self.schedule.is_none();
-        // One ordinary run in three has an operator at work. Half of those have the workload that resends the most.
+        // One ordinary run in three has an operator at work. Most of those have the workload that resends the most.
         let mut of_handovers = SmallRng::seed_from_u64(self.seed ^ HANDOVER_SEED);
         let hands_over = draws_faults && self.series.is_none() && of_handovers.random_ratio(1, 3);
-        let series = hands_over.then_some(Series::Handover).or(self.series);
-        let mixed = (hands_over && of_handovers.random()).then_some(Workload::Mixed);
+        let handover = [Series::Handover, Series::LongHandover][of_handovers.random_range(0..2)];
+        let series = hands_over.then_some(handover).or(self.series);
+        let mixed = (hands_over && of_handovers.random_ratio(2, 3)).then_some(Workload::Mixed);
         let workload = self.workload.or(mixed).unwrap_or_else(|| draw_workload(&mut rng));
         let wants_tight = match series {
-            Some(Series::Handover) => Some(of_handovers.random_ratio(7, 8)),
+            Some(series) if series.is_handover() => Some(of_handovers.random_ratio(7, 8)),
             _ => (!draws_faults).then_some(false),
         };
-        let tight = Tight::draw(self.seed, self.tight.or(wants_tight));
+        let tight = Tight::draw(self.seed, self.tight.or(wants_tight), series);
         // What an owner has in memory is not looked up, and so not missed when it is gone.
         let wants_haste = (workload == Workload::Retention).then_some(true);
         let haste = Haste::draw(self.seed, self.haste.or(wants_haste));
@@ -155,7 +156,11 @@ impl Run {
             // A stream needs another channel to move to.
             channels: rng
                 .random_range(1..=4)
-                .max(if series == Some(Series::Handover) { 3 } else { 1 }),
+                .max(if series.is_some_and(Series::is_handover) {
+                    3
+                } else {
+                    1
+                }),
             linger: Duration::from_millis(rng.random_range(1..20)),
             idle_timeout: Duration::from_millis(rng.random_range(500..5_000)),
             // A flush that waits for a failed store keeps its streams from moving.

@@ -7,6 +7,8 @@ use millrace_server::config::{AppendLimits, NodeConfig};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
+use crate::faults::Series;
+
 /// Mixed into the seed, so that these draws change no others.
 const SEED: u64 = 0x5449_4748_5400;
 
@@ -24,12 +26,18 @@ pub struct Tight {
 
 impl Tight {
     /// The limits, if they are `wanted`. Without a wish, one run in three has them.
-    pub fn draw(seed: u64, wanted: Option<bool>) -> Option<Self> {
+    pub fn draw(seed: u64, wanted: Option<bool>, series: Option<Series>) -> Option<Self> {
         let mut rng = SmallRng::seed_from_u64(seed ^ SEED);
         let drawn = rng.random_ratio(1, 3);
         // Either nodes give an append up first, or it waits until its channel has given up.
-        let (timeout_ms, room_bits) = if rng.random() {
-            (400..2_000, 12..15)
+        let short_in_eight = match series {
+            Some(Series::Handover) => 7,
+            Some(Series::LongHandover) => 1,
+            _ => 4,
+        };
+        let is_short = rng.random_ratio(short_in_eight, 8);
+        let (timeout_ms, room_bits) = if is_short {
+            (400..1_500, 11..14)
         } else {
             (17_000..21_000, 13..18)
         };
@@ -38,7 +46,7 @@ impl Tight {
             chunk_bytes: 1 << rng.random_range(10..18),
             append_bytes: 1 << rng.random_range(room_bits),
             append_timeout: Duration::from_millis(rng.random_range(timeout_ms)),
-            patience_factor: if rng.random_ratio(1, 6) { 1 } else { 7 },
+            patience_factor: if is_short && rng.random_ratio(1, 4) { 1 } else { 7 },
         })
     }
 

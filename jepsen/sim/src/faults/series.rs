@@ -20,8 +20,10 @@ const LOSSES: usize = 3;
 /// Between two of them.
 const BETWEEN_LOSSES_MS: Range<u64> = 3_500..5_000;
 
-/// Handovers of one run.
-const HANDOVERS: usize = 2;
+/// Handovers of one run, and how long their faults last in milliseconds.
+const HANDOVERS: (usize, Range<u64>) = (4, 2_000..4_500);
+/// The same for faults that last until a channel has given up on its store.
+const LONG_HANDOVERS: (usize, Range<u64>) = (2, 14_000..16_000);
 
 /// What happens to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -40,6 +42,8 @@ pub enum Series {
     FarBehind,
     /// An operator moves streams, or drains or restarts an owner, while that owner or another node has a fault.
     Handover,
+    /// The same with faults that last until a channel has given up on its store.
+    LongHandover,
 }
 
 impl Series {
@@ -67,8 +71,12 @@ impl Series {
         match self {
             Self::SlowGrant | Self::OtherLeader => Some(Duration::from_secs(6)),
             Self::Behind | Self::FarBehind => Some(Duration::from_secs(9)),
-            Self::Loss | Self::Absence | Self::Handover => None,
+            Self::Loss | Self::Absence | Self::Handover | Self::LongHandover => None,
         }
+    }
+
+    pub fn is_handover(self) -> bool {
+        matches!(self, Self::Handover | Self::LongHandover)
     }
 
     /// Its faults, from `from` on.
@@ -113,7 +121,8 @@ impl Series {
                     series.begins += between;
                 }
             }
-            Self::Handover => (0..HANDOVERS).for_each(|number| series.handover(number)),
+            Self::Handover => series.handovers(HANDOVERS),
+            Self::LongHandover => series.handovers(LONG_HANDOVERS),
             Self::Absence => {
                 let (alone, gone) = (series.ms(800..2_500), series.ms(7_000..10_000));
                 let by = series.ms(500..1_500);
@@ -157,56 +166,50 @@ impl Drawing<'_> {
         ms(self.rng, range)
     }
 
+    fn handovers(&mut self, (count, lasts): (usize, Range<u64>)) {
+        for number in 0..count {
+            let lasts = self.ms(lasts.clone());
+            self.handover(number, lasts);
+        }
+    }
+
     /// One operator action, with a fault of the store, of the network or of the process on either side, or several.
-    fn handover(&mut self, number: usize) {
-        // The longer ones outlast a channel's patience with its store.
-        let lasts = if self.rng.random() {
-            1_500..5_000
-        } else {
-            14_000..16_000
-        };
-        let (acts, lasts) = (self.ms(100..800), self.ms(lasts));
+    fn handover(&mut self, number: usize, lasts: Duration) {
+        use Kind::{Crash, Hold, Lag, OneWay, Partition, Restart, StoreCut, StoreHold, StoreSlow};
+        let acts = self.ms(100..400);
         let areas: [(&[Kind], u32); 3] = [
-            (
-                &[
-                    Kind::StoreCut,
-                    Kind::StoreCut,
-                    Kind::StoreCut,
-                    Kind::StoreCut,
-                    Kind::StoreHold,
-                    Kind::StoreSlow,
-                ],
-                7,
-            ),
-            (&[Kind::Hold, Kind::Partition, Kind::OneWay, Kind::Lag], 1),
-            (&[Kind::Crash, Kind::Restart], 2),
+            (&[StoreCut, StoreCut, StoreCut, StoreCut, StoreHold, StoreSlow], 7),
+            (&[Hold, Partition, OneWay, Lag], 1),
+            (&[Crash, Restart], 1),
         ];
+        // Streams are moved from or to the node whose store fails.
+        let owner_loses_store = self.rng.random_ratio(2, 3);
         for (area, (kinds, in_eight)) in areas.into_iter().enumerate() {
             if !self.rng.random_ratio(in_eight, 8) {
                 continue;
             }
             let kind = kinds[self.rng.random_range(0..kinds.len())];
             // The store mostly fails first, so that appends are waiting when the operator acts.
-            let after = if area == 0 {
-                self.ms(0..200)
+            let (after, is_owner) = if area == 0 {
+                (self.ms(0..150), owner_loses_store)
             } else {
-                acts + self.ms(0..600)
+                (acts + self.ms(0..600), self.rng.random())
             };
-            let is_old_owner = self.rng.random_ratio(3, 4);
-            self.hit(number, is_old_owner);
+            self.hit(number, is_owner);
             self.add(kind, after, lasts - after);
         }
-        self.hit(number, true);
-        if self.rng.random_ratio(1, 4) {
+        if self.rng.random_ratio(1, 6) {
+            self.hit(number, true);
             self.add(Kind::Drain, acts, lasts - acts);
         } else {
+            self.hit(number, owner_loses_store);
             let mut after = acts;
-            for _ in 0..self.rng.random_range(1..5) {
+            for _ in 0..self.rng.random_range(1..4) {
                 self.add(Kind::Move, after, Duration::from_millis(10));
                 after += self.ms(50..500);
             }
         }
-        let between = self.ms(2_000..4_000);
+        let between = self.ms(1_500..3_000);
         self.begins += lasts + between;
     }
 
@@ -251,7 +254,8 @@ mod tests {
         let workloads = [Workload::Watched, Workload::Recreate, Workload::Resting];
         let mut drawn = Vec::new();
         for workload in workloads.into_iter().cycle().take(300) {
-            let series = Series::draw(workload, &mut rng).unwrap_or(Series::Handover);
+            let handover = [Series::Handover, Series::LongHandover][rng.random_range(0..2)];
+            let series = Series::draw(workload, &mut rng).unwrap_or(handover);
             let faults = series.faults(3, Duration::from_secs(1), &mut rng);
             for (at, fault) in faults.iter().enumerate() {
                 let meets = |other: &&Fault| other.until >= fault.from && other.from <= fault.until;
@@ -262,6 +266,6 @@ mod tests {
                 drawn.push(series);
             }
         }
-        assert_eq!(drawn.len(), 7, "{drawn:?}");
+        assert_eq!(drawn.len(), 8, "{drawn:?}");
     }
 }
