@@ -321,6 +321,14 @@ impl Allowance {
         only_trims || self.admit((FRAME_HEADER_LEN + batch.encoded_len_max()) as u64)
     }
 
+    /// Whether the disks have room for no data append at all. Counts as a refusal if so.
+    pub fn is_used_up(&self) -> bool {
+        let shared = &*self.space.0;
+        let used_up = shared.admitted.load(Relaxed) >= shared.limits[self.class].0.load(Relaxed);
+        shared.refusals.fetch_add(u64::from(used_up), Relaxed);
+        used_up
+    }
+
     /// Counts the bytes against the free space, or refuses them. It takes no lock, so channels that call it at the same
     /// moment may exceed the limit by a batch each.
     fn admit(&self, bytes: u64) -> bool {

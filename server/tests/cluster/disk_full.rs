@@ -29,7 +29,8 @@ async fn streams(cell: &Cell) -> Vec<StreamName> {
     of_owners.into_iter().flatten().collect()
 }
 
-/// Appends to every stream through every node until all of them accept, or all refuse. Counts what was accepted.
+/// Appends to every stream through every node until all of them accept, or all say that the disk is full.
+/// Counts what was accepted.
 async fn until_all(cell: &Cell, names: &[StreamName], accept: bool, records: &mut [u64; 3]) {
     let body = "x".repeat(100_000);
     let rounds = async {
@@ -38,14 +39,17 @@ async fn until_all(cell: &Cell, names: &[StreamName], accept: bool, records: &mu
             for (name, records) in names.iter().zip(&mut *records) {
                 for node in 0..3 {
                     let answer = cell.append(node, name, &body).await;
-                    all &= answer.is_ok() == accept;
-                    match answer {
-                        Ok(_) => *records += 1,
+                    all &= match answer {
+                        Ok(_) => {
+                            *records += 1;
+                            accept
+                        }
+                        // Until an owner has heard of the other disks, it only knows that its flush is waiting.
                         Err(error) => {
                             assert_eq!(error.kind(), "hot_server", "{error}");
-                            assert!(error.to_string().contains("disk full"), "{error}");
+                            !accept && error.to_string().contains("disk full")
                         }
-                    }
+                    };
                 }
             }
             if all {

@@ -266,7 +266,13 @@ impl ChannelState {
         // An input that was numbered before has its answer above; this one is new.
         if self.unflushed.is_full() {
             source.end();
-            self.effects.push(Effect::Append(reply, Err(Refusal::Full)));
+            // Flushes wait for disk space too. Name the cause that an operator can do something about.
+            let refusal = if self.limits.disk.is_used_up() {
+                Refusal::DiskFull
+            } else {
+                Refusal::Full
+            };
+            self.effects.push(Effect::Append(reply, Err(refusal)));
             return;
         }
         if !self.limits.disk.admit_batch(&batch) {

@@ -355,3 +355,12 @@ fn a_full_disk_refuses_new_data_but_neither_trims_nor_inputs_that_were_applied()
         [0, 0, 1]
     );
 }
+
+#[test]
+fn a_channel_that_cannot_flush_names_a_full_disk_as_the_cause() {
+    let mut channel = forgetful(1500);
+    channel.acknowledged(one(&"x".repeat(1500)));
+    assert_eq!(refusal(channel.append(one("a"))), Refusal::Full);
+    channel.state.limits.disk = Allowance::of_bytes(0);
+    assert_eq!(refusal(channel.append(one("a"))), Refusal::DiskFull);
+}
