@@ -28,31 +28,39 @@ fn basin(name: &str, id: u128) -> CreateBasin {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_acknowledged_is_there_after_a_reopen() {
-    for blocking in [Blocking::Pool, Blocking::Inline] {
-        let dir = tempfile::tempdir().unwrap();
-        let meta = Meta::open(options(dir.path(), blocking)).await.unwrap();
-        meta.propose(InitCell { cell_id: 7 }).await.unwrap();
-        let made = meta.propose(basin("basin-one", 1)).await.unwrap();
-        assert_eq!(made.outcome, Outcome::Created);
-        assert_eq!(meta.metrics().role, Role::Leader);
-        let checksum = meta.state().checksum().unwrap();
-        let index = meta.applied_index();
-        meta.shutdown().await;
-        drop(meta);
+    reopen(Blocking::Pool).await;
+}
 
-        let meta = Meta::open(options(dir.path(), blocking)).await.unwrap();
-        assert!(meta.applied_index() >= index);
-        assert_ne!(meta.state().checksum().unwrap(), 0);
-        assert_ne!(
-            meta.state().checksum().unwrap(),
-            checksum,
-            "the applied index has moved on"
-        );
-        assert_eq!(meta.state().cell_id().unwrap(), Some(7));
-        let name = BasinName::new("basin-one").unwrap();
-        assert_eq!(meta.state().basin(&name).unwrap(), Some(made.basin));
-        meta.shutdown().await;
-    }
+/// On one thread, as in the simulator. With more, another thread may still be closing the database after the shutdown.
+#[tokio::test]
+async fn what_was_acknowledged_is_there_after_a_reopen_on_the_callers_thread() {
+    reopen(Blocking::Inline).await;
+}
+
+async fn reopen(blocking: Blocking) {
+    let dir = tempfile::tempdir().unwrap();
+    let meta = Meta::open(options(dir.path(), blocking)).await.unwrap();
+    meta.propose(InitCell { cell_id: 7 }).await.unwrap();
+    let made = meta.propose(basin("basin-one", 1)).await.unwrap();
+    assert_eq!(made.outcome, Outcome::Created);
+    assert_eq!(meta.metrics().role, Role::Leader);
+    let checksum = meta.state().checksum().unwrap();
+    let index = meta.applied_index();
+    meta.shutdown().await;
+    drop(meta);
+
+    let meta = Meta::open(options(dir.path(), blocking)).await.unwrap();
+    assert!(meta.applied_index() >= index);
+    assert_ne!(meta.state().checksum().unwrap(), 0);
+    assert_ne!(
+        meta.state().checksum().unwrap(),
+        checksum,
+        "the applied index has moved on"
+    );
+    assert_eq!(meta.state().cell_id().unwrap(), Some(7));
+    let name = BasinName::new("basin-one").unwrap();
+    assert_eq!(meta.state().basin(&name).unwrap(), Some(made.basin));
+    meta.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

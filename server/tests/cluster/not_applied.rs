@@ -8,6 +8,7 @@ use millrace_api::id::ChannelId;
 use millrace_api::name::StreamName;
 use millrace_server::config::Settings;
 use millrace_server::frontend::cipher::RequestKey;
+use millrace_server::frontend::service::{AppendSession, PendingAck};
 use millrace_wal::fault::{Fault, Op, Rule};
 use tokio::time::{sleep, timeout};
 
@@ -102,31 +103,56 @@ async fn appends_that_a_move_takes_out_of_unsent_chunks_are_stored_once() {
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_without_room_to_resend_everything_does_not_deny_what_it_has_resent() {
+const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A session whose stream has moved, with more inputs to resend than there is room for.
+async fn resending_session() -> (Cell, Placed, AppendSession, Vec<PendingAck>) {
     let cell = Cell::start_with(|settings| Settings {
         append_bytes_in_flight: Some(ByteSize::mib(4)),
-        append_timeout: Some(Duration::from_secs(5)),
+        append_timeout: Some(APPEND_TIMEOUT),
         ..settings
     })
     .await;
     let placed = Placed::new(&cell).await;
-    let (name, through) = (&placed.name, placed.target_owner);
-    let session = cell
-        .node(through)
-        .append_session(&cell.basin, name, &RequestKey::NONE);
+    let node = cell.node(placed.target_owner);
+    let session = node.append_session(&cell.basin, &placed.name, &RequestKey::NONE);
     let session = session.await.unwrap();
     placed.move_to_target(&cell).await;
-    // The old owner refuses each of them, which frees its room. Together they need more than there is.
+    // The old owner refuses each of them, which frees its room.
     let mut pending = Vec::new();
     for n in 0..8 {
-        pending.push(
-            session
-                .submit(batch(&n.to_string().repeat(700_000)))
-                .await
-                .unwrap(),
-        );
+        let input = batch(&n.to_string().repeat(700_000));
+        pending.push(session.submit(input).await.unwrap());
     }
+    (cell, placed, session, pending)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn inputs_that_had_no_room_in_a_resend_are_sent_later() {
+    let (cell, placed, session, pending) = resending_session().await;
+    let through = placed.target_owner;
+    let store = cell.faults(through).stall(chunk_writes(Fault::None), false);
+    let acks = async {
+        for (seq_num, pending) in (1..).zip(pending) {
+            assert_eq!(pending.wait().await.unwrap().start.seq_num, seq_num);
+        }
+    };
+    // Long enough for the wait for room to time out.
+    let stalled = async {
+        sleep(APPEND_TIMEOUT + Duration::from_millis(500)).await;
+        store.open();
+    };
+    timeout(PATIENCE, join(acks, stalled)).await.unwrap();
+    let tail = cell.node(through).check_tail(&cell.basin, &placed.name).await;
+    assert_eq!(tail.unwrap().seq_num, 9);
+    drop(session);
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_without_room_to_resend_everything_does_not_deny_what_it_has_resent() {
+    let (cell, placed, session, mut pending) = resending_session().await;
+    let (name, through) = (&placed.name, placed.target_owner);
     let store = cell.faults(through).stall(chunk_writes(Fault::None), false);
     let first = timeout(PATIENCE, pending.remove(0).wait()).await.unwrap();
     let error = first.expect_err("the store has not confirmed it");

@@ -9,6 +9,7 @@ use millrace_api::config::{StorageClass, StreamConfig};
 use millrace_api::name::{BasinName, StreamName};
 use millrace_api::proto;
 use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
+use millrace_raft::group::Meta;
 use millrace_server::channel::message::AppendAck;
 use millrace_server::config::{NodeConfig, Settings};
 use millrace_server::env::{Env, Stores};
@@ -24,6 +25,7 @@ use tokio::task::JoinHandle;
 pub struct Running {
     pub frontend: Arc<Frontend>,
     pub basin: BasinName,
+    meta: Meta,
     stop: oneshot::Sender<()>,
     ended: JoinHandle<Ended>,
 }
@@ -45,7 +47,7 @@ impl Running {
         change(&mut settings);
         let config = NodeConfig::resolve(settings).expect("a valid configuration");
         let node = Node::start(config, env).await.expect("the node starts");
-        let frontend = node.frontend().clone();
+        let (frontend, meta) = (node.frontend().clone(), node.meta().clone());
         let basin = BasinName::new("in-process").unwrap();
         frontend
             .ensure_basin(basin.clone(), CreateBasin::default())
@@ -56,14 +58,23 @@ impl Running {
         Self {
             frontend,
             basin,
+            meta,
             stop,
             ended,
         }
     }
 
+    /// The number of the stream's records that committed flushes cover.
+    pub fn flushed_records(&self, stream: &StreamName) -> u64 {
+        let state = self.meta.state();
+        let basin = state.basin(&self.basin).unwrap().expect("the basin");
+        let record = state.stream(basin.id, stream).unwrap().expect("the stream");
+        record.tail.seq_num
+    }
+
     /// Stops gracefully and waits for the end.
     pub async fn stop(self) {
-        drop((self.stop, self.frontend));
+        drop((self.stop, self.frontend, self.meta));
         let ended = self.ended.await.expect("the node does not panic");
         assert!(matches!(ended, Ended::Stopped), "{ended:?}");
     }

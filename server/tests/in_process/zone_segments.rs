@@ -235,6 +235,11 @@ async fn a_zone_that_is_replaced_at_a_start_gets_every_segment() {
     let name = stream("s");
     node.create(&name).await.expect("a stream");
     append(&node, &name, &[b"one", b"two"]).await;
+    // A segment whose flush is not committed would never be copied to the new zone.
+    until("the flush is committed", async || {
+        node.flushed_records(&name) == 2
+    })
+    .await;
     cell.flushed(&[1, 2, 3]).await;
     node.stop().await;
     cell.zones.zone(2).store.clear();
@@ -242,6 +247,10 @@ async fn a_zone_that_is_replaced_at_a_start_gets_every_segment() {
         .start_with(|settings| settings.express_replace = Some(2))
         .await;
     append(&node, &name, &[b"three"]).await;
+    until("the flush is committed", async || {
+        node.flushed_records(&name) == 3
+    })
+    .await;
     cell.flushed(&[1, 2]).await;
     node.stop().await;
     cell.zones.zone(1).faults.cut(Cut::Refusing);
