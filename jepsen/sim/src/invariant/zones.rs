@@ -36,7 +36,7 @@ impl Zones {
             .iter()
             .filter(|channel| channel.class == StorageClass::Express)
         {
-            self.any_written |= channel.flush_seq.0 > 0;
+            self.any_written = self.any_written || channel.flush_seq.0 > 0 || has_written(channel, zones);
             for id in counted_slots(channel) {
                 self.any_written = true;
                 // One that was replaced counts for what was written under it.
@@ -62,6 +62,13 @@ impl Zones {
         }
         Ok(())
     }
+}
+
+/// Whether a zone has a chunk after the claim of the channel's current epoch.
+fn has_written(channel: &ChannelRecord, zones: &[Lives]) -> bool {
+    let key = ChunkId::new(channel.channel, channel.epoch, ChunkSeq(1)).key();
+    let mut stores = zones.iter().flat_map(|zone| zone.iter());
+    stores.any(|store| store.peek(&key, CHUNK_HEADER_LEN).is_some())
 }
 
 /// Slots before recorded ends, from the checkpoint on.
