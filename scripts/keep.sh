@@ -15,7 +15,7 @@ die() { echo "keep.sh: $*" >&2; exit 1; }
 commit=$(git rev-parse --verify --quiet --short=7 "$1^{commit}") || die "there is no commit $1"
 kept="releases/$commit"
 [ ! -e "$kept" ] || die "$kept is there, and is never written anew"
-git diff --quiet "$commit" -- api/src api/proto raft/src raft/proto server/proto ':!raft/src/tests' \
+git diff --quiet "$commit" -- api/src api/proto raft/src raft/proto 'server/*/proto/*' ':!raft/src/tests' \
   || die "what is checked out is not $commit"
 
 MILLRACE_BIN=$(scripts/release.sh "$commit")
@@ -30,7 +30,7 @@ chmod 755 "$new"
 export MILLRACE_BIN MILLRACE_KEEP=$new
 
 mkdir "$new/proto"
-cp -r api/proto/. raft/proto/. server/proto/. "$new/proto"
+cp -r api/proto/. raft/proto/. server/*/proto/. "$new/proto"
 cargo test --locked --quiet -p millrace-raft --lib keep_a_log -- --ignored
 cargo test --locked --quiet -p millrace-server --test upgrade keep_a -- --ignored --test-threads=1
 mv -T "$new" "$kept"

@@ -1,38 +1,22 @@
-//! The Millrace node.
+//! The Millrace server: the operator commands, and the modules of the crates below under one name.
 //!
 //! [`node::Node`] is the only place where a node is wired. The command line, tests and simulations all start there,
-//! each with its own [`env::Env`]. A module uses only those before it:
+//! each with its own [`env::Env`]. The crates are in the folders of `server/`, and are named `millrace-server-*`:
 //!
 //! ```text
-//!  error, patience, config, env, space, clock, tls ─► traces, auth ─► rpc ─► read_ahead ─► usage, limits ─► segments ─► channel ─► peer ─► zones
-//!                          ─► frontend ─► tasks ─► cluster ─► telemetry ─► admin ─► node
+//!  base ─► segments ─► channel ─┬─► service ─► protocols ─┬─► node ─► this crate
+//!                               └─► cluster ──────────────┘
 //! ```
 
 pub mod admin;
-pub mod auth;
-pub mod channel;
-pub mod clock;
-pub mod cluster;
-pub mod config;
-mod data_dir;
-mod deadline;
-pub mod env;
-pub mod error;
-pub mod frontend;
-pub mod lifecycle;
-mod limits;
-pub mod node;
-mod patience;
-pub mod peer;
-mod read_ahead;
-pub mod rpc;
-pub mod segments;
-mod socket;
-pub mod space;
-mod tasks;
-pub mod telemetry;
-mod text_file;
-pub mod tls;
-pub mod traces;
-pub mod usage;
-pub mod zones;
+
+use millrace_server_base::socket;
+pub use millrace_server_base::{clock, config, env, error, lifecycle, rpc, space, tls, traces, usage};
+pub use millrace_server_channel::{channel, peer};
+use millrace_server_cluster::tasks;
+pub use millrace_server_cluster::{cluster, zones};
+use millrace_server_node::data_dir;
+pub use millrace_server_node::{node, telemetry};
+pub use millrace_server_protocols::frontend;
+pub use millrace_server_segments::segments;
+pub use millrace_server_service::auth;

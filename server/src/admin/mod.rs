@@ -16,24 +16,14 @@
 //!
 //! An operator must name the cluster and, with TLS, have a certificate of its authority.
 
-pub mod args;
-pub(crate) mod client;
 pub mod command;
 pub mod inspect;
-pub mod maintenance;
-mod moves;
 pub(crate) mod progress;
 mod render;
-pub mod service;
 pub mod storage;
 pub(crate) mod table;
 pub mod token;
 pub mod usage;
 mod verdict;
-mod view;
 
-/// The generated messages and services.
-#[allow(clippy::all)]
-pub mod pb {
-    tonic::include_proto!("millrace.admin.v1");
-}
+pub use millrace_server_node::admin::*;

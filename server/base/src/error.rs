@@ -1,0 +1,99 @@
+//! The errors that clients can get, and what holds after each.
+
+use std::time::Duration;
+
+use millrace_api::error::ErrorCode;
+use millrace_api::name::FencingToken;
+use millrace_api::position::{SeqNum, StreamPosition};
+use millrace_api::scan::ScanError;
+
+/// The error of a request. Its [`ErrorCode`] says whether the request may have been applied.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ServiceError {
+    #[error("{code}: {message}")]
+    Code {
+        code: ErrorCode,
+        message: String,
+        retry_after: Option<Duration>,
+    },
+    /// 412. Judged against durable state; nothing was applied.
+    #[error("the fencing token in force is {actual:?}")]
+    FencingTokenMismatch { actual: FencingToken },
+    /// 412. Judged against durable state; nothing was applied.
+    #[error("the next sequence number is {next}")]
+    SeqNumMismatch { next: SeqNum },
+    /// 500, code `other`. The session's writer is not known any more: inputs without an acknowledgement may have been
+    /// applied.
+    #[error(
+        "the session's writer is not known any more; inputs without an acknowledgement may have been applied"
+    )]
+    WriterUnknown,
+    /// 416. The read starts at or beyond the tail and may not wait there.
+    #[error("the stream ends at {}", tail.seq_num)]
+    ReadPastTail { tail: StreamPosition },
+}
+
+impl ServiceError {
+    pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
+        Self::Code {
+            code,
+            message: message.into(),
+            retry_after: None,
+        }
+    }
+
+    pub fn invalid(message: impl Into<String>) -> Self {
+        Self::new(ErrorCode::Invalid, message)
+    }
+
+    pub fn not_implemented(what: &str) -> Self {
+        Self::new(
+            ErrorCode::NotImplemented,
+            format!("{what} is not implemented by this server"),
+        )
+    }
+
+    /// The error for sessions and late requests while the node stops.
+    pub fn draining() -> Self {
+        Self::new(ErrorCode::ServerDraining, "this node is stopping")
+    }
+
+    /// One word for the kind of error, without anything that only its client may know.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::Code { code, .. } => code.as_str(),
+            Self::FencingTokenMismatch { .. } => "fencing_token_mismatch",
+            Self::SeqNumMismatch { .. } => "seq_num_mismatch",
+            Self::WriterUnknown => "writer_unknown",
+            Self::ReadPastTail { .. } => "read_past_tail",
+        }
+    }
+
+    /// Whether the request may have been applied although it failed. `false` is a promise.
+    pub fn may_have_happened(&self) -> bool {
+        match self {
+            Self::Code { code, .. } => code.may_have_happened(),
+            Self::WriterUnknown => true,
+            Self::FencingTokenMismatch { .. } | Self::SeqNumMismatch { .. } | Self::ReadPastTail { .. } => {
+                false
+            }
+        }
+    }
+
+    /// HTTP status of the answer.
+    pub fn status(&self) -> u16 {
+        match self {
+            Self::Code { code, .. } => code.status(),
+            Self::WriterUnknown => ErrorCode::Other.status(),
+            Self::FencingTokenMismatch { .. } | Self::SeqNumMismatch { .. } => 412,
+            Self::ReadPastTail { .. } => 416,
+        }
+    }
+}
+
+impl From<ScanError> for ServiceError {
+    /// Stored records that cannot be read.
+    fn from(error: ScanError) -> Self {
+        Self::new(error.code(), error.to_string())
+    }
+}

@@ -1,0 +1,18 @@
+//! Foundations of the Millrace server: errors, settings, clocks, TLS, RPC, tracing, limits and usage.
+
+pub mod clock;
+pub mod config;
+pub mod deadline;
+pub mod env;
+pub mod error;
+pub mod lifecycle;
+pub mod limits;
+pub mod patience;
+pub mod read_ahead;
+pub mod rpc;
+pub mod socket;
+pub mod space;
+pub mod text_file;
+pub mod tls;
+pub mod traces;
+pub mod usage;

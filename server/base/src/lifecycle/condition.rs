@@ -1,0 +1,198 @@
+//! What may not be as it should be with a node and its cluster, and who hears of it.
+//!
+//! | | hears of a condition |
+//! |---|---|
+//! | `millrace cluster status` | as soon as it is seen |
+//! | log, `/readyz`, `millrace_condition` | when it has lasted for as long as its rule says |
+
+use std::time::Duration;
+
+use tracing::Level;
+
+/// A kind of condition.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Rule {
+    /// For programs. A name never gets a second meaning.
+    pub name: &'static str,
+    /// Of the line in the log when it begins.
+    pub level: Level,
+    /// It begins when it has lasted for so long.
+    pub after: Duration,
+    pub unready: Unready,
+    pub status: Status,
+}
+
+/// When `/readyz` answers 503 because of a condition: if another node would do better.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unready {
+    Never,
+    /// Only on a node that is alone.
+    Alone,
+    Always,
+}
+
+/// What `millrace cluster status` makes of a condition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Status {
+    /// The cluster is degraded: nobody should stop another node now.
+    Degraded,
+    /// It is healthy, and this is said beside it.
+    Remark,
+    /// Nothing: it looks for that by itself.
+    Known,
+}
+
+const fn rule(name: &'static str, level: Level, after_secs: u64, unready: Unready, status: Status) -> Rule {
+    Rule {
+        name,
+        level,
+        after: Duration::from_secs(after_secs),
+        unready,
+        status,
+    }
+}
+
+const MINUTE: u64 = 60;
+
+/// The lines `serving` and `stopping` say when these two begin and end.
+pub static STARTING: Rule = rule("starting", Level::INFO, 0, Unready::Always, Status::Degraded);
+pub static STOPPING: Rule = rule("stopping", Level::INFO, 0, Unready::Always, Status::Degraded);
+/// The metadata group says this as an ERROR, also on a node that cannot start because of it.
+pub static LEFT_BEHIND: Rule = rule("left_behind", Level::INFO, 0, Unready::Always, Status::Degraded);
+/// Threads do not get on with their work. How long that has lasted is part of what is seen.
+pub static STUCK: Rule = rule("stuck", Level::ERROR, 0, Unready::Always, Status::Degraded);
+/// No leader grants the right to answer: the majority is lost, or this node is cut off from it.
+pub static NO_LEASE: Rule = rule("no_lease", Level::ERROR, 10, Unready::Always, Status::Known);
+/// The node is no member of its cluster any more.
+pub static REMOVED: Rule = rule("removed", Level::ERROR, 10, Unready::Always, Status::Known);
+/// The standard store takes nothing: it is full, denies it, or does not answer.
+pub static STORE_REFUSES: Rule = rule(
+    "store_refuses",
+    Level::ERROR,
+    30,
+    Unready::Alone,
+    Status::Degraded,
+);
+/// A replica store is blank or another one, and is not used.
+pub static ZONE_FOREIGN: Rule = rule("zone_foreign", Level::ERROR, 0, Unready::Never, Status::Degraded);
+/// A replica store takes nothing or does not answer.
+pub static ZONE_REFUSES: Rule = rule(
+    "zone_refuses",
+    Level::ERROR,
+    MINUTE,
+    Unready::Never,
+    Status::Degraded,
+);
+/// A replica store lacks objects, and they do not get fewer.
+pub static ZONE_LACKS: Rule = rule(
+    "zone_lacks",
+    Level::WARN,
+    30 * MINUTE,
+    Unready::Never,
+    Status::Degraded,
+);
+/// The leader does not hear from a member.
+pub static MEMBER_SILENT: Rule = rule(
+    "member_silent",
+    Level::ERROR,
+    5 * MINUTE,
+    Unready::Never,
+    Status::Known,
+);
+/// A channel has no owner, or none that has recovered it.
+pub static CHANNEL_UNSERVED: Rule = rule(
+    "channel_unserved",
+    Level::ERROR,
+    MINUTE,
+    Unready::Never,
+    Status::Known,
+);
+/// Records of a channel wait for a flush, more than half of what it may hold before it refuses appends.
+pub static UNFLUSHED: Rule = rule(
+    "unflushed",
+    Level::WARN,
+    5 * MINUTE,
+    Unready::Never,
+    Status::Remark,
+);
+pub static DISK_LOW: Rule = rule("disk_low", Level::WARN, MINUTE, Unready::Never, Status::Remark);
+pub static DISK_FULL: Rule = rule(
+    "disk_full",
+    Level::ERROR,
+    MINUTE,
+    Unready::Never,
+    Status::Degraded,
+);
+/// Data appends are refused for lack of disk space. The node stays ready: reads and deletions have to reach it.
+pub static DISK_RESERVE_REACHED: Rule = rule(
+    "disk_reserve_reached",
+    Level::ERROR,
+    0,
+    Unready::Never,
+    Status::Degraded,
+);
+/// This node's clock and those that count are apart.
+pub static CLOCK_OFF: Rule = rule("clock_off", Level::WARN, 10, Unready::Never, Status::Remark);
+/// The cure of these two is a restart, which nothing should keep an operator from.
+pub static CERTIFICATE_ENDS: Rule = rule("certificate_ends", Level::WARN, 0, Unready::Never, Status::Remark);
+pub static CERTIFICATE_ENDS_SOON: Rule = rule(
+    "certificate_ends_soon",
+    Level::ERROR,
+    0,
+    Unready::Never,
+    Status::Remark,
+);
+
+/// Every rule.
+pub static RULES: [&Rule; 19] = [
+    &STARTING,
+    &STOPPING,
+    &LEFT_BEHIND,
+    &STUCK,
+    &NO_LEASE,
+    &REMOVED,
+    &STORE_REFUSES,
+    &ZONE_FOREIGN,
+    &ZONE_REFUSES,
+    &ZONE_LACKS,
+    &MEMBER_SILENT,
+    &CHANNEL_UNSERVED,
+    &UNFLUSHED,
+    &DISK_LOW,
+    &DISK_FULL,
+    &DISK_RESERVE_REACHED,
+    &CLOCK_OFF,
+    &CERTIFICATE_ENDS,
+    &CERTIFICATE_ENDS_SOON,
+];
+
+/// Something that is not as it should be.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Condition {
+    pub rule: &'static Rule,
+    /// For people.
+    pub why: String,
+    /// It has lasted for as long as its rule says.
+    pub holds: bool,
+    /// Another node would do better.
+    pub unready: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    /// Operators read there what to do.
+    #[test]
+    fn every_condition_has_a_row_in_the_docs_and_a_name_of_its_own() {
+        let docs = include_str!("../../../../docs/operations.md");
+        for rule in RULES {
+            let row = format!("| `{}` |", rule.name);
+            assert!(docs.contains(&row), "{row} is not in docs/operations.md");
+        }
+        let names: BTreeSet<_> = RULES.iter().map(|rule| rule.name).collect();
+        assert_eq!(names.len(), RULES.len());
+    }
+}

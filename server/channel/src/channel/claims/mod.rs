@@ -1,0 +1,334 @@
+//! Proves to the store that this data directory is the one in use, and not a copy that was left behind.
+//!
+//! What makes an old copy dangerous is what was deleted since. Its metadata begin with chunks that are gone, take that
+//! for the end of what was written, and give out names again that others have used. The lock on the directory does not
+//! reach a copy; the store does.
+//!
+//! - Each claim has a new incarnation, which the directory records before the store has it. A directory that does not
+//!   know the incarnation of the newest claim is an old copy.
+//! - A node claims the store before it takes a channel over. Nothing is deleted without a claim that is younger than
+//!   the reason for the deletion. So a snapshot of a directory in use is found out as soon as anything is missing.
+//! - Claims are numbered, and the highest number counts. Whoever made it deletes those below. Nobody deletes the
+//!   highest.
+//! - Without a standard store, a claim counts when a quorum of the replica stores has it.
+//! - Deletions wait for `reader-grace` anyway, so one claim in that time is enough. It costs about six small requests.
+//! - One claim for each start would not do: a snapshot of a running node knows the start, but not what was flushed
+//!   since.
+//! - Keeping every claim chunk would not do: a process that is refused has drawn an epoch, and its next start draws a
+//!   free one.
+//!
+//! Left out: two processes of which neither has deleted anything. They meet in the WAL ([`recovery`](super::recovery)).
+
+mod judge;
+#[cfg(test)]
+mod tests;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use millrace_api::config::StorageClass;
+use millrace_api::id::{Incarnation, NodeId};
+use millrace_raft::error::StoreError as DirectoryError;
+use millrace_raft::store::incarnations::Incarnations;
+use millrace_wal::{Claim, Payload, ReadRange, StoreError, Wal, ZoneStore};
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use self::judge::{Verdict, judge};
+use crate::channel::wals::Wals;
+use crate::env::Env;
+
+/// In the data directory: the incarnations with which it has claimed the store.
+const FILE: &str = "claims";
+
+/// After this long a store counts as silent.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the other replica stores are waited for once enough have answered.
+const PATIENCE: Duration = Duration::from_millis(500);
+/// Before a store is asked again.
+const PAUSE: Duration = Duration::from_millis(200);
+/// Keys asked for in one listing.
+const PAGE: usize = 1000;
+
+/// Why a claim was not made.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum ClaimError {
+    #[error(
+        "the data directory {0} is an old copy: a process with a newer one has used the store since, and this one does not \
+         know what that has written and deleted. Start the node with the data directory that was used last, and delete \
+         this one"
+    )]
+    OldCopy(String),
+    #[error("the store does not take a claim of this node: {0}")]
+    Store(StoreError),
+    #[error("the data directory does not take a claim: {0}")]
+    Directory(String),
+}
+
+impl From<DirectoryError> for ClaimError {
+    fn from(error: DirectoryError) -> Self {
+        Self::Directory(error.to_string())
+    }
+}
+
+/// The claims of this process. Clones share them.
+#[derive(Clone)]
+pub struct Claims {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    node: NodeId,
+    directory: PathBuf,
+    env: Env,
+    wals: Wals,
+    /// When the last claim that counts was begun.
+    begun: watch::Sender<Option<Instant>>,
+    /// Held while a claim is made.
+    making: Mutex<()>,
+    /// Set once the directory has turned out to be an old copy.
+    lost: watch::Sender<Option<ClaimError>>,
+}
+
+/// What one store has of this node's claims.
+struct Seen {
+    newest: Option<Claim>,
+    /// The keys of all claims below the newest.
+    older: Vec<String>,
+}
+
+impl Claims {
+    /// For the node whose data directory this is, which this process has locked. Claims nothing yet.
+    pub fn new(node: NodeId, directory: PathBuf, env: Env, wals: Wals) -> Self {
+        Self {
+            shared: Arc::new(Shared {
+                node,
+                directory,
+                env,
+                wals,
+                begun: watch::Sender::default(),
+                making: Mutex::default(),
+                lost: watch::Sender::default(),
+            }),
+        }
+    }
+
+    /// `Ok` if a claim counts that was begun less than `age` ago: copies that were made before it are refused from now
+    /// on. Waits for a store that does not answer. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// [`ClaimError::OldCopy`] is for good: this process must write and delete nothing more.
+    pub async fn renew(&self, age: Duration) -> Result<(), ClaimError> {
+        let asked = Instant::now();
+        let is_enough = || {
+            let begun = *self.shared.begun.borrow();
+            begun.is_some_and(|begun| begun > asked || asked - begun < age)
+        };
+        // An earlier claim may be enough. Then there is no wait for a store that takes no new one.
+        if is_enough() {
+            return Ok(());
+        }
+        let _making = self.shared.making.lock().await;
+        if is_enough() {
+            return Ok(());
+        }
+        let now = Instant::now();
+        match self.shared.claim().await {
+            Ok(()) => {
+                self.shared.begun.send_replace(Some(now));
+                Ok(())
+            }
+            Err(error) => {
+                if let ClaimError::OldCopy(_) = error {
+                    self.shared.lost.send_replace(Some(error.clone()));
+                }
+                Err(error)
+            }
+        }
+    }
+
+    /// Resolves when the directory has turned out to be an old copy.
+    pub async fn lost(&self) -> ClaimError {
+        let mut lost = self.shared.lost.subscribe();
+        loop {
+            if let Some(error) = lost.borrow_and_update().clone() {
+                return error;
+            }
+            lost.changed().await.expect("the sender is in `self`");
+        }
+    }
+}
+
+impl Shared {
+    /// Makes one claim, with an incarnation of its own.
+    async fn claim(&self) -> Result<(), ClaimError> {
+        let incarnation = Incarnation(self.env.random_u128());
+        loop {
+            let wal = self.wal().await;
+            let (stores, quorum) = (wal.stores(), wal.quorum());
+            let looks = stores.iter().map(|store| look(&**store, self.node));
+            let (seen, error) = gather(looks, quorum).await;
+            let newest: Vec<_> = seen.iter().map(|seen| seen.newest).collect();
+            let known = self.incarnations(|_| Ok(())).await?;
+            let number = match judge(&newest, stores.len(), quorum, |incarnation| {
+                known.knows(incarnation)
+            }) {
+                Verdict::OldCopy => return Err(ClaimError::OldCopy(self.directory.display().to_string())),
+                Verdict::Unclear => {
+                    pause(error, stores.len()).await?;
+                    continue;
+                }
+                Verdict::Newest { incarnations, .. }
+                    if incarnations.iter().filter(|it| **it == incarnation).count() >= quorum =>
+                {
+                    delete(&stores, seen).await;
+                    return Ok(());
+                }
+                Verdict::Newest { number, incarnations } => {
+                    // The directory records again what counts, so that it cannot forget it over any number of failed
+                    // starts.
+                    let incarnations = incarnations.into_iter().chain([incarnation]);
+                    self.incarnations(move |known| {
+                        incarnations
+                            .into_iter()
+                            .try_for_each(|incarnation| known.remember(incarnation))
+                    })
+                    .await?;
+                    number + 1
+                }
+            };
+            let claim = Claim {
+                node: self.node,
+                number,
+                incarnation,
+            };
+            let (key, payload) = (claim.key(), Payload::from(claim.encode()));
+            let creates = stores.iter().map(|store| store.create(&key, &payload));
+            // The next look decides, not these answers: the store may have taken a claim and lost its answer.
+            let (answered, error) = gather(creates, quorum).await;
+            if answered.len() < quorum {
+                pause(error, stores.len()).await?;
+            }
+        }
+    }
+
+    /// The stores that decide: those that have the segments.
+    async fn wal(&self) -> Wal {
+        let class = if self.wals.has_standard() {
+            StorageClass::Standard
+        } else {
+            StorageClass::Express
+        };
+        let mut changed = self.wals.changed();
+        loop {
+            if let Some(wal) = self.wals.of_class(class) {
+                return wal;
+            }
+            changed.changed().await.expect("the sender is in `self`");
+        }
+    }
+
+    /// Applies `change` to the incarnations in the directory, durably, and returns them.
+    async fn incarnations(
+        &self,
+        change: impl FnOnce(&Incarnations) -> Result<(), DirectoryError> + Send + 'static,
+    ) -> Result<Incarnations, DirectoryError> {
+        let file = self.directory.join(FILE);
+        let changed = self.env.blocking.run(move || {
+            let incarnations = Incarnations::open(file)?;
+            change(&incarnations)?;
+            Ok(incarnations)
+        });
+        changed.await
+    }
+}
+
+/// Lists a store's claims of the node and reads the newest.
+async fn look(store: &dyn ZoneStore, node: NodeId) -> Result<Seen, StoreError> {
+    let prefix = Claim::prefix(node);
+    let mut older = Vec::new();
+    loop {
+        let page = store
+            .list(&prefix, older.last().map(String::as_str), PAGE)
+            .await?;
+        let is_last = page.len() < PAGE;
+        older.extend(page);
+        if is_last {
+            break;
+        }
+    }
+    let Some(key) = older.pop() else {
+        return Ok(Seen { newest: None, older });
+    };
+    // If it is gone, there is a newer one.
+    let bytes = store.get(&key, ReadRange::Full).await?;
+    let bytes = bytes.ok_or_else(|| StoreError::Retry("the newest claim has been replaced".into()))?;
+    let newest = Claim::decode(&bytes)?;
+    if newest.key() == key {
+        Ok(Seen {
+            newest: Some(newest),
+            older,
+        })
+    } else {
+        Err(StoreError::Corrupt(format!(
+            "{key} is the claim {}",
+            newest.key()
+        )))
+    }
+}
+
+/// Asks all stores at once. Returns their answers, and why one of the others did not answer. When `enough` have
+/// answered, the others are not waited for long.
+async fn gather<T, F>(asked: impl Iterator<Item = F>, enough: usize) -> (Vec<T>, Option<StoreError>)
+where
+    F: Future<Output = Result<T, StoreError>>,
+{
+    let asked = asked.map(|asked| async move {
+        let unanswered = |_| StoreError::Retry(format!("no answer within {ANSWER_TIMEOUT:?}"));
+        timeout(ANSWER_TIMEOUT, asked).await.map_err(unanswered)?
+    });
+    let mut running: FuturesUnordered<_> = asked.collect();
+    let (mut answers, mut failed) = (Vec::new(), None);
+    let mut patience_ends = Instant::now() + ANSWER_TIMEOUT;
+    loop {
+        tokio::select! {
+            biased;
+            answer = running.next() => match answer {
+                Some(Ok(answer)) => {
+                    answers.push(answer);
+                    if answers.len() == enough {
+                        patience_ends = Instant::now() + PATIENCE;
+                    }
+                }
+                Some(Err(error)) => failed = Some(error),
+                None => return (answers, failed),
+            },
+            () = sleep_until(patience_ends), if answers.len() >= enough => return (answers, failed),
+        }
+    }
+}
+
+/// Waits before the stores are asked again. Fails if that cannot help.
+async fn pause(why: Option<StoreError>, stores: usize) -> Result<(), ClaimError> {
+    match why {
+        Some(error) if stores == 1 && !error.retryable() => return Err(ClaimError::Store(error)),
+        Some(error) => tracing::info!(%error, "the store does not take this node's claim yet"),
+        None => {}
+    }
+    sleep(PAUSE).await;
+    Ok(())
+}
+
+/// Deletes older claims. What remains is deleted with the next claim.
+async fn delete(stores: &[Arc<dyn ZoneStore>], seen: Vec<Seen>) {
+    let older: Vec<String> = seen.into_iter().flat_map(|seen| seen.older).collect();
+    let deletes = stores
+        .iter()
+        .flat_map(|store| older.iter().map(move |key| store.delete(key)));
+    let _ = timeout(ANSWER_TIMEOUT, join_all(deletes)).await;
+}

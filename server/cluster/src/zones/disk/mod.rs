@@ -1,0 +1,29 @@
+//! The disks of nodes as replica stores for each other: three machines make a quorum without an object store.
+//!
+//! ```text
+//!  WAL of any node ─► remote ─► call ── gRPC ──► serve ─► local ─► the disk of that node
+//! ```
+//!
+//! A node answers only for the generation of its own disk. A disk that was replaced refuses every request that was
+//! meant for the former one. Objects are sent in pieces, and copied as little as possible.
+
+mod call;
+pub mod local;
+pub mod remote;
+pub mod serve;
+
+#[cfg(test)]
+mod tests;
+
+/// The longest object that is taken from another node.
+pub const OBJECT_BYTES_MAX: u64 = 64 << 20;
+/// The longest piece of an object.
+const PIECE_LEN_MAX: usize = 1 << 20;
+/// Keys in one answer.
+const LIST_PAGE: usize = 1000;
+
+/// The generated messages.
+#[allow(clippy::all)]
+pub mod pb {
+    tonic::include_proto!("millrace.zone.v1");
+}

@@ -1,0 +1,14 @@
+//! The admin service that every node of a cluster offers on its cluster port, and its client.
+
+pub mod args;
+pub mod client;
+pub mod maintenance;
+mod moves;
+pub mod service;
+mod view;
+
+/// The generated messages and services.
+#[allow(clippy::all)]
+pub mod pb {
+    tonic::include_proto!("millrace.admin.v1");
+}

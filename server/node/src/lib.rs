@@ -1,0 +1,15 @@
+//! A Millrace node: its wiring, telemetry and admin service.
+
+pub mod admin;
+pub mod data_dir;
+pub mod node;
+pub mod telemetry;
+
+use millrace_server_base::{
+    clock, config, env, error, lifecycle, limits, patience, space, text_file, tls, traces, usage,
+};
+use millrace_server_channel::{channel, peer};
+use millrace_server_cluster::{cluster, tasks, zones};
+use millrace_server_protocols::frontend;
+use millrace_server_segments::segments;
+use millrace_server_service::auth;

@@ -1,0 +1,7 @@
+//! The protocols that clients speak. Each translates requests into the operations of `millrace-server-service`.
+
+pub mod grpc;
+pub mod http;
+pub mod listener;
+
+pub use millrace_server_service::frontend::*;

@@ -1,0 +1,257 @@
+//! Shares the page caches of the nodes in one availability zone.
+//!
+//! ```text
+//!  node with a reader ─► node that looks after the page ─► node that wrote the object ─► store
+//!  (rendezvous order)    keeps it, fetches once for all    if it is in the zone
+//! ```
+//!
+//! - All nodes agree which of them looks after a [block](rendezvous) of pages. The others ask it and keep what it gives
+//!   them.
+//! - A node that is busy or does not answer is passed over. If nobody answers, this node reads the store itself. It
+//!   waits at most a few seconds for another node, and only a moment for a silent one. A node that is alone in its
+//!   availability zone reads the store at once.
+//! - The name of an object says which channel wrote it in which epoch, and the metadata say whose that was. The writer
+//!   is asked before the store, if it has not restarted since. Pages are not sent to others when they are written,
+//!   because most of them are never read back.
+//! - A node that is asked answers from memory, from the writer's memory, or from the store, and never asks others. So
+//!   nodes that disagree about who looks after a page cannot wait for each other.
+//! - Pages are not checked on the way. A reader that finds a bad one says so with its next request, by hash, and
+//!   whoever gave the page drops its copy too. After a second bad copy the reader's node reads the store itself.
+
+mod asked;
+mod client;
+mod members;
+pub mod peers;
+mod rendezvous;
+pub(super) mod service;
+
+#[cfg(test)]
+mod tests;
+
+/// The generated messages.
+#[allow(clippy::all)]
+mod pb {
+    tonic::include_proto!("millrace.cache.v1");
+}
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use asked::Asked;
+use async_trait::async_trait;
+use bytes::Bytes;
+use client::PeerPages;
+use members::{Member, Members, with_room};
+use millrace_api::id::NodeId;
+use millrace_api::segment::SegmentObjectId;
+use moka::future::Cache;
+use rendezvous::Block;
+
+use super::kept::{Kept, hash_of};
+use super::source::{Fetched, FromStore, Origin, Source};
+use super::stats::{CacheStats, count};
+use super::{PageError, PageKey};
+use crate::segments::cache::single_flight::SingleFlight;
+
+pub use peers::{CachePeers, ZonePeers};
+
+/// Nodes that are asked for the same pages, one after the other.
+const ASKED_MAX: usize = 2;
+/// Pages with bad copies that are remembered. Readers that find one ask for the page again at once.
+const SUSPECTS_MAX: u64 = 1024;
+/// After this many bad copies of a page this node reads the store itself.
+const DISTRUSTED_AFTER: u32 = 2;
+
+/// A page of which a bad copy was seen.
+#[derive(Debug, Clone, Copy)]
+struct Suspect {
+    hash: u64,
+    copies: u32,
+}
+
+/// This node's part in the shared cache of its availability zone.
+pub(super) struct Zone {
+    asking: Arc<Asking>,
+    kept: Kept,
+    /// Fetches pages that this node looks after, or that no other node gave.
+    origin: Arc<SingleFlight>,
+    suspects: Cache<PageKey, Suspect>,
+    stats: Arc<CacheStats>,
+}
+
+impl Zone {
+    pub(super) fn new(
+        cache_peers: Arc<dyn CachePeers>,
+        kept: Kept,
+        store: FromStore,
+        downloads_max: usize,
+        stats: Arc<CacheStats>,
+    ) -> Arc<Self> {
+        let asking = Arc::new(Asking {
+            cache_peers,
+            members: Members::default(),
+            stats: stats.clone(),
+        });
+        let origin = FromWriter {
+            asking: asking.clone(),
+            store,
+        };
+        Arc::new(Self {
+            asking,
+            origin: SingleFlight::new(kept.clone(), Arc::new(origin), downloads_max),
+            kept,
+            suspects: Cache::new(SUSPECTS_MAX),
+            stats,
+        })
+    }
+
+    /// Notes that a copy of the page is not what was written.
+    pub(super) async fn suspect(&self, key: PageKey, seen: &Bytes) {
+        let before = self.suspects.get(&key).await;
+        let copies = before.map_or(0, |suspect| suspect.copies) + 1;
+        let hash = hash_of(seen);
+        self.suspects.insert(key, Suspect { hash, copies }).await;
+    }
+
+    /// Drops a page if its copy has this hash.
+    async fn drop_copy(&self, key: PageKey, hash: u64) {
+        if self.kept.forget(key, |kept| hash_of(kept) == hash).await {
+            tracing::warn!(object = %key.object, page = key.page, "another node has found a kept page to be bad");
+            count(&self.stats.forgotten, 1);
+        }
+    }
+
+    /// The pages from the first node that answers; `None` if this node looks after them, or if no other answers.
+    async fn ask_others(&self, asked: &Asked) -> Option<Result<Arc<[Bytes]>, PageError>> {
+        let living = self.asking.cache_peers.living();
+        let here = self.asking.cache_peers.here();
+        let order = rendezvous::order(&living, Block::of(asked.object, asked.pages.start));
+        let members = self.asking.members.known(&order);
+        let (mut left, mut passed_over) = (ASKED_MAX, false);
+        for ((node, member), has_room) in order.iter().zip(&members).zip(with_room(&members)) {
+            if has_room && *node == here {
+                break;
+            }
+            if has_room && left > 0 {
+                left -= 1;
+                match self.asking.ask((*node, member), asked).await {
+                    Some(PeerPages::Pages(pages)) => return Some(Ok(pages)),
+                    Some(PeerPages::None(why)) => return Some(Err(why)),
+                    Some(PeerPages::Busy | PeerPages::NotKept) | None => {}
+                }
+            }
+            passed_over = true;
+            count(&self.stats.zone_passed_over, 1);
+        }
+        if passed_over {
+            count(&self.stats.zone_misses, asked.pages.len() as u64);
+        }
+        None
+    }
+}
+
+#[async_trait]
+impl Source for Zone {
+    async fn fetch(
+        &self,
+        object: SegmentObjectId,
+        object_len: u64,
+        pages: Range<u32>,
+    ) -> Result<Fetched, PageError> {
+        let (mut bad, mut copies) = (Vec::new(), 0);
+        for page in pages.clone() {
+            if let Some(suspect) = self.suspects.get(&PageKey { object, page }).await {
+                bad.push((page, suspect.hash));
+                copies = suspect.copies.max(copies);
+            }
+        }
+        if copies < DISTRUSTED_AFTER {
+            let asked = Asked {
+                object,
+                object_len,
+                pages: pages.clone(),
+                kept_only: false,
+                bad,
+            };
+            if let Some(answer) = self.ask_others(&asked).await {
+                return answer.map(|pages| (pages, Origin::Node));
+            }
+        }
+        let _under_way = self.asking.here().begin();
+        let pages: Vec<u32> = pages.collect();
+        let (pages, origin) = self.origin.pages(object, object_len, &pages).await?;
+        Ok((pages.into(), origin))
+    }
+
+    fn border_behind(&self, object: SegmentObjectId, page: u32) -> u32 {
+        Block::of(object, page).end()
+    }
+}
+
+/// Fetches pages from the node that wrote the object, and otherwise from the store.
+struct FromWriter {
+    asking: Arc<Asking>,
+    store: FromStore,
+}
+
+#[async_trait]
+impl Source for FromWriter {
+    async fn fetch(
+        &self,
+        object: SegmentObjectId,
+        object_len: u64,
+        pages: Range<u32>,
+    ) -> Result<Fetched, PageError> {
+        if let Some(writer) = self.asking.cache_peers.writer(object) {
+            let asked = Asked {
+                object,
+                object_len,
+                pages: pages.clone(),
+                kept_only: true,
+                bad: Vec::new(),
+            };
+            let member = self.asking.members.of(writer);
+            if let Some(PeerPages::Pages(pages)) = self.asking.ask((writer, &member), &asked).await {
+                return Ok((pages, Origin::Node));
+            }
+        }
+        self.store.fetch(object, object_len, pages).await
+    }
+}
+
+/// The way to other nodes, and what is known of them.
+struct Asking {
+    cache_peers: Arc<dyn CachePeers>,
+    members: Members,
+    stats: Arc<CacheStats>,
+}
+
+impl Asking {
+    fn here(&self) -> Arc<Member> {
+        self.members.of(self.cache_peers.here())
+    }
+
+    /// The node's answer; `None` if there is none, or if the node's breaker is open.
+    async fn ask(&self, (node, member): (NodeId, &Arc<Member>), asked: &Asked) -> Option<PeerPages> {
+        let pass = member.breaker.admit()?;
+        let _under_way = member.begin();
+        match client::ask(&*self.cache_peers, (node, member), asked).await {
+            Ok(answer) => {
+                pass.answered();
+                if let PeerPages::Pages(pages) = &answer {
+                    count(&self.stats.zone_hits, pages.len() as u64);
+                    let bytes = pages.iter().map(|page| page.len() as u64).sum();
+                    count(&self.stats.zone_hit_bytes, bytes);
+                }
+                Some(answer)
+            }
+            Err(error) => {
+                tracing::debug!(%node, %error, "a node of the zone gives no page");
+                if pass.failed() {
+                    tracing::warn!(%node, %error, "a node of the zone gives no pages; it is only probed for now");
+                }
+                None
+            }
+        }
+    }
+}

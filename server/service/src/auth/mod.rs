@@ -1,0 +1,51 @@
+//! Who calls, and what they may do.
+//!
+//! ```text
+//!  Authorization: Bearer … ─► Auth ─► Tokens: one hash, one row of this node's metadata ─► Caller
+//!                                        └─ looks at open sessions' tokens again and again
+//! ```
+//!
+//! - A token is a random secret. Only its hash is stored, and nothing here prints either.
+//! - Nobody is asked about a known token. [`Tokens`] makes sure that this node's metadata are not older than it says, and
+//!   knows no token any more when they are.
+//! - Other nodes pass requests on that they have checked. They do so on the cluster's ports alone: no header of a client
+//!   says who somebody is, but for the secret.
+
+mod caller;
+pub mod root;
+mod secret;
+mod tokens;
+
+use std::sync::Arc;
+
+use http::HeaderMap;
+
+use crate::error::ServiceError;
+
+pub use self::caller::{Caller, Commands, NewToken};
+pub use self::secret::Secret;
+pub use self::tokens::missing;
+pub use self::tokens::{Ending, Tokens, now_ms};
+
+/// Whether callers have to show a token.
+#[derive(Clone)]
+pub enum Auth {
+    /// Whoever reaches the port may do everything.
+    Open,
+    Tokens(Arc<Tokens>),
+}
+
+impl Auth {
+    /// Who sends a request with these headers.
+    ///
+    /// # Errors
+    ///
+    /// `authn` if its token is missing, unknown, revoked or expired; `unavailable` if this node has not heard the leader
+    /// for too long to say.
+    pub async fn caller(&self, headers: &HeaderMap) -> Result<Caller, ServiceError> {
+        match self {
+            Self::Open => Ok(Caller::anybody()),
+            Self::Tokens(tokens) => tokens.caller(headers).await,
+        }
+    }
+}

@@ -1,0 +1,244 @@
+//! Looks tokens up in this node's metadata, and says when those may be too old for that.
+//!
+//! - Every [`LOOK_INTERVAL`] the node asks the leader how far the group is, and waits until its own metadata have that.
+//!   So it knows of a revocation within a second. It looks at the tokens of open sessions then, too.
+//! - A node that is cut off goes on with the tokens that it knows for `grace`. Then it cannot say who is who.
+//! - A token that is not known may have been issued through another node a moment ago. So the leader is asked before it
+//!   is refused, and once for all who wait. If the leader does not answer, nobody can say whether the token is valid.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use http::HeaderMap;
+use millrace_api::bug::{Bug, planted};
+use millrace_api::error::ErrorCode;
+use millrace_raft::error::MetaError;
+use millrace_raft::group::Meta;
+use millrace_raft::query::AccessTokenRecord;
+use parking_lot::Mutex;
+use subtle::ConstantTimeEq;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+
+use super::{Caller, Secret};
+use crate::clock::CellClock;
+use crate::env::Env;
+use crate::error::ServiceError;
+
+const LOOK_INTERVAL: Duration = Duration::from_millis(300);
+/// Whoever shows an unknown token waits no longer than this for the leader.
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+/// Between two questions about unknown tokens, however many come.
+const ASK_PAUSE: Duration = Duration::from_millis(20);
+
+/// The tokens of the cell, as this node knows them.
+pub struct Tokens {
+    meta: Meta,
+    env: Env,
+    clock: CellClock,
+    grace: Duration,
+    /// This node's metadata have everything that was committed by then. On the boot clock, in nanoseconds; 0 before the
+    /// leader was heard.
+    current_at: AtomicU64,
+    /// Taken by whoever asks the leader about unknown tokens.
+    asking: tokio::sync::Mutex<()>,
+    /// Tokens of open sessions, by the hashes of their secrets.
+    in_use: Mutex<HashMap<[u8; 32], Weak<InUse>>>,
+}
+
+/// The token of at least one open session.
+struct InUse {
+    over: CancellationToken,
+    /// Set before `over` is cancelled.
+    why: OnceLock<ServiceError>,
+}
+
+impl Tokens {
+    pub fn new(meta: Meta, env: Env, clock: CellClock, grace: Duration) -> Self {
+        Self {
+            meta,
+            env,
+            clock,
+            grace,
+            current_at: AtomicU64::new(0),
+            asking: tokio::sync::Mutex::default(),
+            in_use: Mutex::default(),
+        }
+    }
+
+    pub(super) async fn caller(self: &Arc<Self>, headers: &HeaderMap) -> Result<Caller, ServiceError> {
+        let secret = Secret::of_request(headers).ok_or_else(missing)?;
+        let hash = secret.hash();
+        if self.is_current()
+            && let Some(token) = self.find(&hash)?
+        {
+            return Ok(Caller::with(token, self.clone()));
+        }
+        let is_up_to_date = planted(Bug::TokenUnasked) || self.catch_up().await;
+        if !self.is_current() {
+            return Err(cut_off());
+        }
+        let token = self
+            .find(&hash)?
+            .ok_or_else(|| if is_up_to_date { unknown() } else { cut_off() })?;
+        Ok(Caller::with(token, self.clone()))
+    }
+
+    /// The token with this secret, if it is valid.
+    fn find(&self, hash: &[u8; 32]) -> Result<Option<AccessTokenRecord>, ServiceError> {
+        let like = self.meta.state().access_token_like(hash);
+        let like =
+            like.map_err(|error| ServiceError::new(ErrorCode::Storage, MetaError::from(error).to_string()))?;
+        let now_ms = now_ms(&self.env, &self.clock);
+        Ok(like.filter(|token| bool::from(token.secret_hash.ct_eq(hash)) && !token.is_over(now_ms)))
+    }
+
+    fn is_current(&self) -> bool {
+        let at = self.current_at.load(Ordering::Acquire);
+        let passed = nanos(self.env.boot()).saturating_sub(at);
+        at > 0 && (passed <= nanos(self.grace) || planted(Bug::TokensForEver))
+    }
+
+    /// Waits until this node's metadata have all that was committed before the call, but not for long. Whether they have.
+    async fn catch_up(&self) -> bool {
+        let came = nanos(self.env.boot());
+        let caught_up = async {
+            let _turn = self.asking.lock().await;
+            if self.current_at.load(Ordering::Acquire) < came {
+                sleep(ASK_PAUSE).await;
+                self.confirm().await;
+            }
+        };
+        let _ = timeout(ASK_TIMEOUT, caught_up).await;
+        self.current_at.load(Ordering::Acquire) >= came
+    }
+
+    async fn confirm(&self) {
+        let asked = nanos(self.env.boot());
+        if self.meta.linearize().await.is_ok() {
+            self.current_at.fetch_max(asked, Ordering::AcqRel);
+        }
+    }
+
+    /// Keeps up with the leader, and ends sessions whose tokens are over. Runs until cancelled.
+    pub async fn run(self: Arc<Self>, stop: CancellationToken) {
+        let looks = async {
+            loop {
+                let _ = timeout(LOOK_INTERVAL, self.confirm()).await;
+                self.look_at_sessions();
+                sleep(LOOK_INTERVAL).await;
+            }
+        };
+        stop.run_until_cancelled(looks).await;
+    }
+
+    fn look_at_sessions(&self) {
+        let is_current = self.is_current();
+        self.in_use.lock().retain(|hash, in_use| {
+            let Some(in_use) = in_use.upgrade() else {
+                return false;
+            };
+            let over = match self.find(hash) {
+                _ if !is_current => Some(cut_off()),
+                Ok(None) => Some(unknown()),
+                // An error of the disk ends the node, not the session.
+                Ok(Some(_)) | Err(_) => None,
+            };
+            let Some(why) = over else { return true };
+            // Those who wait have the first reason.
+            let _ = in_use.why.set(why);
+            in_use.over.cancel();
+            false
+        });
+    }
+
+    /// Resolves when the token is not valid any more.
+    pub(super) fn ending(&self, hash: [u8; 32]) -> Ending {
+        let new = || {
+            Arc::new(InUse {
+                over: CancellationToken::new(),
+                why: OnceLock::new(),
+            })
+        };
+        let in_use = match self.in_use.lock().entry(hash) {
+            Entry::Occupied(mut entry) => entry.get().upgrade().unwrap_or_else(|| {
+                let in_use = new();
+                entry.insert(Arc::downgrade(&in_use));
+                in_use
+            }),
+            Entry::Vacant(entry) => {
+                let in_use = new();
+                entry.insert(Arc::downgrade(&in_use));
+                in_use
+            }
+        };
+        let over = Box::pin(in_use.over.clone().cancelled_owned());
+        Ending(Some(Box::new(Waiting { in_use, over })))
+    }
+}
+
+/// Resolves when the caller's token is revoked or expires, or when this node cannot say any more whether it was; with the
+/// error that ends the session. May be polled again afterwards.
+pub struct Ending(Option<Box<Waiting>>);
+
+struct Waiting {
+    in_use: Arc<InUse>,
+    over: Pin<Box<WaitForCancellationFutureOwned>>,
+}
+
+impl Ending {
+    /// Of a caller without a token.
+    pub fn never() -> Self {
+        Self(None)
+    }
+}
+
+impl Future for Ending {
+    type Output = ServiceError;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<ServiceError> {
+        let Some(waiting) = &mut self.0 else {
+            return Poll::Pending;
+        };
+        if !waiting.in_use.over.is_cancelled() && waiting.over.as_mut().poll(cx).is_pending() {
+            return Poll::Pending;
+        }
+        Poll::Ready(waiting.in_use.why.get().cloned().unwrap_or_else(unknown))
+    }
+}
+
+/// The time by which tokens expire: that of the cell, or of this node before it has heard that.
+pub fn now_ms(env: &Env, clock: &CellClock) -> u64 {
+    match clock.earlier_ms() {
+        Some(_) => clock.later_ms(),
+        None => env.now_ms(),
+    }
+}
+
+fn nanos(at: Duration) -> u64 {
+    u64::try_from(at.as_nanos()).unwrap_or(u64::MAX)
+}
+
+pub fn missing() -> ServiceError {
+    ServiceError::new(
+        ErrorCode::Authn,
+        "this needs an access token, in the header `Authorization: Bearer TOKEN`",
+    )
+}
+
+/// The same for tokens that never were, were revoked or have expired.
+fn unknown() -> ServiceError {
+    ServiceError::new(ErrorCode::Authn, "the access token is not valid")
+}
+
+fn cut_off() -> ServiceError {
+    ServiceError::new(
+        ErrorCode::Unavailable,
+        "this node has not heard its cluster for too long to know which access tokens are valid",
+    )
+}

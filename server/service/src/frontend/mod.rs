@@ -1,0 +1,17 @@
+//! Everything that clients talk to.
+//!
+//! ```text
+//!  connection ─► listener ─┬─► http ─┬─► access ─► service: the operations ─► channels, metadata, stores
+//!                          └─► grpc ─┘                  ▲
+//!                                └─ session ────────────┘ (append and read sessions, the same for all protocols)
+//! ```
+//! [`audit`] notes what callers change. [`cipher`] encrypts and decrypts what clients give a key for.
+//!
+//! [`service`] has the operations, in domain types, and [`access`] lets each caller do what they may. `http` and `grpc`, in `millrace-server-protocols`, only translate requests and answers. Nothing
+//! here knows whether the owner of a stream is this node or another one.
+
+pub mod access;
+pub mod audit;
+pub mod cipher;
+pub mod service;
+pub mod session;
