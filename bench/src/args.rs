@@ -27,24 +27,26 @@ pub enum Class {
     Express,
 }
 
-/// Measure an S2 endpoint, or two in turns
+/// Benchmark an S2 endpoint, or compare two
 ///
-/// Creates a basin and streams, drives them, checks every record that it reads, deletes what it made, and prints a
-/// table. Ends with a failure if the endpoint broke a session, or lost, repeated, reordered or changed a record.
+/// Creates a basin and streams, runs the workload, verifies every record it reads, deletes what it created,
+/// and prints a results table. Fails if the endpoint broke a session or lost, duplicated, reordered or
+/// modified a record.
 #[derive(Debug, Args)]
 pub struct BenchArgs {
+    /// Workload to run
     #[arg(value_enum)]
     workload: Workload,
 
-    /// Endpoint to drive: http:// (HTTP/2 without TLS) or https://
+    /// Endpoint to benchmark: http:// (HTTP/2 without TLS) or https://
     #[arg(long, value_name = "URL", required_unless_present = "null_sink")]
     url: Option<Url>,
 
-    /// How to speak to it
+    /// Protocol for the endpoint
     #[arg(long, value_enum, default_value = "s2s")]
     protocol: Protocol,
 
-    /// Where its streams are, if not there; `{basin}` in the host stands for the basin's name
+    /// Basin endpoint, if different from --url; `{basin}` in the host is replaced with the basin name
     #[arg(long, value_name = "URL")]
     basin_url: Option<String>,
 
@@ -52,75 +54,76 @@ pub struct BenchArgs {
     #[arg(long, env = "S2_ACCESS_TOKEN", hide_env_values = true)]
     token: Option<String>,
 
-    /// Take any TLS certificate
+    /// Skip TLS certificate verification
     #[arg(long)]
     insecure: bool,
 
-    /// Drive a server inside this process that stores nothing, to learn what the bench itself can do
+    /// Benchmark an in-process server that stores nothing, to measure the client's own limit
     #[arg(long, conflicts_with_all = ["url", "basin_url", "versus", "server_pid"])]
     null_sink: bool,
 
-    /// Second endpoint, driven in turns with the first; ratios are printed first
+    /// Second endpoint to compare with, in alternating runs; ratios are printed first
     #[arg(long, value_name = "URL")]
     versus: Option<Url>,
 
-    /// As --protocol, for the second endpoint [default: the same]
+    /// Protocol for the second endpoint [default: same as --protocol]
     #[arg(long, value_enum, value_name = "PROTOCOL", requires = "versus")]
     versus_protocol: Option<Protocol>,
 
-    /// As --basin-url, for the second endpoint
+    /// Basin endpoint for the second endpoint, if different from --versus
     #[arg(long, value_name = "URL", requires = "versus")]
     versus_basin_url: Option<String>,
 
-    /// As --token, for the second endpoint [default: the same]
+    /// Access token for the second endpoint [default: same as --token]
     #[arg(long, value_name = "TOKEN", requires = "versus")]
     versus_token: Option<String>,
 
-    /// Process id of the first server, to add its CPU time and peak memory; it must run on this machine
+    /// Process ID of the server, to report its CPU time and peak memory; it must run on this machine
     #[arg(long, value_name = "PID")]
     server_pid: Option<u32>,
 
-    /// As --server-pid, for the second endpoint
+    /// Process ID of the second server, to report its CPU time and peak memory
     #[arg(long, value_name = "PID", requires = "versus")]
     versus_pid: Option<u32>,
 
-    /// Runs per endpoint; the table has their medians [default: 1, with --versus 3]
+    /// Runs per endpoint; the table shows medians [default: 1, or 3 with --versus]
     #[arg(long)]
     rounds: Option<usize>,
 
-    /// Streams, each with one writer
+    /// Number of streams, each with one writer
     #[arg(long, default_value_t = 1)]
     streams: usize,
 
-    /// Readers per stream: those that follow, or in `catch-up` those that catch up
+    /// Tailing readers per stream, or catch-up readers in the `catch-up` workload
     #[arg(long, default_value_t = 1)]
     readers: usize,
 
-    /// Readers per stream that catch up in `mixed`
+    /// Catch-up readers per stream in the `mixed` workload
     #[arg(long, default_value_t = 1)]
     catch_up_readers: usize,
 
-    /// Size of a record in metered bytes: 8 and its body; at least 24
+    /// Record size in metered bytes (body plus 8); at least 24
     #[arg(long, value_name = "BYTES", default_value = "1024", value_parser = bytes)]
     record_bytes: usize,
 
-    /// Records per batch [default: as many as make 256 KiB, at most 1000]
+    /// Records per batch [default: enough for 256 KiB, at most 1000]
     #[arg(long, value_name = "RECORDS")]
     batch_records: Option<usize>,
 
-    /// Batches that each writer keeps waiting for their acknowledgement
+    /// Maximum unacknowledged batches per writer
     #[arg(long, value_name = "BATCHES", default_value_t = 16)]
     in_flight: usize,
 
-    /// Records per second over all streams, sent when they are due [default: as fast as acknowledged]
+    /// Fixed send rate in records per second, across all streams [default: as fast as appends are
+    /// acknowledged]
     #[arg(long, value_name = "RECORDS", conflicts_with = "rate_bytes")]
     rate: Option<f64>,
 
-    /// The same in metered bytes per second, as in 50MiB
+    /// Fixed send rate in metered bytes per second, across all streams, such as 50MiB
     #[arg(long, value_name = "BYTES")]
     rate_bytes: Option<ByteSize>,
 
-    /// Connections of writers, and as many again of readers
+    /// Number of connections for writers; readers get the same number of their own
     #[arg(long, default_value_t = 1)]
     connections: usize,
 
@@ -128,68 +131,69 @@ pub struct BenchArgs {
     #[arg(long, value_enum, default_value = "standard")]
     storage_class: Class,
 
-    /// Encrypt the records of new basins, with a key that everybody knows: aegis-256 or aes-256-gcm
+    /// Encrypt records in new basins with a fixed, public test key: aegis-256 or aes-256-gcm
     #[arg(long, value_parser = cipher)]
     cipher: Option<Cipher>,
 
-    /// How long to measure
+    /// Duration of the measurement
     #[arg(long, default_value = "10s", value_parser = humantime::parse_duration)]
     duration: Duration,
 
-    /// How long to drive before measuring
+    /// Warm-up time before the measurement
     #[arg(long, default_value = "2s", value_parser = humantime::parse_duration)]
     warm_up: Duration,
 
-    /// Metered bytes that `catch-up` writes before it reads, over all streams
+    /// Metered bytes that `catch-up` writes before reading, across all streams
     #[arg(long, value_name = "BYTES", default_value = "256MiB")]
     preload: ByteSize,
 
-    /// Pause of `catch-up` between writing and reading
+    /// Pause between writing and reading in `catch-up`
     #[arg(long, default_value = "2s", value_parser = humantime::parse_duration)]
     settle: Duration,
 
-    /// Read streams that are there already, named by --basin and --stream-prefix, instead of writing some; only for
-    /// `catch-up`
+    /// Read existing streams, selected by --basin and --stream-prefix, instead of writing new ones;
+    /// `catch-up` only
     #[arg(long, requires_all = ["basin", "stream_prefix"])]
     existing: bool,
 
-    /// With --existing: the records are not this bench's, so that only their sequence numbers can be checked
+    /// With --existing: verify only sequence numbers, for records not written by this benchmark
     #[arg(long, requires = "existing")]
     foreign: bool,
 
-    /// Basin to use; made, and deleted afterwards, if it is not there [default: one of the bench's own]
+    /// Basin to use; if it does not exist, it is created and deleted afterwards [default: a temporary basin]
     #[arg(long, value_name = "NAME")]
     basin: Option<String>,
 
-    /// Streams are named by this and their number [default: bench-SEED/]
+    /// Prefix of the stream names, which is followed by the stream number [default: bench-SEED/]
     #[arg(long, value_name = "PREFIX")]
     stream_prefix: Option<String>,
 
-    /// Leave the basin and its streams
+    /// Keep the basin and its streams after the run
     #[arg(long)]
     keep: bool,
 
-    /// Seed of record bodies and names [default: random]
+    /// Random seed for record bodies and names [default: random]
     #[arg(long)]
     seed: Option<u64>,
 
-    /// MiB/s that `--null-sink` showed for this load; a result near it is said to be the bench's limit
+    /// Throughput in MiB/s that --null-sink reached for this workload; results near it are reported as
+    /// client-limited
     #[arg(long, value_name = "MIBPS")]
     ceiling: Option<f64>,
 
-    /// Distance of progress lines and of the points in time of JSON and plot
+    /// Interval between progress lines, and between samples in the JSON output and the plot
     #[arg(long, default_value = "1s", value_parser = humantime::parse_duration)]
     interval: Duration,
 
-    /// How long an endpoint may leave the bench waiting before the run fails
+    /// Maximum wait for a response from the endpoint before the run fails
     #[arg(long, default_value = "30s", value_parser = humantime::parse_duration)]
     timeout: Duration,
 
-    /// Write all results as JSON; `-` is standard output, and the table then goes to standard error
+    /// Write all results as JSON to this file; with `-`, JSON goes to stdout and the table to stderr
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 
-    /// Draw throughput and latency percentiles over time
+    /// Plot throughput and latency percentiles over time to this SVG file
     #[arg(long, value_name = "FILE.svg")]
     plot: Option<PathBuf>,
 }
@@ -197,7 +201,7 @@ pub struct BenchArgs {
 fn cipher(text: &str) -> Result<Cipher, String> {
     let known = [Cipher::Aegis256, Cipher::Aes256Gcm];
     let found = known.into_iter().find(|cipher| cipher.name() == text);
-    found.ok_or_else(|| "there are aegis-256 and aes-256-gcm".to_owned())
+    found.ok_or_else(|| "expected aegis-256 or aes-256-gcm".to_owned())
 }
 
 fn bytes(text: &str) -> Result<usize, String> {
@@ -219,7 +223,7 @@ impl BenchArgs {
         let pace = match records_per_second {
             None => Pace::Saturate,
             Some(rate) if rate.is_finite() && rate > 0.0 => Pace::Rate(rate / shape.records as f64),
-            Some(_) => bail!("the rate must be above zero"),
+            Some(rate) => bail!("--rate or --rate-bytes must be finite and greater than 0 (got {rate})"),
         };
         let held = self
             .in_flight
@@ -227,14 +231,15 @@ impl BenchArgs {
             .saturating_mul(shape.bytes());
         ensure!(
             held <= IN_FLIGHT_BYTES_MAX,
-            "{} batches in flight on each of {} streams take {} of memory; at most {} is allowed",
+            "--in-flight {} with --streams {} needs {} of memory, but the limit is {}: lower either \
+             option or the batch size",
             self.in_flight,
             self.streams,
             ByteSize(held as u64),
             ByteSize(IN_FLIGHT_BYTES_MAX as u64),
         );
         let rounds = self.rounds.unwrap_or(if self.versus.is_some() { 3 } else { 1 });
-        ensure!(rounds > 0, "there must be a round");
+        ensure!(rounds > 0, "--rounds must be greater than 0");
         Ok(Plan {
             workload: self.workload,
             targets: self.targets()?,
@@ -286,26 +291,26 @@ impl BenchArgs {
             ("in-flight", self.in_flight),
             ("connections", self.connections),
         ] {
-            ensure!(count > 0, "--{name} must be above zero");
+            ensure!(count > 0, "--{name} must be greater than 0");
         }
         for (name, duration) in [
             ("duration", self.duration),
             ("interval", self.interval),
             ("timeout", self.timeout),
         ] {
-            ensure!(!duration.is_zero(), "--{name} must be above zero");
+            ensure!(!duration.is_zero(), "--{name} must be greater than 0");
         }
         ensure!(
             !self.null_sink || self.protocol == Protocol::S2s,
-            "the null sink speaks S2S only"
+            "--null-sink supports only --protocol s2s"
         );
         ensure!(
             !self.existing || self.workload == Workload::CatchUp,
-            "--existing is for catch-up: other loads write"
+            "--existing requires the catch-up workload: the other workloads write records"
         );
         ensure!(
             !self.existing || !self.null_sink,
-            "the null sink has no existing streams"
+            "--existing cannot be combined with --null-sink, which stores nothing"
         );
         let readers = match self.workload {
             Workload::Append => 0,
@@ -318,8 +323,8 @@ impl BenchArgs {
             .div_ceil(self.connections);
         ensure!(
             sessions <= SESSIONS_PER_CONNECTION_MAX,
-            "{sessions} sessions on a connection are too many: with --connections {} there are at most \
-             {SESSIONS_PER_CONNECTION_MAX} on each",
+            "too many sessions per connection (got {sessions}, limit {SESSIONS_PER_CONNECTION_MAX}): use \
+             --connections {} or more",
             self.streams
                 .saturating_mul(readers.max(1))
                 .div_ceil(SESSIONS_PER_CONNECTION_MAX),
@@ -363,12 +368,12 @@ impl BenchArgs {
             let url = &target.endpoint.url;
             ensure!(
                 matches!(url.scheme(), "http" | "https") && url.has_host(),
-                "{url} is no http:// or https:// URL"
+                "invalid endpoint {url}: expected an http:// or https:// URL"
             );
             let plain = target.endpoint.basin_url.is_none() && !self.insecure;
             ensure!(
                 target.protocol == Protocol::S2s || plain,
-                "gRPC knows no basin URLs and takes no certificate unseen"
+                "the grpc protocol does not support --basin-url, --versus-basin-url or --insecure"
             );
         }
         Ok(targets)

@@ -36,16 +36,21 @@ pub async fn run(
     first_http: SocketAddr,
     stop: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
-    ensure!((1..=NODES_MAX).contains(&nodes), "--nodes is 1 to {NODES_MAX}");
+    ensure!(
+        (1..=NODES_MAX).contains(&nodes),
+        "--nodes must be 1 to {NODES_MAX} (got {nodes})"
+    );
     ensure!(
         first_http.port() != 0,
-        "several nodes need a port to count from: --http-addr with a port that is not 0"
+        "--http-addr must not use port 0 with --nodes: the nodes use consecutive ports starting from it"
     );
     ensure!(
         first_http.port() <= u16::MAX - CLUSTER_PORT_DISTANCE - nodes,
-        "there are not enough ports above that of --http-addr"
+        "the port of --http-addr must be at most {} for {nodes} nodes (got {})",
+        u16::MAX - CLUSTER_PORT_DISTANCE - nodes,
+        first_http.port()
     );
-    std::fs::create_dir_all(data_dir).with_context(|| format!("cannot make {}", data_dir.display()))?;
+    std::fs::create_dir_all(data_dir).with_context(|| format!("failed to create {}", data_dir.display()))?;
     let data_dir = std::fs::canonicalize(data_dir)?;
     let stored = stored(nodes, &data_dir, store);
     let arguments = [&stored, further].concat();
@@ -58,8 +63,9 @@ pub async fn run(
     announce(&running, &data_dir, at(first_http, CLUSTER_PORT_DISTANCE));
     if stored.iter().any(|argument| argument == "none") {
         println!(
-            "All streams are served as express ones, in two of three nodes' disks before they are acknowledged. For class standard \
-             begin in another --data-dir with a store, such as --store file:///tmp/streams."
+            "All streams are served as Express streams: an append is acknowledged once it is on the disks of \
+             two of three nodes. To use the Standard class, start with a new --data-dir and a store, such as \
+             --store file:///tmp/streams."
         );
     }
     tokio::pin!(stop);
@@ -85,7 +91,7 @@ pub async fn run(
         .flatten()
         .filter(|status| !status.success())
         .count();
-    ensure!(failed == 0, "{failed} of {nodes} nodes did not end by themselves");
+    ensure!(failed == 0, "{failed} of {nodes} nodes did not exit cleanly");
     Ok(())
 }
 
@@ -100,26 +106,27 @@ fn start(
     let http = at(first_http, number - 1);
     let cluster = |number: u16| at(first_http, CLUSTER_PORT_DISTANCE + number - 1);
     let peers: Vec<String> = (1..=nodes).map(|n| format!("{n}={}", cluster(n))).collect();
-    let mut process = Command::new(std::env::current_exe().context("cannot find this program")?)
-        .arg("server")
-        .args(["--node-id", &number.to_string()])
-        .args(["--cluster", CLUSTER])
-        .args(["--peers", &peers.join(",")])
-        .args(["--cluster-addr", &cluster(number).to_string()])
-        .arg("--cluster-plain")
-        .args(["--zone", &format!("zone-{number}")])
-        .args(["--election-timeout", "1s"])
-        .args(["--http-addr", &http.to_string()])
-        .arg("--data-dir")
-        .arg(data_dir.join(format!("node-{number}")))
-        .args(arguments)
-        .args(["--log", "warn,openraft=error"])
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()
-        .with_context(|| format!("cannot start node {number}"))?;
+    let mut process =
+        Command::new(std::env::current_exe().context("failed to locate the millrace executable")?)
+            .arg("server")
+            .args(["--node-id", &number.to_string()])
+            .args(["--cluster", CLUSTER])
+            .args(["--peers", &peers.join(",")])
+            .args(["--cluster-addr", &cluster(number).to_string()])
+            .arg("--cluster-plain")
+            .args(["--zone", &format!("zone-{number}")])
+            .args(["--election-timeout", "1s"])
+            .args(["--http-addr", &http.to_string()])
+            .arg("--data-dir")
+            .arg(data_dir.join(format!("node-{number}")))
+            .args(arguments)
+            .args(["--log", "warn,openraft=error"])
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .with_context(|| format!("failed to start node {number}"))?;
     if let (Some(stdout), Some(stderr)) = (process.stdout.take(), process.stderr.take()) {
         tokio::spawn(until_ended(number, stdout, stderr, lines.clone()));
     }
@@ -159,7 +166,7 @@ async fn until_ended(
     lines: mpsc::Sender<String>,
 ) {
     tokio::join!(pass_on(number, stdout, &lines), pass_on(number, stderr, &lines));
-    let _ = lines.send(format!("[node {number}] ended")).await;
+    let _ = lines.send(format!("[node {number}] exited")).await;
 }
 
 async fn pass_on(number: u16, output: impl AsyncRead + Unpin, lines: &mpsc::Sender<String>) {
@@ -177,7 +184,7 @@ fn end(node: &Node) {
     if let Some(pid) = pid
         && let Err(error) = kill_process(pid, Signal::TERM)
     {
-        tracing::warn!(node = node.number, %error, "the node could not be asked to stop");
+        tracing::warn!(node = node.number, %error, "failed to send SIGTERM to the node");
     }
 }
 
@@ -190,13 +197,13 @@ fn announce(nodes: &[Node], data_dir: &Path, cluster: SocketAddr) {
     if let Some(first) = nodes.first() {
         println!(
             r#"
-Every node serves every stream. With the s2 command:
+Every node serves every stream. With the s2 CLI:
   export S2_ACCOUNT_ENDPOINT=http://{0} S2_BASIN_ENDPOINT=http://{0} S2_ACCESS_TOKEN=local
 
-How the cluster is, from another terminal:
+Check cluster health from another terminal:
   millrace cluster status --cluster {CLUSTER} --cluster-plain --node {cluster}
 
-Kill one and see the others go on; start it again with Ctrl-C and the same command. Ctrl-C stops all.
+Kill a node to test failover. Ctrl-C stops all nodes; run the same command again to restart them.
 "#,
             first.http
         );
@@ -213,7 +220,7 @@ mod tests {
         until_ended(2, &b""[..], &b"no room\n"[..], lines).await;
         let mut all = Vec::new();
         printed.recv_many(&mut all, 8).await;
-        assert_eq!(all, ["[node 2] no room", "[node 2] ended"]);
+        assert_eq!(all, ["[node 2] no room", "[node 2] exited"]);
     }
 
     #[test]

@@ -26,9 +26,30 @@ use millrace_server::env::Env;
 use millrace_server::node::{self, Ended, Node};
 use millrace_server::telemetry;
 
+/// The text that `--version` prints after the program name.
+static VERSION: std::sync::LazyLock<String> =
+    std::sync::LazyLock::new(|| version(option_env!("MILLRACE_COMMIT")));
+
+fn version(commit: Option<&str>) -> String {
+    let commit = commit.filter(|commit| !commit.is_empty());
+    format!(
+        "{} ({})",
+        env!("CARGO_PKG_VERSION"),
+        commit.unwrap_or("unknown commit")
+    )
+}
+
+const SERVER_AFTER_HELP: &str =
+    "These are the common settings. Run `millrace server --help` for all of them.";
+const SERVER_AFTER_LONG_HELP: &str = "\
+Value formats:
+  SIZE      A number with a unit (512KiB, 4MiB, 1GiB), or bytes. Below 4 GiB unless noted
+  DURATION  Numbers with units (2ms, 10s, '1m 30s')
+  BOOL      true or false; a flag without a value means true";
+
 /// Durable streams on object storage, compatible with S2.
 #[derive(Parser)]
-#[command(version, about, propagate_version = true)]
+#[command(name = "millrace", version = VERSION.as_str(), about, propagate_version = true)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -36,12 +57,16 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Start a complete node on defaults for trying out and developing
+    /// Start a node with default settings, for evaluation and development
     ///
-    /// Streams and metadata are kept in the data directory and are there again at the next start. Prints what to
-    /// paste for the `s2` command and for curl.
+    /// Streams and metadata are stored in the data directory and persist across restarts. Prints example
+    /// commands for the `s2` CLI and curl. Settings are not read from MILLRACE_* variables or a config file.
     Dev(Box<DevArgs>),
-    /// Start a node with everything set by flag, environment (MILLRACE_*) or TOML file, in this order of precedence
+    /// Start a node configured by flags, environment variables or a TOML file
+    ///
+    /// Flags take precedence over environment variables (MILLRACE_*), which take precedence over the config
+    /// file.
+    #[command(after_help = SERVER_AFTER_HELP, after_long_help = SERVER_AFTER_LONG_HELP)]
     Server(Box<ServerArgs>),
     Cluster(Box<ClusterArgs>),
     Storage(Box<StorageArgs>),
@@ -52,25 +77,27 @@ enum Command {
 
 #[derive(Args)]
 struct DevArgs {
-    /// Where metadata and streams are kept [default: ./millrace-data]
+    /// Directory for metadata and records [default: ./millrace-data]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 
-    /// Address of the HTTP API; port 0 picks a free one [default: 127.0.0.1:8080]
+    /// Listen address for the HTTP and gRPC APIs; port 0 picks a free port [default: 127.0.0.1:8080]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_addr)]
     http_addr: Option<SocketAddr>,
 
-    /// Basins and streams to create or converge at start (TOML or JSON)
+    /// TOML or JSON file of basins and streams to create or update at startup
     #[arg(long, value_name = "FILE")]
     init_file: Option<PathBuf>,
 
-    /// Where streams are stored, as for `millrace server` [default: below the data directory; with three nodes or more
-    /// on their disks, as streams of class express]
+    /// Object store for records, as for `millrace server` [default: inside the data directory]
+    ///
+    /// With three or more nodes, the default is to store records on the nodes' disks as Express streams.
     #[arg(long, value_name = "URL")]
     store: Option<String>,
 
-    /// Start a cluster of so many nodes on this machine, each a process of its own, with HTTP ports that follow each
-    /// other; three survive the loss of one
+    /// Number of nodes to run on this machine, as separate processes on consecutive HTTP ports
+    ///
+    /// From 1 to 9. A cluster of three nodes tolerates the loss of one.
     #[arg(long, value_name = "N", default_value_t = 1, conflicts_with = "init_file")]
     nodes: u16,
 
@@ -81,25 +108,32 @@ struct DevArgs {
 /// What pages in a browser need, which cannot do as other clients do.
 #[derive(Args)]
 struct BrowserArgs {
-    /// Serve basins as subdomains of this domain too, {basin}.DOMAIN, for clients that cannot send the header s2-basin,
-    /// such as EventSource. Chrome and Firefox find *.localhost by themselves
+    /// Domain under which basins are also served as subdomains: {basin}.DOMAIN
+    ///
+    /// For clients that cannot send the s2-basin header, such as EventSource. Chrome and Firefox resolve
+    /// *.localhost without any setup.
     #[arg(long, value_name = "DOMAIN")]
     basin_domain: Option<String>,
 
-    /// Origins whose scripts may call the API, with cookies and whatever else the browser adds:
-    /// https://app.example,http://localhost:3000 [default: any, without these]
+    /// Comma-separated origins that may call the API from a browser, with credentials [default: any origin,
+    /// without credentials]
+    ///
+    /// Example: https://app.example,http://localhost:3000. The listed origins may send cookies and other
+    /// credentials.
     #[arg(long, value_name = "ORIGINS")]
     cors_origins: Option<String>,
 
-    /// Certificate chain for TLS, PEM; browsers speak HTTP/2 over TLS alone, and have six connections without it
+    /// TLS certificate chain (PEM)
+    ///
+    /// Browsers use HTTP/2 only over TLS, and are limited to six connections without it.
     #[arg(long, value_name = "FILE", requires = "tls_key", conflicts_with = "nodes")]
     tls_cert: Option<PathBuf>,
 
-    /// Private key for TLS, PEM
+    /// TLS private key (PEM)
     #[arg(long, value_name = "FILE", requires = "tls_cert", conflicts_with = "nodes")]
     tls_key: Option<PathBuf>,
 
-    /// TLS with a certificate made at start for localhost, signed by nobody
+    /// Serve TLS with a self-signed certificate for localhost, generated at startup
     #[arg(long, conflicts_with_all = ["tls_cert", "tls_key", "nodes"])]
     tls_self: bool,
 }
@@ -118,12 +152,16 @@ impl BrowserArgs {
 
 #[derive(Args)]
 struct ServerArgs {
-    /// TOML file with settings, named as the flags are
+    /// TOML config file
+    ///
+    /// Keys are the flag names without the leading dashes. An unknown key fails startup.
     #[arg(long, value_name = "FILE", env = "MILLRACE_CONFIG")]
     config: Option<PathBuf>,
 
-    /// Check the settings and the files that they name, and end: with 0 if a node could start with them. Nothing is
-    /// started or written, and no store or other node is asked
+    /// Validate the settings and exit
+    ///
+    /// Also checks the files that the settings refer to. Exits with status 0 if a node could start with them.
+    /// Starts nothing, writes nothing, and contacts no store or other node.
     #[arg(long)]
     check: bool,
 
@@ -232,7 +270,7 @@ fn run_server(args: ServerArgs) -> anyhow::Result<()> {
     }
     telemetry::log_filter(&log_filter(&settings, false)).map_err(anyhow::Error::msg)?;
     node::check(&NodeConfig::resolve(settings)?, &surroundings())?;
-    println!("a node can start with these settings");
+    println!("configuration is valid");
     Ok(())
 }
 
@@ -256,7 +294,7 @@ async fn serve(config: NodeConfig, dev: bool) -> anyhow::Result<()> {
     let basin_domain = config.basin_domain.clone();
     tokio::pin!(stop);
     let node = tokio::select! {
-        node = Node::start(config, surroundings()) => node.context("the node cannot start")?,
+        node = Node::start(config, surroundings()) => node.context("failed to start the node")?,
         // Storage that is down can keep a start waiting; nothing was accepted yet.
         () = &mut stop => return Ok(()),
     };
@@ -268,7 +306,7 @@ async fn serve(config: NodeConfig, dev: bool) -> anyhow::Result<()> {
         if let Some(domain) = basin_domain {
             print_browser_example(scheme, &domain, node.http_addr().port());
         }
-        println!("\nCtrl-C stops the node.");
+        println!("\nPress Ctrl-C to stop the node.");
     }
     match node.run(stop).await {
         Ended::Stopped => Ok(()),
@@ -314,7 +352,7 @@ fn print_examples(url: &str, unsigned: bool, data_dir: &str) {
         r#"
 data in {data_dir}
 
-With the s2 command:
+With the s2 CLI:
   export S2_ACCOUNT_ENDPOINT={url} S2_BASIN_ENDPOINT={url} S2_ACCESS_TOKEN=local{no_verify}
   s2 create-basin my-basin --create-stream-on-append
   echo "hello" | s2 append s2://my-basin/my-stream
@@ -345,6 +383,44 @@ mod tests {
     fn parse(arguments: &[&str]) -> Command {
         let program = ["millrace"].iter().chain(arguments);
         Cli::try_parse_from(program).expect("valid arguments").command
+    }
+
+    /// What the program prints for a help or version flag, in a terminal of 100 columns.
+    fn printed(arguments: &[&str]) -> String {
+        let program = ["millrace"].iter().chain(arguments);
+        let parsed = Cli::command().term_width(100).try_get_matches_from(program);
+        parsed.unwrap_err().to_string()
+    }
+
+    #[test]
+    fn short_server_help_fits_two_screens() {
+        let help = printed(&["server", "-h"]);
+        assert!(help.lines().count() <= 60, "{help}");
+        assert!(help.contains("--store <URL>"), "{help}");
+        assert!(help.contains("millrace server --help"), "{help}");
+    }
+
+    #[test]
+    fn long_server_help_lists_every_setting_under_a_heading() {
+        let help = printed(&["server", "--help"]);
+        assert!(help.contains("--chain-rows <N>"), "{help}");
+        let settings = Settings::augment_args(clap::Command::new("server"));
+        for setting in settings.get_arguments() {
+            assert!(setting.get_help_heading().is_some(), "{}", setting.get_id());
+        }
+    }
+
+    #[test]
+    fn version_names_the_commit() {
+        let number = env!("CARGO_PKG_VERSION");
+        assert_eq!(version(Some("abc1234")), format!("{number} (abc1234)"));
+        for unknown in [None, Some("")] {
+            assert_eq!(version(unknown), format!("{number} (unknown commit)"));
+        }
+        assert_eq!(
+            printed(&["--version"]),
+            format!("millrace {}\n", VERSION.as_str())
+        );
     }
 
     #[test]

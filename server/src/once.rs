@@ -28,10 +28,10 @@ mod tests {
     #[test]
     fn a_cause_that_was_quoted_is_not_said_again() {
         let quoting: Result<(), Quoting> = Err(std::io::Error::other("the disk is full").into());
-        let error = quoting.context("the node cannot start").unwrap_err();
+        let error = quoting.context("failed to start the node").unwrap_err();
         assert_eq!(
             said_once(&error),
-            "the node cannot start: metadata: the disk is full"
+            "failed to start the node: metadata: the disk is full"
         );
         let plain = anyhow::anyhow!("no route").context("no answer");
         assert_eq!(said_once(&plain), "no answer: no route");

@@ -13,10 +13,10 @@ const GRACE_DEFAULT: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AuthMode {
-    /// Nothing: whoever reaches the address may do everything.
+    /// No authentication: any client that can reach the address has full access
     #[default]
     None,
-    /// An access token.
+    /// Clients must present an access token
     Tokens,
 }
 
@@ -37,7 +37,10 @@ pub enum AuthConfig {
 pub(super) fn resolve(settings: &Settings) -> Result<AuthConfig, ConfigError> {
     let grace = settings.auth_grace.unwrap_or(GRACE_DEFAULT);
     if grace < Duration::from_secs(1) {
-        return Err(ConfigError::Invalid("auth-grace is at least 1s".into()));
+        return Err(ConfigError::Invalid(format!(
+            "auth-grace must be at least 1s (got {})",
+            humantime::format_duration(grace)
+        )));
     }
     Ok(match settings.auth.unwrap_or_default() {
         AuthMode::None => AuthConfig::None,

@@ -25,9 +25,11 @@ const CHANNEL_LOAD_MIN: u64 = 64 << 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Balance {
+    /// Do not move streams automatically
     Off,
-    /// What would be done is told, and not done.
+    /// Report the moves that would be made, without making them
     Advise,
+    /// Move streams automatically
     #[default]
     On,
 }
@@ -36,9 +38,10 @@ pub enum Balance {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
+    /// A regular member, which serves clients and owns channels
     #[default]
     Node,
-    /// It serves clients and owns no channels. It comes and goes by itself.
+    /// Serves clients but owns no channels; joins and leaves automatically
     Frontend,
 }
 
@@ -79,18 +82,22 @@ pub(super) fn resolve(settings: &Settings) -> Result<Option<ClusterConfig>, Conf
         (None, Some(addr)) if is_frontend => (fresh_number(), addr),
         _ if is_frontend => {
             return Err(invalid(
-                "a frontend needs cluster-addr, and draws its number at each start: leave node-id out",
+                "a frontend requires cluster-addr and must not set node-id: its ID is generated at startup",
             ));
         }
         (Some(node), Some(addr)) => (NodeId(node), addr),
-        _ => return Err(invalid("node-id and cluster-addr go together")),
+        _ => {
+            return Err(invalid(
+                "node-id and cluster-addr must be set together to run in a cluster",
+            ));
+        }
     };
     let peers = settings.peers.as_deref().map_or(Ok(Vec::new()), parse_peers)?;
     let own = peers.iter().find(|peer| peer.node == node).cloned();
     let (peers, joins) = match is_frontend {
         true if peers.is_empty() => {
             return Err(invalid(
-                "a frontend needs peers: members of the cluster that let it in",
+                "a frontend requires peers: list the cluster members to join through",
             ));
         }
         true => (
@@ -98,7 +105,9 @@ pub(super) fn resolve(settings: &Settings) -> Result<Option<ClusterConfig>, Conf
             Some(peers.into_iter().map(|peer| peer.address).collect()),
         ),
         false if !peers.is_empty() && own.is_none() => {
-            return Err(invalid(format!("peers does not name this node, {node}")));
+            return Err(invalid(format!(
+                "peers does not include this node (node-id {node}): add {node}=HOST:PORT"
+            )));
         }
         false => (peers, None),
     };
@@ -118,13 +127,14 @@ pub(super) fn resolve(settings: &Settings) -> Result<Option<ClusterConfig>, Conf
     };
     if lease.ttl < timing.election_timeout_max * 2 {
         return Err(invalid(format!(
-            "lease-ttl must be at least twice the election timeout, which is {:?}",
-            timing.election_timeout_max
+            "lease-ttl must be at least twice the election-timeout of {} (got {})",
+            humantime::format_duration(timing.election_timeout_max),
+            humantime::format_duration(lease.ttl)
         )));
     }
     if is_frontend && settings.store.is_none() && settings.express.is_none() {
         return Err(invalid(
-            "a frontend needs the cluster's store, or its express zones",
+            "a frontend requires store or express: use the same values as the cluster's nodes",
         ));
     }
     let defaults = BalanceConfig::default();
@@ -138,13 +148,15 @@ pub(super) fn resolve(settings: &Settings) -> Result<Option<ClusterConfig>, Conf
     };
     if balance.interval < BALANCE_INTERVAL_MIN {
         return Err(invalid(format!(
-            "balance-interval must be at least {BALANCE_INTERVAL_MIN:?}"
+            "balance-interval must be at least {BALANCE_INTERVAL_MIN:?} (got {})",
+            humantime::format_duration(balance.interval)
         )));
     }
     if balance.channel_load < CHANNEL_LOAD_MIN {
         return Err(invalid(format!(
-            "channel-load must be at least {}",
-            ByteSize::b(CHANNEL_LOAD_MIN)
+            "channel-load must be at least {:.0} (got {})",
+            ByteSize::b(CHANNEL_LOAD_MIN),
+            super::exact_size(balance.channel_load)
         )));
     }
     Ok(Some(ClusterConfig {
@@ -183,7 +195,7 @@ fn fresh_number() -> NodeId {
 fn must_be_reachable(setting: &str, address: &str) -> Result<(), ConfigError> {
     match address.parse::<SocketAddr>() {
         Ok(addr) if addr.ip().is_unspecified() => Err(invalid(format!(
-            "no other node can reach this one at {address}: name its host with --{setting} HOST:PORT"
+            "other nodes cannot connect to the wildcard address {address}: set --{setting} HOST:PORT"
         ))),
         _ => Ok(()),
     }
@@ -212,19 +224,18 @@ pub fn tls_files(
     let plain = plain.unwrap_or(false);
     match (authority, certificate, key) {
         (None, None, None) if plain => Ok(None),
-        _ if plain => Err(invalid("--cluster-plain goes with none of --cluster-tls-*")),
+        _ if plain => Err(invalid("--cluster-plain cannot be combined with --cluster-tls-*")),
         (Some(authority), Some(certificate), Some(key)) => Ok(Some(TlsFiles {
             authority,
             certificate,
             key,
         })),
         (None, None, None) => Err(invalid(
-            "who talks to a node of a cluster proves itself with --cluster-tls-ca, --cluster-tls-cert and \
-             --cluster-tls-key; --cluster-plain does without, where nobody else reaches the nodes and all are started \
-             with it",
+            "cluster connections require mutual TLS: set --cluster-tls-ca, --cluster-tls-cert and \
+             --cluster-tls-key, or use --cluster-plain if the network is private and all nodes run with it",
         )),
         _ => Err(invalid(
-            "--cluster-tls-ca, --cluster-tls-cert and --cluster-tls-key go together",
+            "--cluster-tls-ca, --cluster-tls-cert and --cluster-tls-key must be set together",
         )),
     }
 }
@@ -234,7 +245,7 @@ pub fn parse_peers(list: &str) -> Result<Vec<PeerAddress>, ConfigError> {
     let mut seen = BTreeSet::new();
     list.split(',')
         .map(|item| {
-            let bad = || invalid(format!("peers: {item:?} is not N=HOST:PORT"));
+            let bad = || invalid(format!("invalid peers entry {item:?}: expected N=HOST:PORT"));
             let (node, address) = item.trim().split_once('=').ok_or_else(bad)?;
             let node = NodeId(node.parse().map_err(|_| bad())?);
             let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
@@ -242,7 +253,9 @@ pub fn parse_peers(list: &str) -> Result<Vec<PeerAddress>, ConfigError> {
                 return Err(bad());
             }
             if !seen.insert(node) {
-                return Err(invalid(format!("peers names node {node} twice")));
+                return Err(invalid(format!(
+                    "peers lists node {node} twice: IDs must be unique"
+                )));
             }
             Ok(PeerAddress {
                 node,
@@ -368,17 +381,17 @@ mod tests {
             change(&mut settings);
             resolve(&settings).unwrap_err().to_string()
         };
-        assert!(refused(|s| s.node_id = None).contains("go together"));
-        assert!(refused(|s| s.node_id = Some(4)).contains("does not name this node"));
+        assert!(refused(|s| s.node_id = None).contains("must be set together"));
+        assert!(refused(|s| s.node_id = Some(4)).contains("does not include this node"));
         assert!(refused(|s| s.peers = Some("2=b".into())).contains("HOST:PORT"));
         assert!(refused(|s| s.peers = Some("2=b:1,2=c:1".into())).contains("twice"));
         assert!(refused(|s| s.cluster_plain = None).contains("cluster-tls-ca"));
-        assert!(refused(|s| s.cluster_tls_ca = Some("ca.pem".into())).contains("none of"));
+        assert!(refused(|s| s.cluster_tls_ca = Some("ca.pem".into())).contains("cannot be combined"));
         let half = |s: &mut Settings| {
             s.cluster_plain = None;
             s.cluster_tls_key = Some("node.key".into());
         };
-        assert!(refused(half).contains("go together"));
+        assert!(refused(half).contains("must be set together"));
         let everywhere = |s: &mut Settings| {
             s.peers = None;
             s.cluster_addr = Some(([0, 0, 0, 0], 7002).into());

@@ -11,8 +11,7 @@ pub(super) fn resolve(settings: &Settings) -> Result<Cors, ConfigError> {
         None if off => Ok(Cors::Off),
         None => Ok(Cors::AnyOrigin),
         Some(_) if off => Err(ConfigError::Invalid(
-            "no-cors refuses browsers of all other origins, cors-origins lets some in: one of them has to go"
-                .into(),
+            "no-cors and cors-origins cannot be combined: remove one of them".into(),
         )),
         Some(list) => list
             .split(',')
@@ -27,8 +26,9 @@ fn origin(text: &str) -> Result<HeaderValue, ConfigError> {
     let text = text.trim();
     let refused = || {
         ConfigError::Invalid(format!(
-            "cors-origins is a list of origins such as https://app.example,http://localhost:3000; {text:?} is none. Any \
-             origin is allowed without the setting, though not with credentials"
+            "invalid origin {text:?} in cors-origins: expected a list such as \
+             https://app.example,http://localhost:3000. To allow any origin (without credentials), \
+             omit the setting"
         ))
     };
     let url = Url::parse(text).map_err(|_| refused())?;

@@ -44,7 +44,7 @@ pub(super) fn resolve(
         ) {
             (None, None, None) => Ok(None),
             _ => Err(invalid(
-                "express-near, express-linger and express-replace go with express",
+                "express-near, express-linger and express-replace require express to be set",
             )),
         };
     };
@@ -52,7 +52,7 @@ pub(super) fn resolve(
     let zones = zones.collect::<Result<Vec<_>, _>>()?;
     if zones.len() != EXPRESS_ZONES {
         return Err(invalid(format!(
-            "express names {EXPRESS_ZONES} zones, URL,URL,URL, not {}",
+            "express must list {EXPRESS_ZONES} zones as URL,URL,URL (got {})",
             zones.len()
         )));
     }
@@ -60,7 +60,7 @@ pub(super) fn resolve(
         let in_memory = matches!(zone, ExpressZone::Url(url) if url.starts_with("memory:"));
         if zones[..at].contains(zone) && !in_memory {
             return Err(invalid(format!(
-                "express names one store twice, as zone {}",
+                "express lists the same store twice (zone {}): each zone needs its own store",
                 at + 1
             )));
         }
@@ -70,7 +70,7 @@ pub(super) fn resolve(
         Some(near) if (1..=EXPRESS_ZONES).contains(&near) => Some(near - 1),
         Some(near) => {
             return Err(invalid(format!(
-                "express-near is 1 to {EXPRESS_ZONES}, not {near}"
+                "express-near must be 1 to {EXPRESS_ZONES} (got {near})"
             )));
         }
         None => own.and_then(|own| zones.iter().position(|zone| *zone == own)),
@@ -79,12 +79,13 @@ pub(super) fn resolve(
     if let Some(number) = replace {
         if cluster.is_some() {
             return Err(invalid(format!(
-                "express-replace is for a node that is alone: ask a cluster with `millrace cluster zones replace {number}`"
+                "express-replace is only for a standalone node: in a cluster, run \
+                 `millrace cluster zones replace {number}`"
             )));
         }
         if !zone_numbers(StorageClass::Express).contains(&number) {
             return Err(invalid(format!(
-                "express-replace is 1 to {EXPRESS_ZONES}, not {number}"
+                "express-replace must be 1 to {EXPRESS_ZONES} (got {number})"
             )));
         }
     }
@@ -101,14 +102,22 @@ fn parse(url: &str, cluster: Option<&ClusterConfig>) -> Result<ExpressZone, Conf
         // What kinds there are is up to whoever opens it; the text may hold secrets.
         return match url::Url::parse(url) {
             Ok(_) => Ok(ExpressZone::Url(url.to_owned())),
-            Err(error) => Err(invalid(format!("express: a zone's URL is not one: {error}"))),
+            Err(error) => Err(invalid(format!(
+                "invalid URL in express: {error}; expected a store URL or disk://NODE"
+            ))),
         };
     };
     if cluster.is_none() {
-        return Err(invalid("express: disk://NODE is for nodes of a cluster"));
+        return Err(invalid(format!(
+            "express zone {url:?} requires a cluster: on a standalone node, use file:///DIR"
+        )));
     }
     let node = node.trim_end_matches('/').parse();
-    let node = node.map_err(|_| invalid("express: disk://NODE takes the number of a node"))?;
+    let node = node.map_err(|_| {
+        invalid(format!(
+            "invalid express zone {url:?}: expected disk://NODE with a node number"
+        ))
+    })?;
     Ok(ExpressZone::Disk(NodeId(node)))
 }
 
@@ -165,11 +174,11 @@ mod tests {
     fn zones_that_cannot_be_are_refused_with_a_reason() {
         let refused = |settings, list| express(settings, list).unwrap_err().to_string();
         let alone = Settings::default;
-        assert!(refused(alone(), "file:///a,file:///b").contains("not 2"));
+        assert!(refused(alone(), "file:///a,file:///b").contains("(got 2)"));
         assert!(refused(alone(), "file:///a,file:///b,file:///a").contains("twice"));
         assert!(refused(alone(), "disk://1,disk://2,disk://3").contains("cluster"));
         assert!(refused(cluster(1), "disk://1,disk://2,disk://x").contains("number"));
-        assert!(refused(alone(), "a,b,c").contains("not one"));
+        assert!(refused(alone(), "a,b,c").contains("invalid URL"));
         let near = Settings {
             express_near: Some(4),
             ..Settings::default()

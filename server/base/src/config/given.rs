@@ -57,7 +57,9 @@ impl Settings {
             ),
         ];
         let alone = needs.into_iter().find(|(_, given, (there, _))| *given && !there);
-        alone.map(|(name, _, (_, needed))| format!("--{name} needs {needed}, by flag, environment or file"))
+        alone.map(|(name, _, (_, needed))| {
+            format!("--{name} requires {needed} (as a flag, environment variable or config file key)")
+        })
     }
 }
 
@@ -75,7 +77,7 @@ mod tests {
         let all = given.clone().over(file);
         assert_eq!(given.lack(&all), None);
         let why = given.lack(&given).unwrap();
-        assert!(why.contains("--node-id needs --cluster-addr"), "{why}");
+        assert!(why.contains("--node-id requires --cluster-addr"), "{why}");
     }
 
     #[test]

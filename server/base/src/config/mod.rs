@@ -53,352 +53,553 @@ settings! {
 #[derive(Debug, Clone, Default, Args, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Settings {
-    /// Number of this node in its cluster; never reused after its disk was lost
-    #[arg(long, value_name = "N", env = "MILLRACE_NODE_ID")]
-    pub node_id: Option<u64>,
-
-    /// Name of the cluster: nodes of another are turned away [default: millrace]
-    #[arg(
-        long,
-        value_name = "NAME",
-        env = "MILLRACE_CLUSTER"
-    )]
-    pub cluster: Option<String>,
-
-    /// Members that form the cluster, this one among them and the same on all: 1=HOST:PORT,2=HOST:PORT,3=HOST:PORT.
-    /// Without it a fresh node waits until `millrace cluster add` is told of it
-    #[arg(long, value_name = "LIST", env = "MILLRACE_PEERS")]
-    pub peers: Option<String>,
-
-    /// Address for members of the metadata group; makes this node one of several
-    #[arg(long, value_name = "HOST:PORT", env = "MILLRACE_CLUSTER_ADDR", value_parser = parse_addr)]
-    #[serde(default, deserialize_with = "deserialize_addr")]
-    pub cluster_addr: Option<SocketAddr>,
-
-    /// How members reach the cluster address [default: as in --peers, or --cluster-addr]
-    #[arg(
-        long,
-        value_name = "HOST:PORT",
-        env = "MILLRACE_CLUSTER_ADVERTISE"
-    )]
-    pub cluster_advertise: Option<String>,
-
-    /// Address for requests that other nodes pass on [default: the cluster address with a free port]
-    #[arg(long, value_name = "HOST:PORT", env = "MILLRACE_FORWARD_ADDR", value_parser = parse_addr)]
-    #[serde(default, deserialize_with = "deserialize_addr")]
-    pub forward_addr: Option<SocketAddr>,
-
-    /// How nodes reach the forward address [default: the advertised host with the forward port]
-    #[arg(
-        long,
-        value_name = "HOST:PORT",
-        env = "MILLRACE_FORWARD_ADVERTISE"
-    )]
-    pub forward_advertise: Option<String>,
-
-    /// Where this node stands; channels are spread over zones
-    #[arg(long, value_name = "NAME", env = "MILLRACE_ZONE")]
-    pub zone: Option<String>,
-
-    /// Name of the place where clients see their basins, the same on every node [default: local]
-    #[arg(long, value_name = "NAME", env = "MILLRACE_LOCATION")]
-    pub location: Option<String>,
-
-    /// Certificate authority of the cluster's nodes, PEM; with --cluster-tls-cert and --cluster-tls-key, nodes prove
-    /// themselves to each other
-    #[arg(long, value_name = "FILE", env = "MILLRACE_CLUSTER_TLS_CA")]
-    pub cluster_tls_ca: Option<PathBuf>,
-
-    /// This node's certificate for other nodes, PEM; names its host
-    #[arg(long, value_name = "FILE", env = "MILLRACE_CLUSTER_TLS_CERT")]
-    pub cluster_tls_cert: Option<PathBuf>,
-
-    /// Its private key, PEM
-    #[arg(long, value_name = "FILE", env = "MILLRACE_CLUSTER_TLS_KEY")]
-    pub cluster_tls_key: Option<PathBuf>,
-
-    /// Let nodes talk in clear, believing whoever reaches the ports
-    #[arg(long, env = "MILLRACE_CLUSTER_PLAIN", num_args = 0..=1, default_missing_value = "true")]
-    pub cluster_plain: Option<bool>,
-
-    /// How long a node may answer without hearing from the leader; a crash is noticed after that. At least twice the
-    /// longest election [default: 6s]
-    #[arg(long, value_name = "DURATION", env = "MILLRACE_LEASE_TTL", value_parser = humantime::parse_duration)]
-    #[serde(default, with = "humantime_serde::option")]
-    pub lease_ttl: Option<Duration>,
-
-    /// The longest that an election waits; a leader's crash is noticed within it. Heartbeats and the shortest wait
-    /// follow from it [default: 3s]
-    #[arg(long, value_name = "DURATION", env = "MILLRACE_ELECTION_TIMEOUT", value_parser = humantime::parse_duration)]
-    #[serde(default, with = "humantime_serde::option")]
-    pub election_timeout: Option<Duration>,
-
-    /// What this node is in its cluster: node, or frontend, which owns no channels, joins by itself and leaves no trace. With
-    /// it, --peers names members that let it in, and there is no --node-id [default: node]
-    #[arg(long, value_name = "ROLE", env = "MILLRACE_ROLE")]
-    pub role: Option<Role>,
-
-    /// Whether the leader has streams change their channels, so that all nodes carry about as much: off, advise or on
-    /// [default: on]
-    #[arg(long, value_name = "MODE", env = "MILLRACE_BALANCE")]
-    pub balance: Option<Balance>,
-
-    /// How often the leader looks at what nodes carry [default: 10s]
-    #[arg(long, value_name = "DURATION", env = "MILLRACE_BALANCE_INTERVAL", value_parser = humantime::parse_duration)]
-    #[serde(default, with = "humantime_serde::option")]
-    pub balance_interval: Option<Duration>,
-
-    /// What a full channel carries in a second. Then streams go to others, and if all are full, there will be another
-    /// one. An append counts as its bytes and 16 KiB [default: 256MiB]
-    #[arg(long, value_name = "SIZE", env = "MILLRACE_CHANNEL_LOAD")]
-    pub channel_load: Option<ByteSize>,
-
-    /// Channels of each class, for each node, from which on none is created because all are full [default: one for each
-    /// processor]
-    #[arg(long, value_name = "N", env = "MILLRACE_CHANNELS_MAX")]
-    pub channels_max: Option<usize>,
-
-    /// Directory of this node's metadata; with no --store also of its streams
-    #[arg(long, value_name = "DIR", env = "MILLRACE_DATA_DIR")]
+    /// Directory for this node's metadata [default: ./millrace-data]
+    ///
+    /// Holds the metadata in meta/ and, if this node's disk is an Express zone, that zone's data in zone/.
+    /// With the default --store it also holds the records. Only one process can use the directory at a time;
+    /// the lock on the file `lock` is released when the process exits.
+    #[arg(long, value_name = "DIR", env = "MILLRACE_DATA_DIR", help_heading = "Storage")]
     pub data_dir: Option<PathBuf>,
 
-    /// Where streams are stored: file:///DIR, s3://BUCKET/PREFIX?endpoint=URL&region=NAME, gs://…, az://…, or
-    /// memory:// (lost at exit). Credentials come from the environment (AWS_ACCESS_KEY_ID, …). With none all streams are
-    /// served as Express ones, whose segments are in the zones of --express; that is the default of a cluster's node
-    /// with --express
-    #[arg(long, value_name = "URL", env = "MILLRACE_STORE")]
+    /// Object store for records, such as s3://BUCKET/PREFIX [default: file://DATA_DIR/store]
+    ///
+    /// One of file:///DIR, s3://BUCKET/PREFIX?endpoint=URL&region=NAME, gs://BUCKET/PREFIX,
+    /// az://CONTAINER/PREFIX, memory:// (lost on exit) or `none`. Credentials come from the environment
+    /// (AWS_ACCESS_KEY_ID and similar). With `none`, all streams are served as Express streams and their
+    /// segments are stored in the --express zones; this is the default for a cluster node with --express. All
+    /// nodes of a cluster must use the same store. A data directory is permanently tied to its store,
+    /// including `none`.
+    #[arg(long, value_name = "URL", env = "MILLRACE_STORE", help_heading = "Storage")]
     pub store: Option<String>,
 
-    /// The three zones that streams of class Express are written to, two of which must have a record before it is
-    /// acknowledged: URL,URL,URL, each as for --store, or disk://NODE for the disk of the node with that number. Their
-    /// order numbers the zones and is the same on every node. Without it such streams are written as Standard ones
-    #[arg(long, value_name = "URLS", env = "MILLRACE_EXPRESS")]
-    pub express: Option<String>,
+    /// Free space that appends must leave on each volume that holds records [default: 1/16 of the volume,
+    /// from 32MiB to 1GiB]
+    ///
+    /// The reserve lets flushes, compaction, deletions and restarts work on a full disk. Increase it if other
+    /// programs write to the volume, or if the metadata is larger than half of the reserve. May exceed 4 GiB.
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_DISK_RESERVE", help_heading = "Storage",
+          hide_short_help = true)]
+    pub disk_reserve: Option<ByteSize>,
 
-    /// The Express zone that this node reads from first: 1, 2 or 3 [default: its own disk, if that is a zone]
-    #[arg(long, value_name = "N", env = "MILLRACE_EXPRESS_NEAR")]
-    pub express_near: Option<usize>,
+    /// TOML or JSON file of basins and streams to create or update at startup
+    ///
+    /// Applied at every start, before the HTTP port opens. Missing basins and streams are created, differing
+    /// configurations are replaced, and anything not in the file is left unchanged. If an entry is rejected,
+    /// startup fails and earlier changes remain.
+    #[arg(long, value_name = "FILE", env = "MILLRACE_INIT_FILE", help_heading = "Storage")]
+    pub init_file: Option<PathBuf>,
 
-    /// Accept the empty store that --express names for zone N in the place of the one that was written to, which is lost.
-    /// For one start of a node that is alone; a cluster is asked by `millrace cluster zones replace N`
-    #[arg(
-        long,
-        value_name = "N",
-        env = "MILLRACE_EXPRESS_REPLACE"
-    )]
-    pub express_replace: Option<u32>,
-
-    /// As --linger, for Express [default: 1ms]
-    #[arg(long, value_name = "DURATION", env = "MILLRACE_EXPRESS_LINGER", value_parser = humantime::parse_duration)]
-    #[serde(default, with = "humantime_serde::option")]
-    pub express_linger: Option<Duration>,
-
-    /// Address of the HTTP API; port 0 picks a free one [default: 127.0.0.1:8080]
-    #[arg(long, value_name = "HOST:PORT", env = "MILLRACE_HTTP_ADDR", value_parser = parse_addr)]
+    /// Listen address for the HTTP and gRPC APIs [default: 127.0.0.1:8080]
+    ///
+    /// Port 0 picks a free port, which is printed in the `listening` line. Clients are not authenticated
+    /// unless --auth is `tokens`.
+    #[arg(long, value_name = "HOST:PORT", env = "MILLRACE_HTTP_ADDR", value_parser = parse_addr,
+          help_heading = "Network")]
     #[serde(default, deserialize_with = "deserialize_addr")]
     pub http_addr: Option<SocketAddr>,
 
-    /// What clients have to show: `none`, or `tokens` for an access token. The same on every node of a cluster
-    /// [default: none]
-    #[arg(long, value_name = "MODE", env = "MILLRACE_AUTH")]
-    pub auth: Option<AuthMode>,
-
-    /// File with the access token `root`, which may do everything: 32 characters or more [default: one is made for a
-    /// fresh cell and written to DATA_DIR/root-token]
-    #[arg(long, value_name = "FILE", env = "MILLRACE_ROOT_TOKEN_FILE")]
-    pub root_token_file: Option<PathBuf>,
-
-    /// How long a node that does not hear the leader goes on with the tokens that it knows; revoked ones are among them
-    /// [default: 60s]
-    #[arg(long, value_name = "DURATION", env = "MILLRACE_AUTH_GRACE", value_parser = humantime::parse_duration)]
-    #[serde(default, with = "humantime_serde::option")]
-    pub auth_grace: Option<Duration>,
-
-    /// Ask for a token at /metrics, too: one with the operation account-metrics
-    #[arg(long, env = "MILLRACE_AUTH_METRICS", num_args = 0..=1, default_missing_value = "true")]
-    pub auth_metrics: Option<bool>,
-
-    /// File with limits on what access tokens, basins and streams may use (TOML). It is read again when it changes
-    #[arg(long, value_name = "FILE", env = "MILLRACE_LIMITS")]
-    pub limits: Option<PathBuf>,
-
-    /// Write down who creates, changes and deletes what, in a basin of this name, which must not exist
-    #[arg(long, value_name = "BASIN", env = "MILLRACE_AUDIT", num_args = 0..=1, default_missing_value = "millrace-audit",
-          value_parser = |name: &str| BasinName::new(name))]
-    pub audit: Option<BasinName>,
-
-    /// Serve basins as subdomains of this domain too: {basin}.DOMAIN
-    #[arg(long, value_name = "DOMAIN", env = "MILLRACE_BASIN_DOMAIN")]
+    /// Domain under which basins are also served as subdomains: {basin}.DOMAIN
+    ///
+    /// Lets clients name the basin in the host name instead of the s2-basin header.
+    #[arg(long, value_name = "DOMAIN", env = "MILLRACE_BASIN_DOMAIN", help_heading = "Network",
+          hide_short_help = true)]
     pub basin_domain: Option<String>,
 
-    /// Certificate chain for TLS, PEM
-    #[arg(long, value_name = "FILE", env = "MILLRACE_TLS_CERT")]
-    pub tls_cert: Option<PathBuf>,
+    /// Location name that clients see for all basins [default: local]
+    ///
+    /// Shown in /v1/locations and with each basin. The location always offers the storage classes standard
+    /// and express (the default). 1 to 64 characters from A-Z, a-z, 0-9, colon, period and hyphen. Must be
+    /// the same on every node.
+    #[arg(long, value_name = "NAME", env = "MILLRACE_LOCATION", help_heading = "Network",
+          hide_short_help = true)]
+    pub location: Option<String>,
 
-    /// Private key for TLS, PEM
-    #[arg(long, value_name = "FILE", env = "MILLRACE_TLS_KEY")]
-    pub tls_key: Option<PathBuf>,
-
-    /// TLS with a certificate made at start for localhost, signed by nobody
-    #[arg(long, env = "MILLRACE_TLS_SELF", num_args = 0..=1, default_missing_value = "true",
-          conflicts_with_all = ["tls_cert", "tls_key"])]
-    pub tls_self: Option<bool>,
-
-    /// Do not answer cross-origin requests of browsers
-    #[arg(long, env = "MILLRACE_NO_CORS", num_args = 0..=1, default_missing_value = "true")]
-    pub no_cors: Option<bool>,
-
-    /// Origins whose scripts may call the API, with cookies and whatever else the browser adds:
-    /// https://app.example,http://localhost:3000 [default: any, without these]
-    #[arg(long, value_name = "ORIGINS", env = "MILLRACE_CORS_ORIGINS")]
+    /// Comma-separated origins that may call the API from a browser, with credentials [default: any origin,
+    /// without credentials]
+    ///
+    /// Example: https://app.example,http://localhost:3000. Only the listed origins are allowed, and they may
+    /// send cookies and other credentials. Cannot be combined with --no-cors.
+    #[arg(long, value_name = "ORIGINS", env = "MILLRACE_CORS_ORIGINS", help_heading = "Network",
+          hide_short_help = true)]
     pub cors_origins: Option<String>,
 
-    /// Basins and streams to create or converge at start (TOML or JSON)
-    #[arg(long, value_name = "FILE", env = "MILLRACE_INIT_FILE")]
-    pub init_file: Option<PathBuf>,
+    /// Disable CORS, so that browsers block cross-origin requests to the API
+    #[arg(long, value_name = "BOOL", env = "MILLRACE_NO_CORS", num_args = 0..=1,
+          default_missing_value = "true", hide_possible_values = true, help_heading = "Network",
+          hide_short_help = true)]
+    pub no_cors: Option<bool>,
 
-    /// Connections served at a time; more wait to be accepted [default: 10000]
-    #[arg(long, value_name = "N", env = "MILLRACE_CONNECTIONS_MAX")]
+    /// Maximum number of concurrent client connections [default: 10000]
+    ///
+    /// Further connections wait to be accepted. At least 1. Raise the open file limit along with it.
+    #[arg(long, value_name = "N", env = "MILLRACE_CONNECTIONS_MAX", help_heading = "Network",
+          hide_short_help = true)]
     pub connections_max: Option<usize>,
 
-    /// How long a client's connection is kept on which no request comes. Longer than proxies and load balancers in front
-    /// keep theirs, or requests are lost [default: 75s]
-    #[arg(long, value_name = "DURATION", env = "MILLRACE_HTTP_IDLE_TIMEOUT", value_parser = humantime::parse_duration)]
+    /// How long an idle HTTP/1.1 connection is kept open [default: 75s]
+    ///
+    /// From 1s to 24h. Must be longer than the idle timeout of any proxy or load balancer in front of the
+    /// node, or requests will be lost.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_HTTP_IDLE_TIMEOUT",
+          value_parser = humantime::parse_duration, help_heading = "Network", hide_short_help = true)]
     #[serde(default, with = "humantime_serde::option")]
     pub http_idle_timeout: Option<Duration>,
 
-    /// WAL writers on this node for each class of streams; each sequences the appends of many streams. Those that exist already are kept when
-    /// the number is lowered [default: 1]
-    #[arg(long, value_name = "N", env = "MILLRACE_CHANNELS")]
+    /// TLS certificate chain (PEM)
+    ///
+    /// Enables TLS for clients. Requires --tls-key. Read once, at startup.
+    #[arg(long, value_name = "FILE", env = "MILLRACE_TLS_CERT", help_heading = "TLS")]
+    pub tls_cert: Option<PathBuf>,
+
+    /// TLS private key (PEM)
+    ///
+    /// Requires --tls-cert. Read once, at startup.
+    #[arg(long, value_name = "FILE", env = "MILLRACE_TLS_KEY", help_heading = "TLS")]
+    pub tls_key: Option<PathBuf>,
+
+    /// Serve TLS with a self-signed certificate for localhost
+    ///
+    /// For testing. A new certificate is generated at every start. Cannot be combined with --tls-cert or
+    /// --tls-key.
+    #[arg(long, value_name = "BOOL", env = "MILLRACE_TLS_SELF", num_args = 0..=1,
+          default_missing_value = "true", conflicts_with_all = ["tls_cert", "tls_key"],
+          hide_possible_values = true, help_heading = "TLS")]
+    pub tls_self: Option<bool>,
+
+    /// Client authentication mode [default: none]
+    ///
+    /// Must be the same on every node. A node that is reachable from other hosts without authentication logs
+    /// a warning at every start.
+    #[arg(long, value_name = "MODE", env = "MILLRACE_AUTH", help_heading = "Authentication and limits")]
+    pub auth: Option<AuthMode>,
+
+    /// File containing the root access token [default: generated in DATA_DIR/root-token]
+    ///
+    /// The token `root` has all permissions and must be at least 32 characters long. Without this setting,
+    /// one is generated when a new deployment first starts. Requires --auth tokens.
+    #[arg(long, value_name = "FILE", env = "MILLRACE_ROOT_TOKEN_FILE",
+          help_heading = "Authentication and limits")]
+    pub root_token_file: Option<PathBuf>,
+
+    /// How long a node that has lost contact with the leader keeps accepting the tokens it knows
+    /// [default: 60s]
+    ///
+    /// These include tokens that were revoked in the meantime. At least 1s. Requires --auth tokens.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_AUTH_GRACE",
+          value_parser = humantime::parse_duration, help_heading = "Authentication and limits",
+          hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub auth_grace: Option<Duration>,
+
+    /// Require an access token for /metrics
+    ///
+    /// The token needs the account-metrics operation. Requires --auth tokens.
+    #[arg(long, value_name = "BOOL", env = "MILLRACE_AUTH_METRICS", num_args = 0..=1,
+          default_missing_value = "true", hide_possible_values = true,
+          help_heading = "Authentication and limits", hide_short_help = true)]
+    pub auth_metrics: Option<bool>,
+
+    /// TOML file with usage limits for access tokens, basins and streams
+    ///
+    /// Reloaded when it changes. Must be the same on every node. Without it, no such limits apply.
+    #[arg(long, value_name = "FILE", env = "MILLRACE_LIMITS", help_heading = "Authentication and limits",
+          hide_short_help = true)]
+    pub limits: Option<PathBuf>,
+
+    /// Write an audit log of create, update and delete operations to this basin
+    ///
+    /// The name must not belong to an existing basin. --audit without a value uses millrace-audit. Must be
+    /// the same on every node.
+    #[arg(long, value_name = "BASIN", env = "MILLRACE_AUDIT", num_args = 0..=1,
+          default_missing_value = "millrace-audit", value_parser = |name: &str| BasinName::new(name),
+          help_heading = "Authentication and limits", hide_short_help = true)]
+    pub audit: Option<BasinName>,
+
+    /// Listen address for Raft traffic; enables cluster mode
+    ///
+    /// Other members of the metadata group connect to this address. Without it, the node is standalone.
+    /// Requires --node-id (except on a frontend) and either the --cluster-tls-* settings or --cluster-plain.
+    #[arg(long, value_name = "HOST:PORT", env = "MILLRACE_CLUSTER_ADDR", value_parser = parse_addr,
+          help_heading = "Cluster")]
+    #[serde(default, deserialize_with = "deserialize_addr")]
+    pub cluster_addr: Option<SocketAddr>,
+
+    /// Unique numeric node ID
+    ///
+    /// Required with --cluster-addr, except on a frontend. Never reuse the ID of a node whose data directory
+    /// was lost.
+    #[arg(long, value_name = "N", env = "MILLRACE_NODE_ID", help_heading = "Cluster")]
+    pub node_id: Option<u64>,
+
+    /// Initial members, including this node: 1=HOST:PORT,2=HOST:PORT,3=HOST:PORT
+    ///
+    /// List 1, 3 or 5 members, identically on all of them. Only read when the data directory is new. Without
+    /// it, a new node waits to be added with `millrace cluster add`. On a frontend, lists the members to join
+    /// through.
+    #[arg(long, value_name = "LIST", env = "MILLRACE_PEERS", help_heading = "Cluster")]
+    pub peers: Option<String>,
+
+    /// Cluster name [default: millrace]
+    ///
+    /// Nodes with a different cluster name are rejected.
+    #[arg(long, value_name = "NAME", env = "MILLRACE_CLUSTER", help_heading = "Cluster",
+          hide_short_help = true)]
+    pub cluster: Option<String>,
+
+    /// Role of this node in the cluster [default: node]
+    ///
+    /// A frontend joins automatically through the members in --peers and leaves no membership record behind.
+    /// It must not have a --node-id.
+    #[arg(long, value_name = "ROLE", env = "MILLRACE_ROLE", help_heading = "Cluster", hide_short_help = true)]
+    pub role: Option<Role>,
+
+    /// Availability zone of this node
+    ///
+    /// Channels are spread across zones first, and nodes in the same zone share their page caches.
+    #[arg(long, value_name = "NAME", env = "MILLRACE_ZONE", help_heading = "Cluster", hide_short_help = true)]
+    pub zone: Option<String>,
+
+    /// Address at which other nodes reach --cluster-addr [default: this node's entry in --peers, otherwise
+    /// --cluster-addr]
+    ///
+    /// Required if the node has no --peers and listens on 0.0.0.0.
+    #[arg(long, value_name = "HOST:PORT", env = "MILLRACE_CLUSTER_ADVERTISE", help_heading = "Cluster",
+          hide_short_help = true)]
+    pub cluster_advertise: Option<String>,
+
+    /// Listen address for requests forwarded by other nodes [default: the host of --cluster-addr, with a free
+    /// port]
+    #[arg(long, value_name = "HOST:PORT", env = "MILLRACE_FORWARD_ADDR", value_parser = parse_addr,
+          help_heading = "Cluster", hide_short_help = true)]
+    #[serde(default, deserialize_with = "deserialize_addr")]
+    pub forward_addr: Option<SocketAddr>,
+
+    /// Address at which other nodes reach --forward-addr [default: the host of --cluster-advertise, with the
+    /// forward port]
+    #[arg(long, value_name = "HOST:PORT", env = "MILLRACE_FORWARD_ADVERTISE", help_heading = "Cluster",
+          hide_short_help = true)]
+    pub forward_advertise: Option<String>,
+
+    /// CA certificate for mutual TLS between nodes (PEM)
+    ///
+    /// Nodes authenticate each other with certificates signed by this CA. Requires --cluster-tls-cert and
+    /// --cluster-tls-key.
+    #[arg(long, value_name = "FILE", env = "MILLRACE_CLUSTER_TLS_CA", help_heading = "Cluster")]
+    pub cluster_tls_ca: Option<PathBuf>,
+
+    /// This node's certificate for mutual TLS between nodes (PEM)
+    ///
+    /// Must name the host at which other nodes reach this node, or startup fails. Requires --cluster-tls-ca
+    /// and --cluster-tls-key.
+    #[arg(long, value_name = "FILE", env = "MILLRACE_CLUSTER_TLS_CERT", help_heading = "Cluster")]
+    pub cluster_tls_cert: Option<PathBuf>,
+
+    /// Private key for --cluster-tls-cert (PEM)
+    #[arg(long, value_name = "FILE", env = "MILLRACE_CLUSTER_TLS_KEY", help_heading = "Cluster")]
+    pub cluster_tls_key: Option<PathBuf>,
+
+    /// Disable TLS and authentication between nodes
+    ///
+    /// Use only on a private network: anyone who can reach the cluster and forward ports is trusted. Must be
+    /// set on all nodes. Cannot be combined with the --cluster-tls-* settings.
+    #[arg(long, value_name = "BOOL", env = "MILLRACE_CLUSTER_PLAIN", num_args = 0..=1,
+          default_missing_value = "true", hide_possible_values = true, help_heading = "Cluster")]
+    pub cluster_plain: Option<bool>,
+
+    /// Maximum Raft election timeout; a leader crash is detected within this time [default: 3s]
+    ///
+    /// The minimum election timeout is half of this value, and the heartbeat interval a tenth. Lower it only
+    /// on machines with stable latency, and only while all nodes are stopped. Must be the same on every node.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_ELECTION_TIMEOUT",
+          value_parser = humantime::parse_duration, help_heading = "Cluster", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub election_timeout: Option<Duration>,
+
+    /// How long a node may serve requests without hearing from the leader [default: twice --election-timeout]
+    ///
+    /// Other nodes take over slightly more than this long after a crash. At least twice --election-timeout.
+    /// Must be the same on every node; lower it only while all nodes are stopped.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_LEASE_TTL", value_parser = humantime::parse_duration,
+          help_heading = "Cluster", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub lease_ttl: Option<Duration>,
+
+    /// Automatic load balancing: whether the leader moves streams between channels to even out node load
+    /// [default: on]
+    #[arg(long, value_name = "MODE", env = "MILLRACE_BALANCE", help_heading = "Cluster",
+          hide_short_help = true)]
+    pub balance: Option<Balance>,
+
+    /// How often the leader checks node load for balancing [default: 10s]
+    ///
+    /// At least 100ms. A stream that was moved is not moved again for 60 intervals.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_BALANCE_INTERVAL",
+          value_parser = humantime::parse_duration, help_heading = "Cluster", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub balance_interval: Option<Duration>,
+
+    /// Throughput per second at which a channel counts as full [default: 256MiB]
+    ///
+    /// Each append counts as its size plus 16 KiB. The default is about half of what one CPU core can handle.
+    /// Streams are moved away from full channels, and a channel is added if all channels of a storage class
+    /// are full for 30 intervals of --balance-interval. Loads below 1/64 of this value are not rebalanced. At
+    /// least 64 KiB.
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_CHANNEL_LOAD", help_heading = "Cluster",
+          hide_short_help = true)]
+    pub channel_load: Option<ByteSize>,
+
+    /// Maximum channels per node and storage class for automatic scaling [default: number of CPU cores]
+    #[arg(long, value_name = "N", env = "MILLRACE_CHANNELS_MAX", help_heading = "Cluster",
+          hide_short_help = true)]
+    pub channels_max: Option<usize>,
+
+    /// Time after the most recent node start at which an upgrade is finalized automatically, or `never`
+    /// [default: 72h]
+    ///
+    /// Nodes can be rolled back to the previous release until then, but not afterwards. With `never`, run
+    /// `millrace cluster upgrade finalize`. A cluster uses the leader's value; a standalone node uses its
+    /// own. A deployment without basins starts at the newest version immediately, unless the value is
+    /// `never`.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_FINALIZE_AFTER", help_heading = "Cluster",
+          hide_short_help = true)]
+    pub finalize_after: Option<FinalizeAfter>,
+
+    /// Three replica stores (zones) for Express streams: URL,URL,URL
+    ///
+    /// An append to an Express stream is written to all three zones and acknowledged once two have it. Each
+    /// entry is a URL as for --store or, in a cluster, disk://N for the disk of node N. The zones must differ
+    /// from each other and from --store. Their order numbers them 1 to 3 and must be the same on every node.
+    /// Segments go to --store, or to these zones if there is no store. Without this setting, Express streams
+    /// are served as Standard streams. Once Express channels exist, every node needs it; otherwise that
+    /// node's Express streams stall.
+    #[arg(long, value_name = "URLS", env = "MILLRACE_EXPRESS", help_heading = "Express")]
+    pub express: Option<String>,
+
+    /// Express zone that this node reads from first: 1, 2 or 3 [default: this node's disk, if it is a zone]
+    #[arg(long, value_name = "N", env = "MILLRACE_EXPRESS_NEAR", help_heading = "Express",
+          hide_short_help = true)]
+    pub express_near: Option<usize>,
+
+    /// Replace lost Express zone N (1, 2 or 3) with the empty store that --express now lists for it
+    ///
+    /// Set it for a single start of a standalone node. In a cluster, run `millrace cluster zones replace N`
+    /// instead.
+    #[arg(long, value_name = "N", env = "MILLRACE_EXPRESS_REPLACE", help_heading = "Express",
+          hide_short_help = true)]
+    pub express_replace: Option<u32>,
+
+    /// Maximum time an Express record waits to be batched while another chunk is being written [default: 1ms]
+    ///
+    /// Increase it if requests are billed: under load, a channel makes three PUT requests per interval.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_EXPRESS_LINGER",
+          value_parser = humantime::parse_duration, help_heading = "Express", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub express_linger: Option<Duration>,
+
+    /// Memory for unacknowledged appends, across all clients [default: 64MiB]
+    ///
+    /// Further appends wait, and streams take turns. One stream or basin can use at most three quarters of
+    /// it. Should be at least the store's bandwidth times its latency. At least 4 MiB.
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_APPEND_BYTES_IN_FLIGHT", help_heading = "Memory",
+          hide_short_help = true)]
+    pub append_bytes_in_flight: Option<ByteSize>,
+
+    /// Memory for the newest records, which serves tailing readers without store requests [default: 64MiB]
+    ///
+    /// Divided evenly among channels. More is kept while more data is waiting for a flush. 0 keeps no records
+    /// at all.
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_RECENT_BYTES", help_heading = "Memory",
+          hide_short_help = true)]
+    pub recent_bytes: Option<ByteSize>,
+
+    /// Memory for read-ahead, shared by all catch-up readers [default: 64MiB]
+    ///
+    /// In addition, each reader always gets about 1 MiB. Increase it if many readers catch up at the same
+    /// time. At least 4 MiB.
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_READ_AHEAD_BYTES", help_heading = "Memory",
+          hide_short_help = true)]
+    pub read_ahead_bytes: Option<ByteSize>,
+
+    /// Size of the page cache for recently read or written segments [default: 32MiB with a file: or memory:
+    /// store, otherwise 256MiB]
+    ///
+    /// Written objects are cached if they are at most half this size. Increase it if catch-up readers fetch
+    /// the same pages repeatedly. Local files are already cached by the operating system. Nodes in the same
+    /// availability zone download each page only once, as long as the node responsible for the page keeps it
+    /// cached. 0 is allowed.
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_CACHE_BYTES", help_heading = "Memory",
+          hide_short_help = true)]
+    pub cache_bytes: Option<ByteSize>,
+
+    /// Size of the cache for recently read parts of chunks [default: 32MiB]
+    ///
+    /// Increase it if many readers of many streams lag behind --recent-bytes. 0 is allowed.
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_CHUNK_CACHE_BYTES", help_heading = "Memory",
+          hide_short_help = true)]
+    pub chunk_cache_bytes: Option<ByteSize>,
+
+    /// Size of the cache for chunk indexes [default: 32MiB]
+    ///
+    /// Increase it if many readers scan the same old chunks. At least 1 MiB.
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_FOOTER_CACHE_BYTES", help_heading = "Memory",
+          hide_short_help = true)]
+    pub footer_cache_bytes: Option<ByteSize>,
+
+    /// Number of channels (WAL writers) per node and storage class [default: 1]
+    ///
+    /// Each channel sequences the appends of many streams. Increase it if one channel saturates a CPU core;
+    /// each channel writes its own chunks, which adds store requests. Lowering it does not remove existing
+    /// channels. At least 1.
+    #[arg(long, value_name = "N", env = "MILLRACE_CHANNELS", help_heading = "Write path",
+          hide_short_help = true)]
     pub channels: Option<u32>,
 
-    /// Chunks that one channel writes at a time [default: 16; on a local store 2, or 4 if nodes share it]
-    #[arg(long, value_name = "N", env = "MILLRACE_INFLIGHT_CHUNKS")]
+    /// Maximum concurrent chunk writes per channel [default: 16; on a local store 2, or 4 in a cluster]
+    ///
+    /// Increase it if throughput is limited by the store's latency rather than its bandwidth. Busy streams
+    /// leave one of these writes free for quiet streams, if there are any. A channel runs at most four times
+    /// this many chunks ahead of its slowest write. At least 1.
+    #[arg(long, value_name = "N", env = "MILLRACE_INFLIGHT_CHUNKS", help_heading = "Write path",
+          hide_short_help = true)]
     pub inflight_chunks: Option<usize>,
 
-    /// Size at which a chunk is written without waiting for more [default: 4MiB; 1MiB on a local store]
-    #[arg(long, value_name = "SIZE", env = "MILLRACE_CHUNK_BYTES")]
+    /// Size at which a chunk is written immediately [default: 4MiB; 1MiB on a local store]
+    ///
+    /// Larger values create fewer objects; smaller values shorten the wait behind large chunks. A chunk can
+    /// exceed this size by the batch that fills it. From 1 B to 64 MiB.
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_CHUNK_BYTES", help_heading = "Write path",
+          hide_short_help = true)]
     pub chunk_bytes: Option<ByteSize>,
 
-    /// How long a record may wait for others while a chunk is being written; bounds the number of PUT requests
-    /// [default: 2ms on local disks and in memory, 50ms otherwise]
-    #[arg(long, value_name = "DURATION", env = "MILLRACE_LINGER", value_parser = humantime::parse_duration)]
+    /// Maximum time a record waits to be batched while another chunk is being written [default: 2ms with a
+    /// file: or memory: store, otherwise 50ms]
+    ///
+    /// A busy channel makes about one PUT request per interval. An idle channel writes immediately.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_LINGER", value_parser = humantime::parse_duration,
+          help_heading = "Write path", hide_short_help = true)]
     #[serde(default, with = "humantime_serde::option")]
     pub linger: Option<Duration>,
 
-    /// Memory for appends that are not durable yet, over all clients [default: 64MiB]
-    #[arg(long, value_name = "SIZE", env = "MILLRACE_APPEND_BYTES_IN_FLIGHT")]
-    pub append_bytes_in_flight: Option<ByteSize>,
-
-    /// How long an append waits for room, and then for storage, before it fails [default: 30s]
-    #[arg(long, value_name = "DURATION", env = "MILLRACE_APPEND_TIMEOUT", value_parser = humantime::parse_duration)]
+    /// Timeout for an append, applied first to admission and then to the store write [default: 30s]
+    ///
+    /// An admission timeout fails with `hot_server`. A store timeout fails with `other`, and the outcome of
+    /// the append is unknown. On shutdown, a node waits this long for its last chunks.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_APPEND_TIMEOUT",
+          value_parser = humantime::parse_duration, help_heading = "Write path", hide_short_help = true)]
     #[serde(default, with = "humantime_serde::option")]
     pub append_timeout: Option<Duration>,
 
-    /// Memory for the newest records of all streams, from which readers near the tail are served [default: 64MiB]
-    #[arg(long, value_name = "SIZE", env = "MILLRACE_RECENT_BYTES")]
-    pub recent_bytes: Option<ByteSize>,
-
-    /// Memory for reading ahead of readers that catch up, beyond the piece of about 1 MiB that each of them has
-    /// [default: 64MiB]
-    #[arg(long, value_name = "SIZE", env = "MILLRACE_READ_AHEAD_BYTES")]
-    pub read_ahead_bytes: Option<ByteSize>,
-
-    /// Memory for indexes of chunks that readers need again [default: 32MiB]
-    #[arg(long, value_name = "SIZE", env = "MILLRACE_FOOTER_CACHE_BYTES")]
-    pub footer_cache_bytes: Option<ByteSize>,
-
-    /// Memory for parts of chunks that readers behind the tail fetched lately [default: 32MiB]
-    #[arg(long, value_name = "SIZE", env = "MILLRACE_CHUNK_CACHE_BYTES")]
-    pub chunk_cache_bytes: Option<ByteSize>,
-
-    /// A channel moves its records from chunks into segments when it has so many bytes that are not there yet. It
-    /// takes no more appends for a while at eight times as much, and a crash leaves at most that to replay [default:
-    /// 32MiB]
-    #[arg(long, value_name = "SIZE", env = "MILLRACE_FLUSH_BYTES")]
+    /// Amount of unflushed data at which a channel flushes its records from chunks to segments
+    /// [default: 32MiB]
+    ///
+    /// At three times this amount, writes are throttled. At eight times, appends wait and fail with
+    /// `hot_server` after 15 seconds, so a crash leaves at most that much to replay. Smaller values shorten
+    /// recovery; larger values create fewer, larger objects. At most 512 MiB.
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_FLUSH_BYTES", help_heading = "Background work",
+          hide_short_help = true)]
     pub flush_bytes: Option<ByteSize>,
 
-    /// A channel moves its records into segments when the oldest has waited this long [default: 20s]
-    #[arg(long, value_name = "DURATION", env = "MILLRACE_FLUSH_INTERVAL", value_parser = humantime::parse_duration)]
+    /// Age of the oldest unflushed record at which a channel flushes to segments [default: 20s]
+    ///
+    /// Increase it if many streams each receive few records.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_FLUSH_INTERVAL",
+          value_parser = humantime::parse_duration, help_heading = "Background work", hide_short_help = true)]
     #[serde(default, with = "humantime_serde::option")]
     pub flush_interval: Option<Duration>,
 
-    /// Free space that appends leave on each volume that holds records, so that flushes, compaction, deletions and restarts
-    /// still work when it is full [default: a sixteenth of the volume, from 32MiB to 1GiB]
-    #[arg(long, value_name = "SIZE", env = "MILLRACE_DISK_RESERVE")]
-    pub disk_reserve: Option<ByteSize>,
-
-    /// Memory for parts of segments that were read or written lately [default: 32MiB with a store at file:
-    /// or memory:, 256MiB otherwise]
-    #[arg(long, value_name = "SIZE", env = "MILLRACE_CACHE_BYTES")]
-    pub cache_bytes: Option<ByteSize>,
-
-    /// How long everybody can still read the records that a batch appends and trims at once; older records are gone at
-    /// once for who begins to read [default: 5s]
-    #[arg(long, value_name = "DURATION", env = "MILLRACE_TRIM_GRACE", value_parser = humantime::parse_duration)]
-    #[serde(default, with = "humantime_serde::option")]
-    pub trim_grace: Option<Duration>,
-
-    /// How long readers that have begun can still read what is trimmed, and objects that nothing names any more are kept
-    /// [default: 60s]
-    #[arg(long, value_name = "DURATION", env = "MILLRACE_READER_GRACE", value_parser = humantime::parse_duration)]
-    #[serde(default, with = "humantime_serde::option")]
-    pub reader_grace: Option<Duration>,
-
-    /// How often retention, delete-on-empty and segments that are worth merging are looked for [default: 60s]
-    #[arg(long, value_name = "DURATION", env = "MILLRACE_HOUSEKEEPING_INTERVAL", value_parser = humantime::parse_duration)]
+    /// How often to check for retention, delete-on-empty, compaction and manifest work [default: 60s]
+    ///
+    /// Usage is reported at the same interval, and at least once a minute.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_HOUSEKEEPING_INTERVAL",
+          value_parser = humantime::parse_duration, help_heading = "Background work", hide_short_help = true)]
     #[serde(default, with = "humantime_serde::option")]
     pub housekeeping_interval: Option<Duration>,
 
-    /// Segments of one stream that go into an index in the store together, when metadata name a quarter more of them;
-    /// from 4 to 4096 [default: 1024]
-    #[arg(long, value_name = "N", env = "MILLRACE_CHAIN_ROWS")]
-    pub chain_rows: Option<usize>,
-
-    /// How often the store is looked through for objects that nothing names and nothing can come to name: what a crash
-    /// left between two steps. They are removed when they are found a second time [default: 1h]
-    #[arg(long, value_name = "DURATION", env = "MILLRACE_SWEEP_INTERVAL", value_parser = humantime::parse_duration)]
+    /// How often the store is scanned for orphaned objects [default: 1h]
+    ///
+    /// Orphans are unreferenced objects left by a crash. They are deleted when a second scan finds them.
+    /// Increase the interval for stores with very many objects, especially without list_ordered=true in the
+    /// store URL.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_SWEEP_INTERVAL",
+          value_parser = humantime::parse_duration, help_heading = "Background work", hide_short_help = true)]
     #[serde(default, with = "humantime_serde::option")]
     pub sweep_interval: Option<Duration>,
 
-    /// A stream that was not used for this long is deactivated, if nothing of it is in the WAL [default: 60s]
-    #[arg(long, value_name = "DURATION", env = "MILLRACE_IDLE_TIMEOUT", value_parser = humantime::parse_duration)]
+    /// Number of a stream's segments that are moved from the metadata into one manifest in the store
+    /// [default: 1024]
+    ///
+    /// A manifest is written when the metadata lists 25% more segments than this. From 4 to 4096.
+    #[arg(long, value_name = "N", env = "MILLRACE_CHAIN_ROWS", help_heading = "Background work",
+          hide_short_help = true)]
+    pub chain_rows: Option<usize>,
+
+    /// Idle time after which a stream is unloaded from memory [default: 60s]
+    ///
+    /// A stream is unloaded only once all of its records are in segments.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_IDLE_TIMEOUT",
+          value_parser = humantime::parse_duration, help_heading = "Background work", hide_short_help = true)]
     #[serde(default, with = "humantime_serde::option")]
     pub idle_timeout: Option<Duration>,
 
-    /// How long the name of a deleted stream stays taken [default: 10s]
-    #[arg(long, value_name = "DURATION", env = "MILLRACE_DELETION_GRACE", value_parser = humantime::parse_duration)]
+    /// How long records that were appended and trimmed in the same batch remain readable [default: 5s]
+    ///
+    /// Applies to all readers. Older trimmed records are hidden from new readers immediately.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_TRIM_GRACE",
+          value_parser = humantime::parse_duration, help_heading = "Background work", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub trim_grace: Option<Duration>,
+
+    /// How long reads in progress can still read trimmed records [default: 60s]
+    ///
+    /// Unreferenced objects are kept for this long as well. A slower reader looks up its remaining records
+    /// again.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_READER_GRACE",
+          value_parser = humantime::parse_duration, help_heading = "Background work", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub reader_grace: Option<Duration>,
+
+    /// How long the name of a deleted stream remains reserved [default: 10s]
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_DELETION_GRACE",
+          value_parser = humantime::parse_duration, help_heading = "Background work", hide_short_help = true)]
     #[serde(default, with = "humantime_serde::option")]
     pub deletion_grace: Option<Duration>,
 
-    /// How long after the last start of a node the cluster finalises an upgrade by itself, after which no node can go back
-    /// to an earlier release; `never` waits for `millrace cluster upgrade finalize`. That of the leader counts. A node that
-    /// is alone goes by its own [default: 72h]
-    #[arg(long, value_name = "DURATION", env = "MILLRACE_FINALIZE_AFTER")]
-    pub finalize_after: Option<FinalizeAfter>,
-
-    /// How long a graceful stop waits for clients [default: 10s]
-    #[arg(long, value_name = "DURATION", env = "MILLRACE_STOP_TIMEOUT", value_parser = humantime::parse_duration)]
+    /// How long a graceful shutdown waits for clients before closing their connections [default: 10s]
+    ///
+    /// Keep it below the stop timeout of the process supervisor.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_STOP_TIMEOUT",
+          value_parser = humantime::parse_duration, help_heading = "Background work", hide_short_help = true)]
     #[serde(default, with = "humantime_serde::option")]
     pub stop_timeout: Option<Duration>,
 
-    /// What to log: error, warn, info, debug, trace, or a filter such as info,millrace_wal=debug
-    /// [default: info,openraft=warn; warn with `dev`]
-    #[arg(long, value_name = "FILTER", env = "MILLRACE_LOG")]
+    /// Log level or filter [default: info,openraft=warn]
+    ///
+    /// A level (error, warn, info, debug or trace) or a per-module filter. For example,
+    /// info,millrace_wal=debug logs every failed store request. An unknown level fails startup. `millrace
+    /// dev` logs at warn.
+    #[arg(long, value_name = "FILTER", env = "MILLRACE_LOG", help_heading = "Logging and tracing")]
     pub log: Option<String>,
 
-    /// How to log: text or json
-    #[arg(long, value_name = "FORMAT", env = "MILLRACE_LOG_FORMAT")]
+    /// Format of the log, which is written to stderr [default: text]
+    #[arg(long, value_name = "FORMAT", env = "MILLRACE_LOG_FORMAT", help_heading = "Logging and tracing",
+          hide_short_help = true)]
     pub log_format: Option<LogFormat>,
 
-    /// The collector that gets traces of some appends and reads, by OTLP over HTTP: http://localhost:4318. Without it
-    /// there are none [default: OTEL_EXPORTER_OTLP_ENDPOINT]
-    #[arg(long, value_name = "URL", env = "MILLRACE_OTLP")]
+    /// URL of the OpenTelemetry collector that receives traces [default: OTEL_EXPORTER_OTLP_TRACES_ENDPOINT,
+    /// otherwise OTEL_EXPORTER_OTLP_ENDPOINT]
+    ///
+    /// Example: http://localhost:4318. Sampled appends and reads are exported with OTLP over HTTP (protobuf).
+    /// /v1/traces is appended if missing. Without a collector, tracing is off.
+    #[arg(long, value_name = "URL", env = "MILLRACE_OTLP", help_heading = "Logging and tracing",
+          hide_short_help = true)]
     pub otlp: Option<String>,
 
-    /// How many appends and reads are traced that belong to no trace of their client, from 0 to 1. With those that do it
-    /// is at most 100 a second [default: 0.001]
-    #[arg(long, value_name = "RATIO", env = "MILLRACE_TRACE_RATIO")]
+    /// Fraction of appends and reads to trace when the client makes no sampling decision, from 0 to 1
+    /// [default: 0.001]
+    ///
+    /// At most 100 requests per second are traced, including those sampled by clients.
+    #[arg(long, value_name = "RATIO", env = "MILLRACE_TRACE_RATIO", help_heading = "Logging and tracing",
+          hide_short_help = true)]
     pub trace_ratio: Option<f64>,
 }
 }
@@ -413,9 +614,9 @@ pub enum LogFormat {
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    #[error("cannot read {path}: {cause}")]
+    #[error("failed to read {path}: {cause}")]
     Unreadable { path: PathBuf, cause: std::io::Error },
-    #[error("{path}: {cause}")]
+    #[error("failed to parse {path}: {cause}")]
     Malformed {
         path: PathBuf,
         cause: Box<toml::de::Error>,
@@ -445,7 +646,9 @@ pub fn parse_addr(text: &str) -> Result<SocketAddr, String> {
     let mut addrs = text
         .to_socket_addrs()
         .map_err(|error| format!("{error}; expected HOST:PORT"))?;
-    addrs.next().ok_or_else(|| "the host has no address".to_owned())
+    addrs
+        .next()
+        .ok_or_else(|| format!("failed to resolve {text:?}: the host has no IP address"))
 }
 
 fn deserialize_addr<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<SocketAddr>, D::Error> {
@@ -551,7 +754,8 @@ impl NodeConfig {
         };
         if store.is_none() && express.is_none() {
             return Err(ConfigError::Invalid(
-                "without a store there have to be Express zones (--express), which the segments are in then"
+                "store is `none` but express is not set: set --store to a URL, or set --express so that \
+                 segments are stored in the Express zones"
                     .into(),
             ));
         }
@@ -582,12 +786,16 @@ impl NodeConfig {
             audit: settings.audit,
             basin_domain: settings.basin_domain,
             location: LocationName::new(settings.location.as_deref().unwrap_or(LOCATION_DEFAULT))
-                .map_err(|error| ConfigError::Invalid(format!("location: {error}")))?,
+                .map_err(|error| ConfigError::Invalid(format!("invalid location: {error}")))?,
             tls: match (settings.tls_cert, settings.tls_key, settings.tls_self) {
                 (Some(cert), Some(key), _) => TlsConfig::Files { cert, key },
                 (None, None, Some(true)) => TlsConfig::SelfSigned,
                 (None, None, _) => TlsConfig::Off,
-                _ => return Err(ConfigError::Invalid("tls-cert and tls-key go together".into())),
+                _ => {
+                    return Err(ConfigError::Invalid(
+                        "tls-cert and tls-key must be set together".into(),
+                    ));
+                }
             },
             cors,
             init_file: settings.init_file,
@@ -605,11 +813,7 @@ impl NodeConfig {
                 settings.inflight_chunks.unwrap_or(inflight_default),
                 1,
             )?,
-            chunk_bytes: at_most(
-                "chunk-bytes",
-                bytes("chunk-bytes", settings.chunk_bytes, chunk_default, 1)?,
-                64 * MIB as usize,
-            )?,
+            chunk_bytes: bytes_between("chunk-bytes", settings.chunk_bytes, chunk_default, 1, 64 * MIB)?,
             linger: settings.linger.unwrap_or(linger_default),
             appends: AppendLimits {
                 bytes_in_flight: bytes(
@@ -625,11 +829,7 @@ impl NodeConfig {
             footer_cache_bytes: bytes("footer-cache-bytes", settings.footer_cache_bytes, 32 * MIB, MIB)?,
             chunk_cache_bytes: bytes("chunk-cache-bytes", settings.chunk_cache_bytes, 32 * MIB, 0)?,
             flush: FlushLimits::new(
-                at_most(
-                    "flush-bytes",
-                    bytes("flush-bytes", settings.flush_bytes, flush.bytes, 1)? as u64,
-                    512 * MIB,
-                )?,
+                bytes_between("flush-bytes", settings.flush_bytes, flush.bytes, 1, 512 * MIB)? as u64,
                 settings.flush_interval.unwrap_or(flush.interval),
             ),
             disk_reserve: settings.disk_reserve.map(|size| size.as_u64()),
@@ -670,7 +870,7 @@ impl NodeConfig {
 fn at_least<T: PartialOrd + std::fmt::Display>(name: &str, value: T, min: T) -> Result<T, ConfigError> {
     if value < min {
         return Err(ConfigError::Invalid(format!(
-            "{name} is at least {min}, not {value}"
+            "{name} must be at least {min} (got {value})"
         )));
     }
     Ok(value)
@@ -679,19 +879,51 @@ fn at_least<T: PartialOrd + std::fmt::Display>(name: &str, value: T, min: T) -> 
 fn at_most<T: PartialOrd + std::fmt::Display>(name: &str, value: T, max: T) -> Result<T, ConfigError> {
     if value > max {
         return Err(ConfigError::Invalid(format!(
-            "{name} is at most {max}, not {value}"
+            "{name} must be at most {max} (got {value})"
         )));
     }
     Ok(value)
 }
 
 fn bytes(name: &str, value: Option<ByteSize>, default: u64, min: u64) -> Result<usize, ConfigError> {
-    let bytes = at_least(name, value.map_or(default, |size| size.as_u64()), min)?;
+    let bytes = value.map_or(default, |size| size.as_u64());
+    if bytes < min {
+        return Err(size_error(name, "at least", min, bytes));
+    }
     // What a semaphore can count on every platform.
     match u32::try_from(bytes) {
         Ok(bytes) => Ok(bytes as usize),
-        Err(_) => Err(ConfigError::Invalid(format!("{name} is less than 4 GiB"))),
+        Err(_) => Err(size_error(name, "less than", 1 << 32, bytes)),
     }
+}
+
+/// Like [`bytes()`], for a setting with its own maximum, which the error reports instead of the general one.
+fn bytes_between(
+    name: &str,
+    value: Option<ByteSize>,
+    default: u64,
+    min: u64,
+    max: u64,
+) -> Result<usize, ConfigError> {
+    match value {
+        Some(size) if size.as_u64() > max => Err(size_error(name, "at most", max, size.as_u64())),
+        _ => bytes(name, value, default, min),
+    }
+}
+
+fn size_error(name: &str, relation: &str, limit: u64, given: u64) -> ConfigError {
+    let (limit, given) = (exact_size(limit), exact_size(given));
+    ConfigError::Invalid(format!("{name} must be {relation} {limit} (got {given})"))
+}
+
+/// Formats a size in the largest unit that needs no rounding, so that a value just over a limit differs from it.
+fn exact_size(bytes: u64) -> String {
+    for (shift, unit) in [(30_u32, "GiB"), (20, "MiB"), (10, "KiB")] {
+        if bytes != 0 && bytes.trailing_zeros() >= shift {
+            return format!("{} {unit}", bytes >> shift);
+        }
+    }
+    format!("{bytes} B")
 }
 
 /// In less than a second a client may not get to its first request.
@@ -701,7 +933,10 @@ fn http_idle_timeout(value: Option<Duration>, default: Duration) -> Result<Durat
     if (Duration::from_secs(1)..=DAY).contains(&timeout) {
         Ok(timeout)
     } else {
-        Err(ConfigError::Invalid("http-idle-timeout is 1s to 24h".into()))
+        Err(ConfigError::Invalid(format!(
+            "http-idle-timeout must be between 1s and 24h (got {})",
+            humantime::format_duration(timeout)
+        )))
     }
 }
 
@@ -714,7 +949,12 @@ fn local_store_url(data_dir: &Path) -> Result<String, ConfigError> {
     let dir = data_dir.join("store");
     url::Url::from_directory_path(&dir)
         .map(String::from)
-        .map_err(|()| ConfigError::Invalid(format!("{} cannot be written as a URL", dir.display())))
+        .map_err(|()| {
+            ConfigError::Invalid(format!(
+                "failed to convert {} to a store URL: set --store",
+                dir.display()
+            ))
+        })
 }
 
 /// Limits of what clients can make the node hold, and of how long they wait.
@@ -863,6 +1103,23 @@ mod tests {
             let error = resolve(&format!("http-idle-timeout = '{bad}'")).unwrap_err();
             assert!(error.to_string().contains("http-idle-timeout"), "{error}");
         }
+    }
+
+    #[test]
+    fn size_errors_state_the_limit_and_the_given_value() {
+        let resolve = |text: &str| NodeConfig::resolve(toml::from_str(text).unwrap());
+        for (name, value, expected) in [
+            ("chunk-bytes", "5GiB", "at most 64 MiB (got 5 GiB)"),
+            ("chunk-bytes", "67108865", "at most 64 MiB (got 67108865 B)"),
+            ("chunk-bytes", "0", "at least 1 B (got 0 B)"),
+            ("flush-bytes", "5GiB", "at most 512 MiB (got 5 GiB)"),
+            ("cache-bytes", "4GiB", "less than 4 GiB (got 4 GiB)"),
+            ("read-ahead-bytes", "1KiB", "at least 4 MiB (got 1 KiB)"),
+        ] {
+            let error = resolve(&format!("{name} = '{value}'")).unwrap_err();
+            assert_eq!(error.to_string(), format!("{name} must be {expected}"));
+        }
+        assert_eq!(resolve("chunk-bytes = '64MiB'").unwrap().chunk_bytes, 64 << 20);
     }
 
     #[test]

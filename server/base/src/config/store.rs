@@ -13,8 +13,8 @@ pub(super) fn check_shared(store: Option<&str>, express: Option<&ExpressConfig>)
     });
     if store.into_iter().chain(zones).any(is_exclusive) {
         Err(ConfigError::Invalid(
-            "exclusive=true is for a node that is alone: nothing would keep the nodes of a cluster apart. Use a store that \
-             honours conditional creates"
+            "exclusive=true is only for a standalone node: a cluster needs conditional writes to fence its \
+             nodes. Use a store that supports conditional creates"
                 .into(),
         ))
     } else {

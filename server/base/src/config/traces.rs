@@ -28,7 +28,7 @@ impl TracesConfig {
 pub(super) fn resolve(settings: &Settings) -> Result<Option<TracesConfig>, ConfigError> {
     let ratio = settings.trace_ratio.unwrap_or(RATIO_DEFAULT);
     if !(0.0..=1.0).contains(&ratio) {
-        let why = format!("trace-ratio is from 0 (none) to 1 (all), not {ratio}");
+        let why = format!("trace-ratio must be between 0 and 1 (got {ratio})");
         return Err(ConfigError::Invalid(why));
     }
     let Some(text) = &settings.otlp else {
@@ -36,7 +36,7 @@ pub(super) fn resolve(settings: &Settings) -> Result<Option<TracesConfig>, Confi
     };
     let collector = collector(text).ok_or_else(|| {
         ConfigError::Invalid(
-            "otlp is the URL of a collector that takes OTLP over HTTP, such as http://localhost:4318".into(),
+            "invalid otlp URL: expected an OTLP/HTTP collector, such as http://localhost:4318".into(),
         )
     })?;
     Ok(Some(TracesConfig { collector, ratio }))

@@ -12,15 +12,15 @@ use crate::config::{CLUSTER_NAME_DEFAULT, ConfigError, Settings, tls_files};
 /// The node that is asked if nothing names another one.
 const NODE_DEFAULT: &str = "127.0.0.1:9080";
 
-/// Look at a cluster, and change who belongs to it
+/// Inspect a cluster and manage its membership
 ///
-/// Asks the nodes that --node names on their cluster addresses, finds the leader through them, and asks that for what
-/// only the leader knows. On a machine with the settings of a node (MILLRACE_* or --config) none of the flags is needed.
-/// With TLS the command shows a certificate, which the authority of the cluster must have signed as it signs those of
-/// nodes.
+/// Connects to the cluster addresses given by --node, discovers the leader through them, and queries the
+/// leader where necessary. No flags are needed on a machine that has a node's settings (MILLRACE_* or
+/// --config). With TLS, the command presents a client certificate, which must be signed by the cluster's CA
+/// like a node certificate.
 ///
-/// Ends with 0 when it did what was asked, with 1 otherwise; `status` and `check` also end with 1 when what they find
-/// is not as it should be. A node that is alone has no cluster address and cannot be asked.
+/// Exits with status 0 on success and 1 on failure; `status` and `check` also exit with 1 if they find a
+/// problem. A standalone node has no cluster address and cannot be queried.
 #[derive(Debug, Args)]
 pub struct ClusterArgs {
     #[command(flatten)]
@@ -31,170 +31,193 @@ pub struct ClusterArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum ClusterCommand {
-    /// Say in one line whether the cluster is as it should be, and why not
+    /// Print a one-line health summary, with the reasons if the cluster is unhealthy
     ///
-    /// Ends with 1 if it is not: if nobody leads, a member does not answer, starts or stops, a node is silent or expired, a
-    /// channel has no owner or is not recovered yet, or a store is lost, full or not complete. What is not as it should be
-    /// and hurts nobody yet is said behind `healthy`.
+    /// Exits with status 1 if the cluster is unhealthy: there is no leader; a member is unreachable, starting
+    /// or stopping; a node is silent or expired; a channel has no owner or is still recovering; or a store is
+    /// lost, full or incomplete. Warnings that do not affect clients yet are printed after `healthy`.
     Status,
-    /// List the nodes: what they are in the group, how they are, and what they own
+    /// List nodes with their Raft role, state and owned channels
     ///
-    /// STATE is alive; silent (no heartbeat lately: what it owns is still its own); expired (silent for too long: others
-    /// own what it had); draining (to own nothing); joining (added, and not heard of yet); unknown (nobody leads who
-    /// could say, or has only just begun to). LAG counts the entries of the log that a member has not got yet.
+    /// STATE is one of: alive; silent (no recent heartbeat, but still owns its channels); expired (silent for
+    /// too long; its channels were reassigned); draining (giving up its channels); joining (added, but no
+    /// heartbeat yet); unknown (there is no leader, or it was only just elected). LAG is the number of Raft
+    /// log entries that the member has not received.
     Nodes {
-        /// Nodes that were removed, too
+        /// Include removed nodes
         #[arg(long)]
         all: bool,
     },
-    /// List the channels, which write the streams: who owns them, in which epoch, and how busy they are
+    /// List channels (WAL writers) with their owner, epoch and load
     Channels,
-    /// List the streams of a basin, and where those are that are active
+    /// List the streams of a basin and the placement of the active ones
     Streams {
+        /// Basin name
         basin: String,
-        /// Only names that begin so
+        /// List only streams whose name starts with this prefix
         #[arg(long, value_name = "TEXT", default_value = "")]
         prefix: String,
-        /// Not more than so many; 0 for all
+        /// Maximum number of streams to list; 0 for no limit
         #[arg(long, value_name = "N", default_value_t = 1000)]
         limit: u64,
     },
-    /// Move a stream to another channel while clients use it, and say how long its writers waited
+    /// Move a live stream to another channel and report how long its writers were paused
     ///
-    /// `streams` says where a stream is, and `channels` which there are. Both channels must be of the stream's storage
-    /// class. Readers and writers go on by themselves. A stream that nobody uses is on no channel.
+    /// Use `streams` to find the stream's current channel and `channels` to list the others. Both channels
+    /// must have the stream's storage class. Readers and writers resume automatically. An inactive stream is
+    /// not assigned to any channel.
     Move {
+        /// Basin name
         basin: String,
+        /// Stream name
         stream: String,
+        /// ID of the destination channel
         channel: u32,
     },
-    /// List the streams that changed their channels: when, why, and for how long appends waited
+    /// List recent stream moves with their time, reason and append pause
     ///
-    /// What the leader has done since it leads, or would have done with `balance = advise`, and what operators asked it for.
-    /// The last four thousand.
+    /// Shows the last 4,000 moves since the current leader was elected: automatic moves, moves suggested with
+    /// --balance advise, and moves requested by operators.
     Moves,
-    /// Add a node, which runs with a fresh data directory and without --peers, and wait until it has caught up
+    /// Add a node to the cluster and wait until it has caught up
     ///
-    /// It follows the log without a vote, carries channels, and serves every request. Interrupted, the same command goes
-    /// on. The number of a node whose disk was lost is never given to another.
+    /// Start the node first, with an empty data directory and without --peers. It joins as a non-voting
+    /// member that replicates the log, owns channels and serves all requests. If interrupted, run the same
+    /// command again to resume. Never reuse the ID of a node whose disk was lost.
     Add {
-        /// The number that the node was started with
+        /// The --node-id of the new node
         node: u64,
-        /// Its cluster address, as the other nodes reach it
+        /// Cluster address at which other nodes reach the new node
         #[arg(value_name = "HOST:PORT", value_parser = host_and_port)]
         address: String,
-        /// Give it a vote, too, once it has caught up
+        /// Promote the node to voter once it has caught up
         #[arg(long)]
         promote: bool,
     },
-    /// Give a node a vote: one that was added and has caught up
+    /// Promote a node that was added and has caught up to voter
     ///
-    /// Three voters survive the loss of one, five of two. An even number survives no more than the odd one below it.
-    Promote { node: u64 },
-    /// Take a node out of the cluster for good
+    /// Three voters tolerate one failure, and five tolerate two. An even number of voters tolerates no more
+    /// failures than the odd number below it.
+    Promote {
+        /// Node ID
+        node: u64,
+    },
+    /// Permanently remove a node from the cluster
     ///
-    /// One that is alive gives its channels and its leadership away first. Refused while too few of the voters that
-    /// would be left answer: bring one back, or add a node and promote it, before. Afterwards the node's process is to be
-    /// stopped, and neither its number nor its data directory is to be used again.
-    Remove { node: u64 },
-    /// Have a node give its channels and its leadership to others, and wait until it has
+    /// A live node first hands over its channels and leadership. The command is rejected if the remaining
+    /// voters would have no quorum: first bring a voter back, or add and promote a node. Afterwards, stop the
+    /// node's process, and do not reuse its ID or data directory.
+    Remove {
+        /// Node ID
+        node: u64,
+    },
+    /// Move a node's channels and leadership to other nodes, and wait until that is done
     ///
-    /// It goes on serving requests, through the owners of the channels, and keeps its vote. Lasts until `resume`, or until
-    /// the node is restarted: what is done before work on a machine, or before a restart.
-    Drain { node: u64 },
-    /// Let a node that was drained own channels again
-    Resume { node: u64 },
-    /// Have another voter lead
+    /// Use before maintenance or a restart. The node keeps its vote and keeps serving requests by forwarding
+    /// them to the channel owners. It stays drained until `resume` or until it restarts.
+    Drain {
+        /// Node ID
+        node: u64,
+    },
+    /// Allow a drained node to own channels again
+    Resume {
+        /// Node ID
+        node: u64,
+    },
+    /// Transfer leadership to another voter
     TransferLeader {
-        /// [default: the voter that answers and lacks least]
+        /// ID of the new leader [default: the most up-to-date reachable voter]
         node: Option<u64>,
     },
-    /// List the Express zones: how they are, and what they lack; or accept another store for one
+    /// List Express zones with their state and repair backlog, or replace a zone's store
     ///
-    /// STATE is ok; dark (it does not answer, and what it missed is repaired when it returns); blank (its store lost
-    /// what was written, or is a new one: it is not used); foreign (its store is another one: it is not used); unknown.
-    /// It is the worst that any node says, and NODES how many of those that answer say ok. LAG counts bytes of durable
-    /// chunks that nodes keep in memory for the zone's sake, BACKLOG chunks that it lacks.
+    /// STATE is one of: ok; dark (unreachable; missed writes are repaired when it returns); blank (its store
+    /// lost its data or is new; not used); foreign (its store is not the expected one; not used); unknown.
+    /// STATE is the worst state reported by any node, and NODES is how many of the responding nodes report
+    /// ok. LAG is the size in bytes of the durable chunks that nodes hold in memory for the zone. BACKLOG is
+    /// the number of chunks that the zone is missing.
     Zones {
         #[command(subcommand)]
         command: Option<ZonesCommand>,
     },
-    /// Show which release each node runs, and what is to be done before the upgrade can be finalised; or finalise it
+    /// Show each node's release and the steps left before the upgrade can be finalized, or finalize it
     ///
-    /// VERSION is the newest version of a cluster that the node's release knows. The cluster keeps to its own until the
-    /// upgrade is finalised, so that every node can go back to the earlier release.
+    /// VERSION is the newest cluster version that the node's release supports. The cluster stays at its
+    /// current version until the upgrade is finalized, so that any node can be rolled back to the previous
+    /// release.
     Upgrade {
         #[command(subcommand)]
         command: Option<UpgradeCommand>,
     },
-    /// Have all replicas compare their metadata at one place in the log, and print the checksum
+    /// Compare the metadata of all replicas at the same log index and print the checksum
     ///
-    /// Each replica reads all of its metadata for that. One that differs stops, and its log says so.
+    /// Each replica reads all of its metadata. A replica that differs stops and logs the mismatch.
     Check,
 }
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum ZonesCommand {
-    /// Accept the empty store that the nodes have for a zone in the place of the one that was written to
+    /// Replace an Express zone's store with the empty store now configured on the nodes
     ///
-    /// For a store that is lost for good, or was emptied. For a bucket or directory, every node is first restarted with
-    /// the new URL in its --express; the disk of a node is replaced by starting the node with an empty one. Every Express
-    /// channel then begins a new epoch on the new store and moves what is older into segments. The command waits for
-    /// that, and says when it is safe to lose another zone. Interrupted, it is asked again or watched with `zones`.
+    /// Use when a store is permanently lost or was wiped. For a bucket or directory, first restart every node
+    /// with the new URL in --express. For a node's disk, start that node with an empty disk. Every Express
+    /// channel then starts a new epoch on the new store and flushes older data to segments. The command waits
+    /// for this and reports when the cluster can tolerate the loss of another zone. If interrupted, run it
+    /// again or monitor progress with `zones`.
     Replace {
-        /// 1, 2 or 3: the place of the zone in --express
+        /// Position of the zone in --express: 1, 2 or 3
         zone: u32,
     },
 }
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum UpgradeCommand {
-    /// Let the cluster do all that the new release can. Afterwards no node can go back to an earlier one
+    /// Enable all features of the new release; nodes cannot be rolled back afterwards
     ///
-    /// Refused unless every member answers and runs a release that knows the version. It happens by itself, too: see
-    /// --finalize-after of `millrace server`.
+    /// Rejected unless every member is reachable and runs a release that supports the new version. Upgrades
+    /// are also finalized automatically: see `millrace server --finalize-after`.
     Finalize,
 }
 
 /// How the cluster is reached.
 #[derive(Debug, Clone, Default, Args)]
 pub struct ReachArgs {
-    /// Cluster address of any node; several times, or a list [default: the nodes of this machine's settings, or
-    /// 127.0.0.1:9080]
+    /// Cluster address of any node; repeatable or comma-separated [default: the nodes in this machine's
+    /// settings, or 127.0.0.1:9080]
     #[arg(long = "node", value_name = "HOST:PORT", global = true, value_delimiter = ',', value_parser = host_and_port)]
     pub nodes: Vec<String>,
 
-    /// Name of the cluster [default: millrace]
+    /// Cluster name [default: millrace]
     #[arg(long, value_name = "NAME", env = "MILLRACE_CLUSTER", global = true)]
     pub cluster: Option<String>,
 
-    /// Certificate authority of the cluster's nodes, PEM
+    /// CA certificate of the cluster (PEM)
     #[arg(long, value_name = "FILE", env = "MILLRACE_CLUSTER_TLS_CA", global = true)]
     pub cluster_tls_ca: Option<PathBuf>,
 
-    /// Certificate to show to nodes, PEM, signed by that authority
+    /// Client certificate signed by the cluster's CA (PEM)
     #[arg(long, value_name = "FILE", env = "MILLRACE_CLUSTER_TLS_CERT", global = true)]
     pub cluster_tls_cert: Option<PathBuf>,
 
-    /// Its private key, PEM
+    /// Private key for --cluster-tls-cert (PEM)
     #[arg(long, value_name = "FILE", env = "MILLRACE_CLUSTER_TLS_KEY", global = true)]
     pub cluster_tls_key: Option<PathBuf>,
 
-    /// Talk in clear, to nodes that do
+    /// Connect without TLS, to nodes that run with --cluster-plain
     #[arg(long, env = "MILLRACE_CLUSTER_PLAIN", num_args = 0..=1, require_equals = true,
           default_missing_value = "true", global = true)]
     pub cluster_plain: Option<bool>,
 
-    /// Settings of a node, from which the above are taken where they are not given
+    /// Config file of a node, which supplies defaults for the connection options
     #[arg(long, value_name = "FILE", env = "MILLRACE_CONFIG", global = true)]
     pub config: Option<PathBuf>,
 
-    /// Print JSON, for programs
+    /// Print JSON output
     #[arg(long, global = true)]
     pub json: bool,
 
-    /// How long the command may take [default: 15s; 10m for what waits: add, remove, drain; none
-    /// for what goes through all that is stored]
+    /// Timeout for the command [default: 15s; 10m for add, remove and drain; none for commands that scan all
+    /// stored data]
     #[arg(long, value_name = "DURATION", global = true, value_parser = humantime::parse_duration)]
     pub timeout: Option<Duration>,
 
@@ -356,12 +379,12 @@ mod tests {
             cluster_tls_ca: Some("ca.pem".into()),
             ..plain()
         };
-        assert!(refused(both.clone()).contains("none of"));
+        assert!(refused(both.clone()).contains("cannot be combined"));
         let half = ReachArgs {
             cluster_plain: None,
             ..both
         };
-        assert!(refused(half).contains("go together"));
+        assert!(refused(half).contains("must be set together"));
     }
 
     #[test]

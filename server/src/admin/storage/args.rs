@@ -6,13 +6,13 @@ use clap::{Args, Subcommand};
 
 use crate::admin::args::ReachArgs;
 
-/// Look after what is stored: print an object, check all of it, remove what nothing names, repair a damaged log
+/// Inspect, verify, clean up and repair stored data
 ///
-/// `verify` and `sweep` go through everything that a cluster, or a node that is alone, has stored. In a cluster one of
-/// its nodes does the work and tells how it goes; which one, and how it is reached, is said as with `millrace cluster`.
-/// A node that is alone is stopped first and its directory named with --data-dir.
+/// `verify` and `sweep` scan everything that a cluster or a standalone node has stored. In a cluster, one
+/// node does the work and reports progress; select it and connect to it with the same options as for
+/// `millrace cluster`. For a standalone node, stop the node first and pass its directory with --data-dir.
 ///
-/// Ends with 0 if all that was looked at is as it should be, and with 1 otherwise.
+/// Exits with status 0 if no problems were found, and 1 otherwise.
 #[derive(Debug, Args)]
 pub struct StorageArgs {
     #[command(subcommand)]
@@ -21,68 +21,71 @@ pub struct StorageArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum StorageCommand {
-    /// Print what is in an object: its header, its runs or frames, and whether every checksum is right
+    /// Print an object's header and its runs or frames, and validate its checksums
     ///
-    /// Knows chunks and seals (`wal/…`), segment objects (`segments/…`) the marker of a store (`zone`) and claims (`claims/…`). One that is
-    /// damaged is printed as far as it can be read, and the command ends with 1.
+    /// Supports chunks and seals (`wal/…`), segment objects (`segments/…`), store markers (`zone`) and claims
+    /// (`claims/…`). A damaged object is printed as far as it is readable, and the command exits with
+    /// status 1.
     Inspect {
-        /// A file, or with --store the object's key
+        /// Path of a file, or an object key if --store is given
         object: String,
-        /// The store that has it: file:///DIR, s3://BUCKET/PREFIX?…, as for `millrace server`
+        /// Store that holds the object, as for `millrace server`: file:///DIR, s3://BUCKET/PREFIX?…
         #[arg(long, value_name = "URL")]
         store: Option<String>,
-        /// Print the frames of each run, too
+        /// Also print the frames of each run
         #[arg(long)]
         frames: bool,
-        /// Print JSON, for programs
+        /// Print JSON output
         #[arg(long)]
         json: bool,
     },
-    /// Read all that is stored and compare it with the metadata
+    /// Read all stored data and verify it against the metadata
     ///
-    /// Every live segment object is there, each of its checksums is right, each run that metadata name is in it and is
-    /// as they say, and the counts of what is alive in it are right; the segments of each stream follow each other
-    /// without gap or overlap, from where it is kept to where it was flushed; and chunks that a recovery would read are
-    /// there and whole, as are the seals of their epochs, the marker of each store and the newest claim of each node. It
-    /// may run while the cluster is in use, changes nothing, and reads every byte once.
+    /// Checks that every live segment object exists, has valid checksums, contains the runs that the metadata
+    /// describes, and has correct live-data counts; that each stream's segments have no gaps or overlaps from
+    /// its first retained record to its last flushed one; and that the chunks needed for recovery, the seals
+    /// of their epochs, each store's marker and each node's newest claim are present and intact. Can run
+    /// while the cluster is in use. Reads every byte once, and changes nothing without --repair.
     ///
-    /// What is broken is printed as it is found, a line for each: the promise (present, whole, agreed, counted,
-    /// tiled or copied), the object or stream, and why. With --json each line is an object, and the last one says what was
-    /// checked. Ends with 1 if anything was broken, or not everything was checked.
+    /// Prints one line per problem as it is found: the failed check (present, whole, agreed, counted, tiled
+    /// or copied), the object or stream, and the reason. With --json, each line is an object and the last
+    /// line summarizes what was checked. Exits with status 1 if there were problems or the scan was
+    /// incomplete.
     ///
-    /// With --repair, where there are several zones, a copy that is bad or missing is put right with that of another
-    /// zone, and printed as such. What has no good copy anywhere, and what stands in the one store of Standard streams,
-    /// cannot be repaired. Ends with 0 if all that was broken is good now.
+    /// With --repair and multiple zones, a corrupt or missing copy is restored from another zone and reported
+    /// as repaired. Objects without any good copy, and objects in the single store of Standard streams,
+    /// cannot be repaired. Exits with status 0 if all problems were repaired.
     Verify {
-        /// Put good copies in the place of bad and missing ones
+        /// Restore corrupt and missing copies from another zone
         #[arg(long)]
         repair: bool,
         #[command(flatten)]
         source: Source,
     },
-    /// Find objects that nothing names and nothing can come to name, and remove them
+    /// Find and delete orphaned objects
     ///
-    /// Such orphans are what a crash leaves between two steps. Nodes look for them from time to time by themselves
-    /// (--sweep-interval); this does it now. Age proves nothing: an object goes only if metadata, read after it was
-    /// seen, show that its epoch is over or its number was committed without it, or that a chunk's records are in
-    /// segments. Seals stay for ever. What cannot be judged (a key of another shape, a channel or an epoch that the
-    /// metadata do not have) is printed as `unknown` and left alone: look at it before you remove it by hand.
+    /// Orphans are objects left by a crash that the metadata does not reference and never will. Nodes sweep
+    /// for them periodically (--sweep-interval); this command does so immediately. Age is not a criterion: an
+    /// object is deleted only if metadata read after it was listed shows that its epoch has ended, that its
+    /// number was committed without it, or, for a chunk, that its records are in segments. Seals are never
+    /// deleted. Objects that cannot be classified (an unrecognized key, or a channel or epoch missing from
+    /// the metadata) are reported as `unknown` and kept; inspect them before deleting them manually.
     ///
-    /// In a cluster, removing begins when readers have had the time to finish (--reader-grace of the node).
+    /// In a cluster, deletion starts after readers have had time to finish (the node's --reader-grace).
     Sweep {
-        /// Print what would be removed and why, and remove nothing
+        /// Print what would be deleted and why, without deleting anything
         #[arg(long)]
         dry_run: bool,
         #[command(flatten)]
         source: Source,
     },
-    /// Let a standalone node start again whose log or unflushed chunks are damaged or missing
+    /// Repair a standalone node that cannot start because its log or unflushed chunks are damaged or missing
     ///
-    /// Without --accept-data-loss it only prints what is damaged and what a repair would lose, and ends with 1 if there is
-    /// damage. Restore the files instead if you can.
+    /// Without --accept-data-loss, only prints the damage and what a repair would lose, and exits with status
+    /// 1 if there is damage. If possible, restore the files instead.
     ///
-    /// A repair keeps every record that can be read and has no lost record before it in its stream. New appends reuse the
-    /// sequence numbers of lost records. The damaged files are kept aside.
+    /// A repair keeps every readable record that is not preceded by a lost record in its stream. New appends
+    /// reuse the sequence numbers of lost records. The damaged files are set aside, not deleted.
     Repair(RepairArgs),
 }
 
@@ -91,13 +94,13 @@ pub struct RepairArgs {
     /// Data directory of the stopped node
     #[arg(long, value_name = "DIR")]
     pub data_dir: PathBuf,
-    /// The node's store [default: that of a node without --store]
+    /// Store URL of the node [default: file://DATA_DIR/store]
     #[arg(long, value_name = "URL")]
     pub store: Option<String>,
-    /// Carry the repair out
+    /// Perform the repair, discarding the records that cannot be recovered
     #[arg(long)]
     pub accept_data_loss: bool,
-    /// Print JSON, for programs
+    /// Print JSON output
     #[arg(long)]
     pub json: bool,
 }
@@ -105,15 +108,15 @@ pub struct RepairArgs {
 /// Whose storage it is.
 #[derive(Debug, Args)]
 pub struct Source {
-    /// Directory of a node that is alone and stopped: its metadata are read from there
+    /// Data directory of a stopped standalone node, from which the metadata is read
     #[arg(long, value_name = "DIR", conflicts_with = "nodes")]
     pub data_dir: Option<PathBuf>,
 
-    /// Where that node's streams are stored [default: where a node puts them that is given no --store]
+    /// Store URL of the standalone node [default: file://DATA_DIR/store]
     #[arg(long, value_name = "URL", requires = "data_dir")]
     pub store: Option<String>,
 
-    /// That node's Express zones, if it has any
+    /// Express zones of the standalone node, if it has any
     #[arg(long, value_name = "URLS", requires = "data_dir")]
     pub express: Option<String>,
 

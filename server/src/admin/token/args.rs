@@ -7,21 +7,22 @@ use clap::{Args, Subcommand};
 use millrace_api::access::{Groups, Names, Operation, Rights, Scope};
 use millrace_api::name::AccessTokenId;
 
-/// Issue, list and revoke access tokens, also when all of them are lost
+/// Issue, list and revoke access tokens, even if all tokens are lost
 ///
-/// Asks the node on this machine through a socket in its data directory, where no token is needed: whoever can open that is
-/// an operator. The node has to run with --auth tokens. One node of a cluster answers for all.
+/// Connects to the local node through a Unix socket in its data directory. No token is needed: anyone who can
+/// open the socket is treated as an operator. The node must run with --auth tokens. In a cluster, any one
+/// node manages the tokens of all nodes.
 #[derive(Debug, Args)]
 pub struct TokenArgs {
-    /// Directory of the node [default: that of its settings, or ./millrace-data]
+    /// Data directory of the node [default: from the node's settings, or ./millrace-data]
     #[arg(long, value_name = "DIR", env = "MILLRACE_DATA_DIR", global = true)]
     pub data_dir: Option<PathBuf>,
 
-    /// TOML file with the node's settings
+    /// TOML config file of the node
     #[arg(long, value_name = "FILE", env = "MILLRACE_CONFIG", global = true)]
     pub config: Option<PathBuf>,
 
-    /// Print the API's JSON, for programs
+    /// Print the API's JSON response
     #[arg(long, global = true)]
     pub json: bool,
 
@@ -31,51 +32,55 @@ pub struct TokenArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
-    /// Issue a token, and print its secret, which is shown this once
+    /// Issue a token and print its secret, which is shown only once
     ///
-    /// It may do everything that is not narrowed. Names are given by their beginning, or whole behind a `=`: `--basins =orders`.
+    /// The token has all permissions unless options restrict it. NAMES is a prefix, or an exact name if it
+    /// starts with `=`: `--basins =orders`.
     Issue(Box<IssueArgs>),
-    /// List the tokens and what they may do
+    /// List tokens and their permissions
     List {
-        /// Only ids that begin so
+        /// List only tokens whose ID starts with this prefix
         #[arg(long, value_name = "TEXT", default_value = "")]
         prefix: String,
     },
-    /// Revoke a token: within a second it is worth nothing on any node, and its sessions end
-    Revoke { id: AccessTokenId },
+    /// Revoke a token; within a second, all nodes reject it and close its sessions
+    Revoke {
+        /// Token ID
+        id: AccessTokenId,
+    },
 }
 
 #[derive(Debug, Args)]
 pub struct IssueArgs {
-    /// Name of the token, no secret
+    /// Token ID (not secret)
     pub id: AccessTokenId,
 
-    /// Basins that it may use [default: all]
+    /// Basins that the token can access: PREFIX or =NAME [default: all]
     #[arg(long, value_name = "NAMES", value_parser = names)]
     basins: Option<Names>,
 
-    /// Streams that it may use [default: all]
+    /// Streams that the token can access: PREFIX or =NAME [default: all]
     #[arg(long, value_name = "NAMES", value_parser = names)]
     streams: Option<Names>,
 
-    /// Ids of tokens that it may issue, see and revoke [default: all]
+    /// IDs of the tokens that this token can issue, list and revoke: PREFIX or =ID [default: all]
     #[arg(long, value_name = "NAMES", value_parser = names)]
     access_tokens: Option<Names>,
 
-    /// Groups of operations: account, basin and stream, each with r, w or rw: stream=rw,basin=r [default: all, without
-    /// --ops]
+    /// Permissions (r, w or rw) per operation group (account, basin, stream), such as stream=rw,basin=r
+    /// [default: all, unless --ops is given]
     #[arg(long, value_name = "GROUPS", value_parser = groups)]
     op_group_perms: Option<Groups>,
 
-    /// Single operations besides: append,read,check-tail
+    /// Individual operations to allow in addition to the groups, such as append,read,check-tail
     #[arg(long, value_name = "OPERATIONS", value_delimiter = ',', value_parser = operation)]
     ops: Vec<Operation>,
 
-    /// Put the beginning in --streams before each name that the token's user gives, and hide it from them
+    /// Prepend the --streams prefix to stream names in requests, and strip it from responses
     #[arg(long, requires = "streams")]
     pub auto_prefix_streams: bool,
 
-    /// How long it is valid [default: for ever]
+    /// Lifetime of the token [default: no expiry]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub expires_in: Option<Duration>,
 }
@@ -108,15 +113,18 @@ fn names(text: &str) -> Result<Names, String> {
 fn operation(text: &str) -> Result<Operation, String> {
     Operation::parse(text).ok_or_else(|| {
         let all: Vec<_> = Operation::ALL.iter().map(|known| known.as_str()).collect();
-        format!("there is none like this; there are {}", all.join(", "))
+        format!("unknown operation; expected one of {}", all.join(", "))
     })
 }
 
 fn groups(text: &str) -> Result<Groups, String> {
     let mut groups = Groups::default();
     for item in text.split(',') {
-        let expected =
-            || format!("{item:?} is not account, basin or stream with r, w or rw, as in stream=rw");
+        let expected = || {
+            format!(
+                "invalid entry {item:?}: expected account, basin or stream with r, w or rw, as in stream=rw"
+            )
+        };
         let (group, rights) = item.split_once('=').ok_or_else(expected)?;
         let rights = match rights {
             "r" | "w" | "rw" | "wr" => Rights {

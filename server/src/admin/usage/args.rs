@@ -8,10 +8,10 @@ use time::macros::format_description;
 use time::{Date, Month, OffsetDateTime, Time};
 use url::Url;
 
-/// Show what was used, by basin, for a bill
+/// Show usage per basin, for billing
 ///
-/// Records and bytes are metered as everywhere: 8 bytes for each record, its body, and its headers. Counts are complete up
-/// to a minute ago. What was used under a basin's name counts for it, also before it was deleted and created again.
+/// Sizes are in metered bytes: 8 bytes per record, plus its body and headers. Counts lag by up to a minute.
+/// Usage is attributed by basin name, so it includes deleted basins of the same name.
 #[derive(Debug, Args)]
 pub struct UsageArgs {
     /// HTTP address of any node
@@ -22,27 +22,27 @@ pub struct UsageArgs {
     #[arg(long, env = "S2_ACCESS_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
 
-    /// Take any TLS certificate
+    /// Skip TLS certificate verification
     #[arg(long)]
     pub insecure: bool,
 
-    /// A whole month, UTC [default: this one, until now]
+    /// Calendar month to report, in UTC [default: the current month to date]
     #[arg(long, value_name = "YYYY-MM", value_parser = month, conflicts_with = "from")]
     month: Option<Date>,
 
-    /// First day, UTC
+    /// First day to report, in UTC
     #[arg(long, value_name = "YYYY-MM-DD", value_parser = day)]
     from: Option<Date>,
 
-    /// The day after the last one [default: until now]
+    /// End of the period (exclusive), in UTC [default: now]
     #[arg(long, value_name = "YYYY-MM-DD", value_parser = day, requires = "from")]
     to: Option<Date>,
 
-    /// Only these basins; several times, or a list
+    /// Report only these basins; repeatable or comma-separated
     #[arg(long = "basin", value_name = "NAME", value_delimiter = ',')]
     pub basins: Vec<BasinName>,
 
-    /// Print JSON, for programs
+    /// Print JSON output
     #[arg(long)]
     pub json: bool,
 }
@@ -58,7 +58,10 @@ impl UsageArgs {
         };
         let end = to.map(seconds).transpose()?.unwrap_or(now).min(now);
         let start = seconds(from)?;
-        anyhow::ensure!(start < end, "the period has not begun, or ends before it begins");
+        anyhow::ensure!(
+            start < end,
+            "invalid period: the start date {from} must be in the past and before --to"
+        );
         Ok(start..end)
     }
 }
@@ -76,11 +79,11 @@ fn next_month(first: Date) -> Date {
 
 fn day(text: &str) -> Result<Date, String> {
     let form = format_description!("[year]-[month]-[day]");
-    Date::parse(text, form).map_err(|_| "expected a day, as in 2026-01-31".into())
+    Date::parse(text, form).map_err(|_| "expected a date, such as 2026-01-31".into())
 }
 
 fn month(text: &str) -> Result<Date, String> {
-    day(&format!("{text}-01")).map_err(|_| "expected a month, as in 2026-01".into())
+    day(&format!("{text}-01")).map_err(|_| "expected a month, such as 2026-01".into())
 }
 
 #[cfg(test)]
