@@ -6,12 +6,12 @@ use std::path::Path;
 
 use millrace_api::text;
 
-const NOT_PEM: &str = "it is not PEM, whose first line is like -----BEGIN CERTIFICATE-----. `openssl x509 -inform der \
-                       -in FILE` prints a certificate that way, `openssl pkey -inform der -in FILE` a key, `openssl \
-                       pkcs12 -nodes -in FILE` what is in a .pfx or .p12";
-const CUT_SHORT: &str = "it is cut short: a line like -----END CERTIFICATE----- is missing";
-const HAS_PASSPHRASE: &str = "the key has a passphrase, which nobody is there to type: `openssl pkey -in FILE` prints it \
-                              without";
+const NOT_PEM: &str = "the file is not PEM (expected a line like -----BEGIN CERTIFICATE-----). Convert a DER certificate \
+     with `openssl x509 -inform der -in FILE`, a DER key with `openssl pkey -inform der -in FILE`, or a \
+     .pfx or .p12 file with `openssl pkcs12 -nodes -in FILE`";
+const CUT_SHORT: &str = "the file is truncated: a line like -----END CERTIFICATE----- is missing";
+const HAS_PASSPHRASE: &str =
+    "keys protected by a passphrase are not supported; decrypt the key with `openssl pkey -in FILE`";
 
 /// The file's text.
 pub fn read(path: &Path) -> io::Result<String> {
@@ -23,7 +23,7 @@ pub fn read_certificates(path: &Path) -> io::Result<String> {
     let pem = text::decode_pem(&std::fs::read(path)?);
     let count = |mark| pem.matches(mark).count();
     match (count("-----BEGIN "), count("-----END ")) {
-        _ if pem.trim().is_empty() => Err(refused("it is empty")),
+        _ if pem.trim().is_empty() => Err(refused("the file is empty")),
         (0, _) => Err(refused(NOT_PEM)),
         (begun, ended) if begun > ended => Err(refused(CUT_SHORT)),
         _ => Ok(pem),
@@ -39,7 +39,7 @@ pub fn read_key(path: &Path) -> io::Result<String> {
         true => Ok(pem),
         false if pem.contains("ENCRYPTED") => Err(refused(HAS_PASSPHRASE)),
         false => Err(refused(
-            "it has no private key as servers take it, in PKCS#8, PKCS#1 or SEC1",
+            "the file contains no private key in a supported format (PKCS#8, PKCS#1 or SEC1)",
         )),
     }
 }
@@ -69,7 +69,7 @@ mod tests {
         assert!(refusal(read_certificates, der.cert.der()).contains("openssl x509"));
         let pem = der.cert.pem();
         let cut = pem.rsplit_once("-----END").unwrap().0;
-        assert!(refusal(read_certificates, cut.as_bytes()).contains("cut short"));
+        assert!(refusal(read_certificates, cut.as_bytes()).contains("truncated"));
         assert!(refusal(read_key, pem.as_bytes()).contains("no private key"));
         for locked in [
             "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAA==\n-----END ENCRYPTED PRIVATE KEY-----",

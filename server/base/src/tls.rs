@@ -19,19 +19,19 @@ const SELF_SIGNED_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 /// Why there is no TLS, for the operator who starts the node.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    #[error("cannot read {}: {cause}", path.display())]
+    #[error("failed to read {}: {cause}", path.display())]
     File { path: PathBuf, cause: io::Error },
-    #[error("cannot read {what} from {}: {cause}", path.display())]
+    #[error("failed to read {what} from {}: {cause}", path.display())]
     Pem {
         what: &'static str,
         path: PathBuf,
         cause: rustls::pki_types::pem::Error,
     },
-    #[error("no certificate in {}", .0.display())]
+    #[error("no certificate found in {}", .0.display())]
     NoCertificate(PathBuf),
-    #[error("certificate and key are not usable: {0}")]
+    #[error("invalid TLS certificate or key: {0}")]
     Unusable(#[from] rustls::Error),
-    #[error("cannot make a self-signed certificate: {0}")]
+    #[error("failed to generate a self-signed certificate: {0}")]
     SelfSigned(#[from] rcgen::Error),
 }
 

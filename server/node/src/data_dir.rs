@@ -12,7 +12,7 @@ pub struct DataDir {
 
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    #[error("data directory {path}: {cause}")]
+    #[error("cannot use data directory {path}: {cause}")]
     Unusable { path: PathBuf, cause: io::Error },
     #[error("data directory {path} is in use by another process: stop it first, or use another directory")]
     InUse { path: PathBuf },

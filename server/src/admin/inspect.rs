@@ -88,7 +88,7 @@ impl Inspection {
             Self::new(
                 "unknown",
                 bytes,
-                Some("neither its first bytes nor its last are ours".into()),
+                Some("not a Millrace object: no recognized header or footer".into()),
             )
         }
     }

@@ -66,17 +66,17 @@ fn led(leader: &pb::DescribeResponse) -> Verdict {
     for node in leader.nodes.iter().filter(|node| !node.frontend) {
         let number = node.node;
         match node.state() {
-            State::Silent => reasons.push(format!("node {number} is silent")),
+            State::Silent => reasons.push(format!("node {number} is not sending heartbeats")),
             State::Expired => reasons.push(format!("node {number} has expired")),
             State::Joining => reasons.push(format!("node {number} has not registered yet")),
             State::Removed if node.channels > 0 => {
                 reasons.push(format!("node {number} was removed and still owns channels"));
             }
             _ if node.answers == Some(false) => {
-                reasons.push(format!("node {number} does not answer the leader"));
+                reasons.push(format!("node {number} is unreachable from the leader"));
             }
             // It may have gone with the former leader.
-            State::Unknown => reasons.push(format!("the leader has not heard of node {number} yet")),
+            State::Unknown => reasons.push(format!("the leader has no heartbeat from node {number} yet")),
             State::Draining => remarks.push(format!("node {number} is drained")),
             State::Alive | State::Removed => {}
         }
@@ -85,7 +85,7 @@ fn led(leader: &pb::DescribeResponse) -> Verdict {
     reasons.extend(degrading);
     remarks.extend(others);
     if !leader.serving {
-        reasons.push(format!("node {}, which leads, is still starting", leader.node));
+        reasons.push(format!("the leader, node {}, is still starting", leader.node));
     }
     let all = leader.channels;
     if all == 0 {
@@ -145,9 +145,9 @@ fn leaderless(seen: &Seen) -> String {
             .iter()
             .find(|node| node.node == leader)
             .and_then(|node| seen.silent.get(&node.cluster_address));
-        let why = why.map_or("it gives no answer", String::as_str);
+        let why = why.map_or("no response", String::as_str);
         return format!(
-            "node {} says that node {leader} leads, which cannot be asked from here: {why}",
+            "node {} reports that node {leader} is the leader, but it is unreachable from here: {why}",
             best.node
         );
     }
@@ -169,14 +169,18 @@ fn leaderless(seen: &Seen) -> String {
         .collect();
     remarks.sort();
     let mut text = match (voters.is_empty(), answering.len() < quorum) {
-        (true, _) => format!("node {} belongs to no group yet", best.node),
+        (true, _) => format!("node {} has not joined a cluster yet", best.node),
         (_, true) => format!(
-            "{} of {} voters {}, {quorum} are needed",
+            "{} of {} voters {} reachable, quorum requires {quorum}",
             answering.len(),
             voters.len(),
-            if answering.len() == 1 { "answers" } else { "answer" },
+            if answering.len() == 1 { "is" } else { "are" },
         ),
-        (_, false) => "enough voters answer: they elect one now, or do not reach each other".to_owned(),
+        (_, false) => {
+            "a quorum of voters is reachable from here: an election is in progress, or they cannot reach \
+             each other"
+                .to_owned()
+        }
     };
     if !remarks.is_empty() {
         text += &format!(" ({})", remarks.join("; "));
@@ -202,8 +206,8 @@ pub fn too_few_without(nodes: &[pb::Node], node: u64) -> Option<String> {
     }
     (answering <= left.len() / 2).then(|| {
         format!(
-            "without node {node}, {answering} of the {} voters that are left would answer, which is no majority: bring \
-             one back first, or add a node and promote it",
+            "without node {node}, only {answering} of the {} remaining voters would be reachable, which is \
+             not a quorum; restore a voter first, or add a node and promote it",
             left.len()
         )
     })
@@ -264,8 +268,8 @@ mod tests {
         };
         assert_eq!(
             led(&answer).to_string(),
-            "degraded: node 2 has expired; node 3 does not answer the leader; node 4 has not registered yet; 2 of 3 \
-             channels have no owner; 1 of 3 channels is being recovered"
+            "degraded: node 2 has expired; node 3 is unreachable from the leader; node 4 has not \
+             registered yet; 2 of 3 channels have no owner; 1 of 3 channels is being recovered"
         );
     }
 
@@ -275,7 +279,7 @@ mod tests {
         nodes[2] = node(3, State::Unknown);
         assert_eq!(
             led(&leader(nodes)).to_string(),
-            "degraded: the leader has not heard of node 3 yet"
+            "degraded: the leader has no heartbeat from node 3 yet"
         );
     }
 
@@ -342,7 +346,7 @@ mod tests {
         )]);
         assert_eq!(
             verdict(&one).to_string(),
-            "no leader: 1 of 3 voters answers, 2 are needed"
+            "no leader: 1 of 3 voters is reachable, quorum requires 2"
         );
         let led_by_the_dead = pb::DescribeResponse {
             node: 3,
@@ -351,7 +355,7 @@ mod tests {
         };
         let text = verdict(&seen(vec![("host-3:9080", led_by_the_dead)])).to_string();
         assert!(
-            text.contains("node 1 leads") && text.contains("connection refused"),
+            text.contains("node 1 is the leader") && text.contains("connection refused"),
             "{text}"
         );
     }

@@ -191,7 +191,8 @@ impl CellClock {
     fn own_for_now_ms(&self) -> u64 {
         if !self.unheard.swap(true, Ordering::Relaxed) {
             tracing::warn!(
-                "the leader has not told the time of the other nodes yet: until then records are stamped by this node's clock alone"
+                "cluster time not received from the leader yet; using the local clock for record \
+                 timestamps until then"
             );
         }
         self.ambient.now_ms()
@@ -211,7 +212,7 @@ impl CellClock {
             return;
         };
         if let Err(error) = past.note(self.ambient.now_ms(), unset.clocks.earlier_ms) {
-            tracing::warn!(%error, "the time cannot be noted in the data directory");
+            tracing::warn!(%error, "failed to save the clock state in the data directory");
         }
     }
 
@@ -227,14 +228,14 @@ impl CellClock {
         let apart = humantime::format_duration(Duration::from_secs(apart_ms / 1000));
         Some(match (self.alone, ahead_ms > behind_ms) {
             (true, _) => format!(
-                "the clock is {apart} from what it was when this node started: records go by the earlier time until it is \
-                 started anew"
+                "the system clock has jumped by {apart} since this node started; retention uses the \
+                 earlier time until the node is restarted"
             ),
             (false, true) => {
-                format!("the clock is {apart} ahead of those of other nodes: set the one that is wrong")
+                format!("the system clock is {apart} ahead of other nodes; synchronize the clocks")
             }
             (false, false) => {
-                format!("the clock is {apart} behind those of other nodes: set the one that is wrong")
+                format!("the system clock is {apart} behind other nodes; synchronize the clocks")
             }
         })
     }
@@ -326,7 +327,7 @@ mod tests {
         assert_eq!(now(), (right, right));
         machine.set(130);
         assert_eq!(now(), (right, right + 30 * DAY_MS));
-        assert!(clock.trouble().unwrap().contains("is 30days from"));
+        assert!(clock.trouble().unwrap().contains("jumped by 30days"));
         machine.set(70);
         assert_eq!(now(), (right - 30 * DAY_MS, right));
         machine.set(100);

@@ -61,14 +61,16 @@ impl Past {
             Ok(known) => known,
             Err(error) => {
                 tracing::warn!(file = %file.display(), %error,
-                    "what was noted about the clock cannot be read: records that were written while it was wrong may go too early");
+                    "failed to read the saved clock state; records written while the clock was wrong may \
+                     expire too early");
                 Default::default()
             }
         };
         if own_ms + APART_MAX_MS < seen_ms {
             tracing::warn!(
                 behind_ms = seen_ms - own_ms,
-                "the clock shows less than when this node last ran: set it; until then the time goes on from there"
+                "the system clock is earlier than when this node last ran; correct it. Until then, time \
+                 continues from the last saved value"
             );
         }
         Self {
@@ -108,7 +110,7 @@ impl Past {
 
 fn read(file: &Path) -> io::Result<(u64, Vec<Leap>)> {
     match std::fs::read_to_string(file) {
-        Ok(text) => decode(&text).ok_or_else(|| io::Error::other("it is damaged")),
+        Ok(text) => decode(&text).ok_or_else(|| io::Error::other("the file is corrupt")),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Default::default()),
         Err(error) => Err(error),
     }

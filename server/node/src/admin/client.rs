@@ -147,7 +147,7 @@ impl Client {
     {
         match timeout_at(deadline, call(self.admin(address))).await {
             Ok(answer) => Ok(answer?.into_inner()),
-            Err(_) => Err(Status::deadline_exceeded("no answer in time")),
+            Err(_) => Err(Status::deadline_exceeded("request timed out")),
         }
     }
 
@@ -169,7 +169,7 @@ impl Client {
         for address in &self.reach.nodes {
             match self.describe(address).await {
                 Ok(answer) if answer.serving => return Ok(address.clone()),
-                Ok(_) => silent.insert(address.clone(), "it is starting or stopping".to_owned()),
+                Ok(_) => silent.insert(address.clone(), "the node is starting or stopping".to_owned()),
                 Err(status) => silent.insert(address.clone(), self.why(&status)),
             };
         }
@@ -235,14 +235,19 @@ impl Client {
             Code::PermissionDenied if said.contains("cluster") => {
                 format!(" (--cluster is {:?})", self.reach.cluster)
             }
-            Code::Unimplemented => " (is this the cluster address of a node, and not that of its HTTP API?)".into(),
+            Code::Unimplemented => {
+                " (check that this is the node's cluster address, not its HTTP API address)".into()
+            }
             _ if said.contains("TLS:") => {
-                " (does the node talk in clear, --cluster-plain, or is the certificate not one of its cluster?)".into()
+                " (use --cluster-plain if the node runs without TLS; otherwise check that the certificates \
+                 belong to its cluster)"
+                    .into()
             }
             _ if said.contains("no answer:") && self.reach.tls.is_none() => {
-                " (does the node want TLS? --cluster-tls-ca, --cluster-tls-cert, --cluster-tls-key)".into()
+                " (if the node requires TLS, set --cluster-tls-ca, --cluster-tls-cert and --cluster-tls-key)"
+                    .into()
             }
-            _ if said.contains("no answer:") => " (did the node refuse the certificate?)".into(),
+            _ if said.contains("no answer:") => " (the node may have rejected the client certificate)".into(),
             _ => String::new(),
         };
         said + &hint
@@ -264,8 +269,9 @@ fn no_answer(silent: &BTreeMap<String, String>) -> String {
         .map(|(address, why)| format!("\n  {address}: {why}"))
         .collect();
     format!(
-        "no node answers.{}\nName the cluster address of one that runs with --node (for `millrace dev --nodes N`, the \
-         HTTP port + 1000). A node that is alone, without --cluster-addr, has none.",
+        "failed to reach any node:{}\nPass the cluster address of a running node with --node (for \
+         `millrace dev --nodes N`, the HTTP port + 1000). A standalone node (no --cluster-addr) has no \
+         cluster address.",
         each.concat()
     )
 }

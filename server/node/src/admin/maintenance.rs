@@ -79,8 +79,11 @@ impl Maintenance {
         P: Send + 'static,
     {
         let turn = self.turn.clone().try_acquire_owned();
-        let turn =
-            turn.map_err(|_| Status::resource_exhausted("the node does so for somebody else at the moment"))?;
+        let turn = turn.map_err(|_| {
+            Status::resource_exhausted(
+                "another verify or sweep is already running on this node; retry when it has finished",
+            )
+        })?;
         let (out, events) = mpsc::channel(EVENTS);
         let work = begin(out);
         let work = AbortOnDropHandle::new(self.runtime.spawn(async move {
@@ -143,7 +146,7 @@ impl From<SweepEvent> for pb::SweepEvent {
         use pb::sweep_event::Event;
         let event = match event {
             SweepEvent::Looked { objects, prefix } => Event::Progress(pb::Progress {
-                what: format!("objects, now under {prefix}"),
+                what: format!("objects scanned, current prefix {prefix}"),
                 done: objects,
                 total: None,
             }),

@@ -21,16 +21,18 @@ pub fn find(state: &StateReader, request: &MoveStreamRequest) -> Result<(StreamI
         Ok((found.transpose()?.flatten(), target))
     });
     let (stream, target) = found.map_err(|error: StoreError| Status::internal(error.to_string()))?;
-    let stream = stream.ok_or_else(|| Status::not_found("there is no such stream"))?;
+    let stream = stream.ok_or_else(|| Status::not_found("stream not found"))?;
     if target.is_none() {
         let why = format!(
-            "there is no channel {}: `millrace cluster channels` lists them",
+            "channel {} not found; list the channels with `millrace cluster channels`",
             request.channel
         );
         return Err(Status::failed_precondition(why));
     }
     let open = stream.open.ok_or_else(|| {
-        Status::failed_precondition("the stream is dormant: it is on no channel until somebody uses it")
+        Status::failed_precondition(
+            "the stream is dormant: it is not assigned to a channel until it is next used",
+        )
     })?;
     Ok((stream.id, open.channel))
 }
@@ -86,7 +88,10 @@ pub fn named(state: &StateReader, entry: Entry) -> Result<pb::MovedStream, Store
 pub fn refused(refusal: Refusal) -> Status {
     match refusal {
         refused if refused.is_elsewhere() => Status::unavailable(refused.to_string()),
-        Refusal::Unknown => Status::unknown("the channel has ended before it was known where the stream is"),
+        Refusal::Unknown => Status::unknown(
+            "the channel stopped during the move, so the outcome is unknown; check with `millrace cluster \
+             streams`",
+        ),
         refused => Status::failed_precondition(refused.to_string()),
     }
 }

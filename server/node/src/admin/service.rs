@@ -114,7 +114,7 @@ impl AdminService {
             match tokio::time::timeout(CONFIRM_TIMEOUT, meta.confirm_leadership()).await {
                 Ok(Ok(_)) => leads = true,
                 Ok(Err(_)) | Err(_) => {
-                    remark = "it believes that it leads, but too few voters confirm that".into();
+                    remark = "it considers itself the leader, but no quorum confirms this".into();
                 }
             }
             metrics = meta.metrics();
@@ -181,7 +181,7 @@ impl AdminService {
     fn next_leader(&self, meta: &Meta) -> Result<NodeId, Status> {
         if meta.metrics().role != Role::Leader {
             return Err(Status::failed_precondition(
-                "only the leader knows which voter is best: name one, or ask the leader",
+                "only the leader can choose a successor; specify a voter or send the request to the leader",
             ));
         }
         let parts = self.node.parts.load_full();
@@ -192,7 +192,7 @@ impl AdminService {
             observed.is_some_and(|observed| observed.draining)
         };
         meta.successor(draining)
-            .ok_or_else(|| Status::failed_precondition("no other voter answers the leader"))
+            .ok_or_else(|| Status::failed_precondition("no other voter is reachable from the leader"))
     }
 }
 
@@ -236,7 +236,7 @@ impl admin_server::Admin for AdminService {
         let state = meta.state();
         let listed = blocking(move || state.at_once(|state| streams(&state, &basin, &request)));
         let listed = listed.await?;
-        let listed = listed.ok_or_else(|| Status::not_found("there is no such basin"))?;
+        let listed = listed.ok_or_else(|| Status::not_found("basin not found"))?;
         Ok(Response::new(listed))
     }
 
@@ -258,14 +258,14 @@ impl admin_server::Admin for AdminService {
         let moved = node.channels.move_stream(stream, from, to).await;
         let moved = moved.map_err(moves::refused)?;
         let stood_still = moved.stood_still;
-        tracing::info!(%stream, %from, %to, ?stood_still, "an operator has moved a stream");
+        tracing::info!(%stream, %from, %to, ?stood_still, "stream moved by an operator");
         let change = Change::Stream {
             stream,
             from,
             to,
             outcome: Outcome::Moved(stood_still),
         };
-        node.moves.note(change, "an operator asked for it");
+        node.moves.note(change, "requested by an operator");
         Ok(Response::new(pb::MoveStreamResponse {
             from: from.0,
             stood_still_us: u64::try_from(stood_still.as_micros()).unwrap_or(u64::MAX),
@@ -288,7 +288,7 @@ impl admin_server::Admin for AdminService {
         let pb::AddRequest { node, address } = request.into_inner();
         let added = self.meta()?.add_learner(NodeId(node), &address).await;
         added.map_err(status)?;
-        tracing::info!(node, address, "an operator has added a node");
+        tracing::info!(node, address, "node added by an operator");
         Ok(Response::new(pb::AddResponse {}))
     }
 
@@ -300,11 +300,13 @@ impl admin_server::Admin for AdminService {
             .node(NodeId(node))
             .map_err(|error| status(error.into()))?;
         if is_frontend(NodeId(node), record.as_ref()) {
-            let why = format!("node {node} is a frontend, which may go at any time: it gets no vote");
+            let why = format!(
+                "node {node} is a frontend and cannot be a voter, because frontends may leave at any time"
+            );
             return Err(Status::failed_precondition(why));
         }
         meta.promote(NodeId(node)).await.map_err(status)?;
-        tracing::info!(node, "an operator has given a node a vote");
+        tracing::info!(node, "node promoted to voter by an operator");
         Ok(Response::new(pb::PromoteResponse {}))
     }
 
@@ -315,18 +317,18 @@ impl admin_server::Admin for AdminService {
             let (left, answering) = self.left_without(&meta, own, NodeId(node));
             if left == 0 {
                 return Err(Status::failed_precondition(format!(
-                    "node {node} is the last voter: give another one a vote first"
+                    "node {node} is the last voter: promote another node first"
                 )));
             }
             if answering <= left / 2 {
                 return Err(Status::failed_precondition(format!(
-                    "without node {node}, {answering} of the {left} voters that are left would answer, which is no \
-                     majority: bring one back first, or add a node and give it a vote"
+                    "without node {node}, only {answering} of the {left} remaining voters would be \
+                     reachable, which is not a quorum; restore a voter first, or add a node and promote it"
                 )));
             }
         }
         meta.remove(NodeId(node)).await.map_err(status)?;
-        tracing::info!(node, "an operator has removed a node");
+        tracing::info!(node, "node removed by an operator");
         Ok(Response::new(pb::RemoveResponse {}))
     }
 
@@ -340,7 +342,7 @@ impl admin_server::Admin for AdminService {
             None => self.next_leader(&meta)?,
         };
         meta.transfer_leader(to).await.map_err(status)?;
-        tracing::info!(%to, "an operator has had another node lead");
+        tracing::info!(%to, "leadership transferred by an operator");
         Ok(Response::new(pb::TransferLeaderResponse { leader: to.0 }))
     }
 
@@ -353,7 +355,7 @@ impl admin_server::Admin for AdminService {
             )));
         }
         self.node()?.lifecycle.set_cordoned(aside);
-        tracing::info!(aside, "an operator says whether this node is to own channels");
+        tracing::info!(aside, "drain state changed by an operator");
         Ok(Response::new(pb::SetAsideResponse {}))
     }
 
@@ -433,7 +435,7 @@ impl admin_server::Admin for AdminService {
         _: Request<pb::FinalizeUpgradeRequest>,
     ) -> RpcResult<pb::FinalizeUpgradeResponse> {
         let version = self.meta()?.finalize().await.map_err(status)?;
-        tracing::info!(%version, "an operator has finalised the upgrade");
+        tracing::info!(%version, "upgrade finalized by an operator");
         Ok(Response::new(pb::FinalizeUpgradeResponse { version: version.0 }))
     }
 }
@@ -463,9 +465,9 @@ fn waiting(meta: &Meta, own: NodeId) -> String {
     match (said.initialized, said.peers.is_empty()) {
         (true, _) => String::new(),
         (false, true) => {
-            format!("its directory is fresh: it waits for `millrace cluster add {own} HOST:PORT`")
+            format!("its data directory is new; waiting for `millrace cluster add {own} HOST:PORT`")
         }
-        (false, false) => "its directory is fresh: it waits for the other nodes of its --peers".into(),
+        (false, false) => "its data directory is new; waiting for the other nodes in --peers".into(),
     }
 }
 

@@ -30,9 +30,10 @@ pub enum AccessError {
     #[error(transparent)]
     RootToken(#[from] RootTokenError),
     #[error(
-        "auth = tokens needs version {TOKENS_SINCE} of the cluster, which is at version {0}: nodes of the earlier release \
-         look at no tokens. Start with auth = none until the upgrade is finalised (millrace cluster upgrade finalize; for a \
-         node that is alone, one start with finalize-after = 1s)"
+        "auth = tokens requires cluster version {TOKENS_SINCE}, but the cluster is at version {0}: nodes \
+         of the previous release do not check tokens. Start with auth = none until the upgrade is \
+         finalized (run `millrace cluster upgrade finalize`; on a standalone node, start once with \
+         finalize-after = 1s)"
     )]
     Version(Version),
     #[error("metadata: {0}")]
@@ -92,7 +93,7 @@ pub async fn listen_for_owner(
     match server {
         Ok(server) => Some(server),
         Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "there is no socket for `millrace token`");
+            tracing::warn!(path = %path.display(), %error, "failed to open the local socket; `millrace token` is unavailable");
             None
         }
     }
@@ -136,11 +137,13 @@ fn warn_of_open_ports(config: &NodeConfig) {
 fn open_ports(config: &NodeConfig) -> Vec<(SocketAddr, &'static str)> {
     let mut ports = Vec::new();
     if config.auth == AuthConfig::None {
-        let why = "whoever reaches this address may read, write and delete everything: auth = tokens asks for access tokens";
+        let why = "authentication is off: anyone who can reach this address can read, write and delete all data; \
+             set auth = tokens to require access tokens";
         ports.push((config.http_addr, why));
     }
     if let Some(cluster) = config.cluster.as_ref().filter(|cluster| cluster.tls.is_none()) {
-        let why = "cluster-plain: whoever reaches this address is believed to be a node or an operator, and needs no token";
+        let why = "cluster-plain disables TLS and authentication: anyone who can reach this address is trusted \
+             as a node or an operator, without a token";
         ports.extend([cluster.cluster_addr, cluster.forward_addr].map(|addr| (addr, why)));
     }
     ports.retain(|(addr, _)| !addr.ip().to_canonical().is_loopback());

@@ -232,7 +232,7 @@ async fn own_all(
         .await
         .is_err()
     {
-        tracing::warn!("the Express zones do not answer: streams of that class wait until two of them do");
+        tracing::warn!("Express zones are unavailable; Express streams wait until two zones are reachable");
     }
     Ok(ownership)
 }
@@ -244,7 +244,7 @@ async fn want_express(meta: &Meta, wals: &Wals, asked: u32, registration: &Regis
         match express_channels(meta, asked).await {
             Ok(ids) => registration.assign_more(ids),
             Err(error) => {
-                tracing::warn!(%error, "the Express channels are not created yet");
+                tracing::warn!(%error, "failed to create the Express channels; will retry");
                 sleep(ZONES_PATIENCE).await;
                 continue;
             }
@@ -286,17 +286,18 @@ fn not_owned(ended: Result<Result<(), ExitReason>, JoinError>) -> NodeError {
 pub(super) fn channel_failure(ended: Result<Result<(), ExitReason>, JoinError>) -> String {
     match ended {
         Ok(Err(ExitReason::Fenced { channel, by })) => format!(
-            "fenced: another process has taken over channel {channel} ({by}); this node acknowledges nothing more"
+            "fenced: another process has taken over channel {channel} ({by}); this node no longer \
+             acknowledges appends"
         ),
         Ok(Err(ExitReason::Recovery { channel, cause })) => {
-            format!("channel {channel} cannot be recovered: {cause}")
+            format!("failed to recover channel {channel}: {cause}")
         }
         Ok(Err(ExitReason::Unflushable { channel, why })) => {
-            format!("channel {channel} cannot be flushed: {why}")
+            format!("failed to flush channel {channel}: {why}")
         }
-        Ok(Err(ExitReason::Panicked(panic))) => format!("a channel has failed: {panic}"),
+        Ok(Err(ExitReason::Panicked(panic))) => format!("a channel failed: {panic}"),
         Ok(Ok(())) => "the channels have stopped".into(),
-        Err(panic) => format!("a channel has failed: {panic}"),
+        Err(panic) => format!("a channel failed: {panic}"),
     }
 }
 

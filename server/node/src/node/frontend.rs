@@ -72,7 +72,7 @@ impl Joining {
                 Err(status) => {
                     let why = self.client.why(&status);
                     if why != told {
-                        tracing::warn!(member, why, "this frontend is not let into the cluster yet");
+                        tracing::warn!(member, why, "frontend failed to join the cluster; will retry");
                         told = why;
                     }
                 }
@@ -87,8 +87,8 @@ pub fn must_have_a_place(meta: &Meta) -> Result<(), NodeError> {
     let version = meta.version()?;
     if version < RegisterFrontend::SINCE {
         return Err(NodeError::Frontend(format!(
-            "frontends need version {} of the cluster, which is at version {version}: `millrace cluster upgrade` says what \
-             is to be done",
+            "frontends require cluster version {}, but the cluster is at version {version}; run `millrace \
+             cluster upgrade` for the next steps",
             RegisterFrontend::SINCE
         )));
     }
@@ -113,10 +113,10 @@ pub async fn leave(meta: &Meta, node: NodeId) {
         Ok(())
     };
     match timeout(LEAVES_WITHIN, left).await {
-        Ok(Ok(())) => tracing::info!(%node, "this frontend has left the cluster"),
+        Ok(Ok(())) => tracing::info!(%node, "frontend left the cluster"),
         Ok(Err(error)) => {
-            tracing::info!(%error, "this frontend could not leave; the leader removes it later");
+            tracing::info!(%error, "frontend failed to leave the cluster; the leader will remove it later");
         }
-        Err(_) => tracing::info!("this frontend could not leave in time; the leader removes it later"),
+        Err(_) => tracing::info!("frontend timed out leaving the cluster; the leader will remove it later"),
     }
 }

@@ -86,7 +86,7 @@ pub enum NodeError {
     Wal(#[from] millrace_wal::WalError),
     #[error("metadata: {0}")]
     Meta(#[from] MetaError),
-    #[error("channel {channel} cannot be recovered: {cause}")]
+    #[error("failed to recover channel {channel}: {cause}")]
     Recovery {
         channel: ChannelId,
         cause: RecoveryError,
@@ -101,7 +101,7 @@ pub enum NodeError {
     Cluster(#[from] ClusterError),
     #[error(transparent)]
     Tls(#[from] TlsError),
-    #[error("cannot listen on {addr}: {cause}")]
+    #[error("failed to listen on {addr}: {cause}")]
     Listen { addr: SocketAddr, cause: std::io::Error },
     #[error(transparent)]
     Init(#[from] InitError),
@@ -410,21 +410,21 @@ impl Node {
             () = stop => None,
             ended = &mut self.ownership => Some(channel_failure(ended)),
             lost = self.claims.lost() => Some(lost.to_string()),
-            why = self.meta.failed() => Some(format!("the metadata group has failed: {why}")),
+            why = self.meta.failed() => Some(format!("the metadata group failed: {why}")),
             () = self.lifecycle.left_cluster(), if self.is_frontend() => {
-                Some("the cluster has given this frontend up: start it again".into())
+                Some("this frontend was removed from the cluster; restart it to rejoin".into())
             }
         };
         match failure {
             None => {
-                tracing::info!("stopping: new requests are refused, accepted ones are finished");
+                tracing::info!("stopping: rejecting new requests and finishing accepted ones");
                 let clients_timeout = self.config.stop_timeout;
                 self.end(clients_timeout).await;
                 tracing::info!("stopped");
                 Ended::Stopped
             }
             Some(why) => {
-                tracing::error!(why, "the node cannot go on and stops");
+                tracing::error!(why, "fatal error; stopping the node");
                 self.end(Duration::from_secs(1)).await;
                 Ended::Failed(why)
             }
@@ -439,8 +439,12 @@ impl Node {
         // The others need not find out by themselves that their leader has gone.
         match tokio::time::timeout(HAND_OVER_TIMEOUT, self.meta.hand_over()).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::info!(%error, "the lead was not handed over; the others elect one"),
-            Err(_) => tracing::info!("the lead was not handed over in time; the others elect one"),
+            Ok(Err(error)) => {
+                tracing::info!(%error, "failed to transfer leadership; the remaining voters will elect a leader")
+            }
+            Err(_) => {
+                tracing::info!("leadership transfer timed out; the remaining voters will elect a leader")
+            }
         }
         if let Some(socket) = self.socket {
             socket.stop(Duration::ZERO).await;
@@ -452,7 +456,9 @@ impl Node {
                 .await
                 .is_err()
         {
-            tracing::warn!("storage did not take the last chunks; unacknowledged appends may be lost");
+            tracing::warn!(
+                "timed out writing the last chunks to storage; unacknowledged appends may be lost"
+            );
             self.ownership.abort();
         }
         self.usage.finish().await;

@@ -26,11 +26,12 @@ const SOURCES: [&str; 13] = [
 ///
 /// With what the filter could say.
 pub fn log_filter(text: &str) -> Result<EnvFilter, String> {
-    let refused =
-        |why: String| format!("--log {text:?}: {why}. Levels are off, error, warn, info, debug and trace");
+    let refused = |why: String| {
+        format!("invalid --log {text:?}: {why}. Levels are off, error, warn, info, debug and trace")
+    };
     let words = text.split(',').map(str::trim).filter(|word| !word.is_empty());
     if let Some(word) = words.into_iter().find(|word| !is_known(word)) {
-        return Err(refused(format!("{word:?} is no level")));
+        return Err(refused(format!("{word:?} is not a log level")));
     }
     EnvFilter::try_new(text).map_err(|error| refused(error.to_string()))
 }

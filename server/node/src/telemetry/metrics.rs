@@ -83,49 +83,47 @@ type Field = fn(&ChannelStats) -> &AtomicU64;
 const CHANNEL_COUNTERS: &[(&str, &str, Field)] = &[
     (
         "channel_appends",
-        "Append batches taken by channels, refused ones included",
+        "Append batches received by channels, including rejected batches",
         |s| &s.appends,
     ),
     (
         "channel_records",
-        "Records of append batches taken by channels, refused ones included",
+        "Records in append batches received by channels, including rejected batches",
         |s| &s.records,
     ),
     (
         "channel_metered_bytes",
-        "Metered bytes of append batches taken by channels, refused ones included",
+        "Metered bytes in append batches received by channels, including rejected batches",
         |s| &s.metered_bytes,
     ),
-    ("wal_chunks_submitted", "Chunks given to the writer", |s| {
-        &s.chunks
-    }),
+    (
+        "wal_chunks_submitted",
+        "Chunks submitted to the WAL writer",
+        |s| &s.chunks,
+    ),
     (
         "wal_chunk_submitted_bytes",
-        "Bytes of the chunks given to the writer",
+        "Bytes of chunks submitted to the WAL writer",
         |s| &s.chunk_bytes,
     ),
     (
         "wal_chunk_retries",
-        "Attempts to write a chunk that failed and were made again",
+        "Failed WAL chunk writes that were retried",
         |s| &s.chunk_retries,
     ),
-    ("flushes", "Flushes of channels that metadata have", |s| {
-        &s.flushes
-    }),
-    ("flushed_chunks", "Chunks whose records are in segments", |s| {
+    ("flushes", "Committed channel flushes", |s| &s.flushes),
+    ("flushed_chunks", "WAL chunks flushed to segments", |s| {
         &s.chunks_flushed
     }),
-    (
-        "reads_in_memory",
-        "Reads that channels answered from memory",
-        |s| &s.reads_in_memory,
-    ),
+    ("reads_in_memory", "Reads served from channel memory", |s| {
+        &s.reads_in_memory
+    }),
     (
         "reads_of_chunks",
-        "Reads that channels sent to chunks: behind their memory, and not in segments yet",
+        "Reads directed to WAL chunks because the records were no longer in memory and not yet in segments",
         |s| &s.reads_of_chunks,
     ),
-    ("reads_of_segments", "Reads that channels sent to segments", |s| {
+    ("reads_of_segments", "Reads directed to segments", |s| {
         &s.reads_of_segments
     }),
 ];
@@ -134,66 +132,76 @@ type CacheField = fn(&CacheStats) -> &AtomicU64;
 
 /// The same for the cache of segments.
 const CACHE_COUNTERS: &[(&str, &str, CacheField)] = &[
-    ("cache_hits", "Pages that were there when a reader asked", |s| {
-        &s.hits
+    ("cache_hits", "Page cache hits", |s| &s.hits),
+    ("cache_hit_bytes", "Bytes served from the page cache", |s| {
+        &s.hit_bytes
     }),
-    ("cache_hit_bytes", "Bytes of these", |s| &s.hit_bytes),
-    ("cache_misses", "Pages that a reader waited for", |s| &s.misses),
+    (
+        "cache_misses",
+        "Page cache misses: pages that a reader had to wait for",
+        |s| &s.misses,
+    ),
     (
         "cache_downloads",
-        "Downloads from the store that succeeded, each of one or more pages",
+        "Successful page cache downloads from the store, each of one or more pages",
         |s| &s.downloads,
     ),
-    ("cache_downloaded_bytes", "Bytes of these", |s| {
-        &s.downloaded_bytes
+    (
+        "cache_downloaded_bytes",
+        "Bytes downloaded from the store into the page cache",
+        |s| &s.downloaded_bytes,
+    ),
+    ("cache_failures", "Failed page requests to the store", |s| {
+        &s.failures
     }),
     (
-        "cache_failures",
-        "Requests for pages that the store did not answer",
-        |s| &s.failures,
-    ),
-    (
         "cache_hedges",
-        "Slow requests for pages that were sent a second time",
+        "Hedged page requests: slow requests that were sent a second time",
         |s| &s.hedges,
     ),
     (
         "cache_breaker_opens",
-        "Times that the store was given up for a while",
+        "Times the page cache's circuit breaker opened and paused requests to the store",
         |s| &s.breaker_opens,
     ),
     (
         "cache_forgotten",
-        "Pages thrown away because a frame in them failed its check",
+        "Pages dropped from the page cache because a frame failed verification",
         |s| &s.forgotten,
     ),
     (
         "cache_zone_hits",
-        "Pages that another node of the zone gave to this one",
+        "Pages received from other nodes in the same availability zone",
         |s| &s.zone_hits,
     ),
-    ("cache_zone_hit_bytes", "Bytes of these", |s| &s.zone_hit_bytes),
+    (
+        "cache_zone_hit_bytes",
+        "Bytes of pages received from other nodes in the same availability zone",
+        |s| &s.zone_hit_bytes,
+    ),
     (
         "cache_zone_misses",
-        "Pages that another node of the zone looks after and this one read from the store itself",
+        "Pages assigned to another node in the availability zone that this node read from the store instead",
         |s| &s.zone_misses,
     ),
     (
         "cache_zone_passed_over",
-        "Nodes that look after a page and had too much to do or did not answer",
+        "Times a node responsible for a page was skipped because it was busy or unresponsive",
         |s| &s.zone_passed_over,
     ),
     (
         "cache_zone_served",
-        "Pages that this node gave to others of the zone",
+        "Pages served to other nodes in the same availability zone",
         |s| &s.zone_served,
     ),
-    ("cache_zone_served_bytes", "Bytes of these", |s| {
-        &s.zone_served_bytes
-    }),
+    (
+        "cache_zone_served_bytes",
+        "Bytes of pages served to other nodes in the same availability zone",
+        |s| &s.zone_served_bytes,
+    ),
     (
         "cache_zone_refused",
-        "Requests of other nodes for pages that were turned away because too many were under way",
+        "Page requests from other nodes rejected because too many were in flight",
         |s| &s.zone_refused,
     ),
 ];
@@ -204,23 +212,23 @@ type ChunkCacheField = fn(&ChunkCacheStats) -> &AtomicU64;
 const CHUNK_CACHE_COUNTERS: &[(&str, &str, ChunkCacheField)] = &[
     (
         "chunk_cache_hits",
-        "Pieces of chunks that were there when a reader asked",
+        "Chunk cache hits, counted in chunk pieces",
         |s| &s.hits,
     ),
-    ("chunk_cache_hit_bytes", "Bytes of these", |s| &s.hit_bytes),
+    (
+        "chunk_cache_hit_bytes",
+        "Bytes served from the chunk cache",
+        |s| &s.hit_bytes,
+    ),
     (
         "chunk_cache_misses",
-        "Pieces of chunks that a reader waited for",
+        "Chunk cache misses: chunk pieces that a reader had to wait for",
         |s| &s.misses,
     ),
-    (
-        "footer_cache_hits",
-        "Footers of chunks that were there when a reader asked",
-        |s| &s.footer_hits,
-    ),
+    ("footer_cache_hits", "Chunk footer cache hits", |s| &s.footer_hits),
     (
         "footer_cache_misses",
-        "Footers of chunks that a reader waited for",
+        "Chunk footer cache misses: footers that a reader had to wait for",
         |s| &s.footer_misses,
     ),
 ];
@@ -245,70 +253,66 @@ impl Collector for NodeCollector {
             counter(&mut encoder, name, help, total)?;
         }
         let kept = sources.cache.kept_bytes();
-        gauge(
-            &mut encoder,
-            "cache_bytes",
-            "Bytes of the pages that are kept",
-            kept,
-        )?;
+        gauge(&mut encoder, "cache_bytes", "Bytes held in the page cache", kept)?;
         wal::encode(&mut encoder, &sources.wals)?;
         space::encode(&mut encoder, &sources.space)?;
         if let Some(express) = &sources.express {
             zones::encode(&mut encoder, &express.views())?;
         }
         let group = sources.meta.metrics();
-        let help = "Index of the last log entry that this node's metadata contains";
+        let help = "Index of the last Raft log entry applied to this node's metadata";
         gauge(&mut encoder, "raft_applied_index", help, group.applied_index)?;
         gauge(
             &mut encoder,
             "raft_term",
-            "Term of the metadata group",
+            "Current Raft term of the metadata group",
             group.term,
         )?;
-        let help = "1 while a leader of the metadata group, confirmed by a majority, grants this node the right to answer";
+        let help = "1 if this node holds a valid lease from a quorum-confirmed leader of the metadata group, otherwise 0";
         gauge(
             &mut encoder,
             "raft_has_leader",
             help,
             u64::from(group.leader.is_some() && sources.channels.may_answer()),
         )?;
-        let help = "1 on the node that leads the metadata group, as far as it knows; 0 on others";
+        let help = "1 if this node considers itself the leader of the metadata group, otherwise 0";
         gauge(
             &mut encoder,
             "raft_leads",
             help,
             u64::from(group.role == Role::Leader),
         )?;
-        let help = "Index of the last entry in this node's log of the metadata group";
+        let help = "Index of the last entry in this node's Raft log";
         gauge(&mut encoder, "raft_log_index", help, group.last_log_index)?;
-        let help = "Channels that this node serves";
+        let help = "Channels owned by this node";
         gauge(
             &mut encoder,
             "channels_owned",
             help,
             sources.channels.owned().len() as u64,
         )?;
-        let help = "Share of the processors' time that this node used in the last seconds, from 0 to 1";
+        let help = "Recent CPU utilization of this process as a fraction of the available CPUs, from 0 to 1";
         let busy = ConstGauge::new(self.1.share());
         busy.encode(encoder.encode_descriptor("busy_ratio", help, None, busy.metric_type())?)?;
         conditions(&mut encoder, &sources.lifecycle)?;
         if let Some(traces) = sources.tracer.stats() {
             let exported = traces.exported.load(Relaxed);
-            let help = "Spans of traces that the collector took";
+            let help = "Trace spans accepted by the collector";
             counter(&mut encoder, "trace_spans_exported", help, exported)?;
             let dropped = traces.dropped.load(Relaxed);
-            let help = "Spans of traces that were lost: too many waited, or the collector did not take them";
+            let help = "Trace spans dropped because the queue was full or the export failed";
             counter(&mut encoder, "trace_spans_dropped", help, dropped)?;
         }
         let room = &sources.append_room;
         let in_flight = room.bytes().saturating_sub(room.free()) as u64;
-        let help = "Bytes of memory held by appends that are not acknowledged";
+        let help = "Bytes of memory held by unacknowledged appends";
         gauge(&mut encoder, "append_in_flight_bytes", help, in_flight)
     }
 }
 
 fn conditions(encoder: &mut DescriptorEncoder, lifecycle: &Lifecycle) -> fmt::Result {
-    let help = "Things that are not as they should be, as /readyz names them: 0, or how many zones, disks or nodes it is";
+    let help = "Active health conditions, named as in /readyz: the number of affected zones, disks or nodes, or 0 \
+         if inactive";
     let mut metric = encoder.encode_descriptor("condition", help, None, MetricType::Gauge)?;
     let conditions = lifecycle.conditions();
     for rule in RULES {

@@ -18,11 +18,11 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder, space: &Space) -> fmt::Res
             ConstGauge::new(bytes).encode(metric.encode_family(&[("directory", directory.name.as_str())])?)
         })
     };
-    let help = "Free bytes on the volume of a directory";
+    let help = "Free bytes on the volume that holds the directory";
     gauges("disk_free_bytes", help, |level| level.free_bytes)?;
-    let help = "Bytes of that volume that appends must leave free";
+    let help = "Reserved bytes that appends must leave free on the volume that holds the directory";
     gauges("disk_reserve_bytes", help, |level| level.reserve_bytes)?;
-    let help = "Appends that this node's channels refused because a disk is full";
+    let help = "Appends rejected by this node's channels because a disk was full";
     let refusals = ConstCounter::new(space.refusals());
     refusals.encode(encoder.encode_descriptor("disk_full_refusals", help, None, MetricType::Counter)?)
 }

@@ -28,27 +28,30 @@ type Counter = fn(&WalMetrics, usize) -> u64;
 
 /// Name, help and source of each counter of a store. The source gets the place of the store.
 const ZONE_COUNTERS: &[(&str, &str, Counter)] = &[
-    ("wal_get_bytes", "Bytes read from the store", |m, zone| {
+    ("wal_get_bytes", "Bytes read from the WAL store", |m, zone| {
         get(&m.zones[zone].read_bytes)
     }),
-    ("wal_store_errors", "Creates and reads that failed", |m, zone| {
-        get(&m.zones[zone].create_failed_total) + get(&m.zones[zone].read_failed_total)
-    }),
+    (
+        "wal_store_errors",
+        "Failed writes and reads on the WAL store",
+        |m, zone| get(&m.zones[zone].create_failed_total) + get(&m.zones[zone].read_failed_total),
+    ),
     (
         "wal_bad_copies",
-        "Objects read that did not pass their CRC",
+        "Objects read from the WAL store that failed their CRC check",
         |m, zone| get(&m.zones[zone].bad_copies_total),
     ),
     (
         "wal_laggards_dropped",
-        "Chunks that were durable elsewhere and given up in this zone, to be repaired",
+        "Chunk writes to this zone that were abandoned and left for repair after the chunk was durable in \
+         other zones",
         |m, zone| get(&m.zones[zone].laggards_dropped_total),
     ),
 ];
 
 pub(super) fn encode(encoder: &mut DescriptorEncoder, wals: &Wals) -> fmt::Result {
     let all: Vec<Counted> = wals.all().map(|(class, wal)| Counted { class, wal }).collect();
-    let help = "From giving a chunk to the writer to its quorum";
+    let help = "Latency from submitting a chunk to the WAL writer until a quorum of stores holds it";
     let kind = MetricType::Histogram;
     let mut metric = encoder.encode_descriptor("wal_durable", help, Some(&Unit::Seconds), kind)?;
     for counted in &all {
@@ -58,15 +61,15 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder, wals: &Wals) -> fmt::Resul
             &counted.wal.metrics().durable.snapshot(),
         )?;
     }
-    let help = "Chunks held by a quorum";
+    let help = "WAL chunks made durable on a quorum of stores";
     let mut metric = encoder.encode_descriptor("wal_chunks_durable", help, None, MetricType::Counter)?;
     for counted in &all {
         let total = get(&counted.wal.metrics().chunks_durable_total);
         ConstCounter::new(total).encode(metric.encode_family(&counted.label())?)?;
     }
     let histograms = [
-        ("wal_put", "Creates in the store that answered"),
-        ("wal_get", "Reads of the store that answered"),
+        ("wal_put", "Latency of completed writes to the WAL store"),
+        ("wal_get", "Latency of completed reads from the WAL store"),
     ];
     for (name, help) in histograms {
         let mut metric = encoder.encode_descriptor(name, help, Some(&Unit::Seconds), kind)?;
@@ -86,7 +89,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder, wals: &Wals) -> fmt::Resul
             ConstCounter::new(total).encode(metric.encode_family(&labels)?)?;
         }
     }
-    let help = "Bytes of durable chunks that are kept in memory for the sake of a slow zone";
+    let help = "Bytes of durable chunks held in memory for a lagging zone";
     let mut metric = encoder.encode_descriptor("wal_lagging_bytes", help, None, MetricType::Gauge)?;
     for (counted, zone, labels) in zones(&all) {
         let lagging = i64::try_from(counted.wal.lagging_bytes()[zone]).unwrap_or(i64::MAX);

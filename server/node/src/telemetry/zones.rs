@@ -13,7 +13,7 @@ type ZoneLabel = [(&'static str, String); 1];
 type StateLabels = [(&'static str, String); 2];
 
 pub(super) fn encode(encoder: &mut DescriptorEncoder, zones: &[ZoneView]) -> fmt::Result {
-    let help = "1 for the state that the Express zone is in as this node sees it, 0 for every other";
+    let help = "State of the Express zone as seen by this node: 1 for the current state, 0 for the others";
     let mut metric = encoder.encode_descriptor("zone_state", help, None, MetricType::Gauge)?;
     for zone in zones {
         for state in ZoneState::NAMES {
@@ -22,13 +22,13 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder, zones: &[ZoneView]) -> fmt
             ConstGauge::new(is_so).encode(metric.encode_family(&labels)?)?;
         }
     }
-    let help = "Chunks and segment objects that the Express zone lacks, of those that this node looks after";
+    let help = "Chunks and segment objects missing from the Express zone that this node is responsible for repairing";
     let mut metric = encoder.encode_descriptor("zone_repair_backlog", help, None, MetricType::Gauge)?;
     for zone in zones {
         let backlog = i64::try_from(zone.backlog).unwrap_or(i64::MAX);
         ConstGauge::new(backlog).encode(metric.encode_family(&label(zone))?)?;
     }
-    let help = "Chunks and segment objects that this node gave the Express zone because it lacked them";
+    let help = "Missing chunks and segment objects that this node copied to the Express zone";
     let mut metric = encoder.encode_descriptor("zone_repaired", help, None, MetricType::Counter)?;
     for zone in zones {
         ConstCounter::new(zone.repaired).encode(metric.encode_family(&label(zone))?)?;

@@ -13,8 +13,9 @@ const ATTEMPTS_MAX: u32 = 6;
 
 impl Session {
     pub(super) async fn check(&mut self) -> anyhow::Result<bool> {
-        self.progress.say("every replica reads its metadata");
-        let compared = self.retry("comparing", |mut admin| async move {
+        self.progress
+            .say("computing the metadata checksum on every replica");
+        let compared = self.retry("comparing replicas", |mut admin| async move {
             admin.compare_state(pb::CompareStateRequest {}).await
         });
         let pb::CompareStateResponse {
@@ -41,8 +42,8 @@ impl Session {
         );
         for (node, why) in &silent {
             text += &format!(
-                "node {node} has not compared: {why}. It does so when it gets there; one that differs stops, and its log \
-                 says so\n"
+                "node {node} has not verified the checksum: {why}. It will when it applies that entry; on \
+                 a mismatch it logs an error and stops\n"
             );
         }
         let json = json!({
@@ -69,10 +70,13 @@ impl Session {
                     Ok(answer) if answer.node == *node && answer.applied_index >= at => continue,
                     Ok(answer) if answer.node == *node => {
                         hope = true;
-                        silent.insert(*node, format!("it is at entry {}", answer.applied_index));
+                        silent.insert(
+                            *node,
+                            format!("it has only applied up to entry {}", answer.applied_index),
+                        );
                     }
                     Ok(answer) => {
-                        silent.insert(*node, format!("node {} is at its address", answer.node));
+                        silent.insert(*node, format!("its address is in use by node {}", answer.node));
                     }
                     Err(status) => {
                         let failed = attempts.entry(*node).or_insert(0);

@@ -11,8 +11,8 @@ impl Session {
     pub(super) async fn drain(&mut self, node: u64) -> anyhow::Result<bool> {
         self.empty(node).await?;
         let text = format!(
-            "node {node} owns no channels. `millrace cluster resume {node}`, or a restart of it, lets it have some \
-             again\n"
+            "node {node} is drained and owns no channels. To undo this, run `millrace cluster resume \
+             {node}` or restart the node\n"
         );
         self.print(&json!({"node": node, "state": "draining", "channels": 0}), &text)?;
         Ok(true)
@@ -23,12 +23,12 @@ impl Session {
         let seen = self.led().await?;
         self.member(&seen, node)?;
         if !has_heir(&seen, node) {
-            bail!("node {node} stays as it is: no other node is alive that could take its channels");
+            bail!("cannot drain node {node}: no other live node can take over its channels");
         }
         loop {
             let seen = self.led().await?;
             let Some(known) = seen.node(node) else {
-                bail!("node {node} is no member of the cluster any more");
+                bail!("node {node} is no longer a member of the cluster");
             };
             if known.state() != State::Draining {
                 // Repeated, because a node that was restarted meanwhile has forgotten it.
@@ -42,13 +42,13 @@ impl Session {
             let leads = seen.best().node == node && others_vote;
             if leads {
                 self.progress
-                    .say(&format!("node {node} passes the leadership on"));
+                    .say(&format!("transferring leadership away from node {node}"));
                 self.lead(None).await?;
             } else if known.channels == 0 && known.state() == State::Draining {
                 return Ok(());
             }
             let left = match known.channels {
-                0 => "is to own no channels, which the leader has not heard yet".to_owned(),
+                0 => "has not reported to the leader that it is draining yet".to_owned(),
                 1 => "still owns 1 channel".to_owned(),
                 left => format!("still owns {left} channels"),
             };
@@ -65,11 +65,11 @@ impl Session {
             }
             self.set_aside(&seen, node, false).await?;
             self.wait(&format!(
-                "node {node} may own channels; the leader has not heard it yet"
+                "waiting for node {node} to report to the leader that it has resumed"
             ))
             .await?;
         }
-        let text = format!("node {node} may own channels; it gets its share one by one\n");
+        let text = format!("node {node} has resumed; channels will be assigned to it one at a time\n");
         self.print(&json!({"node": node, "state": "alive"}), &text)?;
         Ok(true)
     }
@@ -86,12 +86,12 @@ impl Session {
                 Ok(_) => return Ok(()),
                 Err(status) if again(&status) && lives(seen, node) => {
                     let why = self.client.why(&status);
-                    self.wait(&format!("node {node} at {address} cannot be told: {why}"))
+                    self.wait(&format!("request to node {node} at {address} failed: {why}"))
                         .await?;
                 }
                 Err(status) => bail!(
-                    "node {node} at {address} cannot be told: {}. If it is to go, stop it: others take over what it \
-                     owns",
+                    "request to node {node} at {address} failed: {}. To take the node out of service, stop \
+                     it: other nodes will take over its channels",
                     self.client.why(&status)
                 ),
             }

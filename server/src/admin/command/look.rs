@@ -28,7 +28,7 @@ impl Session {
             let verdict = verdict(&seen);
             let node = seen.best().node;
             self.progress
-                .note(&format!("{verdict}. This is what node {node} knows:"));
+                .note(&format!("{verdict}. Showing the local view of node {node}:"));
         }
         Ok(seen)
     }
@@ -83,7 +83,7 @@ impl Session {
             });
             let page = match asked.await {
                 Ok(page) => page,
-                Err(status) if status.code() == Code::NotFound => bail!("there is no basin {basin:?}"),
+                Err(status) if status.code() == Code::NotFound => bail!("basin {basin:?} not found"),
                 Err(status) => bail!("{}: {}", seen.address(), self.client.why(&status)),
             };
             more = page.has_more && !page.streams.is_empty();
@@ -94,8 +94,9 @@ impl Session {
         }
         self.print(&streams, &render::streams(&streams))?;
         if more {
-            self.progress
-                .note(&format!("there are more than {limit}: --prefix or --limit"));
+            self.progress.note(&format!(
+                "showing only the first {limit} streams; narrow the list with --prefix or raise --limit"
+            ));
         }
         Ok(true)
     }

@@ -26,8 +26,9 @@ impl Session {
             && matches!(known.state(), State::Expired | State::Silent)
         {
             bail!(
-                "node {node} is a member already, at {}, and does not answer. Start it there; if its disk was lost, \
-                 `millrace cluster remove {node}`, and add the new one under a number of its own",
+                "node {node} is already a member at {} but is not responding. Start it at that address; if \
+                 its disk was lost, run `millrace cluster remove {node}` and add the replacement with a \
+                 new node ID",
                 known.cluster_address
             );
         }
@@ -43,9 +44,9 @@ impl Session {
             self.give_vote(node).await?;
         }
         let vote = if promote {
-            "votes"
+            "is a voter"
         } else {
-            "follows without a vote"
+            "is a learner (non-voting)"
         };
         let text = format!("node {node} has caught up and {vote}\n");
         self.print(&json!({"node": node, "member": true, "voter": promote}), &text)?;
@@ -77,8 +78,8 @@ impl Session {
             };
             if silent_since.is_some_and(|since| since.elapsed() >= ANSWERS_WITHIN) {
                 bail!(
-                    "{why}. Is node {node} started, and is {address} its cluster address, --cluster-addr? Its HTTP API \
-                     has another port"
+                    "{why}. Check that node {node} is running and that {address} is its cluster address \
+                     (--cluster-addr), not its HTTP API address"
                 );
             }
             self.wait(&format!("adding node {node}: {why}")).await?;
@@ -89,13 +90,13 @@ impl Session {
         let seen = self.led().await?;
         self.member(&seen, node)?;
         self.give_vote(node).await?;
-        let text = format!("node {node} votes\n");
+        let text = format!("node {node} is a voter\n");
         self.print(&json!({"node": node, "member": true, "voter": true}), &text)?;
         Ok(true)
     }
 
     async fn give_vote(&mut self, node: u64) -> anyhow::Result<()> {
-        let what = format!("giving node {node} a vote");
+        let what = format!("promoting node {node} to voter");
         let promoted = self.retry(&what, |mut admin| async move {
             admin.promote(pb::PromoteRequest { node }).await
         });
@@ -107,7 +108,7 @@ impl Session {
         self.member(&seen, node)?;
         let voter = seen.node(node).is_some_and(|known| known.voter);
         if voter && let Some(why) = too_few_without(&seen.best().nodes, node) {
-            bail!("node {node} stays: {why}");
+            bail!("cannot remove node {node}: {why}");
         }
         if lives(&seen, node) {
             self.empty(node).await?;
@@ -118,8 +119,8 @@ impl Session {
         })
         .await?;
         let text = format!(
-            "node {node} is no member any more. Stop its process, if it runs; neither its number nor its data directory \
-             is to be used again\n"
+            "node {node} was removed from the cluster. Stop its process if it is still running, and do not \
+             reuse its node ID or data directory\n"
         );
         self.print(&json!({"node": node, "member": false, "voter": false}), &text)?;
         Ok(true)
@@ -131,7 +132,7 @@ impl Session {
             self.member(&seen, to)?;
         }
         let leader = self.lead(to).await?;
-        let text = format!("node {leader} leads\n");
+        let text = format!("node {leader} is the leader\n");
         self.print(&json!({"leader": leader}), &text)?;
         Ok(true)
     }
@@ -139,7 +140,7 @@ impl Session {
     /// Has another voter lead, and waits until that node says so itself.
     pub(super) async fn lead(&mut self, to: Option<u64>) -> anyhow::Result<u64> {
         let request = pb::TransferLeaderRequest { to };
-        let passed = self.retry("passing the leadership on", |mut admin| async move {
+        let passed = self.retry("transferring leadership", |mut admin| async move {
             admin.transfer_leader(request).await
         });
         let leader = passed.await?.leader;
@@ -149,7 +150,7 @@ impl Session {
                 return Ok(leader);
             }
             self.wait(&format!(
-                "node {} leads, and not yet node {leader}",
+                "node {} is the leader; waiting for node {leader} to take over",
                 seen.best().node
             ))
             .await?;
@@ -166,15 +167,15 @@ fn is_silent(why: &str, node: u64, address: &str) -> bool {
 fn lacks(seen: &Seen, node: u64) -> Option<String> {
     let known = match seen.node(node) {
         Some(known) if known.member => known,
-        _ => return Some("the leader does not know it yet".into()),
+        _ => return Some("the leader does not list it yet".into()),
     };
     let itself = seen.best().node == node;
     match (known.state(), known.lag) {
         (State::Alive | State::Draining, _) if itself => None,
         (State::Alive | State::Draining, Some(lag)) if lag <= CAUGHT_UP_LAG_MAX => None,
-        (_, Some(lag)) if lag > CAUGHT_UP_LAG_MAX => Some(format!("it lacks {lag} entries of the log")),
-        (State::Joining, Some(_)) => Some("it has the log and has not registered yet".into()),
-        (_, None) => Some("it has not answered the leader yet".into()),
+        (_, Some(lag)) if lag > CAUGHT_UP_LAG_MAX => Some(format!("it is {lag} log entries behind")),
+        (State::Joining, Some(_)) => Some("it has replicated the log but has not registered yet".into()),
+        (_, None) => Some("it has not responded to the leader yet".into()),
         (other, _) => Some(format!("it is {}", state(other))),
     }
 }
@@ -188,6 +189,6 @@ mod tests {
         let silent = "not now: node 4 at d.example:8080: unreachable: connection refused";
         assert!(is_silent(silent, 4, "d.example:8080"));
         assert!(!is_silent(silent, 5, "d.example:8080"));
-        assert!(!is_silent("no answer in time", 4, "d.example:8080"));
+        assert!(!is_silent("request timed out", 4, "d.example:8080"));
     }
 }

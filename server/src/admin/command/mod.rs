@@ -103,7 +103,7 @@ impl Session {
         match std::io::stdout().lock().write_all(text.as_bytes()) {
             // The reader has read enough.
             Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
-            done => done.context("cannot write"),
+            done => done.context("failed to write to standard output"),
         }
     }
 
@@ -118,7 +118,7 @@ impl Session {
                     self.wait(&verdict.to_string()).await?;
                 }
                 // Nodes that answered a moment ago may be back soon.
-                Err(_) if self.client.has_seen() => self.wait("no node answers any more").await?,
+                Err(_) if self.client.has_seen() => self.wait("all nodes have stopped responding").await?,
                 Err(error) => return Err(error),
             }
         }
@@ -127,7 +127,7 @@ impl Session {
     /// Pauses before the next look at `what`. An error at the deadline.
     async fn wait(&mut self, what: &str) -> anyhow::Result<()> {
         if Instant::now() + PAUSE >= self.client.deadline {
-            bail!("gave up waiting: {what}");
+            bail!("timed out: {what}");
         }
         self.progress.say(what);
         sleep(PAUSE).await;
@@ -161,7 +161,9 @@ impl Session {
     fn member(&self, seen: &Seen, node: u64) -> anyhow::Result<String> {
         match seen.node(node) {
             Some(known) if known.member => Ok(known.cluster_address.clone()),
-            _ => bail!("node {node} is no member of the cluster: `millrace cluster nodes` lists them"),
+            _ => bail!(
+                "node {node} is not a member of the cluster; list the members with `millrace cluster nodes`"
+            ),
         }
     }
 }

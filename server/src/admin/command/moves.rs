@@ -11,10 +11,9 @@ use crate::admin::render::{self, MoveJson};
 impl Session {
     pub(super) async fn moves(&mut self) -> anyhow::Result<bool> {
         let request = pb::ListMovesRequest {};
-        let listed = self.retry(
-            "the moves",
-            |mut admin| async move { admin.list_moves(request).await },
-        );
+        let listed = self.retry("listing stream moves", |mut admin| async move {
+            admin.list_moves(request).await
+        });
         let moves: Vec<MoveJson> = listed.await?.moves.into_iter().map(MoveJson::from).collect();
         self.print(&moves, &render::moves(&moves))?;
         Ok(true)
@@ -26,7 +25,7 @@ impl Session {
         stream: String,
         channel: u32,
     ) -> anyhow::Result<bool> {
-        let what = format!("stream {stream:?}");
+        let what = format!("moving stream {stream:?}");
         let request = pb::MoveStreamRequest {
             basin,
             stream: stream.clone(),
@@ -44,7 +43,7 @@ impl Session {
             format!("stream {stream:?} is on channel {channel}\n")
         } else {
             format!(
-                "stream {stream:?} went from channel {} to {channel}; appends waited for {pause:?}\n",
+                "stream {stream:?} moved from channel {} to {channel}; appends were paused for {pause:?}\n",
                 moved.from
             )
         };

@@ -31,7 +31,8 @@ impl Session {
         };
         let version = self.ask_newer(finalize).await?.version;
         let text = format!(
-            "the cluster is at version {version}, and no node can go back to a release that does not know it\n"
+            "upgrade finalized: the cluster is at version {version}; nodes can no longer be rolled back to \
+             a release that does not support it\n"
         );
         self.print(&json!({"version": version}), &text)?;
         Ok(true)
@@ -58,7 +59,8 @@ impl Session {
             }
         }
         bail!(
-            "every node that answers runs a release without versions: restart one after the other with a later one"
+            "all reachable nodes run a release without cluster versions; do a rolling restart with a newer \
+             release first"
         )
     }
 }

@@ -25,8 +25,8 @@ impl Session {
         self.print(&zones, &render::zones(&zones))?;
         if let Some(unsettled) = unsettled.filter(|unsettled| *unsettled > 0) {
             self.progress.note(&format!(
-                "{unsettled} channels still have records in a store that was replaced: lose no other zone before they are \
-                 flushed"
+                "{unsettled} channels still have records in a replaced store; losing another zone before \
+                 they are flushed risks data loss"
             ));
         }
         Ok(true)
@@ -49,7 +49,7 @@ impl Session {
                 Err(status) => {
                     let why = self.client.why(&status);
                     self.progress
-                        .note(&format!("node {node} does not say how it sees the zones: {why}"));
+                        .note(&format!("failed to get the zone status from node {node}: {why}"));
                 }
             }
         }
@@ -57,7 +57,7 @@ impl Session {
             Ok(answers)
         } else {
             bail!(
-                "no node that answers has Express zones: they are named with --express when a node is started"
+                "no reachable node has Express zones; configure them with --express when starting the nodes"
             )
         }
     }
@@ -74,12 +74,13 @@ impl Session {
             Ok(replaced) => replaced,
             // Whether it was decided, `zones` tells; the same may be asked again.
             Err(status) => bail!(
-                "zone {zone} is not replaced: {address}: {}",
+                "failed to replace zone {zone}: {address}: {}",
                 self.client.why(&status)
             ),
         };
         self.progress.note(&format!(
-            "zone {zone} has a new store, of generation {}: channels begin new epochs and flush what is older",
+            "zone {zone} has a new store (generation {}); channels are starting new epochs and flushing \
+             older records",
             replaced.r#gen
         ));
         loop {
@@ -91,24 +92,25 @@ impl Session {
             let unsettled = match asked.await {
                 Ok(answer) if answer.unsettled_channels == 0 && answer.lacking_segments == 0 => break,
                 Ok(answer) if answer.unsettled_channels == 0 => format!(
-                    "zone {zone} lacks {} segment objects that the former store of it had, or more",
+                    "zone {zone} is still missing at least {} segment objects that its previous store held",
                     answer.lacking_segments
                 ),
                 Ok(answer) => format!(
-                    "{} channels still have records in the former store of zone {zone}",
+                    "{} channels still have records in the previous store of zone {zone}",
                     answer.unsettled_channels
                 ),
                 Err(status) => self.client.why(&status),
             };
             self.wait(&unsettled).await.context(
-                "it is replaced, and goes on without this command: `millrace cluster zones` tells when it is done",
+                "the store was replaced and recovery continues in the background; check its progress with \
+                 `millrace cluster zones`",
             )?;
         }
         let done = Replaced {
             zone,
             generation: replaced.r#gen,
         };
-        let text = format!("zone {zone} is replaced; it is safe to lose one zone again\n");
+        let text = format!("zone {zone} was replaced; it is safe to lose one zone again\n");
         self.print(&done, &text)?;
         Ok(true)
     }
@@ -122,7 +124,7 @@ fn has_another(answers: &[MemberView], number: u32) -> anyhow::Result<String> {
     });
     let views: Vec<_> = views.collect();
     if views.is_empty() {
-        bail!("there is no Express zone {number}: they are numbered 1 to 3, in the order of --express");
+        bail!("invalid Express zone {number}: zones are numbered 1 to 3, in the order of --express");
     }
     let another = views
         .iter()
@@ -130,11 +132,11 @@ fn has_another(answers: &[MemberView], number: u32) -> anyhow::Result<String> {
     match (another, views.iter().find(|(_, zone)| zone.state != "ok")) {
         (Some((answer, _)), _) => Ok(answer.address.clone()),
         (None, None) => {
-            bail!("the store of zone {number} is the one that was written to: nothing is to be replaced")
+            bail!("nothing to replace: zone {number} still uses its registered store")
         }
         (None, Some((answer, zone))) => bail!(
-            "no node has another store for zone {number}: as node {} sees it, it is {}{}{}. Configure an empty store on \
-             every node, or start the node whose disk it is with an empty one",
+            "no node has a replacement store for zone {number}: node {} reports it as {}{}{}. Configure an \
+             empty store on every node or, for a disk zone, start its node with an empty disk",
             answer.node,
             zone.state,
             if zone.why.is_empty() { "" } else { ": " },

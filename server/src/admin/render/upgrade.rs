@@ -51,13 +51,15 @@ impl UpgradeJson {
     pub fn text(&self) -> String {
         let Self { version, newest, .. } = self;
         let mut said = match (self.finalized, self.to_do.is_empty()) {
-            (true, _) => format!("finalised: the cluster is at version {version}\n"),
+            (true, _) => format!("finalized: the cluster is at version {version}\n"),
             (false, true) => format!(
-                "the cluster is at version {version}, and every node knows version {newest}. Until `millrace cluster \
-                 upgrade finalize` each of them can go back to the earlier release\n"
+                "the cluster is at version {version}, and every node supports version {newest}. Nodes can \
+                 be rolled back to the previous release until you run `millrace cluster upgrade finalize`\n"
             ),
             (false, false) => {
-                format!("the cluster is at version {version}. Before it can go to version {newest}:\n")
+                format!(
+                    "the cluster is at version {version}. Before it can be upgraded to version {newest}:\n"
+                )
             }
         };
         for to_do in &self.to_do {
@@ -100,7 +102,10 @@ mod tests {
         });
         let text = upgrade.text();
         let lines: Vec<&str> = text.lines().collect();
-        assert!(lines[0].contains("Before it can go to version 2"), "{text}");
+        assert!(
+            lines[0].contains("Before it can be upgraded to version 2"),
+            "{text}"
+        );
         assert_eq!(lines[1..4], ["- restart node 2", "- start node 3", ""]);
         assert_eq!(
             lines[4..],

@@ -59,19 +59,19 @@ pub async fn run(args: StorageArgs, env: Env) -> anyhow::Result<bool> {
 async fn read(object: &str, store: Option<&str>, env: &Env) -> anyhow::Result<Bytes> {
     let Some(url) = store else {
         let len = std::fs::metadata(object)
-            .with_context(|| format!("cannot read {object}"))?
+            .with_context(|| format!("failed to read {object}"))?
             .len();
         if len > SEGMENT_OBJECT_LEN_MAX {
-            bail!("{object} has {len} bytes, which no object has");
+            bail!("{object} is too large to be a Millrace object ({len} bytes)");
         }
-        let bytes = std::fs::read(object).with_context(|| format!("cannot read {object}"))?;
+        let bytes = std::fs::read(object).with_context(|| format!("failed to read {object}"))?;
         return Ok(bytes.into());
     };
     let opened = env.stores.open_for(url, Use::ReadOnly, &LogSettings::default());
     let opened = opened.with_context(|| redacted(url))?;
     let range = ReadRange::Range(0..SEGMENT_OBJECT_LEN_MAX + 1);
     let found = opened.get(object, range).await.with_context(|| redacted(url))?;
-    found.with_context(|| format!("there is no object {object} in {}", redacted(url)))
+    found.with_context(|| format!("object {object} not found in {}", redacted(url)))
 }
 
 async fn verify(worker: &Worker, source: &Source, repair: bool) -> anyhow::Result<bool> {
@@ -107,7 +107,7 @@ async fn verify(worker: &Worker, source: &Source, repair: bool) -> anyhow::Resul
             None => {}
         }
     }
-    bail!("the check ended before everything was checked")
+    bail!("verification ended before all data was checked; run it again")
 }
 
 async fn sweep(worker: &Worker, source: &Source, dry_run: bool) -> anyhow::Result<bool> {
@@ -125,7 +125,9 @@ async fn sweep(worker: &Worker, source: &Source, dry_run: bool) -> anyhow::Resul
             }
             Some(Event::WaitingMs(ms)) => {
                 let pause = humantime::format_duration(Duration::from_millis(ms));
-                printer.note(&format!("removing begins in {pause}, when readers are done"));
+                printer.note(&format!(
+                    "removal starts in {pause}, after reads in progress have finished"
+                ));
             }
             Some(Event::Removed(key)) => {
                 printer.print(&json!({"removed": key}), &format!("removed  {key}\n"))?;
@@ -146,5 +148,5 @@ async fn sweep(worker: &Worker, source: &Source, dry_run: bool) -> anyhow::Resul
             None => {}
         }
     }
-    bail!("the sweep ended before everything was looked at")
+    bail!("the sweep ended before all objects were scanned; run it again")
 }

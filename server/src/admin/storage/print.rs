@@ -41,7 +41,7 @@ impl Printer {
         match out.write_all(&text).and_then(|()| out.flush()) {
             // The reader has read enough.
             Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
-            done => done.context("cannot write"),
+            done => done.context("failed to write to standard output"),
         }
     }
 
@@ -71,16 +71,16 @@ pub fn checked(checked: &pb::Checked) -> String {
     let row = |what: &str, count: u64, size: String| vec![what.to_owned(), count.to_string(), size];
     let rows = [
         row("segment objects", checked.objects, bytes(checked.object_bytes)),
-        row("runs in them that are in use", checked.runs, String::new()),
+        row("live runs in segment objects", checked.runs, String::new()),
         row("streams", checked.streams, String::new()),
-        row("segments of streams", checked.segments, String::new()),
+        row("stream segments", checked.segments, String::new()),
         row("chunks", checked.chunks, bytes(checked.chunk_bytes)),
     ];
     let verdict = match checked.broken.saturating_sub(checked.repaired) {
-        0 if checked.broken > 0 => "what was broken was repaired: see above".to_owned(),
-        0 => "all of it is as it should be".to_owned(),
-        1 => "1 promise is BROKEN: see above".to_owned(),
-        broken => format!("{broken} promises are BROKEN: see above"),
+        0 if checked.broken > 0 => "all problems were repaired: see above".to_owned(),
+        0 => "all checks passed".to_owned(),
+        1 => "1 check FAILED: see above".to_owned(),
+        broken => format!("{broken} checks FAILED: see above"),
     };
     format!(
         "{}{verdict}\n",
@@ -89,14 +89,14 @@ pub fn checked(checked: &pb::Checked) -> String {
 }
 
 pub fn swept(swept: &pb::Swept, dry_run: bool) -> String {
-    let mut text = format!("{} objects looked at: {} orphans", swept.objects, swept.orphans);
+    let mut text = format!("{} objects scanned: {} orphans", swept.objects, swept.orphans);
     text += &match (dry_run, swept.failed) {
-        (true, _) => ", of which none was removed (--dry-run)".to_owned(),
+        (true, _) => ", none removed (--dry-run)".to_owned(),
         (false, 0) => format!(", {} removed", swept.removed),
         (false, failed) => format!(", {} removed, {failed} NOT removed", swept.removed),
     };
     if swept.unknown > 0 {
-        text += &format!("; {} unknown, left alone", swept.unknown);
+        text += &format!("; {} unknown objects skipped", swept.unknown);
     }
     text + "\n"
 }
@@ -123,8 +123,8 @@ pub fn inspection(seen: &Inspection) -> String {
         text += &format!("\n{}", table(&heading, &rows, &[0, 1, 6]));
     }
     text += &match &seen.fault {
-        None => "\nwhole: every check passes\n".to_owned(),
-        Some(fault) => format!("\nNOT whole: {fault}\n"),
+        None => "\nintact: all checks passed\n".to_owned(),
+        Some(fault) => format!("\nDAMAGED: {fault}\n"),
     };
     text
 }

@@ -61,7 +61,8 @@ impl Worker {
                 let timeout = source.reach.timeout.unwrap_or(NO_TIMEOUT);
                 let client = Client::new(source.reach.resolve()?, env, timeout)?;
                 let address = client.first().await.context(
-                    "nobody to ask. For a node that is alone, stop it and name its directory with --data-dir",
+                    "no node is available. For a standalone node, stop it and pass its data directory with \
+                     --data-dir",
                 )?;
                 Ok(Self::Node {
                     client: Box::new(client),
@@ -116,7 +117,7 @@ impl Worker {
                 Self::Node { client, address } => refused(client, address, &status),
                 Self::Here(_) => said(status),
             }),
-            Err(_) => bail!("not done in time (--timeout)"),
+            Err(_) => bail!("timed out; increase --timeout"),
         }
     }
 
@@ -150,16 +151,21 @@ impl Stopped {
         };
         let config = NodeConfig::resolve(settings)?;
         if config.is_in_memory() {
-            bail!("a store in memory ends with its node: there is nothing to look at");
+            bail!("an in-memory store is discarded when its node stops, so there is nothing to check");
         }
         // Checked first, because locking would create the directory.
         if !config.data_dir.join("meta").is_dir() {
-            bail!("no node has kept its metadata in {}", config.data_dir.display());
+            bail!(
+                "no node metadata found in {}; check --data-dir",
+                config.data_dir.display()
+            );
         }
         let data_dir = match DataDir::lock(&config.data_dir) {
             Err(error @ DataDirError::InUse { .. }) => {
-                return Err(error)
-                    .context("a node runs there: stop it first. `verify` and `sweep` can ask a cluster's node with --node");
+                return Err(error).context(
+                    "a node is running on this data directory; stop it first. In a cluster, `verify` \
+                         and `sweep` can use a running node with --node",
+                );
             }
             locked => locked?,
         };
@@ -167,12 +173,12 @@ impl Stopped {
             blocking: env.blocking,
             ..MetaOptions::new(data_dir.metadata(), NodeId::ALONE)
         };
-        let meta = Meta::open(options).await.context("metadata")?;
+        let meta = Meta::open(options).await.context("failed to open the metadata")?;
         if meta.introduction().identity.cluster.is_some() {
             meta.shutdown().await;
             bail!(
-                "{} is the directory of a cluster's node, which alone does not know what the cluster has decided: start \
-                 it, and ask it with --node",
+                "{} belongs to a cluster node, whose local metadata may be out of date; start the node and \
+                 connect to it with --node",
                 config.data_dir.display()
             );
         }
@@ -215,7 +221,7 @@ impl Here {
             }
         };
         if config.express.is_some() && !class_is_there(StorageClass::Express, &meta.state().zones()?) {
-            bail!("the node has not used these Express zones yet: leave --express out");
+            bail!("the node has not used these Express zones yet; omit --express");
         }
         let stores = Stores::new(standard, None, config, meta, env)?;
         let mut looking = JoinSet::new();

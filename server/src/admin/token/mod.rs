@@ -135,8 +135,8 @@ impl Node {
             (true, _) => Ok(answer),
             (false, Ok(error)) => bail!("{}", error.message),
             (false, Err(_)) => bail!(
-                "the node answers {}",
-                status.canonical_reason().unwrap_or("nothing known")
+                "the node returned an HTTP error: {}",
+                status.canonical_reason().unwrap_or("unknown status")
             ),
         }
     }
@@ -144,8 +144,9 @@ impl Node {
 
 fn unreachable(socket: &Path) -> String {
     format!(
-        "no node with --auth tokens runs on this data directory, or you may not open its socket {}: name the directory with \
-         --data-dir, and run this as the node's user",
+        "failed to connect to {}: no node with --auth tokens is running on this data directory, or \
+         permission was denied. Pass the node's directory with --data-dir and run this command as the \
+         node's user",
         socket.display()
     )
 }

@@ -88,8 +88,9 @@ impl Endpoint {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut headers = header::HeaderMap::new();
         if let Some(token) = &args.token {
-            let mut value = header::HeaderValue::from_str(&format!("Bearer {token}"))
-                .context("the token has characters that no header holds")?;
+            let mut value = header::HeaderValue::from_str(&format!("Bearer {token}")).context(
+                "invalid access token: it contains characters that are not allowed in an HTTP header",
+            )?;
             value.set_sensitive(true);
             headers.insert(header::AUTHORIZATION, value);
         }
@@ -168,7 +169,10 @@ impl Endpoint {
                 .trim_end_matches("/v1")
                 .to_owned();
             url.set_path(&path);
-            let mut path = url.path_segments_mut().ok().context("the URL has no host")?;
+            let mut path = url
+                .path_segments_mut()
+                .ok()
+                .context("invalid URL: it has no host")?;
             path.pop_if_empty().extend(["v1", "metrics"]);
             path.extend(Some(basin).filter(|basin| !basin.is_empty()));
         }
@@ -178,12 +182,12 @@ impl Endpoint {
             .append_pair("end", &period.end.to_string())
             .extend_pairs(interval.map(|interval| ("interval", interval)));
         let answer = self.client.get(url).send().await;
-        let answer = answer.with_context(|| format!("{} does not answer", self.url))?;
+        let answer = answer.with_context(|| format!("request to {} failed", self.url))?;
         let (status, body) = (answer.status(), answer.bytes().await?);
         if !status.is_success() {
             match json::parse::<ErrorBody>(&body) {
                 Ok(error) => bail!("{}: {}", error.code, error.message),
-                Err(_) => bail!("{} answers {status}", self.url),
+                Err(_) => bail!("{} returned HTTP {status}", self.url),
             }
         }
         Ok(json::parse::<MetricsResponse>(&body)?.values)
@@ -250,7 +254,7 @@ fn rendered(bill: &Bill) -> String {
     let text = table(&heading, &rows, &[1, 2, 3, 4, 5, 6, 7]);
     let time = |secs: u32| json::Rfc3339(u64::from(secs) * 1000).to_string();
     format!(
-        "{text}{} to {}, {} operations on the account\n",
+        "{text}{} to {}, {} account operations\n",
         time(bill.from),
         time(bill.to),
         bill.account_operations
@@ -308,7 +312,7 @@ mod tests {
         assert_eq!(lines[1], ["basin-one", "1", "0", "0", "0", "0", "48", "1"]);
         assert_eq!(lines[3], ["total", "21", "0", "0", "0", "0", "1008", "21"]);
         assert!(
-            text.ends_with("1970-01-03T00:00:00Z, 7 operations on the account\n"),
+            text.ends_with("1970-01-03T00:00:00Z, 7 account operations\n"),
             "{text}"
         );
     }

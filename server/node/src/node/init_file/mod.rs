@@ -37,9 +37,9 @@ pub enum InitError {
     Json { path: PathBuf, cause: serde_json::Error },
     #[error("init file: {name:?}: {cause}")]
     Name { name: String, cause: InvalidName },
-    #[error("init file: it has no `basins`, but {0}")]
+    #[error("init file: missing key `basins` (found {0})")]
     NoBasins(String),
-    #[error("init file: retention_policy {0:?} is neither \"infinite\" nor an age such as \"7d\"")]
+    #[error("init file: invalid retention_policy {0:?}: expected \"infinite\" or a duration such as \"7d\"")]
     Retention(String),
     #[error("init file: {name}: {cause}")]
     Refused { name: String, cause: ServiceError },
@@ -216,6 +216,6 @@ mod tests {
         assert!(stream(r#""retention_policy": "soon""#).contains("soon"));
         assert!(refused("[[basins]]\nname = 'My Basin'").contains("\"My Basin\""));
         assert!(in_basin(r#""config": {"stream_cipher": "rot13"}"#).contains("`rot13`"));
-        assert!(refused("[[basin]]\nname = 'my-basin'").contains("no `basins`, but basin"));
+        assert!(refused("[[basin]]\nname = 'my-basin'").contains("missing key `basins` (found basin)"));
     }
 }

@@ -87,7 +87,7 @@ impl Spec {
             }
             tracing::warn!(
                 keys = foreign,
-                "the init file has keys beside `basins`, which set nothing"
+                "ignoring top-level keys other than `basins` in the init file"
             );
         }
         let basins = self.basins.unwrap_or_default().into_iter();

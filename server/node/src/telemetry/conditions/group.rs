@@ -15,8 +15,7 @@ impl Watch {
     pub(super) fn see_group(&self) -> Vec<Sighting> {
         let mut seen = Vec::new();
         if self.of.lifecycle.is_stuck() {
-            let why =
-                "the threads of the metadata group have stood still for half a minute: restart the node";
+            let why = "the metadata group's threads have been stalled for 30 seconds; restart the node";
             seen.push(Sighting::new(&STUCK, why));
         }
         let Some(control) = &self.of.control else {
@@ -25,8 +24,7 @@ impl Watch {
         let members = self.of.meta.members();
         let is_member = members.iter().any(|member| member.node == self.of.node);
         if !is_member || self.of.lifecycle.has_left_cluster() {
-            let why =
-                "this node was removed from the cluster: stop it, and do not use its data directory again";
+            let why = "this node was removed from the cluster; stop it and do not reuse its data directory";
             seen.push(Sighting::new(&REMOVED, why));
         } else if !self.of.channels.may_answer() {
             seen.push(Sighting::new(&NO_LEASE, self.why_no_lease()));
@@ -40,12 +38,13 @@ impl Watch {
     fn why_no_lease(&self) -> String {
         let (own, leader) = (self.of.node.0, self.of.meta.metrics().leader);
         let why = match leader {
-            None => "no node leads the cluster".to_owned(),
-            Some(leader) if leader == own => "too few voters answer this node, which leads".to_owned(),
-            Some(leader) => format!("node {leader} leads the cluster and grants this node nothing"),
+            None => "the cluster has no leader".to_owned(),
+            Some(leader) if leader == own => "this node is the leader but cannot reach a quorum".to_owned(),
+            Some(leader) => format!("the leader, node {leader}, has not granted this node a lease"),
         };
         format!(
-            "{why}: tails and reads near them wait until a majority of the voters runs and reaches this node"
+            "{why}; tail checks and reads near the tail are blocked until a quorum of voters is running \
+             and can reach this node"
         )
     }
 
@@ -63,11 +62,13 @@ impl Watch {
         let silent = members.iter().filter_map(|member| {
             let node = member.node;
             let why = match nodes.iter().find(|record| record.node == node) {
-                None => format!("node {node} is a member and was never started as one"),
+                None => format!(
+                    "node {node} was added to the cluster but has never registered; start it or remove it"
+                ),
                 // It is removed soon if it does not come back.
                 Some(record) if record.frontend => return None,
                 Some(record) if is_silent(record) => {
-                    format!("nothing is heard of node {node}: start it again, or remove it")
+                    format!("no heartbeat from node {node}; restart it or remove it")
                 }
                 Some(_) => return None,
             };
@@ -87,6 +88,6 @@ fn unserved(channels: &[ChannelRecord]) -> Option<Sighting> {
         2..=NAMED_MAX => format!("channels {} are", numbers.join(", ")),
         many => format!("{many} channels are"),
     };
-    let why = format!("{which} served by no node: appends to the streams there fail");
+    let why = format!("{which} not served by any node; appends to the affected streams fail");
     Some(Sighting::new(&CHANNEL_UNSERVED, why))
 }

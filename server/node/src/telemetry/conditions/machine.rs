@@ -41,7 +41,12 @@ fn see_disk(path: &Path, disk: &Disk) -> Vec<Sighting> {
         .checked_div(disk.bytes.into())
         .unwrap_or(100);
     let little = FREE.iter().filter(|(least, _)| percent < u128::from(*least));
-    let why = || format!("{percent} % of the disk with {} is free", path.display());
+    let why = || {
+        format!(
+            "only {percent} % of the disk that holds {} is free",
+            path.display()
+        )
+    };
     little
         .map(|(_, rule)| Sighting::new(rule, why()).of(disk.id))
         .collect()
@@ -51,9 +56,11 @@ fn see_certificate(at: u64, certificate: &Certificate, now_ms: u64) -> Vec<Sight
     let left = Duration::from_millis(certificate.ends_ms.saturating_sub(now_ms));
     let path = certificate.path.display();
     let why = || match left.as_secs() / DAY.as_secs() {
-        _ if left.is_zero() => format!("a certificate in {path} has ended: replace it and restart the node"),
-        0 => format!("a certificate in {path} ends today: replace it and restart the node"),
-        days => format!("a certificate in {path} ends in {days} days: replace it and restart the node"),
+        _ if left.is_zero() => {
+            format!("a certificate in {path} has expired; replace it and restart the node")
+        }
+        0 => format!("a certificate in {path} expires within 24 hours; replace it and restart the node"),
+        days => format!("a certificate in {path} expires in {days} days; replace it and restart the node"),
     };
     let near = LEFT.iter().filter(|(days, _)| left < DAY * *days);
     near.map(|(_, rule)| Sighting::new(rule, why()).of(at)).collect()
@@ -107,7 +114,7 @@ mod tests {
         assert!(at(6)[0].why.contains("in 6 days"));
         for late in [0, -5] {
             assert_eq!(at(late).len(), 2);
-            assert!(at(late)[0].why.contains("has ended"));
+            assert!(at(late)[0].why.contains("has expired"));
         }
     }
 }

@@ -128,7 +128,7 @@ fn tell(change: &Change) {
             _ => tracing::info!(condition = rule.name, "{why}"),
         },
         Change::Ended { rule, why, lasted } => {
-            tracing::info!(condition = rule.name, ?lasted, "this is over: {why}");
+            tracing::info!(condition = rule.name, ?lasted, "resolved: {why}");
         }
     }
 }

@@ -17,14 +17,14 @@ impl Watch {
             wal.map(|wal| wal.refusals()).unwrap_or_default()
         };
         let standard = refusals(StorageClass::Standard).into_iter().flatten();
-        let standard =
-            standard.map(|why| Sighting::new(&STORE_REFUSES, format!("the store takes nothing: {why}")));
+        let standard = standard
+            .map(|why| Sighting::new(&STORE_REFUSES, format!("writes to the store are failing: {why}")));
         let mut seen: Vec<_> = standard.collect();
         if let Some(express) = &self.of.express {
             let mut refusals = refusals(StorageClass::Express).into_iter();
             let accept = match self.of.control {
                 Some(_) => "`millrace cluster zones replace",
-                None => "one start with `--express-replace",
+                None => "start once with `--express-replace",
             };
             let zones = express.views().into_iter();
             seen.extend(zones.filter_map(|zone| see_zone(&zone, refusals.next().flatten(), accept)));
@@ -43,8 +43,8 @@ impl Watch {
         let sightings = much.map(|(channel, bytes)| {
             let (bytes, max) = (ByteSize::b(bytes), ByteSize::b(self.unflushed_bytes_max));
             let why = format!(
-                "{bytes} of channel {channel} wait for a flush, and at {max} it refuses appends: is the store slow, or \
-                 does nobody lead?"
+                "channel {channel} has {bytes} of unflushed records and rejects appends at {max}; check \
+                 that the store is not slow and that the cluster has a leader"
             );
             Sighting::new(&UNFLUSHED, why).of(channel.0.into())
         });
@@ -59,18 +59,18 @@ fn see_zone(zone: &ZoneView, refusal: Option<String>, accept: &str) -> Option<Si
     let (rule, why) = match (&zone.state, refusal) {
         (ZoneState::Unknown, _) => return None,
         (ZoneState::Blank, _) => {
-            let remedy = format!("give back the former store, or accept this one: {accept} {number}`");
-            (&ZONE_FOREIGN, format!("is blank and is not used: {remedy}"))
+            let remedy = format!("restore the previous store, or accept this one: {accept} {number}`");
+            (&ZONE_FOREIGN, format!("is blank and is not in use; {remedy}"))
         }
         (ZoneState::Foreign(why), _) => {
-            let remedy = format!("give back the former store, or accept an empty one: {accept} {number}`");
-            (&ZONE_FOREIGN, format!("is not used, {why}: {remedy}"))
+            let remedy = format!("restore the previous store, or accept an empty one: {accept} {number}`");
+            (&ZONE_FOREIGN, format!("is not in use ({why}); {remedy}"))
         }
-        (ZoneState::Dark(why), _) => (&ZONE_REFUSES, format!("does not answer: {why}")),
-        (ZoneState::Ok, Some(why)) => (&ZONE_REFUSES, format!("takes nothing: {why}")),
+        (ZoneState::Dark(why), _) => (&ZONE_REFUSES, format!("is unreachable: {why}")),
+        (ZoneState::Ok, Some(why)) => (&ZONE_REFUSES, format!("is failing writes: {why}")),
         (ZoneState::Ok, None) if zone.backlog > 0 => (
             &ZONE_LACKS,
-            format!("lacks {} objects that others have", zone.backlog),
+            format!("is missing {} objects that other zones have", zone.backlog),
         ),
         (ZoneState::Ok, None) => return None,
     };
@@ -107,12 +107,12 @@ mod tests {
         let lacks = (
             "zone_lacks",
             2,
-            "zone 2 lacks 5 objects that others have".to_owned(),
+            "zone 2 is missing 5 objects that other zones have".to_owned(),
         );
         assert_eq!(seen(ZoneState::Ok, None, 5), Some(lacks));
-        let full = ("zone_refuses", 2, "zone 2 takes nothing: no room".to_owned());
+        let full = ("zone_refuses", 2, "zone 2 is failing writes: no room".to_owned());
         assert_eq!(seen(ZoneState::Ok, Some("no room"), 5), Some(full));
-        let dark = ("zone_refuses", 2, "zone 2 does not answer: refused".to_owned());
+        let dark = ("zone_refuses", 2, "zone 2 is unreachable: refused".to_owned());
         assert_eq!(
             seen(ZoneState::Dark("refused".into()), Some("no room"), 0),
             Some(dark)

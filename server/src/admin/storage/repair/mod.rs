@@ -134,9 +134,10 @@ async fn look(
 fn stream_loss(meta: &Meta, stream: StreamId, remainder: Remainder) -> anyhow::Result<StreamLoss> {
     let state = meta.state();
     let record = state.stream_by_id(stream)?;
-    let record = record.with_context(|| format!("the metadata lack the open stream {stream}"))?;
+    let record = record.with_context(|| format!("open stream {stream} is missing from the metadata"))?;
     let basin = state.basin_by_id(record.basin)?;
-    let basin = basin.with_context(|| format!("the metadata lack the basin of stream {stream}"))?;
+    let basin =
+        basin.with_context(|| format!("the basin of stream {stream} is missing from the metadata"))?;
     Ok(StreamLoss {
         basin: basin.name.to_string(),
         stream: record.name.to_string(),
@@ -161,7 +162,7 @@ async fn keep_original(survey: &Survey<'_>, id: ChunkId, directory: &Path) -> an
         let mut directories = directory.ancestors().take(2);
         directories.try_for_each(|directory| File::open(directory)?.sync_all())
     };
-    write().with_context(|| format!("cannot write {}", path.display()))
+    write().with_context(|| format!("failed to write {}", path.display()))
 }
 
 async fn replace(survey: &Survey<'_>, swap: &Swap<'_>, id: ChunkId, change: &Change) -> anyhow::Result<()> {
@@ -173,7 +174,7 @@ async fn replace(survey: &Survey<'_>, swap: &Swap<'_>, id: ChunkId, change: &Cha
     };
     if let Change::Without(dropped) = change {
         let Content::Chunk(original) = survey.read(id).await? else {
-            bail!("{key} has changed during the repair; run it again");
+            bail!("{key} changed during the repair; run the repair again");
         };
         meta = *original.meta();
         for (at, frame) in original.frames.into_iter().enumerate() {

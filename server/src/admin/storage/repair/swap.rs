@@ -25,12 +25,14 @@ impl<'a> Swap<'a> {
     pub async fn replace(&self, key: &str, chunk: &Payload) -> anyhow::Result<()> {
         let path = self.pending();
         let saved = self.save(&chunk.to_bytes());
-        saved.with_context(|| format!("cannot write {}", path.display()))?;
-        let failed = || format!("cannot replace {key}; run the repair again before you start the node");
+        saved.with_context(|| format!("failed to write {}", path.display()))?;
+        let failed = || format!("failed to replace {key}; run the repair again before you start the node");
         self.store.delete(key).await.with_context(failed)?;
         match self.store.create(key, chunk).await.with_context(failed)? {
             CreateOutcome::Created => Ok(fs::remove_file(path)?),
-            CreateOutcome::Exists => bail!("another process has written {key} during the repair; stop it"),
+            CreateOutcome::Exists => {
+                bail!("another process wrote {key} during the repair; stop that process")
+            }
         }
     }
 
@@ -40,13 +42,13 @@ impl<'a> Swap<'a> {
         let bytes = match fs::read(&path) {
             Ok(bytes) => Bytes::from(bytes),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
+            Err(error) => return Err(error).with_context(|| format!("failed to read {}", path.display())),
         };
         let chunk = decode_chunk(bytes.clone()).with_context(|| format!("{} is damaged", path.display()))?;
         // If the key exists, it has the original or this replacement.
         let key = chunk.meta().id.key();
         let created = self.store.create(&key, &bytes.into()).await;
-        created.with_context(|| format!("cannot restore {key}; run the repair again"))?;
+        created.with_context(|| format!("failed to restore {key}; run the repair again"))?;
         Ok(fs::remove_file(path)?)
     }
 
