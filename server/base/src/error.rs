@@ -17,19 +17,17 @@ pub enum ServiceError {
         retry_after: Option<Duration>,
     },
     /// 412. Judged against durable state; nothing was applied.
-    #[error("the fencing token in force is {actual:?}")]
+    #[error("fencing token mismatch: the current token is {actual:?}")]
     FencingTokenMismatch { actual: FencingToken },
     /// 412. Judged against durable state; nothing was applied.
-    #[error("the next sequence number is {next}")]
+    #[error("sequence number mismatch: the next sequence number is {next}")]
     SeqNumMismatch { next: SeqNum },
     /// 500, code `other`. The session's writer is not known any more: inputs without an acknowledgement may have been
     /// applied.
-    #[error(
-        "the session's writer is not known any more; inputs without an acknowledgement may have been applied"
-    )]
+    #[error("the session's writer is no longer known; unacknowledged inputs may have been applied")]
     WriterUnknown,
     /// 416. The read starts at or beyond the tail and may not wait there.
-    #[error("the stream ends at {}", tail.seq_num)]
+    #[error("the read starts at or past the tail: the stream ends at {}", tail.seq_num)]
     ReadPastTail { tail: StreamPosition },
 }
 

@@ -39,7 +39,7 @@ where
         match step().await {
             Err(error) if error.may_pass() => {
                 if !told {
-                    tracing::warn!(%error, "the start waits for the metadata group");
+                    tracing::warn!(%error, "startup is waiting for the metadata group");
                     told = true;
                 }
             }

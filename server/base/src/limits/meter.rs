@@ -22,9 +22,9 @@ impl Rate {
     /// For people: `10 appends a second`.
     fn text(self, allowed: u64) -> String {
         match self {
-            Self::AppendBytes => format!("{} of appends a second", bytesize::ByteSize(allowed)),
-            Self::AppendBatches => format!("{allowed} appends a second"),
-            Self::ReadBytes => format!("{} of reads a second", bytesize::ByteSize(allowed)),
+            Self::AppendBytes => format!("{} of appends per second", bytesize::ByteSize(allowed)),
+            Self::AppendBatches => format!("{allowed} appends per second"),
+            Self::ReadBytes => format!("{} of reads per second", bytesize::ByteSize(allowed)),
         }
     }
 }
@@ -122,7 +122,10 @@ impl Meter {
                 let allowed = rate.text(state.limit.of(rate).unwrap_or_default());
                 Err(Exceeded {
                     after: paid - now,
-                    why: format!("the {} may have {allowed}", self.kind.as_str()),
+                    why: format!(
+                        "rate limit exceeded: the {} is limited to {allowed}",
+                        self.kind.as_str()
+                    ),
                 })
             }
             _ => Ok(()),
@@ -186,7 +189,9 @@ impl Meter {
         match state.limit.sessions {
             Some(most) if here + state.others.sessions >= most => {
                 let kind = self.kind.as_str();
-                Err(format!("the {kind} may have {most} sessions open at a time"))
+                Err(format!(
+                    "session limit reached: the {kind} is limited to {most} concurrent sessions"
+                ))
             }
             _ => Ok(()),
         }
@@ -284,7 +289,10 @@ mod tests {
         limited.take(&bytes(5000), now);
         let refused = limited.ask(&bytes(1), now).unwrap_err();
         assert_eq!(refused.after, Duration::from_secs(4));
-        assert_eq!(refused.why, "the basin may have 1000 B of appends a second");
+        assert_eq!(
+            refused.why,
+            "rate limit exceeded: the basin is limited to 1000 B of appends per second"
+        );
         assert!(limited.ask(&bytes(1), now + refused.after).is_ok());
         limited.ask(&[0, 0, 9], now).unwrap();
     }

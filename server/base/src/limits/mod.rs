@@ -179,7 +179,10 @@ impl Limits {
                     shared.change(rules);
                 }
                 Err(why) if wrong.as_ref() != Some(&why) => {
-                    tracing::warn!(why, "the limits stay as they were");
+                    tracing::warn!(
+                        why,
+                        "failed to reload the limits file; keeping the previous limits"
+                    );
                     wrong = Some(why);
                 }
                 Err(_) => {}
@@ -229,7 +232,9 @@ impl Limits {
             }
         };
         if streams >= most {
-            return Err(used_up(format!("the basin may have {most} streams")));
+            return Err(used_up(format!(
+                "stream limit reached: the basin is limited to {most} streams"
+            )));
         }
         named.streams.add_one();
         Ok(())
@@ -349,7 +354,7 @@ impl Shared {
             named.meter.change(limit);
         }
         *self.rules.lock() = rules;
-        tracing::info!(file = %self.file.display(), "the limits have changed");
+        tracing::info!(file = %self.file.display(), "reloaded the limits file");
     }
 
     fn forget_idle(&self) {
@@ -477,7 +482,7 @@ impl Limited {
             if stored >= most.0 {
                 let kind = named.name.kind().as_str();
                 return Err(used_up(format!(
-                    "the {kind} may store {most}: trim or delete some"
+                    "storage limit reached: the {kind} is limited to {most}; trim or delete streams"
                 )));
             }
         }

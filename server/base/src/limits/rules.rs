@@ -68,17 +68,20 @@ impl Rules {
             for (name, limit) in limits {
                 let refused = |why: &str| Err(format!("[{table}.{name:?}]: {why}"));
                 if limit.streams.is_some() && table != "basins" {
-                    return refused("only basins have a number of streams");
+                    return refused("a `streams` limit applies only to basins");
                 }
                 if limit.storage.is_some() && table == "tokens" {
-                    return refused("what is stored belongs to basins and streams");
+                    return refused("a `storage` limit applies only to basins and streams");
                 }
                 let rates = [limit.append_bytes, limit.read_bytes].map(|rate| rate.map(|rate| rate.0));
                 if rates.contains(&Some(0)) || limit.append_batches == Some(0) {
-                    return refused("a rate is at least 1: a token without the right keeps somebody out");
+                    return refused(
+                        "a rate limit must be at least 1 (got 0); to deny access, use an access token \
+                         without that permission",
+                    );
                 }
                 if table == "streams" && !name.contains(['/', '*']) {
-                    return refused("a stream is named with its basin: \"my-basin/my-stream\"");
+                    return refused("a stream name must include its basin, as in \"my-basin/my-stream\"");
                 }
             }
         }
@@ -145,8 +148,11 @@ mod tests {
             ("[basin.a]", "basin"),
             ("[basins.a]\nappend-rate = 1", "append-rate"),
             ("[basins.a]\nappend-bytes = 0", "at least 1"),
-            ("[tokens.a]\nstorage = '1GiB'", "belongs to basins"),
-            ("[tokens.a]\nstreams = 1", "only basins"),
+            ("[tokens.a]\nstorage = '1GiB'", "only to basins and streams"),
+            (
+                "[tokens.a]\nstreams = 1",
+                "`streams` limit applies only to basins",
+            ),
             ("[streams.a]\nsessions = 1", "my-basin/my-stream"),
         ] {
             let error = Rules::parse(text).unwrap_err();

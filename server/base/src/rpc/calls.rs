@@ -26,7 +26,7 @@ pub fn answers<M: Message + Default>(response: Response<Body>) -> Result<Message
     match Status::from_header_map(response.headers()) {
         Some(refused) => Err(refused),
         None if response.status() != StatusCode::OK => Err(Status::unavailable(format!(
-            "the node answers with {}",
+            "the node responded with HTTP status {}",
             response.status()
         ))),
         None => Ok(Messages::new(response.into_body())),

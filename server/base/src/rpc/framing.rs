@@ -20,11 +20,11 @@ pub(crate) fn checked_len(head: &[u8; HEAD_LEN], len_max: usize) -> Result<usize
     let refused = |message: String| Err(ServiceError::new(ErrorCode::BadProto, message));
     match (head[0], message_len(head)) {
         (0, len) if len > len_max => refused(format!(
-            "the message is too large: it has {len} bytes, and {len_max} are allowed"
+            "the message is too large: {len} bytes exceeds the limit of {len_max}"
         )),
         (0, len) => Ok(len),
-        (1, _) => refused("the message is compressed and no compression was announced".into()),
-        (flag, _) => refused(format!("{flag} is no compression flag: it is 0 or 1")),
+        (1, _) => refused("the message is compressed, but the request declared no compression".into()),
+        (flag, _) => refused(format!("the compression flag must be 0 or 1 (got {flag})")),
     }
 }
 
@@ -69,10 +69,10 @@ mod tests {
         assert_eq!(checked_len(&[0, 0, 0, 1, 2], 258).unwrap(), 258);
         assert_eq!(checked_len(&[0; HEAD_LEN], 0).unwrap(), 0);
         for (head, why) in [
-            ([0, 0, 0, 1, 3], "too large: it has 259 bytes"),
-            ([0, 255, 255, 255, 255], "too large: it has 4294967295 bytes"),
+            ([0, 0, 0, 1, 3], "too large: 259 bytes"),
+            ([0, 255, 255, 255, 255], "too large: 4294967295 bytes"),
             ([1, 0, 0, 0, 1], "compressed"),
-            ([2, 0, 0, 0, 1], "2 is no compression flag"),
+            ([2, 0, 0, 0, 1], "must be 0 or 1 (got 2)"),
         ] {
             let refused = checked_len(&head, 258).unwrap_err().to_string();
             assert!(refused.contains(why), "{refused}");

@@ -59,7 +59,11 @@ impl<M: Message + Default> Incoming<M> {
             }
             match self.body.frame().await {
                 None if self.assembler.is_empty() => return Ok(None),
-                None => return Err(status(&bad_proto("the request ends within a message"))),
+                None => {
+                    return Err(status(&bad_proto(
+                        "the request is truncated in the middle of a message",
+                    )));
+                }
                 // Trailers of a request have no agreed meaning.
                 Some(Ok(frame)) => self.received = frame.into_data().unwrap_or_default(),
                 Some(Err(error)) => return Err(unreadable(Status::from_error(error.into_inner()))),
@@ -96,7 +100,10 @@ fn bad_proto(message: impl Into<String>) -> ServiceError {
 
 /// Says which encodings are accepted, as gRPC requires.
 fn unknown_encoding() -> Status {
-    let error = ServiceError::new(ErrorCode::NotImplemented, "messages are not taken compressed");
+    let error = ServiceError::new(
+        ErrorCode::NotImplemented,
+        "compressed messages are not supported; use grpc-encoding identity",
+    );
     let mut status = status(&error);
     let accepted = IDENTITY.parse().expect("letters");
     status.metadata_mut().insert(ACCEPT_ENCODING_HEADER, accepted);
@@ -204,7 +211,7 @@ mod tests {
         let whole = framed(&[message(3)]);
         for len in 1..whole.len() {
             let refused = all(incoming(vec![whole.slice(..len)])).await.unwrap_err();
-            expect_bad_proto(&refused, "within a message");
+            expect_bad_proto(&refused, "in the middle of a message");
         }
         assert_eq!(all(incoming(Vec::new())).await.unwrap(), []);
     }

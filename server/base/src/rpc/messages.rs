@@ -44,11 +44,13 @@ where
                 return Ok(Some(message));
             }
             match self.body.frame().await {
-                None if self.received.has_remaining() => return Err(Malformed("it ends within a message")),
+                None if self.received.has_remaining() => {
+                    return Err(Malformed("truncated in the middle of a message"));
+                }
                 None => return Ok(None),
                 // Trailers have a status, which only says that this is the end.
                 Some(Ok(frame)) => self.received.push(frame.into_data().unwrap_or_default()),
-                Some(Err(_)) => return Err(Malformed("it was broken off")),
+                Some(Err(_)) => return Err(Malformed("the stream was aborted")),
             }
         }
     }
@@ -58,23 +60,25 @@ where
             return Ok(None);
         };
         let len =
-            checked_len(&head, MESSAGE_MAX).map_err(|_| Malformed("a message too long, or compressed"))?;
+            checked_len(&head, MESSAGE_MAX).map_err(|_| Malformed("message is too large or compressed"))?;
         if self.received.remaining() < HEAD_LEN + len {
             return if self.received.count() > PIECES_MAX {
-                Err(Malformed("a message in too many pieces"))
+                Err(Malformed("message has too many fragments"))
             } else {
                 Ok(None)
             };
         }
         self.received.advance(HEAD_LEN);
         let decoded = M::decode((&mut self.received).take(len));
-        decoded.map(Some).map_err(|_| Malformed("no such message"))
+        decoded
+            .map(Some)
+            .map_err(|_| Malformed("failed to decode the message"))
     }
 }
 
 /// A message does not decode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a message between nodes is malformed: {0}")]
+#[error("malformed inter-node message: {0}")]
 pub struct Malformed(pub &'static str);
 
 /// The longest message: room for two batches of the largest size, with their headers.

@@ -24,7 +24,7 @@ const CHUNKS_WAITING_MAX: usize = 16;
 
 /// The reader is gone, or the body cannot be completed. The connection breaks off, which tells the client.
 #[derive(Debug, thiserror::Error)]
-#[error("the body was broken off")]
+#[error("the body was aborted")]
 pub struct Broken;
 
 /// The end to which the code writes.

@@ -211,8 +211,8 @@ impl Space {
             Place::Unbounded => return None,
         };
         Some(format!(
-            "disk full, appends are refused: {disk} has {} free, disk-reserve is {}, and {} wait for a flush. Delete or \
-             trim streams, free space on it, or lower disk-reserve",
+            "disk full, appends are rejected: {disk} has {} free, disk-reserve is {}, and {} is waiting to \
+             be flushed. Delete or trim streams, free disk space, or lower disk-reserve",
             ByteSize::b(level.free_bytes),
             ByteSize::b(level.reserve_bytes),
             ByteSize::b(state.volumes.load.unflushed_bytes),

@@ -125,7 +125,7 @@ impl Probe {
             && !self.warned.swap(true, Relaxed)
         {
             tracing::warn!(path = %self.path.display(), %error,
-                "cannot keep a ballast file: if another program fills this volume, free some space by hand");
+                "failed to maintain the ballast file; if another program fills this volume, free space manually");
         }
         Some(disk)
     }

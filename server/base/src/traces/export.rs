@@ -89,7 +89,7 @@ impl Exports {
     pub async fn finish(mut self) {
         self.stop.cancel();
         if timeout(LAST_TIMEOUT, &mut self.task).await.is_err() {
-            tracing::info!("the last spans of traces were not taken in time");
+            tracing::info!("timed out exporting the final trace spans");
             self.task.abort();
         }
     }
@@ -236,10 +236,11 @@ impl<E: Exporter> Export<E> {
             Some(error) if !self.fails => tracing::warn!(
                 collector = self.collector,
                 why = failed.as_ref().unwrap_or(error),
-                "traces are lost: the collector takes none. It is asked by OTLP over HTTP, mostly port 4318"
+                "failed to export traces; dropping them. The collector must accept OTLP over HTTP, usually \
+                 on port 4318"
             ),
             None if self.fails => {
-                tracing::info!(collector = self.collector, "the collector takes traces again");
+                tracing::info!(collector = self.collector, "trace export recovered");
             }
             _ => {}
         }

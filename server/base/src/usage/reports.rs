@@ -87,7 +87,7 @@ impl Reports {
                 // Most of it was counted in the middle.
                 self.gather(minute_of(self.clock.records_ms().saturating_sub(interval_ms / 2)));
                 if let Err(error) = self.send().await {
-                    tracing::info!(%error, "usage is not reported at the moment; it will be");
+                    tracing::info!(%error, "failed to report usage; will retry");
                 }
             }
         };
@@ -99,8 +99,12 @@ impl Reports {
         self.gather(self.minute());
         match timeout(LAST_TIMEOUT, self.send()).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(%error, "the last minute's usage is lost"),
-            Err(_) => tracing::warn!("the last minute's usage is lost: the metadata group does not answer"),
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "failed to report usage; the last minute of usage is lost")
+            }
+            Err(_) => {
+                tracing::warn!("timed out waiting for the metadata group; the last minute of usage is lost")
+            }
         }
     }
 
@@ -156,7 +160,9 @@ impl Reports {
             };
             match self.meta.propose(report).await {
                 Ok(()) => {}
-                Err(MetaError::Refused(why)) => tracing::error!(%why, "a report of usage is lost"),
+                Err(MetaError::Refused(why)) => {
+                    tracing::error!(%why, "a usage report was rejected and is lost")
+                }
                 Err(error) => return Err(error),
             }
             self.waiting.lock().reports.pop_front();

@@ -24,16 +24,20 @@ impl Period {
     /// The error is a text for the client.
     pub fn new(start: Option<u32>, end: Option<u32>, now_secs: u64) -> Result<Self, String> {
         let (Some(start), Some(end)) = (start, end) else {
-            return Err("start and end are needed, in seconds since the Unix epoch".into());
+            return Err("start and end are required, in seconds since the Unix epoch".into());
         };
         if start > end {
-            return Err("the period ends before it starts".into());
+            return Err(format!(
+                "end must not be before start (got start {start}, end {end})"
+            ));
         }
         if u64::from(end) > now_secs.saturating_add(AHEAD_MAX_SECS) {
-            return Err("the period ends in the future".into());
+            return Err(format!("end must not be in the future (got {end})"));
         }
         if end - start > PERIOD_MAX_SECS {
-            return Err("a period has at most 90 days".into());
+            return Err(format!(
+                "the period must be at most 90 days (got start {start}, end {end})"
+            ));
         }
         Ok(Self { start, end })
     }

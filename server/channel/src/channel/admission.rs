@@ -132,7 +132,7 @@ impl Admission {
             Ok(Ok(permit)) => Ok(permit),
             _ => Err(ServiceError::new(
                 ErrorCode::HotServer,
-                "too many appends wait for storage; nothing was applied, try again",
+                "too many appends are waiting for storage; nothing was applied, retry later",
             )),
         }
     }

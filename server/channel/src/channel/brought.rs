@@ -38,7 +38,7 @@ pub struct Brought {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("what the stream brought from another channel cannot be read: {0}")]
+#[error("failed to read the state of a stream moved from another channel: {0}")]
 pub enum Unreadable {
     Frame(#[from] FormatError),
     Writers(#[from] NotATable),

@@ -135,10 +135,10 @@ impl GarbageCollector {
         };
         let attempts = due.attempts + 1;
         if zones > 1 && attempts == ATTEMPTS_AT_SEVERAL {
-            tracing::info!(%channel, error, "chunks that are in segments are left to the sweeper in a zone");
+            tracing::info!(%channel, error, "failed to delete flushed chunks in a zone; leaving them to the orphan sweep");
             return None;
         }
-        tracing::info!(%channel, error, "chunks that are in segments could not be deleted yet");
+        tracing::info!(%channel, error, "failed to delete flushed chunks; will retry");
         if zones <= 1 {
             tokio::time::sleep(RETRY_PAUSE).await;
         }

@@ -31,9 +31,9 @@ const READS: usize = 8;
 #[derive(Debug, thiserror::Error)]
 pub enum LossError {
     #[error(
-        "store {store} has lost acknowledged records, or may have: chunk {} {why}. Restore it, or see with `millrace storage \
-         repair` what starting without it would lose. If inflight-chunks was higher before a crash, first start once with \
-         that value",
+        "store {store} may have lost acknowledged records: chunk {} {why}. Restore it, or run `millrace \
+         storage repair` to see what starting without it would lose. If inflight-chunks was higher before a \
+         crash, first start once with that value",
         chunk.key()
     )]
     Lost {
@@ -203,12 +203,12 @@ impl Survey<'_> {
         };
         Ok(match decode_chunk(bytes) {
             Ok(chunk) if chunk.meta().id != id => {
-                Content::Damaged(format!("it holds chunk {}", chunk.meta().id.key()))
+                Content::Damaged(format!("it contains chunk {}", chunk.meta().id.key()))
             }
             Ok(chunk) if chunk.meta().kind.is_seal() => Content::Seal,
             Ok(chunk) => Content::Chunk(chunk),
             Err(error) if error.is_from_later_release() => {
-                let why = format!("{} was written by a later release: {error}", id.key());
+                let why = format!("{} was written by a newer release: {error}", id.key());
                 return Err(self.failed(StoreError::Invalid(why).into()));
             }
             Err(error) => Content::Damaged(error.to_string()),

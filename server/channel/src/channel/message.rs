@@ -247,44 +247,42 @@ pub enum ReadReply {
 pub enum Refusal {
     /// Nothing was applied. `applied` is the log index of the metadata by which the stream was looked up; 0 if they are
     /// the requester's own.
-    #[error("the stream is not served here")]
+    #[error("this node does not serve the stream")]
     NotHere { applied: u64 },
     #[error("the stream is being deleted")]
     Deleting,
-    #[error("no such stream")]
+    #[error("stream not found")]
     NotFound,
-    #[error("the fencing token in force is {actual:?}")]
+    #[error("fencing token mismatch: the current token is {actual:?}")]
     FencingTokenMismatch { actual: FencingToken },
-    #[error("the next sequence number is {next}")]
+    #[error("sequence number mismatch: the next sequence number is {next}")]
     SeqNumMismatch { next: SeqNum },
     #[error("{0}")]
     Invalid(String),
-    #[error("an earlier input of the session was refused")]
+    #[error("an earlier input of the session was rejected")]
     SessionEnded,
     /// If the input was sent before, it may have been applied then.
-    #[error(
-        "the session's writer is not known any more; what it has no acknowledgement for may have been applied"
-    )]
+    #[error("the session's writer is no longer known; unacknowledged inputs may have been applied")]
     WriterUnknown,
     /// Too much waits to be flushed. Nothing was applied.
-    #[error("the channel takes nothing until what it holds is flushed")]
+    #[error("the channel's flush backlog is full; retry later")]
     Full,
     /// A disk has no room beyond its reserve. Nothing was applied.
-    #[error(
-        "disk full: the server accepts no records until streams are deleted or trimmed, or space is freed"
-    )]
+    #[error("disk full: appends are rejected until streams are deleted or trimmed, or disk space is freed")]
     DiskFull,
     /// The channel stopped before the request was carried out; nothing was applied.
     #[error("the channel has stopped")]
     Stopped,
     /// The channel stopped after the batch had left it: for storage, or for another channel in a move.
-    #[error("the channel stopped while the append was on its way to storage; it may or may not be applied")]
+    #[error(
+        "the channel stopped while the append was being written to storage; it may or may not be applied"
+    )]
     Unknown,
     /// The node has no right to answer at the moment; nothing was applied.
-    #[error("the node that serves the stream has no right to answer at the moment")]
+    #[error("the node that serves the stream holds no valid lease; retry")]
     NoLease,
     /// The node that serves the stream could not be asked; nothing was applied.
-    #[error("the node that serves the stream cannot be reached")]
+    #[error("the node that serves the stream is unreachable; retry")]
     Unreachable,
     /// The metadata group could not be asked; nothing was applied.
     #[error("metadata is unavailable: {0}")]

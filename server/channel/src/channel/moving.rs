@@ -153,17 +153,17 @@ impl ChannelTask {
         let class = |channel| state.channel(channel).ok().flatten().map(|record| record.class);
         let version = self.meta.version().unwrap_or(Version::FIRST);
         if self.moving.0.is_some() {
-            Some("another stream of its channel is moving: try again".into())
+            Some("another stream on its channel is being moved; retry later".into())
         } else if to == self.id {
-            Some("it is on this channel already".into())
+            Some("it is already on the target channel".into())
         } else if version < MoveStream::SINCE {
             Some(format!(
-                "moves need version {} of the cluster, which is at version {version}: `millrace cluster upgrade` says what \
-                 is to be done",
+                "moving streams requires cluster version {} (the cluster is at version {version}); run \
+                 `millrace cluster upgrade` for the next steps",
                 MoveStream::SINCE
             ))
         } else if class(to) != class(self.id) {
-            Some(format!("channel {to} is not of its storage class"))
+            Some(format!("channel {to} has a different storage class"))
         } else {
             None
         }
@@ -193,7 +193,7 @@ impl ChannelTask {
         match step {
             _ if (is_durable || may_leave) && spared.is_some() => {
                 return self.stay(
-                    not_moved("it has trimmed its newest records just now: try again"),
+                    not_moved("its newest records were just trimmed; retry later"),
                     now,
                 );
             }
@@ -208,7 +208,10 @@ impl ChannelTask {
             _ => {}
         }
         if self.moving.deadline().is_some_and(|until| until <= now) {
-            return self.stay(not_moved("its records were not stored in time: try again"), now);
+            return self.stay(
+                not_moved("timed out waiting for its records to be stored; retry later"),
+                now,
+            );
         }
         if self.moving.holds() && !is_durable {
             self.write_all();
@@ -237,7 +240,10 @@ impl ChannelTask {
         let target = target.filter(|to| to.owner.is_some() && to.activated);
         let Some(to_epoch) = target.map(|to| to.epoch) else {
             self.moving.0 = Some(UnderWay { order, step });
-            return self.stay(not_moved("the other channel is not served at the moment"), now);
+            return self.stay(
+                not_moved("the target channel has no active owner; retry later"),
+                now,
+            );
         };
         let (Step::Freeze { since, held }, Some(leaving)) = (step, self.state.leaves(order.stream)) else {
             return;
@@ -349,5 +355,5 @@ async fn propose(meta: Meta, command: MoveStream) -> JobDone {
 }
 
 fn not_moved(why: &str) -> Refusal {
-    Refusal::Invalid(format!("the stream was not moved: {why}"))
+    Refusal::Invalid(format!("failed to move the stream: {why}"))
 }

@@ -94,10 +94,11 @@ pub enum RecoveryError {
     NoWal(#[from] NoWal),
     #[error(transparent)]
     Claim(#[from] ClaimError),
-    #[error("reading a command back: {0}")]
+    #[error("failed to read a command record: {0}")]
     Read(#[from] millrace_wal::ReadError),
     #[error(
-        "the store is far ahead of this node's metadata: they are an old copy, or other processes write with copies of them"
+        "the store is far ahead of this node's metadata: either the metadata is a stale copy, or other \
+         processes are writing with copies of it"
     )]
     Contended,
     /// Chunks and metadata contradict each other. Nothing is guessed.
@@ -141,11 +142,11 @@ pub async fn take_over(
         meta.propose(ActivateChannel { channel, epoch }).await?;
         let (mut writer, mut written) = wal.writer(channel, epoch, nonce, first_slot);
         if let Some(by) = claim(&mut writer, &mut written).await {
-            tracing::warn!(%channel, %epoch, ?by, "another process has written in this epoch; it is ended now");
+            tracing::warn!(%channel, %epoch, ?by, "another process wrote in this epoch; starting a new epoch");
             continue;
         }
         tracing::info!(%channel, %epoch, streams = fold.streams.len(), took = ?started.elapsed(),
-            "took the channel over");
+            "took over the channel");
         let log_index = meta.applied_index();
         let record = channel_record(channel, meta)?;
         let log = ChunkLog::new(channel, extents(&record), epoch);
@@ -224,7 +225,7 @@ async fn claim(
             WriteEvent::Durable { .. } => return None,
             WriteEvent::Fenced { by, .. } => return Some(by),
             WriteEvent::Retrying { error, since, .. } => {
-                tracing::warn!(%error, waiting = ?since, "storage does not take the first chunk yet");
+                tracing::warn!(%error, waiting = ?since, "failed to write the first chunk of the epoch; will retry");
             }
         }
     }
@@ -478,7 +479,7 @@ impl Fold {
         }
         if header.first_seq != tail.seq_num || header.first_timestamp < tail.timestamp {
             let what = format!(
-                "chunk {} continues at {} what ends at {}",
+                "chunk {} continues at sequence number {}, but the stream ends at {}",
                 chunk.key(),
                 header.first_seq,
                 tail.seq_num
@@ -628,7 +629,10 @@ async fn read_commands(
             let batch =
                 proto::ReadBatch::decode(frame.body()).map_err(|error| RecoveryError::Inconsistent {
                     stream,
-                    what: format!("chunk {} holds a frame that is not a batch: {error}", chunk.key()),
+                    what: format!(
+                        "chunk {} contains a frame that is not a valid batch: {error}",
+                        chunk.key()
+                    ),
                 })?;
             for record in batch.records {
                 let headers = record

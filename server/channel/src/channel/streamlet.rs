@@ -365,12 +365,14 @@ impl Streamlet {
             .checked_add(batch.len() as u64)
             .is_none_or(|end| end == u64::MAX)
         {
-            return Err(Refusal::Invalid("the stream has no sequence numbers left".into()));
+            return Err(Refusal::Invalid(
+                "the stream has run out of sequence numbers".into(),
+            ));
         }
         if !batch.may_begin_at(self.assigned.seq_num) {
             return Err(Refusal::Invalid(format!(
-                "a stream that is encrypted with aes-256-gcm takes no data behind record {AES_GCM_SEQ_NUM_MAX}: go on in \
-                 another one"
+                "a stream encrypted with aes-256-gcm accepts no data after sequence number \
+                 {AES_GCM_SEQ_NUM_MAX}; continue in a new stream"
             )));
         }
         Ok(())

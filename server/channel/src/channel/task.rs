@@ -206,13 +206,13 @@ impl ChannelTask {
                 }
                 Event::Written(WriteEvent::Fenced { by, slot }) => {
                     tracing::warn!(channel = %self.id, epoch = %self.epoch, %slot, ?by,
-                        "fenced: another owner has taken the channel; nothing more is acknowledged here");
+                        "fenced: another owner took over the channel; this node no longer acknowledges its appends");
                     return self.end(Ended::Fenced(by)).await;
                 }
                 Event::Written(WriteEvent::Retrying { slot, error, since }) => {
                     self.stats.chunk_retried();
                     tracing::warn!(channel = %self.id, epoch = %self.epoch, %slot, %error, waiting = ?since,
-                        "a chunk could not be written yet; the same chunk is tried again");
+                        "failed to write a chunk; retrying the same chunk");
                     if self.stuck_after.is_some_and(|bound| since > bound) {
                         return self.end(Ended::Stuck).await;
                     }
@@ -298,7 +298,7 @@ impl ChannelTask {
                 .map(|record| record.epoch)
                 .filter(|epoch| *epoch > self.epoch),
             Err(error) => {
-                tracing::error!(channel = %self.id, %error, "metadata of the channel cannot be read");
+                tracing::error!(channel = %self.id, %error, "failed to read the channel's metadata");
                 None
             }
         }
@@ -323,7 +323,7 @@ impl ChannelTask {
         }
         let asked = tokio::time::timeout(CONFIRM_TIMEOUT, self.meta.linearize()).await;
         if !matches!(asked, Ok(Ok(_))) {
-            tracing::warn!(channel = %self.id, epoch = %self.epoch, "no leader confirms the epoch; chunks alone decide");
+            tracing::warn!(channel = %self.id, epoch = %self.epoch, "failed to confirm the epoch with the leader; relying on fencing in storage alone");
         }
         self.confirmed = Some(Instant::now());
         self.later_epoch()
@@ -372,7 +372,7 @@ impl ChannelTask {
                     Ok(_) if planted(Bug::DeletedStaysOpen) => {}
                     Ok(_) => self.state.close(stream),
                     Err(error) => {
-                        tracing::error!(%stream, %error, "metadata of an open stream cannot be read");
+                        tracing::error!(%stream, %error, "failed to read the metadata of an open stream");
                     }
                 }
                 let _ = reply.send(Ok(()));
@@ -786,7 +786,7 @@ async fn close_streamlet(meta: Meta, command: CloseStreamlet) -> JobDone {
             Ok(()) => return JobDone::Nothing,
             Err(error) if error.retryable() => tokio::time::sleep(RETRY_PAUSE).await,
             Err(error) => {
-                tracing::warn!(stream = %command.stream, %error, "a deleted stream could not be closed");
+                tracing::warn!(stream = %command.stream, %error, "failed to close a deleted stream");
                 return JobDone::Nothing;
             }
         }

@@ -37,11 +37,11 @@ struct Shared {
 /// stores.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoWal {
-    #[error("channel {0} is not known on this node")]
+    #[error("channel {0} is unknown to this node")]
     Unknown(ChannelId),
-    #[error("channel {0} is written to Express zones, and this node knows none: are they in its --express?")]
+    #[error("channel {0} uses Express zones, but this node has none; check --express")]
     NoExpress(ChannelId),
-    #[error("channel {0} is written to the standard store, and this node has none: is it in its --store?")]
+    #[error("channel {0} uses the Standard store, but this node has none; check --store")]
     NoStandard(ChannelId),
     #[error("metadata: {0}")]
     Meta(String),

@@ -53,7 +53,7 @@ struct KnownAck {
 
 /// The body of a frame is not a table of writers.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("not a table of writers: {0}")]
+#[error("invalid writer table: {0}")]
 pub struct NotATable(String);
 
 impl WriterTable {

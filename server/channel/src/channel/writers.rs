@@ -151,7 +151,7 @@ impl Writers {
                 Ok(None)
             } else {
                 Err(Refusal::Invalid(format!(
-                    "more than {SESSION_WINDOW} inputs wait for their acknowledgement"
+                    "more than {SESSION_WINDOW} inputs are waiting for acknowledgement"
                 )))
             };
         }
@@ -165,7 +165,7 @@ impl Writers {
         match known {
             Some(index) => Ok(Some(writer.acks[index])),
             None => Err(Refusal::Invalid(format!(
-                "input {} was acknowledged before",
+                "input {} was already acknowledged",
                 input.number
             ))),
         }
@@ -269,7 +269,7 @@ impl Writer {
 /// The refusal of an input before which others are missing.
 fn gap(number: u64, next: u64) -> Refusal {
     Refusal::Invalid(format!(
-        "input {number} of the session leaves a gap: the next one is {next}"
+        "session input {number} is out of order: expected input {next}"
     ))
 }
 

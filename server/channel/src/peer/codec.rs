@@ -42,7 +42,7 @@ pub fn batch(append: &pb::Append) -> Result<AppendBatch, Malformed> {
     } else {
         Form::Clear
     };
-    AppendBatch::decode_as(form, append.input.clone()).map_err(|_| Malformed("an append"))
+    AppendBatch::decode_as(form, append.input.clone()).map_err(|_| Malformed("invalid append"))
 }
 
 pub fn writer_input(input: pb::WriterInput) -> WriterInput {
@@ -71,7 +71,7 @@ pub fn seek_and_bounds(read: &pb::Read) -> Result<(Seek, ReadBounds), Malformed>
     let seek = match read.seek {
         Some(read::Seek::SeqNum(seq_num)) => Seek::SeqNum(seq_num),
         Some(read::Seek::Timestamp(timestamp)) => Seek::Timestamp(timestamp),
-        None => return Err(Malformed("a read without a start")),
+        None => return Err(Malformed("read request has no start position")),
     };
     let bounds = ReadBounds {
         records_max: usize::try_from(read.records_max).unwrap_or(usize::MAX),
@@ -100,7 +100,7 @@ pub fn from_trace(trace: &pb::Trace, tracer: &Tracer) -> Option<Trace> {
 pub fn stream_id(bytes: &[u8]) -> Result<StreamId, Malformed> {
     let id = bytes
         .try_into()
-        .map_err(|_| Malformed("a stream id has 16 bytes"))?;
+        .map_err(|_| Malformed("stream id must be 16 bytes"))?;
     Ok(StreamId::from_bytes(id))
 }
 
@@ -181,7 +181,7 @@ pub fn from_read_reply(reply: Reply, channel: ChannelId) -> Result<ReadReply, Ma
             ReadReply::Frames {
                 frames: frames
                     .collect::<Result<Arc<[_]>, _>>()
-                    .map_err(|_| Malformed("a frame"))?,
+                    .map_err(|_| Malformed("invalid frame"))?,
                 view: view(answer.view)?,
             }
         }
@@ -200,7 +200,7 @@ pub fn from_read_reply(reply: Reply, channel: ChannelId) -> Result<ReadReply, Ma
                 end: answer.end,
                 log: Arc::new(
                     ChunkLog::from_extents(channel, extents.collect())
-                        .ok_or(Malformed("extents that are not in order"))?,
+                        .ok_or(Malformed("extents are out of order"))?,
                 ),
                 view: view(answer.view)?,
             }
@@ -213,7 +213,7 @@ pub fn from_read_reply(reply: Reply, channel: ChannelId) -> Result<ReadReply, Ma
         Reply::AtTail(at) => ReadReply::AtTail {
             view: view(Some(at))?,
         },
-        _ => return Err(Malformed("an answer to something else")),
+        _ => return Err(Malformed("response does not match the request")),
     })
 }
 
@@ -226,7 +226,7 @@ fn from_view(view: ReadView) -> pb::View {
 }
 
 fn view(view: Option<pb::View>) -> Result<ReadView, Malformed> {
-    let view = view.ok_or(Malformed("an answer without the stream's state"))?;
+    let view = view.ok_or(Malformed("response has no stream state"))?;
     Ok(ReadView {
         tail: from_position(view.tail)?,
         trim: view.trim,
@@ -242,7 +242,7 @@ pub fn position(at: StreamPosition) -> pb::Position {
 }
 
 pub fn from_position(at: Option<pb::Position>) -> Result<StreamPosition, Malformed> {
-    let at = at.ok_or(Malformed("a position is missing"))?;
+    let at = at.ok_or(Malformed("missing position"))?;
     Ok(StreamPosition::new(at.seq_num, at.timestamp))
 }
 
@@ -271,12 +271,15 @@ pub fn refusal_reply(refused: Refusal, applied: u64) -> Reply {
 pub fn from_refusal(refused: pb::Refusal) -> Result<Refusal, Malformed> {
     use refusal::Refusal as Kind;
     Ok(
-        match refused.refusal.ok_or(Malformed("a refusal of a later release"))? {
+        match refused
+            .refusal
+            .ok_or(Malformed("unknown error type, possibly from a newer release"))?
+        {
             Kind::NotHere(applied) => Refusal::NotHere { applied },
             Kind::Deleting(_) => Refusal::Deleting,
             Kind::NotFound(_) => Refusal::NotFound,
             Kind::FencingTokenMismatch(actual) => Refusal::FencingTokenMismatch {
-                actual: FencingToken::new(actual).map_err(|_| Malformed("a fencing token"))?,
+                actual: FencingToken::new(actual).map_err(|_| Malformed("invalid fencing token"))?,
             },
             Kind::SeqNumMismatch(next) => Refusal::SeqNumMismatch { next },
             Kind::Invalid(why) => Refusal::Invalid(why),

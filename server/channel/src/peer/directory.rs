@@ -81,7 +81,7 @@ impl Peers {
         let mut client = client(self.shared.transport.channel(&peer));
         match tokio::time::timeout(timeout, client.heartbeat(request)).await {
             Ok(answer) => Ok(answer?.into_inner()),
-            Err(_) => Err(tonic::Status::deadline_exceeded("no answer in time")),
+            Err(_) => Err(tonic::Status::deadline_exceeded("timed out")),
         }
     }
 

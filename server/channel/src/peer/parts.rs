@@ -221,7 +221,7 @@ mod tests {
         let whole = request_parts(append(Bytes::from_static(b"x"), false)).concat();
         for len in 1..whole.len() {
             let cut = incoming::<pb::LinkRequest>(vec![Bytes::copy_from_slice(&whole[..len])]);
-            assert_eq!(all(cut).await, Err(Malformed("it ends within a message")));
+            assert_eq!(all(cut).await, Err(Malformed("truncated in the middle of a message")));
         }
         for bytes in [&[0, 0, 0, 0, 1, 0xff][..], &[1, 0, 0, 0, 0], &[0, 0, 0x80, 0, 1]] {
             let bytes = Bytes::copy_from_slice(bytes);
@@ -238,7 +238,7 @@ mod tests {
             .map(|byte| Bytes::copy_from_slice(&[*byte]))
             .collect();
         let refused = all(incoming::<pb::LinkRequest>(bytes)).await;
-        assert_eq!(refused, Err(Malformed("a message in too many pieces")));
+        assert_eq!(refused, Err(Malformed("message has too many fragments")));
         let pairs = whole.chunks(3).map(Bytes::copy_from_slice).collect();
         assert_eq!(all(incoming::<pb::LinkRequest>(pairs)).await.unwrap().len(), 1);
     }

@@ -123,7 +123,7 @@ async fn link(State(service): State<PeerService>, request: Request) -> Result<Re
 }
 
 async fn unknown() -> Refused {
-    Status::unimplemented("nodes ask nothing like that of each other").into()
+    Status::unimplemented("unknown inter-node method").into()
 }
 
 /// An answer on its way, with the number of its request.
@@ -187,7 +187,10 @@ impl Link {
         let channel = channel.known_at(request.known_at);
         let trace = request.trace.as_ref();
         let trace = trace.and_then(|trace| codec::from_trace(trace, &self.tracer));
-        match request.request.ok_or(Malformed("a request of a later release"))? {
+        match request
+            .request
+            .ok_or(Malformed("unknown request type, possibly from a newer release"))?
+        {
             link_request::Request::Append(append) => self.append(channel, stream, append, trace),
             link_request::Request::Read(read) => self.read(channel, stream, &read, trace).await,
             link_request::Request::CheckTail(_) => Ok(self.check_tail(channel, stream)),

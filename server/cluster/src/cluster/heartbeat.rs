@@ -117,7 +117,7 @@ impl HeartbeatTask {
                     if !silent && !self.lease.is_valid() {
                         silent = true;
                         tracing::info!(
-                            "no leader grants this node the right to answer; reads and tails wait"
+                            "no leader has granted this node a lease; reads and tail checks are waiting"
                         );
                     }
                 }
@@ -176,7 +176,7 @@ impl HeartbeatTask {
         match self.peers.heartbeat(leader, request, timeout).await {
             Ok(response) => response.answer,
             Err(error) => {
-                tracing::debug!(%leader, %error, "the leader did not answer a heartbeat");
+                tracing::debug!(%leader, %error, "heartbeat to the leader failed");
                 None
             }
         }

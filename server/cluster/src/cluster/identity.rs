@@ -20,20 +20,20 @@ use crate::text_file;
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     #[error(
-        "the certificate in {} does not name {host}, where other nodes reach this one: have one made that does, or name \
-         another host with --cluster-advertise",
+        "the certificate in {} is not valid for {host}, this node's advertised host: issue a certificate \
+         for that host, or set another host with --cluster-advertise",
         certificate.display()
     )]
     Name { certificate: PathBuf, host: String },
     #[error(
-        "the certificate in {} was not signed by the authority in {}: other nodes would turn this one away",
+        "the certificate in {} was not signed by the certificate authority in {}: other nodes would reject this node",
         certificate.display(), authority.display()
     )]
     Authority {
         certificate: PathBuf,
         authority: PathBuf,
     },
-    #[error("other nodes would not take the certificate in {}: {cause}", certificate.display())]
+    #[error("other nodes would reject the certificate in {}: {cause}", certificate.display())]
     Unusable { certificate: PathBuf, cause: String },
 }
 
@@ -60,7 +60,7 @@ fn check_at(files: &TlsFiles, address: &str, now: UnixTime) -> Result<(), Cluste
     let roots = Arc::new(roots);
     let chain = certificates(&files.certificate)?;
     let Some((own, between)) = chain.split_first() else {
-        return Err(unusable(&"there is none in it").into());
+        return Err(unusable(&"the file contains no certificate").into());
     };
     let host = server_name(address).map_err(|error| unusable(&error))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -80,7 +80,8 @@ fn check_at(files: &TlsFiles, address: &str, now: UnixTime) -> Result<(), Cluste
         ) => {
             tracing::error!(
                 certificate = %certificate.display(), %error,
-                "other nodes turn this one away, unless this machine's clock is wrong"
+                "the certificate is expired or not yet valid; other nodes will reject this node, unless \
+                 this machine's clock is wrong"
             );
             return Ok(());
         }
@@ -154,7 +155,7 @@ mod tests {
         let files = node(dir.path(), &authority(), "a.example");
         assert_eq!(refusal(&files, "a.example:7001"), None);
         let why = refusal(&files, "b.example:7001").unwrap();
-        assert!(why.contains("does not name b.example"), "{why}");
+        assert!(why.contains("is not valid for b.example"), "{why}");
         let files = node(dir.path(), &authority(), "10.0.0.1");
         assert_eq!(refusal(&files, "10.0.0.1:7001"), None);
         assert!(refusal(&files, "[::1]:7001").unwrap().contains("::1"));
@@ -168,6 +169,9 @@ mod tests {
         fs::write(&other, authority().1).unwrap();
         files.authority = other;
         let why = refusal(&files, "a.example:7001").unwrap();
-        assert!(why.contains("was not signed by the authority in"), "{why}");
+        assert!(
+            why.contains("was not signed by the certificate authority in"),
+            "{why}"
+        );
     }
 }

@@ -41,11 +41,11 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    #[error("cannot listen on {addr} for other nodes: {cause}")]
+    #[error("failed to listen on {addr} for cluster traffic: {cause}")]
     Listen { addr: SocketAddr, cause: io::Error },
-    #[error("cannot read {path}: {cause}")]
+    #[error("failed to read {path}: {cause}")]
     File { path: PathBuf, cause: io::Error },
-    #[error("the identity of this node in the cluster is not usable: {0}")]
+    #[error("invalid cluster TLS identity for this node: {0}")]
     Tls(#[from] TlsError),
     #[error(transparent)]
     Identity(#[from] identity::IdentityError),
@@ -190,14 +190,15 @@ async fn wait_for_group(meta: &Meta) -> Result<(), MetaError> {
             tracing::error!(
                 condition = NO_LEASE.name,
                 %error,
-                "this node cannot start without a majority of the voters: start the others, or mend the network between them"
+                "this node cannot start without a quorum (a majority of the voters): start the other \
+                 voters, or fix the network between them"
             );
             warned = true;
         }
         sleep(PAUSE).await;
     }
     if warned {
-        tracing::info!(condition = NO_LEASE.name, lasted = ?begun.elapsed(), "this is over: a majority of the voters answers");
+        tracing::info!(condition = NO_LEASE.name, lasted = ?begun.elapsed(), "quorum restored");
     }
     Ok(())
 }

@@ -120,7 +120,7 @@ where
 {
     let mut incarnation = Incarnation(env.random_u128());
     while let Err(error) = register(incarnation).await {
-        tracing::warn!(%error, "the group did not register this node yet");
+        tracing::warn!(%error, "failed to register this node with the metadata group; will retry");
         if matches!(error, MetaError::Refused(Refused::IncarnationEnded { .. })) {
             incarnation = Incarnation(env.random_u128());
         }
@@ -163,7 +163,9 @@ impl Registrations {
                 return;
             }
             self.registered.send_replace(false);
-            tracing::warn!("the group has ended this node's ownership; it begins anew, with no channel");
+            tracing::warn!(
+                "the metadata group revoked this node's channel ownership; registering again with no channels"
+            );
         }
     }
 
@@ -234,7 +236,7 @@ impl Registrations {
         };
         let (owned, beaten, ()) = tokio::join!(ownership, heartbeat, depart);
         if let Err(trouble) = owned {
-            tracing::error!(?trouble, "a channel has failed; the node begins anew");
+            tracing::error!(?trouble, "a channel failed; the node is registering again");
         }
         beaten.is_ok() && stop.is_cancelled()
     }

@@ -119,7 +119,7 @@ impl Cell {
         let found = self.zones().find(|(number, _)| *number == zone);
         found
             .map(|(_, zone)| zone.store)
-            .ok_or_else(|| StoreError::Invalid(format!("zone {zone} is not known on this node")))
+            .ok_or_else(|| StoreError::Invalid(format!("zone {zone} is unknown to this node")))
     }
 }
 
@@ -171,7 +171,7 @@ where
     F: Future<Output = Result<T, StoreError>>,
 {
     let ask = async || {
-        let unanswered = |_| StoreError::Retry(format!("no answer within {ANSWER_TIMEOUT:?}"));
+        let unanswered = |_| StoreError::Retry(format!("timed out after {ANSWER_TIMEOUT:?}"));
         timeout(ANSWER_TIMEOUT, ask()).await.map_err(unanswered)?
     };
     let pauses = ExponentialBuilder::new()

@@ -91,14 +91,14 @@ impl Compaction {
                 .retain(|_, since| since.elapsed() < SHORTENED_PAUSE);
             for (channel, epoch) in &owned {
                 if let Some(Err(error)) = stop.run_until_cancelled(self.merge(*channel, *epoch)).await {
-                    tracing::warn!(%channel, %error, "segments are not merged at the moment");
+                    tracing::warn!(%channel, %error, "failed to merge segments; will retry");
                     // The next round leaves it out.
                     let unread = error.unread().map(|object| (object, Instant::now()));
                     self.unread.extend(unread);
                 }
             }
             if let Some(Err(error)) = stop.run_until_cancelled(self.shorten(&owned)).await {
-                tracing::warn!(%error, "trimmed segments are not shortened at the moment");
+                tracing::warn!(%error, "failed to compact trimmed segments; will retry");
             }
         }
     }
@@ -165,7 +165,9 @@ impl Compaction {
                     return Err(error);
                 }
                 // Other streams do not wait for it.
-                Err(error) => tracing::warn!(%stream, %error, "a trimmed segment is not shortened for now"),
+                Err(error) => {
+                    tracing::warn!(%stream, %error, "failed to compact a trimmed segment; will retry")
+                }
             }
         }
         Ok(())

@@ -57,7 +57,9 @@ pub struct Deletion {
 impl Deletion {
     /// Runs until cancelled; a failed round is logged and the next one tries again.
     pub async fn run(self, stop: CancellationToken) {
-        let rounds = rounds(INTERVAL, "deletions are held up", || self.round());
+        let rounds = rounds(INTERVAL, "failed to process deletions; will retry", || {
+            self.round()
+        });
         stop.run_until_cancelled(rounds).await;
     }
 

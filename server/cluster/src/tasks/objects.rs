@@ -40,7 +40,7 @@ pub struct DeadObjects {
 impl DeadObjects {
     /// Runs until cancelled; a failed round is logged and the next one tries again.
     pub async fn run(self, stop: CancellationToken) {
-        let held_up = "dead segment objects are not deleted at the moment";
+        let held_up = "failed to delete unreferenced segment objects; will retry";
         stop.run_until_cancelled(rounds(INTERVAL, held_up, || self.round()))
             .await;
     }
@@ -68,7 +68,7 @@ impl DeadObjects {
             }
             // An older copy of the metadata still needs these objects.
             if let Err(error) = self.claims.renew(self.grace).await {
-                tracing::info!(%error, "dead segment objects are not deleted");
+                tracing::info!(%error, "failed to renew the store claim; postponing deletion of unreferenced segment objects");
                 return Ok(());
             }
             let deleted: Vec<_> = stream::iter(due)
@@ -88,7 +88,7 @@ impl DeadObjects {
         match self.store.delete(&object.to_string()).await {
             Ok(()) => Some(object),
             Err(error) => {
-                tracing::info!(%object, %error, "a dead segment object could not be deleted yet");
+                tracing::info!(%object, %error, "failed to delete an unreferenced segment object; will retry");
                 None
             }
         }

@@ -66,7 +66,7 @@ impl Packing {
             loop {
                 tokio::time::sleep(self.interval).await;
                 if let Err(error) = self.round().await {
-                    tracing::warn!(%error, "segments are not packed at the moment");
+                    tracing::warn!(%error, "segment packing failed; will retry");
                 }
             }
         })
@@ -91,7 +91,9 @@ impl Packing {
                 match self.look_at(&stream).await {
                     Ok(()) => {}
                     Err(ChainError::Meta(error)) => return Err(error),
-                    Err(error) => tracing::warn!(stream = %stream.name, %error, "segments are not packed"),
+                    Err(error) => {
+                        tracing::warn!(stream = %stream.name, %error, "failed to pack the segments of a stream")
+                    }
                 }
             }
             tokio::time::sleep(STEP_PAUSE).await;

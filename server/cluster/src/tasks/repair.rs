@@ -91,10 +91,10 @@ impl Repair {
                 if let Some(wal) = self.wals.of_class(StorageClass::Express)
                     && let Err(error) = self.look(&wal, &mut progress).await
                 {
-                    tracing::warn!(%error, "what Express zones lack is not looked for at the moment");
+                    tracing::warn!(%error, "Express repair scan failed; will retry");
                 }
                 if let Err(error) = self.heal().await {
-                    tracing::warn!(%error, "bad copies in Express zones are not replaced at the moment");
+                    tracing::warn!(%error, "failed to replace corrupt copies in Express zones; will retry");
                 }
             }
         })
@@ -160,14 +160,14 @@ impl Repair {
             }
             match wal.replace_bad_copy(chunk, zone).await {
                 Ok(Repaired::Created { .. }) => {
-                    tracing::warn!(%chunk, zone = zone + 1, "replaced a bad copy of a chunk");
+                    tracing::warn!(%chunk, zone = zone + 1, "replaced a corrupt copy of a chunk");
                     self.zones.repaired(zone, 1);
                     wal.forget_bad_copy(chunk, zone);
                 }
                 Ok(Repaired::Present | Repaired::Conflict) => wal.forget_bad_copy(chunk, zone),
                 Ok(Repaired::NoSource) => {}
                 Err(error) => {
-                    tracing::info!(%chunk, zone = zone + 1, %error, "a bad copy of a chunk is not replaced yet");
+                    tracing::info!(%chunk, zone = zone + 1, %error, "failed to replace a corrupt copy of a chunk; will retry");
                 }
             }
         }
@@ -240,7 +240,7 @@ impl Repair {
                         missing.next.filter(|_| failed == 0)
                     }
                     Err(error) => {
-                        tracing::debug!(%channel, zone = zone + 1, %error, "the zone is not listed at the moment");
+                        tracing::debug!(%channel, zone = zone + 1, %error, "failed to list the zone; will retry");
                         left += 1;
                         None
                     }
@@ -271,7 +271,7 @@ impl Repair {
                 // Flushed and deleted meanwhile, most likely.
                 Ok(Repaired::Present | Repaired::NoSource) => {}
                 Err(error) => {
-                    tracing::info!(%chunk, zone = zone + 1, %error, "the zone does not get what it lacks at the moment");
+                    tracing::info!(%chunk, zone = zone + 1, %error, "failed to copy a missing chunk to the zone; will retry");
                     return all - done;
                 }
             }
@@ -281,7 +281,7 @@ impl Repair {
                 zone = zone + 1,
                 created,
                 conflicts,
-                "gave the zone chunks that it lacked"
+                "copied missing chunks to the zone"
             );
         }
         self.zones.repaired(zone, created);

@@ -58,10 +58,10 @@ impl Retention {
         let young = tokio::sync::Mutex::new(YoungTrims::new(self.reader_grace));
         let trims = rounds(
             TRIM_INTERVAL,
-            "trimmed segments are not dropped at the moment",
+            "failed to drop trimmed segments; will retry",
             || async { self.drop_trimmed(&mut *young.lock().await).await },
         );
-        let walks = rounds(self.interval, "retention is held up", || self.walk());
+        let walks = rounds(self.interval, "retention pass failed; will retry", || self.walk());
         stop.run_until_cancelled(async { tokio::join!(trims, walks) })
             .await;
     }
@@ -122,7 +122,7 @@ impl Retention {
 
     async fn look_at(&self, stream: &StreamRecord) -> Result<(), MetaError> {
         if let Err(error) = self.trimmed.look_at(stream, &self.meta.state()) {
-            tracing::warn!(stream = %stream.name, %error, "the first segment of a stream cannot be looked up");
+            tracing::warn!(stream = %stream.name, %error, "failed to look up the first segment of a stream");
         }
         if let RetentionPolicy::Age(age_secs) = stream.config.retention {
             let age_ms = if planted(Bug::RetainedTooShort) {
@@ -150,7 +150,7 @@ impl Retention {
                 now_ms,
             };
             if tolerate_refusal(self.meta.propose(command).await)?.is_some() {
-                tracing::info!(stream = %stream.name, "an empty stream is deleted, as it is configured to be");
+                tracing::info!(stream = %stream.name, "deleting an empty stream (delete-on-empty)");
             }
         }
         Ok(())
@@ -201,7 +201,7 @@ pub fn tolerate_unread(stream: StreamId, done: Result<bool, ChainError>) -> Resu
         Ok(done) => Ok(done),
         Err(ChainError::Meta(error)) => Err(error),
         Err(error) => {
-            tracing::warn!(%stream, %error, "segments that nobody may read are not dropped at the moment");
+            tracing::warn!(%stream, %error, "failed to drop segments that are no longer readable; will retry");
             Ok(false)
         }
     }

@@ -79,11 +79,11 @@ impl SegmentRepair {
                     full_at = Instant::now() + self.full_interval;
                 }
                 if let Err(error) = self.marked_corrupt().await {
-                    tracing::info!(%error, "bad copies of segment objects are not replaced at the moment");
+                    tracing::info!(%error, "failed to replace corrupt copies of segment objects; will retry");
                 }
                 for (zone, looked) in looked.iter_mut().enumerate() {
                     if let Err(error) = self.look(zone, looked).await {
-                        tracing::info!(zone = zone + 1, %error, "the zone does not get the segments that it lacks at the moment");
+                        tracing::info!(zone = zone + 1, %error, "failed to copy missing segment objects to the zone; will retry");
                     }
                 }
             }
@@ -123,7 +123,7 @@ impl SegmentRepair {
                     Ok(is_new) => copied += u64::from(is_new),
                     // The other objects are copied nevertheless.
                     Err(SweepError::Store(StoreError::Corrupt(why))) => {
-                        tracing::error!(object = %id, zone = zone + 1, why, "the zone lacks an object of which no zone has a good copy");
+                        tracing::error!(object = %id, zone = zone + 1, why, "an object is missing from the zone, and no zone has an intact copy");
                         left += 1;
                     }
                     Err(error) => return Err(error),
@@ -134,7 +134,7 @@ impl SegmentRepair {
             tracing::info!(
                 zone = zone + 1,
                 copied,
-                "gave the zone segment objects that it lacked"
+                "copied missing segment objects to the zone"
             );
         }
         self.zones.set_segment_backlog(zone, left);
@@ -195,7 +195,7 @@ impl SegmentRepair {
                 Ok(Copy::Whole(bytes)) => return Ok(Some(bytes)),
                 Ok(Copy::Absent) => {}
                 Ok(Copy::Bad(why)) => {
-                    tracing::warn!(object = %id, zone = other + 1, why, "bad copy of a segment object");
+                    tracing::warn!(object = %id, zone = other + 1, why, "corrupt copy of a segment object");
                     failed = Some(StoreError::Corrupt(format!("{id}: {why}")));
                 }
                 Err(error) => failed = Some(error),
@@ -208,7 +208,7 @@ impl SegmentRepair {
             return Ok(None);
         }
         Err(failed
-            .unwrap_or_else(|| StoreError::Retry(format!("{id} is in no other zone")))
+            .unwrap_or_else(|| StoreError::Retry(format!("{id} was not found in any other zone")))
             .into())
     }
 
@@ -232,7 +232,7 @@ impl SegmentRepair {
                     within(store.delete(&key)).await?;
                     put(&*store, id, bytes).await?;
                     self.zones.repaired(zone, 1);
-                    tracing::warn!(object = %id, zone = zone + 1, why, "replaced a bad copy of a segment object");
+                    tracing::warn!(object = %id, zone = zone + 1, why, "replaced a corrupt copy of a segment object");
                 }
             }
             self.mirror.settled(&key);
@@ -261,7 +261,7 @@ impl Lacking {
     /// For the replica store at this place.
     pub fn new(cell: Cell, place: usize) -> Result<Self, StoreError> {
         let wal = cell.wals.of_class(StorageClass::Express);
-        let wal = wal.ok_or_else(|| StoreError::Retry("the Express zones are not all registered".into()))?;
+        let wal = wal.ok_or_else(|| StoreError::Retry("not all Express zones are registered".into()))?;
         Ok(Self {
             cell,
             place,
@@ -332,7 +332,7 @@ pub async fn lacking(cell: &Cell, number: u32) -> Result<usize, SweepError> {
         return Ok(0);
     }
     let place = zone_numbers(StorageClass::Express).position(|zone| zone == number);
-    let place = place.ok_or_else(|| StoreError::Invalid(format!("there is no Express zone {number}")))?;
+    let place = place.ok_or_else(|| StoreError::Invalid(format!("Express zone {number} does not exist")))?;
     let mut lacking = Lacking::new(cell.clone(), place)?;
     while let Some(step) = lacking.next().await? {
         if !step.is_empty() {
@@ -342,7 +342,7 @@ pub async fn lacking(cell: &Cell, number: u32) -> Result<usize, SweepError> {
     if lacking.is_complete {
         Ok(0)
     } else {
-        Err(StoreError::Retry("not every zone answers".into()).into())
+        Err(StoreError::Retry("not all zones are reachable".into()).into())
     }
 }
 
@@ -372,7 +372,7 @@ fn fault(bytes: &Bytes, id: SegmentObjectId) -> Option<String> {
     };
     match found {
         Ok(found) if found == id => None,
-        Ok(found) => Some(format!("another object is under its key: {found}")),
+        Ok(found) => Some(format!("its key holds a different object: {found}")),
         Err(error) => Some(error.to_string()),
     }
 }
@@ -383,6 +383,6 @@ async fn put(store: &dyn ZoneStore, id: SegmentObjectId, bytes: Bytes) -> Result
 }
 
 async fn within<T>(asked: impl Future<Output = Result<T, StoreError>>) -> Result<T, StoreError> {
-    let unanswered = |_| StoreError::Retry(format!("no answer within {ANSWER_TIMEOUT:?}"));
+    let unanswered = |_| StoreError::Retry(format!("timed out after {ANSWER_TIMEOUT:?}"));
     timeout(ANSWER_TIMEOUT, asked).await.map_err(unanswered)?
 }

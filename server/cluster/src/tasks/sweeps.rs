@@ -48,7 +48,7 @@ impl Sweeps {
                 match self.sweep(&suspects).await {
                     Ok(found) => suspects = found,
                     Err(error) => {
-                        tracing::warn!(%error, "orphans in the store are not looked for at the moment");
+                        tracing::warn!(%error, "orphan sweep failed; will retry");
                     }
                 }
             }
@@ -85,14 +85,14 @@ impl Sweeps {
                 Ok(None) => break,
                 Err(error) if failures < RETRIES => {
                     failures += 1;
-                    tracing::info!(%error, "a sweep is held up");
+                    tracing::info!(%error, "orphan sweep step failed; will retry");
                     tokio::time::sleep(RETRY_PAUSE).await;
                     continue;
                 }
                 Err(error) => return Err(error),
             };
             if let Some(error) = looked.passed_over {
-                tracing::info!(?looked.area, %error, "orphans in a zone are looked for another time");
+                tracing::info!(?looked.area, %error, "orphan sweep skipped a zone; will retry in a later sweep");
             }
             let mut proven = Vec::new();
             for it in looked.found {
@@ -105,7 +105,7 @@ impl Sweeps {
                     Remark::Unknown(_) => {
                         unknown += 1;
                         if unknown <= NAMED_MAX {
-                            tracing::warn!(object = %it.place, remark = %it.remark, "an object in the store is not known");
+                            tracing::warn!(object = %it.place, remark = %it.remark, "unknown object in the store");
                         }
                     }
                 }
@@ -114,7 +114,7 @@ impl Sweeps {
             tokio::time::sleep(STEP_PAUSE).await;
         }
         if removed > 0 || !found.is_empty() || unknown > 0 {
-            tracing::info!(removed, found = found.len(), unknown, "swept the store");
+            tracing::info!(removed, found = found.len(), unknown, "orphan sweep finished");
         }
         Ok(found)
     }
@@ -125,7 +125,7 @@ impl Sweeps {
         }
         // They were orphans a sweep ago, but an older copy of the metadata may need them.
         if let Err(error) = self.claims.renew(self.interval_min).await {
-            tracing::info!(%error, "orphans are not removed");
+            tracing::info!(%error, "failed to renew the store claim; postponing removal of orphaned objects");
             return 0;
         }
         let removing = remove(&self.cell, places);
@@ -135,7 +135,9 @@ impl Sweeps {
             match removed {
                 Ok(()) => count += 1,
                 // The next sweep finds it again.
-                Err(error) => tracing::info!(object = %place, %error, "an orphan could not be removed yet"),
+                Err(error) => {
+                    tracing::info!(object = %place, %error, "failed to remove an orphaned object; will retry")
+                }
             }
         }
         count

@@ -36,7 +36,7 @@ impl Finalizing {
             Ok::<_, MetaError>(())
         };
         if let Err(error) = begun.await {
-            tracing::info!(%error, "the cell does not begin at the newest version");
+            tracing::info!(%error, "failed to initialize the cluster at the newest version");
         }
     }
 
@@ -44,7 +44,9 @@ impl Finalizing {
     pub async fn run(self, stop: CancellationToken) {
         let Some(after) = self.after.0 else { return };
         let pause = after.clamp(PAUSE_MIN, PAUSE_MAX);
-        let rounds = rounds(pause, "the upgrade is not finalised yet", || self.round(after));
+        let rounds = rounds(pause, "failed to finalize the upgrade; will retry", || {
+            self.round(after)
+        });
         stop.run_until_cancelled(rounds).await;
     }
 
@@ -60,7 +62,7 @@ impl Finalizing {
         if self.is_empty()? || self.is_due(&upgrade, after)? {
             let version = finalize.version;
             self.meta.propose(finalize).await?;
-            tracing::info!(%version, "finalised the upgrade: no node can go back to an earlier release");
+            tracing::info!(%version, "finalized the upgrade; nodes can no longer be downgraded to an earlier release");
         }
         Ok(())
     }

@@ -59,7 +59,7 @@ impl StorageUsage {
                 sleep(pause).await;
                 let begun = Instant::now();
                 if let Err(error) = self.round().await {
-                    tracing::warn!(%error, "what streams store is not read off at the moment");
+                    tracing::warn!(%error, "failed to measure the storage usage of streams; will retry");
                 }
                 pause = self.interval.max(begun.elapsed() * SHARE);
             }

@@ -283,7 +283,7 @@ impl Shared {
                         guard.admit(store, same.map(|(_, since)| since).unwrap_or_default());
                     }
                     Err(error) => {
-                        tracing::debug!(zone = zone.number, %error, "the zone's store cannot be opened");
+                        tracing::debug!(zone = zone.number, %error, "failed to open the zone's store");
                     }
                 },
                 ZoneState::Blank | ZoneState::Foreign(_) => guard.shut(),
@@ -306,18 +306,28 @@ impl Shared {
             ZoneState::Unknown => {}
             ZoneState::Ok => tracing::info!(zone, store, "the zone is in use"),
             ZoneState::Dark(_) if !is_registered => {
-                tracing::info!(zone, store, why, "Express begins when the zone was reached once");
+                tracing::info!(
+                    zone,
+                    store,
+                    why,
+                    "the zone is unreachable; Express becomes available once it has been reached"
+                );
             }
             ZoneState::Dark(_) => {
                 tracing::info!(
                     zone,
                     store,
                     why,
-                    "the zone does not answer; Express goes on while two do"
+                    "the zone is unreachable; Express stays available while two zones are reachable"
                 );
             }
-            ZoneState::Blank => tracing::info!(zone, store, "the zone's store is blank, and not used"),
-            ZoneState::Foreign(_) => tracing::info!(zone, store, why, "the zone's store is not used"),
+            ZoneState::Blank => tracing::info!(zone, store, "the zone's store is blank and is not in use"),
+            ZoneState::Foreign(_) => tracing::info!(
+                zone,
+                store,
+                why,
+                "the zone's store is not the registered one and is not in use"
+            ),
         }
     }
 
@@ -352,10 +362,10 @@ impl Shared {
         }
         match Wal::new(zones, EXPRESS_QUORUM, self.options.clone()) {
             Ok(wal) => {
-                tracing::info!(?gens, "Express is written to these generations of its zones");
+                tracing::info!(?gens, "Express is using these zone generations");
                 self.wals.set_express(wal);
             }
-            Err(error) => tracing::error!(%error, "the registered Express zones make no WAL"),
+            Err(error) => tracing::error!(%error, "failed to build a WAL from the registered Express zones"),
         }
     }
 }

@@ -71,9 +71,7 @@ impl Guard {
     fn store(&self) -> Result<&Arc<dyn ZoneStore>, StoreError> {
         let unverified = || {
             let number = self.number;
-            StoreError::Retry(format!(
-                "zone {number} is not verified to be the one that was written to"
-            ))
+            StoreError::Retry(format!("zone {number} is not verified as the registered store"))
         };
         let open = self.store.get().filter(|_| self.is_open());
         open.ok_or_else(unverified)

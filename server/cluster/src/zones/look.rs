@@ -78,7 +78,7 @@ impl Looking<'_> {
             Ok(Ok(seen)) => seen,
             Ok(Err(error)) => (self.registered().ok().flatten(), ZoneState::Dark(error)),
             Err(_) => {
-                let why = format!("no answer within {LOOK_TIMEOUT:?}");
+                let why = format!("timed out after {LOOK_TIMEOUT:?}");
                 (self.registered().ok().flatten(), ZoneState::Dark(why))
             }
         }
@@ -109,10 +109,9 @@ impl Looking<'_> {
         let zones = self.meta.state().zones().unwrap_or_default();
         match zones.iter().find(|zone| zone.gen_id == found) {
             Some(ZoneRecord { zone, .. }) => format!(
-                "it is the store of zone {zone}: the order of --express must be the same on every node, and each store \
-                 be named once"
+                "it is the store of zone {zone}: --express must list each store once, in the same order on every node"
             ),
-            None => format!("its marker names another generation of it, {found}"),
+            None => format!("its marker has a different generation, {found}"),
         }
     }
 

@@ -18,15 +18,16 @@ use crate::config::zone_numbers;
 /// Why a store is not accepted.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplaceError {
-    #[error("there is no Express zone {0}: they are numbered 1 to 3, in the order of --express")]
+    #[error("Express zone {0} does not exist: zones are numbered 1 to 3, in the order of --express")]
     NoZone(u32),
-    #[error("the store of zone {0} is the one that was written to: there is nothing to replace")]
+    #[error("zone {0} still has its registered store: there is nothing to replace")]
     InUse(u32),
     #[error(
-        "zone {0} was never in use: it is registered by itself when its store is reached. Nothing is to be replaced"
+        "zone {0} has never been used, so there is nothing to replace: it is registered automatically once \
+         its store is reachable"
     )]
     NotRegistered(u32),
-    #[error("the store of zone {zone} is not empty: {why}. Configure an empty one on every node")]
+    #[error("the store of zone {zone} is not empty: {why}. Configure an empty store on every node")]
     NotBlank { zone: u32, why: String },
     #[error("the store of zone {zone} cannot be used: {why}")]
     Unusable { zone: u32, why: String },
@@ -66,7 +67,7 @@ impl ExpressZones {
         };
         let in_the_way = colliding(&*store, &self.shared.meta).await;
         if let Some(key) = in_the_way.map_err(|error| unusable(&error))? {
-            return Err(not_blank(&format!("it holds {key}")));
+            return Err(not_blank(&format!("it contains {key}")));
         }
         let zone_gen = match found {
             Some(found) if found.cell != cell => return Err(not_blank("it belongs to another cell")),
@@ -86,7 +87,7 @@ impl ExpressZones {
             replaces: Some(registered),
         };
         self.shared.meta.propose(command).await?;
-        tracing::warn!(zone = number, %registered, %zone_gen, "an operator has replaced the store of a zone");
+        tracing::warn!(zone = number, %registered, %zone_gen, "an operator replaced the store of a zone");
         Ok(zone_gen)
     }
 

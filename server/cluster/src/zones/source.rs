@@ -195,7 +195,7 @@ impl Source for OthersDisk {
         match zone_gen {
             Some(zone_gen) => Ok(RemoteDisk::new(self.peers.clone(), self.node, zone_gen)),
             None => Err(StoreError::Retry(format!(
-                "only node {} itself may mark its disk",
+                "only node {} can write the marker on its own disk",
                 self.node
             ))),
         }

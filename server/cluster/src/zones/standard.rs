@@ -41,27 +41,26 @@ pub enum StoreError {
     #[error("store {url}: {cause}")]
     Unusable { url: String, cause: String },
     #[error(
-        "store {url}: {cause}. Restore the files, or see with `millrace storage repair` what starting without them would lose"
+        "store {url}: {cause}. Restore the files, or run `millrace storage repair` to see what starting \
+         without them would lose"
     )]
     Damaged { url: String, cause: String },
     #[error(
-        "store {url} belongs to another cell ({found:032x}, this is {cell:032x}): give this node a store or a prefix \
-         of its own, or the data directory that belongs to the store"
+        "store {url} belongs to another cell ({found:032x}; this cell is {cell:032x}): give this node its \
+         own store or prefix, or use the data directory that belongs to the store"
     )]
     OtherCell { url: String, found: u128, cell: u128 },
     #[error(
-        "store {url} is not the one that this node has written to: {what}. Acknowledged records are not in it, so it \
-         is not used. Give back the former store, or start with an empty data directory"
+        "store {url} is not the store that this node wrote to: {what}. It lacks acknowledged records and \
+         will not be used. Restore the previous store, or start with an empty data directory"
     )]
     Replaced { url: String, what: &'static str },
     #[error(
-        "this cell was founded without a store, and keeps its segments in the Express zones: store {url} cannot be added \
-         to it. Start without --store"
+        "cannot add store {url}: this cell was created without a store and keeps its segments in the \
+         Express zones. Start without --store"
     )]
     NotWanted { url: String },
-    #[error(
-        "this cell has a store, which its Standard streams and all segments are in: name it with --store"
-    )]
+    #[error("--store is required: this cell keeps its Standard streams and all segments in a store")]
     Missing,
     #[error("metadata: {0}")]
     Meta(#[from] MetaError),
@@ -149,7 +148,7 @@ pub async fn open(
             });
         }
         (Some(known), Some(found)) if known.gen_id == found.zone_gen => known.gen_id,
-        (Some(_), Some(_)) => return Err(replaced(url, "its marker names another generation of it")),
+        (Some(_), Some(_)) => return Err(replaced(url, "its marker has a different generation")),
         (Some(_), None) => return Err(replaced(url, "it has no marker")),
         (None, Some(found)) => register(url, meta, found.zone_gen).await?,
         (None, None) => {
@@ -219,12 +218,12 @@ pub async fn identify(url: &str, store: Arc<dyn ZoneStore>, meta: &Meta) -> Resu
     let found = read_marker(store.as_ref())
         .await
         .map_err(|error| unusable(&error))?
-        .ok_or_else(|| unusable(&"no node has used it: it has no marker"))?;
+        .ok_or_else(|| unusable(&"it has no marker, so no node has used it"))?;
     let (cell, zones) = meta
         .state()
         .at_once(|view| Ok((view.cell_id()?, view.zones()?)))
         .map_err(|error: millrace_raft::error::StoreError| MetaError::from(error))?;
-    let cell = cell.ok_or_else(|| unusable(&"the metadata belong to no cell yet"))?;
+    let cell = cell.ok_or_else(|| unusable(&"the metadata does not belong to a cell yet"))?;
     if found.cell != cell {
         return Err(StoreError::OtherCell {
             url: redacted(url),
@@ -238,7 +237,7 @@ pub async fn identify(url: &str, store: Arc<dyn ZoneStore>, meta: &Meta) -> Resu
             store,
             zone_gen: found.zone_gen,
         }),
-        _ => Err(replaced(url, "its marker names another generation of it")),
+        _ => Err(replaced(url, "its marker has a different generation")),
     }
 }
 

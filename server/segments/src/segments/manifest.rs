@@ -173,7 +173,7 @@ impl Chains {
                 Err(ChainError::Corrupt { object, .. } | ChainError::Missing(object)) => *object,
                 _ => return dropped,
             };
-            tracing::warn!(%stream, %index, "a deleted stream lets go of an index that is damaged or lost");
+            tracing::warn!(%stream, %index, "dropping a corrupt or missing index of a deleted stream");
             let now_ms = self.env.now_ms();
             let command = DropIndex {
                 stream,

@@ -95,7 +95,7 @@ impl Caller {
             prefix => StreamName::new(format!("{prefix}{stream}")).map_err(|_| {
                 ServiceError::new(
                     ErrorCode::BadPath,
-                    "the name of the stream is too long for this access token",
+                    "the stream name is too long once this access token's prefix is added",
                 )
             }),
         }
@@ -190,13 +190,13 @@ fn new_token(own: Option<Own<'_>>, asked: IssueAccessTokenRequest) -> Result<New
         .or_else(|| own.and_then(|own| own.expires_at).cloned());
     if let Some(own) = own {
         if !own.scope.covers(&scope) {
-            return Err(beyond("allows what this one does not"));
+            return Err(beyond("has permissions that the issuing token lacks"));
         }
         if own
             .expires_at
             .is_some_and(|until| expires_at.as_ref().is_none_or(|asked| asked > until))
         {
-            return Err(beyond("expires later than this one"));
+            return Err(beyond("expires later than the issuing token"));
         }
     }
     if scope.is_idle() {
@@ -279,20 +279,20 @@ impl Commands {
 }
 
 fn malformed(error: InvalidName) -> ServiceError {
-    ServiceError::new(ErrorCode::BadJson, format!("scope: {error}"))
+    ServiceError::new(ErrorCode::BadJson, format!("invalid scope: {error}"))
 }
 
 fn denied(operation: Operation) -> ServiceError {
     ServiceError::new(
         ErrorCode::PermissionDenied,
-        format!("the access token does not allow {operation} there"),
+        format!("the access token does not allow {operation} on this resource"),
     )
 }
 
 fn beyond(why: &str) -> ServiceError {
     ServiceError::new(
         ErrorCode::PermissionDenied,
-        format!("the access token cannot issue one that {why}"),
+        format!("cannot issue an access token that {why}"),
     )
 }
 

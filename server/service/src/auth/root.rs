@@ -49,11 +49,11 @@ pub fn read(path: &Path) -> Result<Secret, RootTokenError> {
 pub async fn take(meta: &Meta, path: &Path) -> Result<(), RootTokenError> {
     let secret = read(path)?;
     if retry(|| install(meta, &secret, false)).await? {
-        tracing::info!(file = %path.display(), "the root token is the one in this file");
+        tracing::info!(file = %path.display(), "using the root token from this file");
     } else {
         tracing::warn!(
             file = %path.display(),
-            "the root token in this file was revoked or replaced, and is not valid: put another one there"
+            "the root token in this file was revoked or replaced and is invalid; write a new token to the file"
         );
     }
     Ok(())
@@ -75,7 +75,7 @@ pub async fn make(meta: &Meta, env: &Env, path: &Path) -> Result<(), RootTokenEr
         secret
     };
     if retry(|| install(meta, &secret, true)).await? {
-        tracing::info!(file = %path.display(), "the first access token is in this file");
+        tracing::info!(file = %path.display(), "the initial root access token is in this file");
         return Ok(());
     }
     // Another node has made it.

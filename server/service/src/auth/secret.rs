@@ -32,14 +32,14 @@ impl Secret {
         let text = text.trim();
         if !(LEN_MIN..=LEN_MAX).contains(&text.len()) {
             return Err(format!(
-                "an access token has {LEN_MIN} to {LEN_MAX} characters, this one has {}",
+                "an access token must be {LEN_MIN} to {LEN_MAX} characters long (got {})",
                 text.len()
             ));
         }
         if text.bytes().all(|byte| byte.is_ascii_graphic()) {
             Ok(Self(text.to_owned()))
         } else {
-            Err("an access token consists of visible ASCII characters, without spaces".into())
+            Err("an access token must contain only visible ASCII characters, without spaces".into())
         }
     }
 

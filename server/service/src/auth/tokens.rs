@@ -227,18 +227,19 @@ fn nanos(at: Duration) -> u64 {
 pub fn missing() -> ServiceError {
     ServiceError::new(
         ErrorCode::Authn,
-        "this needs an access token, in the header `Authorization: Bearer TOKEN`",
+        "authentication required: send an access token in the header `Authorization: Bearer TOKEN`",
     )
 }
 
 /// The same for tokens that never were, were revoked or have expired.
 fn unknown() -> ServiceError {
-    ServiceError::new(ErrorCode::Authn, "the access token is not valid")
+    ServiceError::new(ErrorCode::Authn, "invalid access token")
 }
 
 fn cut_off() -> ServiceError {
     ServiceError::new(
         ErrorCode::Unavailable,
-        "this node has not heard its cluster for too long to know which access tokens are valid",
+        "cannot validate access tokens: this node has been out of contact with the cluster for too long; \
+         retry or use another node",
     )
 }

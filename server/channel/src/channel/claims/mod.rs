@@ -58,14 +58,14 @@ const PAGE: usize = 1000;
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ClaimError {
     #[error(
-        "the data directory {0} is an old copy: a process with a newer one has used the store since, and this one does not \
-         know what that has written and deleted. Start the node with the data directory that was used last, and delete \
-         this one"
+        "the data directory {0} is a stale copy: a process with a newer copy has since written to the \
+         store, and this copy has no record of those writes and deletions. Start the node with the most \
+         recently used data directory, and delete this one"
     )]
     OldCopy(String),
-    #[error("the store does not take a claim of this node: {0}")]
+    #[error("failed to write this node's claim to the store: {0}")]
     Store(StoreError),
-    #[error("the data directory does not take a claim: {0}")]
+    #[error("failed to record the claim in the data directory: {0}")]
     Directory(String),
 }
 
@@ -267,7 +267,7 @@ async fn look(store: &dyn ZoneStore, node: NodeId) -> Result<Seen, StoreError> {
     };
     // If it is gone, there is a newer one.
     let bytes = store.get(&key, ReadRange::Full).await?;
-    let bytes = bytes.ok_or_else(|| StoreError::Retry("the newest claim has been replaced".into()))?;
+    let bytes = bytes.ok_or_else(|| StoreError::Retry("the newest claim was replaced".into()))?;
     let newest = Claim::decode(&bytes)?;
     if newest.key() == key {
         Ok(Seen {
@@ -276,7 +276,7 @@ async fn look(store: &dyn ZoneStore, node: NodeId) -> Result<Seen, StoreError> {
         })
     } else {
         Err(StoreError::Corrupt(format!(
-            "{key} is the claim {}",
+            "{key} contains a different claim, {}",
             newest.key()
         )))
     }
@@ -289,7 +289,7 @@ where
     F: Future<Output = Result<T, StoreError>>,
 {
     let asked = asked.map(|asked| async move {
-        let unanswered = |_| StoreError::Retry(format!("no answer within {ANSWER_TIMEOUT:?}"));
+        let unanswered = |_| StoreError::Retry(format!("timed out after {ANSWER_TIMEOUT:?}"));
         timeout(ANSWER_TIMEOUT, asked).await.map_err(unanswered)?
     });
     let mut running: FuturesUnordered<_> = asked.collect();
@@ -317,7 +317,7 @@ where
 async fn pause(why: Option<StoreError>, stores: usize) -> Result<(), ClaimError> {
     match why {
         Some(error) if stores == 1 && !error.retryable() => return Err(ClaimError::Store(error)),
-        Some(error) => tracing::info!(%error, "the store does not take this node's claim yet"),
+        Some(error) => tracing::info!(%error, "failed to write this node's claim to the store; will retry"),
         None => {}
     }
     sleep(PAUSE).await;

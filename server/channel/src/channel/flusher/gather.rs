@@ -233,10 +233,10 @@ async fn read(wals: &Wals, chunk: ChunkId) -> Option<Vec<Frame>> {
     match read {
         Ok(Some(decoded)) => return Some(decoded.frames),
         Ok(None) => {
-            tracing::error!(chunk = %chunk.key(), "a chunk is missing that was acknowledged; it cannot be flushed");
+            tracing::error!(chunk = %chunk.key(), "an acknowledged chunk is missing and cannot be flushed");
         }
         Err(error) => {
-            tracing::warn!(chunk = %chunk.key(), %error, "a chunk cannot be read to flush it; it is tried again");
+            tracing::warn!(chunk = %chunk.key(), %error, "failed to read a chunk for a flush; will retry");
         }
     }
     None

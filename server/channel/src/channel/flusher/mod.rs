@@ -75,7 +75,7 @@ pub struct Done {
 /// Why a flush failed for good. Everything else is waited for.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum FlushError {
-    #[error("refused: {0}")]
+    #[error("rejected: {0}")]
     Refused(#[from] Refused),
     #[error("the metadata group has stopped")]
     Closed,
@@ -191,7 +191,7 @@ impl Flusher {
         let key = object.id.to_string();
         let mut pause = PAUSE_MIN;
         while let Err(error) = self.to.store.upload(&key, &object.payload).await {
-            tracing::warn!(key, %error, "a segment object could not be written yet; it is tried again");
+            tracing::warn!(key, %error, "failed to write a segment object; will retry");
             tokio::time::sleep(pause).await;
             pause = (2 * pause).min(PAUSE_MAX);
         }
@@ -207,7 +207,7 @@ impl Flusher {
                 Err(MetaError::Refused(refused)) => return Err(refused.into()),
                 Err(MetaError::Closed(_)) => return Err(FlushError::Closed),
                 Err(error) => {
-                    tracing::info!(channel = %command.channel, %error, "a flush is not in metadata yet; it is tried again");
+                    tracing::info!(channel = %command.channel, %error, "failed to commit a flush to metadata; will retry");
                     tokio::time::sleep(pause).await;
                     pause = (2 * pause).min(PAUSE_MAX);
                 }

@@ -38,7 +38,8 @@ pub async fn wait(
         }
         if pauses % PAUSES_PER_WARNING == 1 {
             tracing::warn!(%channel, needs = %ByteSize::b(bytes(share)),
-                "disk full: a flush waits for room. Delete streams or free space; trims take effect after the flush");
+                "disk full: a flush is waiting for space. Delete streams or free disk space; trims take \
+                 effect only after the flush");
         }
         pauses += 1;
         sleep(PAUSE).await;

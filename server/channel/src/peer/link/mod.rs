@@ -72,7 +72,7 @@ pub async fn run(dialer: Dialer, mut outgoing: mpsc::Receiver<Outgoing>) {
         match dialer.link().await {
             Ok((sender, answers)) => connected(&dialer, first, &mut outgoing, sender, answers).await,
             Err(error) => {
-                tracing::warn!(node = %dialer.node(), %error, "the node cannot be reached");
+                tracing::warn!(node = %dialer.node(), %error, "node is unreachable");
                 first.request.refuse(Refusal::Unreachable);
                 refuse_for(RECONNECT_PAUSE, &mut outgoing).await;
             }
@@ -271,11 +271,11 @@ impl Pending {
             Some(reply) => asked.waiting.answer(reply),
             None => {
                 asked.waiting.lost();
-                Err(Malformed("an answer of a later release"))
+                Err(Malformed("unknown response type, possibly from a newer release"))
             }
         };
         if let Err(error) = decoded {
-            tracing::warn!(%error, "a peer's answer was not understood");
+            tracing::warn!(%error, "invalid response from a peer");
         }
     }
 
@@ -312,7 +312,7 @@ impl Pending {
 impl Waiting {
     /// Passes the answer on. One that does not decode counts as lost.
     fn answer(self, reply: Reply) -> Result<(), Malformed> {
-        const OTHER: Malformed = Malformed("an answer to something else");
+        const OTHER: Malformed = Malformed("response does not match the request");
         match self {
             Self::Append { reply: to, span, .. } => {
                 drop(span);

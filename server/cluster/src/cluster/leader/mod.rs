@@ -148,7 +148,7 @@ impl Control {
             if self.leads() {
                 tokio::select! {
                     done = self.tick() => if let Err(error) = done {
-                        tracing::warn!(%error, "the cell could not be looked after; tried again");
+                        tracing::warn!(%error, "cluster maintenance on the leader failed; will retry");
                     },
                     () = stop.cancelled() => return,
                 }
@@ -205,7 +205,7 @@ impl Control {
             tokio::time::sleep(self.shared.timing.ttl).await;
         }
         for (node, incarnation) in ended {
-            tracing::warn!(%node, %incarnation, "the node is silent, and what it was granted has run out: its channels are free");
+            tracing::warn!(%node, %incarnation, "the node stopped sending heartbeats and its lease expired; releasing its channels");
             let expire = ExpireNode {
                 node,
                 incarnation,
@@ -230,7 +230,7 @@ impl Control {
         for node in members {
             let record = nodes.iter().find(|record| record.node == node);
             if is_frontend(node, record) && self.is_gone(node, record) {
-                tracing::info!(%node, "a frontend has been silent for long, and leaves the cluster");
+                tracing::info!(%node, "removing a long-unresponsive frontend from the cluster");
                 meta.remove(node).await?;
             }
         }
@@ -514,7 +514,7 @@ impl Heartbeats for Control {
         let answer = match self.answer(&request).await {
             Ok(answer) => answer,
             Err(error) => {
-                tracing::debug!(%error, "a heartbeat was not granted");
+                tracing::debug!(%error, "heartbeat did not renew the lease");
                 not_leader(&self.shared.meta)
             }
         };

@@ -203,28 +203,28 @@ impl Ownership {
                 return Err(ExitReason::Recovery { channel, cause });
             }
             Exit::Fenced(epoch, by) => {
-                tracing::info!(%channel, %epoch, by, "gave up a channel that another node writes");
+                tracing::info!(%channel, %epoch, by, "released a channel that another node has taken over");
                 self.exclude(channel, RETRY_PAUSE);
                 // If the group still names this node as the owner, nobody else serves the channel.
                 self.release(vec![released(channel, epoch, None)]).await;
             }
             Exit::Unflushable(_, why) if alone => return Err(ExitReason::Unflushable { channel, why }),
             Exit::Unflushable(epoch, why) => {
-                tracing::error!(%channel, %epoch, why, "gave up a channel that cannot be flushed from here");
+                tracing::error!(%channel, %epoch, why, "released a channel that this node cannot flush");
                 self.exclude(channel, EXCLUDE_FOR);
                 self.release(vec![released(channel, epoch, None)]).await;
             }
             Exit::Stuck(epoch) => {
-                tracing::warn!(%channel, %epoch, "gave up a channel that cannot be written from here");
+                tracing::warn!(%channel, %epoch, "released a channel that this node cannot write to");
                 self.exclude(channel, EXCLUDE_FOR);
                 self.release(vec![released(channel, epoch, None)]).await;
             }
             Exit::Failed(error @ RecoveryError::NoWal(NoWal::NoExpress(_))) => {
-                tracing::error!(%channel, %error, "the channel cannot be taken over here");
+                tracing::error!(%channel, %error, "this node cannot take over the channel");
                 self.exclude(channel, EXCLUDE_FOR);
             }
             Exit::Failed(error) => {
-                tracing::warn!(%channel, %error, "did not take the channel over");
+                tracing::warn!(%channel, %error, "failed to take over the channel");
                 self.exclude(channel, RETRY_PAUSE);
             }
         }
@@ -288,9 +288,11 @@ impl Ownership {
         match timeout(RELEASE_TIMEOUT, self.parts.meta.propose(command)).await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => {
-                tracing::warn!(%error, "channels were not given back; their lease has to run out");
+                tracing::warn!(%error, "failed to release channels; they stay unavailable until the lease expires");
             }
-            Err(_) => tracing::warn!("channels were not given back in time; their lease has to run out"),
+            Err(_) => {
+                tracing::warn!("timed out releasing channels; they stay unavailable until the lease expires")
+            }
         }
     }
 
@@ -306,7 +308,7 @@ impl Ownership {
                     stopped.push(released(channel, epoch, None));
                 }
                 Ok((_, Exit::Failed(_))) => {}
-                Err(panic) => tracing::error!(%panic, "a channel has failed"),
+                Err(panic) => tracing::error!(%panic, "a channel failed"),
             }
         }
         // A standalone node does this too: with the recorded ends, its next start notices chunks that are lost.
@@ -385,7 +387,7 @@ async fn serve(parts: Parts, owner: Owner, channel: ChannelId, stop: Cancellatio
         tokio::select! {
             ended = &mut run => ended,
             () = replaced => {
-                tracing::info!(%channel, %epoch, "a zone was replaced: the channel begins a new epoch");
+                tracing::info!(%channel, %epoch, "a zone was replaced; the channel is starting a new epoch");
                 stop.cancel();
                 run.await
             }

@@ -28,10 +28,10 @@ impl Replacement {
             Ok(zone_gen) => tracing::info!(
                 zone = number,
                 %zone_gen,
-                "the zone has a new store; lose no other zone before the node says that it is safe"
+                "the zone has a new store; do not take another zone down until the node logs that it is safe"
             ),
             Err(why @ (ReplaceError::InUse(_) | ReplaceError::NotRegistered(_))) => {
-                tracing::warn!(%why, "start without --express-replace from now on");
+                tracing::warn!(%why, "remove --express-replace before the next start");
             }
             Err(error) => return Err(error),
         }
@@ -45,13 +45,14 @@ impl Replacement {
                 match self.is_settled(&cell).await {
                     Ok(true) => break,
                     Ok(false) => {}
-                    Err(error) => tracing::debug!(zone = self.number, %error, "the zone is looked at again"),
+                    Err(error) => tracing::debug!(zone = self.number, %error, "failed to check the zone replacement; will retry"),
                 }
                 sleep(LOOK_INTERVAL).await;
             }
             tracing::warn!(
                 zone = self.number,
-                "the zone is replaced; it is safe to lose one zone again. Start without --express-replace from now on"
+                "zone replacement complete; it is safe to lose one zone again. Remove --express-replace \
+                 before the next start"
             );
         })
         .await;

@@ -133,15 +133,15 @@ impl Remark {
 impl fmt::Display for Remark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Orphan(Orphan::EpochOver) => f.write_str("not named, and its epoch is over"),
+            Self::Orphan(Orphan::EpochOver) => f.write_str("unreferenced, and its epoch has ended"),
             Self::Orphan(Orphan::NumberTaken) => {
-                f.write_str("not named, and its number was committed without it")
+                f.write_str("unreferenced, and its number was committed without it")
             }
-            Self::Orphan(Orphan::Flushed) => f.write_str("every recovery begins behind it"),
-            Self::Unknown(Unknown::NotAName) => f.write_str("its key is not one of ours"),
-            Self::Unknown(Unknown::NoChannel) => f.write_str("its channel is not known"),
-            Self::Unknown(Unknown::EpochAhead) => f.write_str("its epoch has not begun in the metadata"),
-            Self::Unknown(Unknown::Unreadable(why)) => write!(f, "it cannot be read: {why}"),
+            Self::Orphan(Orphan::Flushed) => f.write_str("already flushed; recovery starts after it"),
+            Self::Unknown(Unknown::NotAName) => f.write_str("its key is not a Millrace object name"),
+            Self::Unknown(Unknown::NoChannel) => f.write_str("its channel is unknown"),
+            Self::Unknown(Unknown::EpochAhead) => f.write_str("its epoch is newer than the metadata"),
+            Self::Unknown(Unknown::Unreadable(why)) => write!(f, "unreadable: {why}"),
         }
     }
 }

@@ -82,7 +82,7 @@ pub enum SweepError {
     Meta(#[from] MetaError),
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("nobody wants to know any more")]
+    #[error("the sweep was canceled")]
     Stopped,
 }
 
@@ -217,7 +217,7 @@ async fn unless_seal(store: &dyn ZoneStore, key: &str, id: ChunkId) -> Result<Op
     };
     Ok(match decode_header(&bytes) {
         Ok(header) if header.meta.id != id => {
-            let why = format!("it says that it is chunk {}", header.meta.id);
+            let why = format!("its header identifies it as chunk {}", header.meta.id);
             Some(Remark::Unknown(Unknown::Unreadable(why)))
         }
         Ok(header) if header.meta.kind.is_seal() && !planted(Bug::SealsSwept) => None,

@@ -78,7 +78,7 @@ impl SweepRun {
                     area: looked.area,
                     key,
                 };
-                let why = format!("the rest of the zone was not looked at: {error}");
+                let why = format!("skipped the rest of the zone: {error}");
                 run.say(SweepEvent::Failed { place, why }).await?;
             }
             for found in looked.found {
@@ -135,7 +135,7 @@ impl Running {
             let event = match removed {
                 Ok(()) => {
                     self.swept.removed += 1;
-                    tracing::info!(%place, "removed an orphan");
+                    tracing::info!(%place, "removed an orphaned object");
                     SweepEvent::Removed(place)
                 }
                 Err(error) => {

@@ -51,7 +51,7 @@ pub(super) async fn look_at(cell: &Cell, record: &ManifestRecord, repair: bool) 
         return Ok(seen);
     };
     if PackChain::checksum_of(&index.entries) != record.row.checksum {
-        let why = "its entries are not what metadata put into it";
+        let why = "its entries do not match the checksum in the metadata";
         seen.broken.push(Broken::new(Promise::Agreed, id, why));
         return Ok(seen);
     }
@@ -99,7 +99,7 @@ async fn segment(
     };
     if looked.found.is_some_and(|footer| !footer.runs.contains(&run)) {
         let why = format!(
-            "chain index {} says that it holds records {}..{} of stream {} at {}, and it does not",
+            "chain index {} lists records {}..{} of stream {} at offset {}, but the object does not contain them",
             record.row.object, place.first_seq, place.end_seq, record.stream, place.offset
         );
         seen.broken.push(Broken::new(Promise::Agreed, id, why));
@@ -120,7 +120,7 @@ async fn read_footer(
         let suffix = retry(|| cell.segments.get(&key, range.clone())).await?;
         let Some(suffix) = suffix else {
             if is_named(cell, record).await? {
-                let broken = Broken::new(Promise::Present, entry.row.object, "it is not in the store");
+                let broken = Broken::new(Promise::Present, entry.row.object, "missing from the store");
                 looked.broken.push(broken);
             }
             return Ok(looked);

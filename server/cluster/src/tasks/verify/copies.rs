@@ -95,14 +95,14 @@ where
     let lacking = wanting.iter().filter(|wanting| !wanting.bad);
     if copies >= quorum {
         looked.broken.extend(lacking.map(|wanting| {
-            let why = "other zones have it: it is copied from there by itself";
+            let why = "present in other zones; it will be copied from them automatically";
             Broken::new(Promise::Copied, &wanting.place, why)
         }));
     } else if lacking.count() > 0 {
         let why = if several {
-            format!("it is in {copies} zones, not in {quorum}")
+            format!("present in {copies} zones; the quorum is {quorum}")
         } else {
-            "it is not in the store".to_owned()
+            "missing from the store".to_owned()
         };
         looked.broken.push(Broken::new(Promise::Present, named.id, why));
     }
@@ -156,7 +156,7 @@ async fn copy<T: Send + 'static>(
                 len.to_string()
             };
             return Copy::Bad(format!(
-                "metadata say that it has {object_len} bytes, and it has {has}"
+                "size mismatch: the metadata says {object_len} bytes, but the object has {has}"
             ));
         }
         match check(&bytes) {
@@ -173,7 +173,7 @@ pub(super) fn footer(
 ) -> impl Fn(&Bytes) -> Result<SegmentFooter, String> + Clone + Send + 'static {
     move |bytes| match verify_object(bytes) {
         Ok(footer) if footer.id == id => Ok(footer),
-        Ok(footer) => Err(format!("another object is under its key: {}", footer.id)),
+        Ok(footer) => Err(format!("its key holds a different object: {}", footer.id)),
         Err(error) => Err(error.to_string()),
     }
 }

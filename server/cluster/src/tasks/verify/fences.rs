@@ -67,7 +67,7 @@ async fn seal(cell: &Cell, id: ChunkId, epoch: &EpochState) -> Result<Vec<Broken
         }
     }
     if open >= quorum {
-        let why = "the seal that ended the epoch is not there";
+        let why = "the seal that ended the epoch is missing";
         broken.push(Broken::new(Promise::Present, id.key(), why));
     }
     Ok(broken)
@@ -88,7 +88,7 @@ async fn marker_and_claims(
     let zone_gen = zone.zone_gen;
     match retry(|| read_marker(&*zone.store)).await {
         Ok(Some(marker)) if marker == (Marker { cell, zone_gen }) => {}
-        Ok(Some(_)) => found(Promise::Agreed, MARKER_KEY, "it is the marker of another store"),
+        Ok(Some(_)) => found(Promise::Agreed, MARKER_KEY, "the marker belongs to another store"),
         Ok(None) => found(Promise::Present, MARKER_KEY, "the store has no marker"),
         Err(StoreError::Corrupt(why)) => found(Promise::Whole, MARKER_KEY, &why),
         Err(error) => return Err(error),
@@ -105,7 +105,7 @@ async fn marker_and_claims(
             // A newer claim has replaced it.
             Ok(None) => {}
             Ok(Some(claim)) if claim.key() == *newest => {}
-            Ok(Some(_)) => found(Promise::Whole, newest, "another claim is under its key"),
+            Ok(Some(_)) => found(Promise::Whole, newest, "its key holds a different claim"),
             Err(StoreError::Corrupt(why)) => found(Promise::Whole, newest, &why),
             Err(error) => return Err(error),
         }

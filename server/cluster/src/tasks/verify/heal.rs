@@ -28,7 +28,7 @@ pub(super) async fn heal(cell: &Cell, wanting: Vec<Wanting>, promises: usize, go
     for Wanting { place, bad } in wanting {
         match put(cell, &place, bad, good).await {
             Ok(()) => healed.push(place),
-            Err(error) => tracing::warn!(%place, %error, "a copy could not be repaired"),
+            Err(error) => tracing::warn!(%place, %error, "failed to repair a copy"),
         }
     }
     Healed {

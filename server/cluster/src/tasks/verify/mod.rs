@@ -121,7 +121,7 @@ pub enum VerifyError {
     Store(#[from] StoreError),
     #[error("the node is stopping")]
     Closed,
-    #[error("nobody wants to know any more")]
+    #[error("verification was canceled")]
     Stopped,
 }
 

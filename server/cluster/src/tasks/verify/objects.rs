@@ -169,7 +169,8 @@ impl Live {
         let bytes = record.live_bytes.saturating_sub(record.packed_bytes);
         let same = self.runs == runs && self.bytes == bytes;
         let why = format!(
-            "metadata count {runs} live runs of {bytes} bytes; of what it holds, segments name {} of {}",
+            "the metadata counts {runs} live runs totaling {bytes} bytes, but segments reference {} runs \
+             totaling {} bytes",
             self.runs, self.bytes
         );
         (!same).then(|| Broken::new(Promise::Counted, record.object, why))
@@ -179,8 +180,8 @@ impl Live {
 fn disagreement(run: &Run, named: &RunPlace) -> String {
     let place = &run.place;
     format!(
-        "its run at {} holds records {}..{} of stream {} in {} + {} bytes, with timestamps {}..={}, {} metered; metadata \
-         say {}..{} in {} + {}, {}..={}, {}",
+        "its run at offset {} contains records {}..{} of stream {} in {} + {} bytes, with timestamps \
+         {}..={} and {} metered bytes; the metadata says {}..{} in {} + {}, {}..={}, {}",
         place.offset,
         place.first_seq,
         place.end_seq,

@@ -137,22 +137,23 @@ impl Tiling {
         }
         if first_seq >= end_seq || first_timestamp > last_timestamp {
             self.fault(format!(
-                "a segment goes from {first_seq} at {first_timestamp} to {end_seq} at {last_timestamp}"
+                "a segment has an invalid range: from sequence number {first_seq} (timestamp \
+                 {first_timestamp}) to {end_seq} (timestamp {last_timestamp})"
             ));
         }
         match self.end {
             // A deleting stream loses segments while its trim point stays.
             None if first_seq > self.stream.trim && self.stream.deletion.is_none() => {
                 self.fault(format!(
-                    "its first segment begins at {first_seq}, and it is kept from {} on",
+                    "its first segment begins at {first_seq}, after its trim point {}",
                     self.stream.trim
                 ));
             }
             Some((end, _)) if end != first_seq => self.fault(format!(
-                "a segment ends at {end}, and the next begins at {first_seq}"
+                "a segment ends at {end}, but the next begins at {first_seq}"
             )),
             Some((_, timestamp)) if timestamp > first_timestamp => self.fault(format!(
-                "records up to {first_seq} are as late as {timestamp}, and the next is of {first_timestamp}"
+                "timestamps decrease at sequence number {first_seq}: from {timestamp} to {first_timestamp}"
             )),
             _ => {}
         }
@@ -170,12 +171,13 @@ impl Tiling {
             _ if !self.readable => {}
             Some((end, timestamp)) if end != tail.seq_num || timestamp > tail.timestamp => {
                 self.fault(format!(
-                    "its last segment ends at {end} and {timestamp}, and it was flushed up to {} and {}",
+                    "its last segment ends at {end} (timestamp {timestamp}), but it was flushed up to {} \
+                     (timestamp {})",
                     tail.seq_num, tail.timestamp
                 ));
             }
             None if trim != tail.seq_num && self.stream.deletion.is_none() => self.fault(format!(
-                "it has no segment, and is kept from {trim} on up to {}",
+                "it has no segments, but should retain records {trim}..{}",
                 tail.seq_num
             )),
             _ => {}

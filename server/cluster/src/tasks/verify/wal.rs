@@ -204,19 +204,19 @@ async fn in_history(cell: &Cell, id: ChunkId, repair: bool) -> Result<Seen, Veri
     if copies < quorum {
         // Where there are several zones a recovery may have put a seal beside chunks that it then found.
         seen.broken.extend(seals.into_iter().map(|place| {
-            let why = "it is a seal, and metadata have a chunk there";
+            let why = "found a seal where the metadata expects a chunk";
             Broken::new(Promise::Agreed, place, why)
         }));
     } else {
         seen.broken.extend(lacking.into_iter().map(|place| {
-            let why = "other zones have it: it is copied from there by itself";
+            let why = "present in other zones; it will be copied from them automatically";
             Broken::new(Promise::Copied, place, why)
         }));
     }
     if copies < quorum && seen.broken.is_empty() {
         let why = match quorum {
-            1 => "it is not in the store".to_owned(),
-            quorum => format!("it is in {copies} zones, not in {quorum}"),
+            1 => "missing from the store".to_owned(),
+            quorum => format!("present in {copies} zones; the quorum is {quorum}"),
         };
         seen.broken.push(Broken::new(Promise::Present, id.key(), why));
     }
@@ -243,7 +243,11 @@ async fn was_listed(cell: &Cell, area: Area, id: ChunkId) -> Result<Seen, Verify
         }
         Copy::Seal => return Ok(Seen::default()),
         Copy::Silent(error) => Broken::new(Promise::Copied, place, error),
-        Copy::Absent => Broken::new(Promise::Present, place, "it was listed, and it is not there"),
+        Copy::Absent => Broken::new(
+            Promise::Present,
+            place,
+            "listed by the store, but missing when read",
+        ),
         Copy::Bad(why) => Broken::new(Promise::Whole, place, why),
     };
     let broken = if released(cell, id).await? {
@@ -270,7 +274,7 @@ pub(super) async fn copy(cell: &Cell, place: &ObjectPath, id: ChunkId) -> Result
     };
     blocking(move || match decode_chunk(bytes.clone()) {
         Ok(chunk) if chunk.meta().id != id => {
-            Copy::Bad(format!("it says that it is chunk {}", chunk.meta().id))
+            Copy::Bad(format!("its header identifies it as chunk {}", chunk.meta().id))
         }
         Ok(chunk) if chunk.meta().kind.is_seal() => Copy::Seal,
         Ok(_) => Copy::Chunk(bytes),

@@ -49,7 +49,7 @@ pub async fn only<M: Message + Default>(mut answers: Answers<M>) -> Result<M, St
 pub async fn next<M: Message + Default>(answers: &mut Answers<M>) -> Result<M, StoreError> {
     match answers.next().await {
         Ok(Some(answer)) => Ok(answer),
-        Ok(None) => Err(StoreError::Retry("the node broke its answer off".into())),
+        Ok(None) => Err(StoreError::Retry("the node's response was truncated".into())),
         Err(malformed) => Err(StoreError::Retry(malformed.to_string())),
     }
 }

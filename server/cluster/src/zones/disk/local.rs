@@ -134,7 +134,7 @@ impl ZoneStore for ZoneDisk {
         let is_segment = key.starts_with(SEGMENT_PREFIX);
         if self.object_len(key)?.is_none() && !self.space.admit_to_own_zone(payload.len(), is_segment) {
             return Err(StoreError::Retry(
-                "disk full: the rest is reserved for metadata".into(),
+                "disk full: the remaining space is reserved for metadata".into(),
             ));
         }
         if is_segment {
@@ -174,8 +174,8 @@ impl ZoneStore for ZoneDisk {
 
 fn not_its_segments() -> StoreError {
     StoreError::Corrupt(format!(
-        "the directory {SEGMENTS_DIR} is not that of this zone: what was in it is lost, and the disk is not used. Give it \
-         back, or empty the disk and replace the zone"
+        "the directory {SEGMENTS_DIR} does not belong to this zone: its previous contents are lost, and the \
+         disk will not be used. Restore the directory, or empty the disk and replace the zone"
     ))
 }
 

@@ -110,7 +110,7 @@ impl RemoteDisk {
         check_key(key)?;
         if payload.len() > OBJECT_BYTES_MAX {
             return Err(StoreError::Invalid(format!(
-                "an object of {} bytes: another node takes at most {OBJECT_BYTES_MAX}",
+                "an object of {} bytes exceeds the limit of {OBJECT_BYTES_MAX} bytes for another node's disk",
                 payload.len()
             )));
         }
@@ -237,5 +237,5 @@ impl fmt::Debug for RemoteDisk {
 }
 
 fn malformed() -> StoreError {
-    StoreError::Retry("the node's answer was not understood".into())
+    StoreError::Retry("invalid response from the node".into())
 }

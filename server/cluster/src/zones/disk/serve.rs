@@ -88,12 +88,12 @@ impl ZoneService {
     /// The disk, if it has the generation that is meant. The caller can rely on that for as long as it holds the disk.
     fn disk(&self, zone_gen: &[u8]) -> Result<Arc<Served>, Status> {
         let disk = self.disk.load_full();
-        let disk = disk.ok_or_else(|| Status::unavailable("this node serves no disk at the moment"))?;
+        let disk = disk.ok_or_else(|| Status::unavailable("this node is not currently serving a disk"))?;
         if disk.zone_gen.to_bytes() == zone_gen {
             Ok(disk)
         } else {
             Err(Status::failed_precondition(
-                "the disk of this node is another zone than the one that is meant",
+                "this node's disk belongs to another zone than the one requested",
             ))
         }
     }
@@ -111,7 +111,7 @@ async fn create(State(service): State<ZoneService>, request: Request) -> Result<
     let disk = service.disk(&message.zone_gen)?;
     let (key, len) = (std::mem::take(&mut message.key), message.len);
     if len > OBJECT_BYTES_MAX {
-        let why = format!("an object of {len} bytes: at most {OBJECT_BYTES_MAX} are taken");
+        let why = format!("an object of {len} bytes exceeds the limit of {OBJECT_BYTES_MAX} bytes");
         return Err(Status::invalid_argument(why).into());
     }
     let _permit = room(&service.incoming, len).await?;
@@ -121,14 +121,16 @@ async fn create(State(service): State<ZoneService>, request: Request) -> Result<
         let fits = left
             .checked_sub(piece_len as u64)
             .filter(|_| piece_len <= PIECE_LEN_MAX);
-        left = fits.ok_or_else(|| Status::invalid_argument("pieces that are not as was said"))?;
+        left = fits.ok_or_else(|| {
+            Status::invalid_argument("an object piece is too large or exceeds the declared object length")
+        })?;
         pieces.push(message.piece);
         if left == 0 {
             break;
         }
         message = next(&mut messages).await?;
         if message.piece.is_empty() {
-            return Err(Status::invalid_argument("a piece without bytes").into());
+            return Err(Status::invalid_argument("empty object piece").into());
         }
     }
     let created = disk.store.create(&key, &Payload::new(pieces)).await;
@@ -141,9 +143,11 @@ async fn next(
     messages: &mut Messages<axum::body::Body, pb::CreateRequest>,
 ) -> Result<pb::CreateRequest, Status> {
     let message = timeout(STALL_TIMEOUT, messages.next()).await;
-    match message.map_err(|_| Status::unavailable("nothing comes any more"))? {
+    match message.map_err(|_| Status::unavailable("timed out waiting for the next object piece"))? {
         Ok(Some(message)) => Ok(message),
-        Ok(None) => Err(Status::invalid_argument("the object ends before its length")),
+        Ok(None) => Err(Status::invalid_argument(
+            "the object is shorter than its declared length",
+        )),
         Err(malformed) => Err(Status::invalid_argument(malformed.to_string())),
     }
 }

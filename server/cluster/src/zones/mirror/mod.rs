@@ -116,7 +116,7 @@ impl MirroredStore {
     fn now(&self) -> Result<Zones, StoreError> {
         let wal = self.wals.of_class(StorageClass::Express);
         let wal: Wal = wal.ok_or_else(|| {
-            StoreError::Retry("the Express zones, which hold the segments, are not all registered yet".into())
+            StoreError::Retry("not all Express zones, which store the segments, are registered yet".into())
         })?;
         Ok(Zones {
             stores: wal.stores(),
@@ -251,7 +251,7 @@ impl ZoneStore for MirroredStore {
     /// Refused: see [`upload`](Self::upload).
     async fn create(&self, key: &str, _: &Payload) -> Result<CreateOutcome, StoreError> {
         Err(StoreError::Invalid(format!(
-            "{key}: nothing is created in several zones at once"
+            "{key}: conditional create is not supported across multiple zones"
         )))
     }
 
@@ -296,7 +296,7 @@ impl ZoneStore for MirroredStore {
             }
         }
         if zones.stores.len() - lacking.len() < zones.quorum {
-            return Err(failed.unwrap_or_else(|| StoreError::Retry("too few zones answer".into())));
+            return Err(failed.unwrap_or_else(|| StoreError::Retry("too few zones responded".into())));
         }
         for at in lacking {
             // A store that was not asked has not failed again. Otherwise nobody would ever ask it while there are
@@ -416,7 +416,7 @@ async fn within<T>(
     limit: Duration,
     asked: impl Future<Output = Result<T, StoreError>>,
 ) -> Result<T, StoreError> {
-    let unanswered = |_| StoreError::Retry(format!("no answer within {limit:?}"));
+    let unanswered = |_| StoreError::Retry(format!("timed out after {limit:?}"));
     timeout(limit, asked).await.map_err(unanswered)?
 }
 

@@ -78,13 +78,13 @@ async fn first(
         first = tokio::time::timeout(OPEN_TIMEOUT, requests.next()) => first,
     };
     let first = first.map_err(|_| {
-        let message = "no first message came in time";
+        let message = "timed out waiting for the first message of the append session";
         status(&ServiceError::new(ErrorCode::RequestTimeout, message))
     })?;
     match first?.and_then(|first| first.message) {
         Some(Request::Open(open)) => Ok(open),
         Some(Request::Input(_)) | None => Err(status(&ServiceError::invalid(
-            "the first message of an append session opens it",
+            "the first message of an append session must be `open`",
         ))),
     }
 }
@@ -107,7 +107,7 @@ impl Protocol for Inputs {
                 message: Some(Request::Input(input)),
             }) => Ok(Some(input)),
             Some(_) => Err(status(&ServiceError::invalid(
-                "after its first message an append session takes inputs",
+                "every message of an append session after the first must be an input",
             ))),
         }
     }
@@ -160,7 +160,8 @@ fn writer(message: &grpc::Writer) -> Result<Writer, Status> {
             opened_at: message.opened_at,
         }),
         _ => Err(status(&ServiceError::invalid(
-            "a writer is given as it was answered: its id is not 0, and its stream_id has 16 bytes",
+            "invalid writer: pass it exactly as the server returned it (id must be nonzero and stream_id \
+             must be 16 bytes)",
         ))),
     }
 }

@@ -38,7 +38,7 @@ impl HealthService for Health {
         if known(request.get_ref()) {
             Ok(Response::new(health(&self.0)))
         } else {
-            Err(Status::not_found("there is no such service"))
+            Err(Status::not_found("unknown service"))
         }
     }
 

@@ -58,7 +58,7 @@ impl Intake {
             Ok(permit) => Ok(permit.expect("the semaphore is never closed")),
             Err(_) => Err(status(&ServiceError::new(
                 ErrorCode::HotServer,
-                "too many requests are being read",
+                "too many requests are being received at once; retry later",
             ))),
         }
     }
@@ -169,7 +169,7 @@ impl Bounded {
         ready!(deadline.as_mut().poll(cx));
         Poll::Ready(status(&ServiceError::new(
             ErrorCode::RequestTimeout,
-            "the message did not arrive in time",
+            "timed out waiting for the request message",
         )))
     }
 }

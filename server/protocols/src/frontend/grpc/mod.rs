@@ -130,7 +130,7 @@ pub fn is_grpc(headers: &HeaderMap) -> bool {
 
 /// The answer to a gRPC client that calls an unknown path.
 pub fn unknown_service() -> Response {
-    let unknown = ServiceError::new(ErrorCode::NotImplemented, "there is no such service here");
+    let unknown = ServiceError::new(ErrorCode::NotImplemented, "unknown gRPC service");
     error::status(&unknown).into_http::<Body>().into_response()
 }
 
@@ -142,6 +142,6 @@ async fn with_bounds(State(intake): State<Intake>, request: axum::extract::Reque
 async fn over_http_2(request: axum::extract::Request, next: Next) -> Response {
     match request.version() {
         Version::HTTP_2 => next.run(request).await,
-        _ => (StatusCode::HTTP_VERSION_NOT_SUPPORTED, "gRPC needs HTTP/2").into_response(),
+        _ => (StatusCode::HTTP_VERSION_NOT_SUPPORTED, "gRPC requires HTTP/2").into_response(),
     }
 }

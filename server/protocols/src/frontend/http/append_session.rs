@@ -74,7 +74,7 @@ impl Protocol for Inputs {
             match self.decoder.decode(&mut self.received) {
                 Ok(Some(Frame::Message(message))) => return decode(message).map(Some),
                 Ok(Some(Frame::Terminal { .. })) => {
-                    return Err(bad_frame("a client does not send terminal frames"));
+                    return Err(bad_frame("a client must not send terminal frames"));
                 }
                 Ok(None) => {}
                 Err(error) => return Err(bad_frame(error.to_string())),

@@ -26,7 +26,7 @@ impl FromRequestParts<App> for Basin {
         let name = match (from_header, label) {
             (Some(header), Some(label)) if header != label => {
                 return Err(Failure::bad_header(
-                    "the s2-basin header and the host name different basins",
+                    "the s2-basin header and the host name specify different basins",
                 ));
             }
             (Some(name), _) => name.to_owned(),
@@ -35,7 +35,7 @@ impl FromRequestParts<App> for Basin {
         };
         BasinName::new(&name)
             .map(Self)
-            .map_err(|error| Failure::bad_header(format!("s2-basin: {error}")))
+            .map_err(|error| Failure::bad_header(format!("invalid s2-basin header: {error}")))
     }
 }
 

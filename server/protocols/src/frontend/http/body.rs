@@ -76,7 +76,7 @@ impl<'a> Share<'a> {
             }
             Err(_) => Err(Failure::new(
                 ErrorCode::HotServer,
-                "too many requests are being read",
+                "too many requests are being received at once; retry later",
             )),
         }
     }
@@ -110,7 +110,7 @@ impl Kind {
 
     fn too_large(self) -> Failure {
         self.malformed(format!(
-            "the request's body has more than {} bytes",
+            "the request body exceeds the limit of {} bytes",
             self.bytes_max()
         ))
     }
@@ -135,7 +135,7 @@ pub(super) async fn receive(
     let received = collected.await.map_err(|_| {
         Failure::new(
             ErrorCode::RequestTimeout,
-            "the request's body did not arrive in time",
+            "timed out waiting for the request body",
         )
     })??;
     let bytes = coding.decode(received, kind, &mut share).await?;
@@ -157,7 +157,7 @@ async fn collect(mut body: Body, kind: Kind, share: &mut Share<'_>) -> Result<By
     let mut first = Bytes::new();
     let mut joined = Vec::new();
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|_| kind.malformed("the request's body is incomplete"))?;
+        let frame = frame.map_err(|_| kind.malformed("the request body is incomplete"))?;
         let Ok(chunk) = frame.into_data() else {
             continue;
         };
@@ -200,13 +200,15 @@ impl Coding {
             "gzip" | "x-gzip" => Ok(Self::Gzip),
             "zstd" => Ok(Self::Zstd),
             _ => Err(Failure::bad_header(
-                "content-encoding is one of gzip, zstd and identity",
+                "content-encoding must be gzip, zstd or identity",
             )),
         }
     }
 
     async fn decode(self, received: Bytes, kind: Kind, share: &mut Share<'_>) -> Result<Bytes, Failure> {
-        let unreadable = |_| kind.malformed("the request's body is not what its content-encoding says");
+        let unreadable = |_| {
+            kind.malformed("failed to decompress the request body: it does not match its content-encoding")
+        };
         let mut decoder: Box<dyn Read + Send + '_> = match self {
             Self::Identity => return Ok(received),
             Self::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(&received[..])),
@@ -259,8 +261,10 @@ pub(super) async fn json_append(
 fn expect_json(headers: &HeaderMap) -> Result<(), Failure> {
     match media::content_type(headers) {
         ContentType::Json => Ok(()),
-        ContentType::Absent => Err(Failure::bad_json("the content-type header is missing")),
-        _ => Err(Failure::bad_json("the content type is not application/json")),
+        ContentType::Absent => Err(Failure::bad_json(
+            "the content-type header is missing; set it to application/json",
+        )),
+        _ => Err(Failure::bad_json("content-type must be application/json")),
     }
 }
 
@@ -274,7 +278,7 @@ pub(super) async fn optional_json<T: DeserializeOwned>(
     match media::content_type(headers) {
         ContentType::Json | ContentType::Absent => Ok(json::parse_optional(&received.bytes)?),
         _ if received.bytes.is_empty() => Ok(None),
-        _ => Err(Failure::bad_json("the content type is not application/json")),
+        _ => Err(Failure::bad_json("content-type must be application/json")),
     }
 }
 

@@ -38,13 +38,13 @@ impl Failure {
     }
 
     pub fn unknown_path() -> Self {
-        let mut failure = Self::bad_path("there is nothing at this path");
+        let mut failure = Self::bad_path("no such route");
         failure.status = Some(StatusCode::NOT_FOUND);
         failure
     }
 
     pub fn unknown_method() -> Self {
-        let mut failure = Self::bad_path("this path does not take this method");
+        let mut failure = Self::bad_path("method not allowed for this path");
         failure.status = Some(StatusCode::METHOD_NOT_ALLOWED);
         failure
     }

@@ -22,7 +22,9 @@ pub(super) fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Opti
     match headers.get(name).map(|value| value.to_str()) {
         None => Ok(None),
         Some(Ok(text)) => Ok(Some(text.trim())),
-        Some(Err(_)) => Err(Failure::bad_header(format!("{name} is not plain text"))),
+        Some(Err(_)) => Err(Failure::bad_header(format!(
+            "the {name} header must contain only visible ASCII characters"
+        ))),
     }
 }
 
@@ -33,7 +35,7 @@ pub(super) fn request_token(headers: &HeaderMap) -> Result<Option<RequestToken>,
     };
     RequestToken::new(text)
         .map(Some)
-        .map_err(|error| Failure::bad_header(format!("{REQUEST_TOKEN}: {error}")))
+        .map_err(|error| Failure::bad_header(format!("invalid {REQUEST_TOKEN} header: {error}")))
 }
 
 /// How JSON represents bytes. The default is text as it is.
@@ -41,7 +43,11 @@ pub(super) fn format(headers: &HeaderMap) -> Result<Format, Failure> {
     let Some(text) = text(headers, &FORMAT)? else {
         return Ok(Format::default());
     };
-    Format::parse(text).ok_or_else(|| Failure::bad_header(format!("{FORMAT} is neither raw nor base64")))
+    Format::parse(text).ok_or_else(|| {
+        Failure::bad_header(format!(
+            "the {FORMAT} header must be raw or base64 (got {text:?})"
+        ))
+    })
 }
 
 /// The configuration that a stream gets if the request creates it.
@@ -50,7 +56,7 @@ pub(super) fn stream_config(headers: &HeaderMap) -> Result<Option<Named<StreamCo
         return Ok(None);
     };
     let config: json::StreamConfig = serde_json::from_str(text)
-        .map_err(|error| Failure::bad_header(format!("{STREAM_CONFIG}: {error}")))?;
+        .map_err(|error| Failure::bad_header(format!("invalid {STREAM_CONFIG} header: {error}")))?;
     Ok(Some(config.into()))
 }
 

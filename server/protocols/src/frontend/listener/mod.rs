@@ -89,7 +89,10 @@ impl Server {
         self.shutdown.cancel();
         self.connections.close();
         if tokio::time::timeout(wait, self.connections.wait()).await.is_err() {
-            tracing::warn!(connections = self.connections.len(), "connections are cut");
+            tracing::warn!(
+                connections = self.connections.len(),
+                "shutdown timeout reached; closing the remaining connections"
+            );
             self.cut.cancel();
             self.connections.wait().await;
         }
@@ -122,7 +125,7 @@ impl Acceptor {
             match accepted {
                 Ok((io, peer, permit)) => self.spawn(io, peer, permit),
                 Err(error) => {
-                    tracing::warn!(%error, "connection not accepted");
+                    tracing::warn!(%error, "failed to accept a connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }

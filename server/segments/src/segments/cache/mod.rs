@@ -88,10 +88,10 @@ struct PageKey {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PageError {
     /// There is no such object: its records are elsewhere by now, or deleted.
-    #[error("segment object {0} is gone")]
+    #[error("segment object {0} no longer exists")]
     Gone(SegmentObjectId),
     /// The object ends too early.
-    #[error("segment object {object} ends at {end} and should not")]
+    #[error("segment object {object} is truncated at byte {end}")]
     Short { object: SegmentObjectId, end: u64 },
     #[error(transparent)]
     Store(#[from] StoreError),

@@ -39,7 +39,9 @@ impl GuardedStore {
     /// A part of an object, in pages; `None` if there is no such object. Fails at once while the breaker is open.
     pub(super) async fn get(&self, key: &str, range: Range<u64>) -> Result<Option<Vec<Bytes>>, StoreError> {
         let Some(pass) = self.breaker.admit() else {
-            return Err(StoreError::Retry("it has failed several times in a row".into()));
+            return Err(StoreError::Retry(
+                "circuit breaker is open after repeated failures".into(),
+            ));
         };
         let result = self.hedged(key, range).await;
         match &result {
@@ -47,7 +49,7 @@ impl GuardedStore {
                 count(&self.stats.failures, 1);
                 if pass.failed() {
                     count(&self.stats.breaker_opens, 1);
-                    tracing::warn!(store = ?self.store, %error, "reads of the store fail; it is only probed for now");
+                    tracing::warn!(store = ?self.store, %error, "reads from the store are failing; sending only probe requests until it recovers");
                 }
             }
             _ => pass.answered(),
@@ -88,7 +90,7 @@ impl GuardedStore {
         let pages = self.store.get_pieces(key, range, PAGE_BYTES as usize);
         match timeout(limit, pages).await {
             Ok(result) => result,
-            Err(_) => Err(StoreError::Retry(format!("no answer within {limit:?}"))),
+            Err(_) => Err(StoreError::Retry(format!("timed out after {limit:?}"))),
         }
     }
 }

@@ -78,7 +78,7 @@ pub enum MergeError {
     Meta(#[from] MetaError),
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("segment object {object} cannot be read: {cause}")]
+    #[error("failed to read segment object {object}: {cause}")]
     Unread {
         object: SegmentObjectId,
         cause: StoreError,
@@ -90,7 +90,7 @@ pub enum MergeError {
     },
     #[error("segment object {0} is missing")]
     Missing(SegmentObjectId),
-    #[error("disk full: no room for {0} bytes of new segment objects")]
+    #[error("disk full: no space for {0} bytes of new segment objects")]
     NoRoom(u64),
 }
 

@@ -27,7 +27,7 @@ pub(super) async fn read<T>(
             Ok(decoded) => return Ok(decoded),
             Err(error) => error,
         };
-        tracing::warn!(%object, offset = range.start, %error, "an index fails its check");
+        tracing::warn!(%object, offset = range.start, %error, "index failed its integrity check");
         for (page, seen) in pages.clone().zip(&found) {
             cache.forget(object, page, seen).await;
         }

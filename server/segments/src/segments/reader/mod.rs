@@ -130,13 +130,13 @@ impl SegmentRange {
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ReadError {
     /// The object was deleted: look up again where the records are.
-    #[error("segment object {0} is gone")]
+    #[error("segment object {0} no longer exists")]
     Gone(SegmentObjectId),
     /// No segment holds the record: look up again where it is.
-    #[error("no segment holds record {0}")]
+    #[error("no segment contains record {0}")]
     Missing(SeqNum),
     /// The bytes at this offset are not what was written, however often they are fetched.
-    #[error("segment object {object} is corrupt at {offset}: {why}")]
+    #[error("segment object {object} is corrupt at byte {offset}: {why}")]
     Corrupt {
         object: SegmentObjectId,
         offset: u64,
@@ -157,7 +157,7 @@ impl From<PageError> for ReadError {
             PageError::Short { object, end } => Self::Corrupt {
                 object,
                 offset: end,
-                why: "it ends there".into(),
+                why: "the object is truncated".into(),
             },
         }
     }
@@ -205,7 +205,7 @@ impl SegmentReader {
             return Err(ReadError::Corrupt {
                 object,
                 offset: 0,
-                why: "it is too long for an index".into(),
+                why: "the object is too large to be an index".into(),
             });
         }
         checked::read(&self.pages, (object, len), 0..len, |bytes| {
@@ -290,7 +290,7 @@ impl Walk {
             error,
             pages,
         } = bad;
-        tracing::warn!(%object, offset, %error, "a frame of a segment object fails its check");
+        tracing::warn!(%object, offset, %error, "a frame of a segment object failed its integrity check");
         let before = match self.failed {
             Some((failed, at, times)) if (failed, at) == (object, offset) => times,
             _ => 0,

@@ -198,7 +198,11 @@ impl Plan {
         }
         let is_inside = place.end() <= segment.object_len && segment.object_len <= SEGMENT_OBJECT_LEN_MAX;
         if place.frames_len == 0 || !is_inside {
-            return Err(corrupt(&segment, place.offset, &"it cannot be there"));
+            return Err(corrupt(
+                &segment,
+                place.offset,
+                &"invalid segment offset or length",
+            ));
         }
         Ok(segment)
     }

@@ -154,10 +154,10 @@ impl Access {
         match basin {
             Some(basin) if !self.frontend.audit().is_in(basin) => Ok(()),
             None => Ok(()),
-            Some(_) if !self.caller.is_operator() => denied("the basin is for operators"),
+            Some(_) if !self.caller.is_operator() => denied("only operators can access the audit basin"),
             Some(_) => match operation {
                 Append | CreateBasin | CreateStream | DeleteBasin | DeleteStream | Fence | Trim => {
-                    denied("the basin has the audit, which nobody changes")
+                    denied("the audit basin is read-only")
                 }
                 _ => Ok(()),
             },

@@ -184,7 +184,7 @@ impl Audit {
         });
         proposed
             .await
-            .unwrap_or_else(|_| Err(MetaError::Unknown("the node stops".into())))
+            .unwrap_or_else(|_| Err(MetaError::Unknown("this node is stopping".into())))
     }
 
     /// Refuses a batch with commands that this caller may not append there.

@@ -31,9 +31,9 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Why there can be no audit.
 #[derive(Debug, thiserror::Error)]
 pub enum AuditError {
-    #[error("the basin {0} exists and is not the audit's: name another one")]
+    #[error("basin {0} already exists and is not an audit basin: choose another name")]
     Taken(BasinName),
-    #[error("the basin {basin} cannot be created: {cause}")]
+    #[error("failed to create basin {basin}: {cause}")]
     Failed { basin: BasinName, cause: ServiceError },
 }
 
@@ -100,7 +100,7 @@ impl Writer {
                 let mut silent = false;
                 while let Err(error) = frontend.append(&self.basin, &self.stream(), batch.clone()).await {
                     if !silent {
-                        tracing::warn!(%error, "the audit cannot be written at the moment; its events wait");
+                        tracing::warn!(%error, "failed to write the audit log; events are queued for retry");
                         silent = true;
                     }
                     tokio::time::sleep(PAUSE).await;

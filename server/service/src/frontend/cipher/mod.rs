@@ -51,10 +51,15 @@ impl RequestKey {
             return Ok(Self::NONE);
         };
         let refused = |why| ServiceError::new(ErrorCode::BadHeader, format!("{HEADER} {why}"));
-        let text = value.to_str().map_err(|_| refused("is not plain text"))?.trim();
+        let text = value
+            .to_str()
+            .map_err(|_| refused("must contain only visible ASCII characters"))?
+            .trim();
         match text.len() {
             1..=TEXT_LEN_MAX => Ok(Self(Some(Arc::new(Zeroizing::new(text.to_owned()))))),
-            _ => Err(refused("has 1 to 44 characters: 32 bytes in padded base64")),
+            _ => Err(refused(
+                "must be 1 to 44 characters long (32 bytes in padded base64)",
+            )),
         }
     }
 
@@ -89,7 +94,7 @@ impl RequestKey {
             ServiceError::new(ErrorCode::BadHeader, message)
         };
         let Some(text) = &self.0 else {
-            return Err(refused("has to name its key"));
+            return Err(refused("is required and must contain its key"));
         };
         // What the decoder wants to have for 44 characters.
         let mut decoded = Zeroizing::new([0; TEXT_LEN_MAX / 4 * 3]);
@@ -99,7 +104,7 @@ impl RequestKey {
                 key.copy_from_slice(&decoded[..KEY_LEN]);
                 Ok(key)
             }
-            _ => Err(refused("has to be 32 bytes in padded base64")),
+            _ => Err(refused("must be 32 bytes in padded base64")),
         }
     }
 }

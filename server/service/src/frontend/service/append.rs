@@ -117,7 +117,9 @@ pub(super) async fn settled(
         Ok(answer) => Ok(answer.unwrap_or(Err(Refusal::Unknown))),
         Err(_) => Err(ServiceError::new(
             ErrorCode::Other,
-            format!("storage has not confirmed the append within {wait:?}; it may still become durable"),
+            format!(
+                "timed out after {wait:?} waiting for storage to confirm the append; it may still become durable"
+            ),
         )),
     }
 }

@@ -59,7 +59,7 @@ impl Frontend {
 
     fn unknown(&self, name: &LocationName) -> ServiceError {
         ServiceError::invalid(format!(
-            "there is no location {name:?}: the only one is {:?}",
+            "unknown location {name:?}: the only location is {:?}",
             self.location
         ))
     }

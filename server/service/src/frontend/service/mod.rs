@@ -222,7 +222,7 @@ impl Frontend {
             Ok(result) => result.map(|_index| ()).map_err(|error| read_error(&error)),
             Err(_) => Err(ServiceError::new(
                 ErrorCode::Unavailable,
-                "the metadata group does not answer",
+                "timed out waiting for the metadata group; retry",
             )),
         }
     }

@@ -188,7 +188,7 @@ impl Frontend {
         let channel = channel.ok_or_else(|| {
             ServiceError::new(
                 ErrorCode::HotServer,
-                "no channel serves the stream at the moment; try again",
+                "no channel is available for the stream; retry later",
             )
         })?;
         let dormant = record.open.is_none().then_some(Dormant {

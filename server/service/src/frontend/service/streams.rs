@@ -104,7 +104,7 @@ impl Frontend {
             self.limits.check_streams(basin).await?;
             // The init file and the audit pass, so that a full disk never keeps a node from starting.
             if !self.space.has_room_for_metadata() && self.lifecycle.is_ready() {
-                let why = "disk full: the server creates no streams until some are deleted or space is freed";
+                let why = "disk full: cannot create streams until streams are deleted or disk space is freed";
                 return Err(ServiceError::new(ErrorCode::QuotaExhausted, why));
             }
         }
@@ -242,7 +242,7 @@ impl Frontend {
             // In memory of its own, since it is rare.
             let told = timeout(OWNER_TIMEOUT, Box::pin(self.refresh(stream))).await;
             if !matches!(told, Ok(Ok(()))) {
-                let why = "the stream's owner has yet to hear of its deletion: ask again";
+                let why = "the stream's owner has not confirmed the deletion yet; retry";
                 return ServiceError::new(ErrorCode::Unavailable, why);
             }
         }

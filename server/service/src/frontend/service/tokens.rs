@@ -25,7 +25,7 @@ impl Frontend {
             .as_ref()
             .is_some_and(|expiry| expiry.has_come(now_ms))
         {
-            return Err(ServiceError::invalid("expires_at is in the past"));
+            return Err(ServiceError::invalid("expires_at must be in the future"));
         }
         let secret = Secret::random(&self.env);
         let token = AccessTokenRecord {

@@ -63,7 +63,7 @@ impl Frontend {
     /// Whether usage is kept. It is not while the cluster can go back to a release that knows nothing of it.
     pub fn keeps_usage(&self) -> Result<(), ServiceError> {
         match self.meta.version() {
-            Ok(version) if version < SINCE => Err(ServiceError::not_implemented("reporting usage")),
+            Ok(version) if version < SINCE => Err(ServiceError::not_implemented("usage reporting")),
             Ok(_) => Ok(()),
             Err(error) => Err(read_error(&error)),
         }
@@ -82,7 +82,9 @@ impl Frontend {
                 rows.map(|rows| accumulations(&rows, &ACCOUNT_OPERATIONS, Unit::Operations, interval))
             }
             AccountSet::EstimatedBillableUsage if asked.interval == Some(Interval::Minute) => {
-                return Err(ServiceError::invalid("the interval of this set is hour or day"));
+                return Err(ServiceError::invalid(
+                    "interval must be hour or day for this metric set (got minute)",
+                ));
             }
             AccountSet::EstimatedBillableUsage => Ok(Vec::new()),
         };
@@ -202,7 +204,7 @@ fn only(interval: Interval, asked: Option<Interval>) -> Result<Interval, Service
         Some(other) if other != interval => {
             let interval = format!("{interval:?}").to_lowercase();
             Err(ServiceError::invalid(format!(
-                "the only interval of this set is {interval}"
+                "interval must be {interval} for this metric set"
             )))
         }
         _ => Ok(interval),

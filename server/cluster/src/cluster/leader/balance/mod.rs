@@ -112,7 +112,7 @@ impl Balancer {
         let Some(order) = marks.next(&channels, |stream| lately.contains(&stream)) else {
             return Duration::ZERO;
         };
-        tracing::info!(from = %order.from, to = %order.to, streams = order.streams.len(), why = order.why, "load is uneven");
+        tracing::info!(from = %order.from, to = %order.to, streams = order.streams.len(), why = order.why, "load is unbalanced");
         if self.config.mode == Balance::Advise {
             for stream in &order.streams {
                 self.note(&order, *stream, Outcome::Advised);
@@ -132,7 +132,7 @@ impl Balancer {
             };
             self.note(&order, *stream, outcome);
             if past.failures >= FAILURES_MAX {
-                tracing::warn!("streams do not change their channels; balancing pauses");
+                tracing::warn!("stream moves failed repeatedly; pausing load balancing");
                 past.failures = 0;
                 return interval * STAYS;
             }
@@ -147,13 +147,13 @@ impl Balancer {
             Balance::On | Balance::Off => match self.control.add_channel(class).await {
                 Ok(channel) => Some(channel),
                 Err(error) => {
-                    tracing::info!(%error, "all channels are full, and another one could not be created");
+                    tracing::info!(%error, "all channels are full; failed to create another");
                     return Duration::ZERO;
                 }
             },
         };
         let why = format!("all {} channels are full", class.name());
-        tracing::info!(created = ?created.map(|channel| channel.0), why, "another channel is needed");
+        tracing::info!(created = ?created.map(|channel| channel.0), why, "an additional channel is needed");
         self.log.note(Change::Channel(created), &why);
         match created {
             Some(_) => Duration::ZERO,
@@ -176,7 +176,7 @@ impl Balancer {
         match self.channels.move_stream(stream, order.from, order.to).await {
             Ok(moved) => Outcome::Moved(moved.stood_still),
             Err(refused) => {
-                tracing::info!(%stream, from = %order.from, to = %order.to, %refused, "a stream stays where it is");
+                tracing::info!(%stream, from = %order.from, to = %order.to, %refused, "failed to move a stream");
                 Outcome::NotMoved(refused.to_string())
             }
         }

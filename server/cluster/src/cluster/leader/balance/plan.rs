@@ -104,7 +104,7 @@ impl Marks {
                 };
                 let why = || {
                     format!(
-                        "node {} carries {}/s and node {} {}/s",
+                        "node {} has a load of {}/s, while node {} has {}/s",
                         heavy.0,
                         ByteSize::b(heavy.1),
                         light.0,
@@ -130,7 +130,7 @@ impl Marks {
             };
             let why = || {
                 format!(
-                    "channel {} carries {}/s and channel {} {}/s",
+                    "channel {} has a load of {}/s, while channel {} has {}/s",
                     busy.channel,
                     ByteSize::b(busy.load),
                     lightest.channel,
@@ -345,7 +345,10 @@ mod tests {
         assert_eq!(next(&both, |stream| stream == StreamId(1)), None);
         let order = next(&both, |_| false).expect("there is room");
         assert_eq!((order.from, order.to), (ChannelId(1), ChannelId(3)));
-        assert_eq!(order.why, "node 1 carries 90.0 MiB/s and node 3 0 B/s");
+        assert_eq!(
+            order.why,
+            "node 1 has a load of 90.0 MiB/s, while node 3 has 0 B/s"
+        );
     }
 
     #[test]

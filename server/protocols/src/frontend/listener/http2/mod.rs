@@ -127,7 +127,7 @@ async fn keep_alive(mut pings: PingPong, meter: &Meter) -> Error {
             Ok(Ok(_)) => {}
             // The connection is closing, and reports why.
             Ok(Err(_)) => return std::future::pending().await,
-            Err(_) => return io::Error::new(io::ErrorKind::TimedOut, "no answer to an HTTP/2 ping").into(),
+            Err(_) => return io::Error::new(io::ErrorKind::TimedOut, "HTTP/2 ping timed out").into(),
         }
     }
 }

@@ -36,7 +36,7 @@ pub(super) fn answer(
             Err(error) => Err(error),
         };
         if let Err(error) = sent {
-            tracing::debug!(%error, "a response was not sent completely");
+            tracing::debug!(%error, "failed to send the complete response");
         }
     }
 }
@@ -98,7 +98,7 @@ impl Sending {
             match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 None => return Poll::Ready(self.stream.send_data(Pieces::default(), true)),
                 Some(Err(error)) => {
-                    tracing::debug!(%error, "the body of a response failed");
+                    tracing::debug!(%error, "response body failed");
                     self.stream.send_reset(Reason::INTERNAL_ERROR);
                     return Poll::Ready(Ok(()));
                 }

@@ -24,7 +24,7 @@ pub(super) struct Asked {
 
 /// The message is no valid request for pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a request for pages is malformed: {0}")]
+#[error("malformed page request: {0}")]
 pub(super) struct Malformed(&'static str);
 
 impl Asked {
@@ -42,16 +42,16 @@ impl Asked {
 
     pub(super) fn from_message(message: pb::PagesRequest) -> Result<Self, Malformed> {
         let object = message.object.parse();
-        let object = object.map_err(|_| Malformed("no name of a segment object"))?;
+        let object = object.map_err(|_| Malformed("invalid segment object name"))?;
         let (object_len, count) = (message.object_len, message.count);
         let end = message.first.checked_add(count);
         let end = end.filter(|end| u64::from(*end) <= object_len.div_ceil(PAGE_BYTES));
-        let pages = message.first..end.ok_or(Malformed("pages behind the object"))?;
+        let pages = message.first..end.ok_or(Malformed("page range extends past the end of the object"))?;
         if pages.is_empty() || pages.len() > PAGES_PER_FETCH || object_len > SEGMENT_OBJECT_LEN_MAX {
-            return Err(Malformed("too many pages, or none"));
+            return Err(Malformed("page count or object length is out of range"));
         }
         if message.bad.len() > pages.len() || message.bad.iter().any(|bad| !pages.contains(&bad.page)) {
-            return Err(Malformed("bad copies of other pages"));
+            return Err(Malformed("reported bad pages are outside the requested range"));
         }
         Ok(Self {
             object,

@@ -49,12 +49,12 @@ pub(super) enum PeerPages {
 pub(super) enum Unanswered {
     #[error("{0}")]
     Lost(Status),
-    #[error("it does not answer within {0:?}")]
+    #[error("timed out after {0:?}")]
     Late(Duration),
-    #[error("its answer is not understood: {0}")]
+    #[error("invalid response: {0}")]
     Malformed(&'static str),
     /// It could not read the store.
-    #[error("it could not read the store: {0}")]
+    #[error("the node failed to read the store: {0}")]
     Failed(String),
 }
 
@@ -80,7 +80,11 @@ pub(super) async fn ask(
             member.report(u64::from(busy.under_way));
             return Ok(PeerPages::Busy);
         }
-        _ => return Err(Unanswered::Malformed("it does not say that it was accepted")),
+        _ => {
+            return Err(Unanswered::Malformed(
+                "response does not start with an acceptance",
+            ));
+        }
     }
     let pages = collect(replies, asked.object, asked.object_len, asked.pages.clone());
     timeout(PAGES_TIMEOUT, pages)
@@ -99,10 +103,10 @@ async fn next(replies: &mut Replies) -> Result<Reply, Unanswered> {
         .next()
         .await
         .map_err(|malformed| Unanswered::Malformed(malformed.0))?
-        .ok_or(Unanswered::Malformed("it ends too early"))?;
-    message
-        .reply
-        .ok_or(Unanswered::Malformed("a reply of a later release"))
+        .ok_or(Unanswered::Malformed("response is truncated"))?;
+    message.reply.ok_or(Unanswered::Malformed(
+        "unknown reply type, possibly from a newer release",
+    ))
 }
 
 async fn collect(
@@ -123,7 +127,7 @@ async fn collect(
                 match next(&mut replies).await? {
                     Reply::Piece(more) => piece = more,
                     Reply::Missing(missing) => return why(missing, object),
-                    _ => return Err(Unanswered::Malformed("it is accepted twice")),
+                    _ => return Err(Unanswered::Malformed("duplicate acceptance")),
                 }
             }
             let part = piece.split_to(piece.len().min(page_len - page.len()));
@@ -134,7 +138,7 @@ async fn collect(
     if piece.is_empty() {
         Ok(PeerPages::Pages(collected.into()))
     } else {
-        Err(Unanswered::Malformed("more than was asked for"))
+        Err(Unanswered::Malformed("more data than requested"))
     }
 }
 
@@ -144,6 +148,8 @@ fn why(missing: pb::Missing, object: SegmentObjectId) -> Result<PeerPages, Unans
         Some(Why::Gone(_)) => Ok(PeerPages::None(PageError::Gone(object))),
         Some(Why::Short(end)) => Ok(PeerPages::None(PageError::Short { object, end })),
         Some(Why::Failed(why)) => Err(Unanswered::Failed(why)),
-        None => Err(Unanswered::Malformed("a reason of a later release")),
+        None => Err(Unanswered::Malformed(
+            "unknown failure reason, possibly from a newer release",
+        )),
     }
 }

@@ -116,7 +116,7 @@ impl Zone {
     /// Drops a page if its copy has this hash.
     async fn drop_copy(&self, key: PageKey, hash: u64) {
         if self.kept.forget(key, |kept| hash_of(kept) == hash).await {
-            tracing::warn!(object = %key.object, page = key.page, "another node has found a kept page to be bad");
+            tracing::warn!(object = %key.object, page = key.page, "evicted a cached page that another node reported as corrupt");
             count(&self.stats.forgotten, 1);
         }
     }
@@ -246,9 +246,9 @@ impl Asking {
                 Some(answer)
             }
             Err(error) => {
-                tracing::debug!(%node, %error, "a node of the zone gives no page");
+                tracing::debug!(%node, %error, "failed to fetch a page from a node in the zone");
                 if pass.failed() {
-                    tracing::warn!(%node, %error, "a node of the zone gives no pages; it is only probed for now");
+                    tracing::warn!(%node, %error, "page fetches from a node in the zone are failing; sending only probe requests until it recovers");
                 }
                 None
             }

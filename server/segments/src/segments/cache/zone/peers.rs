@@ -88,7 +88,7 @@ impl ZonePeers {
             return (seen.nodes.clone(), seen.peers.clone());
         }
         let peers: Arc<[Peer]> = self.look().unwrap_or_else(|error| {
-            tracing::warn!(%error, "metadata do not tell which nodes are in the zone");
+            tracing::warn!(%error, "failed to read the zone's nodes from metadata");
             Arc::default()
         });
         let nodes: Arc<[NodeId]> = peers.iter().map(|peer| peer.node).collect();

@@ -79,7 +79,9 @@ impl Decrypter<'_> {
                 && cipher != self.key.cipher()
             {
                 let (is, asked) = (cipher.name(), self.key.cipher().name());
-                return Err(damaged(&format!("it has {is} in a stream with {asked}")));
+                return Err(damaged(&format!(
+                    "it is encrypted with {is}, but the stream uses {asked}"
+                )));
             }
             self.make_room(record.clear_len());
             if record.put_clear(&mut self.text, |record| engine.decrypt(record)) {
@@ -91,7 +93,7 @@ impl Decrypter<'_> {
                 return Err(ServiceError::new(
                     ErrorCode::DecryptionFailed,
                     format!(
-                        "record {} was encrypted with another key than this one",
+                        "failed to decrypt record {}: it was encrypted with a different key",
                         record.position.seq_num
                     ),
                 ));
@@ -153,7 +155,7 @@ impl Decrypter<'_> {
 fn damaged(why: &dyn std::fmt::Display) -> ServiceError {
     ServiceError::new(
         ErrorCode::Storage,
-        format!("a record is not as an encrypted stream stores it: {why}"),
+        format!("invalid record in an encrypted stream: {why}"),
     )
 }
 

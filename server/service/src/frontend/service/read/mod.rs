@@ -538,18 +538,20 @@ impl ReadSession {
                     sleep(STORE_PAUSE).await;
                 }
                 Step::Stored(Some(Err(Unread::Behind))) => {
-                    let why = "this node's metadata are too far behind: ask another node, or again";
+                    let why = "this node's metadata is too far behind; retry or use another node";
                     return Err(ServiceError::new(ErrorCode::Unavailable, why));
                 }
                 Step::Stored(Some(Err(Unread::Untold))) => {
-                    let why = "the stream's owner has yet to hear that old records are gone: ask again";
+                    let why = "the stream's owner has not confirmed the removal of old records yet; retry";
                     return Err(ServiceError::new(ErrorCode::Unavailable, why));
                 }
                 Step::Stored(Some(Err(Unread::Moved))) => {
                     self.source = Source::Unknown;
                     self.setbacks.moved += 1;
                     if self.setbacks.moved > MOVES_MAX {
-                        return Err(storage(&"records are not where the metadata say that they are"));
+                        return Err(storage(
+                            &"records were not found at the location given by the metadata",
+                        ));
                     }
                     let refused = Refusal::NotHere { applied: 0 };
                     if let Some(event) = self.find_owner_or_speak(refused).await? {

@@ -179,7 +179,7 @@ impl UnderWay {
             return Failure(error);
         }
         let message = format!(
-            "an earlier attempt with this append may have been applied; the latest one failed with: {error}"
+            "an earlier attempt of this append may have been applied; the latest attempt failed with: {error}"
         );
         Failure(ServiceError::new(ErrorCode::Other, message))
     }
