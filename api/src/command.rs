@@ -60,7 +60,7 @@ impl Command {
             TRIM => match body.try_into() {
                 Ok(seq_num) => Ok(Self::Trim(u64::from_be_bytes(seq_num))),
                 Err(_) => Err(InvalidCommand(format!(
-                    "trim takes a body of 8 bytes, not {}",
+                    "the body of a trim command must be 8 bytes (got {})",
                     body.len()
                 ))),
             },
@@ -69,17 +69,18 @@ impl Command {
     }
 
     pub(crate) fn not_alone() -> InvalidCommand {
-        InvalidCommand("an empty header name beside other headers".into())
+        InvalidCommand("a header with an empty name must be the record's only header".into())
     }
 
     fn parse_fence(body: &[u8]) -> Result<Self, InvalidCommand> {
         if body.len() > FENCING_TOKEN_LEN_MAX {
             return Err(InvalidCommand(format!(
-                "a fencing token has at most {FENCING_TOKEN_LEN_MAX} bytes, this one has {}",
+                "a fencing token must be at most {FENCING_TOKEN_LEN_MAX} bytes (got {})",
                 body.len()
             )));
         }
-        let token = str::from_utf8(body).map_err(|_| InvalidCommand("fencing token is not UTF-8".into()))?;
+        let token =
+            str::from_utf8(body).map_err(|_| InvalidCommand("fencing token is not valid UTF-8".into()))?;
         let token = FencingToken::new(token).map_err(|error| InvalidCommand(error.to_string()))?;
         Ok(Self::Fence(token))
     }

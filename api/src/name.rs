@@ -103,7 +103,10 @@ impl BasinName {
     pub fn check_prefix(text: &str) -> Result<(), InvalidName> {
         let possible = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
         if text.len() > BASIN_NAME_LEN_MAX || text.starts_with('-') || !text.bytes().all(possible) {
-            Err(InvalidName(format!("no basin name begins with {text:?}")))
+            Err(InvalidName(format!(
+                "invalid basin name prefix {text:?}: it must be at most {BASIN_NAME_LEN_MAX} bytes of a-z, \
+                 0-9 and '-', and must not start with '-'"
+            )))
         } else {
             Ok(())
         }
@@ -120,7 +123,7 @@ impl StreamName {
 impl AccessTokenId {
     /// Refuses text that no id begins with.
     pub fn check_prefix(text: &str) -> Result<(), InvalidName> {
-        check_len("the id of an access token", text, ACCESS_TOKEN_ID_LEN_MAX).map_err(InvalidName)
+        check_len("an access token ID", text, ACCESS_TOKEN_ID_LEN_MAX).map_err(InvalidName)
     }
 }
 
@@ -147,17 +150,17 @@ impl Default for FencingToken {
 fn check_basin(text: &str) -> Result<(), String> {
     if !(BASIN_NAME_LEN_MIN..=BASIN_NAME_LEN_MAX).contains(&text.len()) {
         return Err(format!(
-            "a basin name has {BASIN_NAME_LEN_MIN} to {BASIN_NAME_LEN_MAX} bytes, this one has {}",
+            "a basin name must be {BASIN_NAME_LEN_MIN} to {BASIN_NAME_LEN_MAX} bytes (got {})",
             text.len()
         ));
     }
     let alphanumeric = |b: &u8| b.is_ascii_lowercase() || b.is_ascii_digit();
     if !text.bytes().all(|b| alphanumeric(&b) || b == b'-') {
-        return Err("a basin name consists of a-z, 0-9 and '-'".into());
+        return Err("a basin name must contain only a-z, 0-9 and '-'".into());
     }
     let ends = [text.as_bytes().first(), text.as_bytes().last()];
     if !ends.into_iter().flatten().all(alphanumeric) {
-        return Err("a basin name starts and ends with a letter or a digit".into());
+        return Err("a basin name must start and end with a letter or a digit".into());
     }
     Ok(())
 }
@@ -168,7 +171,7 @@ fn check_location(text: &str) -> Result<(), String> {
         Ok(())
     } else {
         Err(format!(
-            "a location's name has 1 to {LOCATION_NAME_LEN_MAX} of A-Z, a-z, 0-9, ':', '.' and '-'"
+            "a location name must be 1 to {LOCATION_NAME_LEN_MAX} characters from A-Z, a-z, 0-9, ':', '.' and '-'"
         ))
     }
 }
@@ -178,15 +181,15 @@ fn check_stream(text: &str) -> Result<(), String> {
 }
 
 fn check_access_token_id(text: &str) -> Result<(), String> {
-    check_segment("the id of an access token", text, ACCESS_TOKEN_ID_LEN_MAX)
+    check_segment("an access token ID", text, ACCESS_TOKEN_ID_LEN_MAX)
 }
 
 /// What stands in paths, as a segment of its own.
 fn check_segment(what: &str, text: &str, max: usize) -> Result<(), String> {
     check_len(what, text, max)?;
     match text {
-        "" => Err(format!("{what} has at least one byte")),
-        "." | ".." => Err(format!("{what} is neither '.' nor '..'")),
+        "" => Err(format!("{what} must not be empty")),
+        "." | ".." => Err(format!("{what} must not be '.' or '..'")),
         _ => Ok(()),
     }
 }
@@ -203,14 +206,14 @@ fn check_class(text: &str) -> Result<(), String> {
     match text.chars().count() {
         1..=CLASS_NAME_CHARS_MAX => Ok(()),
         count => Err(format!(
-            "a storage class has 1 to {CLASS_NAME_CHARS_MAX} characters, this one has {count}"
+            "a storage class must be 1 to {CLASS_NAME_CHARS_MAX} characters (got {count})"
         )),
     }
 }
 
 fn check_len(what: &str, text: &str, max: usize) -> Result<(), String> {
     match text.len() {
-        len if len > max => Err(format!("{what} has at most {max} bytes, this one has {len}")),
+        len if len > max => Err(format!("{what} must be at most {max} bytes (got {len})")),
         _ => Ok(()),
     }
 }

@@ -136,7 +136,7 @@ impl fmt::Debug for SegmentObjectId {
 
 /// A key that names no segment object.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not the key of a segment object")]
+#[error("invalid segment object key {0:?}")]
 pub struct NotASegmentObject(pub String);
 
 impl FromStr for SegmentObjectId {

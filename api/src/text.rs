@@ -9,9 +9,11 @@
 pub enum NotText {
     #[error("line {line} is not UTF-8: save the file as UTF-8")]
     Encoding { line: usize },
-    #[error("line {line} has a zero byte in it, as text in UTF-16 has: save the file as UTF-8")]
+    #[error("line {line} contains a NUL byte, which suggests UTF-16: save the file as UTF-8")]
     Zero { line: usize },
-    #[error("it is marked as UTF-16, and is cut short or something else: save the file as UTF-8")]
+    #[error(
+        "the file has a UTF-16 byte order mark but is truncated or not valid UTF-16: save the file as UTF-8"
+    )]
     Utf16,
 }
 

@@ -67,11 +67,11 @@ impl BatchShape {
     pub fn new(records: usize, record_bytes: usize) -> Result<Self, String> {
         if record_bytes < RECORD_BYTES_MIN {
             return Err(format!(
-                "a record has at least {RECORD_BYTES_MIN} metered bytes, for its mark"
+                "a record must have at least {RECORD_BYTES_MIN} metered bytes to hold its verification marker"
             ));
         }
         if !(1..=BATCH_RECORDS_MAX).contains(&records) {
-            return Err(format!("a batch has 1 to {BATCH_RECORDS_MAX} records"));
+            return Err(format!("a batch must have 1 to {BATCH_RECORDS_MAX} records"));
         }
         match records.checked_mul(record_bytes) {
             Some(bytes) if bytes <= BATCH_METERED_BYTES_MAX => Ok(Self {
@@ -79,7 +79,8 @@ impl BatchShape {
                 record_bytes,
             }),
             _ => Err(format!(
-                "{records} records of {record_bytes} bytes exceed a batch's {BATCH_METERED_BYTES_MAX}"
+                "{records} records of {record_bytes} bytes exceed the batch limit of \
+                 {BATCH_METERED_BYTES_MAX} bytes"
             )),
         }
     }

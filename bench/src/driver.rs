@@ -11,13 +11,13 @@ use super::batch::EncodedBatch;
 /// Why an endpoint failed. Nothing is retried: an endpoint that breaks a session has failed the measurement.
 #[derive(Debug, thiserror::Error)]
 pub enum DriveError {
-    #[error("cannot connect to {endpoint}: {reason}")]
+    #[error("failed to connect to {endpoint}: {reason}")]
     Connect { endpoint: String, reason: String },
-    #[error("the connection broke: {0}")]
+    #[error("connection lost: {0}")]
     Broken(String),
-    #[error("the endpoint answered {status}: {body}")]
+    #[error("the endpoint returned {status}: {body}")]
     Refused { status: u16, body: String },
-    #[error("the endpoint does not keep to the protocol: {0}")]
+    #[error("protocol violation by the endpoint: {0}")]
     Protocol(String),
     /// As the client library put it.
     #[error(transparent)]

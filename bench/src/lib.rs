@@ -79,7 +79,7 @@ fn publish(plan: &Plan, report: &Report) -> Result<()> {
     }
     if let Some(path) = &plan.output.plot {
         let svg = plot::draw(report)?;
-        std::fs::write(path, svg).with_context(|| format!("write {}", path.display()))?;
+        std::fs::write(path, svg).with_context(|| format!("failed to write {}", path.display()))?;
     }
     Ok(())
 }
@@ -184,5 +184,5 @@ fn write_json(report: &Report, path: &Path) -> Result<()> {
         use std::io::Write;
         return Ok(std::io::stdout().write_all(&json)?);
     }
-    std::fs::write(path, json).with_context(|| format!("write {}", path.display()))
+    std::fs::write(path, json).with_context(|| format!("failed to write {}", path.display()))
 }

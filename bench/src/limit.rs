@@ -58,20 +58,20 @@ impl Evidence {
             && self.total_mib_s >= CEILING_SHARE * ceiling
         {
             let share = 100.0 * self.total_mib_s / ceiling;
-            return Limit::Client(format!("{share:.0} % of what it reached against the null sink"));
+            return Limit::Client(format!("{share:.0} % of its throughput against the null sink"));
         }
         if self.client_cores >= CORES_SHARE * cores {
             return Limit::Client(format!("it used {:.2} of {cores} cores", self.client_cores));
         }
         if self.busiest_thread >= THREAD_SHARE {
             let share = 100.0 * self.busiest_thread;
-            return Limit::Client(format!("one of its threads ran {share:.0} % of the time"));
+            return Limit::Client(format!("one of its threads was busy {share:.0} % of the time"));
         }
         if self.lateness_p99_ms >= LATENESS_MIN_MS
             && self.lateness_p99_ms >= LATENESS_SHARE * self.acked_p99_ms
         {
             return Limit::Client(format!(
-                "it sent 1 % of the batches {:.1} ms late or more, though nothing held them back",
+                "it sent 1 % of the batches at least {:.1} ms late without backpressure",
                 self.lateness_p99_ms
             ));
         }

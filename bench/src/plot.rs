@@ -88,7 +88,7 @@ pub fn over_time(title: &str, lines: Vec<(String, Vec<(f64, f64)>)>) -> Result<S
 }
 
 fn failed(error: impl std::fmt::Display) -> anyhow::Error {
-    anyhow!("cannot draw: {error}")
+    anyhow!("failed to draw the plot: {error}")
 }
 
 type Read = fn(&Interval) -> f64;

@@ -18,7 +18,7 @@ impl Process {
         };
         process
             .cpu_seconds()
-            .with_context(|| format!("no process {pid} to be measured"))?;
+            .with_context(|| format!("failed to measure process {pid}"))?;
         Ok(process)
     }
 
@@ -37,7 +37,8 @@ impl Process {
     /// Largest resident memory since the process began (`VmHWM`).
     pub fn peak_bytes(&self) -> Result<u64> {
         let path = self.dir.join("status");
-        let status = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
+        let status =
+            std::fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
         parse_peak(&status).with_context(|| format!("no VmHWM in {}", path.display()))
     }
 
@@ -67,15 +68,15 @@ pub struct Thread {
 }
 
 fn stat(path: &Path) -> Result<Thread> {
-    let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
+    let text = std::fs::read_to_string(path).with_context(|| format!("failed to read {}", path.display()))?;
     parse_stat(&text, rustix::param::clock_ticks_per_second() as f64)
-        .with_context(|| format!("cannot make sense of {}", path.display()))
+        .with_context(|| format!("failed to parse {}", path.display()))
 }
 
 /// The name is in brackets and may itself hold some; what follows the last is numbers.
 fn parse_stat(text: &str, ticks_per_second: f64) -> Result<Thread> {
-    let (head, tail) = text.rsplit_once(") ").context("no name in brackets")?;
-    let (id, name) = head.split_once(" (").context("no name in brackets")?;
+    let (head, tail) = text.rsplit_once(") ").context("no process name in parentheses")?;
+    let (id, name) = head.split_once(" (").context("no process name in parentheses")?;
     // Fields 14 and 15, utime and stime; the tail begins with field 3.
     let fields: Vec<&str> = tail.split_ascii_whitespace().collect();
     let [Some(user), Some(system)] = [fields.get(11), fields.get(12)] else {

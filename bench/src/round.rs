@@ -52,7 +52,7 @@ impl Round<'_> {
         if !plan.names.keep
             && let Err(error) = site.remove().await
         {
-            self.progress.warn(&format!("not deleted: {error:#}"));
+            self.progress.warn(&format!("cleanup failed: {error:#}"));
         }
         outcome
     }
@@ -134,7 +134,7 @@ impl Round<'_> {
         let ready = plan.names.existing || self.null_sink;
         if !ready {
             self.progress
-                .say(&format!("{}: writing what will be read", self.target.label));
+                .say(&format!("{}: writing the records to be read", self.target.label));
             let window = everything(self.clock.now());
             let load = Arc::new(self.load(driver.clone(), streams.clone(), window)?);
             let mut workers = Workers::new(load.clone());

@@ -69,19 +69,19 @@ impl Site {
     pub async fn make(&mut self, plan: &Plan) -> Result<()> {
         let there = self.driver.has_basin(&self.basin).await?;
         if plan.names.existing {
-            ensure!(there, "there is no basin {}", self.basin);
+            ensure!(there, "basin {} does not exist", self.basin);
             return Ok(());
         }
         if !there {
             self.made_basin = true;
             let created = self.driver.create_basin(&self.basin).await;
-            created.with_context(|| format!("create basin {}", self.basin))?;
+            created.with_context(|| format!("failed to create basin {}", self.basin))?;
         }
         self.made_streams = true;
         let class = plan.storage_class;
         self.each_stream(move |driver, stream| async move {
             let created = driver.create_stream(&stream, class).await;
-            created.with_context(|| format!("create stream {}", stream.stream))
+            created.with_context(|| format!("failed to create stream {}", stream.stream))
         })
         .await
     }
@@ -90,14 +90,14 @@ impl Site {
     pub async fn remove(&self) -> Result<()> {
         if self.made_basin {
             let deleted = gone(self.driver.delete_basin(&self.basin).await);
-            return deleted.with_context(|| format!("delete basin {}", self.basin));
+            return deleted.with_context(|| format!("failed to delete basin {}", self.basin));
         }
         if !self.made_streams {
             return Ok(());
         }
         self.each_stream(|driver, stream| async move {
             let deleted = gone(driver.delete_stream(&stream).await);
-            deleted.with_context(|| format!("delete stream {}", stream.stream))
+            deleted.with_context(|| format!("failed to delete stream {}", stream.stream))
         })
         .await
     }

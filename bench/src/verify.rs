@@ -11,15 +11,15 @@ use super::driver::Delivery;
 /// The endpoint lost, repeated, reordered or changed a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Mismatch {
-    #[error("record {expected} should come next, but the one delivered is {found}")]
+    #[error("expected record {expected}, but received record {found}")]
     SeqNum { expected: u64, found: u64 },
-    #[error("record {seq_num} holds what was written as record {found}")]
+    #[error("record {seq_num} contains the data written as record {found}")]
     Mark { seq_num: u64, found: u64 },
-    #[error("record {seq_num} is too short to be one that was written")]
+    #[error("record {seq_num} is shorter than any record that was written")]
     NoMark { seq_num: u64 },
-    #[error("the hash chain is {found}, but that of the writer is {expected}")]
+    #[error("hash chain mismatch: the reader has {found}, the writer has {expected}")]
     Chain { expected: Chain, found: Chain },
-    #[error("the batch does not decode: {0}")]
+    #[error("failed to decode the batch: {0}")]
     Damaged(#[from] ScanError),
 }
 

@@ -171,7 +171,7 @@ impl ClientBuilder {
         let tls = match self.tls {
             Some(tls) if secure && tls.trusts_nobody => {
                 return Err(Error::invalid(
-                    "there is no certificate authority in what `Tls::ca_pem` was given, or it is not PEM",
+                    "the input to `Tls::ca_pem` contains no certificate authority in PEM format",
                 ));
             }
             Some(tls) => Some(tls.config),
@@ -191,8 +191,9 @@ impl ClientBuilder {
 }
 
 fn bearer(token: &str) -> Result<MetadataValue<Ascii>, Error> {
-    let mut value = MetadataValue::try_from(format!("Bearer {}", text::trim(token)))
-        .map_err(|_| Error::invalid("the access token has characters that no header can carry"))?;
+    let mut value = MetadataValue::try_from(format!("Bearer {}", text::trim(token))).map_err(|_| {
+        Error::invalid("the access token contains characters that are not valid in an HTTP header")
+    })?;
     value.set_sensitive(true);
     Ok(value)
 }

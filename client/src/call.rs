@@ -104,7 +104,7 @@ impl Shared {
             }
             maybe |= safety != Safety::Read && error.may_have_happened();
             let pause = backoff.next(&error);
-            tracing::debug!(%error, tries, ?pause, node = %node.uri(), "trying again");
+            tracing::debug!(%error, tries, ?pause, node = %node.uri(), "retrying request");
             avoid = error.blames_node().then_some(node);
             sleep(pause).await;
         }

@@ -78,7 +78,8 @@ fn must_be(name: &str, config: &StreamConfig) -> Result<(), Error> {
     match config.class_name() {
         Some(is) if is == name => Ok(()),
         _ => Err(Error::corrupt(
-            "the storage class is not the one that was asked for: the node runs a release that takes no names",
+            "the storage class differs from the requested one: the node runs a release that does not \
+             support named storage classes",
         )),
     }
 }

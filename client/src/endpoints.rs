@@ -109,7 +109,7 @@ impl Endpoints {
     /// `start` chooses the configured node to begin with; clients should differ.
     pub(crate) fn new(uris: Vec<Uri>, config: TransportConfig, start: usize) -> Result<Self, Error> {
         if uris.is_empty() {
-            return Err(Error::invalid("a client needs at least one endpoint"));
+            return Err(Error::invalid("at least one endpoint is required"));
         }
         let secure = uris.iter().all(|uri| uri.scheme_str() == Some("https"));
         let nodes = uris.into_iter().map(|uri| Node::new(uri, &config).map(Arc::new));
@@ -191,11 +191,11 @@ impl Endpoints {
     /// Ignores a name that does not parse or would leave TLS: every node answers every call.
     fn learn(&self, route: &Route, owner: &str) {
         let Ok(uri) = parse_endpoint(owner) else {
-            tracing::debug!(owner, "a reply names an owner that is not a URL");
+            tracing::debug!(owner, "ignoring an owner hint that is not a valid URL");
             return;
         };
         if self.secure && uri.scheme_str() != Some("https") {
-            tracing::debug!(owner, "a reply names an owner without TLS");
+            tracing::debug!(owner, "ignoring an owner hint that does not use TLS");
             return;
         }
         let mut learned = self.learned();
@@ -246,11 +246,11 @@ pub(crate) fn parse_endpoint(text: &str) -> Result<Uri, Error> {
     let uri: Uri = text
         .trim_end_matches('/')
         .parse()
-        .map_err(|error| Error::invalid(format!("endpoint {text:?}: {error}")))?;
+        .map_err(|error| Error::invalid(format!("invalid endpoint {text:?}: {error}")))?;
     match (uri.scheme_str(), uri.host()) {
         (Some("http" | "https"), Some(_)) if uri.path() == "/" && uri.query().is_none() => Ok(uri),
         _ => Err(Error::invalid(format!(
-            "endpoint {text:?} is not of the form http://host:port or https://host:port"
+            "invalid endpoint {text:?}: expected http://host:port or https://host:port"
         ))),
     }
 }

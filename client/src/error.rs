@@ -23,46 +23,46 @@ pub enum Error {
     #[error("invalid request: {0}")]
     Invalid(Arc<str>),
     /// No connection could be made; the request was not sent.
-    #[error("not connected: {0}")]
+    #[error("failed to connect: {0}")]
     Unreachable(Arc<str>),
     /// The connection broke between the request and its answer.
-    #[error("connection broke: {0}")]
+    #[error("connection lost: {0}")]
     Broken(Arc<str>),
     /// No answer came in time.
-    #[error("no answer within {0:?}")]
+    #[error("timed out after {0:?}")]
     Timeout(Duration),
     /// The server answered with an error.
     #[error("{0}")]
     Server(Box<ServerError>),
     /// The append's fencing token is not the one in force. Nothing was appended.
-    #[error("the stream is fenced with the token {in_force:?}")]
+    #[error("fencing token mismatch: the stream's current token is {in_force:?}")]
     FencingTokenMismatch {
         /// The token in force; empty if there is none.
         in_force: Arc<str>,
     },
     /// The append's `match_seq_num` is not the next sequence number. Nothing was appended.
-    #[error("the next sequence number is {next}")]
+    #[error("sequence number mismatch: the next sequence number is {next}")]
     SeqNumMismatch {
         /// What the first record would have got.
         next: SeqNum,
     },
     /// The read starts at or beyond the tail, and was not to wait there.
-    #[error("the read starts at or beyond the tail, which is {}", tail.seq_num)]
+    #[error("the read starts at or beyond the tail (sequence number {})", tail.seq_num)]
     PastTail {
         /// Where the stream ends.
         tail: StreamPosition,
     },
     /// The server no longer knows the writer of an append session. Seen as the cause of [`Error::Unknown`].
-    #[error("the session's writer is not known any more")]
+    #[error("the server no longer knows the session's writer")]
     WriterUnknown {
         /// As the server says of the inputs that were not acknowledged.
         may_have_happened: bool,
     },
     /// The server's answer breaks the protocol; nothing of it was used.
-    #[error("the server's answer makes no sense: {0}")]
+    #[error("invalid server response: {0}")]
     Corrupt(Arc<str>),
     /// Nothing of this input was appended: its session ended before, for the reason given.
-    #[error("not appended, the session had ended: {0}")]
+    #[error("not appended because the session had ended: {0}")]
     NotApplied(#[source] Arc<Error>),
     /// Whether the request was applied is not known and cannot be found out by asking again. The reason is why the
     /// last try failed.

@@ -81,7 +81,7 @@ impl TryFrom<grpc::StreamInfo> for StreamInfo {
             Ok(Some(grpc::Cipher::Aes256Gcm)) => Some(Cipher::Aes256Gcm),
             Ok(Some(grpc::Cipher::Unspecified)) | Err(_) => {
                 return Err(Error::corrupt(
-                    "a stream has a cipher that this client does not know",
+                    "the stream uses a cipher that this client does not support",
                 ));
             }
         };
@@ -99,11 +99,11 @@ pub(crate) fn outcome(number: i32) -> Result<Outcome, Error> {
         Ok(grpc::Outcome::Created) => Ok(Outcome::Created),
         Ok(grpc::Outcome::Updated) => Ok(Outcome::Updated),
         Ok(grpc::Outcome::Noop) => Ok(Outcome::Unchanged),
-        Ok(grpc::Outcome::Unspecified) | Err(_) => Err(Error::corrupt(format!("outcome {number}"))),
+        Ok(grpc::Outcome::Unspecified) | Err(_) => Err(Error::corrupt(format!("unknown outcome {number}"))),
     }
 }
 
 /// A field that the protocol always sets.
 pub(crate) fn present<T>(part: Option<T>, name: &str) -> Result<T, Error> {
-    part.ok_or_else(|| Error::corrupt(format!("a reply without `{name}`")))
+    part.ok_or_else(|| Error::corrupt(format!("missing field `{name}`")))
 }

@@ -79,7 +79,7 @@ where
             Some(last) if page.has_more => {
                 if last <= options.start_after {
                     return Err(Error::corrupt(
-                        "a page of a list does not come after the one before",
+                        "a list page does not advance past the previous page",
                     ));
                 }
                 options.start_after = last;

@@ -75,17 +75,17 @@ impl Batch {
             .map(|record| record.into().0)
             .collect();
         if records.is_empty() {
-            return Err(Error::invalid("a batch has at least one record"));
+            return Err(Error::invalid("a batch must have at least one record"));
         }
         if records.len() > BATCH_RECORDS_MAX {
             return Err(Error::invalid(format!(
-                "a batch has at most {BATCH_RECORDS_MAX} records"
+                "a batch must have at most {BATCH_RECORDS_MAX} records"
             )));
         }
         let metered_bytes = records.iter().map(AppendRecord::metered_bytes).sum();
         if metered_bytes > BATCH_METERED_BYTES_MAX {
             return Err(Error::invalid(format!(
-                "a batch has at most {BATCH_METERED_BYTES_MAX} metered bytes, this one {metered_bytes}"
+                "a batch must have at most {BATCH_METERED_BYTES_MAX} metered bytes (got {metered_bytes})"
             )));
         }
         Ok(Self {

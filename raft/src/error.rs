@@ -9,7 +9,7 @@ use crate::version::TooNew;
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum StoreError {
     /// The disk or the database reports an error.
-    #[error("{what}: {cause}")]
+    #[error("failed to {what}: {cause}")]
     Io { what: &'static str, cause: Arc<str> },
     /// Bytes that no release of this program wrote, or two values that contradict each other.
     #[error("corrupt {what}: {why}")]
@@ -45,7 +45,7 @@ impl From<StoreError> for std::io::Error {
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum MetaError {
     /// Nothing was applied, and nothing will be. Ask again, here or elsewhere.
-    #[error("not now: {0}")]
+    #[error("temporarily unavailable: {0}")]
     Retry(Arc<str>),
     /// It may have been applied, or may still be. Look at the state before you ask again.
     #[error("outcome unknown: {0}")]
@@ -57,7 +57,7 @@ pub enum MetaError {
     #[error(transparent)]
     Refused(#[from] Refused),
     /// Another member sent damaged or unknown bytes. Nothing was changed, and this member goes on.
-    #[error("from another member: {0}")]
+    #[error("invalid message from another member: {0}")]
     Invalid(Arc<str>),
     /// The directory cannot be used as asked: another process has it, or another node or a later release wrote it.
     #[error("{0}")]

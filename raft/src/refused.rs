@@ -14,31 +14,31 @@ pub enum Refused {
     BasinNotFound(BasinName),
     #[error("basin {0:?} is being deleted")]
     BasinDeletionPending(BasinName),
-    #[error("basin {0:?} exists already")]
+    #[error("basin {0:?} already exists")]
     BasinExists(BasinName),
     #[error("stream {0:?} does not exist")]
     StreamNotFound(StreamName),
     #[error("stream {0:?} is being deleted")]
     StreamDeletionPending(StreamName),
-    #[error("stream {0:?} exists already")]
+    #[error("stream {0:?} already exists")]
     StreamExists(StreamName),
-    #[error("access token {0:?} exists already")]
+    #[error("access token {0:?} already exists")]
     AccessTokenExists(AccessTokenId),
     /// The id leads to nothing: the stream was purged, or never existed.
-    #[error("the stream is gone")]
+    #[error("the stream no longer exists")]
     StreamGone,
     #[error("{0}")]
     Invalid(String),
     /// A random id is in use already. Ask again with another.
-    #[error("the id is in use: ask again")]
+    #[error("the ID is already in use; retry")]
     IdTaken,
 
-    #[error("the cell is {cell_id:032x}")]
+    #[error("cell ID mismatch: the registered ID is {cell_id:032x}")]
     CellInitialized { cell_id: u128 },
-    #[error("zone {zone} is registered with gen {registered}")]
+    #[error("zone {zone} is registered with generation {registered}")]
     ZoneRegistered { zone: u32, registered: ZoneGen },
     /// Only the leader of a term knows which leases it granted in that term.
-    #[error("the term in which this was judged is over")]
+    #[error("the leader term in which this was decided has ended")]
     TermOver,
     #[error("node {0} is not registered")]
     NodeUnknown(NodeId),
@@ -49,7 +49,7 @@ pub enum Refused {
     NodeRegistered { node: NodeId, incarnation: Incarnation },
     #[error("channel {0} does not exist")]
     ChannelUnknown(ChannelId),
-    #[error("channel {0} exists with another class")]
+    #[error("channel {0} already exists with a different storage class")]
     ChannelClass(ChannelId),
     #[error("channel {channel} belongs to incarnation {incarnation} of node {node} in epoch {epoch}")]
     ChannelOwned {
@@ -60,7 +60,7 @@ pub enum Refused {
     },
     #[error("channel {channel} is in epoch {epoch}")]
     EpochMoved { channel: ChannelId, epoch: Epoch },
-    #[error("channel {0} takes no streams: it has no owner, or its epoch is not activated")]
+    #[error("channel {0} is not accepting streams: it has no owner, or its epoch is not activated")]
     ChannelInactive(ChannelId),
     #[error("the oldest unsealed epoch of channel {channel} is {oldest}")]
     SealOutOfOrder { channel: ChannelId, oldest: Epoch },
@@ -75,9 +75,9 @@ pub enum Refused {
     #[error("epoch {oldest} of channel {channel} is not sealed")]
     EarlierEpochUnsealed { channel: ChannelId, oldest: Epoch },
 
-    #[error("streamlet {0} is not open there")]
+    #[error("streamlet {0} is not open on that channel")]
     StreamletNotOpen(StreamletId),
-    #[error("the stream has records that are not flushed")]
+    #[error("the stream has unflushed records")]
     NotFlushed,
     /// Somebody may still answer for the stream.
     #[error("streamlet {streamlet} is open on channel {channel}, whose epoch {epoch} is not sealed")]
@@ -88,7 +88,7 @@ pub enum Refused {
     },
     #[error("basin {0:?} still has streams")]
     BasinNotEmpty(BasinName),
-    #[error("it is not being deleted")]
+    #[error("the basin or stream is not being deleted")]
     NotDeleting,
 
     /// The flush does not begin where the last one ended.
@@ -104,10 +104,10 @@ pub enum Refused {
     PackOutOfOrder { channel: ChannelId, last: FlushSeq },
     #[error("the stream still has segments")]
     SegmentsLeft,
-    #[error("the stream's retention keeps what was appended then")]
+    #[error("the records are still within the stream's retention period")]
     Retained,
     /// The stream has records, has been empty for too short a time, or is not configured for delete-on-empty.
-    #[error("the stream is not to be deleted as an empty one")]
+    #[error("the stream is not eligible for delete-on-empty")]
     NotEmpty,
     #[error("object {0} holds live segments")]
     ObjectLive(SegmentObjectId),

@@ -35,7 +35,7 @@ impl fmt::Display for Version {
 /// A program does not know a version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "version {needs} of the cluster is needed, and this release knows versions up to {knows}: run a later one"
+    "cluster version {needs} is required, but this release supports versions up to {knows}: run a newer release"
 )]
 pub struct TooNew {
     pub needs: Version,

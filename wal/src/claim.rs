@@ -64,10 +64,10 @@ impl Claim {
             return corrupt("wrong length");
         };
         if bytes[..8] != CLAIM_MAGIC {
-            return corrupt("bad magic");
+            return corrupt("invalid magic number");
         }
         if crc32c::crc32c(&bytes[..CRC_AT]).to_le_bytes() != bytes[CRC_AT..] {
-            return corrupt("bad CRC");
+            return corrupt("checksum mismatch");
         }
         if bytes[8..10] != VERSION.to_le_bytes() {
             return corrupt("unknown version");

@@ -53,13 +53,13 @@ impl Marker {
             return corrupt("wrong length");
         };
         if bytes[..8] != MAGIC {
-            return corrupt("bad magic");
+            return corrupt("invalid magic number");
         }
         if bytes[8..10] != VERSION.to_le_bytes() {
             return corrupt("unknown version");
         }
         if crc32c::crc32c(&bytes[..CRC_AT]).to_le_bytes() != bytes[CRC_AT..] {
-            return corrupt("bad CRC");
+            return corrupt("checksum mismatch");
         }
         let id = |at: usize| -> [u8; 16] { bytes[at..at + 16].try_into().expect("16 bytes") };
         Ok(Self {
@@ -82,7 +82,7 @@ pub async fn read_marker(store: &dyn ZoneStore) -> Result<Option<Marker>, StoreE
 pub async fn create_marker(store: &dyn ZoneStore, marker: &Marker) -> Result<Marker, StoreError> {
     store.create(MARKER_KEY, &Payload::from(marker.encode())).await?;
     let standing = read_marker(store).await?;
-    standing.ok_or_else(|| StoreError::Retry("the marker is not there yet".into()))
+    standing.ok_or_else(|| StoreError::Retry("the zone marker does not exist yet".into()))
 }
 
 #[cfg(test)]

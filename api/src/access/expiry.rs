@@ -28,11 +28,11 @@ impl Expiry {
         let text = text.into();
         if text.len() > TEXT_LEN_MAX {
             return Err(InvalidName::new(format!(
-                "a time has at most {TEXT_LEN_MAX} characters"
+                "a timestamp must be at most {TEXT_LEN_MAX} characters"
             )));
         }
         let time = OffsetDateTime::parse(&text, &Rfc3339)
-            .map_err(|error| InvalidName::new(format!("{text:?} is no time in RFC 3339: {error}")))?;
+            .map_err(|error| InvalidName::new(format!("invalid RFC 3339 timestamp {text:?}: {error}")))?;
         Ok(Self {
             text,
             nanos: time.unix_timestamp_nanos(),

@@ -119,6 +119,6 @@ impl Serialize for Operation {
 impl<'de> Deserialize<'de> for Operation {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        Self::parse(&text).ok_or_else(|| D::Error::custom(format!("there is no operation {text:?}")))
+        Self::parse(&text).ok_or_else(|| D::Error::custom(format!("unknown operation {text:?}")))
     }
 }

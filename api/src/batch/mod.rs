@@ -57,7 +57,7 @@ impl AppendError {
 
 impl From<WireError> for AppendError {
     fn from(error: WireError) -> Self {
-        Self::BadProto(format!("not an AppendInput: {}", error.0))
+        Self::BadProto(format!("invalid AppendInput: {}", error.0))
     }
 }
 

@@ -37,7 +37,9 @@ pub(super) struct Parser {
 impl Parser {
     pub(super) fn parse(input: &[u8], form: Form) -> Result<Parsed, AppendError> {
         if u32::try_from(input.len()).is_err() {
-            return Err(AppendError::BadProto("AppendInput of 4 GiB or more".into()));
+            return Err(AppendError::BadProto(
+                "AppendInput must be smaller than 4 GiB".into(),
+            ));
         }
         let mut parser = Self {
             form,
@@ -64,7 +66,7 @@ impl Parser {
                 (3, wire) => {
                     let range = reader.expect_bytes(wire)?;
                     str::from_utf8(&input[range.clone()])
-                        .map_err(|_| WireError("fencing token is not UTF-8"))?;
+                        .map_err(|_| WireError("fencing token is not valid UTF-8"))?;
                     parser.fencing_token = Some(range);
                 }
                 (field, wire) => reader.skip(field, wire, wire::DEPTH_MAX)?,
@@ -118,12 +120,12 @@ impl Parser {
     ) -> Result<(), AppendError> {
         if index >= BATCH_RECORDS_MAX {
             return Err(AppendError::Invalid(format!(
-                "a batch has at most {BATCH_RECORDS_MAX} records"
+                "a batch must have at most {BATCH_RECORDS_MAX} records"
             )));
         }
         if self.metered_bytes > BATCH_METERED_BYTES_MAX {
             return Err(AppendError::Invalid(format!(
-                "a batch has at most {BATCH_METERED_BYTES_MAX} metered bytes"
+                "a batch must have at most {BATCH_METERED_BYTES_MAX} metered bytes"
             )));
         }
         // Only reached by a record that consists of headers of a byte or two. An encrypted one was judged in clear, which
@@ -133,7 +135,7 @@ impl Parser {
             && span.field_len_max() + TAIL_FIELD_LEN_MAX > S2S_BODY_DECOMPRESSED_MAX
         {
             return Err(AppendError::Invalid(
-                "a record has more headers than one frame can carry".into(),
+                "a record has too many headers to fit in one frame".into(),
             ));
         }
         if record.has_empty_name {
@@ -151,7 +153,9 @@ impl Parser {
 
     fn check(self) -> Result<Parsed, AppendError> {
         if self.record_count == 0 {
-            return Err(AppendError::Invalid("a batch has at least one record".into()));
+            return Err(AppendError::Invalid(
+                "a batch must have at least one record".into(),
+            ));
         }
         if let Some(error) = self.invalid {
             return Err(error);

@@ -122,7 +122,7 @@ impl<'a> EncryptedBody<'a> {
     pub(crate) fn of_record(input: &'a [u8], record: &RecordFields) -> Result<Self, WireError> {
         match record.header_count {
             0 => Self::parse(&input[record.body.clone()]).ok_or(WireError("not an encrypted record")),
-            _ => Err(WireError("an encrypted record has no headers in clear")),
+            _ => Err(WireError("an encrypted record must not have plaintext headers")),
         }
     }
 

@@ -80,7 +80,7 @@ impl TryFrom<AccessTokenScope> for Scope {
         let mut ops = Vec::new();
         for text in &message.ops {
             let operation = Operation::parse(text)
-                .ok_or_else(|| InvalidMessage(format!("there is no operation {text:?}")))?;
+                .ok_or_else(|| InvalidMessage(format!("unknown operation {text:?}")))?;
             if !ops.contains(&operation) {
                 ops.push(operation);
             }

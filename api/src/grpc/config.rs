@@ -46,7 +46,7 @@ fn cipher(number: i32) -> Result<config::Cipher, InvalidMessage> {
 }
 
 fn unknown(field: &str, number: i32) -> InvalidMessage {
-    InvalidMessage(format!("`{field}` has no value {number}"))
+    InvalidMessage(format!("unknown value {number} for `{field}`"))
 }
 
 impl TryFrom<StreamConfig> for config::StreamConfig {
@@ -163,7 +163,7 @@ fn clear<T>(field: &mut Patch<T>, number: i32) -> Result<(), InvalidMessage> {
 }
 
 pub(super) fn set_and_cleared(field: StreamConfigField) -> InvalidMessage {
-    InvalidMessage(format!("{} is both set and cleared", field.as_str_name()))
+    InvalidMessage(format!("{} cannot be both set and cleared", field.as_str_name()))
 }
 
 impl From<config::StreamReconfiguration> for StreamReconfiguration {

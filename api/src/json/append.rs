@@ -186,7 +186,7 @@ impl<'de> Deserialize<'de> for Headers {
             type Value = Headers;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("an array of headers, each an array of its name and its value")
+                f.write_str("an array of headers, each a [name, value] array")
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Headers, A::Error> {
@@ -194,7 +194,8 @@ impl<'de> Deserialize<'de> for Headers {
                 while let Some((name, value)) = items.next_element::<(Text<'de>, Text<'de>)>()? {
                     let mut add = |text: &str| {
                         headers.text.push_str(text);
-                        u32::try_from(text.len()).map_err(|_| A::Error::custom("a header has 4 GiB or more"))
+                        u32::try_from(text.len())
+                            .map_err(|_| A::Error::custom("a header must be smaller than 4 GiB"))
                     };
                     let lens = (add(&name.0)?, add(&value.0)?);
                     headers.lens.push(lens);

@@ -62,7 +62,7 @@ pub fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, BadJson> {
         None => Err(error),
         Some(Err(other)) => Err(other),
         Some(Ok(_)) => Err(BadJson(Error::custom(
-            "a name has half of a character: a \\u escape of one surrogate without the other",
+            "invalid name: it contains an unpaired surrogate in a \\u escape",
         ))),
     }
 }

@@ -472,11 +472,11 @@ fn half_of_a_character_is_replaced_in_text_and_refused_in_names() {
     for (body, why) in [
         (
             r#"{"records": [{}], "fencing_token": "\ud83d"}"#,
-            "half of a character",
+            "unpaired surrogate",
         ),
         (
             r#"{"records": [{"body": "\ud83d"}], "fencing_token": "\ud83d"}"#,
-            "half of a character",
+            "unpaired surrogate",
         ),
         (r#"{"records": [{"body": "\ud83d"}, 1]}"#, "integer"),
         (r#"{"records": [{"body": "\ud83d"}"#, "EOF"),
@@ -486,7 +486,7 @@ fn half_of_a_character_is_replaced_in_text_and_refused_in_names() {
         assert!(error.to_string().contains(why), "{error}");
     }
     let named = parse::<CreateStreamRequest>(br#"{"stream": "\ud83d"}"#).unwrap_err();
-    assert!(named.to_string().contains("half of a character"), "{named}");
+    assert!(named.to_string().contains("unpaired surrogate"), "{named}");
 }
 
 #[test]

@@ -36,6 +36,6 @@ impl<'de> Deserialize<'de> for Rfc3339 {
         let time = OffsetDateTime::parse(&text, &well_known::Rfc3339).map_err(D::Error::custom)?;
         u64::try_from(time.unix_timestamp_nanos() / NANOS_PER_MILLI)
             .map(Self)
-            .map_err(|_| D::Error::custom("time before 1970"))
+            .map_err(|_| D::Error::custom("time must not be before 1970"))
     }
 }

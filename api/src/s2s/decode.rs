@@ -25,19 +25,19 @@ pub enum Frame {
 /// The bytes are no sequence of frames. Nothing after the error can be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    #[error("frame of length 0")]
+    #[error("invalid frame length 0")]
     Empty,
-    #[error("frame of {0} bytes exceeds {S2S_FRAME_LEN_MAX}")]
+    #[error("frame of {0} bytes exceeds the limit of {S2S_FRAME_LEN_MAX} bytes")]
     TooLong(usize),
     #[error("unknown compression in frame flags {0:#04x}")]
     UnknownCompression(u8),
-    #[error("frame body does not decompress: {0}")]
+    #[error("failed to decompress frame body: {0}")]
     Decompress(String),
     #[error("frame body exceeds {S2S_BODY_DECOMPRESSED_MAX} bytes after decompression")]
     BodyTooLong,
     #[error("malformed terminal frame")]
     BadTerminal,
-    #[error("the stream ended inside a frame")]
+    #[error("truncated frame: the stream ended before the frame was complete")]
     Truncated,
 }
 

@@ -22,7 +22,7 @@ pub enum Reconnect {
 
 /// The body is too long for a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a body of {0} bytes does not fit in a frame")]
+#[error("a body of {0} bytes exceeds the maximum frame size")]
 pub struct FrameTooLong(pub usize);
 
 /// A message frame: its head, then its body, which is `body` one part after the other.

@@ -55,7 +55,7 @@ impl<'a> ReadBatchScanner<'a> {
                 (2, wire) => {
                     let range = self.reader.expect_bytes(wire)?;
                     let tail = proto::StreamPosition::decode(&self.message[range])
-                        .map_err(|_| WireError("the tail is not a position"))?;
+                        .map_err(|_| WireError("invalid tail position"))?;
                     return Ok(Some(ReadBatchPart::Tail(tail.into())));
                 }
                 (field, wire) => self.skip(field, wire)?,

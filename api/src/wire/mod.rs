@@ -84,7 +84,7 @@ impl<'a> Reader<'a> {
                 return Ok(value);
             }
         }
-        Err(WireError("varint is cut short or too long"))
+        Err(WireError("varint is truncated or too long"))
     }
 
     /// Field number and wire type of the next field.
@@ -101,7 +101,7 @@ impl<'a> Reader<'a> {
             _ => return Err(WireError("unknown wire type")),
         };
         match key >> 3 {
-            0 => Err(WireError("field number 0")),
+            0 => Err(WireError("invalid field number 0")),
             field => Ok((field, wire)),
         }
     }
@@ -111,7 +111,7 @@ impl<'a> Reader<'a> {
     pub(crate) fn bytes(&mut self) -> Result<Range<usize>, WireError> {
         let len = self.varint()?;
         if len > (self.end - self.at) as u64 {
-            return Err(WireError("length exceeds the message"));
+            return Err(WireError("field length exceeds the message length"));
         }
         let start = self.at;
         self.at += len as usize;
@@ -135,18 +135,18 @@ impl<'a> Reader<'a> {
     /// Skips the value of an unknown field. `depth` is the number of levels that may still open.
     pub(crate) fn skip(&mut self, field: u32, wire: WireType, depth: u32) -> Result<(), WireError> {
         if depth == 0 {
-            return Err(WireError("nested too deep"));
+            return Err(WireError("nesting is too deep"));
         }
         match wire {
             WireType::Varint => self.varint().map(drop),
             WireType::Bytes => self.bytes().map(drop),
             WireType::Fixed64 => self.advance(8),
             WireType::Fixed32 => self.advance(4),
-            WireType::GroupEnd => Err(WireError("end of a group that was not opened")),
+            WireType::GroupEnd => Err(WireError("end-group tag without a start-group tag")),
             WireType::GroupStart => loop {
                 match self.key()? {
                     (inner, WireType::GroupEnd) if inner == field => return Ok(()),
-                    (_, WireType::GroupEnd) => return Err(WireError("end of another group")),
+                    (_, WireType::GroupEnd) => return Err(WireError("mismatched end-group tag")),
                     (inner, wire) => self.skip(inner, wire, depth - 1)?,
                 }
             },
@@ -155,7 +155,7 @@ impl<'a> Reader<'a> {
 
     fn advance(&mut self, len: usize) -> Result<(), WireError> {
         if self.end - self.at < len {
-            return Err(WireError("value is cut short"));
+            return Err(WireError("value is truncated"));
         }
         self.at += len;
         Ok(())

@@ -97,7 +97,7 @@ fn notes(endpoint: &EndpointReport, out: &mut String) -> std::fmt::Result {
         }
         writeln!(
             out,
-            "{who}: {} ({:.1} MiB/s in all, client {:.2} cores, {:.0} MiB peak)",
+            "{who}: {} ({:.1} MiB/s total, client {:.2} cores, {:.0} MiB peak)",
             round.limit,
             round.total_mib_s(),
             round.client.cores,
@@ -116,8 +116,8 @@ fn notes(endpoint: &EndpointReport, out: &mut String) -> std::fmt::Result {
 fn missed(who: &str, aim: &Aim, out: &mut String) -> std::fmt::Result {
     writeln!(
         out,
-        "{who}: TARGET RATE NOT REACHED: {:.1} % of {:.0} records/s; {} batches were never sent and count with the \
-         time they had waited",
+        "{who}: TARGET RATE NOT REACHED: {:.1} % of {:.0} records/s; {} batches were never sent, and \
+         their wait time counts as latency",
         100.0 * aim.reached,
         aim.records_s,
         aim.unsent_batches

@@ -60,7 +60,7 @@ impl Connection {
         };
         let (sender, connection) = tokio::time::timeout(CONNECT_TIMEOUT, connecting)
             .await
-            .map_err(|_| failed(format!("no connection within {CONNECT_TIMEOUT:?}")))?
+            .map_err(|_| failed(format!("timed out after {CONNECT_TIMEOUT:?}")))?
             .map_err(failed)?;
         // Whatever ends it also ends the requests on it, which say so.
         tokio::spawn(async move { drop(connection.await) });
@@ -109,6 +109,6 @@ async fn dial(url: &Url, insecure: bool) -> Result<Box<dyn Io>, String> {
                 .map_err(|error| error.to_string())?;
             Ok(Box::new(stream))
         }
-        other => Err(format!("{other} is neither http nor https")),
+        other => Err(format!("unsupported URL scheme {other}: use http or https")),
     }
 }

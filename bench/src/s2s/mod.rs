@@ -71,7 +71,9 @@ impl S2sDriver {
                         value.set_sensitive(true);
                         value
                     })
-                    .map_err(|_| invalid("the token has characters that no header holds"))
+                    .map_err(|_| {
+                        invalid("the token contains characters that are not valid in an HTTP header")
+                    })
             })
             .transpose()?;
         let stream_base = match &endpoint.basin_url {
@@ -79,7 +81,7 @@ impl S2sDriver {
             Some(url) => url
                 .replace(BASIN_PLACEHOLDER, basin)
                 .parse()
-                .map_err(|_| invalid("the basin URL is none"))?,
+                .map_err(|_| invalid("invalid basin URL"))?,
         };
         let account = Connection::open(&endpoint.url, endpoint.insecure).await?;
         let control = Connection::open(&stream_base, endpoint.insecure).await?;
@@ -168,7 +170,7 @@ async fn whole(connection: &Connection, request: Request<Upload>) -> Result<Byte
             Err(refused(status.as_u16(), &body))
         }
     };
-    let late = |_| DriveError::Broken(format!("no answer within {REPLY_TIMEOUT:?}"));
+    let late = |_| DriveError::Broken(format!("timed out after {REPLY_TIMEOUT:?}"));
     tokio::time::timeout(REPLY_TIMEOUT, answer).await.map_err(late)?
 }
 
@@ -234,10 +236,10 @@ impl Driver for S2sDriver {
         let request = self.of_stream(stream, Method::GET, &path, Upload::empty());
         let body = whole(&self.control, request).await?;
         let reply: Value = serde_json::from_slice(&body)
-            .map_err(|error| DriveError::Protocol(format!("the tail is no JSON: {error}")))?;
+            .map_err(|error| DriveError::Protocol(format!("the tail response is not valid JSON: {error}")))?;
         reply["tail"]["seq_num"]
             .as_u64()
-            .ok_or_else(|| DriveError::Protocol(format!("no tail in {reply}")))
+            .ok_or_else(|| DriveError::Protocol(format!("no tail in the response {reply}")))
     }
 
     async fn append_session(

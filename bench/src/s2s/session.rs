@@ -129,7 +129,7 @@ impl Acks for S2sAcks {
                 end: end.seq_num,
             })),
             _ => Err(DriveError::Protocol(
-                "an acknowledgement without positions".to_owned(),
+                "an acknowledgement is missing its positions".to_owned(),
             )),
         }
     }

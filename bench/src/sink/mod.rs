@@ -35,7 +35,7 @@ impl NullSink {
             .thread_name(SINK_THREADS)
             .enable_all()
             .build()
-            .context("start the null sink")?;
+            .context("failed to start the null sink")?;
         let (held, followers) = match plan.workload {
             Workload::Append => (0, 0),
             Workload::Tail | Workload::Mixed => (0, plan.readers),
@@ -46,7 +46,7 @@ impl NullSink {
             ReadTemplate::new(plan.shape, plan.seed),
         );
         let listener =
-            std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("start the null sink")?;
+            std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("failed to start the null sink")?;
         listener.set_nonblocking(true)?;
         let addr = listener.local_addr()?;
         let listener = {

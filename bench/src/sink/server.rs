@@ -88,7 +88,7 @@ async fn acknowledge(stream: &Stream, mut body: Body, output: &mpsc::Sender<Byte
         let mut acks = BytesMut::new();
         while let Some(frame) = decoder.decode(&mut received).map_err(|error| error.to_string())? {
             let Frame::Message(message) = frame else {
-                return Err("a terminal frame from a client".to_owned());
+                return Err("unexpected terminal frame from a client".to_owned());
             };
             let batch = AppendBatch::decode(message).map_err(|error| error.to_string())?;
             let range = stream.append(&batch).await;

@@ -46,7 +46,7 @@ async fn until_agreed(
                 batch = session.next() => batch,
                 changed = finished.changed() => match changed {
                     Ok(()) => continue,
-                    Err(_) => bail!("the writer is gone"),
+                    Err(_) => bail!("the writer stopped unexpectedly"),
                 },
             },
         };

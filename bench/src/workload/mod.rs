@@ -126,7 +126,7 @@ impl Load {
     async fn in_time<T>(&self, what: &str, work: impl Future<Output = T>) -> Result<T> {
         match tokio::time::timeout(self.patience, work).await {
             Ok(done) => Ok(done),
-            Err(_) => bail!("{what}: nothing came for {:?}", self.patience),
+            Err(_) => bail!("{what}: timed out after {:?}", self.patience),
         }
     }
 

@@ -218,7 +218,7 @@ async fn receive(
                 pending
             }
             (None, Err(TryRecvError::Disconnected)) => return Ok(()),
-            (Some(_), Err(_)) => bail!("an acknowledgement of nothing"),
+            (Some(_), Err(_)) => bail!("received an acknowledgement with no pending batch"),
             (None, Ok(pending)) => bail!("the session ended without acknowledging record {}", pending.first),
             (None, Err(TryRecvError::Empty)) => bail!("the endpoint ended the session"),
         };

@@ -47,7 +47,7 @@ impl AppendAck {
             Ok(ack)
         } else {
             Err(Error::corrupt(format!(
-                "{records} records acknowledged as {}..{} below {}",
+                "inconsistent acknowledgement: {records} records acknowledged as {}..{} with tail {}",
                 ack.start.seq_num, ack.end.seq_num, ack.tail.seq_num
             )))
         }

@@ -65,7 +65,7 @@ pub struct RecordAck {
 ///
 /// Cancel safe, and need not be awaited at all: dropping it gives up the answer and not the record.
 #[derive(Debug)]
-#[must_use = "the record is durable when its ticket resolves, and not before"]
+#[must_use = "the record is not known to be durable until its ticket resolves"]
 pub struct RecordTicket(oneshot::Receiver<Result<RecordAck, Error>>);
 
 impl Future for RecordTicket {
@@ -121,7 +121,7 @@ struct Produced {
 impl Producer {
     pub(crate) fn new(stream: Stream, options: ProducerOptions) -> Result<Self, Error> {
         let runtime = Handle::try_current()
-            .map_err(|_| Error::invalid("a producer needs a Tokio runtime to live on"))?;
+            .map_err(|_| Error::invalid("a producer must be created inside a Tokio runtime"))?;
         let session = Arc::new(AppendSession::new(stream, AppendSessionOptions::default())?);
         let bytes_max = options.bytes_inflight_max.clamp(1, Semaphore::MAX_PERMITS);
         let bytes_max = u32::try_from(bytes_max).unwrap_or(u32::MAX);
@@ -152,7 +152,7 @@ impl Producer {
         let metered_bytes = record.metered_bytes();
         if metered_bytes > BATCH_METERED_BYTES_MAX {
             return Err(Error::invalid(format!(
-                "a record has at most {BATCH_METERED_BYTES_MAX} metered bytes, this one {metered_bytes}"
+                "a record must have at most {BATCH_METERED_BYTES_MAX} metered bytes (got {metered_bytes})"
             )));
         }
         let weight = u32::try_from(metered_bytes + OVERHEAD_BYTES).unwrap_or(u32::MAX);

@@ -105,7 +105,7 @@ pub(crate) struct Progress {
 
 /// A place in the session's memory, for one batch.
 #[derive(Debug)]
-#[must_use = "a permit holds a place in the session until it is used or dropped"]
+#[must_use = "a permit reserves capacity in the session until it is used or dropped"]
 pub struct Permit<'a> {
     session: &'a AppendSession,
     batch: Batch,
@@ -131,7 +131,7 @@ impl Held {
 impl AppendSession {
     pub(crate) fn new(stream: Stream, options: AppendSessionOptions) -> Result<Self, Error> {
         let runtime = Handle::try_current()
-            .map_err(|_| Error::invalid("an append session needs a Tokio runtime to live on"))?;
+            .map_err(|_| Error::invalid("an append session must be created inside a Tokio runtime"))?;
         let (sender, receiver) = mpsc::unbounded_channel();
         let (progress_sender, progress) = watch::channel(Progress::default());
         let task = Task::new(stream, receiver, progress_sender).run();

@@ -86,7 +86,7 @@ impl Task {
     pub(crate) async fn run(mut self) {
         let ended = self.serve().await;
         if let Err(error) = &ended {
-            tracing::debug!(%error, stream = self.stream.name(), "an append session failed");
+            tracing::debug!(%error, stream = self.stream.name(), "append session failed");
         }
         // First told, then closed: whoever finds the inbox closed finds the reason, too.
         self.progress
@@ -130,7 +130,7 @@ impl Task {
                 continue;
             }
             let pause = pace.pause(&error)?;
-            tracing::debug!(%error, ?pause, stream = self.stream.name(), "an append session connects again");
+            tracing::debug!(%error, ?pause, stream = self.stream.name(), "reconnecting append session");
             sleep(pause).await;
         }
     }
@@ -213,7 +213,7 @@ impl Task {
         let mut replies = response.into_inner();
         let opened = match next_answer(&mut replies).await? {
             Answer::Opened(opened) => opened,
-            Answer::Ack(_) => return Err(Error::corrupt("an ack before the session was opened")),
+            Answer::Ack(_) => return Err(Error::corrupt("acknowledgement before the session was opened")),
         };
         shared.endpoints.succeeded(&node, Some(route), owner.as_deref());
         let call = Call {
@@ -240,7 +240,7 @@ impl Task {
                 answer = next_answer(&mut call.replies) => {
                     let acked = match answer {
                         Ok(Answer::Ack(ack)) => present(ack.ack, "ack").and_then(|it| self.outbox.acked(ack.number, it)),
-                        Ok(Answer::Opened(_)) => Err(Error::corrupt("a session that was opened twice")),
+                        Ok(Answer::Opened(_)) => Err(Error::corrupt("the session was opened twice")),
                         Err(_) if self.outbox.is_empty() => return Left::Idle,
                         Err(error) => Err(error),
                     };
@@ -290,7 +290,7 @@ impl Task {
             loop {
                 match next_answer(&mut call.replies).await {
                     Err(error) => return error,
-                    Ok(Answer::Opened(_)) => return Error::corrupt("a session that was opened twice"),
+                    Ok(Answer::Opened(_)) => return Error::corrupt("the session was opened twice"),
                     Ok(Answer::Ack(ack)) => {
                         let acked = present(ack.ack, "ack").and_then(|it| self.outbox.acked(ack.number, it));
                         match acked {

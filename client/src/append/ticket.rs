@@ -15,7 +15,7 @@ use crate::error::Error;
 ///
 /// Cancel safe, and need not be awaited at all: dropping it gives up the answer and not the batch.
 #[derive(Debug)]
-#[must_use = "the batch is durable when its ticket resolves, and not before"]
+#[must_use = "the batch is not known to be durable until its ticket resolves"]
 pub struct Ticket(oneshot::Receiver<Result<AppendAck, Error>>);
 
 impl Future for Ticket {

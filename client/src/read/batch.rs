@@ -30,24 +30,27 @@ impl ReadBatch {
     pub(crate) fn decode(encoded: Bytes) -> Result<Self, Error> {
         let (records_len, count) = records_part(&encoded)?;
         if count > BATCH_RECORDS_MAX {
-            return Err(Error::corrupt(format!("a batch of {count} records")));
+            return Err(Error::corrupt(format!("batch has too many records ({count})")));
         }
         let mut metered_bytes = 0;
         let mut next = 0;
         for record in RecordScanner::new(&encoded[..records_len]) {
             let record = record.map_err(|error| Error::corrupt(error.to_string()))?;
             if record.seq_num < next {
-                return Err(Error::corrupt(format!("record {} comes late", record.seq_num)));
+                return Err(Error::corrupt(format!(
+                    "record {} is out of order",
+                    record.seq_num
+                )));
             }
             next = record
                 .seq_num
                 .checked_add(1)
-                .ok_or_else(|| Error::corrupt("a sequence number out of range"))?;
+                .ok_or_else(|| Error::corrupt("sequence number out of range"))?;
             metered_bytes += record.metered_bytes;
         }
         if metered_bytes > BATCH_METERED_BYTES_MAX {
             return Err(Error::corrupt(format!(
-                "a batch of {metered_bytes} metered bytes"
+                "batch is too large ({metered_bytes} metered bytes)"
             )));
         }
         let batch = proto::ReadBatch::decode(encoded).map_err(|error| Error::corrupt(error.to_string()))?;
@@ -111,7 +114,7 @@ impl IntoIterator for ReadBatch {
 
 /// Length of the leading `records` fields, and how many there are. Nothing behind them is another one.
 fn records_part(encoded: &[u8]) -> Result<(usize, usize), Error> {
-    let malformed = || Error::corrupt("not a batch");
+    let malformed = || Error::corrupt("malformed batch");
     let mut rest = encoded;
     let mut count = 0;
     let mut len = 0;

@@ -194,7 +194,10 @@ impl Rest {
             _ => self.next.is_some_and(|next| first.seq_num < next),
         };
         if is_late {
-            return Err(Error::corrupt(format!("record {} comes again", first.seq_num)));
+            return Err(Error::corrupt(format!(
+                "record {} was delivered twice",
+                first.seq_num
+            )));
         }
         self.begun = true;
         self.start_at(end);
@@ -254,7 +257,7 @@ impl Reader {
                 Error::PastTail { tail } if self.rest.ends_at(tail) => return Ok(None),
                 error if error.retryable() => {
                     let pause = self.pace.pause(&error)?;
-                    tracing::debug!(%error, ?pause, stream = self.stream.name(), "a read session connects again");
+                    tracing::debug!(%error, ?pause, stream = self.stream.name(), "reconnecting read session");
                     sleep(pause).await;
                 }
                 error => return Err(error),

@@ -288,7 +288,7 @@ fn take_back(txn: &mut Txn<'_>, packed: &PackedSegment) -> Result<(), StoreError
         _ => None,
     };
     let row = row.ok_or_else(|| {
-        let why = format_args!("{id} is not as it was when a segment of it was packed");
+        let why = format_args!("{id} has changed since one of its segments was packed");
         StoreError::corrupt("segment_objects", why)
     })?;
     txn.write::<SegmentObjects>(&id, &row);

@@ -117,7 +117,7 @@ pub fn release(txn: &mut Txn<'_>, id: SegmentObjectId, bytes: u64, at: At) -> Re
     let mut row = counted.ok_or_else(|| {
         StoreError::corrupt(
             "segment_objects",
-            format_args!("{id} does not count a segment that names it"),
+            format_args!("the live count of {id} omits a segment that references it"),
         )
     })?;
     settle(txn, id, &mut row, at);
@@ -126,7 +126,7 @@ pub fn release(txn: &mut Txn<'_>, id: SegmentObjectId, bytes: u64, at: At) -> Re
 
 /// The error for a row that names a missing object.
 pub fn no_row(id: &SegmentObjectId) -> StoreError {
-    StoreError::corrupt("segment_objects", format_args!("no object {id}"))
+    StoreError::corrupt("segment_objects", format_args!("object {id} is missing"))
 }
 
 /// Writes the row of an object, and queues the object for deletion if nothing names it any more.

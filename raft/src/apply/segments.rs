@@ -227,7 +227,10 @@ pub fn count(txn: &Txn<'_>, stream: &mut StreamRecord, came: u64, gone: u64) -> 
             .checked_add(came)
             .and_then(|rows| rows.checked_sub(gone))
             .ok_or_else(|| {
-                let why = format_args!("stream {} counts {before} segments, and {gone} go", stream.id);
+                let why = format_args!(
+                    "stream {} has {before} segments, but {gone} are being removed",
+                    stream.id
+                );
                 StoreError::corrupt("streams", why)
             })?,
         None => count_rows(txn, stream.id)?,

@@ -223,8 +223,12 @@ fn lookup(txn: &Txn<'_>, basin: &BasinRecord, name: &StreamName) -> Result<Optio
 
 /// The record behind a name.
 pub fn by_entry(txn: &Txn<'_>, entry: &StreamEntry) -> Result<StreamRecord, StoreError> {
-    txn.row::<Streams>(&entry.id)?
-        .ok_or_else(|| StoreError::corrupt("stream_names", format_args!("{:?} leads nowhere", entry.name)))
+    txn.row::<Streams>(&entry.id)?.ok_or_else(|| {
+        StoreError::corrupt(
+            "stream_names",
+            format_args!("{:?} refers to a missing stream", entry.name),
+        )
+    })
 }
 
 /// Writes the record of the stream, and its entry in listings.

@@ -220,7 +220,7 @@ fn encode_kind(command: &Command) -> Kind {
 pub fn decode(command: pb::Command) -> Result<Command, DecodeError> {
     let kind = command
         .kind
-        .ok_or_else(|| DecodeError::unknown("command", "a kind of a later release"))?;
+        .ok_or_else(|| DecodeError::unknown("command", "a variant from a newer release"))?;
     Ok(match kind {
         #[cfg(any(test, feature = "probe"))]
         Kind::InitCell(c) if c.cell_id.len() == 1 => Probe {

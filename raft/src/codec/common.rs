@@ -47,7 +47,7 @@ pub fn access_token_id(text: &str) -> Result<AccessTokenId, DecodeError> {
 }
 
 pub fn class_name(text: Option<String>) -> Result<Option<ClassName>, DecodeError> {
-    text.map(|text| name(ClassName::new(text), "storage class's name"))
+    text.map(|text| name(ClassName::new(text), "storage class name"))
         .transpose()
 }
 

@@ -187,7 +187,7 @@ pub fn encode_change(change: &Change, budget: Duration) -> Vec<u8> {
 pub fn decode_change(bytes: &[u8]) -> Result<(Change, Duration), DecodeError> {
     use pb::change_request::Change as Kind;
     let request = pb::ChangeRequest::decode(bytes)?;
-    let unknown = || DecodeError::unknown("change", "a kind of a later release");
+    let unknown = || DecodeError::unknown("change", "a variant from a newer release");
     let change = match request.change.ok_or_else(unknown)? {
         Kind::AddLearner(m) => Change::AddLearner {
             node: NodeId(m.node),

@@ -166,7 +166,7 @@ pub fn raises_to(entry: &pb::Entry) -> Option<Version> {
 pub fn entry_of(entry: pb::Entry) -> Result<Entry, DecodeError> {
     use pb::entry::Payload;
     let log_id = log_id_at(log_position(required(entry.log_id, "log id")?));
-    let unknown = || DecodeError::unknown("entry payload", "a kind of a later release");
+    let unknown = || DecodeError::unknown("entry payload", "a variant from a newer release");
     let payload = match entry.payload.ok_or_else(unknown)? {
         Payload::Blank(_) => EntryPayload::Blank,
         Payload::Command(command) => EntryPayload::Normal(command::decode(command)?),

@@ -27,12 +27,12 @@ use crate::version::TooNew;
 /// Bytes that no release wrote, or only a later one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    #[error("not a message: {0}")]
+    #[error("invalid protobuf message: {0}")]
     Message(#[from] prost::DecodeError),
     #[error("{0} is missing")]
     Missing(&'static str),
     /// Values that only a later release knows are among these.
-    #[error("{what} has a value that this release does not know: {value}")]
+    #[error("{what} has a value that this release does not support: {value}")]
     Unknown { what: &'static str, value: String },
     #[error(transparent)]
     TooNew(#[from] TooNew),
@@ -67,7 +67,7 @@ pub fn strictly<M: Message + Default, T>(
     // First, because it names a kind that it does not know.
     let converted = convert(message)?;
     if known < bytes.len() {
-        Err(DecodeError::unknown(what, "a field of a later release"))
+        Err(DecodeError::unknown(what, "a field from a newer release"))
     } else {
         Ok(converted)
     }

@@ -99,7 +99,7 @@ fn kind(response: &Response) -> Kind {
 pub fn decode(message: pb::Response) -> Result<Response, DecodeError> {
     let kind = message
         .kind
-        .ok_or_else(|| DecodeError::unknown("response", "a kind of a later release"))?;
+        .ok_or_else(|| DecodeError::unknown("response", "a variant from a newer release"))?;
     Ok(match kind {
         Kind::Done(_) => Response::Done,
         Kind::NodeRegistered(m) => Response::NodeRegistered(NodeRegistered {

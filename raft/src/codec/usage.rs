@@ -101,7 +101,7 @@ pub fn row(message: &pb::Usage) -> Result<UsageRow, DecodeError> {
     let spans = [Span::Minute, Span::Hour, Span::Day];
     let span = spans.into_iter().find(|span| span.minutes() == message.minutes);
     Ok(UsageRow {
-        span: span.ok_or_else(|| DecodeError::unknown("span of usage", message.minutes))?,
+        span: span.ok_or_else(|| DecodeError::unknown("usage interval", message.minutes))?,
         counts: counts(&message.counts),
     })
 }

@@ -55,7 +55,7 @@ impl From<Undone> for MetaError {
         match undone {
             Undone::NotLeading(None) => MetaError::Retry("no leader is known".into()),
             Undone::NotLeading(Some(leader)) => {
-                MetaError::Retry(format!("this node does not lead, node {leader} does").into())
+                MetaError::Retry(format!("this node is not the leader; the leader is node {leader}").into())
             }
             Undone::Error(error) => error,
         }

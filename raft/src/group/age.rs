@@ -60,9 +60,9 @@ pub async fn check(
         if let Some(why) = objection(&own, &answer) {
             return Err(MetaError::Unusable(
                 format!(
-                    "the data directory of node {node} is an old copy: {why}. What it has forgotten, the others rely on. \
-                     Remove node {node} from the cluster, and let this machine join under a number of its own with an \
-                     empty directory"
+                    "the data directory of node {node} is an old copy: {why}. It lacks state that other \
+                     nodes rely on. Remove node {node} from the cluster, then rejoin this machine with a \
+                     new node ID and an empty data directory"
                 )
                 .into(),
             ));
@@ -80,11 +80,11 @@ fn objection(own: &Own<'_>, other: &Introduction) -> Option<String> {
     let known = other.known.iter().find(|known| known.node == node)?;
     match (known.reached, known.incarnation) {
         (Some(reached), _) if reached > own.last_log_index => Some(format!(
-            "it has {} entries of the log, and has told node {there} that it has {reached}",
+            "it has {} log entries, but previously reported {reached} to node {there}",
             own.last_log_index
         )),
         (_, Some(incarnation)) if own.incarnations.misses(incarnation) => Some(format!(
-            "node {there} knows of a start of node {node} that it does not know"
+            "node {there} recorded a start of node {node} that is missing from this directory"
         )),
         _ => None,
     }

@@ -165,7 +165,7 @@ async fn write_part(raft: &Raft, batch: Vec<Proposed>) -> Vec<Proposed> {
     let commands: Vec<_> = batch.iter().map(|one| one.command.clone()).collect();
     let mut waiting = batch.into_iter();
     let mut left = Vec::new();
-    let mut end = "the group stopped".to_owned();
+    let mut end = "the metadata group stopped".to_owned();
     match raft.client_write_many(commands).await {
         Ok(mut answers) => {
             while let Some(answer) = answers.next().await {
@@ -176,7 +176,7 @@ async fn write_part(raft: &Raft, batch: Vec<Proposed>) -> Vec<Proposed> {
                             answer,
                             index: written.log_id.index,
                         }),
-                        None => Err(Undone::unknown("the entry carried no command")),
+                        None => Err(Undone::unknown("the log entry contained no command")),
                     }),
                     Ok(Err(error)) => match not_written(&error) {
                         Undone::NotLeading(leader) => left.extend(again(vec![one], leader)),
@@ -231,7 +231,11 @@ async fn send_part(router: &Router, leader: &Peer, batch: Vec<Proposed>) -> Vec<
         if answers.len() == batch.len() {
             Ok(answers)
         } else {
-            Err(format!("{} answers to {} commands", answers.len(), batch.len()))
+            Err(format!(
+                "received {} responses for {} commands",
+                answers.len(),
+                batch.len()
+            ))
         }
     });
     match answers {

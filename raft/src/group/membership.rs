@@ -164,7 +164,7 @@ impl Meta {
         };
         match tokio::time::timeout_at(deadline, made).await {
             Ok(made) => made,
-            Err(_) => Err(Undone::unknown("the change of membership timed out: ask again")),
+            Err(_) => Err(Undone::unknown("the membership change timed out; retry")),
         }
     }
 
@@ -211,18 +211,19 @@ impl Meta {
             )));
         }
         if let Some(known) = known {
-            let (known, why) = (
-                known.address,
-                "a member moves by being restarted with its new address",
-            );
-            return Err(invalid(format!("node {node} is a member at {known}: {why}")));
+            let (known, why) = (known.address, "to move a member, restart it with its new address");
+            return Err(invalid(format!(
+                "node {node} is already a member at {known}: {why}"
+            )));
         }
         if found.initialized {
-            let why = "its directory belongs to a group already";
-            return Err(invalid(format!("the node at {address} is not fresh: {why}")));
+            let why = "its data directory already belongs to a cluster";
+            return Err(invalid(format!("the node at {address} is not a new node: {why}")));
         }
         if let Err(why) = self.version()?.known_up_to(found.release.version_max) {
-            return Err(invalid(format!("the node at {address} is too old: {why}")));
+            return Err(invalid(format!(
+                "the node at {address} runs a release that is too old: {why}"
+            )));
         }
         let member = MemberNode {
             address: address.to_owned(),
@@ -255,16 +256,18 @@ impl Meta {
         match self.member(node) {
             Some(member) if member.voter => return Ok(()),
             Some(_) => {}
-            None => return Err(invalid(format!("node {node} is no member: add it first"))),
+            None => return Err(invalid(format!("node {node} is not a member: add it first"))),
         }
         match self.lag(node) {
             Some(lag) if lag > PROMOTE_LAG_MAX => {
-                return Err(Undone::retry(format_args!("node {node} lacks {lag} entries")));
+                return Err(Undone::retry(format_args!(
+                    "node {node} is {lag} log entries behind"
+                )));
             }
             Some(_) if self.answers(node) => {}
             _ => {
                 return Err(Undone::retry(format_args!(
-                    "node {node} does not answer the leader"
+                    "node {node} is not responding to the leader"
                 )));
             }
         }
@@ -296,7 +299,7 @@ impl Meta {
         self.majority_answers_now(node, &left).await?;
         if node == own {
             let Some(next) = self.successor(|_| false) else {
-                return Err(Undone::retry("no other voter answers"));
+                return Err(Undone::retry("no other voter is responding"));
             };
             self.transfer_here(next, deadline).await?;
             // The new leader goes on with the change.
@@ -321,7 +324,7 @@ impl Meta {
             }
             if elapsed > patience {
                 return Err(Undone::retry(format_args!(
-                    "without node {without}, {answering} of {} voters would answer",
+                    "no quorum without node {without}: only {answering} of {} remaining voters are responding",
                     left.len()
                 )));
             }
@@ -333,14 +336,14 @@ impl Meta {
         let own = self.shared.identity.node;
         match self.member(to) {
             Some(member) if member.voter => {}
-            _ => return Err(invalid(format!("node {to} is no voter"))),
+            _ => return Err(invalid(format!("node {to} is not a voter"))),
         }
         if to == own {
             return Ok(());
         }
         if !self.answers(to) {
             return Err(Undone::retry(format_args!(
-                "node {to} does not answer the leader"
+                "node {to} is not responding to the leader"
             )));
         }
         let raft = self.shared.core.raft();
@@ -355,7 +358,9 @@ impl Meta {
         match tokio::time::timeout_at(deadline, leads).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(Undone::closed("it was shut down")),
-            Err(_) => Err(Undone::retry(format_args!("node {to} did not take over"))),
+            Err(_) => Err(Undone::retry(format_args!(
+                "node {to} did not take over leadership"
+            ))),
         }
     }
 
@@ -366,11 +371,11 @@ impl Meta {
         directory: Option<DirectoryId>,
     ) -> Result<(), Undone> {
         let Some(known) = self.member(node) else {
-            return Err(invalid(format!("node {node} is no member")));
+            return Err(invalid(format!("node {node} is not a member")));
         };
         if known.directory.is_some() && known.directory != directory {
             return Err(invalid(format!(
-                "node {node} is a member with another data directory"
+                "node {node} is a member with a different data directory"
             )));
         }
         let member = MemberNode {
@@ -448,12 +453,12 @@ impl Meta {
         };
         match self.set_self(change).await {
             Ok(()) => {
-                tracing::info!(node = %own.node, "the membership has this node's address now");
+                tracing::info!(node = %own.node, "updated this node's address in the cluster membership");
                 true
             }
             Err(MetaError::Closed(_)) => true,
             Err(error) => {
-                tracing::warn!(%error, "the membership has another address of this node");
+                tracing::warn!(%error, "failed to update this node's address in the cluster membership");
                 false
             }
         }

@@ -131,5 +131,5 @@ pub(super) fn config(options: &MetaOptions) -> Result<Config, MetaError> {
     };
     config
         .validate()
-        .map_err(|error| MetaError::Unusable(format!("timing: {error}").into()))
+        .map_err(|error| MetaError::Unusable(format!("invalid Raft timing settings: {error}").into()))
 }

@@ -120,7 +120,7 @@ impl Router {
         tokio::select! {
             biased;
             answer = self.transport.call(peer, call, request, timeout) => answer,
-            () = replaced => Err(TransportError::Failed("the leader was replaced".into())),
+            () = replaced => Err(TransportError::Failed("the leader changed".into())),
         }
     }
 }

@@ -56,7 +56,7 @@ impl Meta {
                 let budget = forward::decode_read_index(request).map_err(bad)?;
                 let budget = budget.min(self.shared.timing.propose_timeout);
                 let index = tokio::time::timeout(budget, self.read_index(true)).await;
-                let index = index.unwrap_or_else(|_| Err(Undone::retry("no confirmation in time")));
+                let index = index.unwrap_or_else(|_| Err(Undone::retry("timed out confirming leadership")));
                 Ok(forward::encode_index(&index))
             }
             Call::Change => {
@@ -132,7 +132,10 @@ impl Meta {
             && let (Change::SetSelf { node, .. }, _) = forward::decode_change(request).map_err(bad)?
             && node != caller.node
         {
-            return Err(refused(format!("node {} speaks for node {node}", caller.node)));
+            return Err(refused(format!(
+                "node {} cannot change the membership entry of node {node}",
+                caller.node
+            )));
         }
         self.serve(call, request).await
     }
@@ -156,20 +159,21 @@ impl Meta {
                 .is_some_and(|directory| directory != caller.directory)
         {
             return Err(refused(format!(
-                "node {} is a member with another data directory: its disk was replaced",
+                "node {} is a member with a different data directory: its disk was replaced",
                 caller.node
             )));
         }
         match call {
             Call::Propose | Call::ReadIndex | Call::Change if known.is_none() => Err(refused(format!(
-                "node {} is no member of this cluster",
+                "node {} is not a member of this cluster",
                 caller.node
             ))),
             Call::Append | Call::Vote | Call::PreVote | Call::TransferLeader
                 if members.is_empty() && !caller.names_directory =>
             {
                 Err(refused(
-                    "this node is fresh, and the call means an earlier incarnation of it".into(),
+                    "this node has a new data directory, and the request is for an earlier incarnation of it"
+                        .into(),
                 ))
             }
             _ => Ok(()),

@@ -81,8 +81,8 @@ impl Upgrade {
                         name.as_str()
                     };
                     old.push(format!(
-                        "node {} runs {name}, which knows versions up to {version_max}: restart it with one that knows \
-                         version {newest}",
+                        "node {} runs {name}, which supports versions up to {version_max}: restart it \
+                         with a release that supports version {newest}",
                         asked.member.node
                     ));
                 }
@@ -129,7 +129,7 @@ impl Meta {
             Ok(found)
         } else {
             Err(format!(
-                "node {}: another one is at {}",
+                "node {}: a different node is running at {}",
                 member.node, member.address
             ))
         }
@@ -181,7 +181,7 @@ impl Meta {
         };
         match timeout_at(deadline, caught_up).await {
             Ok(caught_up) => caught_up?,
-            Err(_) => return Err(Undone::retry("no confirmed leader in time")),
+            Err(_) => return Err(Undone::retry("timed out waiting for a confirmed leader")),
         }
         let version = self.version()?;
         if needs <= version {
@@ -195,9 +195,9 @@ impl Meta {
             (None, None) => command.to_string(),
         };
         let why = format!(
-            "{what} needs version {needs} of the cluster, which is at version {version}: once every node runs a \
-             release that can do it, finalise the upgrade with `millrace cluster upgrade finalize`. A node that is alone \
-             does it at a start with --finalize-after 0s"
+            "{what} needs version {needs} of the cluster, which is at version {version}: once every \
+             node runs a release that supports it, finalize the upgrade with `millrace cluster upgrade \
+             finalize`. For a standalone node, restart it with --finalize-after 0s"
         );
         Err(refused(why))
     }

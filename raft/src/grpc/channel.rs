@@ -122,21 +122,18 @@ impl Inner {
         // If the caller gives up, the attempt counts as failed for the next callers.
         let pause = (link.pause * 2).clamp(BACK_OFF_MIN, BACK_OFF_MAX);
         link.pause = pause;
-        link.failed = Some((
-            Lost::not_sent("connecting takes too long"),
-            Instant::now() + pause,
-        ));
+        link.failed = Some((Lost::not_sent("connection timed out"), Instant::now() + pause));
         let inner = self.clone();
         let connecting = async move { tokio::time::timeout(CONNECT_TIMEOUT, inner.connect()).await };
         let connected = match self.shared.runtime.handle().spawn(connecting).await {
             Ok(Ok(connected)) => connected,
-            Ok(Err(_)) => Err("connecting takes too long".into()),
+            Ok(Err(_)) => Err("connection timed out".into()),
             Err(_) => Err("this node is stopping".into()),
         };
         match connected {
             Ok(sender) => {
                 if link.said.take().is_some() {
-                    tracing::info!(peer = %self.signer, "connected to a peer again");
+                    tracing::info!(peer = %self.signer, "reconnected to a peer");
                 }
                 link.failed = None;
                 link.pause = Duration::ZERO;
@@ -145,7 +142,7 @@ impl Inner {
             }
             Err(why) => {
                 if link.said.as_ref() != Some(&why) {
-                    tracing::warn!(peer = %self.signer, why, "cannot connect to a peer");
+                    tracing::warn!(peer = %self.signer, why, "failed to connect to a peer");
                     link.said = Some(why.clone());
                 }
                 let lost = Lost::not_sent(why);

@@ -24,7 +24,7 @@ impl Said {
     pub fn turned_away(&self, why: &str) {
         let mut said = self.0.lock();
         if said.len() < SAID_MAX && said.insert(why.to_owned()) {
-            tracing::warn!(why, "turned a peer away; not logged again");
+            tracing::warn!(why, "rejected a peer; repeats are not logged");
         }
     }
 }

@@ -55,12 +55,10 @@ pub fn read_operator(headers: &HeaderMap, path: &str, own: &Identity) -> Option<
     let theirs = headers.get(CLUSTER).and_then(|value| value.to_str().ok());
     let theirs = theirs.and_then(ClusterId::parse);
     Some(match (theirs, own.cluster) {
-        (None, _) => Err(Turned::Stranger(format!(
-            "the call has no valid header {CLUSTER}"
-        ))),
-        (_, None) => Err(Turned::Stranger("this node belongs to no cluster".into())),
+        (None, _) => Err(Turned::Stranger(format!("missing or invalid header {CLUSTER}"))),
+        (_, None) => Err(Turned::Stranger("this node is not part of a cluster".into())),
         (Some(theirs), Some(cluster)) if theirs != cluster => Err(Turned::Stranger(format!(
-            "node {} belongs to a cluster of another name",
+            "cluster name mismatch: node {} belongs to a different cluster",
             own.node
         ))),
         _ if !path.starts_with(OPERATOR_PATHS) => {
@@ -79,9 +77,9 @@ fn set(headers: &mut HeaderMap, name: HeaderName, value: impl ToString) {
 pub fn read(headers: &HeaderMap, own: &Identity) -> Result<Caller, Turned> {
     let stranger = |why: String| Turned::Stranger(why);
     let text = |name: &HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-    let missing = |name: HeaderName| Turned::Stranger(format!("the call has no valid header {name}"));
+    let missing = |name: HeaderName| Turned::Stranger(format!("missing or invalid header {name}"));
     let Some(cluster) = own.cluster else {
-        return Err(stranger("this node belongs to no cluster".into()));
+        return Err(stranger("this node is not part of a cluster".into()));
     };
     let theirs = text(&CLUSTER).and_then(ClusterId::parse);
     let theirs = theirs.ok_or_else(|| missing(CLUSTER))?;
@@ -89,7 +87,7 @@ pub fn read(headers: &HeaderMap, own: &Identity) -> Result<Caller, Turned> {
     let node = node.ok_or_else(|| missing(NODE))?;
     if theirs != cluster {
         return Err(stranger(format!(
-            "node {node} belongs to a cluster of another name than node {}, this one",
+            "cluster name mismatch: node {node} belongs to a different cluster than this node (node {})",
             own.node
         )));
     }
@@ -105,7 +103,7 @@ pub fn read(headers: &HeaderMap, own: &Identity) -> Result<Caller, Turned> {
         && own.directory.map(|own| own.to_string()).as_deref() != Some(to)
     {
         return Err(Turned::NotMe(format!(
-            "node {} has another data directory than the one that is meant",
+            "node {} has a different data directory than the caller expects",
             own.node
         )));
     }

@@ -87,7 +87,7 @@ pub async fn serve<IO: Io, E: std::fmt::Display + Send + 'static>(
         let served = http.serve_connection(TokioIo::new(io), TowerToHyperService::new(service.clone()));
         millrace_relay::spawn(async move {
             if let Err(error) = served.await {
-                tracing::debug!(%error, "the connection of a peer ended");
+                tracing::debug!(%error, "peer connection closed");
             }
             drop(permit);
         });
@@ -124,7 +124,7 @@ fn secured<IO: Io, E: std::fmt::Display + Send + 'static>(
             let io = match accepted {
                 Ok(io) => io,
                 Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection of a peer");
+                    tracing::warn!(%error, "failed to accept a peer connection");
                     return None;
                 }
             };
@@ -162,7 +162,7 @@ impl Service {
 
 fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
     let caller = request.extensions().get::<Caller>().copied();
-    caller.ok_or_else(|| Status::permission_denied("nobody has said who calls"))
+    caller.ok_or_else(|| Status::permission_denied("the caller is not identified"))
 }
 
 #[async_trait]
@@ -171,7 +171,7 @@ impl Group for Service {
         let caller = caller(&request)?;
         let request = request.into_inner();
         let call = u8::try_from(request.call).ok().and_then(Call::from_number);
-        let call = call.ok_or_else(|| Status::unimplemented(format!("there is no call {}", request.call)))?;
+        let call = call.ok_or_else(|| Status::unimplemented(format!("unknown method {}", request.call)))?;
         let answer = self.member()?.serve_caller(&caller, call, &request.body).await;
         Ok(Response::new(pb::CallResponse {
             body: answer.map_err(status)?.into(),
@@ -187,16 +187,21 @@ impl Group for Service {
         let member = self.member()?;
         member.admit(&caller, Call::Append).map_err(status)?;
         let permit = self.snapshots.clone().try_acquire_owned();
-        let _permit = permit.map_err(|_| Status::resource_exhausted("others send snapshots, too"))?;
+        let _permit =
+            permit.map_err(|_| Status::resource_exhausted("too many concurrent snapshot transfers"))?;
         let mut parts = request.into_inner();
         let Some(Part::Opening(opening)) = next(&mut parts).await? else {
-            return Err(Status::invalid_argument("a snapshot begins with its opening"));
+            return Err(Status::invalid_argument(
+                "a snapshot transfer must begin with an opening message",
+            ));
         };
         let mut incoming = member.receive_snapshot(&opening).await.map_err(status)?;
         drop(member);
         while let Some(part) = next(&mut parts).await? {
             let Part::Piece(piece) = part else {
-                return Err(Status::invalid_argument("a snapshot has one opening"));
+                return Err(Status::invalid_argument(
+                    "duplicate opening message in a snapshot transfer",
+                ));
             };
             incoming = incoming.accept(piece.into()).await.map_err(status)?;
         }
@@ -208,11 +213,11 @@ impl Group for Service {
 /// The next part; `None` at the end.
 async fn next(parts: &mut Streaming<pb::SnapshotPart>) -> Result<Option<pb::snapshot_part::Part>, Status> {
     let message = tokio::time::timeout(STALL_TIMEOUT, parts.message()).await;
-    let message = message.map_err(|_| Status::deadline_exceeded("nothing comes any more"))??;
+    let message = message.map_err(|_| Status::deadline_exceeded("timed out waiting for snapshot data"))??;
     let part = |message: pb::SnapshotPart| {
         message
             .part
-            .ok_or_else(|| Status::invalid_argument("a part of a later release"))
+            .ok_or_else(|| Status::invalid_argument("unsupported snapshot part from a newer release"))
     };
     message.map(part).transpose()
 }

@@ -24,7 +24,7 @@ pub enum TlsError {
         what: &'static str,
         cause: rustls::pki_types::pem::Error,
     },
-    #[error("the {0} has no certificate in it")]
+    #[error("the {0} contains no certificate")]
     Empty(&'static str),
     #[error("cluster TLS: {0}")]
     Config(String),
@@ -106,5 +106,5 @@ fn certificates(pem: &[u8], what: &'static str) -> Result<Vec<CertificateDer<'st
 pub fn server_name(address: &str) -> Result<ServerName<'static>, String> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
-    ServerName::try_from(host.to_owned()).map_err(|_| format!("{host:?} is no host name"))
+    ServerName::try_from(host.to_owned()).map_err(|_| format!("invalid host name {host:?}"))
 }

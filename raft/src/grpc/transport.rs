@@ -122,7 +122,7 @@ impl Transport for GrpcTransport {
         match tokio::time::timeout_at(deadline, channel.ready()).await {
             Ok(Ok(())) => {}
             Ok(Err(lost)) => return Err(TransportError::Unreachable(lost.to_string())),
-            Err(_) => return Err(TransportError::Unreachable("no connection in time".into())),
+            Err(_) => return Err(TransportError::Unreachable("connection timed out".into())),
         }
         let request = pb::CallRequest {
             call: u32::from(call as u8),
@@ -131,7 +131,7 @@ impl Transport for GrpcTransport {
         match tokio::time::timeout_at(deadline, Self::client(channel).call(request)).await {
             Ok(Ok(response)) => Ok(response.into_inner().body.into()),
             Ok(Err(status)) => Err(not_answered(&status)),
-            Err(_) => Err(TransportError::Failed("no answer in time".into())),
+            Err(_) => Err(TransportError::Failed("request timed out".into())),
         }
     }
 
@@ -151,7 +151,7 @@ impl Transport for GrpcTransport {
         let answer = tokio::select! {
             answer = installed => answer,
             () = stalled(moves) => {
-                return Err(TransportError::Failed("the snapshot stands still".into()));
+                return Err(TransportError::Failed("snapshot transfer stalled".into()));
             }
         };
         if let Some(error) = unread.lock().take() {

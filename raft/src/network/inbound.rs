@@ -55,7 +55,7 @@ pub async fn serve_raft(
             Ok(rpc::encode_transferred(&answer.map_err(closed)?))
         }
         Call::Propose | Call::ReadIndex | Call::Change | Call::Identify => Err(MetaError::Invalid(
-            format!("{call:?} is not of the consensus").into(),
+            format!("{call:?} is not a Raft consensus call").into(),
         )),
     }
 }

@@ -126,7 +126,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         }
         // Without a previous entry nothing can conflict, and the core relies on that.
         if request.prev_log_id.is_none() && answer.is_conflict() {
-            let error = AnyError::error("a conflict without a previous entry");
+            let error = AnyError::error("log conflict reported without a previous entry");
             return Err(RPCError::Unreachable(Unreachable::new(&error)));
         }
         Ok(answer)

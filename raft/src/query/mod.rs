@@ -266,7 +266,7 @@ impl<'a> View<'a> {
                 }),
                 None => Err(StoreError::corrupt(
                     "deleting_basins",
-                    format_args!("no basin {id}"),
+                    format_args!("basin {id} is missing"),
                 )),
             })
             .collect()
@@ -289,7 +289,7 @@ impl<'a> View<'a> {
                 }),
                 None => Err(StoreError::corrupt(
                     "deleting_streams",
-                    format_args!("no stream {id}"),
+                    format_args!("stream {id} is missing"),
                 )),
             })
             .collect()

@@ -104,6 +104,6 @@ impl View<'_> {
     /// An object that must exist, because another row names it.
     pub(super) fn named_object(&self, id: &SegmentObjectId) -> Result<SegmentObjectRecord, StoreError> {
         self.segment_object(*id)?
-            .ok_or_else(|| StoreError::corrupt("segment_objects", format_args!("no object {id}")))
+            .ok_or_else(|| StoreError::corrupt("segment_objects", format_args!("object {id} is missing")))
     }
 }

@@ -23,7 +23,7 @@ impl Blocking {
             Blocking::Pool => match tokio::task::spawn_blocking(work).await {
                 Ok(result) => result,
                 Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-                Err(error) => Err(StoreError::io("thread pool", error)),
+                Err(error) => Err(StoreError::io("run a task on the thread pool", error)),
             },
         }
     }

@@ -151,7 +151,10 @@ fn lock(path: &Path) -> Result<File, MetaError> {
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => {
-            let message = format!("another process uses the data directory {}", path.display());
+            let message = format!(
+                "another process is using the data directory {}: stop it first, or use another directory",
+                path.display()
+            );
             Err(MetaError::Unusable(message.into()))
         }
         Err(TryLockError::Error(error)) => Err(StoreError::io("lock data directory", error).into()),

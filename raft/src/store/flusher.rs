@@ -50,7 +50,7 @@ impl Flusher {
             Flusher::Thread { queue, .. } => {
                 let sent = queue.as_ref().map(|queue| queue.send(waiting));
                 if let Some(Err(mpsc::SendError(waiting))) = sent {
-                    waiting.io_completed(Err(std::io::Error::other("the flusher has stopped")));
+                    waiting.io_completed(Err(std::io::Error::other("the log flusher thread has stopped")));
                 }
             }
         }
@@ -77,7 +77,7 @@ impl Drop for Flusher {
             if let Some(thread) = thread.take()
                 && thread.join().is_err()
             {
-                tracing::error!("the flusher panicked");
+                tracing::error!("the log flusher thread panicked");
             }
         }
     }

@@ -81,7 +81,7 @@ impl IdentityFile {
                 if dir.join("log").exists() {
                     let dir = dir.display();
                     return Err(unusable(format!(
-                        "the data directory {dir} has lost its identity file"
+                        "the identity file is missing from the data directory {dir}"
                     )));
                 }
                 write(&path, &own, Version::FIRST)?;
@@ -126,14 +126,14 @@ fn must_belong(dir: &Path, found: &Identity, own: &Identity) -> Result<(), MetaE
     let dir = dir.display();
     if found.node != own.node {
         return Err(unusable(format!(
-            "the data directory {dir} belongs to node {}, this is node {}",
+            "the data directory {dir} belongs to node {}, but this is node {}",
             found.node, own.node
         )));
     }
     match (found.cluster, own.cluster) {
         (Some(found), Some(own)) if found != own => Err(unusable(format!(
-            "the data directory {dir} belongs to a cluster of another name: start the node with that name, or with an \
-             empty directory"
+            "cluster name mismatch: the data directory {dir} belongs to a different cluster; start the \
+             node with that cluster's name, or with an empty directory"
         ))),
         _ => Ok(()),
     }
@@ -164,7 +164,7 @@ fn parse(dir: &Path, text: &str, knows: Version) -> Result<(Identity, Version), 
     if let Err(why) = format.known_up_to(knows) {
         let dir = dir.display();
         return Err(unusable(format!(
-            "the data directory {dir} has format {format}, and nothing was changed in it: {why}"
+            "the data directory {dir} has format {format} and was not modified: {why}"
         )));
     }
     let node = field("node").and_then(|value| value.parse().ok());

@@ -62,7 +62,7 @@ impl Incarnations {
             .map(|incarnation| format!("{incarnation}\n"))
             .collect();
         write_durably(&self.file, lines.concat().as_bytes())
-            .map_err(|error| StoreError::io("write lives", error))?;
+            .map_err(|error| StoreError::io("write incarnation history", error))?;
         *known = next;
         Ok(())
     }
@@ -76,7 +76,7 @@ fn read(file: &Path) -> Result<Vec<Incarnation>, StoreError> {
     let text = match std::fs::read_to_string(file) {
         Ok(text) => text,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(StoreError::io("read lives", error)),
+        Err(error) => return Err(StoreError::io("read incarnation history", error)),
     };
     let parse = |line: &str| {
         let digits = line.len() == 32 && line.bytes().all(|byte| byte.is_ascii_hexdigit());

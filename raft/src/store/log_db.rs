@@ -94,7 +94,7 @@ impl LogDb {
 }
 
 fn cannot_mark(error: io::Error) -> StoreError {
-    StoreError::io("note how far the log is synced", error)
+    StoreError::io("record the log's synced position", error)
 }
 
 /// The open file.
@@ -142,13 +142,13 @@ impl Synced {
     fn read(database: &Path) -> Result<Option<Self>, StoreError> {
         let text = match std::fs::read(database.join(NAME)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            text => text.map_err(|error| StoreError::io("read how far the log is synced", error))?,
+            text => text.map_err(|error| StoreError::io("read the log's synced position", error))?,
         };
         let manifest =
             manifest(database).map_err(|error| StoreError::io("read the log's manifest", error))?;
         let Some(synced) = Self::decode(&text) else {
             tracing::warn!(
-                "the file `synced` of the metadata log is damaged; the log opens only if it is whole"
+                "the file `synced` of the metadata log is damaged; the log will open only if it is intact"
             );
             return Ok(None);
         };
@@ -179,7 +179,7 @@ impl Synced {
 
     fn must_stand(&self, logs: &[tail::Log]) -> Result<(), StoreError> {
         let lost = |what: String| {
-            let why = "votes or entries that other members count on are lost";
+            let why = "votes or entries that other members rely on are lost";
             Err(StoreError::corrupt("log", format_args!("{what}: {why}")))
         };
         if logs.last().is_none_or(|newest| newest.number < self.log) {

@@ -114,7 +114,7 @@ impl Machine {
             .left_behind
             .send_if_modified(|before| before.replace(why) != Some(why));
         if news {
-            tracing::error!(%why, "the cluster has gone on without this node, which takes nothing more");
+            tracing::error!(%why, "the cluster version is too new for this node; it accepts no further metadata updates");
         }
     }
 
@@ -175,7 +175,7 @@ impl Machine {
         if !is_described_by(snapshot, meta) {
             return Err(StoreError::corrupt(
                 "snapshot",
-                "it is not the one that was announced",
+                "it does not match the announced snapshot",
             ));
         }
         let path = self.dir.next_state()?;
@@ -267,7 +267,8 @@ impl Machine {
             Some(own) => Err(StoreError::corrupt(
                 "state",
                 format_args!(
-                    "its checksum before entry {} is {:08x}, the leader's was {:08x}: the replicas differ",
+                    "checksum mismatch before entry {}: this node has {:08x}, the leader had {:08x}; the \
+                     replicas differ",
                     leader.index, own.checksum, leader.checksum
                 ),
             )),
@@ -362,7 +363,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 
     async fn build_snapshot(&mut self) -> Result<OfferedSnapshot, io::Error> {
         let machine = self.machine.clone();
-        let used = || StoreError::io("build snapshot", "its builder was used before");
+        let used = || StoreError::io("build snapshot", "the snapshot builder was already used");
         let view = self.view.take().ok_or_else(used)??;
         let build = move || machine.build_of(&view);
         Ok(self.machine.blocking.run(build).await?)

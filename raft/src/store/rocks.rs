@@ -70,7 +70,7 @@ pub fn open_read_only(path: &Path, names: &[&'static str]) -> Result<DB, StoreEr
     let mut options = options(DBRecoveryMode::TolerateCorruptedTailRecords, footprint);
     options.create_if_missing(false);
     options.create_missing_column_families(false);
-    let there = DB::list_cf(&options, path).map_err(|error| StoreError::io("look into snapshot", error))?;
+    let there = DB::list_cf(&options, path).map_err(|error| StoreError::io("inspect snapshot", error))?;
     let mut names = names.to_vec();
     names.retain(|name| there.iter().any(|there| there == name));
     DB::open_cf_descriptors_read_only(&options, path, families(&names, footprint), false)
@@ -79,7 +79,7 @@ pub fn open_read_only(path: &Path, names: &[&'static str]) -> Result<DB, StoreEr
 
 pub fn family<'a>(db: &'a DB, name: &'static str) -> Result<&'a ColumnFamily, StoreError> {
     db.cf_handle(name)
-        .ok_or_else(|| StoreError::corrupt("database", format_args!("no family {name}")))
+        .ok_or_else(|| StoreError::corrupt("database", format_args!("column family {name} is missing")))
 }
 
 /// Options of an ordered read up to `end` (exclusive; `None` is unbounded).

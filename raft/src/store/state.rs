@@ -107,7 +107,7 @@ impl Drop for StateDb {
             && let Err(error) = std::fs::remove_dir_all(&self.path)
         {
             // It is removed at the next start.
-            tracing::warn!(path = %self.path.display(), %error, "cannot remove a replaced state");
+            tracing::warn!(path = %self.path.display(), %error, "failed to remove a replaced state database");
         }
     }
 }

@@ -43,9 +43,9 @@ impl Log {
             file.set_len(self.sound + LEFT_LEN)?;
             file.sync_all()
         };
-        cut().map_err(|error| StoreError::io("cut the tail of a log", error))?;
+        cut().map_err(|error| StoreError::io("truncate the tail of a log", error))?;
         tracing::info!(log = %self.path.display(), from = self.sound, bytes = self.len - self.sound,
-            "dropped what was written and not synced before the machine or the process ended");
+            "discarded unsynced log data written before the machine or process stopped");
         Ok(())
     }
 }

@@ -125,7 +125,7 @@ fn a_field_of_a_later_release_is_refused_wherever_it_stands() {
     let drawn = drawn.new_tree(&mut TestRunner::deterministic()).unwrap();
     let is_refused = |error: Option<crate::codec::DecodeError>| {
         let said = error.expect("it is refused").to_string();
-        assert!(said.contains("a field of a later release"), "{said}");
+        assert!(said.contains("a field from a newer release"), "{said}");
     };
     for command in drawn.current() {
         let proposal = encode_propose([&command].into_iter(), std::time::Duration::ZERO);
@@ -161,7 +161,7 @@ fn a_command_of_a_later_release_is_refused_by_name() {
     .concat();
     let error = decode_entry(&bytes).unwrap_err().to_string();
     assert!(
-        error.contains("command") && error.contains("later release"),
+        error.contains("command") && error.contains("newer release"),
         "{error}"
     );
 }

@@ -126,7 +126,7 @@ fn a_directory_belongs_to_one_process_and_one_node() {
     let later = VERSION_MAX.0 + 1;
     let text = format!("format {later}\nnode 1\n");
     std::fs::write(dir.path().join("identity"), &text).unwrap();
-    assert!(unusable(1).contains(&format!("version {later} of the cluster is needed")));
+    assert!(unusable(1).contains(&format!("cluster version {later} is required")));
     let left = std::fs::read_to_string(dir.path().join("identity")).unwrap();
     assert_eq!(left, text, "it stays as it is");
     std::fs::write(dir.path().join("identity"), "what is this").unwrap();
@@ -160,7 +160,7 @@ fn a_directory_keeps_its_cluster_and_its_id() {
     assert_eq!(open(Some(5), Some(7)).unwrap(), first);
     assert_eq!(open(None, None).unwrap(), first);
     match open(Some(8), None) {
-        Err(MetaError::Unusable(why)) => assert!(why.contains("a cluster of another name"), "{why}"),
+        Err(MetaError::Unusable(why)) => assert!(why.contains("cluster name mismatch"), "{why}"),
         other => panic!("{other:?}"),
     }
 }

@@ -100,7 +100,7 @@ fn a_directory_and_its_snapshots_shut_out_releases_that_do_not_know_their_versio
     let (mut left, mut then) = (BTreeMap::new(), BTreeMap::new());
     files(&temp.path().join("new"), &mut left);
     match open("new", 1) {
-        Err(MetaError::Unusable(why)) => assert!(why.contains("version 2 of the cluster is needed"), "{why}"),
+        Err(MetaError::Unusable(why)) => assert!(why.contains("cluster version 2 is required"), "{why}"),
         other => panic!("{other:?}"),
     }
     files(&temp.path().join("new"), &mut then);

@@ -4,23 +4,23 @@
 /// Another zone may have a good copy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
-    #[error("truncated: {have} bytes where at least {need} are needed")]
+    #[error("truncated: expected at least {need} bytes, got {have}")]
     Truncated { need: u64, have: u64 },
-    #[error("{have} bytes where the header says {expected}")]
+    #[error("length mismatch: the header specifies {expected} bytes, got {have}")]
     Length { expected: u64, have: u64 },
-    #[error("the {what} magic is wrong")]
+    #[error("invalid {what} magic number")]
     BadMagic { what: &'static str },
-    #[error("format version {0} is not known to this release")]
+    #[error("format version {0} is not supported by this release")]
     UnknownVersion(u16),
-    #[error("the {what} CRC does not match")]
+    #[error("{what} checksum mismatch")]
     BadCrc { what: &'static str },
-    #[error("the {what} kind {value} is not known to this release")]
+    #[error("{what} kind {value} is not supported by this release")]
     UnknownKind { what: &'static str, value: u8 },
-    #[error("the {what} field has an impossible value")]
+    #[error("invalid value in the {what} field")]
     BadField { what: &'static str },
-    #[error("a length of {len} bytes is over the limit of {max}")]
+    #[error("length of {len} bytes exceeds the limit of {max}")]
     TooLarge { len: u64, max: u64 },
-    #[error("the footer does not agree with the {what}")]
+    #[error("the footer does not match the {what}")]
     Mismatch { what: &'static str },
 }
 

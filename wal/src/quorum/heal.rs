@@ -29,7 +29,7 @@ impl WalInner {
     /// Counts, logs and remembers a copy that is not what was written.
     pub(super) fn bad_copy(&self, zone: &ZoneState, id: ChunkId, error: &dyn std::error::Error) {
         count(&self.metrics.zones[zone.index].bad_copies_total, 1);
-        tracing::warn!(chunk = %id, zone = zone.number, %error, "bad copy of a chunk");
+        tracing::warn!(chunk = %id, zone = zone.number, %error, "invalid chunk copy");
         let mut bad = self.bad.locked();
         if bad.len() < BAD_MAX {
             bad.insert((id, zone.index));
@@ -71,7 +71,7 @@ impl Wal {
         match timeout(limit, target.store.delete(&id.key())).await {
             Ok(Ok(())) => self.repair(id, zone).await,
             Ok(Err(error)) => Err(ReadError::Retry(format!("{id}: {error}"))),
-            Err(_) => Err(ReadError::Retry(format!("{id}: no answer to a delete"))),
+            Err(_) => Err(ReadError::Retry(format!("{id}: delete request timed out"))),
         }
     }
 }

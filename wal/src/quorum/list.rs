@@ -20,7 +20,7 @@ impl Wal {
                 zone.store.list(&prefix, None, limit),
             )
             .await;
-            let unanswered = |_| StoreError::Retry("no answer to a listing".into());
+            let unanswered = |_| StoreError::Retry("list request timed out".into());
             let keys = keys.map_err(unanswered)??;
             found.extend(keys.iter().filter_map(|key| ChunkId::parse(key)));
         }

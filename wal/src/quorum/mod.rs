@@ -62,9 +62,11 @@ impl Zone {
 /// Why these zones and options cannot be a WAL.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WalError {
-    #[error("a quorum of {quorum} of {zones} zones is impossible")]
+    #[error("invalid quorum: {quorum} of {zones} zones")]
     BadQuorum { zones: usize, quorum: usize },
-    #[error("two zones have the same generation {0}: they are one store")]
+    #[error(
+        "two zones have the same generation {0}, so they are the same store; give each zone its own store"
+    )]
     SameZone(ZoneGen),
     #[error("option {0} must not be zero")]
     ZeroOption(&'static str),

@@ -31,7 +31,7 @@ impl Wal {
                 // Or it exists, from an attempt whose answer was lost.
                 Ok(Ok(_)) => admission.answered(),
                 Ok(Err(error)) => admission.failed(&error),
-                Err(_) => admission.failed(&StoreError::Retry(format!("no answer within {limit:?}"))),
+                Err(_) => admission.failed(&StoreError::Retry(format!("timed out after {limit:?}"))),
             }
             // If this fails, the next attempt deletes it, or the object stays: nothing reads it.
             let _ = timeout(limit, zone.store.delete(&key)).await;

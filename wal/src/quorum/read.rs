@@ -21,13 +21,13 @@ use crate::zone::{ReadRange, StoreError, ZoneStore};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// Too few zones answered to know: ask again.
-    #[error("too few zones answered: {0}")]
+    #[error("too few zones responded: {0}")]
     Retry(String),
     /// The chunk is gone, most likely because it was flushed: look up again where the records are.
-    #[error("chunk {0} is gone")]
+    #[error("chunk {0} no longer exists")]
     Gone(ChunkId),
     /// There are copies, and none is good.
-    #[error("no good copy: {0}")]
+    #[error("no valid copy: {0}")]
     Corrupt(String),
 }
 
@@ -144,11 +144,11 @@ impl Wal {
     async fn delete_in(&self, zone: &ZoneState, ids: &[ChunkId]) -> Result<(), StoreError> {
         let (options, zones) = (&self.inner.options, self.inner.zones.len());
         if zones > 1 && !zone.health.may_delete() {
-            return Err(StoreError::Retry(format!("zone {} fails", zone.number)));
+            return Err(StoreError::Retry(format!("zone {} is failing", zone.number)));
         }
         let limit = options.create_timeout;
         let delete = |key: String, store: Arc<dyn ZoneStore>| async move {
-            let unanswered = |_| StoreError::Retry(format!("no answer within {limit:?}"));
+            let unanswered = |_| StoreError::Retry(format!("timed out after {limit:?}"));
             timeout(limit, store.delete(&key)).await.map_err(unanswered)?
         };
         let deletes: Vec<_> = ids
@@ -199,7 +199,7 @@ impl WalInner {
         let started = Instant::now();
         let result = match timeout(limit, zone.store.get(key, range)).await {
             Ok(result) => result,
-            Err(_) => Err(StoreError::Retry(format!("no answer within {limit:?}"))),
+            Err(_) => Err(StoreError::Retry(format!("timed out after {limit:?}"))),
         };
         let metrics = &self.metrics.zones[zone.index];
         match &result {

@@ -55,7 +55,7 @@ impl Wal {
             );
             let listed = listed
                 .await
-                .map_err(|_| StoreError::Retry("no answer to a listing".into()))??;
+                .map_err(|_| StoreError::Retry("list request timed out".into()))??;
             let stop = match listed.last() {
                 Some(_) if listed.len() < PAGE => end,
                 Some(last) => ChunkId::parse(last).map_or(end, |last| end.min(last.slot.0 + 1)),
@@ -95,7 +95,7 @@ impl Wal {
             Ok(Ok(CreateOutcome::Created)) => return Ok(Repaired::Created { bytes }),
             Ok(Ok(CreateOutcome::Exists)) => {}
             Ok(Err(error)) => return Err(unanswered(&error)),
-            Err(_) => return Err(unanswered(&"no answer to a create")),
+            Err(_) => return Err(unanswered(&"create request timed out")),
         }
         let len = CHUNK_HEADER_LEN as u64;
         match self.inner.read(target, &key, ReadRange::Range(0..len), len).await {
@@ -103,7 +103,7 @@ impl Wal {
                 Ok(found) if found == header => Repaired::Present,
                 _ => Repaired::Conflict,
             }),
-            Ok(None) => Err(unanswered(&"a conflict with another create")),
+            Ok(None) => Err(unanswered(&"conflict with a concurrent create")),
             Err(error) => Err(unanswered(&error)),
         }
     }

@@ -33,7 +33,7 @@ pub(crate) struct EpochZones<'a> {
 
 /// Too many of an epoch's zones were replaced: nobody can know any more what the epoch had.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{left} of the {of} zones that the epoch was written under are left, {needed} are needed")]
+#[error("only {left} of the epoch's {of} original zones remain; {needed} are required")]
 pub struct TooFewZones {
     pub left: usize,
     pub of: usize,
@@ -97,7 +97,7 @@ pub enum SealError {
     #[error(transparent)]
     TooFewZones(#[from] TooFewZones),
     /// A later release wrote what is there, and this one must not judge it.
-    #[error("written by a later release: {0}")]
+    #[error("written by a newer release: {0}")]
     LaterRelease(FormatError),
 }
 
@@ -163,7 +163,7 @@ impl EpochZones<'_> {
                     zone,
                     id,
                     attempt,
-                    &StoreError::Retry("no answer to a create".into()),
+                    &StoreError::Retry("create request timed out".into()),
                 ),
             }
             attempt += 1;
@@ -186,7 +186,7 @@ impl EpochZones<'_> {
                     return Err(SealError::LaterRelease(error));
                 }
                 Err(NoAnswer::Store(error @ StoreError::Corrupt(_))) if attempt.count_ones() <= 1 => {
-                    tracing::error!(chunk = id.key(), zone = zone.number, %error, "a recovery cannot read a chunk");
+                    tracing::error!(chunk = id.key(), zone = zone.number, %error, "failed to read a chunk during recovery");
                 }
                 Err(error) => self.log(zone, id, attempt, &error),
             }
@@ -205,7 +205,7 @@ impl EpochZones<'_> {
         if attempt >= 4 && attempt.is_power_of_two() {
             tracing::warn!(chunk = %id, zone = zone.number, %error, attempt, "waiting for the store to seal an epoch");
         } else {
-            tracing::debug!(chunk = %id, zone = zone.number, %error, "zone gave no answer; asking again");
+            tracing::debug!(chunk = %id, zone = zone.number, %error, "zone request failed while sealing an epoch; retrying");
         }
     }
 }

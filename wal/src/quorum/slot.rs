@@ -182,7 +182,7 @@ impl Attempt<'_> {
         let started = Instant::now();
         let result = match timeout(limit, zone.store.create(&self.key, &self.chunk.payload)).await {
             Ok(result) => result,
-            Err(_) => Err(StoreError::Retry(format!("no answer within {limit:?}"))),
+            Err(_) => Err(StoreError::Retry(format!("timed out after {limit:?}"))),
         };
         if let Some(watch) = self.watch {
             watch(Put {
@@ -245,7 +245,7 @@ impl Attempt<'_> {
     fn log(&self, zone: &ZoneState, attempt: u32, error: &StoreError) {
         tracing::debug!(
             channel = %self.shared.channel, epoch = %self.shared.epoch, slot = %self.slot,
-            zone = zone.number, attempt, %error, "zone did not answer; trying again"
+            zone = zone.number, attempt, %error, "zone request failed; retrying"
         );
     }
 }

@@ -25,7 +25,9 @@ impl<V: FnMut(ChunkId, &Arc<Footer>) + Send> Recovery<'_, V> {
             return Ok(Vec::new());
         }
         if self.next_slot().0 != 0 {
-            return Err(RecoveryError::Invalid("two epochs to adopt from".into()));
+            return Err(RecoveryError::Invalid(
+                "cannot adopt chunks from two epochs".into(),
+            ));
         }
         let (channel, current) = (self.history.channel, self.history.current);
         let (mut writer, mut events) = self.wal.writer(channel, current, self.nonce, self.next_slot());

@@ -62,11 +62,11 @@ impl ChannelHistory {
             .iter()
             .filter(|sealed| sealed.epoch == self.checkpoint.0);
         if sealed.clone().any(|sealed| sealed.end < self.checkpoint.1) {
-            return invalid("the checkpoint is behind the end of its epoch");
+            return invalid("the checkpoint is past the end of its epoch");
         }
         for sealed in self.sealed.iter().filter(|sealed| sealed.adopted > 0) {
             if !self.names(sealed.by, sealed.adopted) {
-                return invalid("an epoch that adopted slots does not hold them");
+                return invalid("an epoch does not contain the slots that it adopted");
             }
         }
         Ok(())

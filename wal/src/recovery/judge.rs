@@ -11,7 +11,7 @@ use super::SealedEpoch;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JudgeError {
     /// The outcome is unknown: the proposal may have been recorded, or may yet be.
-    #[error("no verdict: {0}")]
+    #[error("seal outcome unknown: {0}")]
     Retry(String),
     /// The epoch is not the channel's current one, or the other is not its oldest unsealed one.
     #[error("refused: {0}")]

@@ -88,7 +88,7 @@ pub async fn recover(
     own.sort();
     if gens != own {
         return Err(RecoveryError::Invalid(
-            "the current epoch is written under other zones".into(),
+            "the current epoch uses a different set of zones".into(),
         ));
     }
     let recovered = Recovered {
@@ -161,8 +161,8 @@ impl<V: FnMut(ChunkId, &Arc<Footer>) + Send> Recovery<'_, V> {
             tracing::warn!(
                 channel = %self.history.channel,
                 %epoch,
-                "an epoch that was active has no chunk, not even its claim: either its owner ended before it served, or the \
-                 store has lost chunks"
+                "a previously active epoch has no chunks, not even its claim: either its owner stopped \
+                 before serving, or the store has lost chunks"
             );
         }
         let kept = slots
@@ -210,11 +210,11 @@ impl<V: FnMut(ChunkId, &Arc<Footer>) + Send> Recovery<'_, V> {
                 Ok(recorded) if recorded == ours.end => break,
                 Ok(recorded) => {
                     return Err(RecoveryError::Corrupt(format!(
-                        "proposed end {end}, recorded {recorded}"
+                        "proposed epoch end {end} conflicts with recorded end {recorded}"
                     )));
                 }
                 Err(error) => {
-                    tracing::debug!(%channel, %epoch, %error, "no verdict yet");
+                    tracing::debug!(%channel, %epoch, %error, "the epoch's seal is not committed yet; retrying");
                     match self.recorded(epoch, &error).await? {
                         Some(recorded) if recorded == ours => break,
                         Some(recorded) => {

@@ -44,14 +44,14 @@ pub(super) fn explain(error: &Error) -> StoreError {
     if says(&OTHER_TIME) {
         // Not for good: the clock may be set at any time.
         return StoreError::Retry(format!(
-            "it refuses requests because this machine's clock is wrong, by more than the 15 minutes that it allows: set \
-             the clock ({message})"
+            "requests are rejected because this machine's clock is off by more than the allowed 15 \
+             minutes: set the clock ({message})"
         ));
     }
     if says(&EXPIRED) {
         // A machine renews its own.
         return StoreError::Retry(format!(
-            "the credentials have expired: set others, unless they are renewed by themselves ({message})"
+            "the credentials have expired: replace them unless they renew automatically ({message})"
         ));
     }
     if says(&NO_BUCKET) {
@@ -59,7 +59,8 @@ pub(super) fn explain(error: &Error) -> StoreError {
     }
     if says(&OTHER_REGION) {
         return StoreError::Invalid(format!(
-            "the bucket is in another region: name that with region= in the URL, or in AWS_REGION ({message})"
+            "the bucket is in another region: set its region with region= in the URL, or in AWS_REGION \
+             ({message})"
         ));
     }
     match error {
@@ -69,8 +70,8 @@ pub(super) fn explain(error: &Error) -> StoreError {
         | Error::NotImplemented { .. }
         | Error::UnknownConfigurationKey { .. } => StoreError::Invalid(message),
         _ if status(&message) == Some(501) => StoreError::Invalid(format!(
-            "it does not know a request that Millrace needs, perhaps a conditional create: see docs/stores.md \
-             ({message})"
+            "the store does not support a request that Millrace requires, possibly a conditional write: \
+             see docs/operate/stores.md ({message})"
         )),
         _ => StoreError::Retry(message),
     }

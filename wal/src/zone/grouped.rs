@@ -72,7 +72,11 @@ async fn delete_all(store: &dyn ObjectStore, group: Vec<(Path, ReplySender)>) {
         } else {
             deleted.get(at).map(said)
         };
-        let unanswered = || Err(StoreError::Retry("the store did not answer a delete".into()));
+        let unanswered = || {
+            Err(StoreError::Retry(
+                "the store returned no result for a delete".into(),
+            ))
+        };
         // An error: the caller went away.
         let _ = answer.send(own.unwrap_or_else(unanswered));
     }

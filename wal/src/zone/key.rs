@@ -12,7 +12,7 @@ const PART_LEN_MAX: usize = 200;
 pub fn check_key(key: &str) -> Result<(), StoreError> {
     if key.len() > KEY_LEN_MAX || !key.split('/').all(part_is_good) {
         return Err(StoreError::Invalid(format!(
-            "bad key {:?}",
+            "invalid object key {:?}",
             key.get(..64).unwrap_or(key)
         )));
     }
@@ -24,7 +24,7 @@ pub fn check_prefix(prefix: &str) -> Result<(), StoreError> {
     match prefix.strip_suffix('/') {
         Some(directory) => check_key(directory),
         None if prefix.is_empty() => Ok(()),
-        None => Err(StoreError::Invalid("a list prefix ends with a slash".into())),
+        None => Err(StoreError::Invalid("a list prefix must end with a slash".into())),
     }
 }
 

@@ -163,8 +163,9 @@ pub async fn check_whole(store: &dyn ZoneStore) -> Result<(), StoreError> {
 
 fn log_is_missing() -> StoreError {
     StoreError::Corrupt(format!(
-        "its directory {LOG_DIR}, which holds the newest records, is missing or empty. If the store was copied or restored, \
-         bring {LOG_DIR} along. To copy it to a bucket, first start a node once on the original with cluster-addr"
+        "its directory {LOG_DIR}, which holds the newest records, is missing or empty. If the store was \
+         copied or restored, include {LOG_DIR}. To copy it to a bucket, first start a node once on the \
+         original with cluster-addr"
     ))
 }
 
@@ -206,8 +207,9 @@ fn is_alone(root: &Path, has_log: bool) -> Result<bool, StoreError> {
     let is_local = LOCAL_FILE_SYSTEMS.contains(&(file_system.f_type as u32));
     if has_log && !is_local {
         Err(StoreError::Invalid(format!(
-            "{}: its log was written on another file system, and here a lock may not keep other machines out. Bring the \
-             store back to a local disk, or start this node with cluster-addr, which needs no log",
+            "{}: its log was written on another file system, and locks on this one may not exclude other \
+             machines. Move the store back to a local disk, or start this node with cluster-addr, which \
+             needs no log",
             root.display()
         )))
     } else {

@@ -140,7 +140,7 @@ pub trait ZoneStore: Debug + Send + Sync + 'static {
             // A conflict with a create that came to nothing leaves nothing behind.
             CreateOutcome::Exists => match self.get(key, ReadRange::Suffix(0)).await? {
                 Some(_) => Ok(()),
-                None => Err(StoreError::Retry("conflict with another upload".into())),
+                None => Err(StoreError::Retry("conflict with a concurrent upload".into())),
             },
         }
     }

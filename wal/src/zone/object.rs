@@ -105,8 +105,8 @@ impl ObjectStoreZone {
         if self.options.shows_versions && is_kept && !self.keeps_versions.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 store = self.name,
-                "the bucket keeps old versions, so that deletes free nothing: have a life-cycle rule remove them, or a \
-                 bucket without versions"
+                "bucket versioning is enabled, so deletes free no space; add a lifecycle rule that \
+                 expires old versions, or use an unversioned bucket"
             );
         }
     }
@@ -206,7 +206,7 @@ impl ZoneStore for ObjectStoreZone {
             }
             Ok(Err(error @ Error::NotFound { .. })) => Err(no_bucket(&error)),
             Ok(Err(error)) => Err(explain(&error)),
-            Err(_) => Err(StoreError::Retry(format!("no answer within {limit:?}"))),
+            Err(_) => Err(StoreError::Retry(format!("timed out after {limit:?}"))),
         }
     }
 

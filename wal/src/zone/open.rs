@@ -66,14 +66,14 @@ impl fmt::Debug for StoreEnvOptions {
 ///
 /// An error never shows the query, which may hold secrets.
 pub fn open_url(url: &str, options: &StoreEnvOptions) -> Result<Arc<dyn ZoneStore>, StoreError> {
-    let parsed = Url::parse(url)
-        .map_err(|error| StoreError::Invalid(format!("the store's URL is not one: {error}")))?;
+    let parsed =
+        Url::parse(url).map_err(|error| StoreError::Invalid(format!("invalid store URL: {error}")))?;
     match parsed.scheme() {
         "memory" => shaped(&parsed, Arc::new(MemoryStore::new())),
         "file" => open_file(&parsed, options),
         "s3" | "gs" | "az" => Ok(Arc::new(cloud::open(&parsed, options)?)),
         scheme => Err(StoreError::Invalid(format!(
-            "stores of scheme {scheme:?} are not known"
+            "unsupported store URL scheme {scheme:?}"
         ))),
     }
 }
@@ -81,7 +81,7 @@ pub fn open_url(url: &str, options: &StoreEnvOptions) -> Result<Arc<dyn ZoneStor
 fn open_file(url: &Url, options: &StoreEnvOptions) -> Result<Arc<dyn ZoneStore>, StoreError> {
     let path = url
         .to_file_path()
-        .map_err(|()| StoreError::Invalid("file:// takes an absolute path: file:///directory".into()))?;
+        .map_err(|()| StoreError::Invalid("file:// requires an absolute path: file:///directory".into()))?;
     // What is wrong with the URL is said before a directory is made.
     let shape = shape(url)?;
     if options.how == Use::ReadOnly && !path.is_dir() {
@@ -108,7 +108,8 @@ fn shape(url: &Url) -> Result<Option<Shape>, StoreError> {
         shape = (name == "shape").then(|| Shape::parse(&value)).flatten();
         if shape.is_none() {
             return Err(StoreError::Invalid(format!(
-                "{}:// takes one setting, shape=standard, shape=express or shape=PUT/PUT99,GET/GET99 in milliseconds",
+                "{}:// accepts only one setting: shape=standard, shape=express or \
+                 shape=PUT/PUT99,GET/GET99 in milliseconds",
                 url.scheme()
             )));
         }

@@ -13,11 +13,12 @@ pub enum PreflightError {
     Store(#[from] StoreError),
     /// A second create replaces the first, so acknowledged records would be lost.
     #[error(
-        "the store ignores the condition of a create: it has overwritten an object. Use another store. A node that is alone \
-         may use this one with exclusive=true in its URL, which gives a protection up (docs/stores.md)"
+        "the store does not enforce conditional writes: it overwrote an existing object. Use another \
+         store. A standalone node can use this one with exclusive=true in its URL, which gives up \
+         protection against a second writer (docs/operate/stores.md)"
     )]
     IgnoresCondition,
-    #[error("the store fails a check: {0}")]
+    #[error("the store failed a preflight check: {0}")]
     Broken(&'static str),
 }
 
@@ -28,7 +29,7 @@ impl PreflightError {
     }
 
     pub(super) fn unanswered(limit: Duration) -> Self {
-        StoreError::Retry(format!("no answer within {limit:?}")).into()
+        StoreError::Retry(format!("timed out after {limit:?}")).into()
     }
 }
 
@@ -43,7 +44,9 @@ pub async fn preflight(store: &dyn ZoneStore, nonce: u128) -> Result<(), Preflig
     deleted?;
     match store.get(&key, ReadRange::Full).await? {
         None => Ok(()),
-        Some(_) => Err(PreflightError::Broken("an object was read after it was deleted")),
+        Some(_) => Err(PreflightError::Broken(
+            "an object was still readable after it was deleted",
+        )),
     }
 }
 
@@ -63,16 +66,19 @@ async fn probe(store: &dyn ZoneStore, key: &str) -> Result<(), PreflightError> {
 
     check(
         store.get(key, ReadRange::Full).await?.is_none(),
-        "an object is there before it was created",
+        "an object existed before it was created",
     )?;
     // The answer may have been lost on the way of an earlier try, so that `Exists` may be our own.
     let outcome = store.create(key, &first).await?;
     let stands = store.get(key, ReadRange::Full).await?;
     check(
         stands.as_ref() == Some(&first.to_bytes()),
-        "an object does not read back as it was created",
+        "an object read back with different contents",
     )?;
-    check(outcome == CreateOutcome::Created, "the first create was refused")?;
+    check(
+        outcome == CreateOutcome::Created,
+        "the first create of an object was rejected",
+    )?;
     if store.create(key, &second).await? == CreateOutcome::Created {
         return Err(PreflightError::IgnoresCondition);
     }
@@ -83,24 +89,24 @@ async fn probe(store: &dyn ZoneStore, key: &str) -> Result<(), PreflightError> {
     let range = store.get(key, ReadRange::Range(6..9)).await?;
     check(
         range.as_deref() == Some(b"012"),
-        "a range is not the bytes asked for",
+        "a range read returned the wrong bytes",
     )?;
     let suffix = store.get(key, ReadRange::Suffix(4)).await?;
     check(
         suffix.as_deref() == Some(b"6789"),
-        "a suffix is not the last bytes",
+        "a suffix read did not return the last bytes",
     )?;
     let suffix = store.get(key, ReadRange::Suffix(1 << 20)).await?;
     check(
         suffix == Some(first.to_bytes()),
-        "a long suffix is not the whole object",
+        "a suffix read longer than the object did not return the whole object",
     )?;
     let listed = store.list("probe/", None, usize::MAX).await?;
     check(
         listed.iter().any(|listed| listed == key),
-        "an object is not listed",
+        "an existing object is missing from a listing",
     )?;
-    check(listed.is_sorted(), "a listing is not in order")?;
+    check(listed.is_sorted(), "a listing is not sorted")?;
     Ok(())
 }
 

@@ -120,7 +120,7 @@ where
             Ok(Err(error)) if is_final(&error) => return Err(error),
             Ok(Err(error)) => error,
             Err(_) => {
-                let source = format!("a part of an upload took longer than {limit:?}").into();
+                let source = format!("upload of a part timed out after {limit:?}").into();
                 limit *= 2;
                 Error::Generic {
                     store: "upload",
@@ -131,7 +131,7 @@ where
         if began.elapsed() >= PATIENCE {
             return Err(error);
         }
-        tracing::info!(%error, next_limit = ?limit, "a part of an upload is sent again");
+        tracing::info!(%error, next_limit = ?limit, "retrying a part of a multipart upload");
         sleep(pause).await;
         pause = (2 * pause).min(PAUSE_MAX);
     }
@@ -146,7 +146,7 @@ async fn abort(store: Arc<dyn MultipartStore>, path: Path, id: MultipartId) {
         Ok(Ok(())) => return,
         Ok(Err(error)) if is_upload_gone(&error) => return,
         Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("no answer within {LIMIT_MIN:?}"),
+        Err(_) => format!("timed out after {LIMIT_MIN:?}"),
     };
     tracing::warn!(error, "parts of an unfinished upload may remain in the store");
 }

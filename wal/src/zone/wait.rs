@@ -34,7 +34,7 @@ where
         .with_max_delay(PAUSE_MAX)
         .without_max_times();
     let tell = |error: &PreflightError, pause: Duration| {
-        tracing::warn!(store, %error, again_in = ?pause, "waiting for the store, without which nothing is served");
+        tracing::warn!(store, %error, again_in = ?pause, "waiting for the store; no requests are served until it is available");
     };
     ask.retry(pauses)
         .sleep(sleep)

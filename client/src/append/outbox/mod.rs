@@ -85,12 +85,12 @@ impl<T> Outbox<T> {
     pub(crate) fn opened(&mut self, writer: Writer, window: u32) -> Result<(), Error> {
         match self.resumes() {
             Some(resumed) if resumed != writer => {
-                return Err(Error::corrupt("the session goes on under another writer"));
+                return Err(Error::corrupt("the session resumed with a different writer ID"));
             }
             Some(_) => {}
             None => {
                 if writer.id == 0 {
-                    return Err(Error::corrupt("a writer with the id 0"));
+                    return Err(Error::corrupt("invalid writer ID 0"));
                 }
                 self.writer = Some(writer);
                 self.acked_through = 0;
@@ -128,17 +128,21 @@ impl<T> Outbox<T> {
         let due = self.acked_through + 1;
         let first = match self.pending.front() {
             Some(first) if self.sent > 0 && number == due => first,
-            _ => return Err(Error::corrupt(format!("an ack of input {number}, not of {due}"))),
+            _ => {
+                return Err(Error::corrupt(format!(
+                    "acknowledgement for input {number}, expected {due}"
+                )));
+            }
         };
         let ack = AppendAck::checked(ack, first.records)?;
         if ack.start.seq_num < self.end {
             return Err(Error::corrupt(format!(
-                "an ack that starts at {}, inside of what was acknowledged before",
+                "acknowledgement starting at {} overlaps an earlier one",
                 ack.start.seq_num
             )));
         }
         let Some(first) = self.pending.pop_front() else {
-            return Err(Error::corrupt("an ack of nothing"));
+            return Err(Error::corrupt("acknowledgement with no pending input"));
         };
         self.acked_through = number;
         self.sent -= 1;

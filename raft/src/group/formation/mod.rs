@@ -48,27 +48,27 @@ enum Verdict {
 pub fn check(peers: &[PeerAddress], options: &MetaOptions) -> Result<(), MetaError> {
     let unusable = |why: String| {
         Err(MetaError::Unusable(
-            format!("peer list {}: {why}", list(peers)).into(),
+            format!("invalid peer list {}: {why}", list(peers)).into(),
         ))
     };
     if options.cluster.is_none() || options.directory.is_none() {
-        return unusable("a group of several needs a cluster id and ids for its directories".into());
+        return unusable("a multi-node cluster requires a cluster ID and data directory IDs".into());
     }
     if peers.len() > PEERS_MAX {
         return unusable(format!("more than {PEERS_MAX} members"));
     }
     for (n, peer) in peers.iter().enumerate() {
         if peers[..n].iter().any(|other| other.node == peer.node) {
-            return unusable(format!("node {} is there twice", peer.node));
+            return unusable(format!("node {} is listed twice", peer.node));
         }
         if peers[..n].iter().any(|other| other.address == peer.address) {
-            return unusable(format!("address {} is there twice", peer.address));
+            return unusable(format!("address {} is listed twice", peer.address));
         }
     }
     if peers.iter().any(|peer| peer.node == options.node) {
         Ok(())
     } else {
-        unusable(format!("node {}, this one, is not there", options.node))
+        unusable(format!("this node (node {}) is not listed", options.node))
     }
 }
 
@@ -111,7 +111,7 @@ async fn form(meta: &Meta, peers: &[PeerAddress]) -> Result<(), MetaError> {
     let mut said = String::new();
     loop {
         if has_group(meta).await? {
-            tracing::info!(node = %meta.node(), "the group is formed");
+            tracing::info!(node = %meta.node(), "metadata group formed");
             return Ok(());
         }
         let others = peers.iter().filter(|peer| peer.node != meta.node());
@@ -126,11 +126,11 @@ async fn form(meta: &Meta, peers: &[PeerAddress]) -> Result<(), MetaError> {
         let answers = futures::future::join_all(questions).await;
         match verdict(&own, &answers)? {
             Verdict::Found(members) => {
-                tracing::info!(node = %meta.node(), members = %list(peers), "founding the group");
+                tracing::info!(node = %meta.node(), members = %list(peers), "bootstrapping the metadata group");
                 return found(meta, members).await;
             }
             Verdict::Join => {
-                tracing::info!(node = %meta.node(), "there is a group: waiting to be added to it");
+                tracing::info!(node = %meta.node(), "found an existing metadata group; waiting to be added to it");
                 return Ok(());
             }
             Verdict::Wait(why) => {
@@ -164,7 +164,7 @@ fn verdict(
         if found.identity.node != peer.node {
             let there = found.identity.node;
             return unusable(format!(
-                "the node at {} is node {there}, the peer list says node {}",
+                "the node at {} is node {there}, but the peer list says node {}",
                 peer.address, peer.node
             ));
         }
@@ -176,8 +176,9 @@ fn verdict(
             match me {
                 Some(me) if me.directory != own.identity.directory => {
                     return unusable(format!(
-                        "node {node} is a member of the group already, and its data directory is fresh: its disk was \
-                         lost or replaced. Remove node {node} from the group and let this one join under a new id"
+                        "node {node} is already a member of the cluster, but its data directory is new: \
+                         its disk was lost or replaced. Remove node {node} from the cluster, then rejoin \
+                         this machine with a new node ID"
                     ));
                 }
                 Some(_) => group = Some(true),
@@ -187,11 +188,11 @@ fn verdict(
         }
         if found.peers.is_empty() {
             waiting.push(format!(
-                "node {peer} waits to be added to a group, and does not form one"
+                "node {peer} is waiting to join an existing cluster and will not bootstrap one"
             ));
         } else if sorted(&found.peers) != sorted(&own.peers) {
             return unusable(format!(
-                "node {node} has the peer list {}, node {} has {}",
+                "peer list mismatch: node {node} has {}, node {} has {}",
                 list(&own.peers),
                 peer.node,
                 list(&found.peers)
@@ -199,7 +200,7 @@ fn verdict(
         }
     }
     match group {
-        Some(true) => return Ok(Verdict::Wait("waiting for the group's leader".into())),
+        Some(true) => return Ok(Verdict::Wait("waiting for the metadata group's leader".into())),
         Some(false) => return Ok(Verdict::Join),
         None => {}
     }
@@ -209,7 +210,7 @@ fn verdict(
     let lowest = own.peers.iter().min_by_key(|peer| peer.node);
     if let Some(lowest) = lowest.filter(|lowest| lowest.node != node) {
         return Ok(Verdict::Wait(format!(
-            "waiting for node {lowest} to found the group"
+            "waiting for node {lowest} to bootstrap the metadata group"
         )));
     }
     let introductions = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());

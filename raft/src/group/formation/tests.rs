@@ -84,7 +84,7 @@ fn the_lowest_founds_the_group_when_all_are_fresh() {
         other => panic!("{other:?}"),
     }
     let answers = [says(1, fresh(1)), says(3, fresh(3))];
-    waits(verdict(&fresh(2), &answers), "node 1=host-1:1 to found");
+    waits(verdict(&fresh(2), &answers), "node 1=host-1:1 to bootstrap");
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn nobody_founds_a_group_with_a_joiner() {
     };
     waits(
         verdict(&fresh(1), &[says(2, fresh(2)), says(3, joiner)]),
-        "waits to be added",
+        "is waiting to join",
     );
 }
 

@@ -131,10 +131,10 @@ pub fn read_manifest(path: &Path, knows: Version) -> Result<Option<Manifest>, St
     };
     let (crc, message) = match bytes.split_first_chunk::<4>() {
         Some((crc, message)) => (u32::from_le_bytes(*crc), message),
-        None => return Err(StoreError::corrupt("snapshot manifest", "too short")),
+        None => return Err(StoreError::corrupt("snapshot manifest", "truncated")),
     };
     if crc32c::crc32c(message) != crc {
-        return Err(StoreError::corrupt("snapshot manifest", "wrong checksum"));
+        return Err(StoreError::corrupt("snapshot manifest", "checksum mismatch"));
     }
     decode(message, knows)
         .map(Some)

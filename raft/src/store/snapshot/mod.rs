@@ -87,7 +87,7 @@ impl Snapshot {
         if completed.is_err()
             && let Err(error) = remove_if_there(part)
         {
-            tracing::warn!(path = %part.display(), %error, "cannot remove a snapshot that was not completed");
+            tracing::warn!(path = %part.display(), %error, "failed to remove an incomplete snapshot");
         }
         completed
     }
@@ -155,7 +155,7 @@ impl Snapshot {
         } else {
             Err(StoreError::corrupt(
                 "snapshot",
-                "it is not what its manifest says",
+                "its contents do not match its manifest",
             ))
         }
     }
@@ -195,7 +195,7 @@ impl Drop for View {
     fn drop(&mut self) {
         if let Err(error) = remove_if_there(&self.part) {
             // It is removed at the next start.
-            tracing::warn!(path = %self.part.display(), %error, "cannot remove a view of the state");
+            tracing::warn!(path = %self.part.display(), %error, "failed to remove a state checkpoint");
         }
     }
 }
@@ -206,7 +206,7 @@ impl Drop for Snapshot {
             && let Err(error) = remove_if_there(&self.path)
         {
             // It is removed at the next start.
-            tracing::warn!(path = %self.path.display(), %error, "cannot remove a snapshot");
+            tracing::warn!(path = %self.path.display(), %error, "failed to remove a snapshot");
         }
     }
 }
@@ -245,7 +245,7 @@ fn place(part: &Path, snapshots: &Path, name: &str) -> Result<PathBuf, StoreErro
             {
                 number += 1;
             }
-            Err(error) => return Err(StoreError::io("place snapshot", error)),
+            Err(error) => return Err(StoreError::io("move snapshot into place", error)),
         }
     }
 }

@@ -114,7 +114,7 @@ impl Receiver {
             .manifest
             .files
             .get(self.at)
-            .ok_or_else(|| refuse("one too many"))?;
+            .ok_or_else(|| refuse("unexpected extra piece"))?;
         let end = self.offset.checked_add(piece.data.len() as u64);
         if piece.file as usize != self.at || piece.offset != self.offset {
             return Err(refuse("out of order"));
@@ -123,10 +123,10 @@ impl Receiver {
             || piece.data.len() > PIECE_BYTES_MAX
             || end.is_none_or(|end| end > entry.length)
         {
-            return Err(refuse("its length does not fit"));
+            return Err(refuse("invalid length"));
         }
         if crc32c::crc32c(&piece.data) != piece.crc32c {
-            return Err(refuse("its checksum is wrong"));
+            return Err(refuse("checksum mismatch"));
         }
         self.write(&piece.data)
             .map_err(|error| StoreError::io("write snapshot", error))
@@ -173,7 +173,7 @@ impl Drop for Receiver {
         if !self.finished
             && let Err(error) = remove_if_there(&self.part)
         {
-            tracing::warn!(path = %self.part.display(), %error, "cannot remove an unfinished snapshot");
+            tracing::warn!(path = %self.part.display(), %error, "failed to remove an incomplete snapshot");
         }
     }
 }

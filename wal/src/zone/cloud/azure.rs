@@ -57,7 +57,8 @@ fn asks_machine(known: &[(Key, String)]) -> Result<bool, StoreError> {
     }
     if !has(Key::AccountName) {
         return Err(StoreError::Invalid(
-            "the storage account is missing: name it with account_name= in the URL, or in AZURE_STORAGE_ACCOUNT_NAME"
+            "the storage account is missing: set it with account_name= in the URL, or in \
+             AZURE_STORAGE_ACCOUNT_NAME"
                 .into(),
         ));
     }

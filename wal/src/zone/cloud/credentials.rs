@@ -31,7 +31,7 @@ impl<C: Debug + Send + Sync> CredentialProvider for FromMachine<C> {
         let missing = |error: Error| Error::Generic {
             store: "credentials",
             source: format!(
-                "{}, and this machine gets none from a metadata service ({error})",
+                "{}; fetching credentials from the metadata service also failed ({error})",
                 self.missing
             )
             .into(),

@@ -15,8 +15,7 @@ use super::{Opened, Purpose, Settings, StoreError, is_in, refused};
 const GOOGLE: [&str; 1] = ["googleapis.com"];
 
 /// Told where no credentials are found.
-const MISSING: &str = "no credentials for Google Cloud Storage: name the key file of a service account in \
-                       GOOGLE_SERVICE_ACCOUNT";
+const MISSING: &str = "no credentials for Google Cloud Storage: set GOOGLE_SERVICE_ACCOUNT to the path of a service account key file";
 /// Below the home directory: what `gcloud auth application-default login` leaves.
 const LOGIN: &str = ".config/gcloud/application_default_credentials.json";
 
@@ -53,7 +52,7 @@ fn asks_machine(known: &[(Key, String)], settings: &Settings) -> Result<bool, St
     }
     if settings.variable("no_gce_check").is_some_and(is_on) {
         Err(StoreError::Invalid(format!(
-            "{MISSING}. The machine is not asked for others, since NO_GCE_CHECK is set"
+            "{MISSING}. The metadata service is not queried because NO_GCE_CHECK is set"
         )))
     } else {
         Ok(true)

@@ -31,13 +31,13 @@ pub(super) fn open(url: &Url, options: &StoreEnvOptions) -> Result<ObjectStoreZo
     let invalid = |why: &str| StoreError::Invalid(format!("{}: {why}", url.scheme()));
     if !url.username().is_empty() || url.password().is_some() {
         return Err(invalid(
-            "credentials do not go before the bucket; use the query or the environment",
+            "credentials are not allowed before the bucket name; use query parameters or environment variables",
         ));
     }
     let bucket = url
         .host_str()
         .filter(|host| !host.is_empty())
-        .ok_or_else(|| invalid("the URL names no bucket"))?;
+        .ok_or_else(|| invalid("the URL has no bucket name"))?;
     let prefix = match url.path().trim_matches('/') {
         "" => String::new(),
         prefix => format!("{prefix}/"),
@@ -62,8 +62,8 @@ pub(super) fn open(url: &Url, options: &StoreEnvOptions) -> Result<ObjectStoreZo
     if settings.exclusive {
         tracing::warn!(
             store = name,
-            "the store is used without conditions: a second process with a copy of the data directory would not be kept \
-             out, and acknowledged records would be lost"
+            "conditional writes are disabled for the store: a second process with a copy of the data \
+             directory would not be fenced, and acknowledged records would be lost"
         );
     }
     ObjectStoreZone::new(name, opened.clients, &prefix, zone_options)
@@ -155,5 +155,5 @@ fn is_in(url: &str, domains: &[&str]) -> bool {
 
 /// The builders' messages may quote a setting's value, which may be a secret.
 fn refused(_: object_store::Error) -> StoreError {
-    StoreError::Invalid("the store's settings do not go together or have a bad value".into())
+    StoreError::Invalid("the store's settings conflict or have an invalid value".into())
 }

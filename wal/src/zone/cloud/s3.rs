@@ -13,8 +13,8 @@ const AWS: [&str; 2] = ["amazonaws.com", "amazonaws.com.cn"];
 const DIRECTORY_BUCKET: &str = "--x-s3";
 
 /// Told where no credentials are found.
-const MISSING: &str = "no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (profiles of the AWS CLI \
-                       are not read; `aws configure export-credentials --format env` prints what they hold)";
+const MISSING: &str = "no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (AWS CLI profiles are not read; \
+     `aws configure export-credentials --format env` prints their credentials)";
 /// The metadata service of AWS where it is asked over IPv6.
 const METADATA_IPV6: &str = "http://[fd00:ec2::254]";
 
@@ -67,7 +67,7 @@ impl Bucket {
             .any(|(key, _)| matches!(key, Key::Region | Key::DefaultRegion));
         if is_directory && !has_region {
             return Err(StoreError::Invalid(format!(
-                "the directory bucket {name} is reached by its region: name that with region= in the URL, or in AWS_REGION"
+                "the directory bucket {name} requires a region: set it with region= in the URL, or in AWS_REGION"
             )));
         }
         Ok(Self {
@@ -135,7 +135,7 @@ fn asks_machine(settings: &[(Key, String)], disabled: bool) -> Result<bool, Stor
     match named {
         true => Ok(false),
         false if disabled => Err(StoreError::Invalid(format!(
-            "{MISSING}. The machine is not asked for others, since AWS_EC2_METADATA_DISABLED is set"
+            "{MISSING}. The metadata service is not queried because AWS_EC2_METADATA_DISABLED is set"
         ))),
         false => Ok(true),
     }

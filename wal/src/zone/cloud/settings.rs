@@ -89,7 +89,7 @@ fn switch(name: &str, value: &str) -> Result<Option<bool>, StoreError> {
         on if is_on(on) => Ok(Some(true)),
         "0" | "false" | "off" | "no" | "n" => Ok(Some(false)),
         _ => Err(StoreError::Invalid(format!(
-            "{name} in the store's URL is true or false"
+            "{name} in the store's URL must be true or false"
         ))),
     }
 }

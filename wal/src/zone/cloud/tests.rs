@@ -114,7 +114,7 @@ async fn what_a_refused_create_means() {
         (|| refusal(404, "NoSuchBucket"), "does not exist"),
         (|| refusal(301, "PermanentRedirect"), "region="),
         (|| refusal(400, "AuthorizationHeaderMalformed"), "region="),
-        (|| refusal(501, "NotImplemented"), "does not know"),
+        (|| refusal(501, "NotImplemented"), "does not support"),
     ];
     for (for_good, remedy) in for_good {
         let error = created(for_good).await.unwrap_err();

@@ -358,7 +358,7 @@ impl Directory {
         if used + stock.bytes() + len > self.bytes_max {
             return Err(io::Error::new(
                 io::ErrorKind::StorageFull,
-                format!("the bound of {} bytes is reached", self.bytes_max),
+                format!("the size limit of {} bytes is reached", self.bytes_max),
             ));
         }
         let number = stock.next_number;
@@ -439,7 +439,7 @@ impl Directory {
             Ok(()) => drop(stock.free.insert(number, Free { written: true, len })),
             Err(error) => {
                 drop(stock);
-                tracing::warn!(%error, file = %path.display(), "cannot overwrite a used log file; removing it");
+                tracing::warn!(%error, file = %path.display(), "failed to overwrite a used log file; removing it");
                 remove_if_there(&path)?;
             }
         }

@@ -154,7 +154,8 @@ impl DiskStore {
             || options.pending_bytes_max == 0
         {
             return Err(StoreError::Invalid(format!(
-                "a log file has a multiple of {BLOCK} bytes, at least 4 times that, and something may be pending"
+                "the log file size must be a multiple of {BLOCK} bytes and at least 4 times that, and the \
+                 pending bytes limit must not be zero"
             )));
         }
         let path = directory.as_ref();
@@ -171,7 +172,7 @@ impl DiskStore {
         let threads = match shared.blocking {
             Blocking::Inline => Vec::new(),
             Blocking::Pool => shared::start(&shared)
-                .map_err(|error| StoreError::Retry(format!("cannot start a thread: {error}")))?,
+                .map_err(|error| StoreError::Retry(format!("failed to start a thread: {error}")))?,
         };
         Ok(Self::new(shared, threads))
     }
@@ -291,7 +292,7 @@ impl ZoneStore for DiskStore {
         check_key(key)?;
         if payload.len() > DISK_OBJECT_BYTES_MAX {
             return Err(StoreError::Invalid(format!(
-                "an object of {} bytes: at most {DISK_OBJECT_BYTES_MAX} are taken",
+                "an object must be at most {DISK_OBJECT_BYTES_MAX} bytes (got {})",
                 payload.len()
             )));
         }

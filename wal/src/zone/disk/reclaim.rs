@@ -62,7 +62,7 @@ pub(super) fn write_indexes(shared: &Shared) {
         let path = shared.directory.index_path(number);
         if let Err(error) = sidecar::write(&path, number, &records) {
             // The next start reads the log instead.
-            tracing::warn!(%error, path = %path.display(), "cannot write the index of a log file");
+            tracing::warn!(%error, path = %path.display(), "failed to write the index of a log file");
         }
     }
 }
@@ -78,7 +78,7 @@ fn make_spare(shared: &Shared) {
     let used = shared.index().bytes();
     if let Err(error) = shared.directory.make_written_spare(used, || !shared.closing()) {
         // Whoever needs the file makes it, or gets the reason why that fails.
-        tracing::debug!(%error, "no log file is made in advance");
+        tracing::debug!(%error, "failed to preallocate a log file");
     }
 }
 
@@ -106,7 +106,7 @@ fn remove(shared: &Shared, number: u64) -> Result<(), StoreError> {
         let used = shared.index().bytes();
         if let Err(error) = shared.directory.restock(used) {
             // Whoever needs the file makes it, or gets the reason why that fails.
-            tracing::debug!(%error, "no log file is made in advance");
+            tracing::debug!(%error, "failed to preallocate a log file");
         }
     }
     Ok(())
@@ -156,12 +156,7 @@ fn move_away(shared: &Shared, number: u64) -> Result<(), StoreError> {
     match left {
         0 => Ok(()),
         // Its index does not say where.
-        _ => damaged(
-            shared,
-            number,
-            None,
-            "something that is needed was not found in it",
-        ),
+        _ => damaged(shared, number, None, "live data was not found in the file"),
     }
 }
 
@@ -185,7 +180,8 @@ fn damaged(shared: &Shared, number: u64, key: Option<Box<str>>, why: &str) -> Re
         file = %path.display(),
         key = key.as_deref(),
         why,
-        "a log file cannot be emptied and is kept, with any deleted data in it; run `millrace storage verify`"
+        "failed to compact a log file; it is kept, including any deleted data in it; run `millrace \
+         storage verify`"
     );
     Ok(())
 }

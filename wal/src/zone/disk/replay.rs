@@ -64,7 +64,7 @@ pub(super) fn read(directory: &Directory, found: &Found) -> io::Result<Contents>
         if let Some((end, _)) = file.open_at {
             let number = file.log.number;
             faults.push(format!(
-                "{number:016x}.log is truncated or damaged at byte {end}, and a later file was begun"
+                "{number:016x}.log is truncated or damaged at byte {end}, and is not the last log file"
             ));
         }
     }
@@ -86,8 +86,8 @@ fn missing_files(directory: &Directory, found: &Found, newest: Option<u64>) -> O
             if !found.is_blank {
                 tracing::warn!(
                     directory = %directory.path().display(),
-                    "the log has no current manifest, as after an earlier release used it: this start cannot tell whether a \
-                     log file is missing"
+                    "the log has no current manifest, which is expected after use by an older release; \
+                     missing log files cannot be detected during this start"
                 );
             }
             None
@@ -113,7 +113,7 @@ fn read_file(directory: &Directory, number: u64, fault: &mut impl FnMut(String))
     match decode_file_head(&log.read_up_to(0, BLOCK as usize)?) {
         Some(FileHead { file, salt }) if file == number => log.salt = salt,
         Some(FileHead { file, .. }) => fault(format!("is a copy of {file:016x}.log")),
-        None => fault("has a damaged header, or is from a later release".into()),
+        None => fault("has a damaged header, or is from a newer release".into()),
     }
     if let Some(records) = index {
         let needed = records.last().map_or(BLOCK, |last| last.offset + last.len());

@@ -211,7 +211,7 @@ impl Shared {
             Ok(()) => true,
             Err(_) if self.closing() => true,
             Err(error) => {
-                tracing::warn!(%error, "room in a disk store is not given back for now");
+                tracing::warn!(%error, "failed to reclaim space in a disk store; will retry");
                 false
             }
         }
@@ -237,7 +237,7 @@ impl Shared {
         match self.writer().finish(self) {
             Ok(()) => write_indexes(self),
             Err(error) => {
-                tracing::warn!(%error, "the log was not closed; the next start treats it as after a crash");
+                tracing::warn!(%error, "failed to close the log cleanly; the next start will run crash recovery");
             }
         }
     }
@@ -304,7 +304,7 @@ impl Drop for Writing<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.0
-                .fail("the writer has ended", &io::Error::other("it panicked"));
+                .fail("the writer thread stopped", &io::Error::other("it panicked"));
         }
     }
 }

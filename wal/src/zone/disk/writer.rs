@@ -131,7 +131,7 @@ impl Writer {
             if let Err(error) = self.end_file(shared) {
                 // Left behind without an end, it would look truncated once a later file has records.
                 if let Err(error) = shared.directory.retire(log.number, Reuse::No) {
-                    return Err(shared.fail("an unused file cannot be removed", &error));
+                    return Err(shared.fail("failed to remove an unused log file", &error));
                 }
                 return Err(error);
             }
@@ -196,7 +196,7 @@ impl Writer {
             return Ok(());
         };
         if let Err(error) = head.log.sync() {
-            return Err(shared.fail("a file cannot be ended", &error));
+            return Err(shared.fail("failed to sync a completed log file", &error));
         }
         if let Some(state) = shared.index().files.get_mut(&head.log.number) {
             state.sealed = true;
@@ -231,7 +231,7 @@ impl Writer {
         if group.synced {
             // Pages that could not be written may be dropped, and the next sync succeed without them.
             if let Err(error) = head.log.sync() {
-                return group.answer(Err(shared.fail("a sync has failed", &error)));
+                return group.answer(Err(shared.fail("failed to sync the log", &error)));
             }
             head.commit += 1;
             self.commit_takes = (self.commit_takes * 7 + started.elapsed()) / 8;

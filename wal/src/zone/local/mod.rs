@@ -334,7 +334,7 @@ impl Inner {
             self.failed.store(true, Ordering::Release);
             std::mem::forget(unsynced);
             return Err(StoreError::Corrupt(format!(
-                "cannot sync a directory of {}: {error}",
+                "failed to sync a directory of {}: {error}",
                 self.root.display()
             )));
         }
