@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Keeps what a release writes, so that tests hold every later one to it: its log, the data of a node and of a cluster, and
-# its .proto files. See "Earlier releases" in docs/testing.md.
+# its .proto files. See "Earlier releases" in docs/internals/contributing.md.
 #
 #   scripts/keep.sh COMMIT     write releases/COMMIT, which must not be there yet
 #

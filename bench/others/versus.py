@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures Millrace and `s2 lite` in turns, and prints the tables that docs/benchmarks.md has of that."""
+"""Measures Millrace and `s2 lite` in turns, and prints the tables that docs/internals/benchmarks.md has of that."""
 
 import argparse
 import sys
