@@ -105,7 +105,7 @@ async fn peer_lists_that_differ_are_refused_by_name() {
         first = cluster.seat(1).start() => first,
     };
     match first {
-        Err(MetaError::Unusable(why)) => assert!(why.contains("has the peer list"), "{why}"),
+        Err(MetaError::Unusable(why)) => assert!(why.contains("peer list mismatch"), "{why}"),
         other => panic!("{:?}", other.map(|meta| meta.metrics())),
     }
 }
@@ -618,7 +618,7 @@ async fn the_largest_commands_pass_between_members_and_larger_ones_do_not() {
         "{whys:?}"
     );
     let why = why_refused(follower, large(0)).await;
-    assert!(why.starts_with("a command of"), "{why}");
+    assert!(why.starts_with("a command must be at most"), "{why}");
     let decided = follower.propose(create(1)).await.unwrap();
     for member in &members {
         member.linearize().await.unwrap();

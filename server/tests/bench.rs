@@ -176,7 +176,7 @@ async fn records_that_the_bench_did_not_write_fail_it_unless_it_is_told_so() {
     assert!(appended.expect("an answer").status().is_success());
     let args = format!("catch-up --url {url} --basin foreign-basin --stream-prefix s --existing");
     let error = failure(&args).await;
-    assert!(error.contains("was written as record"), "{error}");
+    assert!(error.contains("data written as record"), "{error}");
     let report = measure(&format!("{args} --foreign")).await;
     assert_eq!(round(&report).verified.records_read, 1);
 }
@@ -244,7 +244,7 @@ async fn the_server_is_watched_if_its_process_is_known() {
     let server = round(&report).server.expect("figures of the server");
     assert!(server.peak_bytes > 0);
     let error = failure(&format!("append --url {} --server-pid {}", url(), u32::MAX)).await;
-    assert!(error.contains("no process"), "{error}");
+    assert!(error.contains("failed to measure process"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -296,7 +296,7 @@ async fn the_null_sink_serves_every_workload() {
 #[tokio::test]
 async fn an_endpoint_that_is_not_there_is_named() {
     let error = failure("append --url http://127.0.0.1:1").await;
-    assert!(error.contains("cannot connect to http://127.0.0.1:1/"), "{error}");
+    assert!(error.contains("failed to connect to http://127.0.0.1:1/"), "{error}");
 }
 
 #[test]
@@ -329,5 +329,5 @@ fn the_program_prints_json_where_it_was_asked_to_and_fails_where_it_must() {
 
     let output = run("append --url http://127.0.0.1:1 --duration 200ms");
     assert_eq!(output.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("cannot connect"));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("failed to connect"));
 }

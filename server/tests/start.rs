@@ -177,7 +177,7 @@ async fn a_collector_that_is_not_there_is_told_of_once() {
         }
     }
     let log = stopped(node).await;
-    assert_eq!(log.matches("traces are lost").count(), 1, "{log}");
+    assert_eq!(log.matches("failed to export traces").count(), 1, "{log}");
 }
 
 async fn millrace(data_dir: &Path, args: &[&str]) -> std::process::Output {

@@ -47,10 +47,10 @@ fn disturbed(trace: &str, what: &str) -> usize {
 fn an_owner_that_is_suspended_before_a_create_and_wakes_after_the_seal_acknowledges_nothing() {
     let trace = trace(3, "plain", "store-hold:owner:0.9-13,hold:owner:1-13");
     assert!(
-        disturbed(&trace, "took the channel over") >= 1,
+        disturbed(&trace, "took over the channel") >= 1,
         "nobody took over"
     );
-    let ended = disturbed(&trace, "it begins anew") + disturbed(&trace, "nothing more is acknowledged here");
+    let ended = disturbed(&trace, "registering again with no channels") + disturbed(&trace, "this node no longer acknowledges its appends");
     assert!(ended >= 1, "the owner never heard that it was one no more");
 }
 
@@ -65,16 +65,16 @@ fn an_owner_that_wakes_after_flush_and_sweep_acknowledges_nothing() {
         let found = lines[from..].iter().position(|line| line.contains(what));
         from + found.unwrap_or_else(|| panic!("there is no {what:?} from line {from} on"))
     };
-    let taken = after(after(0, " fault: "), "took the channel over");
-    let woken = after(after(taken, "swept the store removed="), " over: ");
-    after(woken, "nothing more is acknowledged here");
+    let taken = after(after(0, " fault: "), "took over the channel");
+    let woken = after(after(taken, "orphan sweep finished removed="), " over: ");
+    after(woken, "this node no longer acknowledges its appends");
 }
 
 #[test]
 fn a_process_that_is_suspended_for_longer_than_its_lease_goes_on_without_harm() {
     let trace = trace(4, "plain", "pause:owner:1-12,pause:leader:14-22");
     assert!(
-        disturbed(&trace, "took the channel over") >= 1,
+        disturbed(&trace, "took over the channel") >= 1,
         "nobody took over"
     );
 }
@@ -99,7 +99,7 @@ fn owners_come_and_go_while_a_zone_is_dark_and_then_another() {
     let schedule = "zone-dark:1:1-8,crash:owner:2-4,zone-dark:2:9-16,pause:owner:10-15,zones-dark:1:17-20";
     let trace = trace_of("express", 5, "plain", schedule);
     assert!(
-        disturbed(&trace, "took the channel over") >= 2,
+        disturbed(&trace, "took over the channel") >= 2,
         "nobody took over"
     );
 }
@@ -117,16 +117,16 @@ fn two_recoveries_in_a_row_that_crash_leave_nothing_behind_that_harms_the_third(
 #[test]
 fn a_heartbeat_that_arrives_after_its_node_was_expired_grants_nothing() {
     let trace = trace(8, "many", "hold:owner:1-12");
-    assert!(count(&trace, "its channels are free") >= 1, "nobody was expired");
-    assert!(count(&trace, "it begins anew") >= 1, "the node never heard of it");
+    assert!(count(&trace, "releasing its channels") >= 1, "nobody was expired");
+    assert!(count(&trace, "registering again with no channels") >= 1, "the node never heard of it");
 }
 
 #[test]
 fn an_owner_that_is_silent_for_less_than_its_lease_keeps_its_channels() {
     let args = ["--class", "standard", "--haste", "false"];
     let trace = trace_with(&args, 13, "plain", "hold:follower:2-3.6");
-    assert_eq!(disturbed(&trace, "its channels are free"), 0, "it was expired");
-    assert_eq!(disturbed(&trace, "took the channel over"), 0);
+    assert_eq!(disturbed(&trace, "releasing its channels"), 0, "it was expired");
+    assert_eq!(disturbed(&trace, "took over the channel"), 0);
 }
 
 /// The stream was made while only the first node served. Nobody reaches it until it rests; when clients are back that node

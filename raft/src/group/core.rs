@@ -93,7 +93,7 @@ impl Core {
                     Err(Fatal::Stopped) => return,
                     Err(fatal) => fatal.to_string(),
                     // The core gives a reason when it ends, unless it panics.
-                    Ok(()) if gone => "it has panicked".to_owned(),
+                    Ok(()) if gone => "the Raft task panicked".to_owned(),
                     Ok(()) => {
                         gone = metrics.changed().await.is_err();
                         continue;

@@ -227,7 +227,7 @@ impl Meta {
             Err(_) => return Err(not_seen(name, decided.answer.err())),
         }
         P::reply(decided.answer?)
-            .ok_or_else(|| MetaError::Unknown(format!("{name} has another's response").into()))
+            .ok_or_else(|| MetaError::Unknown(format!("{name} received the response to a different command").into()))
     }
 
     /// Hands a command to the batcher and waits until the log has decided it.
@@ -235,7 +235,7 @@ impl Meta {
         let name = command.name();
         let bytes = encoded_len(&command);
         if bytes > COMMAND_BYTES_MAX {
-            let why = format!("a command of {bytes} bytes; at most {COMMAND_BYTES_MAX}");
+            let why = format!("a command must be at most {COMMAND_BYTES_MAX} bytes (got {bytes})");
             return Err(Undone::Error(Refused::Invalid(why).into()));
         }
         self.must_be_known(&command, deadline, forwarded).await?;
@@ -252,12 +252,12 @@ impl Meta {
         match tokio::time::timeout_at(deadline, self.shared.proposals.send(proposed)).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return Err(Undone::Error(self.closed())),
-            Err(_) => return Err(Undone::retry("too many commands wait")),
+            Err(_) => return Err(Undone::retry("too many pending commands")),
         }
         match tokio::time::timeout_at(deadline, answered).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(_)) => Err(Undone::Error(self.closed())),
-            Err(_) if fate.give_up() => Err(Undone::retry("no leader has taken the command up")),
+            Err(_) if fate.give_up() => Err(Undone::retry("no leader accepted the command in time")),
             Err(_) => Err(Undone::unknown(format_args!("{name} timed out"))),
         }
     }
@@ -308,7 +308,7 @@ impl Meta {
         };
         match tokio::time::timeout(self.shared.timing.propose_timeout, round).await {
             Ok(index) => index,
-            Err(_) => Err(MetaError::Retry("no confirmed leader in time".into())),
+            Err(_) => Err(MetaError::Retry("timed out waiting for a confirmed leader".into())),
         }
     }
 
@@ -408,8 +408,8 @@ impl Meta {
 fn not_seen(name: &str, refused: Option<Refused>) -> MetaError {
     match refused {
         Some(refused) => {
-            MetaError::Retry(format!("{name} was refused ({refused}), not yet known here").into())
+            MetaError::Retry(format!("{name} was refused ({refused}), but this node has not caught up yet").into())
         }
-        None => MetaError::Unknown(format!("{name} was applied, but not yet here").into()),
+        None => MetaError::Unknown(format!("{name} was applied, but this node has not caught up yet").into()),
     }
 }

@@ -206,7 +206,7 @@ async fn half_a_character_is_replaced_in_records_and_refused_in_names() {
         batch["records"][3]["headers"],
         json!([["n\u{fffd}", "\u{fffd}v"]])
     );
-    let half = "half of a character";
+    let half = "unpaired surrogate";
     for (path, body, why) in [
         ("/streams", r#"{"stream": "\ud83d"}"#, half),
         ("/basins", r#"{"basin": "half-\ud83d-basin"}"#, "a-z"),

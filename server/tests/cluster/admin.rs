@@ -272,7 +272,7 @@ async fn an_operator_adds_promotes_drains_and_removes_nodes_and_nothing_is_lost(
     let silent = |output: &Output| !output.status.success() && text(&output.stdout).starts_with("degraded");
     nodes.until("node 3 is missed", 1, &["status"], silent).await;
     let seen =
-        |output: &Output| !output.status.success() && text(&output.stderr).contains("which is no majority");
+        |output: &Output| !output.status.success() && text(&output.stderr).contains("which is not a quorum");
     nodes.until("node 2 has to stay", 1, &["remove", "2"], seen).await;
     let wiped = nodes.spawn(3, "node-3-wiped", Stdio::piped());
     let wiped = tokio::task::spawn_blocking(move || {
@@ -284,7 +284,7 @@ async fn an_operator_adds_promotes_drains_and_removes_nodes_and_nothing_is_lost(
     });
     let (ended, said) = wiped.await.unwrap();
     assert!(
-        !ended.success() && said.contains("Remove node 3 from the group"),
+        !ended.success() && said.contains("Remove node 3 from the cluster"),
         "{said}"
     );
     nodes.json(1, &["remove", "3"]).await;

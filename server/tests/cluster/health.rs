@@ -312,7 +312,7 @@ async fn a_replica_store_that_takes_nothing_is_told_until_it_has_all_again() {
             .await
             .expect("an ack");
         let (healthy, text) = status(cell.cluster_addrs()).await;
-        if !healthy && text.contains("zone 2 takes nothing") {
+        if !healthy && text.contains("zone 2 is failing writes") {
             break;
         }
         assert!(Instant::now() < deadline, "{text}");

@@ -249,7 +249,7 @@ async fn of_copies_of_the_data_the_first_that_starts_goes_on_and_the_others_are_
             let said = refused.log_text();
             ensure!(!said.contains("listening http"), "the original served");
             ensure!(
-                said.contains(&original.data_dir.display().to_string()) && said.contains("old copy"),
+                said.contains(&original.data_dir.display().to_string()) && said.contains("stale copy"),
                 "it does not say which directory is old: {said}"
             );
         }

@@ -10,7 +10,7 @@ use tonic::{Code, Request, Status};
 use crate::support::{Api, detail, expect_code, input, unique};
 
 /// What a path is answered that nobody serves.
-const NO_SERVICE: &str = "there is no such service here";
+const NO_SERVICE: &str = "unknown gRPC service";
 
 #[tokio::test]
 async fn names_that_none_may_have_and_things_that_are_not_there() {

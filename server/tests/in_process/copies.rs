@@ -83,7 +83,7 @@ async fn a_copy_is_refused_when_the_original_has_gone_on() {
 
     for _ in 0..2 {
         let why = refusal(&two.path("copy"), |settings| two.settings(settings)).await;
-        assert!(why.contains("used last"), "{why}");
+        assert!(why.contains("most recently used"), "{why}");
     }
     node.append(&name, &[b"and on"]).await.unwrap();
     let held = [
@@ -115,7 +115,7 @@ async fn a_copy_of_a_directory_in_use_is_refused_when_what_it_needs_is_deleted()
     node.stop().await;
 
     let why = refusal(&two.path("copy"), |settings| two.settings(settings)).await;
-    assert!(why.contains("used last"), "{why}");
+    assert!(why.contains("most recently used"), "{why}");
     let node = two.start("original").await;
     assert_eq!(
         read_all(&node, &name).await,

@@ -177,7 +177,7 @@ async fn whether_a_cell_has_a_store_is_decided_once() {
     let without = Cell::new();
     without.start().await.stop().await;
     let why = without.why_not(|settings| settings.store = None).await;
-    assert!(why.contains("founded without a store"), "{why}");
+    assert!(why.contains("created without a store"), "{why}");
     let with = Cell::new();
     let with_store = |settings: &mut Settings| {
         zones_alone(settings);
@@ -186,7 +186,7 @@ async fn whether_a_cell_has_a_store_is_decided_once() {
     let node = Running::start_in(with.dir.path(), with.zones.env(), with_store).await;
     node.stop().await;
     let why = with.why_not(|_| {}).await;
-    assert!(why.contains("this cell has a store"), "{why}");
+    assert!(why.contains("--store is required"), "{why}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -208,7 +208,7 @@ async fn what_a_stopped_node_has_stored_is_checked_swept_and_printed() -> Result
     assert_eq!(verified.status.code(), Some(1));
     let said = text(&verified.stdout);
     assert!(said.contains(&format!("BROKEN whole    {key}: ")), "{said}");
-    assert!(said.contains("1 promise is BROKEN"), "{said}");
+    assert!(said.contains("1 check FAILED"), "{said}");
 
     std::fs::remove_file(&object)?;
     let verified = offline(&node, &["verify", "--json"]).await;
@@ -280,7 +280,7 @@ async fn a_node_that_runs_checks_and_sweeps_when_it_is_asked() -> Result<()> {
     assert!(server.terminate().await?.success());
     let refused = offline(&node, &["verify"]).await;
     assert!(!refused.status.success());
-    assert!(text(&refused.stderr).contains("cluster's node"), "{refused:?}");
+    assert!(text(&refused.stderr).contains("belongs to a cluster node"), "{refused:?}");
     Ok(())
 }
 
@@ -291,7 +291,7 @@ async fn a_directory_without_a_node_is_refused_and_stays_as_it_is() -> Result<()
     for command in ["verify", "sweep"] {
         let refused = offline(&node, &[command]).await;
         assert!(!refused.status.success());
-        assert!(text(&refused.stderr).contains("no node has kept"), "{refused:?}");
+        assert!(text(&refused.stderr).contains("no node metadata found"), "{refused:?}");
     }
     assert!(!node.data_dir.exists());
     Ok(())

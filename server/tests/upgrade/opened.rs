@@ -190,7 +190,7 @@ async fn tokens_are_asked_for_when_there_is_no_way_back() {
         let refused = Node::start(config, world.env()).await.err().expect("no start");
         let why = refused.to_string();
         assert!(
-            why.contains("needs version 2") && why.contains("finalize"),
+            why.contains("requires cluster version 2") && why.contains("finalize"),
             "{why}"
         );
 

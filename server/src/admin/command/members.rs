@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn a_node_that_does_not_answer_the_leader_is_told_from_a_leader_that_does_not_answer() {
-        let silent = "not now: node 4 at d.example:8080: unreachable: connection refused";
+        let silent = "temporarily unavailable: node 4 at d.example:8080: unreachable: connection refused";
         assert!(is_silent(silent, 4, "d.example:8080"));
         assert!(!is_silent(silent, 5, "d.example:8080"));
         assert!(!is_silent("request timed out", 4, "d.example:8080"));
