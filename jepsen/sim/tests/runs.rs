@@ -17,6 +17,16 @@ fn printed(output: &Output) -> String {
     text(&output.stdout) + &text(&output.stderr)
 }
 
+/// The hash of a run's events. The rest of the summary line names the seed, so it always differs between seeds.
+fn hash(output: &Output) -> u64 {
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let summary = stdout.lines().rfind(|line| line.starts_with("seed "));
+    let Some((_, hash)) = summary.and_then(|line| line.rsplit_once(", hash ")) else {
+        panic!("the simulator printed no hash: {}", printed(output));
+    };
+    u64::from_str_radix(hash, 16).expect("a hexadecimal hash")
+}
+
 #[test]
 fn one_seed_is_one_run() {
     let twice = simulator(&["meta", "--seed", "7", "--seconds", "6"]);
@@ -25,7 +35,7 @@ fn one_seed_is_one_run() {
 
 #[test]
 fn two_seeds_are_two_runs() {
-    let run = |seed: &str| simulator(&["run", "--seed", seed, "--seconds", "1", "--quiet"]).stdout;
+    let run = |seed: &str| hash(&simulator(&["run", "--seed", seed, "--seconds", "1", "--quiet"]));
     assert_ne!(run("1"), run("2"));
 }
 
@@ -43,9 +53,10 @@ fn the_log_over_three_zones_loses_nothing() {
 
 #[test]
 fn one_seed_is_one_run_of_the_log() {
-    let run = |seed: &str| simulator_of_logs(&["--seed", seed, "--seconds", "5"]).stdout;
-    assert_eq!(run("7"), run("7"));
-    assert_ne!(run("7"), run("8"));
+    let run = |seed: &str| simulator_of_logs(&["--seed", seed, "--seconds", "5"]);
+    let first = run("7");
+    assert_eq!(first.stdout, run("7").stdout);
+    assert_ne!(hash(&first), hash(&run("8")));
 }
 
 fn simulator_of_logs(args: &[&str]) -> Output {
