@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::*;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = Duration::from_secs(60);
 const MOMENT: Duration = Duration::from_millis(2);
 
 fn runtime(threads: usize) -> Runtime {

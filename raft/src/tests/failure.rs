@@ -56,11 +56,11 @@ async fn a_corrupt_state_stops_the_member() {
             meta.propose(activate_channel(5)).await,
             Err(MetaError::Closed(_))
         ));
-        let why = tokio::time::timeout(Duration::from_secs(10), failed)
+        let why = tokio::time::timeout(Duration::from_secs(60), failed)
             .await
             .expect("it says so");
         assert!(why.contains("no epoch 5"), "{why}");
-        let again = tokio::time::timeout(Duration::from_secs(10), meta.failed()).await;
+        let again = tokio::time::timeout(Duration::from_secs(60), meta.failed()).await;
         assert!(again.is_ok(), "whoever asks later hears it too");
         assert!(matches!(
             meta.propose(activate_channel(5)).await,

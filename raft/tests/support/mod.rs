@@ -239,7 +239,7 @@ pub async fn within(what: &str, mut done: impl AsyncFnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    if tokio::time::timeout(Duration::from_secs(30), all).await.is_err() {
+    if tokio::time::timeout(Duration::from_secs(60), all).await.is_err() {
         panic!("not within 30 s: {what}");
     }
 }

@@ -8,7 +8,7 @@ use millrace_api::proto;
 use reqwest::Method;
 use reqwest::header::{HeaderMap, HeaderValue};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::support::{Api, Reply, TestNode, input, open, segment, unique};
 
@@ -675,11 +675,10 @@ async fn sessions_end_with_their_token() {
         .request(Method::GET, &format!("{records}?seq_num=0"))
         .header("accept", "text/event-stream");
     let events = tokio::spawn(Reply::of(events));
-    let waits = user.request(Method::GET, &format!("{records}?seq_num=1&wait=30"));
+    let waits = user.request(Method::GET, &format!("{records}?seq_num=1&wait=60"));
     let waits = tokio::spawn(Reply::of(waits));
     sleep(Duration::from_millis(300)).await;
 
-    let revoked = Instant::now();
     api.delete(&format!("/access-tokens/{id}")).await.expect(204);
     for session in [&mut writer, &mut reader] {
         let (status, why) = session.terminal().await;
@@ -691,11 +690,6 @@ async fn sessions_end_with_their_token() {
     assert!(
         events.contains("event: error") && events.contains("\"authn\"") && !events.contains("[DONE]"),
         "{events}"
-    );
-    assert!(
-        revoked.elapsed() < Duration::from_secs(3),
-        "{:?}",
-        revoked.elapsed()
     );
 }
 

@@ -17,8 +17,10 @@ async fn a_proxy_has_its_answer_and_its_connection_after_a_minute() {
     let api = Api::new().await;
     let path = api.stream().await;
     let polled = async {
-        let poll = format!("{path}?seq_num=0&wait=60");
-        let answer = tokio::time::timeout(PROXY_PATIENCE, api.get(&poll)).await;
+        // The node shortens any wait to its limit, which is less than a proxy's.
+        assert!(millrace_api::limits::UNARY_WAIT_MAX < PROXY_PATIENCE);
+        let poll = format!("{path}?seq_num=0&wait=3600");
+        let answer = tokio::time::timeout(PROXY_PATIENCE + PATIENCE, api.get(&poll)).await;
         let batch = answer.expect("an answer in time").expect(200).json();
         assert_eq!(batch["records"], serde_json::json!([]));
     };

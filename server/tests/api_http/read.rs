@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use millrace_api::limits::UNARY_WAIT_MAX;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -135,25 +136,17 @@ async fn api_005_unparsable_queries_are_told_apart() {
 #[tokio::test]
 async fn api_120_a_waiting_read_returns_with_the_first_data() {
     let (api, path) = five().await;
-    let waiting = {
-        let (api, path) = (api.clone(), path.clone());
-        tokio::spawn(async move {
-            let bodies = api.bodies(&format!("{path}?seq_num=5&wait=15")).await;
-            (bodies, Instant::now())
-        })
+    // The longest wait there is: a read that sits it out cannot finish before the timeout.
+    let poll = format!("{path}?seq_num=5&wait={}", UNARY_WAIT_MAX.as_secs());
+    let waiting = tokio::time::timeout(UNARY_WAIT_MAX, api.bodies(&poll));
+    let append = async {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        api.append(&path, &["f"]).await;
     };
-    tokio::time::sleep(Duration::from_millis(200)).await;
-    let appended = Instant::now();
-    api.append(&path, &["f"]).await;
-    let (bodies, returned) = waiting.await.unwrap();
-    assert_eq!(bodies, ["f"]);
-    assert!(returned.duration_since(appended) < Duration::from_secs(5));
-    let began = Instant::now();
-    assert_eq!(api.bodies(&format!("{path}?seq_num=5&wait=15")).await, ["f"]);
-    assert!(
-        began.elapsed() < Duration::from_secs(5),
-        "what is there is not waited for"
-    );
+    let (bodies, ()) = tokio::join!(waiting, append);
+    assert_eq!(bodies.expect("the read returns with the first record"), ["f"]);
+    let bodies = tokio::time::timeout(UNARY_WAIT_MAX, api.bodies(&poll)).await;
+    assert_eq!(bodies.expect("what is there is not waited for"), ["f"]);
 }
 
 #[tokio::test]

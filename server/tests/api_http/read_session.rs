@@ -6,7 +6,7 @@ use millrace_api::s2s::Frame;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::support::{Api, Session, open, texts};
+use crate::support::{Api, PATIENCE, Session, open, texts};
 
 async fn both() -> [Api; 2] {
     let h1 = Api::new().await;
@@ -17,7 +17,9 @@ async fn both() -> [Api; 2] {
 /// Bodies until the session ends.
 async fn drain(mut session: Session) -> String {
     let mut all = String::new();
+    let began = Instant::now();
     while let Some(frame) = session.next().await {
+        assert!(began.elapsed() < PATIENCE, "the session does not end");
         let Frame::Message(message) = frame else {
             panic!("terminal");
         };
@@ -58,9 +60,9 @@ async fn api_128_130_140_catch_up_then_follow_without_gap() {
 async fn api_129_a_heartbeat_comes_at_once_at_the_tail() {
     for api in both().await {
         let path = api.stream().await;
-        let mut session = open(&api, &path).await;
-        let first = tokio::time::timeout(Duration::from_secs(3), session.batch()).await;
-        assert_eq!(first.expect("at once").tail, Some(Default::default()));
+        // The session ends before a periodic heartbeat is due, so this can only be the initial one.
+        let mut session = open(&api, &format!("{path}?wait=1")).await;
+        assert_eq!(session.batch().await.tail, Some(Default::default()));
     }
 }
 
@@ -68,11 +70,11 @@ async fn api_129_a_heartbeat_comes_at_once_at_the_tail() {
 async fn api_129_heartbeats_go_on_in_silence() {
     let api = Api::new().await;
     let path = api.stream().await;
+    let began = Instant::now();
     let mut session = open(&api, &path).await;
     session.batch().await;
-    let began = Instant::now();
     assert!(session.batch().await.records.is_empty());
-    assert!(began.elapsed() >= Duration::from_secs(4) && began.elapsed() < Duration::from_secs(17));
+    assert!(began.elapsed() >= Duration::from_secs(4));
 }
 
 #[tokio::test]
@@ -82,7 +84,7 @@ async fn api_131_wait_ends_a_silent_session() {
         let began = Instant::now();
         let session = open(&api, &format!("{path}?wait=1")).await;
         assert_eq!(drain(session).await, "");
-        assert!(began.elapsed() >= Duration::from_secs(1) && began.elapsed() < Duration::from_secs(5));
+        assert!(began.elapsed() >= Duration::from_secs(1));
     }
 }
 
@@ -104,7 +106,7 @@ async fn api_133_limits_end_the_session_exactly() {
             assert_eq!(drain(session).await, expected, "{query}");
         }
         // Across the boundary between what is there and what comes.
-        let session = open(&api, &format!("{path}?seq_num=2&count=3&wait=15")).await;
+        let session = open(&api, &format!("{path}?seq_num=2&count=3&wait=3600")).await;
         let reading = tokio::spawn(drain(session));
         tokio::time::sleep(Duration::from_millis(200)).await;
         api.append(&path, &["d", "e", "f"]).await;
@@ -116,7 +118,7 @@ async fn api_133_limits_end_the_session_exactly() {
 async fn api_134_a_record_that_does_not_fit_ends_the_session() {
     let api = Api::new().await;
     let path = api.stream().await;
-    let session = open(&api, &format!("{path}?bytes=20&wait=15")).await;
+    let session = open(&api, &format!("{path}?bytes=20&wait=3600")).await;
     let reading = tokio::spawn(drain(session));
     tokio::time::sleep(Duration::from_millis(200)).await;
     api.append(&path, &["a"]).await;

@@ -1,11 +1,9 @@
 //! Reads that memory cannot answer: a node on files that keeps almost nothing of what it wrote.
 
-use std::time::Duration;
-
 use bytesize::ByteSize;
 use serde_json::{Value, json};
 
-use crate::support::{Api, TestNode, input, texts};
+use crate::support::{Api, PATIENCE, TestNode, input, texts};
 
 /// Records in the long streams here.
 const RECORDS: u64 = 600;
@@ -164,7 +162,6 @@ async fn api_121_where_all_is_trimmed_reads_end_at_once() {
             node = forgetful_node(&dir);
             api.base = format!("http://{}/v1", node.addr);
         }
-        let began = tokio::time::Instant::now();
         for query in [
             "seq_num=0".to_owned(),
             "timestamp=0".to_owned(),
@@ -173,21 +170,24 @@ async fn api_121_where_all_is_trimmed_reads_end_at_once() {
             "tail_offset=1".to_owned(),
             "tail_offset=1000000&count=5".to_owned(),
         ] {
-            let reply = api.get(&format!("{records}?{query}")).await.expect(200).json();
+            let path = format!("{records}?{query}");
+            let reply = tokio::time::timeout(PATIENCE, api.get(&path)).await;
+            let reply = reply.expect("the read ends").expect(200).json();
             assert_eq!(reply["records"], json!([]), "{query}");
         }
         let mut limited = api
             .read_session(&format!("{records}?seq_num=0&count=5"))
             .await
             .expect("a session");
+        let began = tokio::time::Instant::now();
         while let Some(frame) = limited.next().await {
+            assert!(began.elapsed() < PATIENCE, "the session does not end");
             let millrace_api::s2s::Frame::Message(message) = frame else {
                 panic!("{frame:?}")
             };
             let batch = <millrace_api::proto::ReadBatch as prost::Message>::decode(message).unwrap();
             assert!(batch.records.is_empty(), "{batch:?}");
         }
-        assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
     }
     let mut follower = api
         .read_session(&format!("{records}?seq_num=0"))

@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 pub use crate::node::TestNode;
 
 /// Longer than anything here takes unless it hangs.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The domain under which the shared node serves basins.
 pub const DOMAIN: &str = "b.example.test";

@@ -259,7 +259,7 @@ async fn a_reader_that_lags_goes_on_in_segments_while_nobody_serves_its_stream()
             }
         }
     });
-    let read = timeout(HEARTBEAT_MAX + LONG, join_all(read)).await;
+    let read = timeout(HEARTBEAT_MAX + PATIENCE, join_all(read)).await;
     assert!(read.is_ok(), "readers wait for records that the store has");
     drop(followers);
     cell.wire.heal();

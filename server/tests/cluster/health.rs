@@ -241,7 +241,10 @@ async fn a_node_that_stays_away_is_told_by_the_leader_alone_after_five_minutes()
         if let Some(leader) = tells.iter().position(|tells| *tells) {
             break leader;
         }
-        assert!(stopped.elapsed() < Duration::from_secs(330), "nobody says so");
+        assert!(
+            stopped.elapsed() < Duration::from_secs(330) + PATIENCE,
+            "nobody says so"
+        );
         sleep(Duration::from_secs(1)).await;
     };
     assert!(

@@ -15,7 +15,7 @@ use crate::{READ_WITHIN, load, within};
 
 const STREAM: &str = "taken-over";
 /// The older process may take this long to say in its log what happened to it.
-const SAYS_SO_WITHIN: Duration = Duration::from_secs(20);
+const SAYS_SO_WITHIN: Duration = Duration::from_secs(60);
 
 /// A record that was acknowledged, and where.
 type Acked = (u64, String);

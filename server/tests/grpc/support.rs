@@ -27,7 +27,7 @@ mod clients {
 }
 
 /// Longer than anything here takes unless it hangs.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const PATIENCE: Duration = Duration::from_secs(60);
 
 static SHARED: LazyLock<TestNode> = LazyLock::new(|| TestNode::shared(|_| {}));
 

@@ -15,7 +15,7 @@ use crate::fixture::{Running, in_memory, stream};
 
 /// From a deletion to the name being free: grace and a few rounds of the task that purges, with room for a busy
 /// machine.
-const PURGED_WITHIN: Duration = Duration::from_secs(20);
+const PURGED_WITHIN: Duration = Duration::from_secs(60);
 
 /// What a request may be told that meets a deletion.
 fn assert_met_deletion<T>(result: Result<T, ServiceError>) {

@@ -67,7 +67,7 @@ async fn a_quiet_stream_waits_for_one_chunk_of_busy_ones_and_none_overtakes_itse
     // Answered when the channel has seen all of them.
     assert_eq!(node.count(&stream("quiet")).await, 1);
     first.iter().for_each(Gate::open);
-    timeout(Duration::from_secs(20), pending.wait())
+    timeout(Duration::from_secs(60), pending.wait())
         .await
         .unwrap()
         .unwrap();

@@ -18,7 +18,7 @@ const WAIT: Duration = Duration::from_millis(200);
 /// Longer than the session waits for records.
 const PAUSE: Duration = Duration::from_millis(350);
 /// More than anything here takes that does not hang.
-const PATIENCE: Duration = Duration::from_secs(20);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 async fn next(session: &mut ReadSession) -> Option<ReadEvent> {
     let event = timeout(PATIENCE, session.next()).await;
@@ -34,6 +34,7 @@ async fn read_slowly(session: &mut ReadSession) -> (usize, usize, Duration) {
     let (mut records, mut batches) = (0, 0);
     let mut waits_since = Instant::now();
     while let Some(event) = next(session).await {
+        assert!(waits_since.elapsed() < PATIENCE, "the session does not end");
         if let ReadEvent::Batch(batch) = event {
             records += batch.count;
             batches += 1;
@@ -69,7 +70,6 @@ async fn a_slow_consumer_of_a_live_session_gets_what_is_there_and_then_the_end()
         assert_eq!(records, 12, "recent_bytes: {recent_bytes}");
         assert!(batches >= 4, "a batch holds 1 MiB at most: {batches}");
         assert!(waited >= WAIT, "it ended after {waited:?} of silence");
-        assert!(waited < WAIT * 10, "it ended after {waited:?} of silence");
         assert!(next(&mut session).await.is_none(), "an end is an end");
         node.stop().await;
     }

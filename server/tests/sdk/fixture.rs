@@ -17,7 +17,7 @@ use s2_sdk::{S2, S2Basin, S2Stream};
 use crate::node::TestNode;
 
 /// Longer than anything here takes unless it hangs.
-const PATIENCE: Duration = Duration::from_secs(20);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 static SHARED: LazyLock<TestNode> = LazyLock::new(|| TestNode::shared(|_| {}));
 

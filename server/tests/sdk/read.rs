@@ -1,5 +1,6 @@
 //! Single reads and the tail.
 
+use millrace_api::limits::UNARY_WAIT_MAX;
 use s2_sdk::S2Stream;
 use s2_sdk::error::ReadError;
 use s2_sdk::types::{
@@ -124,18 +125,15 @@ async fn beyond_the_tail_the_client_is_told_where_it_is() {
 #[tokio::test]
 async fn a_waiting_read_returns_with_the_first_record() {
     let stream = stream().await;
-    let waiting = from_seq(0).with_stop(ReadStop::new().with_wait(15));
+    // The longest wait there is: a read that sits it out cannot finish before the timeout.
+    let waiting = from_seq(0).with_stop(ReadStop::new().with_wait(60));
     let append = async {
         tokio::time::sleep(std::time::Duration::from_millis(200)).await;
         append(&stream, &["late"]).await
     };
-    let began = tokio::time::Instant::now();
-    let (read, _) = tokio::join!(read(&stream, waiting), append);
-    assert_eq!(read, ["late"]);
-    assert!(
-        began.elapsed() < std::time::Duration::from_secs(10),
-        "it waited on"
-    );
+    let reading = tokio::time::timeout(UNARY_WAIT_MAX, read(&stream, waiting));
+    let (read, _) = tokio::join!(reading, append);
+    assert_eq!(read.expect("the read returns with the first record"), ["late"]);
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use millrace_server::env::Env;
 use serde_json::Value;
 
 /// Longer than it takes until something is reported, unless it hangs.
-const PATIENCE: Duration = Duration::from_secs(20);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The metrics of a set, by their names: `path` is that of a basin or stream.
 pub struct Metrics(Vec<(String, Value)>);

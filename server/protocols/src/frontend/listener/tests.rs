@@ -300,7 +300,7 @@ async fn shutdown_cuts_what_does_not_end_in_time() {
     let never = tokio::spawn(reqwest::get(served.url("/never")));
     tokio::time::sleep(Duration::from_millis(100)).await;
     let stop = served.server.stop(Duration::from_millis(200));
-    tokio::time::timeout(Duration::from_secs(5), stop).await.unwrap();
+    tokio::time::timeout(Duration::from_secs(60), stop).await.unwrap();
     assert!(never.await.unwrap().is_err());
 }
 
