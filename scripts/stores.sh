@@ -109,7 +109,7 @@ try() {
 run() {
   local program=$1
   shift
-  "$(program "$program")" --nocapture --exact "$@" 2>&1 | tee -a "$work/results" || failed=1
+  "$(program "$program")" --nocapture --include-ignored --exact "$@" 2>&1 | tee -a "$work/results" || failed=1
   end
 }
 

@@ -5,6 +5,8 @@
 #   scripts/test.sh [ARGUMENTS OF cargo test]     with arguments, only the workspace's tests they choose
 #
 # Runs to the end whatever fails, so that one run shows everything; its last line counts, and its status is honest.
+# A test that needs something from the machine is marked #[ignore = "needs …"] and listed in `find_runnable` below, which
+# runs it where it can and otherwise leaves it counted as skipped. With arguments, ignored tests run only if they say so.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -18,50 +20,143 @@ trap 's3_end; rm -f "$log"' EXIT
 trap 'exit 130' INT
 trap 'exit 143' TERM
 
-failed=()
-counts="0 0"
+failed_steps=()
+times=()
+passed=0 failed=0 skipped=0
 
-# Adds a step's summary to the counts. Both runners have one: "Summary [ 1.2s] 40 tests run: 39 passed, 1 failed", which
-# counts alone where there is one, or "test result: ok. 39 passed; 1 failed" for each binary. The simulator's is
-# "81 runs, 1 failed". Colours are taken out first.
-add_up() {
-  counts=$(sed 's/\x1b\[[0-9;]*m//g' "$log" | awk -v counts="$counts" '
+# Prints the passed, failed and skipped tests of the last step. Both runners have a summary: "Summary [ 1.2s] 40 tests
+# run: 39 passed, 1 failed, 2 skipped", which counts alone where there is one, or "test result: ok. 39 passed; 1 failed;
+# 2 ignored" for each binary. The simulator's is "81 runs, 1 failed". Colours are taken out first.
+count() {
+  sed 's/\x1b\[[0-9;]*m//g' "$log" | awk '
     function take(   i) {
       for (i = 2; i <= NF; i++) {
         if ($i ~ /^passed/) passed += $(i - 1)
-        if ($i ~ /^failed/ || $i ~ /^timed/) failed += $(i - 1)
+        if ($i ~ /^(failed|timed|exec)/) failed += $(i - 1)
+        if ($i ~ /^(skipped|ignored)/) skipped += $(i - 1)
       }
     }
-    /^ *Summary \[/ { if (!summaries++) passed = failed = 0; take() }
+    /^ *Summary \[/ { if (!summaries++) passed = failed = skipped = 0; take() }
     /^test result: / && !summaries { take() }
     /^[0-9]+ runs, [0-9]+ failed/ { passed += $1 - $3; failed += $3 }
-    END { split(counts, before, " "); print before[1] + passed, before[2] + failed }')
+    END { print passed + 0, failed + 0, skipped + 0 }'
 }
 
+# took NAME START: prints and records the wall time since START, a value of SECONDS.
+took() {
+  local seconds=$((SECONDS - $2))
+  times+=("$(printf '%4d:%02d  %s' $((seconds / 60)) $((seconds % 60)) "$1")")
+  printf -- '-- %s: %d s\n' "$1" "$seconds"
+}
+
+# step [--filtered] NAME COMMAND…: runs the command, adds its tests to the counts and sets `ran` to how many it ran.
+# --filtered: the command selects a few tests of the workspace, so the rest do not count as skipped.
 step() {
+  local filtered=false start=$SECONDS step_passed step_failed step_skipped
+  if [ "$1" = --filtered ]; then filtered=true; shift; fi
   local name=$1
   shift
   printf '\n== %s\n' "$name"
-  if ! "$@" 2>&1 | tee "$log"; then failed+=("$name"); fi
-  add_up
+  if ! "$@" 2>&1 | tee "$log"; then failed_steps+=("$name"); fi
+  read -r step_passed step_failed step_skipped < <(count)
+  ran=$((step_passed + step_failed))
+  passed=$((passed + step_passed))
+  failed=$((failed + step_failed))
+  $filtered || skipped=$((skipped + step_skipped))
+  took "$name" "$start"
+}
+
+has_store_url() { [ -n "${MILLRACE_TEST_STORE_URL:-}" ]; }
+has_only_loopback() { [ "$(sed -n 's/^ *\([^ :]*\):.*/\1/p' /proc/net/dev)" = lo ]; }
+can_mount_tmpfs() { unshare --user --map-root-user --mount mount -t tmpfs none "${TMPDIR:-/tmp}"; }
+
+# The same places as LIBRARIES in jepsen/src/live/clocks.rs.
+has_libfaketime() {
+  local dir
+  for dir in /usr/lib/{x86_64,aarch64}-linux-gnu /usr/lib64 /usr/lib; do
+    [ ! -f "$dir/faketime/libfaketime.so.1" ] || return 0
+  done
+  return 1
+}
+
+# A directory that was named but has no archives makes the test fail.
+has_kept_nodes() {
+  [ -n "${MILLRACE_KEPT_NODES:-}" ] || [ -n "$(find -L ../shared/compat -name '*.xz' -print -quit)" ]
+}
+
+# Whether reading an uncached temporary file counts as disk I/O.
+has_tmp_on_disk() {
+  python3 - <<'PYTHON'
+import os, re, sys, tempfile
+def read_bytes():
+    with open("/proc/thread-self/io") as counts:
+        return int(re.search(r"^read_bytes: (\d+)", counts.read(), re.M)[1])
+with tempfile.NamedTemporaryFile(dir=os.environ.get("TMPDIR", "/tmp")) as file:
+    fd, size = file.fileno(), 65536
+    os.write(fd, os.urandom(size))
+    os.fsync(fd)
+    os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
+    before = read_bytes()
+    os.pread(fd, size, 0)
+    sys.exit(read_bytes() - before < size)
+PYTHON
+}
+
+# needs CHECK WHAT TEST…: adds the tests to `runnable` if the check succeeds.
+needs() {
+  local check=$1 what=$2 name
+  shift 2
+  if "$check" 2>/dev/null; then
+    runnable+=("$@")
+  else
+    for name in "$@"; do echo "skipped, needs $what: $name"; done
+  fi
+}
+
+# Sets `runnable` to the ignored tests whose prerequisites this machine has.
+find_runnable() {
+  runnable=(so_does_the_server_named_by_the_environment)   # this script starts its S3 server
+  needs has_store_url MILLRACE_TEST_STORE_URL and_it_lists_more_than_a_page
+  needs has_only_loopback "a network with only loopback" google_is_asked_without_credentials_where_the_url_says_so
+  needs can_mount_tmpfs "a tmpfs in a user namespace" \
+    a_full_disk_refuses_new_objects_harms_no_old_ones_and_goes_on_when_there_is_room \
+    a_store_that_took_objects_on_a_nearly_full_disk_does_so_after_a_restart
+  needs has_tmp_on_disk "TMPDIR on a disk" replay_reads_the_disk_and_not_the_page_cache
+  needs has_kept_nodes MILLRACE_KEPT_NODES larger_nodes_of_earlier_releases_open_whole
+  needs has_libfaketime libfaketime \
+    clocks_that_are_set_are_those_that_a_node_goes_by_until_they_are_right_again \
+    clocks_that_no_process_goes_by_are_no_fault
 }
 
 # All steps build for the whole workspace: for one package alone, dependencies have other features and are built again.
 if cargo nextest --version >/dev/null 2>&1; then
   run=(cargo nextest run --locked)
   crash=(cargo nextest run --locked --workspace --test crash --no-capture -E 'test(=acknowledged_records_survive_kill_9)')
+  ignored=("${run[@]}" --workspace --run-ignored only --)
   with_docs=true
 else
   run=(cargo test --locked --no-fail-fast)
   crash=(cargo test --locked --workspace --test crash -- --nocapture --exact acknowledged_records_survive_kill_9)
+  ignored=("${run[@]}" --workspace --tests -- --ignored)
   with_docs=false   # cargo test has run them
 fi
 
 s3_begin
+took "dependencies, RocksDB and the S3 server" 0
 if [ $# -gt 0 ]; then
+  # Documentation tests cannot be compiled without running them.
+  [[ " $* " = *" --doc "* ]] || step "compile the tests" "${run[@]}" --no-run "$@"
   step "tests $*" "${run[@]}" "$@"
 else
+  step "compile the tests" "${run[@]}" --no-run --workspace
   step "tests" "${run[@]}" --workspace
+  find_runnable
+  step --filtered "tests with prerequisites" "${ignored[@]}" "${runnable[@]}"
+  # The step before counted them as skipped.
+  skipped=$((skipped > ran ? skipped - ran : 0))
+  if [ "$ran" -ne ${#runnable[@]} ]; then
+    failed_steps+=("$ran of ${#runnable[@]} tests with prerequisites ran: check the names in scripts/test.sh")
+  fi
   if $with_docs; then step "documentation tests" cargo test --locked --workspace --doc --quiet; fi
   # To compile them takes as long again as the tests: `make package` does.
   step "packages" cargo package --locked --workspace --allow-dirty --no-verify --quiet
@@ -69,18 +164,14 @@ else
   # As the tests have built it: `make sim` has a program that is six times as fast, and takes half an hour to compile.
   step "simulated runs" "$CARGO_TARGET_DIR/debug/millrace-sim" bank --jobs "$(nproc)" --dir jepsen/sim/bank
   export MILLRACE_CRASH_STORE=s3 MILLRACE_CRASH_S3_URL=$MILLRACE_TEST_S3_URL
-  step "kill -9 on an S3 server" "${crash[@]}"
+  step --filtered "kill -9 on an S3 server" "${crash[@]}"
 fi
 
-summary="${counts% *} passed, ${counts#* } failed"
-printf '\n'
-if [ ${#failed[@]} -gt 0 ]; then
-  printf 'FAILED: %s\n' "${failed[@]}"
-  echo "$summary"
-  exit 1
-fi
-if [ "${counts% *}" -eq 0 ]; then
-  echo "no test ran"
-  exit 1
-fi
-echo "$summary"
+printf '\n== wall time (minutes:seconds)\n'
+took total 0 > /dev/null
+printf '%s\n' "${times[@]}" ''
+
+[ $((passed + failed)) -gt 0 ] || failed_steps+=("no test ran")
+[ ${#failed_steps[@]} -eq 0 ] || printf 'FAILED: %s\n' "${failed_steps[@]}"
+echo "$passed passed, $failed failed, $skipped skipped"
+[ ${#failed_steps[@]} -eq 0 ]

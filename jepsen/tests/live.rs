@@ -80,8 +80,8 @@ async fn clients_see_one_stream_while_a_node_is_killed_and_one_is_paused() {
 /// Longer than anything here takes unless it hangs.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// One node, whose wall clock is to be set.
-async fn alone(dir: &Path, program: PathBuf) -> Cluster {
+/// One node. Its wall clock can be set if `clocks` is true and libfaketime is installed.
+async fn alone(dir: &Path, program: PathBuf, clocks: bool) -> Cluster {
     let plan = Plan {
         program,
         also: None,
@@ -90,7 +90,7 @@ async fn alone(dir: &Path, program: PathBuf) -> Cluster {
         election_timeout: Duration::from_millis(1000),
         store: None,
         zones: None,
-        clocks: true,
+        clocks,
         channels: 1,
         further: Vec::new(),
     };
@@ -98,21 +98,10 @@ async fn alone(dir: &Path, program: PathBuf) -> Cluster {
     started.expect("a node")
 }
 
-/// What becomes of the fault. Without the library it is said to be missing, and nothing more is to be seen here.
-async fn set_clocks(cluster: &mut Cluster) -> Option<Outcome> {
-    let obstacle = cluster.clocks.obstacle();
-    let outcome = Nemesis::Clock
-        .install(cluster, &mut SmallRng::seed_from_u64(3))
-        .await;
-    let Some(obstacle) = obstacle else {
-        return Some(outcome);
-    };
-    assert!(
-        matches!(&outcome, Outcome::Skipped(why) if why == obstacle),
-        "{outcome:?} in spite of this: {obstacle}"
-    );
-    eprintln!("skipped: {obstacle}");
-    None
+/// Installs the clock fault.
+async fn set_clocks(cluster: &mut Cluster) -> Outcome {
+    let mut rng = SmallRng::seed_from_u64(3);
+    Nemesis::Clock.install(cluster, &mut rng).await
 }
 
 /// Waits until the node tells that its clock is right, give or take two seconds.
@@ -129,13 +118,13 @@ async fn right(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs libfaketime"]
 async fn clocks_that_are_set_are_those_that_a_node_goes_by_until_they_are_right_again() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = alone(dir.path(), program()).await;
+    let mut cluster = alone(dir.path(), program(), true).await;
+    assert_eq!(cluster.clocks.obstacle(), None);
     right(&cluster).await;
-    let Some(outcome) = set_clocks(&mut cluster).await else {
-        return;
-    };
+    let outcome = set_clocks(&mut cluster).await;
     let Outcome::Installed(fault) = outcome else {
         panic!("{outcome:?}");
     };
@@ -147,6 +136,7 @@ async fn clocks_that_are_set_are_those_that_a_node_goes_by_until_they_are_right_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs libfaketime"]
 async fn clocks_that_no_process_goes_by_are_no_fault() {
     let dir = tempfile::tempdir().unwrap();
     // As with a program that does not load libraries.
@@ -157,12 +147,25 @@ async fn clocks_that_no_process_goes_by_are_no_fault() {
     let deaf = dir.path().join("deaf");
     std::fs::write(&deaf, script).unwrap();
     std::fs::set_permissions(&deaf, std::fs::Permissions::from_mode(0o755)).unwrap();
-    let mut cluster = alone(dir.path(), deaf).await;
-    if let Some(outcome) = set_clocks(&mut cluster).await {
-        let Outcome::Skipped(why) = &outcome else {
-            panic!("nobody follows: {outcome:?}");
-        };
-        assert!(why.contains("node 1 was set +4000 ms and tells"), "{why}");
-    }
+    let mut cluster = alone(dir.path(), deaf, true).await;
+    assert_eq!(cluster.clocks.obstacle(), None);
+    let outcome = set_clocks(&mut cluster).await;
+    let Outcome::Skipped(why) = &outcome else {
+        panic!("nobody follows: {outcome:?}");
+    };
+    assert!(why.contains("node 1 was set +4000 ms and tells"), "{why}");
+    cluster.kill_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_clock_fault_is_skipped_without_libfaketime() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = alone(dir.path(), program(), false).await;
+    let obstacle = cluster.clocks.obstacle().expect("the library is not loaded");
+    let outcome = set_clocks(&mut cluster).await;
+    assert!(
+        matches!(&outcome, Outcome::Skipped(why) if why == obstacle),
+        "{outcome:?} in spite of this: {obstacle}"
+    );
     cluster.kill_all().await;
 }

@@ -239,18 +239,17 @@ fn archives_below(dir: &Path) -> Vec<PathBuf> {
 
 /// Larger ones, which are not in the repository: `RELEASE.tar.xz` with `RELEASE.json` beside it, at any depth.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs archives of nodes in MILLRACE_KEPT_NODES"]
 async fn larger_nodes_of_earlier_releases_open_whole() {
     let beside = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/compat");
     let told = std::env::var_os("MILLRACE_KEPT_NODES").map(PathBuf::from);
-    let dir = told.clone().unwrap_or(beside);
+    let dir = told.unwrap_or(beside);
     let archives = archives_below(&dir);
-    if archives.is_empty() {
-        assert_eq!(told, None, "there are no archives");
-        return eprintln!(
-            "skipped: no archives in {}; MILLRACE_KEPT_NODES may name a directory",
-            dir.display()
-        );
-    }
+    assert!(
+        !archives.is_empty(),
+        "no archives in {}: set MILLRACE_KEPT_NODES to a directory that has some",
+        dir.display()
+    );
     for archive in archives {
         let shown = archive.with_extension("").with_extension("json");
         let besides = async |node: &Running| {

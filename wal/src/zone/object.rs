@@ -356,32 +356,30 @@ mod tests {
     }
 
     /// A real server with an empty or new prefix, in one of these variables: `MILLRACE_TEST_S3_URL=s3://bucket?endpoint=…`.
-    fn named_by(variables: &[&str]) -> Option<Arc<dyn ZoneStore>> {
+    fn named_by(variables: &[&str]) -> Arc<dyn ZoneStore> {
         let url = variables.iter().find_map(|variable| std::env::var(variable).ok());
         let Some(url) = url else {
-            eprintln!("skipped: {} is not set", variables.join(" or "));
-            return None;
+            panic!("this test needs a store: set {}", variables.join(" or "));
         };
         let options = StoreEnvOptions {
             env: std::env::vars().collect(),
             ..StoreEnvOptions::default()
         };
-        Some(open_url(&url, &options).expect("a good URL"))
+        open_url(&url, &options).expect("a good URL")
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs a store in MILLRACE_TEST_STORE_URL or MILLRACE_TEST_S3_URL"]
     async fn so_does_the_server_named_by_the_environment() {
-        if let Some(zone) = named_by(&["MILLRACE_TEST_STORE_URL", "MILLRACE_TEST_S3_URL"]) {
-            crate::conformance::suite(zone).await;
-        }
+        let zone = named_by(&["MILLRACE_TEST_STORE_URL", "MILLRACE_TEST_S3_URL"]);
+        crate::conformance::suite(zone).await;
     }
 
     /// The longest pages are Azure's, with 5000 keys. For `make stores`.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "needs a store in MILLRACE_TEST_STORE_URL"]
     async fn and_it_lists_more_than_a_page() {
-        let Some(zone) = named_by(&["MILLRACE_TEST_STORE_URL"]) else {
-            return;
-        };
+        let zone = named_by(&["MILLRACE_TEST_STORE_URL"]);
         let keys: Vec<String> = (0..5100).map(|at| format!("pages/{at:04}")).collect();
         let payload = Payload::from(Bytes::from_static(b"x"));
         let created = stream::iter(&keys).map(|key| zone.create(key, &payload));

@@ -144,11 +144,12 @@ fn is_alone() -> bool {
 
 /// As emulators are used.
 #[tokio::test]
+#[ignore = "needs a network with only loopback"]
 async fn google_is_asked_without_credentials_where_the_url_says_so() {
-    if !is_alone() {
-        eprintln!("skipped: only where there is no network but loopback, as in `make stores`");
-        return;
-    }
+    assert!(
+        is_alone(),
+        "this test needs a network with only loopback: run `make stores`"
+    );
     let store = DocumentedStore::start(Cloud::Google, Weather::FAIR).await;
     let url = store.url("").replace("bearer_token=a", "skip_signature=true");
     let zone = open_url(&url, &StoreEnvOptions::default()).expect("a good URL");

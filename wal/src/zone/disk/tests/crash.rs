@@ -23,10 +23,9 @@ fn len(n: u32) -> usize {
 
 /// What the process does until it is killed: says what was answered, line by line.
 #[test]
+#[ignore = "the test below runs it, in a process that is killed"]
 fn create_and_delete_until_killed() {
-    let Ok(path) = std::env::var(DIRECTORY) else {
-        return;
-    };
+    let path = std::env::var(DIRECTORY).expect("the parent test names a directory");
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .build()
@@ -60,7 +59,7 @@ async fn what_was_answered_before_a_kill_is_so_afterwards() {
         let name = "zone::disk::tests::crash::create_and_delete_until_killed";
         let path = root.path().join(answers.to_string());
         let mut child = Command::new(std::env::current_exe().expect("this program"))
-            .args(["--exact", name, "--nocapture"])
+            .args(["--exact", name, "--ignored", "--nocapture"])
             .env(DIRECTORY, &path)
             .stdout(Stdio::piped())
             .spawn()

@@ -229,6 +229,7 @@ async fn commits_behind_a_damaged_record_head_are_salvaged() {
 
 /// After a failed sync, the page cache has bytes that the disk lacks.
 #[tokio::test]
+#[ignore = "needs a temporary directory on a disk"]
 async fn replay_reads_the_disk_and_not_the_page_cache() {
     let read_from_disk = || {
         let counts = std::fs::read_to_string("/proc/thread-self/io").expect("Linux counts them");
@@ -246,9 +247,10 @@ async fn replay_reads_the_disk_and_not_the_page_cache() {
     // Fills the cache.
     std::fs::read(&log).expect("a read");
     let cached = read_from_disk();
-    if cached - before < 40_000 {
-        return eprintln!("skipped: the temporary directory is on no disk");
-    }
+    assert!(
+        cached - before >= 40_000,
+        "this test needs a temporary directory on a disk: set TMPDIR"
+    );
     drop(open(killed.path()));
     assert!(read_from_disk() - cached >= 40_000);
 }

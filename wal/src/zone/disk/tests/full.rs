@@ -25,6 +25,7 @@ fn options() -> DiskOptions {
 }
 
 #[test]
+#[ignore = "needs permission to mount a tmpfs in a user namespace"]
 fn a_full_disk_refuses_new_objects_harms_no_old_ones_and_goes_on_when_there_is_room() {
     on_a_small_disk(
         "a_full_disk_refuses_new_objects_harms_no_old_ones_and_goes_on_when_there_is_room",
@@ -34,6 +35,7 @@ fn a_full_disk_refuses_new_objects_harms_no_old_ones_and_goes_on_when_there_is_r
 
 /// Otherwise a node that wrote until then could not start again, and nobody could delete anything.
 #[test]
+#[ignore = "needs permission to mount a tmpfs in a user namespace"]
 fn a_store_that_took_objects_on_a_nearly_full_disk_does_so_after_a_restart() {
     on_a_small_disk(
         "a_store_that_took_objects_on_a_nearly_full_disk_does_so_after_a_restart",
@@ -53,7 +55,7 @@ fn on_a_small_disk(name: &str, test: impl AsyncFnOnce(PathBuf)) {
     let directory = tempfile::tempdir().expect("a directory");
     let program = std::env::current_exe().expect("this program");
     let script = format!(
-        "mount -t tmpfs -o size={DISK_BYTES} none \"$1\" || exit 77; exec \"$2\" --exact --nocapture \"$3\""
+        "mount -t tmpfs -o size={DISK_BYTES} none \"$1\" || exit 77; exec \"$2\" --exact --ignored --nocapture \"$3\""
     );
     let name = format!("zone::disk::tests::full::{name}");
     let run = Command::new("unshare")
@@ -67,9 +69,9 @@ fn on_a_small_disk(name: &str, test: impl AsyncFnOnce(PathBuf)) {
         Ok(output) if output.status.code() != Some(77) && !refused(&output.stderr) => output,
         Ok(output) => {
             let why = String::from_utf8_lossy(&output.stderr);
-            return eprintln!("skipped: no file system can be mounted here: {}", why.trim());
+            panic!("failed to mount a tmpfs in a user namespace: {}", why.trim());
         }
-        Err(error) => return eprintln!("skipped: no name space of the test's own: {error}"),
+        Err(error) => panic!("failed to run unshare: {error}"),
     };
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(
