@@ -27,65 +27,74 @@ SECONDS_EACH ?= 60
 CARGO := scripts/env.sh cargo
 # What a program for others says it is: `millrace cluster upgrade` shows it.
 NAMED = MILLRACE_COMMIT="$$(git describe --always --dirty --abbrev=7 --exclude='*')"
+# Put before a command: prints a heading, and the command's wall time when it ends.
+timed = printf '\n== %s\n' '$(1)'; TIMEFORMAT='-- $(1): %0R s'; time
 
 .PHONY: help
-help: ## What there is
+help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: deps
-deps: ## Install what the machine lacks besides Rust
+deps: ## Install missing build dependencies (Rust must be installed already)
 	@scripts/deps.sh build
 
 .PHONY: run
-run: deps ## Build and start a node: data in ./millrace-data, HTTP on 127.0.0.1:8080
+run: deps ## Build and start a node, with data in ./millrace-data and HTTP on 127.0.0.1:8080
 	$(CARGO) run --locked --profile $(PROFILE) $(if $(filter quick,$(PROFILE)),--no-default-features) \
 	  -p millrace-server --bin millrace -- dev $(ARGS)
 
 .PHONY: build
-build: deps ## Build the release binary, with its debug information beside it, and say where it is
+build: deps ## Build the release binary and its debug symbols, and print the path
 	$(NAMED) $(CARGO) build --locked --release -p millrace-server
 	@scripts/env.sh scripts/strip.sh release
 
 .PHONY: test
-test: ## All tests, with the simulator's bank of runs and short crash runs on a local directory and a real S3 server
+test: ## Run all tests, including saved simulator runs and short crash tests on a local directory and an S3 server
 	@scripts/test.sh $(ARGS)
 
 .PHONY: clients
-clients: deps ## S2's command and its SDKs for Python and TypeScript against a node
+clients: deps ## Test S2's CLI and its Python and TypeScript SDKs against a node
 	$(CARGO) build --locked -p millrace-server --bin millrace
 	@S2=$$(scripts/s2.sh) scripts/env.sh bash -c 'scripts/clients.sh "$$CARGO_TARGET_DIR/debug/millrace"'
 
 .PHONY: check
-check: deps ## Formatting and lints, as strict as it gets
-	$(CARGO) fmt --all -- --check
-	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
-	$(CARGO) clippy --locked -p millrace-sim --all-targets --features bugs -- -D warnings
+check: deps ## Check formatting, lint Rust, Python and shell, and type-check what `make run` builds
+	@$(call timed,rustfmt) $(CARGO) fmt --all -- --check
+	@$(call timed,Python and shell) scripts/lint.sh
+	@$(call timed,clippy) $(CARGO) clippy --locked --workspace --all-targets -- -D warnings
+	@$(call timed,clippy with planted bugs) $(CARGO) clippy --locked --workspace --all-targets --features millrace-sim/bugs -- -D warnings
+# Not --workspace: the simulator depends on the server's default features and would turn them back on.
+	@$(call timed,the build of make run) $(CARGO) check --locked -p millrace-server --bin millrace --no-default-features
+
+.PHONY: docs
+docs: deps ## Regenerate the reference pages for settings, commands and metrics
+	MILLRACE_UPDATE_DOCS=1 $(CARGO) test --locked --workspace reference_pages
 
 .PHONY: fix
-fix: deps ## Mend formatting and what clippy can mend
+fix: deps ## Format the Rust code and apply clippy's automatic fixes
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
 .PHONY: package
-package: deps ## Build as others do: each crate from its package, and the program by `cargo install --git`
+package: deps ## Build each crate from its package, and install the program with `cargo install --git`
 	@scripts/env.sh scripts/package.sh $(ARGS)
 
 .PHONY: crash
-crash: ## kill -9 under load, ROUNDS times on a local directory and on a real S3 server
+crash: ## Kill a node under load (kill -9), ROUNDS times each on a local directory and an S3 server
 	@scripts/crash.sh $(ROUNDS)
 
 .PHONY: stores
-stores: ## Every promise of a store, and kill -9, on other implementations: Azurite, Moto, s3rver; ARGS=azurite for one
+stores: ## Run storage conformance and crash tests on Azurite, Moto and s3rver; ARGS=azurite selects one
 	@ROUNDS=$(ROUNDS) scripts/stores.sh $(ARGS)
 
 .PHONY: jepsen
-jepsen: deps ## Faults on a live cluster, judged by what clients saw: ROUNDS=100, or ARGS="--minutes 10 …" (docs/testing.md)
+jepsen: deps ## Inject faults into a live cluster and check client histories: ROUNDS=100 or ARGS="--minutes 10" (docs/internals/contributing.md)
 	$(NAMED) $(CARGO) build --locked --release -p millrace-server --bin millrace -p millrace-jepsen --bin millrace-jepsen
 	@scripts/env.sh bash -c '"$$CARGO_TARGET_DIR/release/millrace-jepsen" live \
 	  --millrace "$$CARGO_TARGET_DIR/release/millrace" $(if $(ROUNDS),--rounds $(ROUNDS)) $(ARGS)'
 
 .PHONY: upgrade
-upgrade: deps ## A cluster changes from each earlier release, or from RELEASE, to this program and back, under load (docs/testing.md)
+upgrade: deps ## Test rolling upgrades and rollbacks under load, from each earlier release or from RELEASE (docs/internals/contributing.md)
 	$(NAMED) $(CARGO) build --locked --release -p millrace-server --bin millrace -p millrace-jepsen --bin millrace-jepsen
 	@set -e; built=$$(source scripts/env.sh; echo "$$CARGO_TARGET_DIR/release"); \
 	  export MILLRACE_BIN="$$built/millrace"; \
@@ -96,36 +105,36 @@ upgrade: deps ## A cluster changes from each earlier release, or from RELEASE, t
 	  done
 
 .PHONY: sim
-sim: deps ## A simulated cluster under faults, for the bank of runs or SEEDS=100..200 ARGS="--seconds 60" (docs/testing.md)
+sim: deps ## Simulate a cluster with faults: the saved runs, or SEEDS=100..200 ARGS="--seconds 60" (docs/internals/contributing.md)
 	$(CARGO) build --locked --profile sim -p millrace-sim
 	@scripts/env.sh bash -c '"$$CARGO_TARGET_DIR/sim/millrace-sim" bank --jobs "$$(nproc)" \
 	  $(if $(SEEDS),--seeds $(SEEDS),--dir jepsen/sim/bank) $(ARGS)'
 
 .PHONY: bugs
-bugs: deps ## Break the rules of the design one by one, and see that the simulator finds each
+bugs: deps ## Enable each planted bug in turn and check that the simulator finds it
 	$(CARGO) build --locked --profile sim -p millrace-sim --features bugs
 	@scripts/env.sh bash -c '"$$CARGO_TARGET_DIR/sim/millrace-sim" bugs --jobs "$$(nproc)" $(ARGS)'
 
 .PHONY: night
-night: deps ## Search for HOURS=8 with new seeds and new rounds of live clusters, and keep what fails
+night: deps ## Run new simulator seeds and live fault tests for HOURS=8, and save the failures
 	$(NAMED) $(CARGO) build --locked --release -p millrace-server --bin millrace -p millrace-jepsen --bin millrace-jepsen
 	$(CARGO) build --locked --profile sim -p millrace-sim
 	@scripts/env.sh scripts/night.sh $(HOURS)
 
 .PHONY: model
-model: deps ## Every order of the steps in which a channel changes hands, or ARGS="seal --drop RULE" (docs/testing.md)
+model: deps ## Model-check channel handover; ARGS="seal --drop RULE" disables one rule (docs/internals/contributing.md)
 	$(CARGO) run --locked -p millrace-model -- $(ARGS)
 
 .PHONY: bench
-bench: deps ## Measure beside `s2 lite`: small appends, then the load of `s2 bench` with ARGS
+bench: deps ## Benchmark against `s2 lite`: small appends, then the `s2 bench` workload with ARGS
 	$(CARGO) build --locked --release -p millrace-server
 	@S2=$$(scripts/s2.sh) scripts/env.sh bench/others/versus.py
 	@scripts/env.sh scripts/bench.sh $(ARGS)
 
 .PHONY: fuzz
-fuzz: deps ## Each fuzz target for SECONDS_EACH (needs nightly Rust and cargo-fuzz)
+fuzz: deps ## Run each fuzz target for SECONDS_EACH seconds (needs nightly Rust and cargo-fuzz)
 	@scripts/fuzz.sh $(SECONDS_EACH)
 
 .PHONY: clean
-clean: ## Remove Cargo's output; RocksDB and the S3 server stay in the cache
+clean: ## Remove Cargo's build output; keep the cached RocksDB and S3 server
 	cargo clean --target-dir "$$(source scripts/env.sh; echo "$$CARGO_TARGET_DIR")"

@@ -2,11 +2,12 @@
 # What the machine must have besides Rust. Installs what is missing on Debian and its relatives; elsewhere says what
 # to install and fails.
 #
-#   scripts/deps.sh [build|s3|openssl|make]…      default: build
+#   scripts/deps.sh [build|s3|openssl|make|lint]…      default: build
 #
 #   build   a C++ compiler and libclang with its headers: RocksDB is C++, its Rust bindings are generated
 #   s3      Python with venv, and curl: the S3 server that tests start (scripts/s3-server.sh)
 #   openssl the command of that name: tests have it make a cluster's certificates (deploy/cluster-certificates.sh)
+#   lint    Python with venv, git and ShellCheck: scripts/lint.sh
 #   make    make itself, for those who came without it
 #
 # It looks for the thing itself rather than for a package, so whatever already works is left alone.
@@ -64,6 +65,11 @@ want() {
       fi
       ;;
     openssl) has openssl || { missing+=(openssl); packages+=(openssl); } ;;
+    lint)
+      python3 -c 'import venv, ensurepip' 2>/dev/null || { missing+=("python3 with venv"); packages+=(python3-venv); }
+      has git || { missing+=(git); packages+=(git); }
+      has shellcheck || { missing+=(shellcheck); packages+=(shellcheck); }
+      ;;
     make) has make || { missing+=(make); packages+=(make); } ;;
     *) sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//p}' "$0"; exit 2 ;;
   esac
@@ -79,9 +85,9 @@ list=${list%, }
 if ! has apt-get; then
   cat >&2 <<TEXT
 deps.sh: missing: $list.
-  Fedora:  dnf install gcc-c++ clang-libs clang-devel make python3 curl openssl
-  Arch:    pacman -S gcc clang make python curl openssl
-  Alpine:  apk add bash g++ clang-libclang clang-headers make python3 py3-pip curl openssl
+  Fedora:  dnf install gcc-c++ clang-libs clang-devel make python3 curl openssl git ShellCheck
+  Arch:    pacman -S gcc clang make python curl openssl git shellcheck
+  Alpine:  apk add bash g++ clang-libclang clang-headers make python3 py3-pip curl openssl git shellcheck
 Then run this again; LIBCLANG_PATH names the folder of libclang where it is in an unusual place.
 TEXT
   exit 1
