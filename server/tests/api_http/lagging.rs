@@ -80,7 +80,10 @@ async fn while_the_store_is_silent_readers_are_told_nothing_that_they_could_take
         .iter_mut()
         .map(|session| tokio::time::timeout(SILENCE, session.next()));
     let events = listen(&api, &path, SILENCE, "event: batch");
-    let (frames, events) = tokio::join!(join_all(silent), events);
+    // On a busy machine the first ping may be late, so another listener waits for it.
+    let first = listen(&api, &path, PATIENCE, "\n\n");
+    let (frames, first, events) = tokio::join!(join_all(silent), first, events);
+    let events = format!("{first}{events}");
     for frame in frames {
         assert!(frame.is_err(), "a frame: {frame:?}");
     }

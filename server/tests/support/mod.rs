@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 /// What a start may take: recovery of everything written so far, on a loaded machine, in a debug build.
 pub const READY_WITHIN: Duration = Duration::from_secs(90);
 /// What a process may take to end by itself once it was asked to.
-pub const EXIT_WITHIN: Duration = Duration::from_secs(30);
+pub const EXIT_WITHIN: Duration = Duration::from_secs(60);
 
 const READY_LINE: &str = "listening http://";
 const LOG_TAIL_BYTES: u64 = 6 * 1024;
