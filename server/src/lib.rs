@@ -11,12 +11,12 @@
 pub mod admin;
 
 use millrace_server_base::socket;
-pub use millrace_server_base::{clock, config, env, error, lifecycle, rpc, space, tls, traces, usage};
+pub use millrace_server_base::{clock, env, error, lifecycle, rpc, space, tls, traces, usage};
 pub use millrace_server_channel::{channel, peer};
 use millrace_server_cluster::tasks;
 pub use millrace_server_cluster::{cluster, zones};
 use millrace_server_node::data_dir;
-pub use millrace_server_node::{node, telemetry};
+pub use millrace_server_node::{config, node, telemetry};
 pub use millrace_server_protocols::frontend;
 pub use millrace_server_segments::segments;
 pub use millrace_server_service::auth;

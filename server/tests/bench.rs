@@ -296,7 +296,10 @@ async fn the_null_sink_serves_every_workload() {
 #[tokio::test]
 async fn an_endpoint_that_is_not_there_is_named() {
     let error = failure("append --url http://127.0.0.1:1").await;
-    assert!(error.contains("failed to connect to http://127.0.0.1:1/"), "{error}");
+    assert!(
+        error.contains("failed to connect to http://127.0.0.1:1/"),
+        "{error}"
+    );
 }
 
 #[test]

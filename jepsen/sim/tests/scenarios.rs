@@ -50,7 +50,8 @@ fn an_owner_that_is_suspended_before_a_create_and_wakes_after_the_seal_acknowled
         disturbed(&trace, "took over the channel") >= 1,
         "nobody took over"
     );
-    let ended = disturbed(&trace, "registering again with no channels") + disturbed(&trace, "this node no longer acknowledges its appends");
+    let ended = disturbed(&trace, "registering again with no channels")
+        + disturbed(&trace, "this node no longer acknowledges its appends");
     assert!(ended >= 1, "the owner never heard that it was one no more");
 }
 
@@ -118,7 +119,10 @@ fn two_recoveries_in_a_row_that_crash_leave_nothing_behind_that_harms_the_third(
 fn a_heartbeat_that_arrives_after_its_node_was_expired_grants_nothing() {
     let trace = trace(8, "many", "hold:owner:1-12");
     assert!(count(&trace, "releasing its channels") >= 1, "nobody was expired");
-    assert!(count(&trace, "registering again with no channels") >= 1, "the node never heard of it");
+    assert!(
+        count(&trace, "registering again with no channels") >= 1,
+        "the node never heard of it"
+    );
 }
 
 #[test]

@@ -226,8 +226,9 @@ impl Meta {
             Ok(seen) => seen?,
             Err(_) => return Err(not_seen(name, decided.answer.err())),
         }
-        P::reply(decided.answer?)
-            .ok_or_else(|| MetaError::Unknown(format!("{name} received the response to a different command").into()))
+        P::reply(decided.answer?).ok_or_else(|| {
+            MetaError::Unknown(format!("{name} received the response to a different command").into())
+        })
     }
 
     /// Hands a command to the batcher and waits until the log has decided it.
@@ -308,7 +309,9 @@ impl Meta {
         };
         match tokio::time::timeout(self.shared.timing.propose_timeout, round).await {
             Ok(index) => index,
-            Err(_) => Err(MetaError::Retry("timed out waiting for a confirmed leader".into())),
+            Err(_) => Err(MetaError::Retry(
+                "timed out waiting for a confirmed leader".into(),
+            )),
         }
     }
 
@@ -407,9 +410,9 @@ impl Meta {
 /// look for the reason in an old state.
 fn not_seen(name: &str, refused: Option<Refused>) -> MetaError {
     match refused {
-        Some(refused) => {
-            MetaError::Retry(format!("{name} was refused ({refused}), but this node has not caught up yet").into())
-        }
+        Some(refused) => MetaError::Retry(
+            format!("{name} was refused ({refused}), but this node has not caught up yet").into(),
+        ),
         None => MetaError::Unknown(format!("{name} was applied, but this node has not caught up yet").into()),
     }
 }

@@ -1,4 +1,4 @@
-//! Foundations of the Millrace server: errors, settings, clocks, TLS, RPC, tracing, limits and usage.
+//! Foundations of the Millrace server: errors, options, clocks, TLS, RPC, tracing, limits and usage.
 
 pub mod clock;
 pub mod config;

@@ -1,12 +1,13 @@
-//! A Millrace node: its wiring, telemetry and admin service.
+//! A Millrace node: its settings, wiring, telemetry and admin service.
 
 pub mod admin;
+pub mod config;
 pub mod data_dir;
 pub mod node;
 pub mod telemetry;
 
 use millrace_server_base::{
-    clock, config, env, error, lifecycle, limits, patience, space, text_file, tls, traces, usage,
+    clock, env, error, lifecycle, limits, patience, space, text_file, tls, traces, usage,
 };
 use millrace_server_channel::{channel, peer};
 use millrace_server_cluster::{cluster, tasks, zones};

@@ -131,5 +131,8 @@ async fn a_basin_that_somebody_else_has_made_does_not_become_the_audit() {
     };
     let config = NodeConfig::resolve(settings).unwrap();
     let refused = Node::start(config, Env::system()).await.err().expect("no start");
-    assert!(refused.to_string().contains("the-audit already exists"), "{refused}");
+    assert!(
+        refused.to_string().contains("the-audit already exists"),
+        "{refused}"
+    );
 }

@@ -280,7 +280,10 @@ async fn a_node_that_runs_checks_and_sweeps_when_it_is_asked() -> Result<()> {
     assert!(server.terminate().await?.success());
     let refused = offline(&node, &["verify"]).await;
     assert!(!refused.status.success());
-    assert!(text(&refused.stderr).contains("belongs to a cluster node"), "{refused:?}");
+    assert!(
+        text(&refused.stderr).contains("belongs to a cluster node"),
+        "{refused:?}"
+    );
     Ok(())
 }
 
@@ -291,7 +294,10 @@ async fn a_directory_without_a_node_is_refused_and_stays_as_it_is() -> Result<()
     for command in ["verify", "sweep"] {
         let refused = offline(&node, &[command]).await;
         assert!(!refused.status.success());
-        assert!(text(&refused.stderr).contains("no node metadata found"), "{refused:?}");
+        assert!(
+            text(&refused.stderr).contains("no node metadata found"),
+            "{refused:?}"
+        );
     }
     assert!(!node.data_dir.exists());
     Ok(())

@@ -187,10 +187,13 @@ mod tests {
     /// Operators read there what to do.
     #[test]
     fn every_condition_has_a_row_in_the_docs_and_a_name_of_its_own() {
-        let docs = include_str!("../../../../docs/operations.md");
+        let docs = include_str!("../../../../docs/operate/troubleshooting.md");
         for rule in RULES {
             let row = format!("| `{}` |", rule.name);
-            assert!(docs.contains(&row), "{row} is not in docs/operations.md");
+            assert!(
+                docs.contains(&row),
+                "{row} is not in docs/operate/troubleshooting.md"
+            );
         }
         let names: BTreeSet<_> = RULES.iter().map(|rule| rule.name).collect();
         assert_eq!(names.len(), RULES.len());

@@ -5,10 +5,23 @@ use std::path::PathBuf;
 use millrace_api::id::NodeId;
 use url::Url;
 
-use crate::config::{ExpressZone, NodeConfig};
+use crate::config::ExpressZone;
 
 /// The index of the data directory in [`Layout::directories`].
 pub(super) const DATA: usize = 0;
+
+/// The settings that decide which disks a node watches.
+#[derive(Debug, Clone, Default)]
+pub struct SpaceOptions {
+    pub data_dir: PathBuf,
+    /// The URL of the standard store.
+    pub store: Option<String>,
+    pub zones: Vec<ExpressZone>,
+    /// `None` on a standalone node.
+    pub node: Option<NodeId>,
+    /// `None`: it depends on the size of each volume.
+    pub reserve: Option<u64>,
+}
 
 /// Where a store keeps its objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,16 +51,14 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    pub fn of(config: &NodeConfig) -> Self {
+    pub fn of(config: &SpaceOptions) -> Self {
         let mut layout = Self::default();
         layout.add("data".into(), config.data_dir.clone());
         layout.store = config.store.as_ref().map(|url| layout.place("store".into(), url));
-        let own = config.cluster.as_ref().map(|cluster| cluster.node);
-        let zones = config.express.iter().flat_map(|express| &express.zones);
-        for (number, zone) in (1..).zip(zones) {
+        for (number, zone) in (1..).zip(&config.zones) {
             let place = match zone {
                 ExpressZone::Url(url) => layout.place(format!("zone-{number}"), url),
-                ExpressZone::Disk(node) if Some(*node) == own => Place::Local(DATA),
+                ExpressZone::Disk(node) if Some(*node) == config.node => Place::Local(DATA),
                 ExpressZone::Disk(node) => Place::Node(*node),
             };
             layout.zones.push(place);

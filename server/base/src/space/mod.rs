@@ -29,13 +29,12 @@ use millrace_wal::FRAME_HEADER_LEN;
 use parking_lot::Mutex;
 
 pub use self::ballast::BALLAST_FILE;
-pub use self::layout::Directory;
+pub use self::layout::{Directory, SpaceOptions};
 use self::layout::{Layout, Place};
 use self::level::default_reserve;
 pub use self::level::{Level, Load};
 pub use self::monitor::Monitor;
 use self::state::{Room, Volume, Volumes};
-use crate::config::NodeConfig;
 use crate::env::Disk;
 
 /// With less room than the largest batch takes, all data appends are refused, so that small ones cannot starve large ones.
@@ -91,10 +90,10 @@ struct Mark {
 
 impl Space {
     /// Limits nothing until a [`Monitor`] has measured it.
-    pub fn new(config: &NodeConfig) -> Self {
+    pub fn new(config: &SpaceOptions) -> Self {
         Self(Arc::new(Shared {
             layout: Layout::of(config),
-            reserve: config.disk_reserve,
+            reserve: config.reserve,
             ..Shared::default()
         }))
     }

@@ -1,18 +1,31 @@
 use super::*;
-use crate::config::Settings;
+use crate::config::ExpressZone;
 
 const MIB: u64 = 1 << 20;
 
-fn space(settings: &str) -> Space {
-    let settings: Settings = toml::from_str(settings).unwrap();
-    Space::new(&NodeConfig::resolve(settings).unwrap())
+const DIRECTORY: &str = "file:///data/store";
+const BUCKET: &str = "s3://bucket/prefix";
+
+fn options(store: &str) -> SpaceOptions {
+    SpaceOptions {
+        data_dir: "/data".into(),
+        store: Some(store.into()),
+        ..SpaceOptions::default()
+    }
+}
+
+fn space(store: &str) -> Space {
+    Space::new(&options(store))
 }
 
 /// Node `node` of a cluster whose first three nodes keep all records on their disks.
 fn on_disks(node: u64) -> Space {
-    space(&format!(
-        "node-id = {node}\ncluster-addr = '127.0.0.1:1'\ncluster-plain = true\nexpress = 'disk://1,disk://2,disk://3'"
-    ))
+    Space::new(&SpaceOptions {
+        store: None,
+        zones: [1, 2, 3].map(NodeId).map(ExpressZone::Disk).into(),
+        node: Some(NodeId(node)),
+        ..options(DIRECTORY)
+    })
 }
 
 /// Each directory is on a volume of 200 MiB, given by its id and its free MiB. So the reserve is 32 MiB.
@@ -55,7 +68,7 @@ fn appends_leave_the_reserve_and_room_for_their_flush() {
         (35, 0, 1, 0),
         (0, 0, 1, 0),
     ] {
-        let space = space("");
+        let space = space(DIRECTORY);
         measure(&space, &[(1, free), (1, free)], unflushed, writers);
         assert_eq!(admitted_mib(&space, StorageClass::Standard), admitted);
         assert_eq!(space.shortage().is_some(), admitted == 0);
@@ -65,7 +78,7 @@ fn appends_leave_the_reserve_and_room_for_their_flush() {
 
 #[test]
 fn admitted_bytes_count_until_a_measurement_has_had_time_to_see_them() {
-    let space = space("");
+    let space = space(DIRECTORY);
     for admitted in [50, 0, 50] {
         measure(&space, &[(1, 132), (1, 132)], 0, 1);
         assert_eq!(admitted_mib(&space, StorageClass::Standard), admitted);
@@ -74,14 +87,17 @@ fn admitted_bytes_count_until_a_measurement_has_had_time_to_see_them() {
 
 #[test]
 fn the_setting_replaces_the_default_reserve() {
-    let space = space("disk-reserve = '100MiB'");
+    let space = Space::new(&SpaceOptions {
+        reserve: Some(100 * MIB),
+        ..options(DIRECTORY)
+    });
     measure(&space, &[(1, 132), (1, 132)], 0, 1);
     assert_eq!(admitted_mib(&space, StorageClass::Standard), 16);
 }
 
 #[test]
 fn with_a_bucket_only_the_metadata_need_room() {
-    let space = space("store = 's3://bucket/prefix'");
+    let space = space(BUCKET);
     measure(&space, &[(1, 4)], 500, 1);
     assert_eq!(admitted_mib(&space, StorageClass::Standard), 1000);
     assert!(space.has_room_for_metadata());
@@ -94,14 +110,19 @@ fn with_a_bucket_only_the_metadata_need_room() {
 
 #[test]
 fn express_stops_when_two_replica_stores_are_full_and_standard_goes_on() {
-    let settings = "store = 's3://bucket/prefix'\nexpress = 'file:///a,file:///b,file:///c'";
+    let options = SpaceOptions {
+        zones: ["file:///a", "file:///b", "file:///c"]
+            .map(|url| ExpressZone::Url(url.into()))
+            .into(),
+        ..options(BUCKET)
+    };
     for (zones, admitted) in [
         ([(2, 0), (3, 52), (4, 132)], 10),
         ([(2, 0), (3, 132), (4, 20)], 0),
         // All three copies are on one volume.
         ([(2, 92), (2, 92), (2, 92)], 10),
     ] {
-        let space = space(settings);
+        let space = Space::new(&options);
         measure(&space, &[&[(1, 100)], &zones[..]].concat(), 0, 1);
         assert_eq!(admitted_mib(&space, StorageClass::Express), admitted);
         assert_eq!(admitted_mib(&space, StorageClass::Standard), 1000);
@@ -154,7 +175,7 @@ fn a_replica_store_that_alone_is_full_protects_the_metadata() {
 
 #[test]
 fn flushes_and_compaction_share_half_of_the_reserve() {
-    let space = space("");
+    let space = space(DIRECTORY);
     measure(&space, &[(1, 132), (1, 132)], 0, 1);
     assert_eq!(space.room_to_reclaim(), None);
     assert_eq!(space.object_bytes(64 * MIB), 8 * MIB);

@@ -221,7 +221,10 @@ mod tests {
         let whole = request_parts(append(Bytes::from_static(b"x"), false)).concat();
         for len in 1..whole.len() {
             let cut = incoming::<pb::LinkRequest>(vec![Bytes::copy_from_slice(&whole[..len])]);
-            assert_eq!(all(cut).await, Err(Malformed("truncated in the middle of a message")));
+            assert_eq!(
+                all(cut).await,
+                Err(Malformed("truncated in the middle of a message"))
+            );
         }
         for bytes in [&[0, 0, 0, 0, 1, 0xff][..], &[1, 0, 0, 0, 0], &[0, 0, 0x80, 0, 1]] {
             let bytes = Bytes::copy_from_slice(bytes);

@@ -6,7 +6,7 @@ use millrace_raft::group::Meta;
 use millrace_raft::version::Version;
 use millrace_wal::LogSettings;
 
-use crate::config::NodeConfig;
+use crate::config::{FlushLimits, TrimGrace};
 
 /// From this version on log files are salted. Earlier releases cannot open such files.
 const SALTED_SINCE: Version = Version(3);
@@ -16,8 +16,8 @@ const VERSION_PAUSE: Duration = Duration::from_secs(1);
 
 /// A chunk is deleted `flush-interval` plus `reader-grace` after it was written. With twice that time to erase it, the
 /// chunks beside it are deleted too by then, and hardly any are copied.
-pub fn settings(config: &NodeConfig, meta: &Meta) -> LogSettings {
-    let lifetime = config.flush.interval.saturating_add(config.trims.readers);
+pub fn settings(flush: &FlushLimits, trims: &TrimGrace, meta: &Meta) -> LogSettings {
+    let lifetime = flush.interval.saturating_add(trims.readers);
     let settings = LogSettings::erasing_within(lifetime.saturating_mul(2).max(ERASE_WITHIN_MIN));
     salt_if_allowed(&settings, meta);
     settings

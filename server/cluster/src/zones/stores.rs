@@ -17,7 +17,7 @@ use super::express::ExpressZones;
 use super::mirror::{self, MirroredStore};
 use super::source::{Disks, sources};
 use crate::channel::wals::{RecordedGens, Wals};
-use crate::config::NodeConfig;
+use crate::config::ExpressConfig;
 use crate::env::Env;
 use crate::segments::SegmentTarget;
 use crate::space::Space;
@@ -45,12 +45,13 @@ impl Stores {
     pub fn new(
         standard: Option<Zone>,
         disks: Option<Disks>,
-        config: &NodeConfig,
+        express: Option<&ExpressConfig>,
+        inflight_chunks: usize,
         meta: &Meta,
         env: &Env,
     ) -> Result<Self, WalError> {
         let options = WalOptions {
-            inflight_chunks: config.inflight_chunks,
+            inflight_chunks,
             seed: env.random_u128() as u64,
             ..WalOptions::default()
         };
@@ -76,7 +77,7 @@ impl Stores {
                 (target, Some(mirror))
             }
         };
-        let express = config.express.as_ref().map(|express| {
+        let express = express.map(|express| {
             let options = WalOptions {
                 near: express.near,
                 epoch_gens: Some(Arc::new(RecordedGens(meta.clone()))),

@@ -175,7 +175,7 @@ impl Node {
     pub async fn start(config: NodeConfig, env: Env) -> Result<Self, NodeError> {
         check::check_files(&config, &env)?;
         let data_dir = lock_with_retry(&config.data_dir).await?;
-        let space = Space::new(&config);
+        let space = Space::new(&config.space());
         let monitor = Monitor::start(space.clone(), env.clone()).await;
         let metadata_dir = match &config.cluster {
             Some(cluster) if cluster.is_frontend() => data_dir.metadata_of_a_frontend()?,
@@ -226,13 +226,20 @@ impl Node {
         tasks.spawn(space::monitor(monitor, channels.clone(), meta.clone()));
         upkeep::finalizing(&basis, &config).begin().await;
         let auth = access::begin(&config, &data_dir, &basis, &mut tasks, &stop.serving).await?;
-        let log = zones::logs::settings(&config, meta);
+        let log = zones::logs::settings(&config.flush, &config.trims, meta);
         tasks.spawn(zones::logs::follow_version(log.clone(), meta.clone()));
         let causes = || Vec::from_iter(space.shortage());
         let standard = standard_store(&config, &log, &basis);
         let standard = waiting::logged("opening the store", causes, standard).await?;
         let disks = membership.disks(&data_dir, &log, space, &stop.serving);
-        let mut stores = Stores::new(standard, disks, &config, meta, env)?;
+        let mut stores = Stores::new(
+            standard,
+            disks,
+            config.express.as_ref(),
+            config.inflight_chunks,
+            meta,
+            env,
+        )?;
         stores.segments = stores.segments.within(space);
         let cache_peers = membership.cache_peers(&stop.serving)?;
         let (storage, collector) = Storage::new(&stores, cache_peers, &config, &basis);

@@ -223,7 +223,14 @@ impl Here {
         if config.express.is_some() && !class_is_there(StorageClass::Express, &meta.state().zones()?) {
             bail!("the node has not used these Express zones yet; omit --express");
         }
-        let stores = Stores::new(standard, None, config, meta, env)?;
+        let stores = Stores::new(
+            standard,
+            None,
+            config.express.as_ref(),
+            config.inflight_chunks,
+            meta,
+            env,
+        )?;
         let mut looking = JoinSet::new();
         if let Some(zones) = &stores.express {
             zones.start(&mut looking, &CancellationToken::new());

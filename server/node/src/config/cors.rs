@@ -3,7 +3,7 @@
 use axum::http::HeaderValue;
 use url::{Origin, Url};
 
-use super::{ConfigError, Settings};
+use super::{ConfigError, Cors, Settings};
 
 pub(super) fn resolve(settings: &Settings) -> Result<Cors, ConfigError> {
     let off = settings.no_cors.unwrap_or(false);
@@ -47,15 +47,6 @@ fn origin(text: &str) -> Result<HeaderValue, ConfigError> {
         return Err(refused());
     }
     HeaderValue::try_from(written).map_err(|_| refused())
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Cors {
-    Off,
-    /// Any, with nothing but what the script itself knows. Cookies, and whatever else the browser adds, stay behind.
-    AnyOrigin,
-    /// These alone, also with what the browser knows of its user: a proxy in front may ask for that.
-    Origins(Vec<HeaderValue>),
 }
 
 #[cfg(test)]

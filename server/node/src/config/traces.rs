@@ -2,27 +2,11 @@
 
 use url::Url;
 
-use super::{ConfigError, Settings};
+use super::{ConfigError, Settings, TracesConfig};
 
 /// Where collectors take traces over HTTP.
 const PATH: &str = "/v1/traces";
 const RATIO_DEFAULT: f64 = 0.001;
-
-#[derive(Debug, Clone, PartialEq)]
-pub struct TracesConfig {
-    /// With its path.
-    pub collector: Url,
-    /// How many of all appends and reads are traced that no caller decides for: from 0 to 1.
-    pub ratio: f64,
-}
-
-impl TracesConfig {
-    /// The collector without what may be secret.
-    pub fn collector_shown(&self) -> String {
-        self.collector[..url::Position::BeforeUsername].to_owned()
-            + &self.collector[url::Position::BeforeHost..url::Position::AfterPath]
-    }
-}
 
 /// `None` if there is no collector.
 pub(super) fn resolve(settings: &Settings) -> Result<Option<TracesConfig>, ConfigError> {

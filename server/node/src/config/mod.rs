@@ -1,0 +1,1083 @@
+//! What an operator can set: by flag, by environment (`MILLRACE_*`), by TOML file, in this order of precedence, over
+//! the defaults of the command.
+
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use clap::Args;
+use millrace_api::name::{BasinName, LocationName};
+use millrace_wal::segment::CHAIN_ENTRIES_MAX;
+use serde::Deserialize;
+
+use crate::space::SpaceOptions;
+use crate::text_file;
+
+mod auth;
+mod cluster;
+mod cors;
+mod express;
+mod given;
+mod store;
+mod traces;
+
+pub use self::auth::{AuthConfig, AuthMode};
+pub use self::cluster::NAME_DEFAULT as CLUSTER_NAME_DEFAULT;
+pub use self::cluster::{Role, parse_peers, tls_files};
+pub use millrace_server_base::config::*;
+
+/// Declares the settings, and how one level of precedence is laid over another, from the same list.
+macro_rules! settings {
+    ($(#[$of_all:meta])* pub struct $Settings:ident { $($(#[$of_one:meta])* pub $field:ident: $Type:ty,)* }) => {
+        $(#[$of_all])*
+        pub struct $Settings {
+            $($(#[$of_one])* pub $field: $Type,)*
+        }
+
+        impl $Settings {
+            /// These settings, and where they are silent the `lower` ones.
+            pub fn over(self, lower: $Settings) -> $Settings {
+                $Settings { $($field: self.$field.or(lower.$field),)* }
+            }
+        }
+    };
+}
+
+settings! {
+/// Every setting, each of them optional: one level of precedence.
+#[derive(Debug, Clone, Default, Args, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+pub struct Settings {
+    /// Directory for this node's metadata [default: ./millrace-data]
+    ///
+    /// Holds the metadata in meta/ and, if this node's disk is an Express zone, that zone's data in zone/.
+    /// With the default --store it also holds the records. Only one process can use the directory at a time;
+    /// the lock on the file `lock` is released when the process exits.
+    #[arg(long, value_name = "DIR", env = "MILLRACE_DATA_DIR", help_heading = "Storage")]
+    pub data_dir: Option<PathBuf>,
+
+    /// Object store for records, such as s3://BUCKET/PREFIX [default: file://DATA_DIR/store]
+    ///
+    /// One of file:///DIR, s3://BUCKET/PREFIX?endpoint=URL&region=NAME, gs://BUCKET/PREFIX,
+    /// az://CONTAINER/PREFIX, memory:// (lost on exit) or `none`. Credentials come from the environment
+    /// (AWS_ACCESS_KEY_ID and similar). With `none`, all streams are served as Express streams and their
+    /// segments are stored in the --express zones; this is the default for a cluster node with --express. All
+    /// nodes of a cluster must use the same store. A data directory is permanently tied to its store,
+    /// including `none`.
+    #[arg(long, value_name = "URL", env = "MILLRACE_STORE", help_heading = "Storage")]
+    pub store: Option<String>,
+
+    /// Free space that appends must leave on each volume that holds records [default: 1/16 of the volume,
+    /// from 32MiB to 1GiB]
+    ///
+    /// The reserve lets flushes, compaction, deletions and restarts work on a full disk. Increase it if other
+    /// programs write to the volume, or if the metadata is larger than half of the reserve. May exceed 4 GiB.
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_DISK_RESERVE", help_heading = "Storage",
+          hide_short_help = true)]
+    pub disk_reserve: Option<ByteSize>,
+
+    /// TOML or JSON file of basins and streams to create or update at startup
+    ///
+    /// Applied at every start, before the HTTP port opens. Missing basins and streams are created, differing
+    /// configurations are replaced, and anything not in the file is left unchanged. If an entry is rejected,
+    /// startup fails and earlier changes remain.
+    #[arg(long, value_name = "FILE", env = "MILLRACE_INIT_FILE", help_heading = "Storage")]
+    pub init_file: Option<PathBuf>,
+
+    /// Listen address for the HTTP and gRPC APIs [default: 127.0.0.1:8080]
+    ///
+    /// Port 0 picks a free port, which is printed in the `listening` line. Clients are not authenticated
+    /// unless --auth is `tokens`.
+    #[arg(long, value_name = "HOST:PORT", env = "MILLRACE_HTTP_ADDR", value_parser = parse_addr,
+          help_heading = "Network")]
+    #[serde(default, deserialize_with = "deserialize_addr")]
+    pub http_addr: Option<SocketAddr>,
+
+    /// Domain under which basins are also served as subdomains: {basin}.DOMAIN
+    ///
+    /// Lets clients name the basin in the host name instead of the s2-basin header.
+    #[arg(long, value_name = "DOMAIN", env = "MILLRACE_BASIN_DOMAIN", help_heading = "Network",
+          hide_short_help = true)]
+    pub basin_domain: Option<String>,
+
+    /// Location name that clients see for all basins [default: local]
+    ///
+    /// Shown in /v1/locations and with each basin. The location always offers the storage classes standard
+    /// and express (the default). 1 to 64 characters from A-Z, a-z, 0-9, colon, period and hyphen. Must be
+    /// the same on every node.
+    #[arg(long, value_name = "NAME", env = "MILLRACE_LOCATION", help_heading = "Network",
+          hide_short_help = true)]
+    pub location: Option<String>,
+
+    /// Comma-separated origins that may call the API from a browser, with credentials [default: any origin,
+    /// without credentials]
+    ///
+    /// Example: https://app.example,http://localhost:3000. Only the listed origins are allowed, and they may
+    /// send cookies and other credentials. Cannot be combined with --no-cors.
+    #[arg(long, value_name = "ORIGINS", env = "MILLRACE_CORS_ORIGINS", help_heading = "Network",
+          hide_short_help = true)]
+    pub cors_origins: Option<String>,
+
+    /// Disable CORS, so that browsers block cross-origin requests to the API
+    #[arg(long, value_name = "BOOL", env = "MILLRACE_NO_CORS", num_args = 0..=1,
+          default_missing_value = "true", hide_possible_values = true, help_heading = "Network",
+          hide_short_help = true)]
+    pub no_cors: Option<bool>,
+
+    /// Maximum number of concurrent client connections [default: 10000]
+    ///
+    /// Further connections wait to be accepted. At least 1. Raise the open file limit along with it.
+    #[arg(long, value_name = "N", env = "MILLRACE_CONNECTIONS_MAX", help_heading = "Network",
+          hide_short_help = true)]
+    pub connections_max: Option<usize>,
+
+    /// How long an idle HTTP/1.1 connection is kept open [default: 75s]
+    ///
+    /// From 1s to 24h. Must be longer than the idle timeout of any proxy or load balancer in front of the
+    /// node, or requests will be lost.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_HTTP_IDLE_TIMEOUT",
+          value_parser = humantime::parse_duration, help_heading = "Network", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub http_idle_timeout: Option<Duration>,
+
+    /// TLS certificate chain (PEM)
+    ///
+    /// Enables TLS for clients. Requires --tls-key. Read once, at startup.
+    #[arg(long, value_name = "FILE", env = "MILLRACE_TLS_CERT", help_heading = "TLS")]
+    pub tls_cert: Option<PathBuf>,
+
+    /// TLS private key (PEM)
+    ///
+    /// Requires --tls-cert. Read once, at startup.
+    #[arg(long, value_name = "FILE", env = "MILLRACE_TLS_KEY", help_heading = "TLS")]
+    pub tls_key: Option<PathBuf>,
+
+    /// Serve TLS with a self-signed certificate for localhost
+    ///
+    /// For testing. A new certificate is generated at every start. Cannot be combined with --tls-cert or
+    /// --tls-key.
+    #[arg(long, value_name = "BOOL", env = "MILLRACE_TLS_SELF", num_args = 0..=1,
+          default_missing_value = "true", conflicts_with_all = ["tls_cert", "tls_key"],
+          hide_possible_values = true, help_heading = "TLS")]
+    pub tls_self: Option<bool>,
+
+    /// Client authentication mode [default: none]
+    ///
+    /// Must be the same on every node. A node that is reachable from other hosts without authentication logs
+    /// a warning at every start.
+    #[arg(long, value_name = "MODE", env = "MILLRACE_AUTH", help_heading = "Authentication and limits")]
+    pub auth: Option<AuthMode>,
+
+    /// File containing the root access token [default: generated in DATA_DIR/root-token]
+    ///
+    /// The token `root` has all permissions and must be at least 32 characters long. Without this setting,
+    /// one is generated when a new deployment first starts. Requires --auth tokens.
+    #[arg(long, value_name = "FILE", env = "MILLRACE_ROOT_TOKEN_FILE",
+          help_heading = "Authentication and limits")]
+    pub root_token_file: Option<PathBuf>,
+
+    /// How long a node that has lost contact with the leader keeps accepting the tokens it knows
+    /// [default: 60s]
+    ///
+    /// These include tokens that were revoked in the meantime. At least 1s. Requires --auth tokens.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_AUTH_GRACE",
+          value_parser = humantime::parse_duration, help_heading = "Authentication and limits",
+          hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub auth_grace: Option<Duration>,
+
+    /// Require an access token for /metrics
+    ///
+    /// The token needs the account-metrics operation. Requires --auth tokens.
+    #[arg(long, value_name = "BOOL", env = "MILLRACE_AUTH_METRICS", num_args = 0..=1,
+          default_missing_value = "true", hide_possible_values = true,
+          help_heading = "Authentication and limits", hide_short_help = true)]
+    pub auth_metrics: Option<bool>,
+
+    /// TOML file with usage limits for access tokens, basins and streams
+    ///
+    /// Reloaded when it changes. Must be the same on every node. Without it, no such limits apply.
+    #[arg(long, value_name = "FILE", env = "MILLRACE_LIMITS", help_heading = "Authentication and limits",
+          hide_short_help = true)]
+    pub limits: Option<PathBuf>,
+
+    /// Write an audit log of create, update and delete operations to this basin
+    ///
+    /// The name must not belong to an existing basin. --audit without a value uses millrace-audit. Must be
+    /// the same on every node.
+    #[arg(long, value_name = "BASIN", env = "MILLRACE_AUDIT", num_args = 0..=1,
+          default_missing_value = "millrace-audit", value_parser = |name: &str| BasinName::new(name),
+          help_heading = "Authentication and limits", hide_short_help = true)]
+    pub audit: Option<BasinName>,
+
+    /// Listen address for Raft traffic; enables cluster mode
+    ///
+    /// Other members of the metadata group connect to this address. Without it, the node is standalone.
+    /// Requires --node-id (except on a frontend) and either the --cluster-tls-* settings or --cluster-plain.
+    #[arg(long, value_name = "HOST:PORT", env = "MILLRACE_CLUSTER_ADDR", value_parser = parse_addr,
+          help_heading = "Cluster")]
+    #[serde(default, deserialize_with = "deserialize_addr")]
+    pub cluster_addr: Option<SocketAddr>,
+
+    /// Unique numeric node ID
+    ///
+    /// Required with --cluster-addr, except on a frontend. Never reuse the ID of a node whose data directory
+    /// was lost.
+    #[arg(long, value_name = "N", env = "MILLRACE_NODE_ID", help_heading = "Cluster")]
+    pub node_id: Option<u64>,
+
+    /// Initial members, including this node: 1=HOST:PORT,2=HOST:PORT,3=HOST:PORT
+    ///
+    /// List 1, 3 or 5 members, identically on all of them. Only read when the data directory is new. Without
+    /// it, a new node waits to be added with `millrace cluster add`. On a frontend, lists the members to join
+    /// through.
+    #[arg(long, value_name = "LIST", env = "MILLRACE_PEERS", help_heading = "Cluster")]
+    pub peers: Option<String>,
+
+    /// Cluster name [default: millrace]
+    ///
+    /// Nodes with a different cluster name are rejected.
+    #[arg(long, value_name = "NAME", env = "MILLRACE_CLUSTER", help_heading = "Cluster",
+          hide_short_help = true)]
+    pub cluster: Option<String>,
+
+    /// Role of this node in the cluster [default: node]
+    ///
+    /// A frontend joins automatically through the members in --peers and leaves no membership record behind.
+    /// It must not have a --node-id.
+    #[arg(long, value_name = "ROLE", env = "MILLRACE_ROLE", help_heading = "Cluster", hide_short_help = true)]
+    pub role: Option<Role>,
+
+    /// Availability zone of this node
+    ///
+    /// Channels are spread across zones first, and nodes in the same zone share their page caches.
+    #[arg(long, value_name = "NAME", env = "MILLRACE_ZONE", help_heading = "Cluster", hide_short_help = true)]
+    pub zone: Option<String>,
+
+    /// Address at which other nodes reach --cluster-addr [default: this node's entry in --peers, otherwise
+    /// --cluster-addr]
+    ///
+    /// Required if the node has no --peers and listens on 0.0.0.0.
+    #[arg(long, value_name = "HOST:PORT", env = "MILLRACE_CLUSTER_ADVERTISE", help_heading = "Cluster",
+          hide_short_help = true)]
+    pub cluster_advertise: Option<String>,
+
+    /// Listen address for requests forwarded by other nodes [default: the host of --cluster-addr, with a free
+    /// port]
+    #[arg(long, value_name = "HOST:PORT", env = "MILLRACE_FORWARD_ADDR", value_parser = parse_addr,
+          help_heading = "Cluster", hide_short_help = true)]
+    #[serde(default, deserialize_with = "deserialize_addr")]
+    pub forward_addr: Option<SocketAddr>,
+
+    /// Address at which other nodes reach --forward-addr [default: the host of --cluster-advertise, with the
+    /// forward port]
+    #[arg(long, value_name = "HOST:PORT", env = "MILLRACE_FORWARD_ADVERTISE", help_heading = "Cluster",
+          hide_short_help = true)]
+    pub forward_advertise: Option<String>,
+
+    /// CA certificate for mutual TLS between nodes (PEM)
+    ///
+    /// Nodes authenticate each other with certificates signed by this CA. Requires --cluster-tls-cert and
+    /// --cluster-tls-key.
+    #[arg(long, value_name = "FILE", env = "MILLRACE_CLUSTER_TLS_CA", help_heading = "Cluster")]
+    pub cluster_tls_ca: Option<PathBuf>,
+
+    /// This node's certificate for mutual TLS between nodes (PEM)
+    ///
+    /// Must name the host at which other nodes reach this node, or startup fails. Requires --cluster-tls-ca
+    /// and --cluster-tls-key.
+    #[arg(long, value_name = "FILE", env = "MILLRACE_CLUSTER_TLS_CERT", help_heading = "Cluster")]
+    pub cluster_tls_cert: Option<PathBuf>,
+
+    /// Private key for --cluster-tls-cert (PEM)
+    #[arg(long, value_name = "FILE", env = "MILLRACE_CLUSTER_TLS_KEY", help_heading = "Cluster")]
+    pub cluster_tls_key: Option<PathBuf>,
+
+    /// Disable TLS and authentication between nodes
+    ///
+    /// Use only on a private network: anyone who can reach the cluster and forward ports is trusted. Must be
+    /// set on all nodes. Cannot be combined with the --cluster-tls-* settings.
+    #[arg(long, value_name = "BOOL", env = "MILLRACE_CLUSTER_PLAIN", num_args = 0..=1,
+          default_missing_value = "true", hide_possible_values = true, help_heading = "Cluster")]
+    pub cluster_plain: Option<bool>,
+
+    /// Maximum Raft election timeout; a leader crash is detected within this time [default: 3s]
+    ///
+    /// The minimum election timeout is half of this value, and the heartbeat interval a tenth. Lower it only
+    /// on machines with stable latency, and only while all nodes are stopped. Must be the same on every node.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_ELECTION_TIMEOUT",
+          value_parser = humantime::parse_duration, help_heading = "Cluster", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub election_timeout: Option<Duration>,
+
+    /// How long a node may serve requests without hearing from the leader [default: twice --election-timeout]
+    ///
+    /// Other nodes take over slightly more than this long after a crash. At least twice --election-timeout.
+    /// Must be the same on every node; lower it only while all nodes are stopped.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_LEASE_TTL", value_parser = humantime::parse_duration,
+          help_heading = "Cluster", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub lease_ttl: Option<Duration>,
+
+    /// Automatic load balancing: whether the leader moves streams between channels to even out node load
+    /// [default: on]
+    #[arg(long, value_name = "MODE", env = "MILLRACE_BALANCE", help_heading = "Cluster",
+          hide_short_help = true)]
+    pub balance: Option<Balance>,
+
+    /// How often the leader checks node load for balancing [default: 10s]
+    ///
+    /// At least 100ms. A stream that was moved is not moved again for 60 intervals.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_BALANCE_INTERVAL",
+          value_parser = humantime::parse_duration, help_heading = "Cluster", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub balance_interval: Option<Duration>,
+
+    /// Throughput per second at which a channel counts as full [default: 256MiB]
+    ///
+    /// Each append counts as its size plus 16 KiB. The default is about half of what one CPU core can handle.
+    /// Streams are moved away from full channels, and a channel is added if all channels of a storage class
+    /// are full for 30 intervals of --balance-interval. Loads below 1/64 of this value are not rebalanced. At
+    /// least 64 KiB.
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_CHANNEL_LOAD", help_heading = "Cluster",
+          hide_short_help = true)]
+    pub channel_load: Option<ByteSize>,
+
+    /// Maximum channels per node and storage class for automatic scaling [default: number of CPU cores]
+    #[arg(long, value_name = "N", env = "MILLRACE_CHANNELS_MAX", help_heading = "Cluster",
+          hide_short_help = true)]
+    pub channels_max: Option<usize>,
+
+    /// Time after the most recent node start at which an upgrade is finalized automatically, or `never`
+    /// [default: 72h]
+    ///
+    /// Nodes can be rolled back to the previous release until then, but not afterwards. With `never`, run
+    /// `millrace cluster upgrade finalize`. A cluster uses the leader's value; a standalone node uses its
+    /// own. A deployment without basins starts at the newest version immediately, unless the value is
+    /// `never`.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_FINALIZE_AFTER", help_heading = "Cluster",
+          hide_short_help = true)]
+    pub finalize_after: Option<FinalizeAfter>,
+
+    /// Three replica stores (zones) for Express streams: URL,URL,URL
+    ///
+    /// An append to an Express stream is written to all three zones and acknowledged once two have it. Each
+    /// entry is a URL as for --store or, in a cluster, disk://N for the disk of node N. The zones must differ
+    /// from each other and from --store. Their order numbers them 1 to 3 and must be the same on every node.
+    /// Segments go to --store, or to these zones if there is no store. Without this setting, Express streams
+    /// are served as Standard streams. Once Express channels exist, every node needs it; otherwise that
+    /// node's Express streams stall.
+    #[arg(long, value_name = "URLS", env = "MILLRACE_EXPRESS", help_heading = "Express")]
+    pub express: Option<String>,
+
+    /// Express zone that this node reads from first: 1, 2 or 3 [default: this node's disk, if it is a zone]
+    #[arg(long, value_name = "N", env = "MILLRACE_EXPRESS_NEAR", help_heading = "Express",
+          hide_short_help = true)]
+    pub express_near: Option<usize>,
+
+    /// Replace lost Express zone N (1, 2 or 3) with the empty store that --express now lists for it
+    ///
+    /// Set it for a single start of a standalone node. In a cluster, run `millrace cluster zones replace N`
+    /// instead.
+    #[arg(long, value_name = "N", env = "MILLRACE_EXPRESS_REPLACE", help_heading = "Express",
+          hide_short_help = true)]
+    pub express_replace: Option<u32>,
+
+    /// Maximum time an Express record waits to be batched while another chunk is being written [default: 1ms]
+    ///
+    /// Increase it if requests are billed: under load, a channel makes three PUT requests per interval.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_EXPRESS_LINGER",
+          value_parser = humantime::parse_duration, help_heading = "Express", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub express_linger: Option<Duration>,
+
+    /// Memory for unacknowledged appends, across all clients [default: 64MiB]
+    ///
+    /// Further appends wait, and streams take turns. One stream or basin can use at most three quarters of
+    /// it. Should be at least the store's bandwidth times its latency. At least 4 MiB.
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_APPEND_BYTES_IN_FLIGHT", help_heading = "Memory",
+          hide_short_help = true)]
+    pub append_bytes_in_flight: Option<ByteSize>,
+
+    /// Memory for the newest records, which serves tailing readers without store requests [default: 64MiB]
+    ///
+    /// Divided evenly among channels. More is kept while more data is waiting for a flush. 0 keeps no records
+    /// at all.
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_RECENT_BYTES", help_heading = "Memory",
+          hide_short_help = true)]
+    pub recent_bytes: Option<ByteSize>,
+
+    /// Memory for read-ahead, shared by all catch-up readers [default: 64MiB]
+    ///
+    /// In addition, each reader always gets about 1 MiB. Increase it if many readers catch up at the same
+    /// time. At least 4 MiB.
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_READ_AHEAD_BYTES", help_heading = "Memory",
+          hide_short_help = true)]
+    pub read_ahead_bytes: Option<ByteSize>,
+
+    /// Size of the page cache for recently read or written segments [default: 32MiB with a file: or memory:
+    /// store, otherwise 256MiB]
+    ///
+    /// Written objects are cached if they are at most half this size. Increase it if catch-up readers fetch
+    /// the same pages repeatedly. Local files are already cached by the operating system. Nodes in the same
+    /// availability zone download each page only once, as long as the node responsible for the page keeps it
+    /// cached. 0 is allowed.
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_CACHE_BYTES", help_heading = "Memory",
+          hide_short_help = true)]
+    pub cache_bytes: Option<ByteSize>,
+
+    /// Size of the cache for recently read parts of chunks [default: 32MiB]
+    ///
+    /// Increase it if many readers of many streams lag behind --recent-bytes. 0 is allowed.
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_CHUNK_CACHE_BYTES", help_heading = "Memory",
+          hide_short_help = true)]
+    pub chunk_cache_bytes: Option<ByteSize>,
+
+    /// Size of the cache for chunk indexes [default: 32MiB]
+    ///
+    /// Increase it if many readers scan the same old chunks. At least 1 MiB.
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_FOOTER_CACHE_BYTES", help_heading = "Memory",
+          hide_short_help = true)]
+    pub footer_cache_bytes: Option<ByteSize>,
+
+    /// Number of channels (WAL writers) per node and storage class [default: 1]
+    ///
+    /// Each channel sequences the appends of many streams. Increase it if one channel saturates a CPU core;
+    /// each channel writes its own chunks, which adds store requests. Lowering it does not remove existing
+    /// channels. At least 1.
+    #[arg(long, value_name = "N", env = "MILLRACE_CHANNELS", help_heading = "Write path",
+          hide_short_help = true)]
+    pub channels: Option<u32>,
+
+    /// Maximum concurrent chunk writes per channel [default: 16; on a local store 2, or 4 in a cluster]
+    ///
+    /// Increase it if throughput is limited by the store's latency rather than its bandwidth. Busy streams
+    /// leave one of these writes free for quiet streams, if there are any. A channel runs at most four times
+    /// this many chunks ahead of its slowest write. At least 1.
+    #[arg(long, value_name = "N", env = "MILLRACE_INFLIGHT_CHUNKS", help_heading = "Write path",
+          hide_short_help = true)]
+    pub inflight_chunks: Option<usize>,
+
+    /// Size at which a chunk is written immediately [default: 4MiB; 1MiB on a local store]
+    ///
+    /// Larger values create fewer objects; smaller values shorten the wait behind large chunks. A chunk can
+    /// exceed this size by the batch that fills it. From 1 B to 64 MiB.
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_CHUNK_BYTES", help_heading = "Write path",
+          hide_short_help = true)]
+    pub chunk_bytes: Option<ByteSize>,
+
+    /// Maximum time a record waits to be batched while another chunk is being written [default: 2ms with a
+    /// file: or memory: store, otherwise 50ms]
+    ///
+    /// A busy channel makes about one PUT request per interval. An idle channel writes immediately.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_LINGER", value_parser = humantime::parse_duration,
+          help_heading = "Write path", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub linger: Option<Duration>,
+
+    /// Timeout for an append, applied first to admission and then to the store write [default: 30s]
+    ///
+    /// An admission timeout fails with `hot_server`. A store timeout fails with `other`, and the outcome of
+    /// the append is unknown. On shutdown, a node waits this long for its last chunks.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_APPEND_TIMEOUT",
+          value_parser = humantime::parse_duration, help_heading = "Write path", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub append_timeout: Option<Duration>,
+
+    /// Amount of unflushed data at which a channel flushes its records from chunks to segments
+    /// [default: 32MiB]
+    ///
+    /// At three times this amount, writes are throttled. At eight times, appends wait and fail with
+    /// `hot_server` after 15 seconds, so a crash leaves at most that much to replay. Smaller values shorten
+    /// recovery; larger values create fewer, larger objects. At most 512 MiB.
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_FLUSH_BYTES", help_heading = "Background work",
+          hide_short_help = true)]
+    pub flush_bytes: Option<ByteSize>,
+
+    /// Age of the oldest unflushed record at which a channel flushes to segments [default: 20s]
+    ///
+    /// Increase it if many streams each receive few records.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_FLUSH_INTERVAL",
+          value_parser = humantime::parse_duration, help_heading = "Background work", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub flush_interval: Option<Duration>,
+
+    /// How often to check for retention, delete-on-empty, compaction and manifest work [default: 60s]
+    ///
+    /// Usage is reported at the same interval, and at least once a minute.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_HOUSEKEEPING_INTERVAL",
+          value_parser = humantime::parse_duration, help_heading = "Background work", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub housekeeping_interval: Option<Duration>,
+
+    /// How often the store is scanned for orphaned objects [default: 1h]
+    ///
+    /// Orphans are unreferenced objects left by a crash. They are deleted when a second scan finds them.
+    /// Increase the interval for stores with very many objects, especially without list_ordered=true in the
+    /// store URL.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_SWEEP_INTERVAL",
+          value_parser = humantime::parse_duration, help_heading = "Background work", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub sweep_interval: Option<Duration>,
+
+    /// Number of a stream's segments that are moved from the metadata into one manifest in the store
+    /// [default: 1024]
+    ///
+    /// A manifest is written when the metadata lists 25% more segments than this. From 4 to 4096.
+    #[arg(long, value_name = "N", env = "MILLRACE_CHAIN_ROWS", help_heading = "Background work",
+          hide_short_help = true)]
+    pub chain_rows: Option<usize>,
+
+    /// Idle time after which a stream is unloaded from memory [default: 60s]
+    ///
+    /// A stream is unloaded only once all of its records are in segments.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_IDLE_TIMEOUT",
+          value_parser = humantime::parse_duration, help_heading = "Background work", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub idle_timeout: Option<Duration>,
+
+    /// How long records that were appended and trimmed in the same batch remain readable [default: 5s]
+    ///
+    /// Applies to all readers. Older trimmed records are hidden from new readers immediately.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_TRIM_GRACE",
+          value_parser = humantime::parse_duration, help_heading = "Background work", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub trim_grace: Option<Duration>,
+
+    /// How long reads in progress can still read trimmed records [default: 60s]
+    ///
+    /// Unreferenced objects are kept for this long as well. A slower reader looks up its remaining records
+    /// again.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_READER_GRACE",
+          value_parser = humantime::parse_duration, help_heading = "Background work", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub reader_grace: Option<Duration>,
+
+    /// How long the name of a deleted stream remains reserved [default: 10s]
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_DELETION_GRACE",
+          value_parser = humantime::parse_duration, help_heading = "Background work", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub deletion_grace: Option<Duration>,
+
+    /// How long a graceful shutdown waits for clients before closing their connections [default: 10s]
+    ///
+    /// Keep it below the stop timeout of the process supervisor.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_STOP_TIMEOUT",
+          value_parser = humantime::parse_duration, help_heading = "Background work", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub stop_timeout: Option<Duration>,
+
+    /// Log level or filter [default: info,openraft=warn]
+    ///
+    /// A level (error, warn, info, debug or trace) or a per-module filter. For example,
+    /// info,millrace_wal=debug logs every failed store request. An unknown level fails startup. `millrace
+    /// dev` logs at warn.
+    #[arg(long, value_name = "FILTER", env = "MILLRACE_LOG", help_heading = "Logging and tracing")]
+    pub log: Option<String>,
+
+    /// Format of the log, which is written to stderr [default: text]
+    #[arg(long, value_name = "FORMAT", env = "MILLRACE_LOG_FORMAT", help_heading = "Logging and tracing",
+          hide_short_help = true)]
+    pub log_format: Option<LogFormat>,
+
+    /// URL of the OpenTelemetry collector that receives traces [default: OTEL_EXPORTER_OTLP_TRACES_ENDPOINT,
+    /// otherwise OTEL_EXPORTER_OTLP_ENDPOINT]
+    ///
+    /// Example: http://localhost:4318. Sampled appends and reads are exported with OTLP over HTTP (protobuf).
+    /// /v1/traces is appended if missing. Without a collector, tracing is off.
+    #[arg(long, value_name = "URL", env = "MILLRACE_OTLP", help_heading = "Logging and tracing",
+          hide_short_help = true)]
+    pub otlp: Option<String>,
+
+    /// Fraction of appends and reads to trace when the client makes no sampling decision, from 0 to 1
+    /// [default: 0.001]
+    ///
+    /// At most 100 requests per second are traced, including those sampled by clients.
+    #[arg(long, value_name = "RATIO", env = "MILLRACE_TRACE_RATIO", help_heading = "Logging and tracing",
+          hide_short_help = true)]
+    pub trace_ratio: Option<f64>,
+}
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LogFormat {
+    #[default]
+    Text,
+    Json,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    #[error("failed to read {path}: {cause}")]
+    Unreadable { path: PathBuf, cause: std::io::Error },
+    #[error("failed to parse {path}: {cause}")]
+    Malformed {
+        path: PathBuf,
+        cause: Box<toml::de::Error>,
+    },
+    #[error("{0}")]
+    Invalid(String),
+}
+
+impl ConfigError {
+    pub fn unreadable(path: &Path, cause: std::io::Error) -> Self {
+        Self::Unreadable {
+            path: path.to_owned(),
+            cause,
+        }
+    }
+}
+
+impl Settings {
+    pub fn from_file(path: &Path) -> Result<Self, ConfigError> {
+        let text = text_file::read(path).map_err(|cause| ConfigError::unreadable(path, cause))?;
+        parse_toml(path, &text)
+    }
+}
+
+/// An address with a port, by number or by name.
+pub fn parse_addr(text: &str) -> Result<SocketAddr, String> {
+    let mut addrs = text
+        .to_socket_addrs()
+        .map_err(|error| format!("{error}; expected HOST:PORT"))?;
+    addrs
+        .next()
+        .ok_or_else(|| format!("failed to resolve {text:?}: the host has no IP address"))
+}
+
+fn deserialize_addr<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<SocketAddr>, D::Error> {
+    let text = Option::<String>::deserialize(from)?;
+    text.map(|text| parse_addr(&text).map_err(serde::de::Error::custom))
+        .transpose()
+}
+
+/// The text of a TOML file in the given shape.
+pub fn parse_toml<T: for<'a> Deserialize<'a>>(path: &Path, text: &str) -> Result<T, ConfigError> {
+    toml::from_str(text).map_err(|cause| ConfigError::Malformed {
+        path: path.to_owned(),
+        cause: Box::new(cause),
+    })
+}
+
+/// Settings with every default filled in and checked.
+#[derive(Debug, Clone)]
+pub struct NodeConfig {
+    /// `None`: the node is alone.
+    pub cluster: Option<ClusterConfig>,
+    pub data_dir: PathBuf,
+    /// `None`: the cell has Express streams alone, and its segments are in their zones.
+    pub store: Option<String>,
+    /// `None`: there are no Express channels.
+    pub express: Option<ExpressConfig>,
+    pub http_addr: SocketAddr,
+    pub auth: AuthConfig,
+    /// `None`: nothing is limited.
+    pub limits: Option<PathBuf>,
+    /// `None`: there is no audit.
+    pub audit: Option<BasinName>,
+    pub basin_domain: Option<String>,
+    pub location: LocationName,
+    pub tls: TlsConfig,
+    pub cors: Cors,
+    pub init_file: Option<PathBuf>,
+    pub connections: ConnectionLimits,
+    pub channels: u32,
+    pub inflight_chunks: usize,
+    pub chunk_bytes: usize,
+    pub linger: Duration,
+    pub appends: AppendLimits,
+    pub recent_bytes: usize,
+    pub read_ahead_bytes: usize,
+    pub footer_cache_bytes: usize,
+    pub chunk_cache_bytes: usize,
+    pub flush: FlushLimits,
+    /// `None`: it depends on the size of each volume.
+    pub disk_reserve: Option<u64>,
+    pub cache_bytes: usize,
+    pub trims: TrimGrace,
+    pub housekeeping_interval: Duration,
+    pub chain_rows: usize,
+    pub sweep_interval: Duration,
+    pub idle_timeout: Duration,
+    pub deletion_grace: Duration,
+    pub finalize_after: FinalizeAfter,
+    pub stop_timeout: Duration,
+    /// `None`: nothing is traced.
+    pub traces: Option<TracesConfig>,
+}
+
+/// What `--store` says where there is to be none.
+const NO_STORE: &str = "none";
+/// Where a node listens if nobody says otherwise.
+pub const HTTP_ADDR_DEFAULT: SocketAddr =
+    SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 8080);
+/// What the location of all basins is called if nobody says otherwise.
+const LOCATION_DEFAULT: &str = "local";
+/// Where a node keeps its data if nobody says otherwise.
+pub const DATA_DIR_DEFAULT: &str = "./millrace-data";
+
+impl NodeConfig {
+    pub fn resolve(settings: Settings) -> Result<Self, ConfigError> {
+        const MIB: u64 = 1024 * 1024;
+        let cluster = cluster::resolve(&settings)?;
+        let express = express::resolve(&settings, cluster.as_ref())?;
+        let cors = cors::resolve(&settings)?;
+        let traces = traces::resolve(&settings)?;
+        let auth = auth::resolve(&settings)?;
+        let data_dir = settings.data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into());
+        let data_dir = std::path::absolute(&data_dir).map_err(|cause| ConfigError::Unreadable {
+            path: data_dir.clone(),
+            cause,
+        })?;
+        let store = match settings.store {
+            Some(none) if none == NO_STORE => None,
+            Some(url) => Some(url),
+            None if cluster.is_some() && express.is_some() => None,
+            None => Some(local_store_url(&data_dir)?),
+        };
+        if store.is_none() && express.is_none() {
+            return Err(ConfigError::Invalid(
+                "store is `none` but express is not set: set --store to a URL, or set --express so that \
+                 segments are stored in the Express zones"
+                    .into(),
+            ));
+        }
+        if cluster.is_some() {
+            store::check_shared(store.as_deref(), express.as_ref())?;
+        }
+        let is_local = |store: &String| {
+            let schemes = ["file:", "memory:"];
+            schemes.iter().any(|scheme| store.starts_with(scheme)) && !store.contains("shape=")
+        };
+        let local = store.as_ref().is_none_or(is_local);
+        let flush = FlushLimits::default();
+        let connections = ConnectionLimits::default();
+        let linger_default = Duration::from_millis(if local { 2 } else { 50 });
+        // The system keeps files in memory by itself. And a disk writes one chunk after the other: whoever comes next waits
+        // for all that are on their way. A node that is alone has a log, which needs but one chunk that is ready when another
+        // is written. Nodes that share a directory sync several files at a time.
+        let (cache_default, inflight_default, chunk_default) = if store.as_ref().is_some_and(is_local) {
+            (32 * MIB, if cluster.is_some() { 4 } else { 2 }, MIB)
+        } else {
+            (256 * MIB, 16, 4 * MIB)
+        };
+        let config = Self {
+            cluster,
+            http_addr: settings.http_addr.unwrap_or(HTTP_ADDR_DEFAULT),
+            auth,
+            limits: settings.limits,
+            audit: settings.audit,
+            basin_domain: settings.basin_domain,
+            location: LocationName::new(settings.location.as_deref().unwrap_or(LOCATION_DEFAULT))
+                .map_err(|error| ConfigError::Invalid(format!("invalid location: {error}")))?,
+            tls: match (settings.tls_cert, settings.tls_key, settings.tls_self) {
+                (Some(cert), Some(key), _) => TlsConfig::Files { cert, key },
+                (None, None, Some(true)) => TlsConfig::SelfSigned,
+                (None, None, _) => TlsConfig::Off,
+                _ => {
+                    return Err(ConfigError::Invalid(
+                        "tls-cert and tls-key must be set together".into(),
+                    ));
+                }
+            },
+            cors,
+            init_file: settings.init_file,
+            connections: ConnectionLimits {
+                count: at_least(
+                    "connections-max",
+                    settings.connections_max.unwrap_or(connections.count),
+                    1,
+                )?,
+                idle_timeout: http_idle_timeout(settings.http_idle_timeout, connections.idle_timeout)?,
+            },
+            channels: at_least("channels", settings.channels.unwrap_or(1), 1)?,
+            inflight_chunks: at_least(
+                "inflight-chunks",
+                settings.inflight_chunks.unwrap_or(inflight_default),
+                1,
+            )?,
+            chunk_bytes: bytes_between("chunk-bytes", settings.chunk_bytes, chunk_default, 1, 64 * MIB)?,
+            linger: settings.linger.unwrap_or(linger_default),
+            appends: AppendLimits {
+                bytes_in_flight: bytes(
+                    "append-bytes-in-flight",
+                    settings.append_bytes_in_flight,
+                    64 * MIB,
+                    4 * MIB,
+                )?,
+                timeout: settings.append_timeout.unwrap_or(Duration::from_secs(30)),
+            },
+            recent_bytes: bytes("recent-bytes", settings.recent_bytes, 64 * MIB, 0)?,
+            read_ahead_bytes: bytes("read-ahead-bytes", settings.read_ahead_bytes, 64 * MIB, 4 * MIB)?,
+            footer_cache_bytes: bytes("footer-cache-bytes", settings.footer_cache_bytes, 32 * MIB, MIB)?,
+            chunk_cache_bytes: bytes("chunk-cache-bytes", settings.chunk_cache_bytes, 32 * MIB, 0)?,
+            flush: FlushLimits::new(
+                bytes_between("flush-bytes", settings.flush_bytes, flush.bytes, 1, 512 * MIB)? as u64,
+                settings.flush_interval.unwrap_or(flush.interval),
+            ),
+            disk_reserve: settings.disk_reserve.map(|size| size.as_u64()),
+            cache_bytes: bytes("cache-bytes", settings.cache_bytes, cache_default, 0)?,
+            trims: TrimGrace {
+                readers: settings.reader_grace.unwrap_or(Duration::from_secs(60)),
+                own_batch: settings.trim_grace.unwrap_or(Duration::from_secs(5)),
+            },
+            housekeeping_interval: settings.housekeeping_interval.unwrap_or(Duration::from_secs(60)),
+            chain_rows: chain_rows(settings.chain_rows)?,
+            sweep_interval: settings.sweep_interval.unwrap_or(Duration::from_secs(3600)),
+            idle_timeout: settings.idle_timeout.unwrap_or(Duration::from_secs(60)),
+            deletion_grace: settings.deletion_grace.unwrap_or(Duration::from_secs(10)),
+            finalize_after: settings.finalize_after.unwrap_or_default(),
+            stop_timeout: settings.stop_timeout.unwrap_or(Duration::from_secs(10)),
+            traces,
+            data_dir,
+            store,
+            express,
+        };
+        Ok(config)
+    }
+
+    pub fn space(&self) -> SpaceOptions {
+        SpaceOptions {
+            data_dir: self.data_dir.clone(),
+            store: self.store.clone(),
+            zones: self.express.iter().flat_map(|it| it.zones.clone()).collect(),
+            node: self.cluster.as_ref().map(|cluster| cluster.node),
+            reserve: self.disk_reserve,
+        }
+    }
+
+    /// Whether what the node stores ends with the process.
+    pub fn is_in_memory(&self) -> bool {
+        let in_memory = |url: &str| url.starts_with("memory:");
+        match (&self.store, &self.express) {
+            (Some(store), _) => in_memory(store),
+            (None, Some(express)) => express
+                .zones
+                .iter()
+                .all(|zone| matches!(zone, ExpressZone::Url(url) if in_memory(url))),
+            (None, None) => false,
+        }
+    }
+}
+
+fn at_least<T: PartialOrd + std::fmt::Display>(name: &str, value: T, min: T) -> Result<T, ConfigError> {
+    if value < min {
+        return Err(ConfigError::Invalid(format!(
+            "{name} must be at least {min} (got {value})"
+        )));
+    }
+    Ok(value)
+}
+
+fn at_most<T: PartialOrd + std::fmt::Display>(name: &str, value: T, max: T) -> Result<T, ConfigError> {
+    if value > max {
+        return Err(ConfigError::Invalid(format!(
+            "{name} must be at most {max} (got {value})"
+        )));
+    }
+    Ok(value)
+}
+
+fn bytes(name: &str, value: Option<ByteSize>, default: u64, min: u64) -> Result<usize, ConfigError> {
+    let bytes = value.map_or(default, |size| size.as_u64());
+    if bytes < min {
+        return Err(size_error(name, "at least", min, bytes));
+    }
+    // What a semaphore can count on every platform.
+    match u32::try_from(bytes) {
+        Ok(bytes) => Ok(bytes as usize),
+        Err(_) => Err(size_error(name, "less than", 1 << 32, bytes)),
+    }
+}
+
+/// Like [`bytes()`], for a setting with its own maximum, which the error reports instead of the general one.
+fn bytes_between(
+    name: &str,
+    value: Option<ByteSize>,
+    default: u64,
+    min: u64,
+    max: u64,
+) -> Result<usize, ConfigError> {
+    match value {
+        Some(size) if size.as_u64() > max => Err(size_error(name, "at most", max, size.as_u64())),
+        _ => bytes(name, value, default, min),
+    }
+}
+
+fn size_error(name: &str, relation: &str, limit: u64, given: u64) -> ConfigError {
+    let (limit, given) = (exact_size(limit), exact_size(given));
+    ConfigError::Invalid(format!("{name} must be {relation} {limit} (got {given})"))
+}
+
+/// Formats a size in the largest unit that needs no rounding, so that a value just over a limit differs from it.
+fn exact_size(bytes: u64) -> String {
+    for (shift, unit) in [(30_u32, "GiB"), (20, "MiB"), (10, "KiB")] {
+        if bytes != 0 && bytes.trailing_zeros() >= shift {
+            return format!("{} {unit}", bytes >> shift);
+        }
+    }
+    format!("{bytes} B")
+}
+
+/// In less than a second a client may not get to its first request.
+fn http_idle_timeout(value: Option<Duration>, default: Duration) -> Result<Duration, ConfigError> {
+    const DAY: Duration = Duration::from_secs(24 * 3600);
+    let timeout = value.unwrap_or(default);
+    if (Duration::from_secs(1)..=DAY).contains(&timeout) {
+        Ok(timeout)
+    } else {
+        Err(ConfigError::Invalid(format!(
+            "http-idle-timeout must be between 1s and 24h (got {})",
+            humantime::format_duration(timeout)
+        )))
+    }
+}
+
+fn chain_rows(value: Option<usize>) -> Result<usize, ConfigError> {
+    let rows = at_least("chain-rows", value.unwrap_or(1024), 4)?;
+    at_most("chain-rows", rows, CHAIN_ENTRIES_MAX)
+}
+
+fn local_store_url(data_dir: &Path) -> Result<String, ConfigError> {
+    let dir = data_dir.join("store");
+    url::Url::from_directory_path(&dir)
+        .map(String::from)
+        .map_err(|()| {
+            ConfigError::Invalid(format!(
+                "failed to convert {} to a store URL: set --store",
+                dir.display()
+            ))
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flag_wins_over_file_and_file_over_default() {
+        let file: Settings = toml::from_str("linger = '7ms'\nchunk-bytes = '1MiB'\nchannels = 3").unwrap();
+        let flags = Settings {
+            channels: Some(2),
+            ..Settings::default()
+        };
+        let config = NodeConfig::resolve(flags.over(file)).unwrap();
+        assert_eq!(config.channels, 2);
+        assert_eq!(config.linger, Duration::from_millis(7));
+        assert_eq!(config.chunk_bytes, 1024 * 1024);
+        assert_eq!(config.inflight_chunks, 2);
+    }
+
+    #[test]
+    fn unknown_key_in_the_file_is_refused() {
+        let error = toml::from_str::<Settings>("lingr = '7ms'")
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains("lingr"), "{error}");
+    }
+
+    #[test]
+    fn nonsense_is_refused_with_the_name_of_the_setting() {
+        let settings = Settings {
+            channels: Some(0),
+            ..Settings::default()
+        };
+        assert!(
+            NodeConfig::resolve(settings)
+                .unwrap_err()
+                .to_string()
+                .contains("channels")
+        );
+        let settings = Settings {
+            location: Some("over there".into()),
+            ..Settings::default()
+        };
+        assert!(
+            NodeConfig::resolve(settings)
+                .unwrap_err()
+                .to_string()
+                .contains("location")
+        );
+        let settings = Settings {
+            append_bytes_in_flight: Some(ByteSize::kib(1)),
+            ..Settings::default()
+        };
+        assert!(
+            NodeConfig::resolve(settings)
+                .unwrap_err()
+                .to_string()
+                .contains("append-bytes-in-flight")
+        );
+    }
+
+    #[test]
+    fn connections_rest_for_longer_than_proxies_keep_theirs_unless_told_otherwise() {
+        let resolve = |text: &str| NodeConfig::resolve(toml::from_str(text).unwrap());
+        assert!(resolve("").unwrap().connections.idle_timeout > Duration::from_secs(60));
+        let set = resolve("http-idle-timeout = '10m'").unwrap();
+        assert_eq!(set.connections.idle_timeout, Duration::from_secs(600));
+        for bad in ["0s", "25h"] {
+            let error = resolve(&format!("http-idle-timeout = '{bad}'")).unwrap_err();
+            assert!(error.to_string().contains("http-idle-timeout"), "{error}");
+        }
+    }
+
+    #[test]
+    fn size_errors_state_the_limit_and_the_given_value() {
+        let resolve = |text: &str| NodeConfig::resolve(toml::from_str(text).unwrap());
+        for (name, value, expected) in [
+            ("chunk-bytes", "5GiB", "at most 64 MiB (got 5 GiB)"),
+            ("chunk-bytes", "67108865", "at most 64 MiB (got 67108865 B)"),
+            ("chunk-bytes", "0", "at least 1 B (got 0 B)"),
+            ("flush-bytes", "5GiB", "at most 512 MiB (got 5 GiB)"),
+            ("cache-bytes", "4GiB", "less than 4 GiB (got 4 GiB)"),
+            ("read-ahead-bytes", "1KiB", "at least 4 MiB (got 1 KiB)"),
+        ] {
+            let error = resolve(&format!("{name} = '{value}'")).unwrap_err();
+            assert_eq!(error.to_string(), format!("{name} must be {expected}"));
+        }
+        assert_eq!(resolve("chunk-bytes = '64MiB'").unwrap().chunk_bytes, 64 << 20);
+    }
+
+    #[test]
+    fn addresses_may_be_names() {
+        let settings: Settings = toml::from_str("http-addr = 'localhost:0'").unwrap();
+        assert!(settings.http_addr.unwrap().ip().is_loopback());
+        assert!(parse_addr("localhost").is_err());
+        let settings = Settings {
+            chunk_bytes: Some(ByteSize::gib(1)),
+            ..Settings::default()
+        };
+        assert!(
+            NodeConfig::resolve(settings)
+                .unwrap_err()
+                .to_string()
+                .contains("chunk-bytes")
+        );
+    }
+
+    #[test]
+    fn some_defaults_follow_the_kind_of_store() {
+        let defaults = |store: &str| {
+            let settings = Settings {
+                store: Some(store.into()),
+                express: Some("memory://,memory://,memory://".into()),
+                ..Settings::default()
+            };
+            let config = NodeConfig::resolve(settings).unwrap();
+            let chunks = (config.inflight_chunks, config.chunk_bytes >> 20);
+            (config.linger, config.cache_bytes, chunks)
+        };
+        assert_eq!(
+            defaults("memory://"),
+            (Duration::from_millis(2), 32 << 20, (2, 1))
+        );
+        assert_eq!(
+            defaults("s3://bucket/prefix"),
+            (Duration::from_millis(50), 256 << 20, (16, 4))
+        );
+        assert_eq!(defaults(NO_STORE), (Duration::from_millis(2), 256 << 20, (16, 4)));
+    }
+}
