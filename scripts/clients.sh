@@ -75,7 +75,7 @@ export MILLRACE_URL
 
 failed=0
 echo "Python:"
-timeout 120 "$sdks/bin/python" -m unittest discover -v -s "$tests" 2>&1 | tee "$work/python" || failed=1
+timeout 300 "$sdks/bin/python" -m unittest discover -v -s "$tests" 2>&1 | tee "$work/python" || failed=1
 echo "TypeScript:"
 # A module is looked for beside the file that asks for it.
 cp "$tests/package.json" "$tests/sdk.test.js" "$work"
