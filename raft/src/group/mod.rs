@@ -35,6 +35,7 @@ mod slot;
 mod upgrade;
 
 use std::future::Future;
+use std::pin::Pin;
 use std::sync::Arc;
 
 use millrace_api::bug::{Bug, planted};
@@ -109,7 +110,13 @@ impl Meta {
     /// [`MetaError::Unusable`] if another process uses the directory; if another node or another cluster wrote it, or a
     /// later release at a version that this one does not know; if the peer lists of the nodes differ; or if the group knows
     /// this node with another directory. [`MetaError::Store`] if the disk fails or its content is corrupt.
-    pub async fn open(options: MetaOptions) -> Result<Self, MetaError> {
+    #[inline(never)]
+    pub fn open(options: MetaOptions) -> Pin<Box<dyn Future<Output = Result<Self, MetaError>> + Send>> {
+        // Boxed, so that this crate compiles openraft's core. An `async fn` is compiled by each crate that awaits it.
+        Box::pin(Self::open_member(options))
+    }
+
+    async fn open_member(options: MetaOptions) -> Result<Self, MetaError> {
         let peers = match &options.fresh {
             Fresh::Form { peers } => {
                 if let Err(error) = formation::check(peers, &options) {

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use futures::future::BoxFuture;
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, NodeId};
 use millrace_raft::error::MetaError;
@@ -172,7 +173,13 @@ struct Stops {
 
 impl Node {
     /// Starts a node; it serves when this returns. What a former process acknowledged on the same data is there.
-    pub async fn start(config: NodeConfig, env: Env) -> Result<Self, NodeError> {
+    #[inline(never)]
+    pub fn start(config: NodeConfig, env: Env) -> BoxFuture<'static, Result<Self, NodeError>> {
+        // Boxed, like `run`, so that the node's tasks are compiled once, here, and not by each caller.
+        Box::pin(Self::start_parts(config, env))
+    }
+
+    async fn start_parts(config: NodeConfig, env: Env) -> Result<Self, NodeError> {
         check::check_files(&config, &env)?;
         let data_dir = lock_with_retry(&config.data_dir).await?;
         let space = Space::new(&config.space());
@@ -412,7 +419,16 @@ impl Node {
     }
 
     /// Serves until `stop` resolves, then stops gracefully; or until the node cannot go on.
-    pub async fn run(mut self, stop: impl Future<Output = ()>) -> Ended {
+    pub fn run<'a>(self, stop: impl Future<Output = ()> + Send + 'a) -> BoxFuture<'a, Ended> {
+        self.run_boxed(Box::pin(stop))
+    }
+
+    #[inline(never)]
+    fn run_boxed(self, stop: BoxFuture<'_, ()>) -> BoxFuture<'_, Ended> {
+        Box::pin(self.run_until(stop))
+    }
+
+    async fn run_until(mut self, stop: BoxFuture<'_, ()>) -> Ended {
         let failure = tokio::select! {
             () = stop => None,
             ended = &mut self.ownership => Some(channel_failure(ended)),
