@@ -20,6 +20,16 @@ const SOURCES: [&str; 13] = [
     "log",
 ];
 
+const SERVER_CRATES: [&str; 7] = [
+    "base",
+    "segments",
+    "channel",
+    "service",
+    "protocols",
+    "cluster",
+    "node",
+];
+
 /// Reads the filter. A word that is no level would be the name of a source to `tracing`, and would silence all others.
 ///
 /// # Errors
@@ -33,7 +43,21 @@ pub fn log_filter(text: &str) -> Result<EnvFilter, String> {
     if let Some(word) = words.into_iter().find(|word| !is_known(word)) {
         return Err(refused(format!("{word:?} is not a log level")));
     }
-    EnvFilter::try_new(text).map_err(|error| refused(error.to_string()))
+    let directives: Vec<_> = text.split(',').map(in_every_server_crate).collect();
+    EnvFilter::try_new(directives.join(",")).map_err(|error| refused(error.to_string()))
+}
+
+/// Makes `millrace_server::channel=debug` apply to that module in whichever crate of the server it is.
+fn in_every_server_crate(directive: &str) -> String {
+    let mut directives = directive.to_owned();
+    let module = directive.trim().strip_prefix("millrace_server::");
+    // A span's fields may contain commas, so this may be only a part of a directive.
+    if let Some(module) = module.filter(|module| module.contains('[') == module.contains(']')) {
+        for name in SERVER_CRATES {
+            directives += &format!(",millrace_server_{name}::{module}");
+        }
+    }
+    directives
 }
 
 /// What has more than a word is judged by its own syntax.
@@ -53,6 +77,25 @@ mod tests {
             let why = log_filter(bad).unwrap_err();
             assert!(why.contains("Levels are"), "{why}");
         }
+    }
+
+    #[test]
+    fn filters_for_the_server_and_its_modules_apply_to_all_its_crates() {
+        use tracing::Level;
+        use tracing_subscriber::layer::SubscriberExt;
+
+        let enabled = |filter| {
+            let subscriber = tracing_subscriber::registry().with(log_filter(filter).unwrap());
+            tracing::subscriber::with_default(subscriber, || {
+                [
+                    tracing::enabled!(target: "millrace_server_channel::channel::task", Level::DEBUG),
+                    tracing::enabled!(target: "millrace_server_channel::peer", Level::DEBUG),
+                ]
+            })
+        };
+        assert_eq!(enabled("info"), [false, false]);
+        assert_eq!(enabled("info,millrace_server=debug"), [true, true]);
+        assert_eq!(enabled("info,millrace_server::channel=debug"), [true, false]);
     }
 
     #[test]
