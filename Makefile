@@ -40,7 +40,7 @@ deps: ## Install missing build dependencies (Rust must be installed already)
 
 .PHONY: run
 run: deps ## Build and start a node, with data in ./millrace-data and HTTP on 127.0.0.1:8080
-	$(CARGO) run --locked --profile $(PROFILE) $(if $(filter quick,$(PROFILE)),--no-default-features) \
+	$(NAMED) $(CARGO) run --locked --profile $(PROFILE) $(if $(filter quick,$(PROFILE)),--no-default-features) \
 	  -p millrace-server --bin millrace -- dev $(ARGS)
 
 .PHONY: build
@@ -54,7 +54,7 @@ test: ## Run all tests, including saved simulator runs and short crash tests on 
 
 .PHONY: clients
 clients: deps ## Test S2's CLI and its Python and TypeScript SDKs against a node
-	$(CARGO) build --locked -p millrace-server --bin millrace
+	$(CARGO) build --locked -p millrace-server --bin millrace --example quickstart
 	@S2=$$(scripts/s2.sh) scripts/env.sh bash -c 'scripts/clients.sh "$$CARGO_TARGET_DIR/debug/millrace"'
 
 .PHONY: check

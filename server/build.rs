@@ -1,6 +1,8 @@
-//! Generates gRPC clients from nothing but the public `.proto` files. Only the tests use them.
+//! Generates gRPC clients for the tests from nothing but the public `.proto` files, and names the commit of a
+//! `cargo install --git`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 const SERVICES: [&str; 3] = [
     "millrace/v1/account.proto",
@@ -9,6 +11,10 @@ const SERVICES: [&str; 3] = [
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
+    println!("cargo:rerun-if-env-changed=MILLRACE_COMMIT");
+    if let (None, Some(commit)) = (std::env::var_os("MILLRACE_COMMIT"), installed_commit()) {
+        println!("cargo:rustc-env=MILLRACE_COMMIT={commit}");
+    }
     let clients = PathBuf::from(std::env::var("OUT_DIR")?).join("clients");
     std::fs::create_dir_all(&clients)?;
     // Of `millrace-api`, wherever its source is.
@@ -23,4 +29,16 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .out_dir(clients)
         .compile_fds(protox::compile(SERVICES, [&protos])?)?;
     Ok(())
+}
+
+/// The commit of a checkout that Cargo made, which never changes. In a working copy the Makefile names the commit.
+fn installed_commit() -> Option<String> {
+    if !Path::new("../.cargo-ok").exists() {
+        return None;
+    }
+    let git = Command::new("git")
+        .args(["rev-parse", "--short=7", "HEAD"])
+        .output();
+    let output = git.ok().filter(|output| output.status.success())?;
+    Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
 }
