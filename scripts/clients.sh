@@ -92,9 +92,11 @@ awk '
       gsub(/[^0-9]/, "", count)
       passed -= count
       if ($i ~ /(failures|errors)=/) failed += count
+      if ($i ~ /skipped=/) skipped += count
     }
   }
   $2 == "pass" && NF == 3 { passed += $3 }
   ($2 == "fail" || $2 == "cancelled") && NF == 3 { failed += $3 }
-  END { printf "test result: %d passed, %d failed\n", passed, failed }' "$work/python" "$work/typescript"
+  $2 == "skipped" && NF == 3 { skipped += $3 }
+  END { printf "test result: %d passed, %d failed, %d skipped\n", passed, failed, skipped }' "$work/python" "$work/typescript"
 exit $failed

@@ -25,7 +25,7 @@ on() {
   local store=$1 rounds=$2
   printf '\n== %s rounds on %s\n' "$rounds" "$store"
   MILLRACE_CRASH_STORE=$store MILLRACE_CRASH_ROUNDS=$rounds \
-    cargo test --locked --quiet -p millrace-server --test crash -- --nocapture --test-threads=1 2>&1 \
+    cargo test --locked --quiet -p millrace-server --test process crash:: -- --nocapture --test-threads=1 2>&1 \
     | tee -a "$log" || { status=1; echo "FAILED on $store" >> "$log"; }
 }
 

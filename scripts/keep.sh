@@ -32,6 +32,6 @@ export MILLRACE_BIN MILLRACE_KEEP=$new
 mkdir "$new/proto"
 cp -r api/proto/. raft/proto/. server/*/proto/. "$new/proto"
 cargo test --locked --quiet -p millrace-raft --lib keep_a_log -- --ignored
-cargo test --locked --quiet -p millrace-server --test upgrade keep_a -- --ignored --test-threads=1
+cargo test --locked --quiet -p millrace-server --test process keep_a -- --ignored --test-threads=1
 mv -T "$new" "$kept"
 du -sh "$kept"

@@ -102,7 +102,7 @@ try() {
   printf '\n== %s under a node that is killed\n' "$store"
   begin "$work/$store-kills" "$store"
   export MILLRACE_CRASH_STORE=s3 MILLRACE_CRASH_S3_URL=$url MILLRACE_CRASH_ROUNDS=${ROUNDS:-3}
-  run crash acknowledged_records_survive_kill_9
+  run process crash::acknowledged_records_survive_kill_9
 }
 
 # Runs tests of a program by their full names, and ends the server.
@@ -138,7 +138,7 @@ if [ "${1:-}" != --inside ]; then
   work=$(mktemp -d "${TMPDIR:-/tmp}/millrace-stores.XXXXXX")
   trap 'rm -rf "$work"' EXIT
   cargo test --locked --no-run -p millrace-wal --lib 2>&1 | tee "$work/built"
-  cargo test --locked --no-run -p millrace-server --test crash 2>&1 | tee -a "$work/built"
+  cargo test --locked --no-run -p millrace-server --test process 2>&1 | tee -a "$work/built"
   unshare -rn true || die "this machine does not let a user have a network of his own (unshare -rn)"
   MILLRACE_STORES_BUILT="$work/built" unshare -rn "$0" --inside "$packages" "$work" "$@"
   exit

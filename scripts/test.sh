@@ -131,12 +131,12 @@ find_runnable() {
 # All steps build for the whole workspace: for one package alone, dependencies have other features and are built again.
 if cargo nextest --version >/dev/null 2>&1; then
   run=(cargo nextest run --locked)
-  crash=(cargo nextest run --locked --workspace --test crash --no-capture -E 'test(=acknowledged_records_survive_kill_9)')
+  crash=(cargo nextest run --locked --workspace --test process --no-capture -E 'test(=crash::acknowledged_records_survive_kill_9)')
   ignored=("${run[@]}" --workspace --run-ignored only --)
   with_docs=true
 else
   run=(cargo test --locked --no-fail-fast)
-  crash=(cargo test --locked --workspace --test crash -- --nocapture --exact acknowledged_records_survive_kill_9)
+  crash=(cargo test --locked --workspace --test process -- --nocapture --exact crash::acknowledged_records_survive_kill_9)
   ignored=("${run[@]}" --workspace --tests -- --ignored)
   with_docs=false   # cargo test has run them
 fi

@@ -15,13 +15,13 @@ use super::verify::Content;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Workload {
-    /// Writers only: one append session per stream
+    /// Append, with one session per stream
     Append,
-    /// Writers, and readers that follow each stream while it is written
+    /// Append while readers follow each stream
     Tail,
-    /// Streams that are there already, or are written first, are read from their first record
+    /// Read existing or freshly written streams from the beginning
     CatchUp,
-    /// Writers, followers, and readers that read what is there from the first record again and again
+    /// Append, follow, and repeatedly read from the beginning
     Mixed,
 }
 
@@ -40,7 +40,7 @@ impl Workload {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Protocol {
-    /// S2S sessions over HTTP/2, which every S2 endpoint has
+    /// S2S sessions over HTTP/2, supported by every S2 endpoint
     S2s,
     /// Millrace's gRPC API, through its client library
     Grpc,

@@ -1,4 +1,4 @@
-//! An upgrade of a running cluster and the way back, node by node, as `docs/operations.md` tells operators to do it.
+//! An upgrade of a running cluster and the way back, node by node, as `docs/operate/upgrade.md` tells operators to do it.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,4 @@
-//! Data of earlier releases. Each has a directory in `releases/`; see docs/testing.md.
+//! Data of earlier releases. Each has a directory in `releases/`; see docs/internals/contributing.md.
 
 #![allow(
     dead_code,

@@ -35,7 +35,7 @@ use self::span::OnThisNode;
 pub use self::span::{Span, Trace};
 use crate::env::Env;
 
-/// What spans say, beside their names and times. `docs/operations.md` lists it.
+/// What spans say, beside their names and times. `docs/operate/monitoring.md` lists it.
 pub const BASIN: &str = "millrace.basin";
 pub const STREAM: &str = "millrace.stream";
 /// The key of an object in a store.

@@ -100,10 +100,10 @@ impl Reports {
         match timeout(LAST_TIMEOUT, self.send()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
-                tracing::warn!(%error, "failed to report usage; the last minute of usage is lost")
+                tracing::warn!(%error, "failed to report usage; the last minute of usage is lost");
             }
             Err(_) => {
-                tracing::warn!("timed out waiting for the metadata group; the last minute of usage is lost")
+                tracing::warn!("timed out waiting for the metadata group; the last minute of usage is lost");
             }
         }
     }
@@ -161,7 +161,7 @@ impl Reports {
             match self.meta.propose(report).await {
                 Ok(()) => {}
                 Err(MetaError::Refused(why)) => {
-                    tracing::error!(%why, "a usage report was rejected and is lost")
+                    tracing::error!(%why, "a usage report was rejected and is lost");
                 }
                 Err(error) => return Err(error),
             }

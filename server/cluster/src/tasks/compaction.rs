@@ -166,7 +166,7 @@ impl Compaction {
                 }
                 // Other streams do not wait for it.
                 Err(error) => {
-                    tracing::warn!(%stream, %error, "failed to compact a trimmed segment; will retry")
+                    tracing::warn!(%stream, %error, "failed to compact a trimmed segment; will retry");
                 }
             }
         }

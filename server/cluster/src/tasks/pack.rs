@@ -92,7 +92,7 @@ impl Packing {
                     Ok(()) => {}
                     Err(ChainError::Meta(error)) => return Err(error),
                     Err(error) => {
-                        tracing::warn!(stream = %stream.name, %error, "failed to pack the segments of a stream")
+                        tracing::warn!(stream = %stream.name, %error, "failed to pack the segments of a stream");
                     }
                 }
             }

@@ -136,7 +136,7 @@ impl Sweeps {
                 Ok(()) => count += 1,
                 // The next sweep finds it again.
                 Err(error) => {
-                    tracing::info!(object = %place, %error, "failed to remove an orphaned object; will retry")
+                    tracing::info!(object = %place, %error, "failed to remove an orphaned object; will retry");
                 }
             }
         }

@@ -1,6 +1,7 @@
 //! The settings that make a node one of several.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use millrace_api::config::StorageClass;
 use millrace_api::id::NodeId;
 
-use super::{ConfigError, EXPRESS_ZONES, ExpressConfig, ExpressZone, Settings};
+use super::{ConfigError, EXPRESS_ZONES, ExpressConfig, ExpressZone, Settings, zone_numbers};
 use crate::config::ClusterConfig;
 
 const LINGER_DEFAULT: Duration = Duration::from_millis(1);

@@ -463,10 +463,10 @@ impl Node {
         match tokio::time::timeout(HAND_OVER_TIMEOUT, self.meta.hand_over()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
-                tracing::info!(%error, "failed to transfer leadership; the remaining voters will elect a leader")
+                tracing::info!(%error, "failed to transfer leadership; the remaining voters will elect a leader");
             }
             Err(_) => {
-                tracing::info!("leadership transfer timed out; the remaining voters will elect a leader")
+                tracing::info!("leadership transfer timed out; the remaining voters will elect a leader");
             }
         }
         if let Some(socket) = self.socket {

@@ -291,7 +291,7 @@ impl Ownership {
                 tracing::warn!(%error, "failed to release channels; they stay unavailable until the lease expires");
             }
             Err(_) => {
-                tracing::warn!("timed out releasing channels; they stay unavailable until the lease expires")
+                tracing::warn!("timed out releasing channels; they stay unavailable until the lease expires");
             }
         }
     }

@@ -1,0 +1,138 @@
+//! What the audit says of clients' requests, and who may see it.
+
+use std::time::Duration;
+
+use millrace_server::config::{NodeConfig, Settings};
+use millrace_server::env::Env;
+use millrace_server::node::Node;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use crate::http::access_tokens::{node, operator_of, user};
+use crate::http::support::{Api, TestNode};
+
+const EVENTS: &str = "/streams/events/records";
+
+fn audited() -> TestNode {
+    node(|settings| settings.audit = Some("the-audit".parse().expect("a name")))
+}
+
+fn of_audit(api: &Api) -> Api {
+    Api {
+        basin: "the-audit".into(),
+        ..api.clone()
+    }
+}
+
+/// The first event of this operation, as soon as it is written.
+async fn event(operator: &Api, operation: &str, outcome: &str) -> Value {
+    loop {
+        let reply = of_audit(operator).get(&format!("{EVENTS}?seq_num=0")).await;
+        // Nothing is there yet.
+        let batch = match reply.status.as_u16() {
+            200 => reply.json(),
+            _ => Value::Null,
+        };
+        let events = batch["records"].as_array().into_iter().flatten();
+        let events = events.map(|it| serde_json::from_str(it["body"].as_str().expect("text")).expect("JSON"));
+        // The nodes write down that they have made the audit itself, too.
+        let is_it = |event: &Value| {
+            event["operation"] == operation && event["outcome"] == outcome && event["basin"] != "the-audit"
+        };
+        if let Some(event) = events.into_iter().find(is_it) {
+            return event;
+        }
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[tokio::test]
+async fn what_was_created_changed_and_refused_is_written_down_with_who_did_it() {
+    let node = audited();
+    let operator = operator_of(&node).await;
+    let made = event(&operator, "create-basin", "done").await;
+    assert_eq!(
+        (&made["by"], &made["basin"]),
+        (&json!("root"), &json!(operator.basin))
+    );
+
+    let config = json!({"create_stream_on_append": true});
+    operator
+        .patch(&format!("/basins/{}", operator.basin), config)
+        .await
+        .expect(200);
+    event(&operator, "reconfigure-basin", "done").await;
+    let writer = user(&operator, &["append"], json!({})).await;
+    let issued = event(&operator, "issue-access-token", "done").await;
+    writer.append("/streams/born/records", &["x"]).await;
+    let born = event(&operator, "create-stream", "done").await;
+    assert_eq!(
+        (&born["stream"], &born["by"]),
+        (&json!("born"), &issued["access_token"])
+    );
+
+    writer
+        .delete("/streams/born")
+        .await
+        .expect_error(403, "permission_denied");
+    let refused = event(&operator, "delete-stream", "permission_denied").await;
+    assert_eq!(refused["by"], issued["access_token"]);
+    operator.delete("/streams/born").await.expect(202);
+    event(&operator, "delete-stream", "done").await;
+}
+
+#[tokio::test]
+async fn the_audit_is_seen_by_operators_and_changed_by_nobody() {
+    let node = audited();
+    let operator = operator_of(&node).await;
+    let lists = ["list-basins", "read", "append", "list-streams"];
+    let tenant = user(&operator, &lists, json!({"access_tokens": null})).await;
+    let names = async |api: &Api, query: &str| {
+        let page = api.get(&format!("/basins{query}")).await.expect(200).json();
+        let basins = page["basins"].as_array().expect("basins").clone();
+        basins
+            .iter()
+            .map(|basin| basin["name"].clone())
+            .collect::<Vec<_>>()
+    };
+    assert!(names(&operator, "").await.contains(&json!("the-audit")));
+    assert!(!names(&tenant, "").await.contains(&json!("the-audit")));
+    // The page that has nothing but the audit is not the last one.
+    let last = json!({"basin": "the-last-one"});
+    operator.post("/basins", last).await.expect(201);
+    assert_eq!(names(&tenant, "?prefix=the-&limit=1").await, ["the-last-one"]);
+
+    for path in [format!("{EVENTS}?seq_num=0"), "/streams".to_owned()] {
+        let refused = of_audit(&tenant).get(&path).await;
+        refused.expect_error(403, "permission_denied");
+    }
+    let records = json!({"records": [{"body": "it was somebody else"}]});
+    let refused = of_audit(&operator).post(EVENTS, records).await;
+    refused.expect_error(403, "permission_denied");
+    let refused = operator.delete("/basins/the-audit").await;
+    refused.expect_error(403, "permission_denied");
+}
+
+#[tokio::test]
+async fn a_basin_that_somebody_else_has_made_does_not_become_the_audit() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = TestNode::start_in(dir.path(), |_| {});
+    let somebody = Api::at(node.addr);
+    somebody
+        .post("/basins", json!({"basin": "the-audit"}))
+        .await
+        .expect(201);
+    node.stop().await;
+    let settings = Settings {
+        data_dir: Some(dir.path().to_owned()),
+        http_addr: Some(([127, 0, 0, 1], 0).into()),
+        audit: Some("the-audit".parse().expect("a name")),
+        ..Settings::default()
+    };
+    let config = NodeConfig::resolve(settings).unwrap();
+    let refused = Node::start(config, Env::system()).await.err().expect("no start");
+    assert!(
+        refused.to_string().contains("the-audit already exists"),
+        "{refused}"
+    );
+}

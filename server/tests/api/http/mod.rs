@@ -1,0 +1,28 @@
+//! The HTTP API as a client sees it, one test per behaviour, against a node in this process on a store in memory.
+//!
+//! The numbers in the tests' names are those of the list of behaviours to hold. Where a behaviour is the work of a
+//! part below, that part's own tests hold it in detail and these see that it reaches the client.
+
+mod access_tokens;
+mod append;
+mod append_session;
+mod audit;
+mod basins;
+mod concurrency;
+mod connections;
+mod encryption;
+mod faulty_store;
+mod idle;
+mod lagging;
+mod lifecycle;
+mod limits;
+mod locations;
+mod read;
+mod read_session;
+mod sse;
+mod storage;
+mod streams;
+mod support;
+mod transport;
+mod trims;
+mod usage;

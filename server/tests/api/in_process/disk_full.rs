@@ -1,0 +1,276 @@
+//! A node on a small volume: it refuses appends in time, and can be emptied through the API.
+//!
+//! The volume is simulated. It holds the files of the store, and whatever the test says that others have put there.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
+
+use millrace_api::batch::AppendBatch;
+use millrace_api::command::Command;
+use millrace_api::id::{ChannelId, Epoch, FlushSeq};
+use millrace_api::name::StreamName;
+use millrace_api::proto::AppendInput;
+use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
+use millrace_server::config::Settings;
+use millrace_server::env::{Ambient, Disk, Env};
+use millrace_server::space::BALLAST_FILE;
+use tokio::time::{sleep, timeout};
+
+use crate::in_process::fixture::{Running, stream, with_files};
+
+const MIB: u64 = 1 << 20;
+const VOLUME_BYTES: u64 = 80 * MIB;
+/// The default for so small a volume.
+const RESERVE_BYTES: u64 = 32 * MIB;
+static RECORD: [u8; 250_000] = [7; 250_000];
+
+struct Volume {
+    system: Env,
+    store: PathBuf,
+    foreign_bytes: AtomicU64,
+    least_free_bytes: AtomicU64,
+}
+
+impl Volume {
+    fn at(dir: &Path) -> Arc<Self> {
+        Arc::new(Self {
+            system: Env::system(),
+            store: dir.join("store"),
+            foreign_bytes: AtomicU64::new(0),
+            least_free_bytes: AtomicU64::new(u64::MAX),
+        })
+    }
+
+    async fn start(self: &Arc<Self>, flush_interval: Duration) -> Running {
+        let env = Env {
+            ambient: self.clone(),
+            ..with_files()
+        };
+        let hasty = |settings: &mut Settings| {
+            settings.flush_interval = Some(flush_interval);
+            settings.reader_grace = Some(Duration::from_millis(200));
+            settings.housekeeping_interval = Some(Duration::from_millis(200));
+        };
+        Running::start_in(self.store.parent().unwrap(), env, hasty).await
+    }
+
+    fn bytes_in(&self, part: &str) -> u64 {
+        bytes_below(&self.store.join(part))
+    }
+
+    fn ballast_bytes(&self) -> u64 {
+        let ballast = self.store.with_file_name(BALLAST_FILE).metadata();
+        ballast.map_or(0, |file| file.blocks() * 512)
+    }
+}
+
+impl Ambient for Volume {
+    fn now_ms(&self) -> u64 {
+        self.system.now_ms()
+    }
+
+    fn boot(&self) -> Duration {
+        self.system.boot()
+    }
+
+    fn random_u128(&self) -> u128 {
+        self.system.random_u128()
+    }
+
+    fn disk(&self, _: &Path) -> Option<Disk> {
+        let free_bytes =
+            VOLUME_BYTES.saturating_sub(bytes_below(&self.store) + self.foreign_bytes.load(SeqCst));
+        self.least_free_bytes.fetch_min(free_bytes, SeqCst);
+        Some(Disk {
+            id: 1,
+            bytes: VOLUME_BYTES,
+            free_bytes,
+        })
+    }
+}
+
+/// Files may be deleted meanwhile.
+fn bytes_below(dir: &Path) -> u64 {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let bytes = entries.map(|entry| match entry.metadata() {
+        Ok(found) if found.is_dir() => bytes_below(&entry.path()),
+        found => found.map_or(0, |file| file.len()),
+    });
+    bytes.sum()
+}
+
+async fn eventually(what: &str, holds: impl AsyncFn() -> bool) {
+    let waited = timeout(Duration::from_secs(60), async {
+        while !holds().await {
+            sleep(Duration::from_millis(50)).await;
+        }
+    });
+    waited.await.unwrap_or_else(|_| panic!("never happened: {what}"));
+}
+
+/// Whether the record was taken. The only refusal is that of a full disk.
+async fn takes(node: &Running, name: &StreamName) -> bool {
+    let Err(error) = node.append(name, &[&RECORD]).await else {
+        return true;
+    };
+    assert_eq!(error.kind(), "hot_server", "{error}");
+    assert!(error.to_string().contains("disk full"), "{error}");
+    false
+}
+
+fn is_refusing(node: &Running) -> bool {
+    let conditions = node.frontend.lifecycle().conditions();
+    conditions
+        .iter()
+        .any(|seen| seen.rule.name == "disk_reserve_reached")
+}
+
+/// Appends to the streams in turn until the segments alone leave no room. Returns how many records each has taken.
+async fn fill(node: &Running, volume: &Volume, names: &[StreamName]) -> Vec<u64> {
+    let mut taken = vec![0; names.len()];
+    for turn in (0..names.len()).cycle() {
+        let bytes = taken.iter().sum::<u64>() * RECORD.len() as u64;
+        assert!(
+            bytes <= VOLUME_BYTES - RESERVE_BYTES,
+            "appends go into the reserve"
+        );
+        if takes(node, &names[turn]).await {
+            taken[turn] += 1;
+        } else if volume.bytes_in("segments") > VOLUME_BYTES - RESERVE_BYTES - 4 * MIB {
+            break;
+        } else {
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+    taken
+}
+
+async fn tail(node: &Running, name: &StreamName) -> u64 {
+    node.frontend.check_tail(&node.basin, name).await.unwrap().seq_num
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleting_one_of_two_streams_that_share_objects_lets_appends_resume() {
+    let dir = tempfile::tempdir().unwrap();
+    let volume = Volume::at(dir.path());
+    let node = volume.start(Duration::from_millis(100)).await;
+    let names = [stream("kept"), stream("deleted")];
+    for name in &names {
+        node.create(name).await.unwrap();
+    }
+    let taken = fill(&node, &volume, &names).await;
+    eventually("the condition", async || is_refusing(&node)).await;
+    assert!(node.frontend.ready(), "deletions have to reach it");
+    node.stop().await;
+
+    let node = volume.start(Duration::from_millis(100)).await;
+    assert!(!takes(&node, &names[0]).await);
+    for (name, taken) in names.iter().zip(&taken) {
+        assert_eq!(tail(&node, name).await, *taken, "no refused append was applied");
+        assert!(node.count(name).await > 0);
+    }
+    // Half of each object stays live, which is too much for ordinary compaction.
+    node.frontend.delete_stream(&node.basin, &names[1]).await.unwrap();
+    eventually("room", async || volume.bytes_in("segments") < 36 * MIB).await;
+    eventually("an append", async || takes(&node, &names[0]).await).await;
+    eventually("the condition ends", async || !is_refusing(&node)).await;
+    assert_eq!(tail(&node, &names[0]).await, taken[0] + 1);
+    assert!(volume.least_free_bytes.load(SeqCst) >= RESERVE_BYTES / 2 - MIB);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_trim_is_accepted_on_a_full_disk_and_makes_room() {
+    let dir = tempfile::tempdir().unwrap();
+    let volume = Volume::at(dir.path());
+    let node = volume.start(Duration::from_millis(100)).await;
+    let name = stream("trimmed");
+    node.create(&name).await.unwrap();
+    let taken = fill(&node, &volume, std::slice::from_ref(&name)).await[0];
+    eventually("the condition", async || is_refusing(&node)).await;
+    let trim = AppendBatch::from_proto(AppendInput {
+        records: vec![Command::Trim(taken).to_record()],
+        ..AppendInput::default()
+    });
+    node.frontend
+        .append(&node.basin, &name, trim.unwrap())
+        .await
+        .unwrap();
+    eventually("room", async || volume.bytes_in("segments") < MIB).await;
+    eventually("an append", async || takes(&node, &name).await).await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn when_another_program_fills_the_volume_deleting_a_stream_frees_its_unflushed_chunks() {
+    let dir = tempfile::tempdir().unwrap();
+    let volume = Volume::at(dir.path());
+    let node = volume.start(Duration::from_secs(3600)).await;
+    let (small, large) = (stream("small"), stream("large"));
+    for name in [&small, &large] {
+        node.create(name).await.unwrap();
+    }
+    node.append(&small, &[b"kept"]).await.unwrap();
+    for _ in 0..32 {
+        assert!(takes(&node, &large).await);
+    }
+    eventually("ballast", async || volume.ballast_bytes() >= 8 * MIB).await;
+
+    volume.foreign_bytes.store(VOLUME_BYTES, SeqCst);
+    eventually("the ballast is released", async || volume.ballast_bytes() == 0).await;
+    // The refusal begins a flush, for which there is no room.
+    assert!(!takes(&node, &large).await);
+    let refused = node.create(&stream("another")).await.unwrap_err();
+    assert!(refused.to_string().contains("disk full"), "{refused}");
+    node.frontend.delete_stream(&node.basin, &large).await.unwrap();
+    eventually("the chunks are gone", async || {
+        assert!(
+            volume.bytes_in("segments") < MIB,
+            "a flush has written without room"
+        );
+        volume.bytes_in("wal") < MIB
+    })
+    .await;
+    assert_eq!(node.count(&small).await, 1);
+
+    volume.foreign_bytes.store(0, SeqCst);
+    eventually("an append", async || takes(&node, &small).await).await;
+    eventually("ballast again", async || volume.ballast_bytes() >= 8 * MIB).await;
+    node.stop().await;
+    let node = volume.start(Duration::from_secs(3600)).await;
+    assert_eq!(node.count(&small).await, 2);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_orphan_that_fills_the_disk_goes_long_before_the_next_regular_sweep() {
+    let dir = tempfile::tempdir().unwrap();
+    let volume = Volume::at(dir.path());
+    let name = stream("s");
+    let node = volume.start(Duration::from_secs(3600)).await;
+    node.create(&name).await.unwrap();
+    assert!(takes(&node, &name).await);
+    node.stop().await;
+    // What a crash leaves between the upload and the commit of a flush.
+    let orphan = SegmentObjectId {
+        channel: ChannelId(1),
+        epoch: Epoch(1),
+        origin: SegmentOrigin::Flush,
+        seq: FlushSeq(1),
+        part: 0,
+    };
+    let path = volume.store.join(orphan.to_string());
+    std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+    std::fs::File::create_new(&path)
+        .unwrap()
+        .set_len(50 * MIB)
+        .unwrap();
+
+    let node = volume.start(Duration::from_secs(3600)).await;
+    eventually("an append", async || takes(&node, &name).await).await;
+    assert!(!path.exists());
+    node.stop().await;
+}

@@ -1,0 +1,73 @@
+//! More than a node can store for good at once.
+
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use millrace_server::frontend::cipher::RequestKey;
+use tokio::time::sleep;
+
+use crate::in_process::fixture::{Running, batch, in_memory, stream};
+
+/// Much more at once than a channel lets wait for a flush.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn appends_that_are_faster_than_flushes_are_slowed_down() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Running::start(dir.path(), |settings| {
+        in_memory(settings);
+        settings.flush_bytes = Some(ByteSize::kib(8));
+    })
+    .await;
+    let name = stream("flood");
+    node.create(&name).await.unwrap();
+    let body = vec![b'x'; 16 * 1024];
+    let bodies: &[&[u8]] = &[&body];
+    for _ in 0..8 {
+        let appends = (0..32).map(|_| node.append(&name, bodies));
+        futures::future::try_join_all(appends)
+            .await
+            .expect("all are taken");
+    }
+    let tail = node.frontend.check_tail(&node.basin, &name).await;
+    assert_eq!(tail.expect("a tail").seq_num, 8 * 32);
+    node.stop().await;
+}
+
+/// The first append of each session makes the channel open its stream, and others have filled the channel by then.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn appends_of_a_session_that_had_to_wait_keep_their_order() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Running::start(dir.path(), |settings| {
+        in_memory(settings);
+        settings.channels = Some(1);
+        settings.flush_bytes = Some(ByteSize::kib(8));
+    })
+    .await;
+    let flood = stream("flood");
+    node.create(&flood).await.unwrap();
+    let body = vec![b'x'; 16 * 1024];
+    let bodies: &[&[u8]] = &[&body];
+    for round in 0..16 {
+        let name = stream(format!("session/{round}"));
+        node.create(&name).await.unwrap();
+        let flooded = futures::future::try_join_all((0..32).map(|_| node.append(&flood, bodies)));
+        let in_session = async {
+            let session = node
+                .frontend
+                .append_session(&node.basin, &name, &RequestKey::NONE)
+                .await
+                .unwrap();
+            let mut pending = Vec::new();
+            for _ in 0..16 {
+                pending.push(session.submit(batch(bodies)).await.unwrap());
+                sleep(Duration::from_micros(200)).await;
+            }
+            for (number, ack) in (0..).zip(pending) {
+                let ack = ack.wait().await.expect("it is taken");
+                assert_eq!(ack.start.seq_num, number, "in round {round}");
+            }
+        };
+        let (flooded, ()) = tokio::join!(flooded, in_session);
+        flooded.expect("all are taken");
+    }
+    node.stop().await;
+}

@@ -1,0 +1,24 @@
+//! A node without a network between: races and turns that are hard to bring about from outside.
+
+mod chains;
+mod channels;
+mod clocks;
+mod clouds;
+mod copies;
+mod damage;
+mod deletion;
+mod disk_full;
+mod dying;
+mod express;
+mod fairness;
+mod fixture;
+mod flood;
+mod live_read;
+mod logged;
+mod recoveries;
+mod segments;
+mod sorting;
+mod waiting;
+mod writers;
+mod zone_segments;
+mod zones;

@@ -1,0 +1,507 @@
+//! Records outlive their chunks, and their segments go when nobody may read them any more.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use millrace_api::batch::AppendBatch;
+use millrace_api::config::{Patch, RetentionPolicy, StreamConfig, StreamReconfiguration};
+use millrace_api::name::StreamName;
+use millrace_api::proto;
+use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
+use millrace_server::config::Settings;
+use millrace_server::error::ServiceError;
+use millrace_server::frontend::service::types::{ListRequest, ReadEvent};
+use millrace_wal::FrameKind;
+use millrace_wal::format::decode_chunk;
+use prost::Message;
+use tokio::time::{Instant, sleep};
+
+use crate::in_process::fixture::{Running, batch, stream};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Flushes at once, and keeps nothing for long.
+pub fn hasty(settings: &mut Settings) {
+    settings.flush_interval = Some(Duration::from_millis(100));
+    settings.reader_grace = Some(Duration::from_millis(200));
+    settings.housekeeping_interval = Some(Duration::from_millis(200));
+    settings.idle_timeout = Some(Duration::from_millis(500));
+    settings.recent_bytes = Some(bytesize::ByteSize::b(0));
+}
+
+/// All files below a directory of the store.
+pub fn files(dir: &Path, under: &str) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    let mut open = vec![dir.join("store").join(under)];
+    while let Some(dir) = open.pop() {
+        for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
+            match entry.file_type() {
+                Ok(kind) if kind.is_dir() => open.push(entry.path()),
+                _ => found.push(entry.path()),
+            }
+        }
+    }
+    found
+}
+
+fn is_merged(object: &Path) -> bool {
+    let name = object.file_name();
+    name.is_some_and(|name| name.to_string_lossy().starts_with('m'))
+}
+
+pub async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + PATIENCE;
+    while !is_so().await {
+        assert!(Instant::now() < deadline, "not in time: {what}");
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Everything from `start` on, with its sequence numbers.
+pub async fn read(node: &Running, name: &StreamName, start: ReadStart) -> Vec<(u64, Vec<u8>)> {
+    let mut records = Vec::new();
+    let mut start = start;
+    loop {
+        let request = ReadRequest {
+            start,
+            clamp: false,
+            limits: ReadLimits::default(),
+            wait: None,
+        };
+        let batch = match node.frontend.read(&node.basin, name, request).await {
+            Ok(batch) if batch.count > 0 => batch,
+            Ok(_) | Err(ServiceError::ReadPastTail { .. }) => return records,
+            Err(error) => panic!("{error}"),
+        };
+        for part in batch.parts {
+            let decoded = proto::ReadBatch::decode(part).expect("records as stored");
+            let pairs = decoded
+                .records
+                .into_iter()
+                .map(|it| (it.seq_num, it.body.to_vec()));
+            records.extend(pairs);
+        }
+        start = ReadStart::SeqNum(batch.last_seq_num + 1);
+    }
+}
+
+pub async fn read_all(node: &Running, name: &StreamName) -> Vec<(u64, Vec<u8>)> {
+    read(node, name, ReadStart::SeqNum(0)).await
+}
+
+pub async fn tail(node: &Running, name: &StreamName) -> u64 {
+    let tail = node.frontend.check_tail(&node.basin, name).await;
+    tail.expect("a tail").seq_num
+}
+
+pub async fn trim(node: &Running, name: &StreamName, point: u64) {
+    let header = proto::Header {
+        name: "".into(),
+        value: "trim".into(),
+    };
+    let record = proto::AppendRecord {
+        timestamp: None,
+        headers: vec![header],
+        body: point.to_be_bytes().to_vec().into(),
+    };
+    let input = proto::AppendInput {
+        records: vec![record],
+        match_seq_num: None,
+        fencing_token: None,
+    };
+    let batch = AppendBatch::from_proto(input).expect("a command");
+    node.frontend
+        .append(&node.basin, name, batch)
+        .await
+        .expect("an ack");
+}
+
+/// Waits until everything that is durable is in segments, and its chunks are gone.
+pub async fn settled(dir: &Path) {
+    let has_records = |path: &PathBuf| {
+        // One that was just deleted has none.
+        let Ok(bytes) = std::fs::read(path) else {
+            return false;
+        };
+        let chunk = decode_chunk(bytes.into()).expect("a whole chunk");
+        let mut kinds = chunk.frames.iter().map(|frame| frame.header.kind);
+        kinds.any(|kind| kind == FrameKind::Records)
+    };
+    eventually("chunks are deleted", async || {
+        !files(dir, "wal").iter().any(has_records)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_outlive_their_chunks() {
+    let dir = tempfile::tempdir().unwrap();
+    let names: Vec<_> = (0..5).map(stream).collect();
+    let mut expected: BTreeMap<usize, Vec<(u64, Vec<u8>)>> = BTreeMap::new();
+    let mut append = async |node: &Running, round: usize| {
+        for number in 0..60 {
+            let which = (number * number + round) % names.len();
+            let body = format!("{round}/{number}/").repeat(1 + number % 40);
+            let ack = node
+                .append(&names[which], &[body.as_bytes(), b"!"])
+                .await
+                .expect("an ack");
+            let records = expected.entry(which).or_default();
+            records.push((ack.start.seq_num, body.into_bytes()));
+            records.push((ack.start.seq_num + 1, b"!".to_vec()));
+        }
+        expected.clone()
+    };
+    let mut node = Running::start(dir.path(), hasty).await;
+    for name in &names {
+        node.create(name).await.unwrap();
+    }
+    for round in 0..3 {
+        let expected = append(&node, round).await;
+        if round > 0 {
+            settled(dir.path()).await;
+            assert!(!files(dir.path(), "segments").is_empty());
+        }
+        for restarted in [false, true] {
+            if restarted {
+                node.stop().await;
+                node = Running::start(dir.path(), hasty).await;
+            }
+            for (which, expected) in &expected {
+                let name = &names[*which];
+                assert_eq!(&read(&node, name, ReadStart::SeqNum(0)).await, expected);
+                let middle = expected.len() / 2;
+                let from = expected[middle].0;
+                assert_eq!(
+                    read(&node, name, ReadStart::SeqNum(from)).await,
+                    expected[middle..]
+                );
+                assert_eq!(read(&node, name, ReadStart::Timestamp(0)).await, *expected);
+                let end = read(&node, name, ReadStart::TailOffset(3)).await;
+                assert_eq!(end, expected[expected.len() - 3..]);
+                assert_eq!(tail(&node, name).await, expected.len() as u64);
+            }
+        }
+    }
+    // Streams rest now that nothing of them is in the WAL only; they are read without waking them.
+    sleep(Duration::from_secs(6)).await;
+    for (which, expected) in &expected {
+        assert_eq!(&read(&node, &names[*which], ReadStart::SeqNum(0)).await, expected);
+        assert_eq!(tail(&node, &names[*which]).await, expected.len() as u64);
+    }
+    for (which, name) in names.iter().enumerate() {
+        let ack = node.append(name, &[b"awake"]).await.expect("an ack");
+        assert_eq!(ack.start.seq_num, expected[&which].len() as u64);
+    }
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn segments_go_with_what_is_trimmed_or_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let (kept, deleted) = (stream("kept"), stream("deleted"));
+    let node = Running::start(dir.path(), hasty).await;
+    for name in [&kept, &deleted] {
+        node.create(name).await.unwrap();
+    }
+    for number in 0..10u8 {
+        for name in [&kept, &deleted] {
+            node.append(name, &[&[number; 300]]).await.unwrap();
+        }
+        sleep(Duration::from_millis(30)).await;
+    }
+    settled(dir.path()).await;
+    trim(&node, &kept, 4).await;
+    let left = read(&node, &kept, ReadStart::SeqNum(0)).await;
+    assert_eq!(left.first().map(|(seq_num, _)| *seq_num), Some(4));
+    trim(&node, &kept, u64::MAX).await;
+    assert_eq!(read(&node, &kept, ReadStart::SeqNum(0)).await, []);
+    node.frontend.delete_stream(&node.basin, &deleted).await.unwrap();
+    eventually("objects without a live run are deleted", async || {
+        files(dir.path(), "segments").is_empty()
+    })
+    .await;
+    assert_eq!(tail(&node, &kept).await, 12);
+    let ack = node.append(&kept, &[b"goes on"]).await.unwrap();
+    assert_eq!(ack.start.seq_num, 12);
+    eventually("the name is free again", async || {
+        node.create(&deleted).await.is_ok()
+    })
+    .await;
+    assert_eq!(tail(&node, &deleted).await, 0);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn most_of_a_segment_goes_with_what_is_trimmed_while_the_stream_rests() {
+    const RECORDS: u64 = 65;
+    let dir = tempfile::tempdir().unwrap();
+    let all_at_once = |settings: &mut Settings| {
+        hasty(settings);
+        settings.flush_interval = Some(Duration::from_secs(3600));
+        settings.flush_bytes = Some(bytesize::ByteSize::mib(4));
+    };
+    let name = stream("trimmed");
+    let node = Running::start(dir.path(), all_at_once).await;
+    node.create(&name).await.unwrap();
+    let body = |number: u64| vec![number as u8; 64 << 10];
+    for number in 0..RECORDS {
+        node.append(&name, &[&body(number)]).await.unwrap();
+    }
+    // Its chunks go when metadata have the flush; an object alone may be of one that is made again.
+    let is_flushed = async || files(dir.path(), "wal").len() < RECORDS as usize / 2;
+    eventually("enough for one flush", is_flushed).await;
+    node.stop().await;
+
+    let node = Running::start(dir.path(), hasty).await;
+    settled(dir.path()).await;
+    let stored = || {
+        let objects = files(dir.path(), "segments").into_iter();
+        let lens = objects.filter_map(|object| Some(object.metadata().ok()?.len()));
+        lens.sum::<u64>()
+    };
+    assert!(stored() > RECORDS << 16);
+    trim(&node, &name, RECORDS - 5).await;
+    eventually("what is below the trim point is deleted", async || {
+        stored() < 8 << 16
+    })
+    .await;
+    let left = read_all(&node, &name).await;
+    let expected = (RECORDS - 5..RECORDS).map(|number| (number, body(number)));
+    assert!(left.into_iter().take(5).eq(expected));
+    node.stop().await;
+
+    let node = Running::start(dir.path(), hasty).await;
+    assert_eq!(read_all(&node, &name).await.len(), 6, "and the trim");
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retention_set_later_applies_to_what_is_there_already() {
+    let dir = tempfile::tempdir().unwrap();
+    let name = stream("aging");
+    let node = Running::start(dir.path(), hasty).await;
+    node.create(&name).await.unwrap();
+    for number in 0..10u8 {
+        node.append(&name, &[&[number; 300]]).await.unwrap();
+    }
+    settled(dir.path()).await;
+    sleep(Duration::from_millis(1500)).await;
+    assert_eq!(read(&node, &name, ReadStart::SeqNum(0)).await.len(), 10);
+    let change = StreamReconfiguration {
+        retention: Patch::Set(RetentionPolicy::Age(1)),
+        ..StreamReconfiguration::default()
+    };
+    node.frontend
+        .reconfigure_stream(&node.basin, &name, change.into())
+        .await
+        .unwrap();
+    eventually("old records are gone", async || {
+        read(&node, &name, ReadStart::SeqNum(0)).await.is_empty()
+    })
+    .await;
+    eventually("and their bytes", async || {
+        files(dir.path(), "segments").is_empty()
+    })
+    .await;
+    let ack = node.append(&name, &[b"young"]).await.unwrap();
+    assert_eq!(ack.start.seq_num, 10);
+    assert_eq!(
+        read(&node, &name, ReadStart::SeqNum(0)).await,
+        [(10, b"young".to_vec())]
+    );
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retention_set_later_lets_go_of_the_old_part_of_what_was_merged() {
+    const OLD: u64 = 4;
+    const AGE_SECS: u64 = 7;
+    let dir = tempfile::tempdir().unwrap();
+    let name = stream("aging");
+    let node = Running::start(dir.path(), |settings| {
+        hasty(settings);
+        settings.flush_interval = Some(Duration::from_millis(20));
+        settings.idle_timeout = None;
+    })
+    .await;
+    let config = StreamConfig {
+        retention: Some(RetentionPolicy::Infinite),
+        ..StreamConfig::default()
+    };
+    node.create_with(&name, config).await;
+    let append = async || {
+        node.append(&name, &[&[7; 300]]).await.unwrap();
+        sleep(Duration::from_millis(60)).await;
+    };
+    // Too few to be merged by themselves.
+    for _ in 0..OLD {
+        append().await;
+    }
+    sleep(Duration::from_secs(AGE_SECS + 1)).await;
+    assert!(!files(dir.path(), "segments").iter().any(|path| is_merged(path)));
+    eventually("old and young records are merged", async || {
+        append().await;
+        files(dir.path(), "segments").iter().any(|path| is_merged(path))
+    })
+    .await;
+    let change = StreamReconfiguration {
+        retention: Patch::Set(RetentionPolicy::Age(AGE_SECS)),
+        ..StreamReconfiguration::default()
+    };
+    node.frontend
+        .reconfigure_stream(&node.basin, &name, change.into())
+        .await
+        .unwrap();
+    let mut left = Vec::new();
+    eventually("old records are gone", async || {
+        left = read_all(&node, &name).await;
+        left.first().is_none_or(|(first, _)| *first > 0)
+    })
+    .await;
+    let end = tail(&node, &name).await;
+    assert!(left.iter().map(|(seq_num, _)| *seq_num).eq(OLD..end), "{left:?}");
+    eventually("young ones go in their time, with all bytes", async || {
+        files(dir.path(), "segments").is_empty()
+    })
+    .await;
+    assert_eq!(read_all(&node, &name).await, []);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_that_are_too_old_are_not_read_from_memory_either() {
+    let dir = tempfile::tempdir().unwrap();
+    let name = stream("aging");
+    let node = Running::start(dir.path(), |settings| {
+        hasty(settings);
+        settings.recent_bytes = None;
+        settings.idle_timeout = None;
+    })
+    .await;
+    let config = StreamConfig {
+        retention: Some(RetentionPolicy::Age(1)),
+        ..StreamConfig::default()
+    };
+    node.create_with(&name, config).await;
+    for number in 0..10u8 {
+        node.append(&name, &[&[number; 300]]).await.unwrap();
+    }
+    eventually("old records are gone", async || {
+        read(&node, &name, ReadStart::SeqNum(0)).await.is_empty()
+    })
+    .await;
+    assert_eq!(read(&node, &name, ReadStart::SeqNum(5)).await, []);
+    assert_eq!(read(&node, &name, ReadStart::Timestamp(0)).await, []);
+    let ack = node.append(&name, &[b"young"]).await.unwrap();
+    assert_eq!(ack.start.seq_num, 10);
+    assert_eq!(read_all(&node, &name).await, [(10, b"young".to_vec())]);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_stream_is_deleted_when_it_is_configured_to_be() {
+    let dir = tempfile::tempdir().unwrap();
+    let (empty, emptied, full) = (stream("empty"), stream("emptied"), stream("full"));
+    let node = Running::start(dir.path(), hasty).await;
+    for name in [&empty, &emptied, &full] {
+        let config = StreamConfig {
+            delete_on_empty_min_age_secs: Some(1),
+            ..StreamConfig::default()
+        };
+        node.create_with(name, config).await;
+    }
+    node.frontend
+        .append(&node.basin, &full, batch(&[b"stays"]))
+        .await
+        .unwrap();
+    node.append(&emptied, &[b"goes"]).await.unwrap();
+    trim(&node, &emptied, u64::MAX).await;
+    // Without a request to one of them: a stream that is used does not rest.
+    eventually("only the full stream is left", async || {
+        let list = node
+            .frontend
+            .list_streams(&node.basin, ListRequest::default())
+            .await
+            .unwrap();
+        let left = list.items.iter().filter(|it| it.deleted_at_ms.is_none());
+        left.map(|it| &it.name).eq([&full])
+    })
+    .await;
+    assert_eq!(tail(&node, &full).await, 1);
+    node.stop().await;
+}
+
+/// What a session from the start delivers up to the tail, a little at a time.
+async fn read_slowly(node: &Running, name: &StreamName) -> Vec<u64> {
+    let end = tail(node, name).await;
+    let mut session = node.session(name, None).await.expect("a session");
+    let mut seen = Vec::new();
+    while (seen.len() as u64) < end {
+        match session.next().await.expect("it follows").expect("records") {
+            ReadEvent::Batch(batch) => {
+                for part in batch.parts {
+                    let decoded = proto::ReadBatch::decode(part).expect("records as stored");
+                    for record in decoded.records {
+                        let said = String::from_utf8(record.body[..8].to_vec()).unwrap();
+                        assert_eq!(said, format!("{:08}", record.seq_num));
+                        seen.push(record.seq_num);
+                    }
+                }
+                sleep(Duration::from_millis(20)).await;
+            }
+            ReadEvent::Heartbeat { .. } | ReadEvent::KeepAlive { .. } => {}
+        }
+    }
+    seen
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reader_sees_every_record_once_while_segments_are_merged_and_deleted() {
+    const RECORDS: u64 = 600;
+    let dir = tempfile::tempdir().unwrap();
+    let names: Vec<_> = (0..2).map(stream).collect();
+    let node = Running::start(dir.path(), |settings| {
+        hasty(settings);
+        settings.flush_interval = Some(Duration::from_millis(20));
+        // Whoever comes late has to find the records anew.
+        settings.reader_grace = Some(Duration::ZERO);
+    })
+    .await;
+    for name in &names {
+        node.create(name).await.unwrap();
+    }
+    let write = async {
+        for number in 0..RECORDS {
+            let body = format!("{number:08}").repeat(40);
+            for name in &names {
+                let ack = node.append(name, &[body.as_bytes()]).await.expect("an ack");
+                assert_eq!(ack.start.seq_num, number);
+            }
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    let read = async {
+        loop {
+            for name in &names {
+                let seen = read_slowly(&node, name).await;
+                assert!(seen.iter().copied().eq(0..seen.len() as u64), "{seen:?}");
+                if seen.len() as u64 == RECORDS {
+                    return;
+                }
+            }
+        }
+    };
+    tokio::join!(write, read);
+    settled(dir.path()).await;
+    eventually("few objects are left", async || {
+        let left = files(dir.path(), "segments");
+        left.iter().any(|path| is_merged(path)) && left.len() < 30
+    })
+    .await;
+    for name in &names {
+        assert_eq!(read_slowly(&node, name).await.len() as u64, RECORDS);
+    }
+    node.stop().await;
+}

@@ -1,0 +1,13 @@
+//! Tests of a standalone node in this process: through HTTP, gRPC, S2's SDK and the frontend itself.
+
+mod bench;
+mod grpc;
+mod http;
+mod in_process;
+#[path = "../support/metrics.rs"]
+mod metrics;
+mod node;
+mod sdk;
+mod store_outage;
+#[path = "../support/stored.rs"]
+mod stored;

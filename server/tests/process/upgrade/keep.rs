@@ -1,0 +1,171 @@
+//! Writes the data of a release that is to be kept, with the program that `MILLRACE_BIN` names. `scripts/keep.sh` asks for
+//! it.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Result;
+use futures::future::{join, join_all, try_join_all};
+use serde_json::Value;
+use tokio::process::Command;
+use tokio::time::sleep;
+
+use crate::releases;
+use crate::support::{Node, Scratch, Server, program};
+use crate::upgrade::life::Life;
+use crate::upgrade::shown::everything;
+
+/// Members of the cluster that is kept listen here, for as long as it is made.
+pub const MEMBERS: [&str; 3] = ["127.0.0.1:21001", "127.0.0.1:21002", "127.0.0.1:21003"];
+pub const CLUSTER: &str = "kept";
+/// The disks of all three.
+pub const ZONES: &str = "disk://1,disk://2,disk://3";
+
+/// Records move on into segments at once, and segments into manifests soon; what is dead and what is deleted stays.
+const HASTY: [&str; 12] = [
+    "--flush-interval",
+    "150ms",
+    "--housekeeping-interval",
+    "300ms",
+    "--idle-timeout",
+    "1s",
+    "--chain-rows",
+    "4",
+    "--reader-grace",
+    "1h",
+    "--deletion-grace",
+    "1h",
+];
+/// What is written stays in chunks.
+const SLOW: [&str; 4] = ["--flush-interval", "1h", "--deletion-grace", "1h"];
+/// Between two portions of records: each is flushed by itself.
+const PORTION: Duration = Duration::from_millis(250);
+/// A while in which all is done that is done in the background.
+const CALM: Duration = Duration::from_secs(3);
+
+/// The archive `NAME.tar.zst` of a directory, and in `NAME.json` what is shown of it.
+fn keep(name: &str, dir: &Path, shown: &Value) -> Result<()> {
+    releases::keep(&format!("{name}.tar.zst"), &releases::pack(dir));
+    let file = fs::File::create_new(releases::to_keep().join(format!("{name}.json")))?;
+    Ok(serde_json::to_writer_pretty(file, shown)?)
+}
+
+#[tokio::test]
+#[ignore = "writes what scripts/keep.sh keeps"]
+async fn keep_a_node() -> Result<()> {
+    let scratch = Scratch::new("keep-node")?;
+    let dir = scratch.path().join("kept");
+    let mut node = Node {
+        data_dir: dir.join("one"),
+        store: format!("file://{}", dir.join("one/store").display()),
+        log: scratch.path().join("log"),
+        args: HASTY.map(Into::into).to_vec(),
+    };
+    let server = node.start().await?;
+    let flushed = Life::new([server.url()], "flushed");
+    flushed.begin().await?;
+    flushed.go_on(12, PORTION).await?;
+    sleep(CALM).await;
+    assert!(server.terminate().await?.success());
+
+    node.args = SLOW.map(Into::into).to_vec();
+    let server = node.start().await?;
+    let in_chunks = Life::new([server.url()], "in-chunks");
+    in_chunks.begin().await?;
+    for life in [Life::new([server.url()], "flushed"), in_chunks] {
+        life.go_on(3, Duration::ZERO).await?;
+    }
+    let shown = everything(server.url()).await;
+    server.kill().await?;
+    keep("node", &dir, &shown)
+}
+
+/// A member of the cluster that is kept. All have a store for streams of class Standard, and their disks are the zones of the
+/// others.
+fn member(scratch: &Path, number: usize, more: &[&str]) -> Node {
+    let dir = scratch.join("kept");
+    let peers = MEMBERS.iter().enumerate();
+    let peers: Vec<_> = peers.map(|(n, address)| format!("{}={address}", n + 1)).collect();
+    let (id, peers) = (number.to_string(), peers.join(","));
+    let args = [
+        ["--node-id", &id],
+        ["--cluster", CLUSTER],
+        ["--peers", &peers],
+        ["--cluster-addr", MEMBERS[number - 1]],
+        ["--cluster-plain", "true"],
+        ["--election-timeout", "1s"],
+        ["--express", ZONES],
+    ];
+    Node {
+        data_dir: dir.join(format!("node-{number}")),
+        store: format!("file://{}", dir.join("store").display()),
+        log: scratch.join(format!("{number}.log")),
+        args: [&args.concat(), more]
+            .concat()
+            .into_iter()
+            .map(Into::into)
+            .collect(),
+    }
+}
+
+async fn start(nodes: [Node; 3]) -> Result<Vec<Server>> {
+    try_join_all(nodes.iter().map(Node::start)).await
+}
+
+#[tokio::test]
+#[ignore = "writes what scripts/keep.sh keeps"]
+async fn keep_a_cluster() -> Result<()> {
+    let scratch = Scratch::new("keep-cluster")?;
+    let servers = start([1, 2, 3].map(|number| member(scratch.path(), number, &HASTY))).await?;
+    let flushed = Life::new(servers.iter().map(Server::url), "flushed");
+    flushed.begin().await?;
+    flushed.go_on(12, PORTION).await?;
+    sleep(CALM).await;
+    for ended in join_all(servers.into_iter().map(Server::terminate)).await {
+        assert!(ended?.success());
+    }
+
+    // The last node dies without a channel, and for an hour nobody does its share of the work: trimmed segments stay where
+    // it would have dropped them. What the second node has stays in chunks.
+    let long = ["--lease-ttl", "1h"];
+    // A node reports that it is drained with its next heartbeat, which a long lease would delay.
+    let how = [
+        [&HASTY[..], &long].concat(),
+        [&SLOW[..], &long].concat(),
+        HASTY.to_vec(),
+    ];
+    let servers = start([1, 2, 3].map(|number| member(scratch.path(), number, &how[number - 1]))).await?;
+    let drained = Command::new(program())
+        .args([
+            "cluster",
+            "drain",
+            "3",
+            "--cluster",
+            CLUSTER,
+            "--cluster-plain",
+            "--node",
+            MEMBERS[0],
+        ])
+        .output()
+        .await?;
+    assert!(drained.status.success(), "{drained:?}");
+    let mut servers = servers.into_iter();
+    let (first, second, third) = (servers.next(), servers.next(), servers.next());
+    let (Some(first), Some(second), Some(third)) = (first, second, third) else {
+        unreachable!("three nodes were started");
+    };
+    third.kill().await?;
+    let urls = [first.url(), second.url()];
+    let in_chunks = Life::new(urls, "in-chunks");
+    in_chunks.begin().await?;
+    for life in [Life::new(urls, "flushed"), in_chunks] {
+        life.go_on(3, PORTION).await?;
+    }
+    sleep(CALM).await;
+    let shown = everything(first.url()).await;
+    assert_eq!(shown, everything(second.url()).await);
+    let (first, second) = join(first.kill(), second.kill()).await;
+    first.and(second)?;
+    keep("cluster", &scratch.path().join("kept"), &shown)
+}

@@ -1,0 +1,179 @@
+//! Three nodes of this release on the directories of a cluster of an earlier one.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use millrace_raft::version::VERSION_MAX;
+use millrace_server::config::Settings;
+use tokio::time::{Instant, sleep};
+
+use crate::collector::Collector;
+use crate::releases::{self, Release};
+use crate::upgrade::keep::{CLUSTER, MEMBERS, ZONES};
+use crate::upgrade::life::Life;
+use crate::upgrade::opened::{Kept, Running, verify};
+use crate::upgrade::sent::Tap;
+use crate::upgrade::shown::everything;
+use crate::upgrade::then::Then;
+
+/// Longer than anything here takes unless it hangs.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// What nodes have said when they have done everything that they do for each other.
+const SAID: [&str; 23] = [
+    "millrace.raft.v1.AppendRequest.entries",
+    "millrace.raft.v1.VoteRequest.vote",
+    "millrace.raft.v1.ReadIndexResponse.index",
+    "millrace.raft.v1.ProposeRequest.commands",
+    "millrace.raft.v1.ProposeResponse.answers",
+    "millrace.raft.v1.Command.register_node",
+    "millrace.raft.v1.Command.create_stream",
+    "millrace.raft.v1.Command.activate_stream",
+    "millrace.raft.v1.Command.deactivate_stream",
+    "millrace.raft.v1.Command.commit_flush",
+    "millrace.raft.v1.Command.commit_merge",
+    "millrace.raft.v1.Command.pack_chain",
+    "millrace.raft.v1.Command.drop_segments",
+    "millrace.raft.v1.Command.forget_objects",
+    "millrace.peer.v1.HeartbeatRequest.channels",
+    "millrace.peer.v1.Granted.wanted",
+    "millrace.peer.v1.Append.writer",
+    "millrace.peer.v1.Read.seq_num",
+    "millrace.peer.v1.Position.seq_num",
+    "millrace.zone.v1.CreateRequest.piece",
+    "millrace.zone.v1.DeleteRequest.key",
+    "millrace.cache.v1.PagesRequest.object",
+    "s2.v1.AppendInput.records",
+];
+
+struct Members {
+    _dir: tempfile::TempDir,
+    kept: Kept,
+    tap: Tap,
+    world: Then,
+    running: Vec<Running>,
+    /// What is traced is told between nodes, too.
+    _collector: Collector,
+}
+
+impl Members {
+    async fn open(release: &Release) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        releases::unpack(&release.path("cluster.tar.zst"), dir.path());
+        let kept = Kept::read(&release.path("cluster.json"));
+        let tap = Tap::of(release);
+        let world = kept.world(tap.clone());
+        let collector = Collector::start();
+        let peers = MEMBERS.iter().enumerate();
+        let peers: Vec<_> = peers.map(|(n, address)| format!("{}={address}", n + 1)).collect();
+        let member = |number: usize| Settings {
+            node_id: Some(number as u64),
+            cluster: Some(CLUSTER.into()),
+            peers: Some(peers.join(",")),
+            cluster_addr: Some(MEMBERS[number - 1].parse().expect("an address")),
+            cluster_plain: Some(true),
+            election_timeout: Some(Duration::from_secs(1)),
+            express: Some(ZONES.into()),
+            // They share their caches.
+            zone: Some("one".into()),
+            store: Some(format!("file://{}", dir.path().join("store").display())),
+            data_dir: Some(dir.path().join(format!("node-{number}"))),
+            flush_interval: Some(Duration::from_millis(150)),
+            housekeeping_interval: Some(Duration::from_millis(300)),
+            reader_grace: Some(Duration::from_millis(300)),
+            idle_timeout: Some(Duration::from_secs(1)),
+            chain_rows: Some(4),
+            otlp: Some(collector.url()),
+            trace_ratio: Some(1.0),
+            ..Settings::default()
+        };
+        let starts = (1..=MEMBERS.len()).map(|number| Running::start(member(number), &world));
+        Self {
+            running: join_all(starts).await,
+            _dir: dir,
+            kept,
+            tap,
+            world,
+            _collector: collector,
+        }
+    }
+
+    fn urls(&self) -> impl Iterator<Item = &str> {
+        self.running.iter().map(|node| node.url.as_str())
+    }
+
+    async fn stop(self) {
+        join_all(self.running.into_iter().map(Running::stop)).await;
+        self.tap.assert_known();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clusters_of_earlier_releases_open_whole_and_go_on() {
+    for release in releases::all() {
+        let members = Members::open(&release).await;
+        for node in members.urls() {
+            members.kept.assert_shown_by(node).await;
+        }
+        let listens = members
+            .world
+            .moved(MEMBERS[0])
+            .expect("the first node listens")
+            .to_string();
+        verify(&["--cluster", CLUSTER, "--cluster-plain", "--node", &listens]).await;
+
+        for name in ["flushed", "in-chunks"] {
+            let life = Life::new(members.urls(), name);
+            life.go_on(3, Duration::ZERO).await.expect("appends go on");
+        }
+        // What is trimmed and deleted goes one after the other.
+        let deadline = Instant::now() + PATIENCE;
+        let shown = loop {
+            let shown = join_all(members.urls().map(everything)).await;
+            if shown.iter().all(|of_one| *of_one == shown[0]) {
+                break shown;
+            }
+            assert!(Instant::now() < deadline, "all nodes show the same: {shown:#?}");
+        };
+        assert_ne!(shown[0], members.kept.shown, "there is more than before");
+        members.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_say_nothing_that_earlier_releases_do_not_know() {
+    for release in releases::all() {
+        let members = Members::open(&release).await;
+        let life = Life::new(members.urls(), "afterwards");
+        life.begin().await.expect("a life as before");
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let unsaid: Vec<_> = SAID.iter().filter(|said| !members.tap.has_heard(said)).collect();
+            if unsaid.is_empty() {
+                break;
+            }
+            assert!(Instant::now() < deadline, "nobody says {unsaid:#?}");
+            life.go_on(2, Duration::from_millis(200))
+                .await
+                .expect("appends go on");
+            life.trim_all().await.expect("a trim");
+            everything(&members.running[0].url).await;
+            sleep(Duration::from_millis(100)).await;
+        }
+        members.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_of_an_earlier_release_goes_on_when_its_upgrade_is_finalised() {
+    for release in releases::all() {
+        let members = Members::open(&release).await;
+        let meta = &members.running[1].meta;
+        assert_eq!(meta.finalize().await.unwrap(), VERSION_MAX);
+        let life = Life::new(members.urls(), "flushed");
+        life.go_on(3, Duration::ZERO).await.expect("appends go on");
+        let compared = members.running[2].meta.compare_state().await;
+        compared.expect("the states of all members are the same");
+        // What they say from now on, the earlier release is not to hear.
+        join_all(members.running.into_iter().map(Running::stop)).await;
+    }
+}

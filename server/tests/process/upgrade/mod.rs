@@ -1,0 +1,9 @@
+//! What earlier releases have stored and know, held against this one: docs/internals/contributing.md has how they are kept.
+
+mod keep;
+mod life;
+mod members;
+mod opened;
+mod sent;
+mod shown;
+mod then;

@@ -1,0 +1,262 @@
+//! Nodes of this release on data of earlier ones: everything is shown as it was then.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use millrace_api::name::AccessTokenId;
+use millrace_raft::group::Meta;
+use millrace_server::config::{AuthMode, NodeConfig, Settings};
+use millrace_server::node::{Ended, Node};
+use serde_json::{Value, json};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+use tokio::process::Command;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+
+use crate::releases;
+use crate::support::program;
+use crate::upgrade::sent::Tap;
+use crate::upgrade::shown::everything;
+use crate::upgrade::then::Then;
+
+/// Longer than all of it takes, and shorter than any record is kept.
+const LATER: Duration = Duration::from_secs(3600);
+/// What was being deleted still is.
+const GRACE: Duration = Duration::from_secs(365 * 24 * 3600);
+
+pub struct Running {
+    pub url: String,
+    pub meta: Meta,
+    stop: oneshot::Sender<()>,
+    ended: JoinHandle<Ended>,
+}
+
+impl Running {
+    pub async fn start(settings: Settings, world: &Then) -> Self {
+        let settings = Settings {
+            http_addr: Some(([127, 0, 0, 1], 0).into()),
+            deletion_grace: Some(GRACE),
+            ..settings
+        };
+        let config = NodeConfig::resolve(settings).expect("a valid configuration");
+        let node = Node::start(config, world.env()).await.expect("the node starts");
+        let (url, meta) = (format!("http://{}", node.http_addr()), node.meta().clone());
+        let (stop, stopped) = oneshot::channel();
+        let ended = tokio::spawn(node.run(async { drop(stopped.await) }));
+        Self {
+            url,
+            meta,
+            stop,
+            ended,
+        }
+    }
+
+    pub async fn stop(self) {
+        drop((self.stop, self.meta));
+        let ended = self.ended.await.expect("the node does not panic");
+        assert!(matches!(ended, Ended::Stopped), "{ended:?}");
+    }
+}
+
+/// What was noted down when the data were kept.
+pub struct Kept {
+    pub shown: Value,
+}
+
+impl Kept {
+    pub fn read(file: &Path) -> Self {
+        let text = std::fs::read(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
+        Self {
+            shown: serde_json::from_slice(&text).expect("JSON"),
+        }
+    }
+
+    fn basins(&self) -> impl Iterator<Item = (&String, &Value)> {
+        self.shown.as_object().expect("basins").iter()
+    }
+
+    /// A little after the last stream was created.
+    pub fn world(&self, tap: Tap) -> Then {
+        let streams = self
+            .basins()
+            .flat_map(|(_, basin)| basin["streams"].as_object().expect("streams").values());
+        let created = streams.map(|stream| {
+            let created = stream["created_at"].as_str().expect("a time");
+            OffsetDateTime::parse(created, &Rfc3339).expect("a time")
+        });
+        let last = created.max().expect("a stream") + LATER;
+        Then::new((last.unix_timestamp() as u64) * 1000, tap)
+    }
+
+    pub async fn assert_shown_by(&self, node: &str) {
+        let now = everything(node).await;
+        assert_eq!(names(&now), names(&self.shown));
+        assert_shows(&now, &self.stays(), "");
+    }
+
+    /// What was shown, without what has an end: a node that opens a basin that was being deleted goes on with that, one
+    /// stream after the other.
+    fn stays(&self) -> Value {
+        let mut shown = self.shown.clone();
+        let basins = shown.as_object_mut().expect("basins").values_mut();
+        for basin in basins.filter(|basin| basin["state"] == "deleting") {
+            let streams = basin["streams"].as_object_mut().expect("streams").values_mut();
+            for stream in streams.filter(|stream| !stream["tail"].is_array()) {
+                *stream = json!({});
+            }
+        }
+        shown
+    }
+}
+
+fn names(shown: &Value) -> BTreeSet<(&str, &str)> {
+    let basins = shown.as_object().expect("basins").iter();
+    let streams = basins.flat_map(|(basin, shown)| {
+        let streams = shown["streams"].as_object().expect("streams").keys();
+        streams.map(move |stream| (basin.as_str(), stream.as_str()))
+    });
+    streams.collect()
+}
+
+/// All that was shown then is shown now; there may be more.
+fn assert_shows(now: &Value, then: &Value, at: &str) {
+    match then {
+        Value::Object(then) => {
+            for (key, then) in then {
+                assert_shows(&now[key], then, &format!("{at}/{key}"));
+            }
+        }
+        then => assert_eq!(now, then, "{at}"),
+    }
+}
+
+/// `millrace storage verify` finds nothing.
+pub async fn verify(args: &[&str]) {
+    let mut command = Command::new(program());
+    command
+        .args(["storage", "verify"])
+        .args(args)
+        .env_remove("MILLRACE_CONFIG");
+    let verified = command.output().await.expect("the command runs");
+    assert!(verified.status.success(), "{verified:?}");
+}
+
+/// An archive with the directory of a node that was alone, and its store below that.
+async fn assert_node_opens(archive: &Path, shown: &Path, besides: impl AsyncFnOnce(&Running)) {
+    let dir = tempfile::tempdir().unwrap();
+    releases::unpack(archive, dir.path());
+    let kept = Kept::read(shown);
+    let data_dir = dir.path().join("one");
+    let settings = Settings {
+        data_dir: Some(data_dir.clone()),
+        ..Settings::default()
+    };
+    let node = Running::start(settings, &kept.world(Tap::default())).await;
+    kept.assert_shown_by(&node.url).await;
+    besides(&node).await;
+    node.stop().await;
+    verify(&["--data-dir", data_dir.to_str().expect("a path")]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_of_earlier_releases_open_whole() {
+    for release in releases::all() {
+        assert_node_opens(
+            &release.path("node.tar.zst"),
+            &release.path("node.json"),
+            async |_| (),
+        )
+        .await;
+    }
+}
+
+/// The first release lets everybody in, so a node that may be its own again does not promise otherwise.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tokens_are_asked_for_when_there_is_no_way_back() {
+    for release in releases::all().iter().filter(|release| release.name == "030deb2") {
+        let dir = tempfile::tempdir().unwrap();
+        releases::unpack(&release.path("node.tar.zst"), dir.path());
+        let world = Kept::read(&release.path("node.json")).world(Tap::default());
+        let settings = |auth| Settings {
+            data_dir: Some(dir.path().join("one")),
+            http_addr: Some(([127, 0, 0, 1], 0).into()),
+            auth: Some(auth),
+            ..Settings::default()
+        };
+        let config = NodeConfig::resolve(settings(AuthMode::Tokens)).expect("a valid configuration");
+        let refused = Node::start(config, world.env()).await.err().expect("no start");
+        let why = refused.to_string();
+        assert!(
+            why.contains("requires cluster version 2") && why.contains("finalize"),
+            "{why}"
+        );
+
+        let node = Running::start(settings(AuthMode::None), &world).await;
+        node.meta.finalize().await.expect("the upgrade is finalised");
+        node.stop().await;
+        let node = Running::start(settings(AuthMode::Tokens), &world).await;
+        let answer = reqwest::get(format!("{}/v1/basins", node.url)).await.unwrap();
+        assert_eq!(answer.status(), 401);
+        node.stop().await;
+    }
+}
+
+/// What the larger node of 1a52e65 has beyond its JSON file: a token, and a stream for each cipher.
+async fn assert_token_and_encrypted_streams(node: &Running) {
+    let id = AccessTokenId::new("kept-reader").unwrap();
+    let token = node.meta.state().at_once(|state| state.access_token(&id));
+    assert!(token.unwrap().is_some());
+    for basin in ["secret-aegis-256", "secret-aes-256-gcm"] {
+        let read = reqwest::Client::new()
+            .get(format!("{}/v1/streams/s/records?seq_num=0", node.url))
+            .header("s2-basin", basin)
+            // The bytes 0 to 31.
+            .header(
+                "s2-encryption-key",
+                "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=",
+            );
+        let read: Value = read.send().await.unwrap().json().await.unwrap();
+        let records = read["records"].as_array().unwrap_or_else(|| panic!("{read}"));
+        let bodies: Vec<_> = records.iter().map(|record| &record["body"]).collect();
+        assert_eq!(bodies, ["first secret", "second secret"]);
+    }
+}
+
+fn archives_below(dir: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten();
+    let found = entries.map(|entry| entry.unwrap().path()).flat_map(|path| {
+        if path.is_dir() {
+            archives_below(&path)
+        } else {
+            Vec::from_iter(Some(path).filter(|file| file.extension() == Some(OsStr::new("xz"))))
+        }
+    });
+    found.collect()
+}
+
+/// Larger ones, which are not in the repository: `RELEASE.tar.xz` with `RELEASE.json` beside it, at any depth.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs archives of nodes in MILLRACE_KEPT_NODES"]
+async fn larger_nodes_of_earlier_releases_open_whole() {
+    let beside = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/compat");
+    let told = std::env::var_os("MILLRACE_KEPT_NODES").map(PathBuf::from);
+    let dir = told.unwrap_or(beside);
+    let archives = archives_below(&dir);
+    assert!(
+        !archives.is_empty(),
+        "no archives in {}: set MILLRACE_KEPT_NODES to a directory that has some",
+        dir.display()
+    );
+    for archive in archives {
+        let shown = archive.with_extension("").with_extension("json");
+        let besides = async |node: &Running| {
+            if archive.ends_with("1a52e65.tar.xz") {
+                assert_token_and_encrypted_streams(node).await;
+            }
+        };
+        assert_node_opens(&archive, &shown, besides).await;
+    }
+}
