@@ -5,6 +5,8 @@ mod allocator;
 mod dev_cluster;
 mod environment;
 mod once;
+#[cfg(test)]
+mod reference_pages;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
