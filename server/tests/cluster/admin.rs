@@ -358,3 +358,16 @@ async fn operators_of_other_clusters_are_turned_away_and_none_speaks_as_a_node()
         assert_eq!(status.unwrap(), "7", "{path} is not for operators");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_was_just_killed_is_removed_when_its_lease_expires() {
+    let mut nodes = Nodes::start().await;
+    let succeeded = |output: &Output| output.status.success();
+    nodes
+        .until("three nodes are healthy", 1, &["status"], succeeded)
+        .await;
+    nodes.json(1, &["transfer-leader", "1"]).await;
+    drop(nodes.running[2].take());
+    let removed = nodes.json(1, &["remove", "3"]).await;
+    assert_eq!(removed["member"], false);
+}

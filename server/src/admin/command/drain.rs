@@ -74,28 +74,25 @@ impl Session {
         Ok(true)
     }
 
-    /// Cordons the node itself, or ends that.
+    /// Asks the node itself to be cordoned, or no longer. If it does not answer and may be alive, this only waits: the
+    /// caller looks at the cluster again, and so notices when the node expires.
     async fn set_aside(&mut self, seen: &Seen, node: u64, aside: bool) -> anyhow::Result<()> {
         let address = self.member(seen, node)?;
         let request = pb::SetAsideRequest { node, aside };
-        loop {
-            let asked = self
-                .client
-                .ask(&address, async |mut admin| admin.set_aside(request).await);
-            match asked.await {
-                Ok(_) => return Ok(()),
-                Err(status) if again(&status) && lives(seen, node) => {
-                    let why = self.client.why(&status);
-                    self.wait(&format!("request to node {node} at {address} failed: {why}"))
-                        .await?;
-                }
-                Err(status) => bail!(
-                    "request to node {node} at {address} failed: {}. To take the node out of service, stop \
-                     it: other nodes will take over its channels",
-                    self.client.why(&status)
-                ),
-            }
+        let asked = self
+            .client
+            .ask(&address, async |mut admin| admin.set_aside(request).await);
+        let Err(status) = asked.await else {
+            return Ok(());
+        };
+        let failed = format!(
+            "request to node {node} at {address} failed: {}",
+            self.client.why(&status)
+        );
+        if again(&status) && lives(seen, node) {
+            return self.wait(&failed).await;
         }
+        bail!("{failed}. To take the node out of service, stop it: other nodes will take over its channels")
     }
 }
 

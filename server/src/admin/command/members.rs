@@ -110,8 +110,14 @@ impl Session {
         if voter && let Some(why) = too_few_without(&seen.best().nodes, node) {
             bail!("cannot remove node {node}: {why}");
         }
-        if lives(&seen, node) {
-            self.empty(node).await?;
+        if lives(&seen, node)
+            && let Err(error) = self.empty(node).await
+        {
+            // A node that has expired meanwhile does not have to be drained.
+            let seen = self.client.look().await;
+            if !seen.is_ok_and(|seen| seen.has_leader() && !lives(&seen, node)) {
+                return Err(error);
+            }
         }
         let what = format!("removing node {node}");
         self.retry(&what, |mut admin| async move {
