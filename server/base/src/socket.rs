@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use tokio::net::{UnixListener, UnixSocket, UnixStream};
+use tokio::net::{UnixListener, UnixSocket};
 
 /// Bytes of a path that fits into an address.
 const PATH_LEN_MAX: usize = 100;
@@ -26,13 +26,8 @@ pub fn listen(path: &Path) -> io::Result<UnixListener> {
     socket.listen(BACKLOG)
 }
 
-pub async fn connect(path: &Path) -> io::Result<UnixStream> {
-    let (address, _dir) = address(path)?;
-    UnixStream::connect(address).await
-}
-
 /// The path, or a shorter one that leads there while the directory is open.
-fn address(path: &Path) -> io::Result<(PathBuf, Option<File>)> {
+pub fn address(path: &Path) -> io::Result<(PathBuf, Option<File>)> {
     match (path.parent(), path.file_name()) {
         (Some(dir), Some(name)) if path.as_os_str().len() > PATH_LEN_MAX => {
             let dir = File::open(dir)?;
@@ -45,7 +40,14 @@ fn address(path: &Path) -> io::Result<(PathBuf, Option<File>)> {
 
 #[cfg(test)]
 mod tests {
+    use tokio::net::UnixStream;
+
     use super::*;
+
+    async fn connect(path: &Path) -> io::Result<UnixStream> {
+        let (address, _dir) = address(path)?;
+        UnixStream::connect(address).await
+    }
 
     #[tokio::test]
     async fn a_socket_is_its_owners_however_long_its_path_is() {

@@ -16,6 +16,7 @@
 //!
 //! An operator must name the cluster and, with TLS, have a certificate of its authority.
 
+mod api;
 pub mod command;
 pub mod inspect;
 pub(crate) mod progress;

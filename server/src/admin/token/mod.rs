@@ -2,29 +2,24 @@
 
 pub mod args;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use anyhow::{Context, bail};
-use bytes::Bytes;
-use http::{Method, Request, header};
-use http_body_util::{BodyExt, Full};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use http::Method;
 use millrace_api::access::{Expiry, Names, Operation, Scope};
 use millrace_api::json::{
-    self, AccessTokenInfo, ErrorBody, IssueAccessTokenRequest, IssueAccessTokenResponse,
-    ListAccessTokensResponse, Rfc3339,
+    self, AccessTokenInfo, IssueAccessTokenRequest, IssueAccessTokenResponse, ListAccessTokensResponse,
+    Rfc3339,
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use self::args::{IssueArgs, TokenArgs, TokenCommand};
+use super::api::Api;
 use super::table::table;
 use crate::config::{DATA_DIR_DEFAULT, Settings};
 use crate::data_dir::socket_in;
 use crate::env::Env;
-use crate::socket;
 
-const PATH: &str = "/v1/access-tokens";
+const PATH: &str = "access-tokens";
 
 /// Runs the command.
 ///
@@ -32,13 +27,11 @@ const PATH: &str = "/v1/access-tokens";
 ///
 /// If it did not do what was asked. The text is for the operator.
 pub async fn run(args: TokenArgs, env: Env) -> anyhow::Result<()> {
-    let node = Node {
-        data_dir: data_dir(&args)?,
-    };
+    let api = Api::at_socket(&socket_in(&data_dir(&args)?))?;
     match args.command {
         TokenCommand::Issue(asked) => {
             let request = request(&asked, &env)?;
-            let answer = node.ask(Method::POST, PATH, json::to_vec(&request)).await?;
+            let answer = api.request(Method::POST, PATH, json::to_vec(&request)).await?;
             if args.json {
                 print_json(&answer);
             } else {
@@ -49,7 +42,7 @@ pub async fn run(args: TokenArgs, env: Env) -> anyhow::Result<()> {
             }
         }
         TokenCommand::List { prefix } => {
-            let tokens = node.list(&prefix).await?;
+            let tokens = list(&api, &prefix).await?;
             if args.json {
                 print_json(&json::to_vec(&ListAccessTokensResponse {
                     access_tokens: tokens,
@@ -61,7 +54,7 @@ pub async fn run(args: TokenArgs, env: Env) -> anyhow::Result<()> {
         }
         TokenCommand::Revoke { id } => {
             let path = format!("{PATH}/{}", escaped(&id));
-            node.ask(Method::DELETE, &path, Vec::new()).await?;
+            api.request(Method::DELETE, &path, Vec::new()).await?;
             if args.json {
                 println!("{{}}");
             }
@@ -95,60 +88,18 @@ fn request(asked: &IssueArgs, env: &Env) -> anyhow::Result<IssueAccessTokenReque
     })
 }
 
-/// The node whose data directory this is.
-struct Node {
-    data_dir: PathBuf,
-}
-
-impl Node {
-    async fn list(&self, prefix: &str) -> anyhow::Result<Vec<AccessTokenInfo>> {
-        let mut all: Vec<AccessTokenInfo> = Vec::new();
-        loop {
-            let after = all.last().map_or("", |last| last.id.as_str());
-            let path = format!("{PATH}?prefix={}&start_after={}", escaped(prefix), escaped(after));
-            let page: ListAccessTokensResponse =
-                json::parse(&self.ask(Method::GET, &path, Vec::new()).await?)?;
-            all.extend(page.access_tokens);
-            if !page.has_more {
-                return Ok(all);
-            }
+async fn list(api: &Api, prefix: &str) -> anyhow::Result<Vec<AccessTokenInfo>> {
+    let mut all: Vec<AccessTokenInfo> = Vec::new();
+    loop {
+        let after = all.last().map_or("", |last| last.id.as_str());
+        let path = format!("{PATH}?prefix={}&start_after={}", escaped(prefix), escaped(after));
+        let page: ListAccessTokensResponse =
+            json::parse(&api.request(Method::GET, &path, Vec::new()).await?)?;
+        all.extend(page.access_tokens);
+        if !page.has_more {
+            return Ok(all);
         }
     }
-
-    async fn ask(&self, method: Method, path: &str, body: Vec<u8>) -> anyhow::Result<Bytes> {
-        let socket = socket_in(&self.data_dir);
-        let stream = socket::connect(&socket)
-            .await
-            .with_context(|| unreachable(&socket))?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header(header::HOST, "localhost")
-            .header(header::CONTENT_TYPE, "application/json")
-            .body(Full::new(Bytes::from(body)))?;
-        let response = sender.send_request(request).await?;
-        let status = response.status();
-        let answer = response.into_body().collect().await?.to_bytes();
-        match (status.is_success(), json::parse::<ErrorBody>(&answer)) {
-            (true, _) => Ok(answer),
-            (false, Ok(error)) => bail!("{}", error.message),
-            (false, Err(_)) => bail!(
-                "the node returned an HTTP error: {}",
-                status.canonical_reason().unwrap_or("unknown status")
-            ),
-        }
-    }
-}
-
-fn unreachable(socket: &Path) -> String {
-    format!(
-        "failed to connect to {}: no node with --auth tokens is running on this data directory, or \
-         permission was denied. Pass the node's directory with --data-dir and run this command as the \
-         node's user",
-        socket.display()
-    )
 }
 
 fn escaped(text: &str) -> String {

@@ -5,14 +5,13 @@ pub mod args;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use anyhow::{Context, bail};
 use futures::{StreamExt, TryStreamExt, stream};
-use millrace_api::json::{self, ErrorBody, Metric, MetricsResponse, Point};
-use reqwest_of_object_store::{Client, header};
+use http::Method;
+use millrace_api::json::{self, Metric, MetricsResponse, Point};
 use serde::Serialize;
-use url::Url;
 
 use self::args::UsageArgs;
+use super::api::Api;
 use super::table::table;
 use crate::env::Env;
 
@@ -53,7 +52,7 @@ struct Bill {
 pub async fn run(args: UsageArgs, env: Env) -> anyhow::Result<()> {
     let now = u32::try_from(env.now_ms() / 1000)?;
     let period = args.period(now)?;
-    let endpoint = Endpoint::new(&args)?;
+    let endpoint = Endpoint(Api::at_url(&args.url, args.token.as_deref(), args.insecure)?);
     let basins = if args.basins.is_empty() {
         endpoint.active_basins(&period).await?
     } else {
@@ -77,32 +76,9 @@ pub async fn run(args: UsageArgs, env: Env) -> anyhow::Result<()> {
 }
 
 /// The API of a node.
-struct Endpoint {
-    client: Client,
-    url: Url,
-}
+struct Endpoint(Api);
 
 impl Endpoint {
-    fn new(args: &UsageArgs) -> anyhow::Result<Self> {
-        // An error: there is one already.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let mut headers = header::HeaderMap::new();
-        if let Some(token) = &args.token {
-            let mut value = header::HeaderValue::from_str(&format!("Bearer {token}")).context(
-                "invalid access token: it contains characters that are not allowed in an HTTP header",
-            )?;
-            value.set_sensitive(true);
-            headers.insert(header::AUTHORIZATION, value);
-        }
-        let client = Client::builder()
-            .default_headers(headers)
-            .tls_danger_accept_invalid_certs(args.insecure);
-        Ok(Self {
-            client: client.build()?,
-            url: args.url.clone(),
-        })
-    }
-
     async fn active_basins(&self, period: &Range<u32>) -> anyhow::Result<BTreeSet<String>> {
         let mut active = BTreeSet::new();
         for part in parts(period) {
@@ -161,35 +137,11 @@ impl Endpoint {
         interval: Option<&str>,
         period: &Range<u32>,
     ) -> anyhow::Result<Vec<Metric>> {
-        let mut url = self.url.clone();
-        {
-            let path = url
-                .path()
-                .trim_end_matches('/')
-                .trim_end_matches("/v1")
-                .to_owned();
-            url.set_path(&path);
-            let mut path = url
-                .path_segments_mut()
-                .ok()
-                .context("invalid URL: it has no host")?;
-            path.pop_if_empty().extend(["v1", "metrics"]);
-            path.extend(Some(basin).filter(|basin| !basin.is_empty()));
-        }
-        url.query_pairs_mut()
-            .append_pair("set", set)
-            .append_pair("start", &period.start.to_string())
-            .append_pair("end", &period.end.to_string())
-            .extend_pairs(interval.map(|interval| ("interval", interval)));
-        let answer = self.client.get(url).send().await;
-        let answer = answer.with_context(|| format!("request to {} failed", self.url))?;
-        let (status, body) = (answer.status(), answer.bytes().await?);
-        if !status.is_success() {
-            match json::parse::<ErrorBody>(&body) {
-                Ok(error) => bail!("{}: {}", error.code, error.message),
-                Err(_) => bail!("{} returned HTTP {status}", self.url),
-            }
-        }
+        let separator = if basin.is_empty() { "" } else { "/" };
+        let interval = interval.map(|it| format!("&interval={it}")).unwrap_or_default();
+        let Range { start, end } = period;
+        let path = format!("metrics{separator}{basin}?set={set}&start={start}&end={end}{interval}");
+        let body = self.0.request(Method::GET, &path, Vec::new()).await?;
         Ok(json::parse::<MetricsResponse>(&body)?.values)
     }
 }
