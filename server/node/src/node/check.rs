@@ -28,15 +28,25 @@ pub fn check(config: &NodeConfig, env: &Env) -> Result<(), NodeError> {
         ExpressZone::Url(url) => Some(url),
         ExpressZone::Disk(_) => None,
     });
-    // Opening a directory makes it.
-    let is_asked = |url: &&String| !url.starts_with("file:");
-    for url in config.store.iter().chain(of_zones).filter(is_asked) {
-        env.stores.open(url).map_err(|error| StoreError::Unusable {
+    for url in config.store.iter().chain(of_zones) {
+        // Opening a directory would create it.
+        let checked = if url.starts_with("file:") {
+            check_directory_url(url)
+        } else {
+            env.stores.open(url).map(drop).map_err(|error| error.to_string())
+        };
+        checked.map_err(|cause| StoreError::Unusable {
             url: redacted(url),
-            cause: error.to_string(),
+            cause,
         })?;
     }
     Ok(())
+}
+
+fn check_directory_url(url: &str) -> Result<(), String> {
+    let path = url::Url::parse(url).ok().and_then(|url| url.to_file_path().ok());
+    path.map(drop)
+        .ok_or_else(|| "file:// requires an absolute path: file:///directory".into())
 }
 
 /// Certificates, keys, the root token and the init file: what is wrong with them is said before anything is begun.
@@ -93,5 +103,7 @@ mod tests {
         assert!(why.contains("/absent.pem"), "{why}");
         let why = refusal(&format!("{basic}store = 'ftp://host/dir'")).unwrap();
         assert!(why.contains("ftp://host/dir"), "{why}");
+        let why = refusal(&format!("{basic}store = 'file://relative/dir'")).unwrap();
+        assert!(why.contains("absolute path"), "{why}");
     }
 }
