@@ -36,9 +36,9 @@ if [ ! -e "$dir/ca.pem" ] && [ ! -e "$dir/ca.key" ]; then
     -out "$work/ca.pem"
   mv "$work/ca.key" "$dir/ca.key"
   install -m 644 "$work/ca.pem" "$dir/ca.pem"
-  echo "made $dir/ca.pem, and $dir/ca.key, which is to be kept from everybody"
+  echo "created $dir/ca.pem and $dir/ca.key; keep ca.key secret and off the nodes"
 elif [ ! -e "$dir/ca.pem" ] || [ ! -e "$dir/ca.key" ]; then
-  echo "of $dir/ca.pem and $dir/ca.key one is missing: both are needed to sign" >&2
+  echo "$dir/ca.pem or $dir/ca.key is missing; both are needed to sign certificates" >&2
   exit 1
 fi
 
@@ -47,11 +47,11 @@ for asked in "$@"; do
   hosts=
   [ "$name" = "$asked" ] || hosts=${asked#*=}
   if ! [[ $name =~ ^[A-Za-z0-9._-]+$ ]] || [ "$name" = ca ]; then
-    echo "$name cannot be the name of a certificate" >&2
+    echo "invalid certificate name: $name" >&2
     exit 1
   fi
   if [ -e "$dir/$name.pem" ]; then
-    echo "$dir/$name.pem is there already"
+    echo "$dir/$name.pem already exists"
     continue
   fi
   usage="extendedKeyUsage=clientAuth"
@@ -77,5 +77,5 @@ for asked in "$@"; do
     -set_serial "0x$(openssl rand -hex 15)" -days "${DAYS:-825}" -extfile "$work/extensions" -out "$work/pem" 2> /dev/null
   mv "$work/key" "$dir/$name.key"
   install -m 644 "$work/pem" "$dir/$name.pem"
-  echo "made $dir/$name.pem and $dir/$name.key${names:+ for $names}"
+  echo "created $dir/$name.pem and $dir/$name.key${names:+ for $names}"
 done

@@ -24,8 +24,8 @@ async fn main() -> anyhow::Result<()> {
     let tail = stream.check_tail().await?;
     let next = Batch::new(["decided on what was there"])?.match_seq_num(tail.seq_num);
     match stream.append(next).await {
-        Ok(ack) => println!("nobody came between: {}", ack.start.seq_num),
-        Err(Error::SeqNumMismatch { next }) => println!("somebody did: the tail is {next} now"),
+        Ok(ack) => println!("no other writer appended in between: {}", ack.start.seq_num),
+        Err(Error::SeqNumMismatch { next }) => println!("another writer appended first; the tail is {next}"),
         Err(error) => return Err(error.into()),
     }
     Ok(())

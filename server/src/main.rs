@@ -340,7 +340,7 @@ fn stop_signal() -> anyhow::Result<impl Future<Output = ()>> {
 fn announce(url: &str, express: bool) {
     println!("listening {url}");
     if !express {
-        println!("streams of both storage classes are served by the Standard WAL");
+        println!("Express is not configured; all streams are served as Standard");
     }
 }
 

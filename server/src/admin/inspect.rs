@@ -230,7 +230,7 @@ fn chain_index(bytes: &Bytes) -> Inspection {
     seen.say("segments", index.entries.len());
     let parts = index.entries.iter().map(|entry| Part {
         what: if entry.alone {
-            "segment, alone in its object"
+            "single-segment object"
         } else {
             "segment"
         },

@@ -52,7 +52,7 @@ pub enum StoreError {
     OtherCell { url: String, found: u128, cell: u128 },
     #[error(
         "store {url} is not the store that this node wrote to: {what}. It lacks acknowledged records and \
-         will not be used. Restore the previous store, or start with an empty data directory"
+         will not be used. Check --store; if it is right, restore the previous store"
     )]
     Replaced { url: String, what: &'static str },
     #[error(

@@ -204,7 +204,7 @@ pub struct ReachArgs {
     pub cluster_tls_key: Option<PathBuf>,
 
     /// Connect without TLS, to nodes that run with --cluster-plain
-    #[arg(long, env = "MILLRACE_CLUSTER_PLAIN", num_args = 0..=1, require_equals = true,
+    #[arg(long, value_name = "BOOL", env = "MILLRACE_CLUSTER_PLAIN", num_args = 0..=1, require_equals = true,
           default_missing_value = "true", global = true)]
     pub cluster_plain: Option<bool>,
 

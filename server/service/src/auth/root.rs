@@ -75,7 +75,7 @@ pub async fn make(meta: &Meta, env: &Env, path: &Path) -> Result<(), RootTokenEr
         secret
     };
     if retry(|| install(meta, &secret, true)).await? {
-        tracing::info!(file = %path.display(), "the initial root access token is in this file");
+        tracing::info!(file = %path.display(), "wrote the initial root access token");
         return Ok(());
     }
     // Another node has made it.

@@ -92,7 +92,7 @@ impl Session {
             let unsettled = match asked.await {
                 Ok(answer) if answer.unsettled_channels == 0 && answer.lacking_segments == 0 => break,
                 Ok(answer) if answer.unsettled_channels == 0 => format!(
-                    "zone {zone} is still missing at least {} segment objects that its previous store held",
+                    "zone {zone} is still missing segment objects that its previous store held (at least {})",
                     answer.lacking_segments
                 ),
                 Ok(answer) => format!(

@@ -88,7 +88,9 @@ impl ZoneService {
     /// The disk, if it has the generation that is meant. The caller can rely on that for as long as it holds the disk.
     fn disk(&self, zone_gen: &[u8]) -> Result<Arc<Served>, Status> {
         let disk = self.disk.load_full();
-        let disk = disk.ok_or_else(|| Status::unavailable("this node is not currently serving a disk"))?;
+        let disk = disk.ok_or_else(|| {
+            Status::unavailable("the zone's node is not serving its disk yet or is stopping")
+        })?;
         if disk.zone_gen.to_bytes() == zone_gen {
             Ok(disk)
         } else {
