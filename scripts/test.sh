@@ -130,6 +130,8 @@ find_runnable() {
 
 # All steps build for the whole workspace: for one package alone, dependencies have other features and are built again.
 if cargo nextest --version >/dev/null 2>&1; then
+  # Many tests mostly wait, so run at least four at once.
+  export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) > 4 ? $(nproc) : 4))}
   run=(cargo nextest run --locked)
   crash=(cargo nextest run --locked --workspace --test process --no-capture -E 'test(=crash::acknowledged_records_survive_kill_9)')
   ignored=("${run[@]}" --workspace --run-ignored only --)
