@@ -143,15 +143,17 @@ else
   with_docs=false   # cargo test has run them
 fi
 
-s3_begin
-took "dependencies, RocksDB and the S3 server" 0
+took "dependencies and RocksDB" 0
 if [ $# -gt 0 ]; then
+  # Only ignored tests use the S3 server.
+  if [[ " $* " = *ignored* ]]; then s3_begin; fi
   # Documentation tests cannot be compiled without running them.
   [[ " $* " = *" --doc "* ]] || step "compile the tests" "${run[@]}" --no-run "$@"
   step "tests $*" "${run[@]}" "$@"
 else
   step "compile the tests" "${run[@]}" --no-run --workspace
   step "tests" "${run[@]}" --workspace
+  s3_begin
   find_runnable
   step --filtered "tests with prerequisites" "${ignored[@]}" "${runnable[@]}"
   # The step before counted them as skipped.
@@ -164,7 +166,7 @@ else
   step "packages" cargo package --locked --workspace --allow-dirty --no-verify --quiet
   step "clients in Python and TypeScript" scripts/clients.sh "$CARGO_TARGET_DIR/debug/millrace"
   # As the tests have built it: `make sim` has a program that is six times as fast, and takes half an hour to compile.
-  step "simulated runs" "$CARGO_TARGET_DIR/debug/millrace-sim" bank --jobs "$(nproc)" --dir jepsen/sim/bank
+  step "simulated runs" "$CARGO_TARGET_DIR/debug/millrace-sim" bank --jobs "$(nproc)" --dir jepsen/sim/bank --brief
   export MILLRACE_CRASH_STORE=s3 MILLRACE_CRASH_S3_URL=$MILLRACE_TEST_S3_URL
   step --filtered "kill -9 on an S3 server" "${crash[@]}"
 fi
