@@ -89,14 +89,14 @@ stores: ## Run storage conformance and crash tests on Azurite, Moto and s3rver; 
 
 .PHONY: jepsen
 jepsen: deps ## Inject faults into a live cluster and check client histories: ROUNDS=100 or ARGS="--minutes 10" (docs/internals/contributing.md)
-	$(NAMED) $(CARGO) build --locked --release -p millrace-server --bin millrace -p millrace-jepsen --bin millrace-jepsen
-	@scripts/env.sh bash -c '"$$CARGO_TARGET_DIR/release/millrace-jepsen" live \
-	  --millrace "$$CARGO_TARGET_DIR/release/millrace" $(if $(ROUNDS),--rounds $(ROUNDS)) $(ARGS)'
+	$(NAMED) $(CARGO) build --locked --profile faults -p millrace-server --bin millrace -p millrace-jepsen --bin millrace-jepsen
+	@scripts/env.sh bash -c '"$$CARGO_TARGET_DIR/faults/millrace-jepsen" live \
+	  --millrace "$$CARGO_TARGET_DIR/faults/millrace" $(if $(ROUNDS),--rounds $(ROUNDS)) $(ARGS)'
 
 .PHONY: upgrade
 upgrade: deps ## Test rolling upgrades and rollbacks under load, from each earlier release or from RELEASE (docs/internals/contributing.md)
-	$(NAMED) $(CARGO) build --locked --release -p millrace-server --bin millrace -p millrace-jepsen --bin millrace-jepsen
-	@set -e; built=$$(source scripts/env.sh; echo "$$CARGO_TARGET_DIR/release"); \
+	$(NAMED) $(CARGO) build --locked --profile faults -p millrace-server --bin millrace -p millrace-jepsen --bin millrace-jepsen
+	@set -e; built=$$(source scripts/env.sh; echo "$$CARGO_TARGET_DIR/faults"); \
 	  export MILLRACE_BIN="$$built/millrace"; \
 	  for release in $(RELEASE); do \
 	    old=$$(scripts/release.sh $$release); \
@@ -117,7 +117,7 @@ bugs: deps ## Enable each planted bug in turn and check that the simulator finds
 
 .PHONY: night
 night: deps ## Run new simulator seeds and live fault tests for HOURS=8, and save the failures
-	$(NAMED) $(CARGO) build --locked --release -p millrace-server --bin millrace -p millrace-jepsen --bin millrace-jepsen
+	$(NAMED) $(CARGO) build --locked --profile faults -p millrace-server --bin millrace -p millrace-jepsen --bin millrace-jepsen
 	$(CARGO) build --locked --profile sim -p millrace-sim
 	@scripts/env.sh scripts/night.sh $(HOURS)
 
@@ -126,10 +126,9 @@ model: deps ## Model-check channel handover; ARGS="seal --drop RULE" disables on
 	$(CARGO) run --locked -p millrace-model -- $(ARGS)
 
 .PHONY: bench
-bench: deps ## Benchmark against `s2 lite`: small appends, then the `s2 bench` workload with ARGS
+bench: deps ## Benchmark against `s2 lite`: small appends, or ARGS=large or ARGS=ciphers
 	$(CARGO) build --locked --release -p millrace-server
-	@S2=$$(scripts/s2.sh) scripts/env.sh bench/others/versus.py
-	@scripts/env.sh scripts/bench.sh $(ARGS)
+	@S2=$$(scripts/s2.sh) scripts/env.sh bench/others/versus.py $(ARGS)
 
 .PHONY: fuzz
 fuzz: deps ## Run each fuzz target for SECONDS_EACH seconds (needs nightly Rust and cargo-fuzz)

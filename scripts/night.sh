@@ -22,7 +22,7 @@ minutes_max=10
 live=(--moves -- --flush-interval 500ms --flush-bytes 1MiB --reader-grace 500ms --housekeeping-interval 1s)
 
 mkdir -p "$dir"
-cp "$CARGO_TARGET_DIR"/release/{millrace,millrace-jepsen} "$CARGO_TARGET_DIR/sim/millrace-sim" "$dir/"
+cp "$CARGO_TARGET_DIR"/faults/{millrace,millrace-jepsen} "$CARGO_TARGET_DIR/sim/millrace-sim" "$dir/"
 : >"$dir/failed"
 began=$(date +%s)
 end=$(awk -v began="$began" -v hours="$hours" 'BEGIN { printf "%d", began + hours * 3600 }')
