@@ -15,8 +15,8 @@ use crate::auth::root::{self, RootTokenError};
 use crate::auth::{Auth, Tokens};
 use crate::config::{AuthConfig, NodeConfig};
 use crate::data_dir::DataDir;
-use crate::frontend::http::HttpOptions;
 use crate::frontend::listener::Server;
+use crate::frontend::web::HttpOptions;
 use crate::patience::retry;
 
 /// From this version of the cluster on all nodes look at tokens.

@@ -40,12 +40,14 @@ use crate::cluster::ownership::ExitReason;
 use crate::config::{AuthConfig, ClusterConfig, ConfigError, NodeConfig};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::env::Env;
+use crate::frontend::access::Entrance;
 use crate::frontend::audit::{Audit, AuditError};
 use crate::frontend::grpc;
-use crate::frontend::http::{self, HttpOptions};
+use crate::frontend::http;
 use crate::frontend::listener::Server;
 use crate::frontend::service::Frontend;
 use crate::frontend::service::ServiceParts;
+use crate::frontend::web::{self, BodyBudget, HttpOptions};
 use crate::lifecycle::Lifecycle;
 use crate::limits::Limits;
 use crate::node::channels::TakingOver;
@@ -338,7 +340,6 @@ impl Node {
         };
         tasks.spawn(Watch::new(watched, &config).run());
         let options = HttpOptions {
-            basin_domain: config.basin_domain.clone(),
             cors: config.cors.clone(),
             metrics_need_token: matches!(config.auth, AuthConfig::Tokens { metrics: true, .. }),
             auth,
@@ -346,7 +347,13 @@ impl Node {
         };
         let api = |options: HttpOptions| {
             let grpc = grpc::router(frontend.clone(), options.auth.clone());
-            http::router(frontend.clone(), options).merge(grpc)
+            let entrance = Entrance {
+                frontend: frontend.clone(),
+                auth: options.auth.clone(),
+            };
+            let bodies = BodyBudget::default();
+            let routes = http::router(entrance, bodies, config.basin_domain.as_deref());
+            web::router(routes, frontend.clone(), options).merge(grpc)
         };
         let socket = access::listen_for_owner(&config, &data_dir, &basis, api, options.clone()).await;
         let http = listen(&config, env, api(options)).await?;

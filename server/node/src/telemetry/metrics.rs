@@ -22,7 +22,7 @@ use crate::channel::admission::Budget;
 use crate::channel::chunk_reader::{ChunkCacheStats, ChunkReader};
 use crate::channel::stats::ChannelStats;
 use crate::channel::wals::Wals;
-use crate::frontend::http::Exposition;
+use crate::frontend::web::Exposition;
 use crate::lifecycle::Lifecycle;
 use crate::lifecycle::condition::RULES;
 use crate::peer::channels::Channels;

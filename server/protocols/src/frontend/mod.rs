@@ -3,5 +3,6 @@
 pub mod grpc;
 pub mod http;
 pub mod listener;
+pub mod web;
 
 pub use millrace_server_service::frontend::*;

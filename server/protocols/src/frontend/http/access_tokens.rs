@@ -5,11 +5,12 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use millrace_api::json;
 
-use super::body::required_json;
-use super::failure::Failure;
+use super::Call;
 use super::query::{ListQuery, Parsed};
 use super::stream_path::AccessTokenPath;
-use super::{Call, reply};
+use crate::frontend::web::body::required_json;
+use crate::frontend::web::failure::Failure;
+use crate::frontend::web::reply;
 
 pub(super) async fn list(app: Call, Parsed(query): Parsed<ListQuery>) -> Result<Response, Failure> {
     let page = app.frontend.list_tokens(query.of_access_tokens()?).await?;

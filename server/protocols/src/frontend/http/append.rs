@@ -14,14 +14,15 @@ use millrace_api::proto;
 use prost::Message;
 
 use super::basin::Basin;
-use super::body::Kind;
-use super::failure::Failure;
-use super::media::{self, ContentType, Encoding};
 use super::stream_path::StreamPath;
-use super::{Call, append_session, body, headers, reply};
+use super::{Call, append_session, headers};
 use crate::error::ServiceError;
 use crate::frontend::cipher::RequestKey;
 use crate::frontend::service::Intent;
+use crate::frontend::web::body::Kind;
+use crate::frontend::web::failure::Failure;
+use crate::frontend::web::media::{self, ContentType, Encoding};
+use crate::frontend::web::{body, reply};
 use crate::rpc::output::written_by;
 
 /// `POST /streams/{stream}/records`, in the protocol of the content type.

@@ -5,8 +5,8 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, Uri, header};
 use millrace_api::name::BasinName;
 
-use super::failure::Failure;
 use super::{App, headers};
+use crate::frontend::web::failure::Failure;
 
 /// From the header `s2-basin`, or from the first label of the host if a domain is configured. If both name a basin,
 /// they must agree.

@@ -5,12 +5,14 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use millrace_api::json::{self, Rfc3339};
 
-use super::body::{optional_json, required_json};
-use super::failure::Failure;
+use super::provision::provisioned;
 use super::query::{ListQuery, Parsed};
 use super::stream_path::BasinPath;
-use super::{Call, headers, reply};
+use super::{Call, headers};
 use crate::frontend::service::types::{BasinInfo, CreateBasin};
+use crate::frontend::web::body::{optional_json, required_json};
+use crate::frontend::web::failure::Failure;
+use crate::frontend::web::reply;
 
 pub(super) async fn list(app: Call, Parsed(query): Parsed<ListQuery>) -> Result<Response, Failure> {
     let page = app.frontend.list_basins(query.of_basins()?).await?;
@@ -33,7 +35,7 @@ pub(super) async fn create(app: Call, headers: HeaderMap, body: Body) -> Result<
         request_token,
     };
     let done = app.frontend.create_basin(request.basin, create).await?;
-    Ok(reply::provisioned(done.outcome, StatusCode::OK, &info(done.item)))
+    Ok(provisioned(done.outcome, StatusCode::OK, &info(done.item)))
 }
 
 pub(super) async fn ensure(
@@ -50,7 +52,7 @@ pub(super) async fn ensure(
         request_token: None,
     };
     let done = app.frontend.ensure_basin(basin, create).await?;
-    Ok(reply::provisioned(done.outcome, StatusCode::OK, &info(done.item)))
+    Ok(provisioned(done.outcome, StatusCode::OK, &info(done.item)))
 }
 
 pub(super) async fn config(app: Call, BasinPath(basin): BasinPath) -> Result<Response, Failure> {

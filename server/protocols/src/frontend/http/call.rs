@@ -6,9 +6,9 @@ use millrace_api::access::Operation;
 use millrace_api::name::{BasinName, StreamName};
 
 use super::App;
-use super::body::BodyBudget;
-use super::failure::Failure;
 use crate::frontend::access::Access;
+use crate::frontend::web::body::BodyBudget;
+use crate::frontend::web::failure::Failure;
 
 /// The first argument of every handler, so that nobody hears what else is wrong with a request before it is known who
 /// they are. There is no other way to the service.

@@ -7,10 +7,10 @@ use millrace_api::proto;
 use millrace_api::s2s::{self, Compression, Reconnect};
 use millrace_api::scan::{self, CutLimits};
 
-use super::failure::error_body;
 use crate::channel::message::AppendAck;
 use crate::error::ServiceError;
 use crate::frontend::service::types::{ReadEvent, RecordBatch};
+use crate::frontend::web::failure::error_body;
 use crate::rpc::chunks::join_small;
 
 /// The last frame of a session that failed.

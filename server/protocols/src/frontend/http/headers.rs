@@ -6,27 +6,14 @@ use millrace_api::json::{self, Format};
 use millrace_api::name::RequestToken;
 use millrace_api::sse::LastEventId;
 
-use super::failure::Failure;
+use crate::frontend::web::failure::Failure;
+pub(super) use crate::frontend::web::headers::text;
 
 pub(super) const BASIN: HeaderName = HeaderName::from_static("s2-basin");
 pub(super) const REQUEST_TOKEN: HeaderName = HeaderName::from_static("s2-request-token");
 pub(super) const STREAM_CONFIG: HeaderName = HeaderName::from_static("s2-stream-config");
 pub(super) const FORMAT: HeaderName = HeaderName::from_static("s2-format");
-pub(super) const PROVISION_RESULT: HeaderName = HeaderName::from_static("s2-provision-result");
-pub(super) const RETRY_AFTER_MS: HeaderName = HeaderName::from_static("retry-after-ms");
 pub(super) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
-pub(super) const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
-
-/// The value of a header. If it occurs several times the first counts, because proxies append theirs.
-pub(super) fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>, Failure> {
-    match headers.get(name).map(|value| value.to_str()) {
-        None => Ok(None),
-        Some(Ok(text)) => Ok(Some(text.trim())),
-        Some(Err(_)) => Err(Failure::bad_header(format!(
-            "the {name} header must contain only visible ASCII characters"
-        ))),
-    }
-}
 
 /// The idempotency token of a create request.
 pub(super) fn request_token(headers: &HeaderMap) -> Result<Option<RequestToken>, Failure> {

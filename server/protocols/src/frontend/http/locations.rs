@@ -7,9 +7,10 @@ use millrace_api::config::{ResolvedStreamConfig, StorageClass};
 use millrace_api::json::LocationInfo;
 use millrace_api::name::LocationName;
 
-use super::body::required_json;
-use super::failure::Failure;
-use super::{Call, reply};
+use super::Call;
+use crate::frontend::web::body::required_json;
+use crate::frontend::web::failure::Failure;
+use crate::frontend::web::reply;
 
 pub(super) async fn list(app: Call) -> Result<Response, Failure> {
     let all: Vec<_> = app.frontend.list_locations()?.iter().map(info).collect();

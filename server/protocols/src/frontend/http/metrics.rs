@@ -9,10 +9,11 @@ use millrace_api::name::{BasinName, InvalidName, StreamName};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::failure::Failure;
+use super::Call;
 use super::stream_path::BasinPath;
-use super::{Call, reply};
 use crate::frontend::service::usage::{AccountSet, Asked, BasinSet};
+use crate::frontend::web::failure::Failure;
+use crate::frontend::web::reply;
 
 #[derive(Debug, Deserialize)]
 struct MetricsQuery<S> {

@@ -1,13 +1,12 @@
 //! The S2 v1 API over HTTP: translates requests into calls of the service, and its answers back.
 //!
-//! - `/v1/…` is as in S2. Handlers take a [`Call`] first: it refuses whoever shows no valid token, where one is needed.
-//! - `/health`, `/ping`, `/readyz`, `/livez` and `/metrics` are for operators.
+//! `/v1/…` is as in S2. Handlers take a [`Call`] first: it refuses whoever shows no valid token, where one is needed.
 //!
 //! Every refusal carries the API's error body, also that of a malformed request.
 //!
 //! | records travel as | requests | replies and sessions |
 //! |---|---|---|
-//! | JSON, protobuf | `append`, `body` | `read`, `reply`, `compress` |
+//! | JSON, protobuf | `append`, `web::body` | `read`, `web::reply`, `web::compress` |
 //! | S2S (frames in both directions) | `append_session` | `read_session`, `frames` |
 //! | server-sent events | | `sse` |
 
@@ -16,21 +15,15 @@ mod append;
 mod append_session;
 mod basin;
 mod basins;
-mod body;
 mod call;
-mod compress;
-mod cors;
-mod failure;
 mod frames;
 mod headers;
 mod locations;
-mod media;
 mod metrics;
-mod operate;
+mod provision;
 mod query;
 mod read;
 mod read_session;
-mod reply;
 mod sse;
 mod stream_path;
 mod streams;
@@ -38,76 +31,30 @@ mod streams;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::http::HeaderMap;
-use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get};
-use tower::util::MapResponseLayer;
 
-use self::body::BodyBudget;
 use self::call::Call;
-use self::compress::CompressLayer;
-use self::failure::Failure;
-pub use self::media::Exposition;
-use crate::auth::Auth;
-use crate::config::Cors;
 use crate::frontend::access::Entrance;
-use crate::frontend::grpc;
-use crate::frontend::service::Frontend;
-
-/// The settings of the HTTP API.
-#[derive(Clone)]
-pub struct HttpOptions {
-    /// With `b.example.com`, requests to the host `{basin}.b.example.com` need no `s2-basin` header.
-    pub basin_domain: Option<String>,
-    pub cors: Cors,
-    pub auth: Auth,
-    /// Whether `/metrics` needs a token, too.
-    pub metrics_need_token: bool,
-    /// Gives the text of `/metrics`.
-    pub metrics: Arc<dyn Fn(Exposition) -> String + Send + Sync>,
-}
+use crate::frontend::web::BodyBudget;
 
 /// The state that every handler gets.
 #[derive(Clone)]
 struct App {
-    frontend: Arc<Frontend>,
     entrance: Entrance,
     basin_domain: Option<Arc<str>>,
-    metrics: Arc<dyn Fn(Exposition) -> String + Send + Sync>,
-    metrics_need_token: bool,
     bodies: BodyBudget,
 }
 
-/// The whole API as a service; cheap to clone.
-pub fn router(frontend: Arc<Frontend>, options: HttpOptions) -> Router {
+/// The routes under `/v1`, to be passed to [`web::router`](super::web::router).
+///
+/// With the `basin_domain` `b.example.com`, requests to the host `{basin}.b.example.com` need no `s2-basin` header.
+pub fn router(entrance: Entrance, bodies: BodyBudget, basin_domain: Option<&str>) -> Router {
     let app = App {
-        entrance: Entrance {
-            frontend: frontend.clone(),
-            auth: options.auth,
-        },
-        frontend,
-        basin_domain: options
-            .basin_domain
-            .map(|domain| domain.to_ascii_lowercase().into()),
-        metrics: options.metrics,
-        metrics_need_token: options.metrics_need_token,
-        bodies: BodyBudget::default(),
+        entrance,
+        basin_domain: basin_domain.map(|domain| domain.to_ascii_lowercase().into()),
+        bodies,
     };
-    let router = Router::new()
-        .nest("/v1", api_routes())
-        .route("/health", get(operate::health))
-        .route("/ping", get(operate::health))
-        .route("/readyz", get(operate::readyz))
-        .route("/livez", get(operate::livez))
-        .route("/metrics", get(operate::metrics))
-        .fallback(unknown_path)
-        .method_not_allowed_fallback(unknown_method)
-        .layer((MapResponseLayer::new(reply::uncached), CompressLayer))
-        .with_state(app);
-    match cors::layer(options.cors) {
-        Some(cors) => router.layer(cors),
-        None => router,
-    }
+    Router::new().nest("/v1", api_routes()).with_state(app)
 }
 
 fn api_routes() -> Router<App> {
@@ -146,17 +93,4 @@ fn api_routes() -> Router<App> {
             "/locations/default",
             get(locations::default).put(locations::set_default),
         )
-}
-
-/// Answers gRPC clients in their own way: their services are paths, too.
-async fn unknown_path(headers: HeaderMap) -> Response {
-    if grpc::is_grpc(&headers) {
-        grpc::unknown_service()
-    } else {
-        Failure::unknown_path().into_response()
-    }
-}
-
-async fn unknown_method() -> Failure {
-    Failure::unknown_method()
 }

@@ -7,8 +7,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::App;
-use super::failure::Failure;
 use crate::frontend::service::types::ListRequest;
+use crate::frontend::web::failure::Failure;
 
 /// A decoded query. One that does not decode is answered with the API's error body.
 pub(super) struct Parsed<T>(pub T);

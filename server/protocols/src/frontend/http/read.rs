@@ -11,15 +11,16 @@ use millrace_api::scan::ScanError;
 
 use super::append::create;
 use super::basin::Basin;
-use super::failure::Failure;
-use super::media::{self, Encoding, Protocol};
 use super::query::Parsed;
 use super::stream_path::StreamPath;
-use super::{Call, frames, headers, read_session, reply, sse};
+use super::{Call, frames, headers, read_session, sse};
 use crate::error::ServiceError;
 use crate::frontend::cipher::RequestKey;
 use crate::frontend::service::Intent;
 use crate::frontend::service::types::RecordBatch;
+use crate::frontend::web::failure::Failure;
+use crate::frontend::web::media::{self, Encoding, Protocol};
+use crate::frontend::web::reply;
 use crate::rpc::output::written_by;
 
 /// `GET /streams/{stream}/records/tail`

@@ -5,13 +5,13 @@ use millrace_api::json::Format;
 use millrace_api::position::StreamPosition;
 use millrace_api::sse::{self, LastEventId, Ping};
 
-use super::failure::error_body;
 use super::read::{json_capacity, parts};
 use crate::error::ServiceError;
 use crate::frontend::access::Access;
 use crate::frontend::service::types::ReadEvent;
 use crate::frontend::service::{Form, ReadSession};
 use crate::frontend::session::read::{self, Encode};
+use crate::frontend::web::failure::error_body;
 use crate::rpc::output::{Broken, Output};
 
 /// Writes events. Counts what was sent since the client's first request, over its reconnections.

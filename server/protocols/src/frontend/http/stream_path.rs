@@ -6,7 +6,7 @@ use axum::http::request::Parts;
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
 
 use super::App;
-use super::failure::Failure;
+use crate::frontend::web::failure::Failure;
 
 /// The stream that the path names.
 pub(super) struct StreamPath(pub StreamName);

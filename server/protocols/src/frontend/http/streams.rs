@@ -6,12 +6,14 @@ use axum::response::Response;
 use millrace_api::json::{self, Rfc3339};
 
 use super::basin::Basin;
-use super::body::{optional_json, required_json};
-use super::failure::Failure;
+use super::provision::provisioned;
 use super::query::{ListQuery, Parsed};
 use super::stream_path::StreamPath;
-use super::{Call, headers, reply};
+use super::{Call, headers};
 use crate::frontend::service::types::{CreateStream, StreamInfo};
+use crate::frontend::web::body::{optional_json, required_json};
+use crate::frontend::web::failure::Failure;
+use crate::frontend::web::reply;
 
 pub(super) async fn list(
     app: Call,
@@ -42,11 +44,7 @@ pub(super) async fn create(
         request_token,
     };
     let done = app.frontend.create_stream(&basin, request.stream, create).await?;
-    Ok(reply::provisioned(
-        done.outcome,
-        StatusCode::CREATED,
-        &info(done.item),
-    ))
+    Ok(provisioned(done.outcome, StatusCode::CREATED, &info(done.item)))
 }
 
 pub(super) async fn ensure(
@@ -59,7 +57,7 @@ pub(super) async fn ensure(
     let config: Option<json::StreamConfig> = optional_json(&app.bodies, &headers, body).await?;
     let config = config.map(Into::into).unwrap_or_default();
     let done = app.frontend.ensure_stream(&basin, stream, config).await?;
-    Ok(reply::provisioned(done.outcome, StatusCode::OK, &info(done.item)))
+    Ok(provisioned(done.outcome, StatusCode::OK, &info(done.item)))
 }
 
 pub(super) async fn config(

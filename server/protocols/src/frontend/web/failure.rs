@@ -10,7 +10,7 @@ use crate::error::ServiceError;
 
 /// The error of a request. The response has the API's error body, and the status of its code.
 #[derive(Debug)]
-pub(super) struct Failure {
+pub(crate) struct Failure {
     error: ServiceError,
     /// Set where HTTP has a more exact status than the table of the API.
     status: Option<StatusCode>,
@@ -97,7 +97,7 @@ fn status(error: &ServiceError) -> StatusCode {
 }
 
 /// The API's error body, for replies, terminal frames and events.
-pub(super) fn error_body(error: &ServiceError) -> Vec<u8> {
+pub(crate) fn error_body(error: &ServiceError) -> Vec<u8> {
     match error {
         ServiceError::Code { code, message, .. } => json::to_vec(&ErrorBody::new(*code, message.as_str())),
         ServiceError::WriterUnknown => json::to_vec(&ErrorBody::new(ErrorCode::Other, error.to_string())),

@@ -2,15 +2,15 @@
 
 use axum::http::{HeaderMap, header};
 
-pub(super) const JSON: &str = "application/json";
-pub(super) const PROTOBUF: &str = "application/protobuf";
+pub(crate) const JSON: &str = "application/json";
+pub(crate) const PROTOBUF: &str = "application/protobuf";
 const PROTOBUF_ALIAS: &str = "application/x-protobuf";
-pub(super) const S2S: &str = "s2s/proto";
-pub(super) const EVENT_STREAM: &str = "text/event-stream";
+pub(crate) const S2S: &str = "s2s/proto";
+pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 
 /// The protocol in which the records of a call travel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Protocol {
+pub(crate) enum Protocol {
     /// A session, in both directions or one.
     S2s,
     EventStream,
@@ -18,7 +18,7 @@ pub(super) enum Protocol {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Encoding {
+pub(crate) enum Encoding {
     Json,
     Protobuf,
 }
@@ -32,7 +32,7 @@ pub enum Exposition {
 }
 
 impl Exposition {
-    pub(super) fn content_type(self) -> &'static str {
+    pub(crate) fn content_type(self) -> &'static str {
         match self {
             Self::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
             Self::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
@@ -42,7 +42,7 @@ impl Exposition {
 
 /// The content type of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ContentType {
+pub(crate) enum ContentType {
     Absent,
     Json,
     Protobuf,
@@ -50,7 +50,7 @@ pub(super) enum ContentType {
     Other,
 }
 
-pub(super) fn content_type(headers: &HeaderMap) -> ContentType {
+pub(crate) fn content_type(headers: &HeaderMap) -> ContentType {
     let Some(value) = headers.get(header::CONTENT_TYPE) else {
         return ContentType::Absent;
     };
@@ -64,7 +64,7 @@ pub(super) fn content_type(headers: &HeaderMap) -> ContentType {
 }
 
 /// S2S by the content type, also on GET. Otherwise the accepted type decides.
-pub(super) fn read_protocol(headers: &HeaderMap) -> Protocol {
+pub(crate) fn read_protocol(headers: &HeaderMap) -> Protocol {
     if content_type(headers) == ContentType::S2s {
         return Protocol::S2s;
     }
@@ -75,7 +75,7 @@ pub(super) fn read_protocol(headers: &HeaderMap) -> Protocol {
 }
 
 /// The encoding of the reply to a unary call.
-pub(super) fn reply_encoding(headers: &HeaderMap) -> Encoding {
+pub(crate) fn reply_encoding(headers: &HeaderMap) -> Encoding {
     let unary = |essence: &str| match named(essence) {
         Some(Protocol::Unary(encoding)) => Some(encoding),
         _ => None,
@@ -84,7 +84,7 @@ pub(super) fn reply_encoding(headers: &HeaderMap) -> Encoding {
 }
 
 /// OpenMetrics for those who prefer it.
-pub(super) fn exposition(headers: &HeaderMap) -> Exposition {
+pub(crate) fn exposition(headers: &HeaderMap) -> Exposition {
     let served = |essence: &str| match essence {
         _ if is(essence, "application/openmetrics-text") => Some(Exposition::OpenMetrics),
         _ if is(essence, "text/plain") => Some(Exposition::Prometheus),

@@ -36,7 +36,7 @@ const DECODED_STEP: usize = 64 * 1024;
 
 /// The memory for all bodies.
 #[derive(Clone)]
-pub(super) struct BodyBudget(Arc<Semaphore>);
+pub struct BodyBudget(Arc<Semaphore>);
 
 impl Default for BodyBudget {
     fn default() -> Self {
@@ -84,7 +84,7 @@ impl<'a> Share<'a> {
 
 /// The content of a body. It decides how long the body may be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Protobuf,
     Json,
     /// Records in JSON.
@@ -117,13 +117,13 @@ impl Kind {
 }
 
 /// A complete body. Its memory counts until this is dropped.
-pub(super) struct Received {
+pub(crate) struct Received {
     pub bytes: Bytes,
     _share: Option<OwnedSemaphorePermit>,
 }
 
 /// Reads and decompresses a body, within the limits of its kind.
-pub(super) async fn receive(
+pub(crate) async fn receive(
     budget: &BodyBudget,
     headers: &HeaderMap,
     body: Body,
@@ -236,7 +236,7 @@ impl Coding {
 }
 
 /// A JSON body that must be present and have the content type of JSON.
-pub(super) async fn required_json<T: DeserializeOwned>(
+pub(crate) async fn required_json<T: DeserializeOwned>(
     budget: &BodyBudget,
     headers: &HeaderMap,
     body: Body,
@@ -247,7 +247,7 @@ pub(super) async fn required_json<T: DeserializeOwned>(
 }
 
 /// A batch of records in JSON.
-pub(super) async fn json_append(
+pub(crate) async fn json_append(
     budget: &BodyBudget,
     headers: &HeaderMap,
     body: Body,
@@ -269,7 +269,7 @@ fn expect_json(headers: &HeaderMap) -> Result<(), Failure> {
 }
 
 /// A JSON body that may be missing, empty or `null`, and needs no content type.
-pub(super) async fn optional_json<T: DeserializeOwned>(
+pub(crate) async fn optional_json<T: DeserializeOwned>(
     budget: &BodyBudget,
     headers: &HeaderMap,
     body: Body,

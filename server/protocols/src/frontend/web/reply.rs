@@ -13,24 +13,23 @@ use http_body::{Frame, SizeHint};
 use serde::Serialize;
 
 use super::{headers, media};
-use crate::frontend::service::types::ProvisionOutcome;
 
-pub(super) fn empty(status: StatusCode) -> Response {
+pub(crate) fn empty(status: StatusCode) -> Response {
     let mut response = HttpResponse::new(Body::empty());
     *response.status_mut() = status;
     response
 }
 
-pub(super) fn bytes(status: StatusCode, content_type: &'static str, body: Bytes) -> Response {
+pub(crate) fn bytes(status: StatusCode, content_type: &'static str, body: Bytes) -> Response {
     with_type(status, content_type, Body::from(body))
 }
 
-pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Response {
+pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Response {
     bytes(status, media::JSON, millrace_api::json::to_vec(value).into())
 }
 
 /// A body in several pieces that are not copied, with its length.
-pub(super) fn parts(content_type: &'static str, parts: Vec<Bytes>) -> Response {
+pub(crate) fn parts(content_type: &'static str, parts: Vec<Bytes>) -> Response {
     let left = parts.iter().map(|part| part.len() as u64).sum();
     with_type(
         StatusCode::OK,
@@ -42,26 +41,8 @@ pub(super) fn parts(content_type: &'static str, parts: Vec<Bytes>) -> Response {
     )
 }
 
-/// 201 for a new resource, otherwise the status `otherwise`. A header has the outcome, too.
-pub(super) fn provisioned(
-    outcome: ProvisionOutcome,
-    otherwise: StatusCode,
-    item: &impl Serialize,
-) -> Response {
-    let (status, word) = match outcome {
-        ProvisionOutcome::Created => (StatusCode::CREATED, "created"),
-        ProvisionOutcome::Updated => (otherwise, "updated"),
-        ProvisionOutcome::Noop => (otherwise, "noop"),
-    };
-    let mut response = json(status, item);
-    response
-        .headers_mut()
-        .insert(headers::PROVISION_RESULT, HeaderValue::from_static(word));
-    response
-}
-
 /// The response of a session. Its headers keep proxies from storing or collecting it.
-pub(super) fn stream(content_type: &'static str, body: Body) -> Response {
+pub(crate) fn stream(content_type: &'static str, body: Body) -> Response {
     let mut response = with_type(StatusCode::OK, content_type, body);
     let map = response.headers_mut();
     map.insert(
@@ -73,7 +54,7 @@ pub(super) fn stream(content_type: &'static str, body: Body) -> Response {
 }
 
 /// Forbids caching. All basins and tenants share each URL, and only request headers tell them apart.
-pub(super) fn uncached(mut response: Response) -> Response {
+pub(crate) fn uncached(mut response: Response) -> Response {
     response
         .headers_mut()
         .entry(header::CACHE_CONTROL)

@@ -1,0 +1,98 @@
+//! General HTTP, shared by the protocols that are served over it.
+//!
+//! - [`router`] adds `/health`, `/ping`, `/readyz`, `/livez` and `/metrics` to their routes, answers unknown paths and
+//!   methods, and applies the default `cache-control` header, compression and CORS.
+//! - Handlers read requests with `body`, `headers` and `media`, and respond with `reply` and `failure`.
+
+pub(crate) mod body;
+mod compress;
+mod cors;
+pub(crate) mod failure;
+pub(crate) mod headers;
+pub(crate) mod media;
+mod operate;
+pub(crate) mod reply;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::http::HeaderMap;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use tower::util::MapResponseLayer;
+
+pub use self::body::BodyBudget;
+use self::compress::CompressLayer;
+use self::failure::Failure;
+pub use self::media::Exposition;
+use crate::auth::Auth;
+use crate::config::Cors;
+use crate::frontend::access::Entrance;
+use crate::frontend::grpc;
+use crate::frontend::service::Frontend;
+
+/// The settings of the HTTP API.
+#[derive(Clone)]
+pub struct HttpOptions {
+    pub cors: Cors,
+    pub auth: Auth,
+    /// Whether `/metrics` needs a token, too.
+    pub metrics_need_token: bool,
+    /// Gives the text of `/metrics`.
+    pub metrics: Arc<dyn Fn(Exposition) -> String + Send + Sync>,
+}
+
+/// The state of the health and metrics handlers.
+#[derive(Clone)]
+struct App {
+    frontend: Arc<Frontend>,
+    entrance: Entrance,
+    metrics: Arc<dyn Fn(Exposition) -> String + Send + Sync>,
+    metrics_need_token: bool,
+}
+
+/// Serves `routes`, which must have no fallback of their own; cheap to clone.
+///
+/// Routes that are merged into the result, as those of gRPC are, get none of its layers.
+pub fn router(routes: Router, frontend: Arc<Frontend>, options: HttpOptions) -> Router {
+    let app = App {
+        entrance: Entrance {
+            frontend: frontend.clone(),
+            auth: options.auth,
+        },
+        frontend,
+        metrics: options.metrics,
+        metrics_need_token: options.metrics_need_token,
+    };
+    let operate: Router = Router::new()
+        .route("/health", get(operate::health))
+        .route("/ping", get(operate::health))
+        .route("/readyz", get(operate::readyz))
+        .route("/livez", get(operate::livez))
+        .route("/metrics", get(operate::metrics))
+        .with_state(app);
+    let router = routes
+        .merge(operate)
+        .fallback(unknown_path)
+        .method_not_allowed_fallback(unknown_method)
+        .layer((MapResponseLayer::new(reply::uncached), CompressLayer));
+    let router = match cors::layer(options.cors) {
+        Some(cors) => router.layer(cors),
+        None => router,
+    };
+    // Builds the fallback handlers and their layers once; otherwise axum does that for every request.
+    router.with_state(())
+}
+
+/// Answers gRPC clients in their own way: their services are paths, too.
+async fn unknown_path(headers: HeaderMap) -> Response {
+    if grpc::is_grpc(&headers) {
+        grpc::unknown_service()
+    } else {
+        Failure::unknown_path().into_response()
+    }
+}
+
+async fn unknown_method() -> Failure {
+    Failure::unknown_method()
+}
