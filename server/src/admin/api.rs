@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
@@ -11,10 +12,18 @@ use url::Url;
 
 use crate::socket;
 
+/// Time to connect, including the TLS handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for one request, from connecting to the end of the response.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// The HTTP API of one node.
 pub struct Api {
     client: Client,
     url: Url,
+    /// The URL or the socket path, for error messages.
+    target: String,
+    timeout: Duration,
     /// What to tell the operator when a request gets no response.
     unreachable: String,
     /// Keeps the address of a socket with a long path valid.
@@ -37,6 +46,8 @@ impl Api {
         Ok(Self {
             client: client.build()?,
             url: url.clone(),
+            target: url.to_string(),
+            timeout: REQUEST_TIMEOUT,
             unreachable: format!("request to {url} failed"),
             _socket_dir: None,
         })
@@ -56,6 +67,8 @@ impl Api {
         Ok(Self {
             client: client.build()?,
             url: "http://localhost".parse()?,
+            target: path.display().to_string(),
+            timeout: REQUEST_TIMEOUT,
             unreachable,
             _socket_dir: dir,
         })
@@ -65,12 +78,37 @@ impl Api {
     pub async fn request(&self, method: Method, path: &str, body: Vec<u8>) -> anyhow::Result<Bytes> {
         let base = self.url[..url::Position::AfterPath].trim_end_matches('/');
         let url = format!("{}/v1/{path}", base.trim_end_matches("/v1"));
+        let outcome = if method == Method::GET {
+            ""
+        } else {
+            "; the request may have been applied"
+        };
         let request = self.client.request(method, url);
         let request = request
             .header(header::CONTENT_TYPE, "application/json")
             .body(body);
-        let response = request.send().await.context(self.unreachable.clone())?;
-        let (status, body) = (response.status(), response.bytes().await?);
+        let exchange = async {
+            let response = request.send().await.map_err(|error| {
+                let why = if error.is_connect() && error.is_timeout() {
+                    format!(
+                        "timed out connecting to {} after {CONNECT_TIMEOUT:?}",
+                        self.target
+                    )
+                } else {
+                    self.unreachable.clone()
+                };
+                anyhow::Error::new(error).context(why)
+            })?;
+            anyhow::Ok((response.status(), response.bytes().await?))
+        };
+        let Ok(exchanged) = tokio::time::timeout(self.timeout, exchange).await else {
+            bail!(
+                "{} did not respond within {:?}{outcome}",
+                self.target,
+                self.timeout
+            );
+        };
+        let (status, body) = exchanged?;
         match (status.is_success(), json::parse::<ErrorBody>(&body)) {
             (true, _) => Ok(body),
             (false, Ok(error)) => bail!("{}: {}", error.code, error.message),
@@ -82,5 +120,32 @@ impl Api {
 fn builder() -> ClientBuilder {
     // It fails only if a provider is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    Client::builder()
+    Client::builder().connect_timeout(CONNECT_TIMEOUT)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_request_to_a_node_that_does_not_respond_times_out() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("s");
+        let _silent = UnixListener::bind(&path).unwrap();
+        let mut api = Api::at_socket(&path).unwrap();
+        api.timeout = Duration::from_millis(50);
+        for (method, outcome) in [
+            (Method::GET, ""),
+            (Method::POST, "; the request may have been applied"),
+        ] {
+            let error = api
+                .request(method, "access-tokens", Vec::new())
+                .await
+                .unwrap_err();
+            let expected = format!("{} did not respond within 50ms{outcome}", path.display());
+            assert_eq!(error.to_string(), expected);
+        }
+    }
 }
