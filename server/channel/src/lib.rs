@@ -3,5 +3,7 @@
 pub mod channel;
 pub mod peer;
 
-use millrace_server_base::{clock, config, deadline, env, error, read_ahead, rpc, space, traces, usage};
+use millrace_server_base::{
+    clock, config, deadline, env, error, metrics, read_ahead, rpc, space, traces, usage,
+};
 use millrace_server_segments::segments;

@@ -4,6 +4,8 @@ pub mod cluster;
 pub mod tasks;
 pub mod zones;
 
-use millrace_server_base::{clock, config, deadline, env, lifecycle, limits, rpc, space, text_file, usage};
+use millrace_server_base::{
+    clock, config, deadline, env, lifecycle, limits, metrics, rpc, space, text_file, usage,
+};
 use millrace_server_channel::{channel, peer};
 use millrace_server_segments::segments;

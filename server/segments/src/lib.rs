@@ -2,4 +2,4 @@
 
 pub mod segments;
 
-use millrace_server_base::{config, env, read_ahead, rpc, space, traces};
+use millrace_server_base::{config, env, metrics, read_ahead, rpc, space, traces};

@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use self::condition::{Condition, LEFT_BEHIND, Rule, STARTING, STOPPING};
+use self::condition::{Condition, LEFT_BEHIND, RULES, Rule, STARTING, STOPPING};
+use crate::metrics::Registry;
 
 /// Threads that have not got on for so long are stuck, and only a restart helps.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
@@ -31,6 +32,21 @@ pub struct Lifecycle {
 }
 
 impl Lifecycle {
+    pub fn register(&self, registry: &mut Registry) {
+        let mut metrics = registry.computed(self.clone());
+        let help = "Active health conditions, named as in /readyz: the number of affected zones, disks or nodes, or 0 \
+             if inactive";
+        metrics.gauges("condition", help, |lifecycle| {
+            let conditions = lifecycle.conditions();
+            let mut samples = Vec::new();
+            for rule in RULES {
+                let holding = conditions.iter().filter(|seen| seen.holds && seen.rule == rule);
+                samples.push((vec![("name", rule.name.to_owned())], holding.count() as u64));
+            }
+            samples
+        });
+    }
+
     /// Call it when every channel of the node serves.
     pub fn set_ready(&self) {
         self.ready.cancel();

@@ -36,6 +36,7 @@ pub use self::level::{Level, Load};
 pub use self::monitor::Monitor;
 use self::state::{Room, Volume, Volumes};
 use crate::env::Disk;
+use crate::metrics::{Counter, Registry, Samples};
 
 /// With less room than the largest batch takes, all data appends are refused, so that small ones cannot starve large ones.
 const APPEND_ROOM_MIN: u64 = 2 << 20;
@@ -56,7 +57,7 @@ struct Shared {
     admitted: AtomicU64,
     /// For each of [`CLASSES`], the value that `admitted` may reach before the next measurement.
     limits: [Limit; 2],
-    refusals: AtomicU64,
+    refusals: Counter,
     state: Mutex<State>,
 }
 
@@ -218,9 +219,25 @@ impl Space {
         ))
     }
 
-    /// Data appends that were refused since the start.
-    pub fn refusals(&self) -> u64 {
-        self.0.refusals.load(Relaxed)
+    pub fn register(&self, registry: &mut Registry) {
+        let help = "Appends rejected by this node's channels because a disk was full";
+        registry.counter("disk_full_refusals", help, &self.0.refusals);
+        let mut metrics = registry.computed(self.clone());
+        let help = "Free bytes on the volume that holds the directory";
+        metrics.gauges("disk_free_bytes", help, |space| {
+            space.by_directory(|level| level.free_bytes)
+        });
+        let help = "Reserved bytes that appends must leave free on the volume that holds the directory";
+        metrics.gauges("disk_reserve_bytes", help, |space| {
+            space.by_directory(|level| level.reserve_bytes)
+        });
+    }
+
+    fn by_directory(&self, read: fn(Level) -> u64) -> Samples<u64> {
+        let disks = self.disks().into_iter();
+        disks
+            .map(|(directory, disk)| (vec![("directory", directory.name)], read(self.level(&disk))))
+            .collect()
     }
 
     /// Each directory of the node whose volume has a known size.
@@ -324,7 +341,7 @@ impl Allowance {
     pub fn is_used_up(&self) -> bool {
         let shared = &*self.space.0;
         let used_up = shared.admitted.load(Relaxed) >= shared.limits[self.class].0.load(Relaxed);
-        shared.refusals.fetch_add(u64::from(used_up), Relaxed);
+        shared.refusals.inc_by(u64::from(used_up));
         used_up
     }
 
@@ -336,7 +353,7 @@ impl Allowance {
         if fits {
             shared.admitted.fetch_add(bytes, Relaxed);
         } else {
-            shared.refusals.fetch_add(1, Relaxed);
+            shared.refusals.inc();
         }
         fits
     }

@@ -72,7 +72,7 @@ fn appends_leave_the_reserve_and_room_for_their_flush() {
         measure(&space, &[(1, free), (1, free)], unflushed, writers);
         assert_eq!(admitted_mib(&space, StorageClass::Standard), admitted);
         assert_eq!(space.shortage().is_some(), admitted == 0);
-        assert_eq!(space.refusals(), 1);
+        assert_eq!(space.0.refusals.get(), 1);
     }
 }
 

@@ -11,7 +11,6 @@
 use std::env;
 use std::error::Error;
 use std::mem;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -34,6 +33,7 @@ use tokio_util::sync::CancellationToken;
 use super::Tracer;
 use crate::config::TracesConfig;
 use crate::env::Env;
+use crate::metrics::{Counter, Registry};
 
 /// Spans that wait for the collector: those of about ten full seconds.
 const QUEUED_MAX: usize = 8192;
@@ -49,13 +49,16 @@ const LAST_TIMEOUT: Duration = Duration::from_secs(2);
 /// What became of spans since the node started.
 #[derive(Debug, Default)]
 pub struct TraceStats {
-    pub exported: AtomicU64,
-    pub dropped: AtomicU64,
+    pub exported: Counter,
+    pub dropped: Counter,
 }
 
 impl TraceStats {
-    pub(super) fn dropped(&self, spans: u64) {
-        self.dropped.fetch_add(spans, Relaxed);
+    pub fn register(&self, registry: &mut Registry) {
+        let help = "Trace spans accepted by the collector";
+        registry.counter("trace_spans_exported", help, &self.exported);
+        let help = "Trace spans dropped because the queue was full or the export failed";
+        registry.counter("trace_spans_dropped", help, &self.dropped);
     }
 }
 
@@ -73,7 +76,7 @@ impl Queue {
     /// Never waits.
     pub fn send(&self, span: SpanData) {
         if self.spans.try_send(span).is_err() {
-            self.stats.dropped(1);
+            self.stats.dropped.inc();
         }
     }
 }
@@ -224,7 +227,7 @@ impl<E: Exporter> Export<E> {
                 Ok(()) => &stats.exported,
                 Err(_) => &stats.dropped,
             };
-            counter.fetch_add(spans, Relaxed);
+            counter.inc_by(spans);
             self.tell(taken.err().map(|error| error.to_string()));
         }
     }
@@ -332,7 +335,7 @@ mod tests {
 
     fn counted(tracer: &Tracer) -> [u64; 2] {
         let stats = tracer.stats().expect("it is on");
-        [&stats.exported, &stats.dropped].map(|counter| counter.load(Relaxed))
+        [&stats.exported, &stats.dropped].map(|counter| counter.get())
     }
 
     #[tokio::test(start_paused = true)]

@@ -114,12 +114,5 @@ async fn a_trace_has_an_end_however_long_its_request_is() {
     drop(closed.part("page"));
     drop(closed);
     assert_eq!(made.take().len(), 1, "the request itself");
-    assert_eq!(
-        tracer
-            .stats()
-            .unwrap()
-            .dropped
-            .load(std::sync::atomic::Ordering::Relaxed),
-        0
-    );
+    assert_eq!(tracer.stats().unwrap().dropped.get(), 0);
 }

@@ -22,6 +22,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::error::ServiceError;
+use crate::metrics::Registry;
 
 /// What a batch costs in memory beside its records until it is acknowledged: headers, index entry, bookkeeping.
 const BATCH_OVERHEAD_BYTES: usize = 512;
@@ -98,6 +99,14 @@ impl Admission {
             shares: Mutex::new(shares),
         });
         Self { room, timeout }
+    }
+
+    pub fn register(&self, registry: &mut Registry) {
+        let mut metrics = registry.computed(self.room.clone());
+        let help = "Bytes of memory held by unacknowledged appends";
+        metrics.gauge("append_in_flight_bytes", help, |room| {
+            room.bytes().saturating_sub(room.free())
+        });
     }
 
     pub fn room(&self) -> &Arc<Budget> {

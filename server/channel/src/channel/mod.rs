@@ -46,6 +46,7 @@ pub mod task;
 mod traced;
 pub mod trims;
 mod unsent;
+mod wal_metrics;
 pub mod wals;
 pub mod writer_table;
 pub mod writers;

@@ -1,29 +1,33 @@
-//! Counters of one channel, written by its task and read by telemetry.
+//! Counters of one channel, written by its task. Metrics are their sums, so that channels share no counter.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use millrace_api::id::ChannelId;
 use parking_lot::Mutex;
 
 use super::loads::Loads;
 use super::message::ReadReply;
+use crate::metrics::{Counter, Registry};
 
 #[derive(Debug, Default)]
 pub struct ChannelStats {
-    pub appends: AtomicU64,
-    pub records: AtomicU64,
-    pub metered_bytes: AtomicU64,
-    pub chunks: AtomicU64,
-    pub chunk_bytes: AtomicU64,
-    pub chunk_retries: AtomicU64,
-    pub flushes: AtomicU64,
+    pub appends: Counter,
+    pub records: Counter,
+    pub metered_bytes: Counter,
+    pub chunks: Counter,
+    pub chunk_bytes: Counter,
+    pub chunk_retries: Counter,
+    pub flushes: Counter,
     /// Chunks whose records are in segments.
-    pub chunks_flushed: AtomicU64,
+    pub chunks_flushed: Counter,
     /// Reads that were answered with frames in memory.
-    pub reads_in_memory: AtomicU64,
+    pub reads_in_memory: Counter,
     /// Reads that were sent to chunks.
-    pub reads_of_chunks: AtomicU64,
+    pub reads_of_chunks: Counter,
     /// Reads that were sent to segments.
-    pub reads_of_segments: AtomicU64,
+    pub reads_of_segments: Counter,
     /// Bytes that wait for a flush now. Of use only while the channel is served here.
     pub unflushed_bytes: AtomicU64,
     /// Likewise.
@@ -32,19 +36,19 @@ pub struct ChannelStats {
 
 impl ChannelStats {
     pub fn append_received(&self, records: usize, metered_bytes: usize) {
-        self.appends.fetch_add(1, Relaxed);
-        self.records.fetch_add(records as u64, Relaxed);
-        self.metered_bytes.fetch_add(metered_bytes as u64, Relaxed);
+        self.appends.inc();
+        self.records.inc_by(records as u64);
+        self.metered_bytes.inc_by(metered_bytes as u64);
     }
 
     pub fn chunk_submitted(&self, bytes: u64) {
-        self.chunks.fetch_add(1, Relaxed);
-        self.chunk_bytes.fetch_add(bytes, Relaxed);
+        self.chunks.inc();
+        self.chunk_bytes.inc_by(bytes);
     }
 
     pub fn flushed(&self, chunks: usize) {
-        self.flushes.fetch_add(1, Relaxed);
-        self.chunks_flushed.fetch_add(chunks as u64, Relaxed);
+        self.flushes.inc();
+        self.chunks_flushed.inc_by(chunks as u64);
     }
 
     pub fn read_answered(&self, reply: &ReadReply) {
@@ -54,7 +58,7 @@ impl ChannelStats {
             ReadReply::Segments { .. } => &self.reads_of_segments,
             ReadReply::AtTail { .. } => return,
         };
-        of_kind.fetch_add(1, Relaxed);
+        of_kind.inc();
     }
 
     pub fn set_unflushed(&self, bytes: u64) {
@@ -62,6 +66,48 @@ impl ChannelStats {
     }
 
     pub fn chunk_retried(&self) {
-        self.chunk_retries.fetch_add(1, Relaxed);
+        self.chunk_retries.inc();
+    }
+}
+
+/// The counters of every channel that this node has ever served, so that their sums never decrease. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct AllStats(Arc<Mutex<BTreeMap<ChannelId, Arc<ChannelStats>>>>);
+
+impl AllStats {
+    pub(crate) fn of(&self, channel: ChannelId) -> Arc<ChannelStats> {
+        self.0.lock().entry(channel).or_default().clone()
+    }
+
+    pub(crate) fn register(&self, registry: &mut Registry) {
+        let mut metrics = registry.computed(self.clone());
+        let help = "Append batches received by channels, including rejected batches";
+        metrics.counter("channel_appends", help, |all| all.sum(|s| &s.appends));
+        let help = "Records in append batches received by channels, including rejected batches";
+        metrics.counter("channel_records", help, |all| all.sum(|s| &s.records));
+        let help = "Metered bytes in append batches received by channels, including rejected batches";
+        metrics.counter("channel_metered_bytes", help, |all| all.sum(|s| &s.metered_bytes));
+        let help = "Chunks submitted to the WAL writer";
+        metrics.counter("wal_chunks_submitted", help, |all| all.sum(|s| &s.chunks));
+        let help = "Bytes of chunks submitted to the WAL writer";
+        metrics.counter("wal_chunk_submitted_bytes", help, |all| {
+            all.sum(|s| &s.chunk_bytes)
+        });
+        let help = "Failed WAL chunk writes that were retried";
+        metrics.counter("wal_chunk_retries", help, |all| all.sum(|s| &s.chunk_retries));
+        let help = "Committed channel flushes";
+        metrics.counter("flushes", help, |all| all.sum(|s| &s.flushes));
+        let help = "WAL chunks flushed to segments";
+        metrics.counter("flushed_chunks", help, |all| all.sum(|s| &s.chunks_flushed));
+        let help = "Reads served from channel memory";
+        metrics.counter("reads_in_memory", help, |all| all.sum(|s| &s.reads_in_memory));
+        let help = "Reads directed to WAL chunks because the records were no longer in memory and not yet in segments";
+        metrics.counter("reads_of_chunks", help, |all| all.sum(|s| &s.reads_of_chunks));
+        let help = "Reads directed to segments";
+        metrics.counter("reads_of_segments", help, |all| all.sum(|s| &s.reads_of_segments));
+    }
+
+    fn sum(&self, counter: fn(&ChannelStats) -> &Counter) -> u64 {
+        self.0.lock().values().map(|stats| counter(stats).get()).sum()
     }
 }

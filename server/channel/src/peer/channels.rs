@@ -10,14 +10,14 @@ use millrace_raft::error::StoreError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::ChannelRecord;
 use millrace_wal::EpochProgress;
-use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::channel::handle::ChannelHandle;
 use crate::channel::lease::Lease;
 use crate::channel::message::Refusal;
 use crate::channel::moving::Moved;
-use crate::channel::stats::ChannelStats;
+use crate::channel::stats::{AllStats, ChannelStats};
+use crate::metrics::Registry;
 use crate::peer::directory::Peers;
 
 /// Metered bytes a second that any channel carries with ease.
@@ -41,8 +41,7 @@ struct Shared {
     lease: ArcSwap<Lease>,
     /// Tells when this node begins to serve a channel.
     changed: watch::Sender<()>,
-    /// The counters of every channel that this node has ever served, because counters only grow.
-    stats: Mutex<BTreeMap<ChannelId, Arc<ChannelStats>>>,
+    stats: AllStats,
 }
 
 /// A channel that this node serves.
@@ -69,7 +68,7 @@ impl Channels {
                 loads: ArcSwap::default(),
                 lease: ArcSwap::from_pointee(Lease::always()),
                 changed: watch::Sender::new(()),
-                stats: Mutex::default(),
+                stats: AllStats::default(),
             }),
         }
     }
@@ -125,16 +124,18 @@ impl Channels {
 
     /// The counters of a channel on this node.
     pub fn stats(&self, channel: ChannelId) -> Arc<ChannelStats> {
-        self.all_stats_locked().entry(channel).or_default().clone()
+        self.shared.stats.of(channel)
     }
 
-    /// The counters of every channel that this node has ever served.
-    pub fn all_stats(&self) -> Vec<Arc<ChannelStats>> {
-        self.all_stats_locked().values().cloned().collect()
-    }
-
-    fn all_stats_locked(&self) -> MutexGuard<'_, BTreeMap<ChannelId, Arc<ChannelStats>>> {
-        self.shared.stats.lock()
+    pub fn register(&self, registry: &mut Registry) {
+        self.shared.stats.register(registry);
+        let mut metrics = registry.computed(self.clone());
+        let help = "Channels owned by this node";
+        metrics.gauge("channels_owned", help, |channels| channels.owned().len());
+        let help = "1 if this node holds a valid lease from a quorum-confirmed leader of the metadata group, otherwise 0";
+        metrics.gauge("raft_has_leader", help, |channels| {
+            u64::from(channels.shared.meta.metrics().leader.is_some() && channels.may_answer())
+        });
     }
 
     /// Every channel that this node serves.

@@ -2,7 +2,6 @@
 //! when this one is over.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use millrace_api::id::{ChannelId, NodeId};
@@ -193,7 +192,7 @@ impl HeartbeatTask {
             pb::ChannelLoad {
                 channel: channel.0,
                 epoch: owned.epoch.0,
-                bytes_per_second: rates.of(*channel, owned.stats.metered_bytes.load(Relaxed), now),
+                bytes_per_second: rates.of(*channel, owned.stats.metered_bytes.get(), now),
                 load: loads.sum,
                 streams: streams.collect(),
             }

@@ -36,6 +36,7 @@ use super::source::Source;
 use crate::channel::wals::Wals;
 use crate::config::zone_numbers;
 use crate::env::Env;
+use crate::metrics::{Registry, Samples};
 
 pub use super::look::ZoneState;
 
@@ -184,6 +185,33 @@ impl ExpressZones {
             repaired: zone.repaired.load(Relaxed),
         };
         self.shared.zones.iter().enumerate().map(view).collect()
+    }
+
+    pub fn register(&self, registry: &mut Registry) {
+        let mut metrics = registry.computed(self.clone());
+        let help =
+            "State of the Express zone as seen by this node: 1 for the current state, 0 for the others";
+        metrics.gauges("zone_state", help, |zones| {
+            let mut samples = Vec::new();
+            for zone in zones.views() {
+                for state in ZoneState::NAMES {
+                    let labels = vec![("zone", zone.number.to_string()), ("state", state.to_owned())];
+                    samples.push((labels, u64::from(zone.state.name() == state)));
+                }
+            }
+            samples
+        });
+        let help = "Chunks and segment objects missing from the Express zone that this node is responsible for repairing";
+        metrics.gauges("zone_repair_backlog", help, |zones| {
+            zones.by_zone(|zone| zone.backlog)
+        });
+        let help = "Missing chunks and segment objects that this node copied to the Express zone";
+        metrics.counters("zone_repaired", help, |zones| zones.by_zone(|zone| zone.repaired));
+    }
+
+    fn by_zone(&self, read: fn(&ZoneView) -> u64) -> Samples<u64> {
+        let sample = |zone: &ZoneView| (vec![("zone", zone.number.to_string())], read(zone));
+        self.views().iter().map(sample).collect()
     }
 
     /// Whether the store at this place was the registered one, and answered, at the last look.

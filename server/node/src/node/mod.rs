@@ -50,6 +50,7 @@ use crate::frontend::service::ServiceParts;
 use crate::frontend::web::{self, BodyBudget, HttpOptions};
 use crate::lifecycle::Lifecycle;
 use crate::limits::Limits;
+use crate::metrics::Registry;
 use crate::node::channels::TakingOver;
 use crate::node::init_file::{Declaration, InitError};
 use crate::node::membership::Membership;
@@ -60,7 +61,7 @@ use crate::space::{Monitor, Space};
 use crate::tasks::cell::Cell;
 use crate::tasks::replace_alone::Replacement;
 use crate::telemetry::conditions::{self, Watch};
-use crate::telemetry::{Metrics, Sources};
+use crate::telemetry::metrics;
 use crate::tls::{self, TlsError};
 use crate::traces::{self, Exports, Tracer};
 use crate::usage::Usage;
@@ -314,18 +315,21 @@ impl Node {
             let converged = Declaration::read(path)?.apply(&frontend).await?;
             tracing::info!(?converged, path = %path.display(), "applied the init file");
         }
-        let metrics = Metrics::new(Sources {
-            channels: channels.clone(),
-            wals: stores.wals.clone(),
-            express: stores.express.clone(),
-            cache: storage.cache.clone(),
-            chunks: storage.chunks.clone(),
-            meta: meta.clone(),
-            lifecycle: lifecycle.clone(),
-            append_room: frontend.admission().room().clone(),
-            tracer,
-            space: space.clone(),
-        });
+        let mut registry = Registry::default();
+        metrics::register(meta, &mut registry);
+        channels.register(&mut registry);
+        stores.wals.register(&mut registry);
+        storage.cache.register(&mut registry);
+        storage.chunks.stats().register(&mut registry);
+        frontend.admission().register(&mut registry);
+        lifecycle.register(&mut registry);
+        space.register(&mut registry);
+        if let Some(express) = &stores.express {
+            express.register(&mut registry);
+        }
+        if let Some(traces) = tracer.stats() {
+            traces.register(&mut registry);
+        }
         let watched = conditions::Sources {
             node: basis.node,
             env: env.clone(),
@@ -343,7 +347,7 @@ impl Node {
             cors: config.cors.clone(),
             metrics_need_token: matches!(config.auth, AuthConfig::Tokens { metrics: true, .. }),
             auth,
-            metrics: Arc::new(move |exposition| metrics.render(exposition)),
+            metrics: Arc::new(move |exposition| metrics::render(&registry, exposition)),
         };
         let api = |options: HttpOptions| {
             let grpc = grpc::router(frontend.clone(), options.auth.clone());

@@ -4,10 +4,7 @@ mod busy;
 pub mod conditions;
 mod exposition;
 mod filter;
-mod metrics;
-mod space;
-mod wal;
-mod zones;
+pub(crate) mod metrics;
 
 use tracing::{Level, Metadata};
 use tracing_subscriber::filter::{LevelFilter, filter_fn};
@@ -16,7 +13,6 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, fmt};
 
 pub use self::filter::log_filter;
-pub use self::metrics::{Metrics, Sources};
 use crate::config::LogFormat;
 
 /// Where the library for consensus has an ERROR for every request that meets its stopped core, as at each ordinary stop.

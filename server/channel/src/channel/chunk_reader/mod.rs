@@ -13,7 +13,6 @@
 //!   piece once. All readers that lag do so after a takeover, when the new owner's memory is empty.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use backon::{ExponentialBuilder, Retryable};
@@ -31,6 +30,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::channel::log::{ChunkLog, LogPosition};
 use crate::channel::wals::Wals;
+use crate::metrics::{Counter, Registry};
 use crate::read_ahead::{Part, ReadAhead, Window};
 use crate::traces::{FROM, KEY, Span, Trace};
 
@@ -96,15 +96,30 @@ pub struct ChunkReader {
 #[derive(Debug, Default)]
 pub struct ChunkCacheStats {
     /// Pieces that were there when a reader asked.
-    pub hits: AtomicU64,
+    pub hits: Counter,
     /// Bytes of these pieces.
-    pub hit_bytes: AtomicU64,
+    pub hit_bytes: Counter,
     /// Pieces that a reader waited for, whoever fetched them.
-    pub misses: AtomicU64,
+    pub misses: Counter,
     /// Footers that were there when a reader asked.
-    pub footer_hits: AtomicU64,
+    pub footer_hits: Counter,
     /// Footers that had to be fetched.
-    pub footer_misses: AtomicU64,
+    pub footer_misses: Counter,
+}
+
+impl ChunkCacheStats {
+    pub fn register(&self, registry: &mut Registry) {
+        let help = "Chunk cache hits, counted in chunk pieces";
+        registry.counter("chunk_cache_hits", help, &self.hits);
+        let help = "Bytes served from the chunk cache";
+        registry.counter("chunk_cache_hit_bytes", help, &self.hit_bytes);
+        let help = "Chunk cache misses: chunk pieces that a reader had to wait for";
+        registry.counter("chunk_cache_misses", help, &self.misses);
+        let help = "Chunk footer cache hits";
+        registry.counter("footer_cache_hits", help, &self.footer_hits);
+        let help = "Chunk footer cache misses: footers that a reader had to wait for";
+        registry.counter("footer_cache_misses", help, &self.footer_misses);
+    }
 }
 
 /// Identifies a piece of a stream.
@@ -213,10 +228,10 @@ impl ChunkReader {
 
     async fn footer(&self, chunk: ChunkId, trace: Option<&Trace>) -> Result<Arc<Footer>, ReadError> {
         if let Some(footer) = self.footers.get(&chunk).await {
-            self.stats.footer_hits.fetch_add(1, Relaxed);
+            self.stats.footer_hits.inc();
             return Ok(footer);
         }
-        self.stats.footer_misses.fetch_add(1, Relaxed);
+        self.stats.footer_misses.inc();
         let _span = trace.map(|trace| span("footer", trace, chunk));
         let wal = self.wal(chunk)?;
         let footer = (|| wal.footer(chunk))
@@ -245,11 +260,11 @@ impl ChunkReader {
         };
         if let Some(kept) = self.pieces.get(&key).await {
             came_from("memory");
-            self.stats.hits.fetch_add(1, Relaxed);
-            self.stats.hit_bytes.fetch_add(kept.bytes, Relaxed);
+            self.stats.hits.inc();
+            self.stats.hit_bytes.inc_by(kept.bytes);
             return Ok(kept.frames);
         }
-        self.stats.misses.fetch_add(1, Relaxed);
+        self.stats.misses.inc();
         came_from("store");
         // In a task of its own it goes on while this reader is busy: others may wait for it.
         let fetch = AbortOnDropHandle::new(tokio::spawn(async move {

@@ -448,11 +448,11 @@ async fn what_is_found_in_memory_is_counted() {
         let stats = chunks.reader.stats();
         let pieces = (&stats.hits, &stats.misses);
         let footers = (&stats.footer_hits, &stats.footer_misses);
-        [pieces, footers].map(|(hits, misses)| (hits.load(Relaxed), misses.load(Relaxed)))
+        [pieces, footers].map(|(hits, misses)| (hits.get(), misses.get()))
     };
     chunks.read(2).await.unwrap();
     assert_eq!(counted(&chunks), [(0, 2), (0, 2)]);
     chunks.read(2).await.unwrap();
     assert_eq!(counted(&chunks), [(2, 2), (2, 2)]);
-    assert!(chunks.reader.stats().hit_bytes.load(Relaxed) >= 2000);
+    assert!(chunks.reader.stats().hit_bytes.get() >= 2000);
 }

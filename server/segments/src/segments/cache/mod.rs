@@ -40,10 +40,11 @@ use millrace_api::segment::SegmentObjectId;
 use millrace_wal::{Payload, StoreError, ZoneStore};
 use single_flight::SingleFlight;
 use source::{FromStore, Source};
-use stats::count;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use zone::{CachePeers, Zone};
+
+use crate::metrics::Registry;
 
 pub use source::Origin;
 pub use stats::CacheStats;
@@ -163,6 +164,14 @@ impl PageCache {
             .map(|zone| zone::service::router(zone.clone(), stop))
     }
 
+    pub fn register(self: &Arc<Self>, registry: &mut Registry) {
+        self.stats.register(registry);
+        let mut metrics = registry.computed(Arc::clone(self));
+        metrics.gauge("cache_bytes", "Bytes held in the page cache", |cache| {
+            cache.kept_bytes()
+        });
+    }
+
     pub fn stats(&self) -> &CacheStats {
         &self.stats
     }
@@ -231,9 +240,9 @@ impl PageCache {
         let (hits, bytes) = found.iter().flatten().fold((0, 0), |(hits, bytes), page| {
             (hits + 1, bytes + page.len() as u64)
         });
-        count(&self.stats.hits, hits);
-        count(&self.stats.hit_bytes, bytes);
-        count(&self.stats.misses, found.len() as u64 - hits);
+        self.stats.hits.inc_by(hits);
+        self.stats.hit_bytes.inc_by(bytes);
+        self.stats.misses.inc_by(found.len() as u64 - hits);
         let missing = |page: &u32| found[(page - pages.start) as usize].is_none();
         let missing: Vec<u32> = pages.clone().filter(missing).collect();
         if !missing.is_empty() {
@@ -265,7 +274,7 @@ impl PageCache {
         self.store.mark_corrupt(&object.to_string());
         let key = PageKey { object, page };
         if self.kept.forget(key, |kept| kept.as_ptr() == seen.as_ptr()).await {
-            count(&self.stats.forgotten, 1);
+            self.stats.forgotten.inc();
             if let Some(zone) = &self.zone {
                 zone.suspect(key, seen).await;
             }

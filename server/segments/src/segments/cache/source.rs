@@ -8,7 +8,7 @@ use bytes::Bytes;
 use millrace_api::segment::SegmentObjectId;
 use millrace_wal::ZoneStore;
 
-use super::stats::{CacheStats, count};
+use super::stats::CacheStats;
 use super::store::GuardedStore;
 use super::{PageError, page_range};
 
@@ -83,8 +83,8 @@ impl Source for FromStore {
             let end = start + len;
             return Err(PageError::Short { object, end });
         }
-        count(&self.stats.downloads, 1);
-        count(&self.stats.downloaded_bytes, end - start);
+        self.stats.downloads.inc();
+        self.stats.downloaded_bytes.inc_by(end - start);
         Ok((fetched.into(), Origin::Store))
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use super::PAGE_BYTES;
 use super::breaker::Breaker;
 use super::latency::Latencies;
-use super::stats::{CacheStats, count};
+use super::stats::CacheStats;
 
 /// A request without an answer fails after this long, plus a second for every 4 MiB.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,9 +46,9 @@ impl GuardedStore {
         let result = self.hedged(key, range).await;
         match &result {
             Err(error) if error.retryable() => {
-                count(&self.stats.failures, 1);
+                self.stats.failures.inc();
                 if pass.failed() {
-                    count(&self.stats.breaker_opens, 1);
+                    self.stats.breaker_opens.inc();
                     tracing::warn!(store = ?self.store, %error, "reads from the store are failing; sending only probe requests until it recovers");
                 }
             }
@@ -69,7 +69,7 @@ impl GuardedStore {
         let result = match in_time {
             Some(result) => result,
             None if self.latencies.may_hedge() => {
-                count(&self.stats.hedges, 1);
+                self.stats.hedges.inc();
                 let second = pin!(self.request(key, range));
                 match select(first, second).await {
                     Either::Left((Err(_), second)) => second.await,

@@ -1,5 +1,3 @@
-use std::sync::atomic::Ordering;
-
 use futures::future::join_all;
 use millrace_wal::fault::{Cut, Fault, Rule};
 use tokio::time::timeout;
@@ -38,10 +36,6 @@ async fn read(cache: &Arc<PageCache>, pages: Range<u32>) -> Result<Vec<Bytes>, P
     timeout(LONG, read).await.expect("the read is stuck")
 }
 
-fn stat(counter: &std::sync::atomic::AtomicU64) -> u64 {
-    counter.load(Ordering::Relaxed)
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_hundred_readers_at_once_download_each_page_once() {
     let (store, cache, bytes) = cache(64).await;
@@ -66,8 +60,8 @@ async fn two_hundred_readers_at_once_download_each_page_once() {
     let pages = store.page_requests(object_id(1));
     assert_eq!(pages.len(), OBJECT_PAGES as usize);
     assert!(pages.values().all(|times| *times == 1), "{pages:?}");
-    assert_eq!(stat(&cache.stats().downloaded_bytes), OBJECT_LEN);
-    assert_eq!(stat(&cache.stats().hedges), 0);
+    assert_eq!(cache.stats().downloaded_bytes.get(), OBJECT_LEN);
+    assert_eq!(cache.stats().hedges.get(), 0);
 }
 
 #[tokio::test]
@@ -109,7 +103,7 @@ async fn a_failed_download_is_not_kept() {
     let page = read(&cache, 3..4).await.unwrap();
     assert_eq!(page[0], bytes.slice(3 << 20..4 << 20));
     assert_eq!(store.requests(), 3);
-    assert_eq!(stat(&cache.stats().failures), 2);
+    assert_eq!(cache.stats().failures.get(), 2);
     assert!(cache.flights.is_empty());
 }
 
@@ -148,7 +142,7 @@ async fn a_store_that_stays_away_is_an_error_in_bounded_time_and_is_spared() {
         // Long enough for the breaker to forget.
         sleep(Duration::from_secs(60)).await;
     }
-    assert_eq!(stat(&cache.stats().breaker_opens), 2);
+    assert_eq!(cache.stats().breaker_opens.get(), 2);
     store.faults.heal();
     assert!(read(&cache, 0..11).await.is_ok());
 }
@@ -159,7 +153,7 @@ async fn readers_outlast_a_short_outage_behind_an_open_breaker() {
     store.faults.cut(Cut::Refusing);
     let healing = async {
         sleep(Duration::from_secs(6)).await;
-        assert_eq!(stat(&cache.stats().breaker_opens), 1);
+        assert_eq!(cache.stats().breaker_opens.get(), 1);
         store.faults.heal();
     };
     let readers = (0..11).map(|page| read(&cache, page..page + 1));
@@ -186,10 +180,10 @@ async fn a_slow_request_is_sent_a_second_time() {
         store.requests(),
         store.faults.stall(Rule::default().times(1), false),
     );
-    let hedges = stat(&cache.stats().hedges);
+    let hedges = cache.stats().hedges.get();
     let began = Instant::now();
     read(&cache, 7..9).await.unwrap();
-    assert_eq!(stat(&cache.stats().hedges), hedges + 1);
+    assert_eq!(cache.stats().hedges.get(), hedges + 1);
     assert_eq!(store.requests() - before, 2);
     assert!(began.elapsed() < Duration::from_millis(100), "it took the second");
 }
@@ -291,5 +285,5 @@ async fn only_the_copy_that_was_seen_is_forgotten() {
     cache.forget(object_id(1), 0, &other).await;
     read(&cache, 0..1).await.unwrap();
     assert_eq!(store.requests(), 2);
-    assert_eq!(stat(&cache.stats().forgotten), 1);
+    assert_eq!(cache.stats().forgotten.get(), 1);
 }

@@ -1,5 +1,4 @@
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
@@ -197,7 +196,7 @@ impl Segments {
     }
 
     fn forgotten(&self) -> u64 {
-        self.cache.stats().forgotten.load(Ordering::Relaxed)
+        self.cache.stats().forgotten.get()
     }
 
     /// Four objects: frames within pages, over their borders, and over more than a page; runs long and short.

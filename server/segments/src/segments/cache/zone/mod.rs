@@ -49,7 +49,7 @@ use rendezvous::Block;
 
 use super::kept::{Kept, hash_of};
 use super::source::{Fetched, FromStore, Origin, Source};
-use super::stats::{CacheStats, count};
+use super::stats::CacheStats;
 use super::{PageError, PageKey};
 use crate::segments::cache::single_flight::SingleFlight;
 
@@ -117,7 +117,7 @@ impl Zone {
     async fn drop_copy(&self, key: PageKey, hash: u64) {
         if self.kept.forget(key, |kept| hash_of(kept) == hash).await {
             tracing::warn!(object = %key.object, page = key.page, "evicted a cached page that another node reported as corrupt");
-            count(&self.stats.forgotten, 1);
+            self.stats.forgotten.inc();
         }
     }
 
@@ -141,10 +141,10 @@ impl Zone {
                 }
             }
             passed_over = true;
-            count(&self.stats.zone_passed_over, 1);
+            self.stats.zone_passed_over.inc();
         }
         if passed_over {
-            count(&self.stats.zone_misses, asked.pages.len() as u64);
+            self.stats.zone_misses.inc_by(asked.pages.len() as u64);
         }
         None
     }
@@ -239,9 +239,9 @@ impl Asking {
             Ok(answer) => {
                 pass.answered();
                 if let PeerPages::Pages(pages) = &answer {
-                    count(&self.stats.zone_hits, pages.len() as u64);
+                    self.stats.zone_hits.inc_by(pages.len() as u64);
                     let bytes = pages.iter().map(|page| page.len() as u64).sum();
-                    count(&self.stats.zone_hit_bytes, bytes);
+                    self.stats.zone_hit_bytes.inc_by(bytes);
                 }
                 Some(answer)
             }

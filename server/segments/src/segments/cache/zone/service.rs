@@ -22,7 +22,6 @@ use crate::rpc::framing::{HEAD_LEN, field_len, framed, put_field_head, put_head}
 use crate::rpc::incoming::Incoming;
 use crate::rpc::output::{Broken, Output};
 use crate::rpc::reply::{self, Refusal};
-use crate::segments::cache::stats::count;
 use crate::segments::cache::{PageError, PageKey};
 
 /// Requests that are answered at a time. Others are refused. Each holds up to 4 MiB.
@@ -65,7 +64,7 @@ async fn pages(State(service): State<Service>, request: Request) -> Result<Respo
     let working = here.begin();
     let under_way = u32::try_from(here.under_way()).unwrap_or(u32::MAX);
     let Ok(permit) = service.answering.clone().try_acquire_owned() else {
-        count(&zone.stats.zone_refused, 1);
+        zone.stats.zone_refused.inc();
         return Ok(reply::message(&message(Reply::Busy(pb::Busy { under_way }))));
     };
     Ok(reply::stream(move |output| async move {
@@ -87,8 +86,8 @@ async fn answer(zone: Arc<Zone>, asked: Asked, output: Output) -> Result<(), Bro
         Err(error) => return send(&output, missing(why(error))).await,
     };
     for mut page in pages {
-        count(&stats.zone_served, 1);
-        count(&stats.zone_served_bytes, page.len() as u64);
+        stats.zone_served.inc();
+        stats.zone_served_bytes.inc_by(page.len() as u64);
         while !page.is_empty() {
             let piece = page.split_to(page.len().min(PIECE_BYTES));
             output.send(piece_head(piece.len())).await?;

@@ -16,6 +16,7 @@ use tower::ServiceExt;
 use super::super::test_store::{TestStore, object_id};
 use super::super::{PAGE_BYTES, PageCache, PageCacheOptions};
 use super::*;
+use crate::metrics::Counter;
 
 const OBJECT_PAGES: u32 = 43;
 /// Eleven blocks, the last page half of one.
@@ -144,14 +145,10 @@ impl Cell {
         (page, first(page))
     }
 
-    fn sum(&self, counter: impl Fn(&CacheStats) -> &AtomicU64) -> u64 {
+    fn sum(&self, counter: impl Fn(&CacheStats) -> &Counter) -> u64 {
         let caches = self.caches.values();
-        caches.map(|cache| counter(cache.stats()).load(Relaxed)).sum()
+        caches.map(|cache| counter(cache.stats()).get()).sum()
     }
-}
-
-fn stat(counter: &AtomicU64) -> u64 {
-    counter.load(Relaxed)
 }
 
 /// Time stands still while anybody has something to do: nobody is passed over because this machine is slow.
@@ -185,7 +182,7 @@ async fn two_hundred_readers_on_three_nodes_download_each_page_once() {
     assert!(
         cell.caches
             .values()
-            .all(|cache| stat(&cache.stats().downloads) > 0),
+            .all(|cache| cache.stats().downloads.get() > 0),
         "each has its share"
     );
 }
@@ -219,7 +216,7 @@ async fn readers_go_on_from_the_store_when_the_node_that_looks_after_a_page_is_g
         assert!(began.elapsed() < most, "{:?}", began.elapsed());
         tokio::time::resume();
     }
-    assert!(stat(&cell.cache(A).stats().zone_misses) > 0);
+    assert!(cell.cache(A).stats().zone_misses.get() > 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -229,8 +226,8 @@ async fn a_node_that_stops_says_so() {
     cell.stops[&owner].cancel();
     tokio::task::yield_now().await;
     cell.read(A, page..page + 1).await.unwrap();
-    assert_eq!(stat(&cell.cache(A).stats().zone_misses), 1);
-    assert_eq!(stat(&cell.cache(A).stats().downloads), 1);
+    assert_eq!(cell.cache(A).stats().zone_misses.get(), 1);
+    assert_eq!(cell.cache(A).stats().downloads.get(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -249,9 +246,9 @@ async fn a_bad_copy_is_dropped_by_the_node_that_gave_it() {
     cell.cache(A).forget(object_id(1), page, &seen).await;
     let again = cell.read(A, page..page + 1).await.unwrap().remove(0);
     assert!(again == cell.written(page));
-    assert_eq!(stat(&cell.cache(A).stats().downloads), 0);
-    assert_eq!(stat(&cell.cache(owner).stats().downloads), 1);
-    assert_eq!(stat(&cell.cache(owner).stats().forgotten), 1);
+    assert_eq!(cell.cache(A).stats().downloads.get(), 0);
+    assert_eq!(cell.cache(owner).stats().downloads.get(), 1);
+    assert_eq!(cell.cache(owner).stats().forgotten.get(), 1);
     // The good copy stays, whoever still complains about the other.
     cell.zone(owner).drop_copy(key, hash_of(&flipped)).await;
     assert!(cell.zone(owner).kept.contains(key));
@@ -271,12 +268,12 @@ async fn after_two_bad_copies_the_store_is_read_without_a_detour() {
     }
     let (calls, downloads) = (
         cell.town.calls.load(Relaxed),
-        stat(&cell.cache(A).stats().downloads),
+        cell.cache(A).stats().downloads.get(),
     );
     assert_eq!((calls, downloads), (2, 0));
     cell.read(A, page..page + 1).await.unwrap();
     assert_eq!(cell.town.calls.load(Relaxed), calls);
-    assert_eq!(stat(&cell.cache(A).stats().downloads), 1);
+    assert_eq!(cell.cache(A).stats().downloads.get(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -311,8 +308,8 @@ async fn where_another_node_cannot_read_the_store_this_one_tries() {
     let (page, owner) = cell.page_of_another(A);
     cell.store.faults.add(Rule::new(Fault::FailBefore).times(1));
     cell.read(A, page..page + 1).await.unwrap();
-    assert_eq!(stat(&cell.cache(owner).stats().failures), 1);
-    assert_eq!(stat(&cell.cache(A).stats().downloads), 1);
+    assert_eq!(cell.cache(owner).stats().failures.get(), 1);
+    assert_eq!(cell.cache(A).stats().downloads.get(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -360,9 +357,9 @@ async fn a_node_with_too_much_to_do_is_passed_over() {
     };
     cell.zone(A).asking.members.of(first).report(1000);
     cell.read(A, page..page + 1).await.unwrap();
-    assert_eq!(stat(&cell.cache(second).stats().downloads), 1);
-    assert_eq!(stat(&cell.cache(A).stats().zone_passed_over), 1);
-    assert_eq!(stat(&cell.cache(A).stats().zone_misses), 0);
+    assert_eq!(cell.cache(second).stats().downloads.get(), 1);
+    assert_eq!(cell.cache(A).stats().zone_passed_over.get(), 1);
+    assert_eq!(cell.cache(A).stats().zone_misses.get(), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -407,7 +404,7 @@ async fn a_node_turns_away_what_is_more_than_it_answers_at_a_time() {
         answers.iter().all(|(busy, load)| !busy || *load >= 32),
         "{answers:?}"
     );
-    assert_eq!(stat(&cell.cache(B).stats().zone_refused), busy as u64);
+    assert_eq!(cell.cache(B).stats().zone_refused.get(), busy as u64);
 }
 
 #[tokio::test(start_paused = true)]
@@ -415,7 +412,7 @@ async fn a_node_alone_in_its_zone_reads_the_store() {
     let cell = Cell::new(&[A]).await;
     cell.read(A, 0..OBJECT_PAGES).await.unwrap();
     assert_eq!(cell.town.calls.load(Relaxed), 0);
-    assert_eq!(stat(&cell.cache(A).stats().zone_misses), 0);
+    assert_eq!(cell.cache(A).stats().zone_misses.get(), 0);
     assert_eq!(
         cell.store.requests(),
         OBJECT_PAGES.div_ceil(rendezvous::BLOCK_PAGES) as usize
