@@ -155,6 +155,17 @@ impl ExpressZones {
         let _ = timeout(patience, join_all(looked)).await;
     }
 
+    /// Checks a zone's store at once and waits until it is in use, but no longer than `patience`.
+    pub(crate) async fn wait_until_in_use(&self, number: u32, patience: Duration) {
+        let Some(zone) = self.shared.zones.iter().find(|zone| zone.number == number) else {
+            return;
+        };
+        let mut state = zone.state.subscribe();
+        zone.look_now.notify_one();
+        // After a timeout, the zone's condition reports what is wrong.
+        let _ = timeout(patience, state.wait_for(|state| *state == ZoneState::Ok)).await;
+    }
+
     /// Replica stores in use prove once more that they are still the same. One that does not in time counts as
     /// unreachable until it has. To be called before their answers decide a channel's history.
     pub async fn confirm(&self) {

@@ -14,6 +14,8 @@ use crate::zones::replace::{ReplaceError, unsettled};
 
 /// Time between two looks at what is left to copy.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the start waits for the new store to be in use.
+const IN_USE_PATIENCE: Duration = Duration::from_secs(5);
 
 /// A replica store that was replaced, or should have been.
 pub struct Replacement {
@@ -25,11 +27,15 @@ impl Replacement {
     /// Registers the generation of the new store. Does nothing if there is nothing to replace.
     pub async fn begin(zones: ExpressZones, number: u32) -> Result<Self, ReplaceError> {
         match zones.replace(number).await {
-            Ok(zone_gen) => tracing::info!(
-                zone = number,
-                %zone_gen,
-                "the zone has a new store; do not take another zone down until the node logs that it is safe"
-            ),
+            Ok(zone_gen) => {
+                tracing::info!(
+                    zone = number,
+                    %zone_gen,
+                    "the zone has a new store; do not take another zone down until the node logs that it is safe"
+                );
+                // Until its next check the zone still counts as blank, which the node would log as an error.
+                zones.wait_until_in_use(number, IN_USE_PATIENCE).await;
+            }
             Err(why @ (ReplaceError::InUse(_) | ReplaceError::NotRegistered(_))) => {
                 tracing::warn!(%why, "remove --express-replace before the next start");
             }

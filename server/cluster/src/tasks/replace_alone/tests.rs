@@ -282,6 +282,22 @@ async fn the_end_of_a_replacement_is_told_when_nothing_needs_the_former_store_an
 }
 
 #[tokio::test]
+async fn a_replaced_zone_is_no_longer_reported_as_blank() {
+    let scene = Scene::new().await;
+    let at = ZONE as usize - 1;
+    scene.stores.0[at].clear();
+    let found_blank = async {
+        while scene.zones.views()[at].state != ZoneState::Blank {
+            scene.zones.confirm().await;
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(PATIENCE, found_blank).await.expect("the store is blank");
+    Replacement::begin(scene.zones.clone(), ZONE).await.unwrap();
+    assert_eq!(scene.zones.views()[at].state, ZoneState::Ok);
+}
+
+#[tokio::test]
 async fn a_node_that_stops_before_the_end_of_a_replacement_does_not_tell_of_it() {
     let scene = Scene::new().await;
     let replacement = scene.replaced().await;
