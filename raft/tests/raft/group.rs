@@ -149,7 +149,7 @@ async fn nothing_of_a_member_runs_on_when_its_last_handle_is_dropped() {
     }
 }
 
-/// Not a test of speed, but a way to see it: `cargo test -p millrace-raft --test group -- --ignored --nocapture`.
+/// Not a test of speed, but a way to see it: `cargo test -p millrace-raft --test raft group:: -- --ignored --nocapture`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes"]
 async fn a_million_streams() {

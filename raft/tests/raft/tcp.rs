@@ -1,8 +1,5 @@
 //! Members that reach each other over loopback TCP.
 
-#[path = "support/mod.rs"]
-mod support;
-
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,8 +13,9 @@ use millrace_raft::group::{Fresh, Meta};
 use millrace_raft::grpc::Lost;
 use millrace_raft::identity::{ClusterId, DirectoryId};
 use millrace_raft::refused::Refused;
-use support::*;
 use tokio::time::sleep;
+
+use crate::support::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_group_is_formed_once_in_every_order_of_starts() {

@@ -453,7 +453,7 @@ fn what_the_last_reads_contradict_is_refused_without_a_search() {
     assert!(check(&script.events, Some(&[1])).unwrap().is_linearizable());
 }
 
-/// cargo test --release -p millrace-jepsen --test checker -- --ignored --nocapture
+/// cargo test --release -p millrace-jepsen --test jepsen checker:: -- --ignored --nocapture
 #[test]
 #[ignore = "a measurement; run it in release"]
 fn ten_thousand_operations_are_decided_in_time() {

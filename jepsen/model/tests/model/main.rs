@@ -1,0 +1,5 @@
+//! Explores each model with all its rules, and without each of them.
+
+mod lease;
+mod moves;
+mod seal;

@@ -1,0 +1,4 @@
+//! Tests of the history checker, and short runs against real processes.
+
+mod checker;
+mod live;

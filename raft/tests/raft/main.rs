@@ -1,0 +1,7 @@
+//! Tests of the metadata group through its public interface, and of the order of its modules.
+
+mod cluster;
+mod group;
+mod order;
+mod support;
+mod tcp;
