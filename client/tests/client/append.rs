@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use millrace_client::{AppendRetry, AppendSessionOptions, Batch, Error, ProducerOptions, RetryPolicy};
 
-use crate::support::fake::{Appends, Fake};
+use crate::fake::{Appends, Fake};
 
 async fn stream_of(fake: &Fake, retry: RetryPolicy) -> millrace_client::Stream {
     let client = millrace_client::Client::builder();

@@ -10,7 +10,7 @@ use millrace_client::{
 };
 
 use super::append::quick;
-use crate::support::fake::{Appends, Fake, Reads, read_response};
+use crate::fake::{Appends, Fake, Reads, read_response};
 
 const RECORD: usize = 10_000;
 const INFLIGHT: usize = 1 << 20;

@@ -7,7 +7,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tonic::{Code, Status};
 
 use super::append::quick;
-use crate::support::fake::{Fake, refusal};
+use crate::fake::{Fake, refusal};
 
 const NOBODY: &str = "http://127.0.0.1:1";
 

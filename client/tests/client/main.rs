@@ -1,13 +1,9 @@
-//! The client against a server that does what a test says, and against a real node.
-
-#[path = "../support/mod.rs"]
-mod support;
+//! The client against a server that does what a test says. Tests with a real node are in `server/tests/api/client`.
 
 mod append;
 mod bounds;
 mod endpoints;
-mod many;
-mod node;
+mod fake;
 mod read;
 mod tls;
 #[cfg(feature = "trace-context")]

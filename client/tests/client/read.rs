@@ -5,7 +5,7 @@ use futures::StreamExt;
 use millrace_client::{Client, ReadOptions, Stream};
 
 use super::append::quick;
-use crate::support::fake::{Fake, Reads};
+use crate::fake::{Fake, Reads};
 
 fn stream_of(fake: &Fake) -> Stream {
     let client = Client::builder()

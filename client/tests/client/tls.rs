@@ -3,7 +3,7 @@
 use millrace_client::{Client, Error, Tls};
 
 use super::append::quick;
-use crate::support::fake::Fake;
+use crate::fake::Fake;
 
 #[tokio::test]
 async fn only_a_server_with_a_certificate_of_the_given_authority_is_talked_to() {

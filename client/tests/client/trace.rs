@@ -7,7 +7,7 @@ use opentelemetry::trace::{
 };
 
 use super::append::quick;
-use crate::support::fake::Fake;
+use crate::fake::Fake;
 
 #[tokio::test]
 async fn a_call_carries_the_trace_that_it_is_made_in() {

@@ -3,19 +3,28 @@
 async fn with_node<F: Future<Output = Result<(), millrace_client::Error>>>(
     example: impl FnOnce(millrace_client::Client, millrace_client::Basin) -> F,
 ) {
+    use tokio::io::AsyncBufReadExt;
+
+    // OUT_DIR is target/<profile>/build/<package>/out. Testing the workspace builds the program in target/<profile>.
+    let profile = std::path::Path::new(env!("OUT_DIR")).ancestors().nth(3).unwrap();
+    let program = std::env::var_os("MILLRACE_BIN").map_or(profile.join("millrace"), std::path::PathBuf::from);
     let dir = tempfile::tempdir().unwrap();
-    let settings = millrace_server::config::Settings {
-        data_dir: Some(dir.path().to_owned()),
-        http_addr: Some(([127, 0, 0, 1], 0).into()),
-        store: Some("memory://".into()),
-        ..Default::default()
-    };
-    let config = millrace_server::config::NodeConfig::resolve(settings).unwrap();
-    let env = millrace_server::env::Env::system();
-    let node = millrace_server::node::Node::start(config, env).await.unwrap();
-    let url = format!("http://{}", node.http_addr());
-    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-    let ended = tokio::spawn(node.run(async { drop(stopped.await) }));
+    let mut node = tokio::process::Command::new(&program)
+        .args(["server", "--store", "memory://", "--http-addr", "127.0.0.1:0", "--data-dir"])
+        .arg(dir.path())
+        .stdout(std::process::Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap_or_else(|error| {
+            panic!(
+                "cannot run {}: {error}; build it with `cargo build -p millrace-server`, or set MILLRACE_BIN",
+                program.display()
+            )
+        });
+    // Stays open until the end: the node exits if it cannot write to its standard output.
+    let mut lines = tokio::io::BufReader::new(node.stdout.take().unwrap()).lines();
+    let line = lines.next_line().await.unwrap().expect("the node starts");
+    let url = line.strip_prefix("listening ").expect("a URL").to_owned();
     let client = millrace_client::Client::builder().endpoints([url]).build().unwrap();
     let basin = client.basin("example-basin").unwrap();
     let config = millrace_client::BasinConfig {
@@ -25,6 +34,5 @@ async fn with_node<F: Future<Output = Result<(), millrace_client::Error>>>(
     };
     basin.create(config).await.unwrap();
     example(client, basin).await.unwrap();
-    drop(stop);
-    ended.await.unwrap();
+    node.kill().await.unwrap();
 }

@@ -1,6 +1,7 @@
-//! Tests of a standalone node in this process: through HTTP, gRPC, S2's SDK and the frontend itself.
+//! Tests of a standalone node in this process: through HTTP, gRPC, our client, S2's SDK and the frontend itself.
 
 mod bench;
+mod client;
 mod grpc;
 mod http;
 mod in_process;

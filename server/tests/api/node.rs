@@ -89,6 +89,10 @@ impl TestNode {
         }
     }
 
+    pub fn url(&self) -> String {
+        format!("http://{}", self.addr)
+    }
+
     /// Begins a graceful stop.
     pub fn begin_stop(&mut self) {
         drop(self.stop.take());

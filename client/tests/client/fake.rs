@@ -53,7 +53,6 @@ pub enum Reads {
     Flood(ReadResponse),
     /// Breaks the call after so many records of what it was to send; serves from then on.
     BreakAfter(usize),
-    Silent,
 }
 
 #[derive(Default)]
@@ -386,10 +385,6 @@ impl StreamService for Handler {
                 while out.send(Ok(message.clone())).await.is_ok() {
                     fake.read_messages.fetch_add(1, Ordering::SeqCst);
                 }
-                return;
-            }
-            if matches!(mode, Reads::Silent) {
-                out.closed().await;
                 return;
             }
             let Some(read_request::Start::SeqNum(start)) = request.start else {

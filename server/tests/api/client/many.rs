@@ -10,7 +10,8 @@ use tokio::io::{copy_bidirectional, duplex};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
-use crate::support::node::Running;
+use super::stop;
+use crate::node::TestNode;
 
 /// A node allows 250 requests at a time on one connection.
 const SESSIONS: usize = 260;
@@ -38,9 +39,9 @@ fn client_of(addr: SocketAddr, open: &Arc<()>) -> Client {
 
 #[tokio::test]
 async fn sessions_beyond_what_a_connection_takes_hold_up_nobody() {
-    let node = Running::start().await;
+    let node = TestNode::start(|_| {});
     let open = Arc::new(());
-    let client = client_of(node.addr(), &open);
+    let client = client_of(node.addr, &open);
     let connections = || Arc::strong_count(&open) - 2;
     let basin = client.basin("many-sessions").unwrap();
     basin.create(BasinConfig::default()).await.unwrap();
@@ -73,5 +74,5 @@ async fn sessions_beyond_what_a_connection_takes_hold_up_nobody() {
         sleep(Duration::from_millis(10)).await;
     }
     stream.check_tail().await.unwrap();
-    node.stop().await;
+    stop(node).await;
 }

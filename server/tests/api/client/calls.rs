@@ -3,9 +3,10 @@
 use futures::{StreamExt, TryStreamExt};
 use millrace_client::*;
 
-use crate::support::node::Running;
+use super::stop;
+use crate::node::TestNode;
 
-fn basin_of(node: &Running, name: &str) -> (Client, Basin) {
+fn basin_of(node: &TestNode, name: &str) -> (Client, Basin) {
     let client = Client::builder().endpoints([node.url()]).build().unwrap();
     let basin = client.basin(name).unwrap();
     (client, basin)
@@ -13,7 +14,7 @@ fn basin_of(node: &Running, name: &str) -> (Client, Basin) {
 
 #[tokio::test]
 async fn basins_and_streams_are_managed() {
-    let node = Running::start().await;
+    let node = TestNode::start(|_| {});
     let (client, basin) = basin_of(&node, "managed-basin");
     let config = BasinConfig {
         create_stream_on_append: true,
@@ -68,12 +69,12 @@ async fn basins_and_streams_are_managed() {
     let names: Vec<_> = names.try_collect().await.unwrap();
     assert!(names.contains(&"managed-basin".to_owned()));
     basin.delete().await.unwrap();
-    node.stop().await;
+    stop(node).await;
 }
 
 #[tokio::test]
 async fn records_go_and_come_back() {
-    let node = Running::start().await;
+    let node = TestNode::start(|_| {});
     let (_, basin) = basin_of(&node, "records-basin");
     basin.create(BasinConfig::default()).await.unwrap();
     let stream = basin.stream("s").unwrap();
@@ -115,12 +116,12 @@ async fn records_go_and_come_back() {
     assert!(matches!(error, Error::SeqNumMismatch { next: 2 }), "{error:?}");
     let trim = stream.trim(1).await.unwrap();
     assert_eq!(stream.check_tail().await.unwrap().seq_num, trim.end.seq_num);
-    node.stop().await;
+    stop(node).await;
 }
 
 #[tokio::test]
 async fn a_tail_follows_a_session_and_a_producer() {
-    let node = Running::start().await;
+    let node = TestNode::start(|_| {});
     let (_, basin) = basin_of(&node, "tailed-basin");
     basin.create(BasinConfig::default()).await.unwrap();
     let stream = basin.stream("s").unwrap();
@@ -162,12 +163,12 @@ async fn a_tail_follows_a_session_and_a_producer() {
     }
     assert_eq!(read, 150);
     drop((tail, from_time));
-    node.stop().await;
+    stop(node).await;
 }
 
 #[tokio::test]
 async fn a_handle_with_a_key_uses_an_encrypted_stream() {
-    let node = Running::start().await;
+    let node = TestNode::start(|_| {});
     let (_client, basin) = basin_of(&node, "encrypted-basin");
     let config = BasinConfig {
         stream_cipher: Some(Cipher::Aes256Gcm),
@@ -206,14 +207,14 @@ async fn a_handle_with_a_key_uses_an_encrypted_stream() {
     assert_eq!(refused.code(), Some("decryption_failed"));
     let refused = wrong.read_session(whole).next().await.unwrap().unwrap_err();
     assert_eq!(refused.code(), Some("decryption_failed"));
-    node.stop().await;
+    stop(node).await;
 }
 
 /// h2 closes a connection with too many small unread frames, about 2,300 with these windows. The sessions resume.
 #[tokio::test]
 async fn readers_that_stall_on_many_small_batches_lose_nothing() {
     const RECORDS: usize = 400;
-    let node = Running::start().await;
+    let node = TestNode::start(|_| {});
     let windows = Windows {
         stream_bytes: 16 << 10,
         ..Windows::default()
@@ -241,5 +242,5 @@ async fn readers_that_stall_on_many_small_batches_lose_nothing() {
         }
         assert!(seq_nums.into_iter().eq(0..RECORDS as u64));
     }
-    node.stop().await;
+    stop(node).await;
 }

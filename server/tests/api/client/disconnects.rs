@@ -3,8 +3,6 @@
 //! `MILLRACE_DISCONNECT_SECONDS` sets how long records are appended, 20 by default; `MILLRACE_DISCONNECT_SEED` repeats
 //! a run as far as the clock allows. Nothing here depends on how fast anything is.
 
-mod support;
-
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,9 +14,11 @@ use millrace_client::{
 };
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use support::node::Running;
-use support::proxy::Proxy;
 use tokio::time::{Instant, sleep};
+
+use super::proxy::Proxy;
+use super::stop;
+use crate::node::TestNode;
 
 fn env(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().expect(name))
@@ -32,10 +32,10 @@ async fn every_record_is_there_once_in_order_and_where_its_ack_says() {
     let seconds = env("MILLRACE_DISCONNECT_SECONDS", 20);
     let seed = env("MILLRACE_DISCONNECT_SEED", 1);
     eprintln!("MILLRACE_DISCONNECT_SECONDS={seconds} MILLRACE_DISCONNECT_SEED={seed}");
-    let node = Running::start().await;
+    let node = TestNode::start(|_| {});
     let proxies = [
-        Proxy::start(node.addr(), seed).await,
-        Proxy::start(node.addr(), seed + 1000).await,
+        Proxy::start(node.addr, seed).await,
+        Proxy::start(node.addr, seed + 1000).await,
     ];
     let client = |endpoints: Vec<String>| {
         let client = Client::builder().endpoints(endpoints).seed(seed);
@@ -70,7 +70,7 @@ async fn every_record_is_there_once_in_order_and_where_its_ack_says() {
         .map(|proxy| proxy.faults().cuts.load(Ordering::Relaxed))
         .sum();
     assert!(cuts > 0, "nothing was cut: the test has shown nothing");
-    node.stop().await;
+    stop(node).await;
 }
 
 /// The body at each sequence number, as the acks have it.
