@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use millrace_server::config::{NodeConfig, Settings};
@@ -29,6 +30,7 @@ impl TestNode {
     /// For all tests of a process, as long as it lives. Nothing runs at its end, so what earlier processes left is
     /// removed here.
     pub fn shared(change: impl FnOnce(&mut Settings)) -> Self {
+        static NEXT: AtomicUsize = AtomicUsize::new(0);
         let all = Path::new(env!("CARGO_TARGET_TMPDIR")).join("shared-nodes");
         for left in std::fs::read_dir(&all).into_iter().flatten().flatten() {
             let process = Path::new("/proc").join(left.file_name());
@@ -37,7 +39,9 @@ impl TestNode {
                 let _ = std::fs::remove_dir_all(left.path());
             }
         }
-        let dir = all.join(std::process::id().to_string());
+        // Under `cargo test`, one process has several shared nodes.
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        let dir = all.join(format!("{}/{number}", std::process::id()));
         let settings = settings(&dir, change);
         Self::run(settings, Env::system(), None)
     }
