@@ -123,7 +123,7 @@ impl Drop for TestNode {
 }
 
 /// Answers one store, whatever the URL.
-struct OneStore(Arc<dyn ZoneStore>);
+pub struct OneStore(pub Arc<dyn ZoneStore>);
 
 impl Stores for OneStore {
     fn open(&self, _url: &str) -> Result<Arc<dyn ZoneStore>, StoreError> {
@@ -131,7 +131,8 @@ impl Stores for OneStore {
     }
 }
 
-fn settings(dir: &Path, change: impl FnOnce(&mut Settings)) -> Settings {
+/// A standalone node on `dir` and a free port, with streams in memory unless `change` says otherwise.
+pub fn settings(dir: &Path, change: impl FnOnce(&mut Settings)) -> Settings {
     let mut settings = Settings {
         data_dir: Some(dir.to_owned()),
         store: Some("memory://".into()),

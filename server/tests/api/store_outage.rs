@@ -10,22 +10,15 @@ use millrace_api::name::{BasinName, StreamName};
 use millrace_api::proto;
 use millrace_api::read::{ReadQuery, ReadRequest};
 use millrace_server::config::{NodeConfig, Settings};
-use millrace_server::env::{Env, Stores};
+use millrace_server::env::Env;
 use millrace_server::error::ServiceError;
 use millrace_server::frontend::service::Frontend;
 use millrace_server::frontend::service::types::CreateBasin;
 use millrace_server::node::Node;
+use millrace_wal::MemoryStore;
 use millrace_wal::fault::{Cut, Fault, FaultStore, Faults, Op, Rule};
-use millrace_wal::{MemoryStore, StoreError, ZoneStore};
 
-/// Answers one store whatever the URL.
-struct OneStore(Arc<dyn ZoneStore>);
-
-impl Stores for OneStore {
-    fn open(&self, _url: &str) -> Result<Arc<dyn ZoneStore>, StoreError> {
-        Ok(self.0.clone())
-    }
-}
+use crate::node::OneStore;
 
 struct Fixture {
     frontend: Arc<Frontend>,

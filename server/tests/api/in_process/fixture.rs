@@ -38,13 +38,11 @@ impl Running {
 
     /// As [`Running::start`], in a world of the test's own.
     pub async fn start_in(dir: &Path, env: Env, change: impl FnOnce(&mut Settings)) -> Self {
-        let mut settings = Settings {
-            data_dir: Some(dir.to_owned()),
-            http_addr: Some(([127, 0, 0, 1], 0).into()),
-            deletion_grace: Some(Duration::from_millis(10)),
-            ..Settings::default()
-        };
-        change(&mut settings);
+        let settings = crate::node::settings(dir, |settings| {
+            settings.store = None;
+            settings.deletion_grace = Some(Duration::from_millis(10));
+            change(settings);
+        });
         let config = NodeConfig::resolve(settings).expect("a valid configuration");
         let node = Node::start(config, env).await.expect("the node starts");
         let (frontend, meta) = (node.frontend().clone(), node.meta().clone());
