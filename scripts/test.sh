@@ -163,7 +163,7 @@ else
   fi
   if $with_docs; then step "documentation tests" cargo test --locked --workspace --doc --quiet; fi
   # To compile them takes as long again as the tests: `make package` does.
-  step "packages" cargo package --locked --workspace --allow-dirty --no-verify --quiet
+  step "packages" cargo package --locked --workspace --exclude millrace-testkit --allow-dirty --no-verify --quiet
   step "clients in Python and TypeScript" scripts/clients.sh "$CARGO_TARGET_DIR/debug/millrace"
   # As the tests have built it: `make sim` has a program that is six times as fast, and takes half an hour to compile.
   step "simulated runs" "$CARGO_TARGET_DIR/debug/millrace-sim" bank --jobs "$(nproc)" --dir jepsen/sim/bank --brief

@@ -1,1 +1,1 @@
-../../../raft/src/tests/known.rs
+../../../testkit/src/known.rs

@@ -1,5 +1,6 @@
 use millrace_api::id::{ChannelId, Epoch, FlushSeq, StreamId};
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
+use millrace_testkit::known::Known;
 use openraft::EntryPayload;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -7,7 +8,6 @@ use proptest::test_runner::TestRunner;
 use prost::Message;
 use prost_reflect::{DynamicMessage, ReflectMessage, Value};
 
-use super::known::Known;
 use super::random;
 use crate::codec::forward::{decode_propose, encode_propose};
 use crate::codec::log::*;

@@ -5,6 +5,8 @@ use std::path::Path;
 
 use millrace_api::config::{BasinReconfiguration, Cipher, Patch, StorageClass};
 use millrace_api::id::*;
+use millrace_testkit::known::{Known, Seen};
+use millrace_testkit::releases;
 use openraft::EntryPayload;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -12,10 +14,8 @@ use proptest::test_runner::TestRunner;
 
 use super::harness::*;
 use super::kept::Kept;
-use super::known::{Known, Seen};
 use super::random;
 use super::random_segments::one_of;
-use super::releases;
 use crate::codec::log::{log_id_at, membership_of};
 use crate::command::*;
 use crate::identity::DirectoryId;

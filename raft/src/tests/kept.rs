@@ -6,9 +6,9 @@
 //! answer to a `CompareState` records the state: a checksum over all of it.
 
 use bytes::Buf;
+use millrace_testkit::releases;
 use openraft::EntryPayload;
 
-use super::releases;
 use super::replicas::machine;
 use crate::codec::forward::{decode_answers, encode_answers};
 use crate::codec::log::{decode_entry, encode_entry};

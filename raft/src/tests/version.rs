@@ -7,14 +7,15 @@ use std::time::Duration;
 use millrace_api::config::{BasinConfig, BasinReconfiguration, Cipher, Patch};
 use millrace_api::id::{BasinId, NodeId};
 use millrace_api::name::ClassName;
+use millrace_testkit::known::{Known, Seen};
+use millrace_testkit::releases;
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 use prost::Message;
 
 use super::harness::{Model, create_basin, create_stream};
-use super::known::{Known, Seen};
 use super::replicas::entries;
-use super::{moves, random, releases};
+use super::{moves, random};
 use crate::codec::command::encode;
 use crate::codec::forward::{decode_answers, encode_propose};
 use crate::command::outcome::Undone;

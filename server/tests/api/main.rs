@@ -5,8 +5,6 @@ mod client;
 mod grpc;
 mod http;
 mod in_process;
-#[path = "../support/metrics.rs"]
-mod metrics;
 mod node;
 mod sdk;
 mod store_outage;

@@ -6,6 +6,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use millrace_jepsen::live::ports::Ports;
 use millrace_raft::group::{Blocking, GroupRuntime};
 use millrace_raft::grpc::{Connect, Io, OperatorTransport};
 use millrace_raft::identity::ClusterId;
@@ -14,7 +15,6 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::cell::{PATIENCE, free_ports};
-use crate::ports::Ports;
 use crate::processes::{Process, ready};
 
 const BASIN: &str = "looked-after";

@@ -10,6 +10,7 @@ use millrace_api::batch::AppendBatch;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_api::proto;
 use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
+use millrace_jepsen::live::ports::Ports;
 use millrace_raft::group::Meta;
 use millrace_raft::version::Release;
 use millrace_server::channel::message::AppendAck;
@@ -25,7 +26,6 @@ use prost::Message;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::ports::Ports;
 use crate::stored::Stored;
 use crate::wire::{Wire, World};
 

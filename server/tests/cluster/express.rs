@@ -6,12 +6,12 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use millrace_jepsen::live::ports::Ports;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio::time::{Duration, Instant, sleep};
 
 use crate::cell::{PATIENCE, free_ports};
-use crate::ports::Ports;
 use crate::processes::{BASIN, Process, append, ready, start_as};
 
 /// Takes away all that a zone in a directory has.

@@ -6,13 +6,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use millrace_api::config::{StorageClass, StreamConfig};
+use millrace_jepsen::live::ports::Ports;
 use millrace_server::frontend::service::types::CreateStream;
 use millrace_wal::fault::{Fault, Op, Rule};
 use reqwest::header::{ACCEPT, CONTENT_TYPE};
 use tokio::time::{Instant, sleep};
 
 use crate::cell::{Cell, PATIENCE, express, free_ports, stream};
-use crate::ports::Ports;
 use crate::processes::{Process, ready, start};
 
 /// Three processes. Their logs have nothing but errors.

@@ -8,8 +8,6 @@ mod broken_disk;
 mod cell;
 mod certificates;
 mod clocks;
-#[path = "../support/collector.rs"]
-mod collector;
 mod cut_off;
 mod disk_full;
 mod encryption;
@@ -19,15 +17,10 @@ mod forwarding;
 mod frontends;
 mod health;
 mod limits;
-#[path = "../support/metrics.rs"]
-#[allow(dead_code, reason = "shared with the tests of gRPC, which use more of it")]
-mod metrics;
 mod moves;
 mod not_applied;
 mod pages;
 mod paused;
-#[path = "../../../jepsen/src/live/ports.rs"]
-mod ports;
 mod processes;
 mod resend;
 #[path = "../support/stored.rs"]

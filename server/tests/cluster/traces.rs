@@ -6,6 +6,7 @@ use bytesize::ByteSize;
 use millrace_api::name::StreamName;
 use millrace_client::{Batch, Client, ReadOptions};
 use millrace_server::config::Settings;
+use millrace_testkit::collector::{Collector, Trace};
 use opentelemetry::Context;
 use opentelemetry::trace::{
     FutureExt, SpanContext, SpanId, TraceContextExt, TraceFlags, TraceId, TraceState,
@@ -13,7 +14,6 @@ use opentelemetry::trace::{
 use tokio::time::{Instant, sleep};
 
 use crate::cell::{Cell, PATIENCE, free_ports, stream};
-use crate::collector::{Collector, Trace};
 
 /// The client's own span.
 const CALLER: u64 = 0xca11;

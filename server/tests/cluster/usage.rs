@@ -2,9 +2,9 @@
 
 use millrace_raft::command::SetVersion;
 use millrace_raft::version::VERSION_MAX;
+use millrace_testkit::metrics::{Metrics, settles};
 
 use crate::cell::{Cell, stream};
-use crate::metrics::{Metrics, settles};
 
 /// A record without a body has 8 metered bytes.
 const RECORD: u64 = 8;

@@ -5,10 +5,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::process::Stdio;
 
+use millrace_testkit::collector::Collector;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, Command};
-
-use crate::collector::Collector;
 
 /// As Notepad and PowerShell save text.
 fn utf16(text: &str) -> Vec<u8> {

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use millrace_api::proto;
 use millrace_server::env::Env;
+use millrace_testkit::metrics::{Metrics, settles};
 use serde_json::{Value, json};
 
 use crate::grpc::support::{Api, unique};
-use crate::metrics::{Metrics, settles};
 use crate::node::TestNode;
 
 /// A record without a body has 8 metered bytes.

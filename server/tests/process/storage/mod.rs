@@ -8,11 +8,11 @@ use std::process::Output;
 use std::time::Duration;
 
 use anyhow::Result;
+use millrace_jepsen::live::ports::Ports;
 use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
-use crate::ports::Ports;
 use crate::support::{Node, Scratch, Server};
 
 const BASIN: &str = "stored-basin";

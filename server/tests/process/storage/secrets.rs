@@ -6,12 +6,12 @@ use std::path::Path;
 use anyhow::Result;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use millrace_testkit::collector::Collector;
 use parking_lot::Mutex;
 use reqwest::{Method, Response};
 use serde_json::{Value, json};
 
 use super::{BASIN, flushed, hasty};
-use crate::collector::Collector;
 use crate::support::{Node, Scratch, Server};
 
 const KEY: [u8; 32] = *b"a key that nobody else may know!";

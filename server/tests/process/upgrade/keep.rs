@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures::future::{join, join_all, try_join_all};
+use millrace_testkit::releases;
 use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::sleep;
 
-use crate::releases;
 use crate::support::{Node, Scratch, Server, program};
 use crate::upgrade::life::Life;
 use crate::upgrade::shown::everything;

@@ -5,10 +5,10 @@ use std::time::Duration;
 use futures::future::join_all;
 use millrace_raft::version::VERSION_MAX;
 use millrace_server::config::Settings;
+use millrace_testkit::collector::Collector;
+use millrace_testkit::releases::{self, Release};
 use tokio::time::{Instant, sleep};
 
-use crate::collector::Collector;
-use crate::releases::{self, Release};
 use crate::upgrade::keep::{CLUSTER, MEMBERS, ZONES};
 use crate::upgrade::life::Life;
 use crate::upgrade::opened::{Kept, Running, verify};

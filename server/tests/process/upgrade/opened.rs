@@ -9,6 +9,7 @@ use millrace_api::name::AccessTokenId;
 use millrace_raft::group::Meta;
 use millrace_server::config::{AuthMode, NodeConfig, Settings};
 use millrace_server::node::{Ended, Node};
+use millrace_testkit::releases;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -16,7 +17,6 @@ use tokio::process::Command;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::releases;
 use crate::support::program;
 use crate::upgrade::sent::Tap;
 use crate::upgrade::shown::everything;

@@ -13,12 +13,11 @@ use hyper::service::service_fn;
 use hyper::{Request, client, server};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use millrace_server::env::BoxedIo;
+use millrace_testkit::known::{Known, Seen};
+use millrace_testkit::releases;
 use parking_lot::Mutex;
 use prost_reflect::DynamicMessage;
 use tokio::io::DuplexStream;
-
-use crate::known::{Known, Seen};
-use crate::releases;
 
 /// What a call of the metadata group carries, by its number, and what its answer does: messages of `millrace.raft.v1`. See
 /// `Call` in raft/src/network/mod.rs.

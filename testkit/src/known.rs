@@ -2,7 +2,7 @@
 
 #![allow(
     dead_code,
-    reason = "each test binary compiles this module and uses its own part"
+    reason = "the simulator compiles this file through a symbolic link and uses only part of it"
 )]
 
 use std::collections::BTreeSet;

@@ -1,10 +1,5 @@
 //! Data of earlier releases. Each has a directory in `releases/`; see docs/internals/contributing.md.
 
-#![allow(
-    dead_code,
-    reason = "each test binary compiles this module and uses its own part"
-)]
-
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};

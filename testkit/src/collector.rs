@@ -1,10 +1,5 @@
 //! A collector of traces on a loopback port, as OpenTelemetry's answers over HTTP.
 
-#![allow(
-    dead_code,
-    reason = "each test binary compiles this module and uses its own part"
-)]
-
 use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};

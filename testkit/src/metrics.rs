@@ -1,9 +1,8 @@
 //! Asks a node what was used in the last hour.
 
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use millrace_server::env::Env;
 use serde_json::Value;
 
 /// Longer than it takes until something is reported, unless it hangs.
@@ -14,7 +13,7 @@ pub struct Metrics(Vec<(String, Value)>);
 
 impl Metrics {
     pub async fn of(node: SocketAddr, path: &str, set: &str) -> Self {
-        let now = Env::system().now_ms() / 1000;
+        let now = UNIX_EPOCH.elapsed().expect("a time after 1970").as_secs();
         let query = format!("set={set}&start={}&end={}", now - 3600, now + 30);
         let answer = reqwest::get(format!("http://{node}/v1/metrics{path}?{query}")).await;
         let answer = answer.expect("an answer");

@@ -1,0 +1,8 @@
+//! Helpers that the tests of several crates or test programs share.
+//!
+//! This crate depends on no other crate of the workspace, so that any of them can use it.
+
+pub mod collector;
+pub mod known;
+pub mod metrics;
+pub mod releases;
