@@ -7,6 +7,7 @@ use clap::{Arg, Command, CommandFactory};
 use millrace_server::config::{NodeConfig, Settings};
 use millrace_server::env::Env;
 use millrace_server::node::Node;
+use millrace_testkit::http_client;
 
 use crate::Cli;
 
@@ -72,7 +73,7 @@ async fn metrics() {
     };
     let node = Node::start(NodeConfig::resolve(settings).unwrap(), Env::system());
     let node = node.await.unwrap();
-    let scraped = reqwest::get(format!("http://{}/metrics", node.http_addr()));
+    let scraped = http_client::get(format!("http://{}/metrics", node.http_addr()));
     let scraped = scraped.await.unwrap().text().await.unwrap();
     node.run(async {}).await;
 

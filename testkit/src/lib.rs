@@ -3,6 +3,7 @@
 //! This crate depends on no other crate of the workspace, so that any of them can use it.
 
 pub mod collector;
+pub mod http_client;
 pub mod known;
 pub mod metrics;
 pub mod releases;

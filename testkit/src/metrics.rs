@@ -5,6 +5,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::Value;
 
+use crate::http_client;
+
 /// Longer than it takes until something is reported, unless it hangs.
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -15,7 +17,7 @@ impl Metrics {
     pub async fn of(node: SocketAddr, path: &str, set: &str) -> Self {
         let now = UNIX_EPOCH.elapsed().expect("a time after 1970").as_secs();
         let query = format!("set={set}&start={}&end={}", now - 3600, now + 30);
-        let answer = reqwest::get(format!("http://{node}/v1/metrics{path}?{query}")).await;
+        let answer = http_client::get(format!("http://{node}/v1/metrics{path}?{query}")).await;
         let answer = answer.expect("an answer");
         assert_eq!(answer.status(), 200, "{set} of {path:?}");
         let body: Value = serde_json::from_str(&answer.text().await.unwrap()).unwrap();

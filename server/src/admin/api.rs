@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use millrace_api::json::{self, ErrorBody};
-use reqwest_of_object_store::{Client, ClientBuilder, Method, header};
+use reqwest::{Client, ClientBuilder, Method, header};
 use url::Url;
 
 use crate::socket;

@@ -11,6 +11,7 @@ use millrace_bench::args::BenchArgs;
 use millrace_bench::measure_quietly;
 use millrace_bench::plan::Plan;
 use millrace_bench::report::{Report, RoundReport};
+use millrace_testkit::http_client;
 
 static SHARED: LazyLock<TestNode> = LazyLock::new(|| TestNode::start(|_| {}));
 
@@ -156,7 +157,7 @@ async fn streams_that_were_kept_can_be_read_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn records_that_the_bench_did_not_write_fail_it_unless_it_is_told_so() {
     let url = url();
-    let http = reqwest::Client::new();
+    let http = http_client::new();
     let basin = serde_json::json!({"basin": "foreign-basin", "config": {"create_stream_on_append": true}});
     let created = http.post(format!("{url}/v1/basins")).json(&basin).send().await;
     assert!(created.expect("an answer").status().is_success());
@@ -248,7 +249,7 @@ async fn what_was_made_is_deleted_also_after_a_failure() {
         u32::MAX
     ));
     measure_quietly(&plan).await.expect_err("no such process");
-    let reply = reqwest::get(format!("{url}/v1/basins?prefix=short-lived")).await;
+    let reply = http_client::get(format!("{url}/v1/basins?prefix=short-lived")).await;
     let reply: serde_json::Value = reply.expect("an answer").json().await.expect("JSON");
     let deleting = |basin: &serde_json::Value| !basin["deleted_at"].is_null();
     assert!(

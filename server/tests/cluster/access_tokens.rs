@@ -4,7 +4,8 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use millrace_server::config::{AuthMode, Settings};
-use reqwest::{Client, Method, RequestBuilder, Response};
+use millrace_testkit::http_client;
+use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -29,7 +30,7 @@ fn tokens(settings: Settings) -> Settings {
 
 fn request(cell: &Cell, node: usize, method: Method, path: &str, token: &str) -> RequestBuilder {
     let url = format!("http://{}/v1{path}", cell.http(node));
-    let request = Client::new().request(method, url).bearer_auth(token);
+    let request = http_client::new().request(method, url).bearer_auth(token);
     request.header("s2-basin", cell.basin.as_str())
 }
 

@@ -11,6 +11,7 @@ use millrace_raft::group::{Blocking, GroupRuntime};
 use millrace_raft::grpc::{Connect, Io, OperatorTransport};
 use millrace_raft::identity::ClusterId;
 use millrace_server::env::Env;
+use millrace_testkit::http_client;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -35,7 +36,7 @@ impl Nodes {
             dir: tempfile::tempdir().unwrap(),
             ports: free_ports(8),
             running: (0..4).map(|_| None).collect(),
-            http: reqwest::Client::builder().timeout(PATIENCE).build().unwrap(),
+            http: http_client::builder().timeout(PATIENCE).build().unwrap(),
         };
         for node in 1..=FOUNDERS {
             nodes.running[node - 1] = Some(nodes.spawn(node, &format!("node-{node}"), Stdio::inherit()));

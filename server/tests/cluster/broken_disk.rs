@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use millrace_testkit::http_client;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -87,7 +88,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 async fn a_node_whose_metadata_are_corrupt_stops_alone_and_says_so() {
     let dir = tempfile::tempdir().unwrap();
     let ports = free_ports(6);
-    let client = reqwest::Client::builder().timeout(PATIENCE).build().unwrap();
+    let client = http_client::builder().timeout(PATIENCE).build().unwrap();
     let mut nodes = three(&client, dir.path(), &ports, || start(dir.path(), &ports, VICTIM)).await;
     ready(&client, &nodes[VICTIM]).await;
     others_go_on(&client, &ports).await;
@@ -123,7 +124,7 @@ async fn a_node_whose_metadata_are_corrupt_stops_alone_and_says_so() {
 async fn a_node_whose_disk_is_full_stops_alone_and_says_so() {
     let dir = tempfile::tempdir().unwrap();
     let ports = free_ports(6);
-    let client = reqwest::Client::builder().timeout(PATIENCE).build().unwrap();
+    let client = http_client::builder().timeout(PATIENCE).build().unwrap();
     // No file of this node may grow beyond 192 KiB; the signal that would say so is ignored, as no full disk sends one.
     let limited = || {
         let mut shell = Command::new("sh");

@@ -20,6 +20,7 @@ use millrace_server::error::ServiceError;
 use millrace_server::frontend::service::Frontend;
 use millrace_server::frontend::service::types::{CreateBasin, CreateStream};
 use millrace_server::node::{Ended, Node};
+use millrace_testkit::http_client;
 use millrace_wal::fault::{FaultStore, Faults};
 use millrace_wal::{StoreError, ZoneStore};
 use prost::Message;
@@ -196,7 +197,7 @@ impl Cell {
     pub async fn counted(&self, counter: &str) -> u64 {
         let mut sum = 0;
         for running in self.nodes.iter().flatten() {
-            let metrics = reqwest::get(format!("http://{}/metrics", running.http))
+            let metrics = http_client::get(format!("http://{}/metrics", running.http))
                 .await
                 .unwrap();
             let metrics = metrics.text().await.unwrap();

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use millrace_jepsen::live::ports::Ports;
+use millrace_testkit::http_client;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio::time::{Duration, Instant, sleep};
@@ -81,7 +82,7 @@ impl Nodes {
             dir,
             ports: free_ports(6),
             running: (0..3).map(|_| None).collect(),
-            client: reqwest::Client::builder().timeout(PATIENCE).build().unwrap(),
+            client: http_client::builder().timeout(PATIENCE).build().unwrap(),
         };
         for node in 0..3 {
             nodes.spawn(node);

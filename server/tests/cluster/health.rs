@@ -8,6 +8,7 @@ use std::time::Duration;
 use millrace_api::config::{StorageClass, StreamConfig};
 use millrace_jepsen::live::ports::Ports;
 use millrace_server::frontend::service::types::CreateStream;
+use millrace_testkit::http_client;
 use millrace_wal::fault::{Fault, Op, Rule};
 use reqwest::header::{ACCEPT, CONTENT_TYPE};
 use tokio::time::{Instant, sleep};
@@ -29,7 +30,7 @@ impl Nodes {
             dir: tempfile::tempdir().unwrap(),
             ports: free_ports(6),
             running: [None, None, None],
-            client: reqwest::Client::builder().timeout(PATIENCE).build().unwrap(),
+            client: http_client::builder().timeout(PATIENCE).build().unwrap(),
         };
         for node in 0..3 {
             nodes.spawn(node);
@@ -270,7 +271,7 @@ async fn a_clock_that_is_set_off_is_told_by_its_node_alone() {
     until_status(cell.cluster_addrs(), "all is well", true, "healthy").await;
     cell.world(1).set_clock(HOUR_MS);
     let says = async |node: usize| {
-        let answer = reqwest::get(format!("http://{}/metrics", cell.http(node))).await;
+        let answer = http_client::get(format!("http://{}/metrics", cell.http(node))).await;
         let text = answer.expect("an answer").text().await.expect("its text");
         text.contains(r#"millrace_condition{name="clock_off"} 1"#)
     };
@@ -321,7 +322,7 @@ async fn a_replica_store_that_takes_nothing_is_told_until_it_has_all_again() {
         assert!(Instant::now() < deadline, "{text}");
     }
     // Nobody else has to do without the node.
-    let ready = reqwest::get(format!("http://{}/readyz", cell.http(0)))
+    let ready = http_client::get(format!("http://{}/readyz", cell.http(0)))
         .await
         .unwrap();
     assert_eq!(ready.status(), 200);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use millrace_server::config::Settings;
+use millrace_testkit::http_client;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -13,7 +14,7 @@ const ALLOWED: u64 = 50;
 
 /// Appends through this node until then, as often as it may. How often that was from `counted` on.
 async fn appended(cell: &Cell, node: usize, counted: Instant, until: Instant) -> u64 {
-    let client = reqwest::Client::new();
+    let client = http_client::new();
     let url = format!("http://{}/v1/streams/busy/records", cell.http(node));
     let mut appended = 0;
     while Instant::now() < until {

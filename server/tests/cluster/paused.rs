@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use millrace_testkit::http_client;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
@@ -21,7 +22,7 @@ fn signal(process: &Process, signal: Signal) {
 async fn a_node_that_stood_still_tells_nothing_stale_and_nobody_takes_its_place_meanwhile() {
     let dir = tempfile::tempdir().unwrap();
     let ports = free_ports(6);
-    let client = reqwest::Client::builder().timeout(PATIENCE).build().unwrap();
+    let client = http_client::builder().timeout(PATIENCE).build().unwrap();
     let mut nodes: Vec<_> = (0..3).map(|node| start(dir.path(), &ports, node)).collect();
     for node in &nodes {
         ready(&client, node).await;

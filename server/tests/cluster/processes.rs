@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use millrace_testkit::http_client;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -103,7 +104,7 @@ pub async fn append(client: &reqwest::Client, node: SocketAddr, number: u64) -> 
 async fn acknowledged_records_survive_the_death_of_any_node() {
     let dir = tempfile::tempdir().unwrap();
     let ports = free_ports(6);
-    let client = reqwest::Client::builder().timeout(PATIENCE).build().unwrap();
+    let client = http_client::builder().timeout(PATIENCE).build().unwrap();
     let mut nodes: Vec<Option<Process>> = (0..3).map(|node| Some(start(dir.path(), &ports, node))).collect();
     for node in nodes.iter().flatten() {
         ready(&client, node).await;

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use millrace_testkit::collector::Collector;
+use millrace_testkit::http_client;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, Command};
 
@@ -53,7 +54,7 @@ async fn a_node_reads_what_windows_saves_and_passes_over_what_is_empty() {
         .env("SOMEBODY", OsStr::from_bytes(b"Z\xfcrich"))
         .spawn()
         .unwrap();
-    let basins = reqwest::get(format!("{}/v1/basins", url(&mut node).await))
+    let basins = http_client::get(format!("{}/v1/basins", url(&mut node).await))
         .await
         .unwrap();
     let basins = basins.text().await.unwrap();
@@ -76,7 +77,7 @@ fn tracing_node(dir: &Path) -> Command {
 
 /// One record, in a trace of its client.
 async fn append(url: &str, traceparent: &str) {
-    let client = reqwest::Client::new();
+    let client = http_client::new();
     let basin = client.put(format!("{url}/v1/basins/some-basin"));
     let config = serde_json::json!({"config": {"create_stream_on_append": true}});
     basin
@@ -159,7 +160,7 @@ async fn a_collector_that_is_not_there_is_told_of_once() {
         .unwrap();
     let url = url(&mut node).await;
     let lost = async || {
-        let metrics = reqwest::get(format!("{url}/metrics")).await.unwrap();
+        let metrics = http_client::get(format!("{url}/metrics")).await.unwrap();
         let metrics = metrics.text().await.unwrap();
         let mut lines = metrics.lines();
         let count = lines.find_map(|line| line.strip_prefix("millrace_trace_spans_dropped_total "));
@@ -203,7 +204,7 @@ async fn an_operator_who_has_lost_every_token_gets_another_from_the_data_directo
     let mut node = node(&settings).stderr(log).spawn().unwrap();
     let url = url(&mut node).await;
     let status = async |token: &str| {
-        let request = reqwest::Client::new()
+        let request = http_client::new()
             .get(format!("{url}/v1/basins"))
             .bearer_auth(token.trim());
         request.send().await.unwrap().status().as_u16()

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use millrace_api::batch::AppendBatch;
 use millrace_api::proto;
 use millrace_api::s2s::{Compression, Frame, FrameDecoder, Reconnect, encode_message};
+use millrace_testkit::http_client;
 use proptest::prelude::*;
 use prost::Message;
 
@@ -59,10 +60,7 @@ impl Both {
     async fn new() -> Self {
         let mut api = Api::new().await;
         let stream = api.stream().await;
-        let http = reqwest::Client::builder()
-            .http2_prior_knowledge()
-            .build()
-            .unwrap();
+        let http = http_client::builder().http2_prior_knowledge().build().unwrap();
         Self { api, http, stream }
     }
 

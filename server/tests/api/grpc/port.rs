@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use hyper_util::rt::TokioIo;
+use millrace_testkit::http_client;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::net::TcpStream;
@@ -101,8 +102,8 @@ async fn one_connection_carries_grpc_and_http() {
     let stream = api.stream().await;
     let url = format!("http://{}/v1/streams/{stream}/records?seq_num=0", api.addr);
     for builder in [
-        reqwest::Client::builder().http1_only(),
-        reqwest::Client::builder().http2_prior_knowledge(),
+        http_client::builder().http1_only(),
+        http_client::builder().http2_prior_knowledge(),
     ] {
         let client = builder.build().unwrap();
         let session = api.append_session(&stream, None);
@@ -125,7 +126,7 @@ async fn one_connection_carries_grpc_and_http() {
 #[tokio::test]
 async fn grpc_over_http_1_is_refused() {
     let api = Api::new().await;
-    let client = reqwest::Client::builder().http1_only().build().unwrap();
+    let client = http_client::builder().http1_only().build().unwrap();
     let url = format!("http://{}/millrace.v1.StreamService/Append", api.addr);
     let request = client.post(url).header("content-type", "application/grpc");
     assert_eq!(request.send().await.unwrap().status(), 505);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use millrace_api::proto;
 use millrace_server::env::Env;
+use millrace_testkit::http_client;
 use millrace_testkit::metrics::{Metrics, settles};
 use serde_json::{Value, json};
 
@@ -62,7 +63,7 @@ async fn counts_are_exact_over_both_protocols_and_a_restart() {
     let mut api = Api::on(node.addr).await;
     let (basin, stream) = (api.basin.clone(), api.stream().await);
     let records = format!("http://{}/v1/streams/{stream}/records", node.addr);
-    let http = reqwest::Client::new();
+    let http = http_client::new();
 
     for body in [10, 20] {
         api.append(&stream, &input(body)).await.unwrap();
@@ -157,7 +158,7 @@ async fn a_deleted_basin_is_on_the_bill_and_adds_up_with_its_successor() {
     let dir = tempfile::tempdir().unwrap();
     let node = start(dir.path());
     let root = format!("http://{}/v1", node.addr);
-    let http = reqwest::Client::new();
+    let http = http_client::new();
     let basin = unique("basin");
     for round in 1..=2u64 {
         let create = || {
@@ -194,7 +195,7 @@ async fn what_cannot_be_told_is_refused_and_what_is_unknown_is_empty() {
     );
     let ask = async |path: &str, query: &str| {
         let url = format!("http://{}/v1/metrics{path}?{query}", api.addr);
-        let answer = reqwest::get(url).await.unwrap();
+        let answer = http_client::get(url).await.unwrap();
         let status = answer.status().as_u16();
         let body: Value = serde_json::from_str(&answer.text().await.unwrap()).unwrap();
         (status, body)

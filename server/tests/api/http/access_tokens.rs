@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use axum::http::header::AUTHORIZATION;
 use millrace_api::proto;
+use millrace_testkit::http_client;
 use reqwest::Method;
 use reqwest::header::{HeaderMap, HeaderValue};
 use serde_json::{Value, json};
@@ -39,7 +40,7 @@ fn too_long() -> String {
 fn with(api: &Api, token: &str) -> Api {
     let bearer = HeaderValue::from_str(&format!("Bearer {token}")).expect("a header");
     let headers = HeaderMap::from_iter([(AUTHORIZATION, bearer)]);
-    let client = reqwest::Client::builder().http1_only().default_headers(headers);
+    let client = http_client::builder().http1_only().default_headers(headers);
     Api {
         client: client.build().expect("a client"),
         ..api.clone()
@@ -723,9 +724,9 @@ async fn an_expired_token_is_gone() {
 async fn what_load_balancers_and_browsers_ask_first_needs_no_token() {
     let at = |path: &str| format!("http://{}{path}", NODE.addr);
     for path in ["/health", "/ping", "/readyz", "/livez", "/metrics"] {
-        assert_eq!(reqwest::get(at(path)).await.unwrap().status(), 200, "{path}");
+        assert_eq!(http_client::get(at(path)).await.unwrap().status(), 200, "{path}");
     }
-    let preflight = reqwest::Client::new()
+    let preflight = http_client::new()
         .request(Method::OPTIONS, at("/v1/basins"))
         .header("origin", "https://app.example")
         .header("access-control-request-method", "GET")

@@ -4,6 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use millrace_api::proto::{AppendInput, AppendRecord, Header, ReadBatch};
+use millrace_testkit::http_client;
 use prost::Message;
 use reqwest::header::{HeaderMap, HeaderValue};
 use reqwest::{Method, RequestBuilder};
@@ -22,7 +23,7 @@ fn key(byte: u8) -> String {
 fn with_key(api: &Api, key: Option<&str>) -> Api {
     let keys = key.map(|key| ("s2-encryption-key", HeaderValue::from_str(key).unwrap()));
     let headers = keys.map(|(name, key)| (name.parse().unwrap(), key));
-    let client = reqwest::Client::builder()
+    let client = http_client::builder()
         .http1_only()
         .default_headers(HeaderMap::from_iter(headers))
         .build()

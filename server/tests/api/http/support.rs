@@ -10,6 +10,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use millrace_api::proto;
 use millrace_api::s2s::{Compression, Frame, FrameDecoder, Reconnect, encode_message};
+use millrace_testkit::http_client;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use prost::Message;
 use reqwest::header::HeaderMap;
@@ -133,7 +134,7 @@ impl Api {
     }
 
     pub fn at(addr: SocketAddr) -> Self {
-        let client = reqwest::Client::builder().http1_only().build().expect("a client");
+        let client = http_client::builder().http1_only().build().expect("a client");
         Self {
             client,
             base: format!("http://{addr}/v1"),
@@ -143,7 +144,7 @@ impl Api {
 
     /// The same over HTTP/2 without TLS.
     pub fn h2(&self) -> Self {
-        let client = reqwest::Client::builder()
+        let client = http_client::builder()
             .http2_prior_knowledge()
             .build()
             .expect("a client");

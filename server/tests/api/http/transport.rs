@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use millrace_testkit::http_client;
 use reqwest::{Method, StatusCode, Version};
 use serde_json::{Value, json};
 
@@ -40,7 +41,7 @@ async fn api_004_the_host_may_name_the_basin() {
     let stream = api.stream().await;
     let host = format!("{}.{DOMAIN}", api.basin);
     for h1_only in [true, false] {
-        let builder = reqwest::Client::builder().resolve(&host, shared_addr());
+        let builder = http_client::builder().resolve(&host, shared_addr());
         let builder = if h1_only {
             builder.http1_only()
         } else {
@@ -251,7 +252,7 @@ async fn api_014_every_call_works_over_http_2() {
 async fn api_014_tls_offers_both_versions() {
     let node = TestNode::start(|settings| settings.tls_self = Some(true));
     for (h1_only, version) in [(true, Version::HTTP_11), (false, Version::HTTP_2)] {
-        let builder = reqwest::Client::builder().danger_accept_invalid_certs(true);
+        let builder = http_client::builder().danger_accept_invalid_certs(true);
         let builder = if h1_only { builder.http1_only() } else { builder };
         let url = format!("https://localhost:{}/v1/basins", node.addr.port());
         let response = builder.build().unwrap().get(url).send().await.unwrap();

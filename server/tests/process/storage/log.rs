@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::fs;
 
+use millrace_testkit::http_client;
+
 use super::*;
 
 /// A node that flushes nothing while a test runs.
@@ -26,7 +28,7 @@ fn log_dir(node: &Node) -> PathBuf {
 /// Returns the record's sequence number.
 async fn put(server: &Server, stream: &str, body: &str) -> Result<u64> {
     let url = format!("{}/v1/streams/{stream}/records", server.url());
-    let request = reqwest::Client::new().post(url).header("s2-basin", BASIN);
+    let request = http_client::new().post(url).header("s2-basin", BASIN);
     let answer = request.json(&json!({"records": [{"body": body}]})).send().await?;
     let answer: Value = answer.error_for_status()?.json().await?;
     Ok(answer["start"]["seq_num"].as_u64().expect("a number"))
@@ -34,7 +36,7 @@ async fn put(server: &Server, stream: &str, body: &str) -> Result<u64> {
 
 async fn bodies(server: &Server, stream: &str) -> Result<Vec<String>> {
     let url = format!("{}/v1/streams/{stream}/records?seq_num=0", server.url());
-    let read = reqwest::Client::new()
+    let read = http_client::new()
         .get(url)
         .header("s2-basin", BASIN)
         .send()

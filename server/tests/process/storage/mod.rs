@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use millrace_jepsen::live::ports::Ports;
+use millrace_testkit::http_client;
 use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
@@ -35,7 +36,7 @@ fn store_dir(node: &Node) -> PathBuf {
 }
 
 async fn append(server: &Server, streams: usize) -> Result<()> {
-    let http = reqwest::Client::new();
+    let http = http_client::new();
     let basin = json!({"config": {"create_stream_on_append": true}});
     let made = http.put(format!("{}/v1/basins/{BASIN}", server.url()));
     made.json(&basin).send().await?.error_for_status()?;
@@ -50,7 +51,7 @@ async fn append(server: &Server, streams: usize) -> Result<()> {
 
 /// Every stream still has what was appended to it.
 async fn assert_holds(server: &Server, streams: usize) -> Result<()> {
-    let http = reqwest::Client::new();
+    let http = http_client::new();
     for number in 0..streams {
         let url = format!("{}/v1/streams/s{number}/records?seq_num=0", server.url());
         let read = http.get(url).header("s2-basin", BASIN).send().await?;
@@ -264,7 +265,7 @@ async fn a_node_that_runs_checks_and_sweeps_when_it_is_asked() -> Result<()> {
     assert!(!orphan.exists(), "{swept:?}");
 
     let url = format!("{}/v1/streams/s0/records/tail", server.url());
-    let tail = reqwest::Client::new()
+    let tail = http_client::new()
         .get(url)
         .header("s2-basin", BASIN)
         .send()

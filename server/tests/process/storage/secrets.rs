@@ -7,6 +7,7 @@ use anyhow::Result;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use millrace_testkit::collector::Collector;
+use millrace_testkit::http_client;
 use parking_lot::Mutex;
 use reqwest::{Method, Response};
 use serde_json::{Value, json};
@@ -47,7 +48,7 @@ impl Client {
         key: Option<[u8; 32]>,
         body: Value,
     ) -> Result<(u16, Value)> {
-        let mut request = reqwest::Client::new().request(method, format!("{}/v1{path}", self.url));
+        let mut request = http_client::new().request(method, format!("{}/v1{path}", self.url));
         request = request.header("s2-basin", BASIN).bearer_auth(&self.token);
         if let Some(key) = key {
             request = request.header("s2-encryption-key", STANDARD.encode(key));
@@ -65,7 +66,7 @@ impl Client {
     }
 
     async fn get(&self, path: &str) -> Result<Response> {
-        let request = reqwest::Client::new().get(format!("{}{path}", self.url));
+        let request = http_client::new().get(format!("{}{path}", self.url));
         Ok(request.send().await?)
     }
 

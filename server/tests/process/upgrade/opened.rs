@@ -9,6 +9,7 @@ use millrace_api::name::AccessTokenId;
 use millrace_raft::group::Meta;
 use millrace_server::config::{AuthMode, NodeConfig, Settings};
 use millrace_server::node::{Ended, Node};
+use millrace_testkit::http_client;
 use millrace_testkit::releases;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
@@ -198,7 +199,7 @@ async fn tokens_are_asked_for_when_there_is_no_way_back() {
         node.meta.finalize().await.expect("the upgrade is finalised");
         node.stop().await;
         let node = Running::start(settings(AuthMode::Tokens), &world).await;
-        let answer = reqwest::get(format!("{}/v1/basins", node.url)).await.unwrap();
+        let answer = http_client::get(format!("{}/v1/basins", node.url)).await.unwrap();
         assert_eq!(answer.status(), 401);
         node.stop().await;
     }
@@ -210,7 +211,7 @@ async fn assert_token_and_encrypted_streams(node: &Running) {
     let token = node.meta.state().at_once(|state| state.access_token(&id));
     assert!(token.unwrap().is_some());
     for basin in ["secret-aegis-256", "secret-aes-256-gcm"] {
-        let read = reqwest::Client::new()
+        let read = http_client::new()
             .get(format!("{}/v1/streams/s/records?seq_num=0", node.url))
             .header("s2-basin", basin)
             // The bytes 0 to 31.

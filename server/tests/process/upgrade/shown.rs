@@ -12,6 +12,7 @@
 use std::fmt::Write;
 use std::time::Duration;
 
+use millrace_testkit::http_client;
 use reqwest::{Client, Url};
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
@@ -19,7 +20,7 @@ use tokio::time::sleep;
 
 pub async fn everything(node: &str) -> Value {
     let api = Api {
-        client: Client::new(),
+        client: http_client::new(),
         root: format!("{node}/v1/"),
     };
     let mut basins = Map::new();

@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use axum::routing::{get, post};
 use bytes::Bytes;
 use futures::StreamExt;
+use millrace_testkit::http_client;
 use reqwest::Version;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -105,11 +106,8 @@ async fn read_until(stream: &mut TcpStream, text: &str) -> String {
 #[tokio::test]
 async fn api_014_both_versions_work_on_one_plain_port() {
     let served = serve_default().await;
-    let h1 = reqwest::Client::builder().http1_only().build().unwrap();
-    let h2 = reqwest::Client::builder()
-        .http2_prior_knowledge()
-        .build()
-        .unwrap();
+    let h1 = http_client::builder().http1_only().build().unwrap();
+    let h2 = http_client::builder().http2_prior_knowledge().build().unwrap();
     for (client, version, text) in [
         (h1, Version::HTTP_11, "HTTP/1.1"),
         (h2, Version::HTTP_2, "HTTP/2.0"),
@@ -123,7 +121,7 @@ async fn api_014_both_versions_work_on_one_plain_port() {
 #[tokio::test]
 async fn long_pieces_that_are_ready_leave_in_one_frame() {
     let served = serve_default().await;
-    let client = reqwest::Client::builder()
+    let client = http_client::builder()
         .http2_prior_knowledge()
         .http2_max_frame_size(1 << 20)
         .build()
@@ -140,7 +138,7 @@ async fn api_014_both_versions_are_negotiated_over_tls() {
     let served = serve_with(Some(tls), router(), 100).await;
     let url = format!("https://localhost:{}/version", served.addr.port());
     for (h1_only, version) in [(true, Version::HTTP_11), (false, Version::HTTP_2)] {
-        let builder = reqwest::Client::builder()
+        let builder = http_client::builder()
             .use_rustls_tls()
             .add_root_certificate(root.clone());
         let builder = if h1_only { builder.http1_only() } else { builder };
@@ -201,7 +199,7 @@ async fn an_early_refusal_reaches_a_client_that_is_still_sending() {
 #[tokio::test]
 async fn a_client_does_not_reuse_a_connection_that_ends() {
     let served = serve_default().await;
-    let client = reqwest::Client::new();
+    let client = http_client::new();
     for _ in 0..50 {
         let refused = client.post(served.url("/refuse")).body(vec![0; 300_000]).send();
         let response = refused.await.unwrap();
@@ -228,10 +226,7 @@ async fn oversized_heads_are_answered_431() {
         .await;
     assert!(answer.starts_with("HTTP/1.1 431"), "{answer}");
 
-    let h2 = reqwest::Client::builder()
-        .http2_prior_knowledge()
-        .build()
-        .unwrap();
+    let h2 = http_client::builder().http2_prior_knowledge().build().unwrap();
     let response = h2.get(served.url("/version")).header("a", value).send().await;
     // A client may see the peer's announced bound and refuse by itself.
     assert!(response.is_err() || response.unwrap().status() == StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE);
@@ -252,7 +247,7 @@ async fn garbage_is_answered_or_closed_and_the_next_connection_served() {
         // A reset is as good as a close.
         let _ = stream.read_to_end(&mut answer).await;
     }
-    let text = reqwest::get(served.url("/version"))
+    let text = http_client::get(served.url("/version"))
         .await
         .unwrap()
         .text()
@@ -282,13 +277,13 @@ async fn shutdown_lets_requests_under_way_end_and_takes_no_more() {
         .await
         .unwrap();
     read_until(&mut idle, "HTTP/1.1 200").await;
-    let slow = tokio::spawn(reqwest::get(served.url("/slow")));
+    let slow = tokio::spawn(http_client::get(served.url("/slow")));
     tokio::time::sleep(Duration::from_millis(100)).await;
     served.server.stop(Duration::from_secs(10)).await;
     assert_eq!(slow.await.unwrap().unwrap().text().await.unwrap(), "slow");
     read_all(&mut idle).await;
     assert!(
-        reqwest::get(format!("http://{}/version", served.addr))
+        http_client::get(format!("http://{}/version", served.addr))
             .await
             .is_err()
     );
@@ -297,7 +292,7 @@ async fn shutdown_lets_requests_under_way_end_and_takes_no_more() {
 #[tokio::test]
 async fn shutdown_cuts_what_does_not_end_in_time() {
     let served = serve_default().await;
-    let never = tokio::spawn(reqwest::get(served.url("/never")));
+    let never = tokio::spawn(http_client::get(served.url("/never")));
     tokio::time::sleep(Duration::from_millis(100)).await;
     let stop = served.server.stop(Duration::from_millis(200));
     tokio::time::timeout(Duration::from_secs(60), stop).await.unwrap();
@@ -326,7 +321,7 @@ async fn a_client_that_goes_away_ends_its_request() {
         get(move || async move { Body::from_stream(stream().boxed()) }),
     );
     let served = serve_with(None, router, 100).await;
-    let mut response = reqwest::get(served.url("/ticks")).await.unwrap();
+    let mut response = http_client::get(served.url("/ticks")).await.unwrap();
     response.chunk().await.unwrap().unwrap();
     assert_eq!(ALIVE.load(Ordering::SeqCst), 1);
     drop(response);
