@@ -128,7 +128,7 @@ find_runnable() {
     clocks_that_no_process_goes_by_are_no_fault
 }
 
-# All steps build for the whole workspace: for one package alone, dependencies have other features and are built again.
+# All steps build for the whole workspace, so that they share one build.
 if cargo nextest --version >/dev/null 2>&1; then
   # Many tests mostly wait, so run at least four at once.
   export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) > 4 ? $(nproc) : 4))}
