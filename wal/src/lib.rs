@@ -44,7 +44,7 @@ pub use joined::joined;
 pub use marker::{Marker, create_marker, read_marker};
 pub use quorum::{
     AckPrefix, EpochGens, EpochProgress, EpochWriter, FencedBy, LatencySnapshot, Put, PutWatch, ReadError,
-    Repaired, SealOutcome, Unlisted, Wal, WalError, WalMetrics, WalOptions, WriteEvent, Zone,
+    Repaired, SealOutcome, Unlisted, Wal, WalError, WalMetrics, WalOptions, WriteEvent, Zone, ZoneMetrics,
 };
 pub use recovery::{
     ChannelHistory, Judge, JudgeError, Recovered, RecoveryError, SealedEpoch, UnsealedEpoch, recover,
