@@ -12,6 +12,10 @@ use tokio::net::{UnixListener, UnixSocket};
 const PATH_LEN_MAX: usize = 100;
 const BACKLOG: u32 = 64;
 
+/// The address of the client, in the extensions of each request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PeerAddr(pub std::net::SocketAddr);
+
 /// Listens there, in the place of an earlier process.
 pub fn listen(path: &Path) -> io::Result<UnixListener> {
     match fs::remove_file(path) {
