@@ -93,6 +93,11 @@ jepsen: deps ## Inject faults into a live cluster and check client histories: RO
 	@scripts/env.sh bash -c '"$$CARGO_TARGET_DIR/faults/millrace-jepsen" live \
 	  --millrace "$$CARGO_TARGET_DIR/faults/millrace" $(if $(ROUNDS),--rounds $(ROUNDS)) $(ARGS)'
 
+.PHONY: hostile
+hostile: deps ## Run misbehaving clients beside a well-behaved tenant, under a memory cap: ARGS="--only stall" (jepsen/README.md)
+	$(NAMED) $(CARGO) build --locked --profile faults -p millrace-server --bin millrace -p millrace-jepsen --bin millrace-jepsen
+	@scripts/env.sh bash -c 'MILLRACE_BIN="$$CARGO_TARGET_DIR/faults/millrace" "$$CARGO_TARGET_DIR/faults/millrace-jepsen" hostile $(ARGS)'
+
 .PHONY: upgrade
 upgrade: deps ## Test rolling upgrades and rollbacks under load, from each earlier release or from RELEASE (docs/internals/contributing.md)
 	$(NAMED) $(CARGO) build --locked --profile faults -p millrace-server --bin millrace -p millrace-jepsen --bin millrace-jepsen

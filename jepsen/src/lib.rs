@@ -10,12 +10,14 @@
 //! - [`history`] and [`recorder`]: what clients asked, and the answers that they got, as JSON lines.
 //! - [`model`] and [`check`]: what a stream is supposed to do, and whether a history can be explained by it.
 //! - [`s2s`]: readers close to the wire, and the rules for what they may be sent.
+//! - [`hostile`]: misbehaving clients beside a well-behaved tenant.
 //! - [`measure`]: how long things take.
 
 #![deny(missing_docs)]
 
 pub mod check;
 pub mod history;
+pub mod hostile;
 pub mod live;
 pub mod measure;
 pub mod model;

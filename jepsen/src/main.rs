@@ -12,6 +12,7 @@ use anyhow::{Context, ensure};
 use clap::{Args, Parser, Subcommand};
 use millrace_jepsen::check::{self, Verdict, timeline};
 use millrace_jepsen::history;
+use millrace_jepsen::hostile;
 use millrace_jepsen::live::cluster::Plan;
 use millrace_jepsen::live::run::{Run, Until, run_dir};
 use millrace_jepsen::live::zones;
@@ -47,6 +48,8 @@ struct Cli {
 enum Command {
     /// Run a cluster of real processes, do things to it, and judge what its clients saw
     Live(Live),
+    /// Run misbehaving clients beside a well-behaved tenant, on nodes under a memory cap
+    Hostile(Hostile),
     /// Judge the history of one stream
     Check(Check),
     /// Measure a cluster of real processes
@@ -131,6 +134,45 @@ struct Live {
     /// Have streams change their channels all the time, beside everything else
     #[arg(long)]
     moves: bool,
+    /// Print the report as JSON
+    #[arg(long)]
+    json: bool,
+    /// Further arguments for `millrace server`
+    #[arg(last = true)]
+    further: Vec<String>,
+}
+
+/// Clients stall, flood, idle and never read, in every protocol: without a token, with a read-only token, and with one that
+/// may append to their own basin. They connect only to the nodes that this command starts on loopback. Needs Linux.
+///
+/// The status is 1 if the tenant sees an error or a wrong record, a node exits or exceeds the memory bound, a lease, the
+/// leadership or a channel is lost, or a kind of client does nothing.
+#[derive(Args)]
+struct Hostile {
+    /// The program to test [default: the `millrace` beside this one]
+    #[arg(long, value_name = "PATH", env = "MILLRACE_BIN")]
+    millrace: Option<PathBuf>,
+    /// Nodes of the cluster
+    #[arg(long, default_value_t = 3, value_name = "N")]
+    nodes: usize,
+    /// Minimum time of all phases together. A phase must exceed a minute to reach the deadlines of a node
+    #[arg(long, default_value_t = 450, value_name = "N")]
+    seconds: u64,
+    /// Run only kinds whose names begin with this, such as stall, flood, idle, unread or stall-body-drip-grpc
+    #[arg(long, value_delimiter = ',', value_name = "KIND")]
+    only: Vec<String>,
+    /// Connections, requests and pieces of 64 KiB per second, of all misbehaving clients together
+    #[arg(long, default_value_t = 2000, value_name = "N")]
+    rate: u32,
+    /// How many MiB the resident size of a node may grow. RLIMIT_DATA allows twice as much
+    #[arg(long, default_value_t = hostile::MEMORY_BOUND_MIB, value_name = "MIB")]
+    memory_bound: u64,
+    /// Decides the order of the clients and their pauses [default: random, and printed]
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Directory for data and logs, which is kept after a finding [default: a new temporary one]
+    #[arg(long)]
+    dir: Option<PathBuf>,
     /// Print the report as JSON
     #[arg(long)]
     json: bool,
@@ -237,6 +279,7 @@ struct Check {
 fn main() -> ExitCode {
     let said = match Cli::parse().command {
         Command::Live(live) => live.run(),
+        Command::Hostile(hostile) => hostile.run(),
         Command::Check(check) => check.run(),
         Command::Measure(measure) => measure.run(),
         Command::Sim(simulator) => simulator.run("bank"),
@@ -338,19 +381,7 @@ impl Live {
             moves: self.moves,
         };
         eprintln!("seed {seed}, files in {}", dir.display());
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(2)
-            .enable_all()
-            .build()?;
-        let report = runtime.block_on(async {
-            // Whoever stops it wants nodes and networks gone, too.
-            let mut terminated = signal(SignalKind::terminate())?;
-            tokio::select! {
-                report = run.run(|round| eprintln!("{round}")) => report,
-                _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
-                _ = terminated.recv() => Err(anyhow::anyhow!("terminated")),
-            }
-        })?;
+        let report = until_signal(run.run(|round| eprintln!("{round}")))?;
         if self.json {
             println!("{}", serde_json::to_string_pretty(&report)?);
         } else {
@@ -368,6 +399,51 @@ impl Live {
             }
         })
     }
+}
+
+impl Hostile {
+    fn run(self) -> anyhow::Result<u8> {
+        let seed = self.seed.unwrap_or_else(drawn);
+        // Below --dir, because it is removed afterwards.
+        let dir = self.dir.map(|dir| dir.join(format!("hostile-{seed:016x}")));
+        let run = hostile::Run {
+            program: millrace(self.millrace)?,
+            dir: run_dir(dir, seed),
+            nodes: self.nodes,
+            lasts: Duration::from_secs(self.seconds),
+            only: self.only,
+            rate: self.rate,
+            memory_bound_mib: self.memory_bound,
+            seed,
+            further: self.further,
+        };
+        eprintln!("seed {seed}, files in {}", run.dir.display());
+        let report = until_signal(run.run(|phase| eprintln!("{phase}")))?;
+        let good = report.findings.is_empty();
+        let (text, json) = figures(report)?;
+        println!("{}", if self.json { json } else { text });
+        if !good {
+            return Ok(BROKEN);
+        }
+        std::fs::remove_dir_all(&run.dir).with_context(|| format!("cannot remove {}", run.dir.display()))?;
+        Ok(GOOD)
+    }
+}
+
+/// Drops `run` on SIGINT or SIGTERM, which ends its nodes and removes its networks.
+fn until_signal<T>(run: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()?;
+    runtime.block_on(async {
+        let mut terminated = signal(SignalKind::terminate())?;
+        tokio::select! {
+            result = run => result,
+            _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
+            _ = terminated.recv() => Err(anyhow::anyhow!("terminated")),
+        }
+    })
 }
 
 impl Measure {

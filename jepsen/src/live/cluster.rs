@@ -149,6 +149,11 @@ impl Cluster {
         self.plan.dir.join(format!("node-{}", node + 1))
     }
 
+    /// The ID of its process, if it has one.
+    pub fn pid(&self, node: usize) -> Option<u32> {
+        self.nodes[node].process.as_ref()?.id()
+    }
+
     /// Whether its process is there and not paused.
     pub fn runs(&self, node: usize) -> bool {
         self.nodes[node].process.is_some() && !self.nodes[node].paused

@@ -1,4 +1,5 @@
 //! Tests of the history checker, and short runs against real processes.
 
 mod checker;
+mod hostile;
 mod live;
