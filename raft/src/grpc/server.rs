@@ -1,5 +1,6 @@
 //! Serves the calls and snapshots of other members.
 
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +19,7 @@ use tower::ServiceExt;
 
 use super::connect::Io;
 use super::guard::{Guard, Said};
+use super::remote::Remote;
 use super::tls::Tls;
 use super::{CONNECTION_WINDOW_BYTES, MESSAGE_BYTES_MAX, STREAM_WINDOW_BYTES};
 use crate::error::MetaError;
@@ -65,14 +67,13 @@ pub fn service(slot: MemberSlot) -> Routes {
 /// Every call, for whichever service, must come from this cluster and be meant for this node, and has its [`Caller`] as
 /// an extension. Without `tls` connections are plain. An error of one connection ends only that one.
 pub async fn serve<IO: Io, E: std::fmt::Display + Send + 'static>(
-    incoming: impl Stream<Item = Result<IO, E>> + Send + 'static,
+    incoming: impl Stream<Item = Result<(IO, SocketAddr), E>> + Send + 'static,
     routes: Routes,
     slot: MemberSlot,
     tls: Option<Tls>,
 ) {
     let said = Said::default();
-    let service = Guard::new(routes.prepare(), slot, said.clone())
-        .map_request(|request: http::Request<Incoming>| request.map(Body::new));
+    let service = Guard::new(routes.prepare(), slot, said.clone());
     // Not tonic's server, which cannot be told how to spawn its tasks.
     let mut http = http2::Builder::new(millrace_relay::Executor);
     http.timer(TokioTimer::new())
@@ -83,8 +84,14 @@ pub async fn serve<IO: Io, E: std::fmt::Display + Send + 'static>(
         .keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
     let mut connections = pin!(secured(incoming, tls, said));
-    while let Some(Accepted { io, permit }) = connections.next().await {
-        let served = http.serve_connection(TokioIo::new(io), TowerToHyperService::new(service.clone()));
+    while let Some(Accepted { io, remote, permit }) = connections.next().await {
+        let service = service
+            .clone()
+            .map_request(move |mut request: http::Request<Incoming>| {
+                request.extensions_mut().insert(remote);
+                request.map(Body::new)
+            });
+        let served = http.serve_connection(TokioIo::new(io), TowerToHyperService::new(service));
         millrace_relay::spawn(async move {
             if let Err(error) = served.await {
                 tracing::debug!(%error, "peer connection closed");
@@ -97,13 +104,15 @@ pub async fn serve<IO: Io, E: std::fmt::Display + Send + 'static>(
 /// A connection that is ready for calls.
 struct Accepted {
     io: Box<dyn Io>,
+    remote: Remote,
     permit: OwnedSemaphorePermit,
 }
 
 impl Accepted {
-    fn new(io: impl Io, permit: OwnedSemaphorePermit) -> Self {
+    fn new(io: impl Io, remote: Remote, permit: OwnedSemaphorePermit) -> Self {
         Self {
             io: Box::new(io),
+            remote,
             permit,
         }
     }
@@ -111,28 +120,31 @@ impl Accepted {
 
 /// Runs several handshakes at a time, and drops the connections of those that fail.
 fn secured<IO: Io, E: std::fmt::Display + Send + 'static>(
-    incoming: impl Stream<Item = Result<IO, E>> + Send + 'static,
+    incoming: impl Stream<Item = Result<(IO, SocketAddr), E>> + Send + 'static,
     tls: Option<Tls>,
     said: Said,
 ) -> impl Stream<Item = Accepted> + Send + 'static {
     let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let shake = move |accepted: Result<IO, E>| {
+    let shake = move |accepted: Result<(IO, SocketAddr), E>| {
         let acceptor = tls.as_ref().map(Tls::acceptor);
         let (room, said) = (room.clone(), said.clone());
         async move {
             let permit = room.acquire_owned().await.ok()?;
-            let io = match accepted {
-                Ok(io) => io,
+            let (io, address) = match accepted {
+                Ok(accepted) => accepted,
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept a peer connection");
                     return None;
                 }
             };
             let Some(acceptor) = acceptor else {
-                return Some(Accepted::new(io, permit));
+                return Some(Accepted::new(io, Remote::new(address, None), permit));
             };
             match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(io)).await {
-                Ok(Ok(io)) => Some(Accepted::new(io, permit)),
+                Ok(Ok(io)) => {
+                    let remote = Remote::new(address, Some(io.get_ref().1));
+                    Some(Accepted::new(io, remote, permit))
+                }
                 Ok(Err(error)) => {
                     said.turned_away(&format!("TLS: {error}"));
                     None

@@ -198,9 +198,9 @@ impl Seat {
         };
         let (listener, cuts, node) = (self.listener, self.cuts, self.node);
         let incoming = stream::unfold((listener, cuts), move |(listener, cuts)| async move {
-            let accepted = listener.accept().await.map(|(io, _)| {
+            let accepted = listener.accept().await.map(|(io, address)| {
                 let _ = io.set_nodelay(true);
-                cuts.guard(node, io)
+                (cuts.guard(node, io), address)
             });
             Some((accepted, (listener, cuts)))
         });

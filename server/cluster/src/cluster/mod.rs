@@ -226,9 +226,11 @@ pub fn read_tls(files: &TlsFiles) -> Result<Tls, ClusterError> {
     )?)
 }
 
-fn accepted(listener: Box<dyn Listener>) -> impl Stream<Item = io::Result<BoxedIo>> + Send + 'static {
+fn accepted(
+    listener: Box<dyn Listener>,
+) -> impl Stream<Item = io::Result<(BoxedIo, SocketAddr)>> + Send + 'static {
     stream::unfold(listener, |listener| async move {
-        let accepted = listener.accept().await.map(|(io, _peer)| io);
+        let accepted = listener.accept().await;
         if accepted.is_err() {
             sleep(PAUSE).await;
         }
