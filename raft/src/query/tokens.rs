@@ -30,6 +30,11 @@ impl View<'_> {
             .is_empty())
     }
 
+    /// Whether this is or was the secret of a root token.
+    pub fn is_root_secret(&self, secret_hash: &[u8; 32]) -> Result<bool, StoreError> {
+        Ok(self.state.row::<RootSecrets>(secret_hash)?.is_some())
+    }
+
     /// Tokens that are `shown`, in byte order of their ids, with the parameters of [`View::list_basins`]. The others
     /// leave no trace in the page.
     pub fn list_access_tokens(

@@ -59,6 +59,11 @@ impl DataDir {
         self.path.join("root-token")
     }
 
+    /// The file with the hash of the operator's root token at the last start.
+    pub fn root_token_hash(&self) -> PathBuf {
+        self.path.join("root-token-hash")
+    }
+
     /// The socket at which the API asks for no token.
     pub fn socket(&self) -> PathBuf {
         socket_in(&self.path)

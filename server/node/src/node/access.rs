@@ -60,7 +60,7 @@ pub async fn begin(
     let Basis { env, meta, clock, .. } = basis;
     settle_version(config, basis).await?;
     match root_token_file {
-        Some(path) => root::take(meta, path).await?,
+        Some(path) => root::take(meta, path, &data_dir.root_token_hash()).await?,
         None => root::make(meta, env, &data_dir.root_token()).await?,
     }
     let tokens = Arc::new(Tokens::new(meta.clone(), env.clone(), clock.clone(), *grace));

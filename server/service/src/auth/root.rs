@@ -1,13 +1,18 @@
 //! The token of the operator, from which all others come.
 //!
 //! It is in a file: one that the operator names, or else one that the first node of a cell makes. A secret that was
-//! revoked stays so, whatever files say.
+//! revoked or replaced stays invalid, whatever files say: it may have leaked.
+//!
+//! A node whose file went back to such a secret does not start, since it would obey a secret that its operator may have
+//! lost. One whose file is only behind those of other nodes does, as in a rolling restart.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use millrace_api::access::Scope;
 use millrace_api::name::AccessTokenId;
 use millrace_raft::command::InstallRootToken;
@@ -26,6 +31,11 @@ const ID: &str = "root";
 pub enum RootTokenError {
     #[error("root token {path}: {why}")]
     File { path: PathBuf, why: String },
+    #[error(
+        "root token {0}: the file was rolled back to a token that has been replaced or revoked, and such a \
+         token never becomes valid again; write the current token or a new one to the file"
+    )]
+    RolledBack(PathBuf),
     #[error("root token: {0}")]
     Meta(#[from] MetaError),
 }
@@ -45,18 +55,57 @@ pub fn read(path: &Path) -> Result<Secret, RootTokenError> {
     Secret::given(&text).map_err(|why| RootTokenError::file(path, why))
 }
 
-/// Has the secret in the operator's file be that of the root token.
-pub async fn take(meta: &Meta, path: &Path) -> Result<(), RootTokenError> {
+/// Has the secret in the operator's file be that of the root token. `last` is where this node keeps the hash of the secret
+/// that it last started with.
+///
+/// # Errors
+///
+/// [`RootTokenError::RolledBack`] if the file has changed to a secret that another one has replaced.
+pub async fn take(meta: &Meta, path: &Path, last: &Path) -> Result<(), RootTokenError> {
     let secret = read(path)?;
+    let hash = BASE64_STANDARD.encode(secret.hash());
+    let before = match fs::read_to_string(last) {
+        Ok(text) => Some(text.trim().to_owned()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        Err(error) => return Err(RootTokenError::file(last, error)),
+    };
+    let file = path.display();
     if retry(|| install(meta, &secret, false)).await? {
-        tracing::info!(file = %path.display(), "using the root token from this file");
+        tracing::info!(%file, "using the root token from this file");
+    } else if !has_root(meta)? {
+        tracing::warn!(
+            %file,
+            "the root token was revoked, so the one in this file is invalid; to have a root token again, write a new one to the file"
+        );
+    } else if before.as_ref().is_some_and(|before| *before != hash) {
+        return Err(RootTokenError::RolledBack(path.to_owned()));
     } else {
         tracing::warn!(
-            file = %path.display(),
-            "the root token in this file was revoked or replaced and is invalid; write a new token to the file"
+            %file,
+            "the root token in this file was replaced and is invalid; write the current token to the file"
+        );
+    }
+    // A full disk does not keep a node from starting.
+    if before.as_ref() != Some(&hash)
+        && let Err(error) = write(last, &hash)
+    {
+        tracing::warn!(
+            file = %last.display(),
+            %error,
+            "failed to record the root token's hash; the next start may not detect a rollback of root-token-file"
         );
     }
     Ok(())
+}
+
+/// Whether a root token is valid. One that a client has issued under its id is none.
+fn has_root(meta: &Meta) -> Result<bool, MetaError> {
+    let id = AccessTokenId::new(ID).expect("it is short");
+    let has = meta.state().at_once(|state| match state.access_token(&id)? {
+        Some(token) => state.is_root_secret(&token.secret_hash),
+        None => Ok(false),
+    });
+    has.map_err(MetaError::from)
 }
 
 /// Makes the first token of a cell that never had one, and writes it to `path`.
@@ -71,7 +120,7 @@ pub async fn make(meta: &Meta, env: &Env, path: &Path) -> Result<(), RootTokenEr
         read(path)?
     } else {
         let secret = Secret::random(env);
-        write(path, &secret).map_err(|error| RootTokenError::file(path, error))?;
+        write(path, secret.reveal()).map_err(|error| RootTokenError::file(path, error))?;
         secret
     };
     if retry(|| install(meta, &secret, true)).await? {
@@ -97,7 +146,7 @@ async fn install(meta: &Meta, secret: &Secret, first: bool) -> Result<bool, Meta
 }
 
 /// For the owner's eyes alone, and whole or not at all.
-fn write(path: &Path, secret: &Secret) -> io::Result<()> {
+fn write(path: &Path, line: &str) -> io::Result<()> {
     let begun = path.with_extension("new");
     let mut options = OpenOptions::new();
     let mut file = options
@@ -106,7 +155,7 @@ fn write(path: &Path, secret: &Secret) -> io::Result<()> {
         .truncate(true)
         .mode(0o600)
         .open(&begun)?;
-    writeln!(file, "{}", secret.reveal())?;
+    writeln!(file, "{line}")?;
     file.sync_all()?;
     fs::rename(&begun, path)?;
     match path.parent() {
@@ -137,7 +186,7 @@ mod tests {
         let is_valid = |secret: &Secret| meta.state().access_token_like(&secret.hash()).unwrap().is_some();
 
         // A start that was killed after it had written the file.
-        write(&path, &Secret::random(&env)).unwrap();
+        write(&path, Secret::random(&env).reveal()).unwrap();
         make(&meta, &env, &path).await.unwrap();
         let first = read(&path).unwrap();
         assert!(is_valid(&first));
@@ -151,16 +200,58 @@ mod tests {
         .await
         .unwrap();
         make(&meta, &env, &path).await.unwrap();
-        take(&meta, &path).await.unwrap();
+        let last = dir.path().join("last");
+        take(&meta, &path, &last).await.unwrap();
         assert!(!is_valid(&first));
 
         let given = dir.path().join("given");
         fs::write(&given, format!("{}\r\n", "x".repeat(40))).unwrap();
-        take(&meta, &given).await.unwrap();
+        take(&meta, &given, &last).await.unwrap();
         assert!(is_valid(&read(&given).unwrap()));
         fs::write(&given, "hunter2").unwrap();
-        let why = take(&meta, &given).await.unwrap_err().to_string();
+        let why = take(&meta, &given, &last).await.unwrap_err().to_string();
         assert!(why.contains("given") && !why.contains("hunter2"), "{why}");
+        meta.shutdown().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_file_that_is_rolled_back_ends_the_start_and_one_that_is_behind_does_not() {
+        let dir = tempfile::tempdir().unwrap();
+        let meta = Meta::open(MetaOptions::new(dir.path().join("meta"), NodeId::ALONE))
+            .await
+            .unwrap();
+        meta.propose(SetVersion { version: VERSION_MAX }).await.unwrap();
+        let [a, b, c] = ["a", "b", "c"].map(|it| Secret::given(&it.repeat(40)).unwrap());
+        let is_valid = |secret: &Secret| meta.state().access_token_like(&secret.hash()).unwrap().is_some();
+        let start = async |node: &str, secret: &Secret| {
+            let path = dir.path().join("given");
+            fs::write(&path, secret.reveal()).unwrap();
+            take(&meta, &path, &dir.path().join(node)).await
+        };
+
+        start("one", &a).await.unwrap();
+        start("two", &a).await.unwrap();
+        start("one", &b).await.unwrap();
+        for behind in ["two", "two", "new"] {
+            start(behind, &a).await.unwrap();
+        }
+        for _ in 0..2 {
+            assert!(matches!(
+                start("one", &a).await,
+                Err(RootTokenError::RolledBack(_))
+            ));
+        }
+        assert!(!is_valid(&a) && is_valid(&b));
+
+        let id = AccessTokenId::new(ID).unwrap();
+        let secret_hash = b.hash();
+        meta.propose(RevokeToken { id, secret_hash }).await.unwrap();
+        start("one", &b).await.unwrap();
+        start("two", &b).await.unwrap();
+        assert!(!is_valid(&a) && !is_valid(&b));
+        start("one", &c).await.unwrap();
+        start("one", &b).await.unwrap_err();
+        assert!(!is_valid(&b) && is_valid(&c));
         meta.shutdown().await;
     }
 }
