@@ -1,6 +1,7 @@
 //! The admin service that every node of a cluster offers on its cluster port, and its client.
 
 pub mod args;
+mod audited;
 pub mod client;
 pub mod maintenance;
 mod moves;

@@ -9,15 +9,18 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use async_trait::async_trait;
+use futures::TryFutureExt;
 use millrace_api::id::{ChannelId, NodeId};
 use millrace_api::limits::LIST_PAGE_MAX;
 use millrace_api::name::BasinName;
 use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::group::{MemberSlot, Meta, Role};
 use millrace_raft::query::{View as StateView, is_frontend};
+use serde_json::json;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
+use super::audited::Audited;
 use super::moves;
 use super::pb::{self, admin_server};
 use super::view::{self, Led, View};
@@ -25,6 +28,7 @@ use crate::admin::maintenance::{Maintenance, SweepEvents, VerifyEvents};
 use crate::cluster::heartbeat::told;
 use crate::cluster::leader::Control;
 use crate::cluster::leader::balance::{Change, MoveLog, Outcome};
+use crate::frontend::audit::Audit;
 use crate::lifecycle::Lifecycle;
 use crate::peer::channels::Channels;
 use crate::zones::express::{ExpressZones, ZoneView};
@@ -32,6 +36,9 @@ use crate::zones::replace::{ReplaceError, unsettled};
 
 /// Time for a leader to confirm that it leads. Otherwise it says that it cannot.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Characters of an address that the audit keeps. No host name with a port is longer.
+const ADDRESS_LEN_MAX: usize = 260;
 
 /// The parts of a started node that answer more than the metadata can.
 pub struct AdminParts {
@@ -41,6 +48,7 @@ pub struct AdminParts {
     pub express: Option<ExpressZones>,
     pub channels: Channels,
     pub moves: MoveLog,
+    pub audit: Audit,
 }
 
 /// How the service finds the node. Empty while the node starts, and after it has stopped.
@@ -80,6 +88,12 @@ impl AdminService {
     fn node(&self) -> Result<Arc<AdminParts>, Status> {
         let parts = self.node.parts.load_full();
         parts.ok_or_else(|| Status::unavailable("the node is starting or stopping"))
+    }
+
+    /// A node that is still starting has no audit.
+    fn audited<R>(&self, request: &Request<R>) -> Audited {
+        let audit = self.node.parts.load_full().map(|parts| parts.audit.clone());
+        Audited::new(audit.unwrap_or_default(), request)
     }
 
     fn own(&self) -> Result<NodeId, Status> {
@@ -245,6 +259,7 @@ impl admin_server::Admin for AdminService {
         request: Request<pb::MoveStreamRequest>,
     ) -> RpcResult<pb::MoveStreamResponse> {
         let (meta, node) = (self.meta()?, self.node()?);
+        let audited = self.audited(&request);
         let request = request.into_inner();
         let to = ChannelId(request.channel);
         let (stream, from) = moves::find(&meta.state(), &request)?;
@@ -255,8 +270,12 @@ impl admin_server::Admin for AdminService {
                 stood_still_us: 0,
             }));
         }
-        let moved = node.channels.move_stream(stream, from, to).await;
-        let moved = moved.map_err(moves::refused)?;
+        let arguments = json!({"basin": request.basin, "stream": request.stream, "channel": to.0});
+        let moved = node
+            .channels
+            .move_stream(stream, from, to)
+            .map_err(moves::refused);
+        let moved = audited.change("cluster-move", arguments, moved).await?;
         let stood_still = moved.stood_still;
         tracing::info!(%stream, %from, %to, ?stood_still, "stream moved by an operator");
         let change = Change::Stream {
@@ -285,14 +304,18 @@ impl admin_server::Admin for AdminService {
     }
 
     async fn add(&self, request: Request<pb::AddRequest>) -> RpcResult<pb::AddResponse> {
+        let audited = self.audited(&request);
         let pb::AddRequest { node, address } = request.into_inner();
-        let added = self.meta()?.add_learner(NodeId(node), &address).await;
-        added.map_err(status)?;
+        let meta = self.meta()?;
+        let arguments = json!({"node": node, "address": format!("{address:.ADDRESS_LEN_MAX$}")});
+        let added = meta.add_learner(NodeId(node), &address).map_err(status);
+        audited.change("cluster-add", arguments, added).await?;
         tracing::info!(node, address, "node added by an operator");
         Ok(Response::new(pb::AddResponse {}))
     }
 
     async fn promote(&self, request: Request<pb::PromoteRequest>) -> RpcResult<pb::PromoteResponse> {
+        let audited = self.audited(&request);
         let pb::PromoteRequest { node } = request.into_inner();
         let meta = self.meta()?;
         let record = meta
@@ -305,12 +328,16 @@ impl admin_server::Admin for AdminService {
             );
             return Err(Status::failed_precondition(why));
         }
-        meta.promote(NodeId(node)).await.map_err(status)?;
+        let promoted = meta.promote(NodeId(node)).map_err(status);
+        audited
+            .change("cluster-promote", json!({"node": node}), promoted)
+            .await?;
         tracing::info!(node, "node promoted to voter by an operator");
         Ok(Response::new(pb::PromoteResponse {}))
     }
 
     async fn remove(&self, request: Request<pb::RemoveRequest>) -> RpcResult<pb::RemoveResponse> {
+        let audited = self.audited(&request);
         let pb::RemoveRequest { node } = request.into_inner();
         let (meta, own) = (self.meta()?, self.own()?);
         if meta.metrics().role == Role::Leader {
@@ -327,7 +354,10 @@ impl admin_server::Admin for AdminService {
                 )));
             }
         }
-        meta.remove(NodeId(node)).await.map_err(status)?;
+        let removed = meta.remove(NodeId(node)).map_err(status);
+        audited
+            .change("cluster-remove", json!({"node": node}), removed)
+            .await?;
         tracing::info!(node, "node removed by an operator");
         Ok(Response::new(pb::RemoveResponse {}))
     }
@@ -337,16 +367,21 @@ impl admin_server::Admin for AdminService {
         request: Request<pb::TransferLeaderRequest>,
     ) -> RpcResult<pb::TransferLeaderResponse> {
         let meta = self.meta()?;
+        let audited = self.audited(&request);
         let to = match request.into_inner().to {
             Some(to) => NodeId(to),
             None => self.next_leader(&meta)?,
         };
-        meta.transfer_leader(to).await.map_err(status)?;
+        let transferred = meta.transfer_leader(to).map_err(status);
+        audited
+            .change("cluster-transfer-leader", json!({"node": to.0}), transferred)
+            .await?;
         tracing::info!(%to, "leadership transferred by an operator");
         Ok(Response::new(pb::TransferLeaderResponse { leader: to.0 }))
     }
 
     async fn set_aside(&self, request: Request<pb::SetAsideRequest>) -> RpcResult<pb::SetAsideResponse> {
+        let audited = self.audited(&request);
         let pb::SetAsideRequest { node, aside } = request.into_inner();
         let own = self.own()?;
         if node != own.0 {
@@ -354,7 +389,13 @@ impl admin_server::Admin for AdminService {
                 "this is node {own}, not node {node}"
             )));
         }
-        self.node()?.lifecycle.set_cordoned(aside);
+        let parts = self.node()?;
+        let operation = if aside { "cluster-drain" } else { "cluster-resume" };
+        let set = async {
+            parts.lifecycle.set_cordoned(aside);
+            Ok(())
+        };
+        audited.change(operation, json!({"node": node}), set).await?;
         tracing::info!(aside, "drain state changed by an operator");
         Ok(Response::new(pb::SetAsideResponse {}))
     }
@@ -376,15 +417,29 @@ impl admin_server::Admin for AdminService {
     type VerifyStream = VerifyEvents;
 
     async fn verify(&self, request: Request<pb::VerifyRequest>) -> RpcResult<VerifyEvents> {
+        let audited = self.audited(&request);
         let pb::VerifyRequest { repair } = request.into_inner();
-        Ok(Response::new(self.node()?.storage.verify(repair)?))
+        let begun = async { self.node()?.storage.verify(repair).map(Response::new) };
+        if repair {
+            audited
+                .change("storage-verify", json!({"repair": true}), begun)
+                .await
+        } else {
+            begun.await
+        }
     }
 
     type SweepStream = SweepEvents;
 
     async fn sweep(&self, request: Request<pb::SweepRequest>) -> RpcResult<SweepEvents> {
+        let audited = self.audited(&request);
         let pb::SweepRequest { dry_run } = request.into_inner();
-        Ok(Response::new(self.node()?.storage.sweep(dry_run)?))
+        let begun = async { self.node()?.storage.sweep(dry_run).map(Response::new) };
+        if dry_run {
+            begun.await
+        } else {
+            audited.change("storage-sweep", json!({}), begun).await
+        }
     }
 
     async fn list_zones(&self, request: Request<pb::ListZonesRequest>) -> RpcResult<pb::ListZonesResponse> {
@@ -408,16 +463,20 @@ impl admin_server::Admin for AdminService {
         &self,
         request: Request<pb::ReplaceZoneRequest>,
     ) -> RpcResult<pb::ReplaceZoneResponse> {
+        let audited = self.audited(&request);
         let pb::ReplaceZoneRequest { zone } = request.into_inner();
         let node = self.node()?;
         let express = node
             .express
             .as_ref()
             .ok_or_else(|| Status::failed_precondition("this node has no Express zones (--express)"))?;
-        let zone_gen = express.replace(zone).await.map_err(|error| match error {
+        let replaced = express.replace(zone).map_err(|error| match error {
             ReplaceError::Meta(error) => status(error),
             error => Status::failed_precondition(error.to_string()),
-        })?;
+        });
+        let zone_gen = audited
+            .change("cluster-zones-replace", json!({"zone": zone}), replaced)
+            .await?;
         let r#gen = zone_gen.to_string();
         Ok(Response::new(pb::ReplaceZoneResponse { r#gen }))
     }
@@ -432,9 +491,13 @@ impl admin_server::Admin for AdminService {
 
     async fn finalize_upgrade(
         &self,
-        _: Request<pb::FinalizeUpgradeRequest>,
+        request: Request<pb::FinalizeUpgradeRequest>,
     ) -> RpcResult<pb::FinalizeUpgradeResponse> {
-        let version = self.meta()?.finalize().await.map_err(status)?;
+        let (meta, audited) = (self.meta()?, self.audited(&request));
+        let finalized = meta.finalize().map_err(status);
+        let version = audited
+            .change("cluster-upgrade-finalize", json!({}), finalized)
+            .await?;
         tracing::info!(%version, "upgrade finalized by an operator");
         Ok(Response::new(pb::FinalizeUpgradeResponse { version: version.0 }))
     }

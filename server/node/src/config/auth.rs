@@ -52,6 +52,16 @@ pub(super) fn resolve(settings: &Settings) -> Result<AuthConfig, ConfigError> {
     })
 }
 
+pub(super) fn audit_retention(given: Option<Duration>) -> Result<Option<Duration>, ConfigError> {
+    match given {
+        Some(age) if age.as_secs() == 0 => Err(ConfigError::Invalid(format!(
+            "audit-retention must be at least 1s (got {})",
+            humantime::format_duration(age)
+        ))),
+        _ => Ok(given),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

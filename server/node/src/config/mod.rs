@@ -172,7 +172,8 @@ pub struct Settings {
     /// File containing the root access token [default: generated in DATA_DIR/root-token]
     ///
     /// The token `root` has all permissions and must be at least 32 characters long. Without this setting,
-    /// one is generated when a new deployment first starts. Requires --auth tokens.
+    /// one is generated when a new deployment first starts. A replaced or revoked token never becomes valid
+    /// again: rolling the file back stops the start. Requires --auth tokens.
     #[arg(long, value_name = "FILE", env = "MILLRACE_ROOT_TOKEN_FILE",
           help_heading = "Authentication and limits")]
     pub root_token_file: Option<PathBuf>,
@@ -210,6 +211,16 @@ pub struct Settings {
           default_missing_value = "millrace-audit", value_parser = |name: &str| BasinName::new(name),
           help_heading = "Authentication and limits", hide_short_help = true)]
     pub audit: Option<BasinName>,
+
+    /// How long the audit log keeps events [default: unchanged; 400 days for a new audit log]
+    ///
+    /// Applied when the node starts, also to existing events. Set the same value on every node. The API
+    /// cannot change it.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_AUDIT_RETENTION",
+          value_parser = humantime::parse_duration, help_heading = "Authentication and limits",
+          hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub audit_retention: Option<Duration>,
 
     /// Listen address for Raft traffic; enables cluster mode
     ///
@@ -677,6 +688,8 @@ pub struct NodeConfig {
     pub limits: Option<PathBuf>,
     /// `None`: there is no audit.
     pub audit: Option<BasinName>,
+    /// `None`: it stays as it is.
+    pub audit_retention: Option<Duration>,
     pub basin_domain: Option<String>,
     pub location: LocationName,
     pub tls: TlsConfig,
@@ -769,6 +782,7 @@ impl NodeConfig {
             auth,
             limits: settings.limits,
             audit: settings.audit,
+            audit_retention: auth::audit_retention(settings.audit_retention)?,
             basin_domain: settings.basin_domain,
             location: LocationName::new(settings.location.as_deref().unwrap_or(LOCATION_DEFAULT))
                 .map_err(|error| ConfigError::Invalid(format!("invalid location: {error}")))?,

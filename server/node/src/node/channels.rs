@@ -176,6 +176,7 @@ impl TakingOver<'_> {
             express: self.stores.express.clone(),
             channels: self.parts.channels.clone(),
             moves: balancer.log.clone(),
+            audit: self.frontend.audit().clone(),
         };
         member.operators.fill(for_operators, stop.clone());
         let address = cluster.serve(services, stop).await?;

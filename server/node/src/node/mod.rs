@@ -308,7 +308,7 @@ impl Node {
         let taken_over = taking_over.start(&membership, &mut tasks, &stop);
         let (ownership, control) = waiting::logged("taking over channels", causes, taken_over).await?;
         if let Some(auditor) = auditor {
-            auditor.prepare(&frontend).await?;
+            auditor.prepare(&frontend, config.audit_retention).await?;
             tasks.spawn(auditor.run(frontend.clone(), stop.tasks.clone()));
         }
         if let Some(path) = &config.init_file {

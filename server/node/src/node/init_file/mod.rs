@@ -76,6 +76,13 @@ impl Declaration {
     pub async fn apply(self, frontend: &Frontend) -> Result<Converged, InitError> {
         let mut converged = Converged::default();
         for basin in self.basins {
+            if frontend.audit().is_in(&basin.name) {
+                tracing::warn!(
+                    basin = %basin.name,
+                    "ignoring the init file's entry for the audit basin; to change its retention, set audit-retention"
+                );
+                continue;
+            }
             let request = CreateBasin {
                 config: basin.config,
                 ..CreateBasin::default()

@@ -21,6 +21,7 @@ pub(crate) mod codec;
 mod health;
 mod intake;
 mod names;
+mod operation;
 mod read_session;
 mod stream;
 
@@ -108,7 +109,11 @@ async fn with_caller(
     mut request: axum::extract::Request,
     next: Next,
 ) -> Response {
-    match entrance.caller(request.headers()).await {
+    let operation = operation::of(request.uri().path());
+    let caller = entrance
+        .caller(request.headers(), request.extensions(), operation)
+        .await;
+    match caller {
         Ok(caller) => {
             request.extensions_mut().insert(caller);
             next.run(request).await

@@ -5,7 +5,7 @@ use axum::http::request::Parts;
 use millrace_api::access::Operation;
 use millrace_api::name::{BasinName, StreamName};
 
-use super::App;
+use super::{App, operation};
 use crate::frontend::access::Access;
 use crate::frontend::web::body::BodyBudget;
 use crate::frontend::web::failure::Failure;
@@ -21,8 +21,12 @@ impl FromRequestParts<App> for Call {
     type Rejection = Failure;
 
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Self, Failure> {
+        let operation = operation::of(parts);
         Ok(Self {
-            frontend: app.entrance.admit(&parts.headers).await?,
+            frontend: app
+                .entrance
+                .admit(&parts.headers, &parts.extensions, operation)
+                .await?,
             bodies: app.bodies.clone(),
         })
     }

@@ -20,6 +20,7 @@ mod frames;
 mod headers;
 mod locations;
 mod metrics;
+mod operation;
 mod provision;
 mod query;
 mod read;

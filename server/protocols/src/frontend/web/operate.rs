@@ -1,8 +1,9 @@
 //! Endpoints for operators and load balancers, outside the API.
 
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{Extensions, HeaderMap, StatusCode};
 use axum::response::Response;
+use millrace_api::access::Operation;
 
 use super::failure::Failure;
 use super::{App, media, reply};
@@ -45,9 +46,16 @@ pub(super) async fn livez(State(app): State<App>) -> Response {
     }
 }
 
-pub(super) async fn metrics(State(app): State<App>, headers: HeaderMap) -> Result<Response, Failure> {
+pub(super) async fn metrics(
+    State(app): State<App>,
+    headers: HeaderMap,
+    extensions: Extensions,
+) -> Result<Response, Failure> {
     if app.metrics_need_token {
-        app.entrance.admit(&headers).await?.see_metrics()?;
+        let admitted = app
+            .entrance
+            .admit(&headers, &extensions, Some(Operation::AccountMetrics));
+        admitted.await?.see_metrics()?;
     }
     let exposition = media::exposition(&headers);
     let text = (app.metrics)(exposition);

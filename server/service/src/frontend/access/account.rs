@@ -98,8 +98,8 @@ impl Access {
         let subject = Subject::access_token(&request.id);
         let refused = |error: &ServiceError| {
             if error.status() == 403 {
-                let (by, audit) = (self.caller.token_id(), self.frontend.audit());
-                audit.refused(by, Some(Operation::IssueAccessToken), || subject, error);
+                let (by, audit) = (self.actor(), self.frontend.audit());
+                audit.refused(&by, Some(Operation::IssueAccessToken), || subject, error);
             }
         };
         let token = self.caller.new_token(request).inspect_err(refused)?;

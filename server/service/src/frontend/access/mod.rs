@@ -12,18 +12,20 @@ mod records;
 mod streams;
 mod usage;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use http::{Extensions, HeaderMap};
-use millrace_api::access::{Names, Operation};
+use millrace_api::access::{Names, Operation, Right};
 use millrace_api::error::ErrorCode;
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
 
 use crate::auth::{Auth, Caller, Ending};
 use crate::error::ServiceError;
-use crate::frontend::audit::Subject;
+use crate::frontend::audit::{Actor, Subject};
 use crate::frontend::service::Frontend;
 use crate::frontend::service::types::ListRequest;
+use crate::socket::PeerAddr;
 
 /// Where callers come in.
 #[derive(Clone)]
@@ -33,17 +35,31 @@ pub struct Entrance {
 }
 
 impl Entrance {
-    /// Lets in who sends a request with these headers.
-    pub async fn admit(&self, headers: &HeaderMap) -> Result<Access, ServiceError> {
-        Ok(self.access(self.caller(headers).await?))
+    /// Lets in who sends a request with these headers. The rest is for the audit, in case that they are refused.
+    pub async fn admit(
+        &self,
+        headers: &HeaderMap,
+        request: &Extensions,
+        operation: Option<Operation>,
+    ) -> Result<Access, ServiceError> {
+        Ok(self.access(self.caller(headers, request, operation).await?, request))
     }
 
     /// Who sends a request with these headers.
-    pub async fn caller(&self, headers: &HeaderMap) -> Result<Caller, ServiceError> {
+    pub async fn caller(
+        &self,
+        headers: &HeaderMap,
+        request: &Extensions,
+        operation: Option<Operation>,
+    ) -> Result<Caller, ServiceError> {
         let caller = self.auth.caller(headers).await;
         if let Err(error) = &caller {
+            let by = Actor {
+                address: address(request),
+                ..Actor::default()
+            };
             let audit = self.frontend.audit();
-            audit.refused(None, None, Subject::default, error);
+            audit.refused(&by, operation, Subject::default, error);
         }
         caller
     }
@@ -51,18 +67,23 @@ impl Entrance {
     /// For a request whose sender was looked at before: it has their [`Caller`].
     pub fn admitted(&self, request: &Extensions) -> Result<Access, ServiceError> {
         match (&self.auth, request.get::<Caller>()) {
-            (Auth::Open, _) => Ok(self.access(Caller::anybody())),
-            (Auth::Tokens(_), Some(caller)) => Ok(self.access(caller.clone())),
+            (Auth::Open, _) => Ok(self.access(Caller::anybody(), request)),
+            (Auth::Tokens(_), Some(caller)) => Ok(self.access(caller.clone(), request)),
             (Auth::Tokens(_), None) => Err(crate::auth::missing()),
         }
     }
 
-    fn access(&self, caller: Caller) -> Access {
+    fn access(&self, caller: Caller, request: &Extensions) -> Access {
         Access {
             frontend: self.frontend.clone(),
             caller,
+            address: address(request),
         }
     }
+}
+
+fn address(request: &Extensions) -> Option<SocketAddr> {
+    request.get::<PeerAddr>().map(|peer| peer.0)
 }
 
 /// The service for one caller. Cheap to clone.
@@ -70,6 +91,7 @@ impl Entrance {
 pub struct Access {
     frontend: Arc<Frontend>,
     caller: Caller,
+    address: Option<SocketAddr>,
 }
 
 impl Access {
@@ -90,11 +112,6 @@ impl Access {
     /// Resolves when draining begins. Cancel safe.
     pub async fn drained(&self) {
         self.frontend.drained().await;
-    }
-
-    /// Refuses a caller who may not see how the node is.
-    pub fn see_metrics(&self) -> Result<(), ServiceError> {
-        self.may(Operation::AccountMetrics, None, None, None)
     }
 
     /// An error of the service as the caller may see it.
@@ -142,25 +159,22 @@ impl Access {
         if let Err(error) = &allowed {
             let subject = || subject(basin, stream, access_token);
             let audit = self.frontend.audit();
-            audit.refused(self.caller.token_id(), Some(operation), subject, error);
+            audit.refused(&self.actor(), Some(operation), subject, error);
         }
         allowed
     }
 
-    /// The audit is read by operators alone, and written by nobody but the nodes.
+    /// The audit is read by operators alone, and changed by nobody but the nodes.
     fn leave_audit_alone(&self, operation: Operation, basin: Option<&BasinName>) -> Result<(), ServiceError> {
-        use Operation::{Append, CreateBasin, CreateStream, DeleteBasin, DeleteStream, Fence, Trim};
         let denied = |why: &str| Err(ServiceError::new(ErrorCode::PermissionDenied, why));
         match basin {
             Some(basin) if !self.frontend.audit().is_in(basin) => Ok(()),
             None => Ok(()),
             Some(_) if !self.caller.is_operator() => denied("only operators can access the audit basin"),
-            Some(_) => match operation {
-                Append | CreateBasin | CreateStream | DeleteBasin | DeleteStream | Fence | Trim => {
-                    denied("the audit basin is read-only")
-                }
-                _ => Ok(()),
-            },
+            Some(_) if operation.right() == Right::Write => {
+                denied("the audit basin is read-only; to change its retention, set audit-retention")
+            }
+            Some(_) => Ok(()),
         }
     }
 
@@ -172,7 +186,16 @@ impl Access {
     /// Has the service do something for the caller.
     async fn asked<T>(&self, request: impl Future<Output = T>) -> T {
         let audit = self.frontend.audit();
-        audit.asked_by(self.caller.token_id(), request).await
+        audit.asked_by(|| self.actor(), request).await
+    }
+
+    /// The caller, as the audit names them.
+    fn actor(&self) -> Actor {
+        Actor {
+            token: self.caller.token_id().cloned(),
+            address: self.address,
+            certificate: None,
+        }
     }
 }
 
@@ -185,6 +208,7 @@ fn subject(
         basin: basin.cloned(),
         stream: stream.cloned(),
         access_token: access_token.cloned(),
+        detail: None,
     }
 }
 

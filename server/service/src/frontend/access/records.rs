@@ -69,7 +69,7 @@ impl Access {
             let commands = self.caller.commands(basin, &stream);
             self.frontend
                 .audit()
-                .allow(self.caller.token_id(), commands, &batch, (basin, &stream))?;
+                .allow(&self.actor(), commands, &batch, (basin, &stream))?;
         }
         if let Some(limited) = self.limited(basin, &stream) {
             limited.append(&batch)?;

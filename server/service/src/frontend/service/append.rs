@@ -15,6 +15,7 @@ use crate::channel::handle::Pending;
 use crate::channel::message::AppendAck;
 use crate::channel::message::{Refusal, Source};
 use crate::error::ServiceError;
+use crate::frontend::audit::Audit;
 use crate::frontend::cipher::RequestKey;
 use crate::traces::{Caller, Span};
 
@@ -68,12 +69,16 @@ impl Frontend {
             };
             let batch = self.encrypted(batch, &resolved, key)?;
             let room = span.map(|span| span.part("room"));
+            let entry = self
+                .audit
+                .begin_append(Audit::asker, &batch, (basin, stream))
+                .await;
             let permit = admission.permit(resolved.holder(), &batch).await?;
             let place = resolved.channel.place().await;
             drop(room);
             let trace = span.map(Span::below);
             let reply = place.append(resolved.stream, batch, Source::Unary, permit, trace);
-            match settled(reply, admission.timeout).await? {
+            match settled(entry.watch(reply), admission.timeout).await? {
                 Ok(ack) => return Ok(ack),
                 Err(refused) => asking.refused(refused).await?,
             }

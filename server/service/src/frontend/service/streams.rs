@@ -101,7 +101,9 @@ impl Frontend {
             .validate()
             .map_err(|error| ServiceError::invalid(error.to_string()))?;
         if let Ok(None) = self.look_up(basin, &name) {
-            self.limits.check_streams(basin).await?;
+            if !self.audit.is_in(basin) {
+                self.limits.check_streams(basin).await?;
+            }
             // The init file and the audit pass, so that a full disk never keeps a node from starting.
             if !self.space.has_room_for_metadata() && self.lifecycle.is_ready() {
                 let why = "disk full: cannot create streams until streams are deleted or disk space is freed";

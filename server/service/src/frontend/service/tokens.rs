@@ -36,7 +36,7 @@ impl Frontend {
             stream_prefix: token.stream_prefix,
             expires_at: token.expires_at,
         };
-        let subject = Subject::access_token(&token.id);
+        let subject = Subject::issued(&token);
         let noted = |_: &_| Some((Operation::IssueAccessToken, subject));
         let command = IssueToken { token, now_ms };
         let issued = self.audit.propose(&self.meta, command, noted).await;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use millrace_api::access::Names;
 use millrace_api::json::{Interval, Label, Metric, Unit};
 use millrace_api::name::{BasinName, StreamName};
 use millrace_raft::error::StoreError;
@@ -69,16 +70,26 @@ impl Frontend {
         }
     }
 
-    pub async fn account_usage(&self, set: AccountSet, asked: Asked) -> Result<Vec<Metric>, ServiceError> {
+    /// Of these basins. Operations of the account belong to no basin, so a part of the basins has none.
+    pub async fn account_usage(
+        &self,
+        set: AccountSet,
+        asked: Asked,
+        basins: &Names,
+    ) -> Result<Vec<Metric>, ServiceError> {
         let period = self.period(asked).await?;
         let metrics = match set {
-            AccountSet::ActiveBasins => self.active_basins(period).map(|values| {
+            AccountSet::ActiveBasins => self.active_basins(period, basins).map(|values| {
                 let name = "active_basins".to_owned();
                 vec![Metric::Label(Label { name, values })]
             }),
             AccountSet::AccountOps => {
                 let interval = asked.interval.unwrap_or(Interval::Hour);
-                let rows = self.meta.state().usage(None, period.minutes());
+                let rows = if *basins == Names::all() {
+                    self.meta.state().usage(None, period.minutes())
+                } else {
+                    Ok(Vec::new())
+                };
                 rows.map(|rows| accumulations(&rows, &ACCOUNT_OPERATIONS, Unit::Operations, interval))
             }
             AccountSet::EstimatedBillableUsage if asked.interval == Some(Interval::Minute) => {
@@ -160,15 +171,16 @@ impl Frontend {
     }
 
     /// Names of basins that had a stream in the period, deleted ones included.
-    fn active_basins(&self, period: Period) -> Result<Vec<String>, StoreError> {
+    fn active_basins(&self, period: Period, among: &Names) -> Result<Vec<String>, StoreError> {
+        let (Names::Exact(prefix) | Names::Prefix(prefix)) = among;
         let state = self.meta.state();
         let mut names: BTreeSet<BasinName> = state.used_basins()?.into_iter().collect();
         let mut active = BTreeSet::new();
         let mut after = String::new();
         loop {
-            let page = state.list_basins("", &after, 0)?;
+            let page = state.list_basins(prefix, &after, 0)?;
             for basin in &page.items {
-                if self.had_stream(basin, period)? {
+                if among.contain(&basin.name) && self.had_stream(basin, period)? {
                     active.insert(basin.name.clone());
                 }
             }
@@ -177,7 +189,7 @@ impl Frontend {
                 _ => break,
             }
         }
-        names.retain(|name| !active.contains(name));
+        names.retain(|name| among.contain(name) && !active.contains(name));
         for name in names {
             let stored = state.stored(&Holder::Basin(name.clone()))?;
             if period.had_stored(&stored) || state.is_used(&name, period.minutes())? {

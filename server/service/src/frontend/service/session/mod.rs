@@ -32,6 +32,7 @@ use crate::channel::admission::{Admission, Holder};
 use crate::channel::message::{AppendAck, Refusal, SessionGate};
 use crate::channel::writers::WriterInput;
 use crate::error::ServiceError;
+use crate::frontend::audit::{Actor, Audit, Entry};
 use crate::frontend::cipher::{RequestKey, StreamKey};
 use crate::limits::LimitedSession;
 use crate::traces::{Caller, Span};
@@ -126,6 +127,7 @@ impl Frontend {
             shared: Arc::new(Shared {
                 key: key.for_stream(resolved.stream, resolved.cipher)?,
                 frontend: self.clone(),
+                by: Audit::asker(),
                 basin: basin.clone(),
                 name: stream.clone(),
                 stream: resolved.stream,
@@ -166,6 +168,8 @@ pub struct PendingAck {
 
 struct Shared {
     frontend: Arc<Frontend>,
+    /// Who opened the session, for the audit.
+    by: Actor,
     basin: BasinName,
     name: StreamName,
     stream: StreamId,
@@ -269,7 +273,7 @@ impl AppendSession {
     ) -> impl Future<Output = Result<PendingAck, ServiceError>> + Send + '_ {
         async move {
             let shared = &self.shared;
-            let (by, audit) = (self.who.token_id(), &shared.frontend.audit);
+            let (by, audit) = (&shared.by, &shared.frontend.audit);
             audit.allow(by, self.commands, &batch, (&shared.basin, &shared.name))?;
             if let Some(limited) = &self.limited {
                 // In memory of its own: few sessions have limits.
@@ -281,6 +285,7 @@ impl AppendSession {
             };
             let span = self.trace();
             let room = span.as_ref().map(|span| span.part("room"));
+            let entry = shared.audited(&batch).await;
             let permit = shared.admission.permit(shared.holder, &batch).await?;
             let mut under_way = shared.under_way.lock().await;
             let number = match number {
@@ -298,7 +303,7 @@ impl AppendSession {
             under_way.submitted(Input {
                 number,
                 bytes,
-                attempts: Attempts::first(reply),
+                attempts: Attempts::first(entry.watch(reply)),
                 span,
             });
             Ok(PendingAck {
@@ -321,6 +326,12 @@ impl PendingAck {
 }
 
 impl Shared {
+    /// The audit's entry for one attempt to append the batch.
+    async fn audited(&self, batch: &AppendBatch) -> Entry {
+        let (audit, names) = (&self.frontend.audit, (&self.basin, &self.name));
+        audit.begin_append(|| self.by.clone(), batch, names).await
+    }
+
     /// What becomes of the oldest input.
     async fn oldest(&self) -> Result<Result<AppendAck, Refusal>, Failure> {
         let next = {
@@ -422,6 +433,7 @@ impl Shared {
             let input = &under_way.inputs[index];
             let batch = AppendBatch::decode_as(form, input.bytes.clone()).expect("it was decoded before");
             let source = under_way.source(input.number);
+            let entry = self.audited(&batch).await;
             let permit = match self.admission.permit(self.holder, &batch).await {
                 Ok(permit) => permit,
                 Err(error) if index == 0 || planted(Bug::ResentAsRefused) => return Err(error),
@@ -430,7 +442,7 @@ impl Shared {
             let place = under_way.channel.place().await;
             let trace = under_way.inputs[index].span.as_deref().map(Span::below);
             let reply = place.append(self.stream, batch, source, permit, trace);
-            under_way.inputs[index].attempts.sent_again(reply);
+            under_way.inputs[index].attempts.sent_again(entry.watch(reply));
         }
         Ok(())
     }

@@ -1,0 +1,26 @@
+//! The operation that a call asks for, by its path alone.
+
+use millrace_api::access::Operation;
+
+/// Ensuring counts as creating, and every command record as appending.
+pub(super) fn of(path: &str) -> Option<Operation> {
+    Some(match path.rsplit_once('/')?.1 {
+        "Append" | "AppendSession" => Operation::Append,
+        "Read" | "ReadSession" => Operation::Read,
+        "CheckTail" => Operation::CheckTail,
+        "CreateStream" | "EnsureStream" => Operation::CreateStream,
+        "ListStreams" => Operation::ListStreams,
+        "GetStreamConfig" => Operation::GetStreamConfig,
+        "ReconfigureStream" => Operation::ReconfigureStream,
+        "DeleteStream" => Operation::DeleteStream,
+        "CreateBasin" | "EnsureBasin" => Operation::CreateBasin,
+        "ListBasins" => Operation::ListBasins,
+        "GetBasinConfig" => Operation::GetBasinConfig,
+        "ReconfigureBasin" => Operation::ReconfigureBasin,
+        "DeleteBasin" => Operation::DeleteBasin,
+        "IssueAccessToken" => Operation::IssueAccessToken,
+        "ListAccessTokens" => Operation::ListAccessTokens,
+        "RevokeAccessToken" => Operation::RevokeAccessToken,
+        _ => return None,
+    })
+}

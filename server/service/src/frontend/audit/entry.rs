@@ -1,0 +1,79 @@
+//! A change that is about to be made, and is noted when its outcome is known.
+
+use std::sync::Arc;
+
+use millrace_api::error::ErrorCode;
+use tokio::sync::oneshot;
+
+use super::event::Action;
+use super::room::Place;
+use super::{DONE, Shared};
+use crate::channel::handle::Pending;
+use crate::channel::message::{AppendAck, Refusal};
+
+/// Has a place in the audit. Nothing is noted if it is dropped before the change begins.
+#[must_use]
+#[derive(Default)]
+pub struct Entry(Option<Box<Begun>>);
+
+struct Begun {
+    shared: Arc<Shared>,
+    place: Option<Place>,
+    action: Action,
+    /// What is noted when this is dropped.
+    outcome: Option<&'static str>,
+}
+
+impl Drop for Begun {
+    fn drop(&mut self) {
+        if let Some(outcome) = self.outcome {
+            let action = std::mem::take(&mut self.action);
+            self.shared.note(self.place.take(), action, outcome);
+        }
+    }
+}
+
+impl Entry {
+    pub(super) async fn begin(shared: Arc<Shared>, action: Action) -> Self {
+        let place = shared.changes.place().await;
+        Self(Some(Box::new(Begun {
+            shared,
+            place,
+            action,
+            outcome: None,
+        })))
+    }
+
+    /// Makes the change, and notes it unless it has failed without effect. If it is cancelled, its outcome is unknown.
+    pub async fn around<T, E>(
+        self,
+        change: impl Future<Output = Result<T, E>>,
+        may_have_happened: fn(&E) -> bool,
+    ) -> Result<T, E> {
+        let Some(mut begun) = self.0 else {
+            return change.await;
+        };
+        begun.outcome = Some(ErrorCode::Other.as_str());
+        let result = change.await;
+        match &result {
+            Ok(_) => begun.outcome = Some(DONE),
+            Err(error) if may_have_happened(error) => {}
+            Err(_) => begun.outcome = None,
+        }
+        result
+    }
+
+    /// Passes a channel's answer on, and notes it also if the client is gone or reads no acknowledgements.
+    pub fn watch(self, reply: Pending<AppendAck>) -> Pending<AppendAck> {
+        if self.0.is_none() {
+            return reply;
+        }
+        let (pass_on, passed) = oneshot::channel();
+        tokio::spawn(async move {
+            let answer = async { reply.await.unwrap_or(Err(Refusal::Unknown)) };
+            let answer = self.around(answer, Refusal::may_have_happened).await;
+            let _ = pass_on.send(answer);
+        });
+        passed
+    }
+}

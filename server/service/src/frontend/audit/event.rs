@@ -1,0 +1,147 @@
+//! What a record of the audit says.
+
+use std::net::SocketAddr;
+
+use millrace_api::access::{Expiry, Operation, Scope};
+use millrace_api::json::Rfc3339;
+use millrace_api::name::{AccessTokenId, BasinName, StreamName};
+use millrace_api::position::SeqNum;
+use millrace_raft::command::Outcome;
+use millrace_raft::query::AccessTokenRecord;
+use serde::{Serialize, Serializer};
+
+/// Who sent a request, as far as that is known. Empty for what nobody asked for.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct Actor {
+    /// The id of the caller's token, if they showed a valid one.
+    #[serde(rename = "by", skip_serializing_if = "Option::is_none")]
+    pub token: Option<AccessTokenId>,
+    #[serde(skip_serializing_if = "Option::is_none", serialize_with = "address")]
+    pub address: Option<SocketAddr>,
+    /// The SHA-256 fingerprint of an operator's certificate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<Box<str>>,
+}
+
+fn address<S: Serializer>(address: &Option<SocketAddr>, to: S) -> Result<S::Ok, S::Error> {
+    match address {
+        // Connections to the socket in the data directory have no address.
+        Some(address) if address.ip().is_unspecified() => to.serialize_str("local"),
+        Some(address) => to.collect_str(&SocketAddr::new(address.ip().to_canonical(), address.port())),
+        None => to.serialize_none(),
+    }
+}
+
+/// What an operation was about. Names of streams are whole.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct Subject {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub basin: Option<BasinName>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stream: Option<StreamName>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub access_token: Option<AccessTokenId>,
+    #[serde(flatten)]
+    pub detail: Option<Box<Detail>>,
+}
+
+/// What some operations say beside names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(untagged)]
+pub enum Detail {
+    Issued {
+        scope: Scope,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        expires_at: Option<Expiry>,
+        #[serde(skip_serializing_if = "String::is_empty")]
+        stream_prefix: String,
+    },
+    Trim {
+        trim_point: SeqNum,
+    },
+    /// Of an operator's command.
+    Command {
+        arguments: serde_json::Value,
+    },
+}
+
+impl Subject {
+    pub fn basin(name: &BasinName) -> Self {
+        Self {
+            basin: Some(name.clone()),
+            ..Self::default()
+        }
+    }
+
+    pub fn stream(basin: &BasinName, name: &StreamName) -> Self {
+        Self {
+            stream: Some(name.clone()),
+            ..Self::basin(basin)
+        }
+    }
+
+    pub fn access_token(id: &AccessTokenId) -> Self {
+        Self {
+            access_token: Some(id.clone()),
+            ..Self::default()
+        }
+    }
+
+    /// A new token, with what it may do and until when.
+    pub fn issued(token: &AccessTokenRecord) -> Self {
+        Self::access_token(&token.id).with(Detail::Issued {
+            scope: token.scope.clone(),
+            expires_at: token.expires_at.as_ref().map(Expiry::normalized),
+            stream_prefix: token.stream_prefix.clone(),
+        })
+    }
+
+    pub fn with(self, detail: Detail) -> Self {
+        Self {
+            detail: Some(Box::new(detail)),
+            ..self
+        }
+    }
+
+    /// What came of a request to create this basin or stream, or to configure it.
+    pub fn provisioned(self, outcome: Outcome) -> Option<(Operation, Self)> {
+        let operation = match (outcome, &self.stream) {
+            (Outcome::Noop, _) => return None,
+            (Outcome::Created, None) => Operation::CreateBasin,
+            (Outcome::Created, Some(_)) => Operation::CreateStream,
+            (Outcome::Updated, None) => Operation::ReconfigureBasin,
+            (Outcome::Updated, Some(_)) => Operation::ReconfigureStream,
+        };
+        Some((operation, self))
+    }
+}
+
+/// Who asked for what.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub(super) struct Action {
+    #[serde(flatten)]
+    pub by: Actor,
+    /// An [`Operation`], or an operator's command.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub operation: Option<&'static str>,
+    #[serde(flatten)]
+    pub subject: Subject,
+}
+
+/// The body of a record.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(super) struct Event {
+    pub at: Rfc3339,
+    pub node: u64,
+    #[serde(flatten)]
+    pub action: Action,
+    /// `done`, or the code of the error.
+    pub outcome: &'static str,
+    /// Events before this one that were not noted.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub left_out: u64,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}

@@ -1,0 +1,114 @@
+use std::time::Duration;
+
+use millrace_api::error::ErrorCode;
+use millrace_api::proto::AppendInput;
+use serde_json::{Value, json};
+use tokio::sync::oneshot;
+use tokio::time::{advance, sleep};
+
+use super::*;
+use crate::channel::message::Refusal;
+
+fn basin() -> BasinName {
+    BasinName::new("the-audit").unwrap()
+}
+
+fn audit() -> (Audit, Writer) {
+    Audit::new(basin(), NodeId(7), Env::system())
+}
+
+/// Takes the waiting events, without their times.
+fn written(writer: &mut Writer) -> Vec<Value> {
+    let text = |event: Event| {
+        let mut text = serde_json::to_value(event).unwrap();
+        text.as_object_mut().unwrap().remove("at");
+        text
+    };
+    writer.waiting().into_iter().map(text).collect()
+}
+
+async fn change(audit: &Audit) {
+    let entry = audit.begin(Actor::default(), "change", Subject::default()).await;
+    entry.around(async { Ok::<(), ()>(()) }, |_| false).await.unwrap();
+}
+
+fn refuse(audit: &Audit, address: &str) {
+    let by = Actor {
+        address: Some(address.parse().unwrap()),
+        ..Actor::default()
+    };
+    let error = ServiceError::new(ErrorCode::Authn, "who are you?");
+    audit.refused(&by, Some(Operation::Read), Subject::default, &error);
+}
+
+#[tokio::test(start_paused = true)]
+async fn refusals_are_samples_and_what_is_left_out_is_told() {
+    let (audit, mut writer) = audit();
+    (0..1000).for_each(|_| refuse(&audit, "192.0.2.1:5"));
+    advance(sampling::MINUTE).await;
+    refuse(&audit, "0.0.0.0:0");
+    let events = written(&mut writer);
+    assert_eq!(events.len(), 11);
+    assert_eq!(
+        events[0],
+        json!({"node": 7, "address": "192.0.2.1:5", "operation": "read", "outcome": "authn"})
+    );
+    assert_eq!(events[10]["left_out"], 990);
+    assert_eq!(events[10]["address"], "local");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_of_changes_waits_for_a_slow_writer_and_hides_nothing() {
+    const CHANGES: usize = 5 * CHANGES_MAX;
+    let (audit, mut writer) = audit();
+    for _ in 0..CHANGES {
+        let audit = audit.clone();
+        tokio::spawn(async move { change(&audit).await });
+    }
+    let mut events = Vec::new();
+    for _ in 0..5 {
+        sleep(room::PATIENCE - Duration::from_secs(1)).await;
+        refuse(&audit, "192.0.2.1:5");
+        let step = written(&mut writer);
+        assert_eq!(step.len(), CHANGES_MAX + 1);
+        events.extend(step);
+    }
+    assert!(events.iter().all(|event| event.get("left_out").is_none()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn changes_go_on_while_the_audit_cannot_be_written() {
+    let (audit, mut writer) = audit();
+    let began = Instant::now();
+    for _ in 0..CHANGES_MAX + 100 {
+        change(&audit).await;
+    }
+    assert!(began.elapsed() < 2 * room::PATIENCE, "only the first one waits");
+    assert_eq!(written(&mut writer).len(), CHANGES_MAX);
+    change(&audit).await;
+    assert_eq!(written(&mut writer)[0]["left_out"], 100);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_trim_that_may_have_happened_is_noted_although_its_client_is_gone() {
+    let (audit, mut writer) = audit();
+    let input = AppendInput {
+        records: vec![Command::Trim(9).to_record(), Command::Trim(3).to_record()],
+        ..AppendInput::default()
+    };
+    let batch = AppendBatch::from_proto(input).unwrap();
+    let (basin, stream) = (basin(), StreamName::new("s").unwrap());
+    for refusal in [Refusal::Deleting, Refusal::Unknown] {
+        let entry = audit
+            .begin_append(Actor::default, &batch, (&basin, &stream))
+            .await;
+        let (answer, reply) = oneshot::channel();
+        drop(entry.watch(reply));
+        answer.send(Err(refusal)).unwrap();
+    }
+    sleep(Duration::from_secs(1)).await;
+    let trim = json!({
+        "node": 7, "operation": "trim", "basin": "the-audit", "stream": "s", "trim_point": 9, "outcome": "other"
+    });
+    assert_eq!(written(&mut writer), [trim]);
+}
