@@ -3,6 +3,7 @@
 mod access_tokens;
 mod admin;
 mod alone;
+mod audit;
 mod behind;
 mod broken_disk;
 mod cell;

@@ -13,11 +13,11 @@ use crate::http::support::{Api, TestNode};
 
 const EVENTS: &str = "/streams/events/records";
 
-fn audited() -> TestNode {
+pub fn audited() -> TestNode {
     node(|settings| settings.audit = Some("the-audit".parse().expect("a name")))
 }
 
-fn of_audit(api: &Api) -> Api {
+pub fn of_audit(api: &Api) -> Api {
     Api {
         basin: "the-audit".into(),
         ..api.clone()
@@ -25,7 +25,7 @@ fn of_audit(api: &Api) -> Api {
 }
 
 /// The first event of this operation, as soon as it is written.
-async fn event(operator: &Api, operation: &str, outcome: &str) -> Value {
+pub async fn event(operator: &Api, operation: &str, outcome: &str) -> Value {
     loop {
         let reply = of_audit(operator).get(&format!("{EVENTS}?seq_num=0")).await;
         // Nothing is there yet.

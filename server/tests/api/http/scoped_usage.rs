@@ -1,0 +1,72 @@
+//! A token for a part of the account sees the usage of that part.
+
+use std::time::Duration;
+
+use millrace_server::env::Env;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use crate::http::access_tokens::{node, operator_of, user};
+use crate::http::support::{Api, Reply};
+
+async fn usage(api: &Api, set: &str) -> Reply {
+    let now = Env::system().now().as_secs();
+    let path = format!("/metrics{set}&start={}&end={}", now - 7200, now + 30);
+    api.get(&path).await
+}
+
+async fn has_account_ops(api: &Api) -> bool {
+    let reply = usage(api, "?set=account-ops").await.expect(200).json();
+    let has_points = |metric: &Value| metric["accumulation"]["values"] != json!([]);
+    reply["values"].as_array().expect("series").iter().any(has_points)
+}
+
+#[tokio::test]
+async fn a_token_for_some_basins_sees_nothing_of_the_others() {
+    let node = node(|settings| {
+        settings.housekeeping_interval = Some(Duration::from_millis(100));
+        settings.auth_metrics = Some(true);
+    });
+    let root = operator_of(&node).await;
+    root.stream().await;
+    let own = Api {
+        basin: "team-a-logs".into(),
+        ..root.clone()
+    };
+    own.post("/basins", json!({"basin": own.basin})).await.expect(201);
+    own.stream().await;
+    let tenant = user(
+        &root,
+        &["account-metrics"],
+        json!({"basins": {"prefix": "team-a"}}),
+    )
+    .await;
+    while !has_account_ops(&root).await {
+        sleep(Duration::from_millis(50)).await;
+    }
+    assert!(!has_account_ops(&tenant).await);
+    let active = usage(&tenant, "?set=active-basins").await.expect(200).json();
+    assert_eq!(active["values"][0]["label"]["values"], json!(["team-a-logs"]));
+
+    let scraper = user(&root, &["account-metrics"], json!({"basins": null})).await;
+    for (api, status) in [(&tenant, 403), (&scraper, 200)] {
+        let metrics = api.client.get(format!("http://{}/metrics", node.addr));
+        Reply::of(metrics).await.expect(status);
+    }
+}
+
+#[tokio::test]
+async fn a_token_for_some_streams_sees_those_and_not_their_basin() {
+    let node = node(|_| {});
+    let root = operator_of(&node).await;
+    let (ops, basin) = (["basin-metrics", "stream-metrics"], &root.basin);
+    let whole = user(&root, &ops, json!({})).await;
+    let tenant = user(&root, &ops, json!({"streams": {"prefix": "a"}})).await;
+    for set in ["storage", "append-ops", "basin-ops"] {
+        let set = format!("/{basin}?set={set}");
+        usage(&whole, &set).await.expect(200);
+        usage(&tenant, &set).await.expect_error(403, "permission_denied");
+    }
+    let own = format!("/{basin}/a1?set=storage");
+    usage(&tenant, &own).await.expect(200);
+}
