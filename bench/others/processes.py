@@ -5,6 +5,7 @@ import random
 import socket
 import subprocess
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -32,17 +33,19 @@ class Processes:
             for command in commands:
                 self.started.append(subprocess.Popen(command, cwd=directory, stdout=log, stderr=log))
 
-    def wait_for(self, port: int) -> None:
-        """Returns once somebody listens there."""
+    def wait_for(self, port: int, is_ready: Callable[[int], bool]) -> None:
+        """Returns once somebody listens there and is ready."""
         if not self.started:
             return
         give_up = time.monotonic() + START_SECONDS
         while time.monotonic() < give_up and all(process.poll() is None for process in self.started):
             try:
                 socket.create_connection(("127.0.0.1", port)).close()
-                return
+                if is_ready(port):
+                    return
             except ConnectionRefusedError:
-                time.sleep(0.05)
+                pass
+            time.sleep(0.05)
         raise RuntimeError(f"the server does not start:\n{self.log.read_text(errors='replace')[-2000:]}")
 
     def ids(self) -> list[int]:

@@ -3,7 +3,10 @@
 import json
 import os
 import subprocess
+from contextlib import closing
 from dataclasses import replace
+from http import HTTPStatus
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
@@ -63,6 +66,11 @@ class Millrace(S2Server):
 
     def program(self) -> str:
         return millrace()
+
+    def is_ready(self, port: int) -> bool:
+        with closing(HTTPConnection("127.0.0.1", port)) as connection:
+            connection.request("GET", "/health")
+            return connection.getresponse().status == HTTPStatus.OK
 
     def commands(self, directory: Path, port: int) -> list[list[str]]:
         return [[self.program(), "server", "--data-dir", str(directory / "data"), "--http-addr", f"127.0.0.1:{port}"]]

@@ -46,6 +46,10 @@ class Server(ABC):
     def commands(self, directory: Path, port: int) -> list[list[str]]:
         """One for each process. They listen on 127.0.0.1 and keep everything in the directory, which is empty."""
 
+    def is_ready(self, port: int) -> bool:
+        """Whether it serves, once its port is open."""
+        return True
+
     def prepare(self, port: int, load: Load) -> None:
         """Makes the streams, if they have to be there before the load. Nothing of it is measured."""
 
@@ -83,7 +87,7 @@ def running(server: Server, parent: Path) -> Iterator[tuple[int, Processes]]:
         port = free_port()
         processes = Processes(server.commands(Path(directory), port), Path(directory))
         try:
-            processes.wait_for(port)
+            processes.wait_for(port, server.is_ready)
             yield port, processes
         finally:
             processes.stop()

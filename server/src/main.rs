@@ -5,6 +5,7 @@ mod allocator;
 mod dev_cluster;
 mod environment;
 mod once;
+mod open_files;
 #[cfg(test)]
 mod reference_pages;
 
@@ -209,6 +210,7 @@ impl ServerArgs {
 fn main() -> ExitCode {
     environment::tidy();
     let cli = Cli::parse();
+    open_files::raise();
     let done = match cli.command {
         Command::Dev(args) if args.nodes > 1 => run_cluster(*args),
         Command::Dev(args) => run_node((*args).into(), true),
@@ -284,7 +286,8 @@ fn log_filter(settings: &Settings, dev: bool) -> String {
 fn run_node(settings: Settings, dev: bool) -> anyhow::Result<()> {
     let filter = log_filter(&settings, dev);
     telemetry::init_logging(&filter, settings.log_format.unwrap_or_default()).map_err(anyhow::Error::msg)?;
-    let config = NodeConfig::resolve(settings)?;
+    let mut config = NodeConfig::resolve(settings)?;
+    open_files::fit(&mut config);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(serve(config, dev))
 }

@@ -240,6 +240,8 @@ struct Call {
 impl Reader {
     /// The next batch that says something new; `None` at the end.
     async fn next(&mut self) -> Result<Option<ReadBatch>, Error> {
+        // The caller's pause is no time without progress. The server cuts a session that pauses for long.
+        self.pace.progressed();
         loop {
             let error = match self.receive().await {
                 Ok(None) => return Ok(None),

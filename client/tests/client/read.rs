@@ -1,8 +1,10 @@
 //! Read sessions against a server that breaks.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures::StreamExt;
-use millrace_client::{Client, ReadOptions, Stream};
+use millrace_client::{Client, ReadOptions, RetryPolicy, Stream};
 
 use super::append::quick;
 use crate::fake::{Fake, Reads};
@@ -39,6 +41,28 @@ async fn a_break_at_any_record_leaves_no_gap_and_no_duplicate() {
         }
         assert_eq!(next, 8, "break at {at}");
     }
+}
+
+#[tokio::test]
+async fn a_pause_of_the_consumer_does_not_use_up_the_patience() {
+    let fake = Fake::start().await;
+    fill(&fake, 0..2);
+    fake.state().reads = Reads::BreakAfter(1);
+    let patience = Duration::from_secs(60);
+    let client = Client::builder()
+        .endpoints([fake.url()])
+        .retry(RetryPolicy { patience, ..quick() })
+        .build()
+        .unwrap();
+    let stream = client.basin("some-basin").unwrap().stream("s").unwrap();
+    let mut session = stream.read_session(ReadOptions::from_seq_num(0));
+    session.next().await.unwrap().unwrap();
+    // The break arrives in real time, and the rest of the pause is skipped.
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    tokio::time::pause();
+    tokio::time::advance(2 * patience).await;
+    tokio::time::resume();
+    assert_eq!(session.next().await.unwrap().unwrap().records()[0].seq_num, 1);
 }
 
 #[tokio::test]

@@ -23,6 +23,7 @@ mod guard;
 mod headers;
 mod operator;
 mod remote;
+mod room;
 mod server;
 mod signer;
 mod tls;
@@ -32,7 +33,7 @@ pub use self::channel::{Channel, Lost};
 pub use self::connect::{Connect, Io};
 pub use self::operator::OperatorTransport;
 pub use self::remote::Remote;
-pub use self::server::{serve, service};
+pub use self::server::{CONNECTIONS_MAX, serve, service};
 pub use self::tls::{Tls, TlsError, server_name};
 pub use self::transport::GrpcTransport;
 

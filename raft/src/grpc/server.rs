@@ -3,15 +3,16 @@
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, stream};
 use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
@@ -20,6 +21,7 @@ use tower::ServiceExt;
 use super::connect::Io;
 use super::guard::{Guard, Said};
 use super::remote::Remote;
+use super::room::{Place, Room};
 use super::tls::Tls;
 use super::{CONNECTION_WINDOW_BYTES, MESSAGE_BYTES_MAX, STREAM_WINDOW_BYTES};
 use crate::error::MetaError;
@@ -29,14 +31,8 @@ use crate::network::Call;
 use crate::pb::node as pb;
 use pb::group_server::{Group, GroupServer};
 
-/// Open connections. More wait to be accepted.
-const CONNECTIONS_MAX: usize = 1024;
-
-/// Concurrent TLS handshakes. More wait to be accepted.
-const HANDSHAKES_MAX: usize = 64;
-
-/// A peer with a slower handshake is refused.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Open connections of one port, if the limit of open files allows for them.
+pub const CONNECTIONS_MAX: usize = 1024;
 
 const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
 const FRAME_BYTES_MAX: u32 = 1 << 20;
@@ -66,11 +62,13 @@ pub fn service(slot: MemberSlot) -> Routes {
 ///
 /// Every call, for whichever service, must come from this cluster and be meant for this node, and has its [`Caller`] as
 /// an extension. Without `tls` connections are plain. An error of one connection ends only that one.
+/// Connections beyond `connections_max` wait to be accepted.
 pub async fn serve<IO: Io, E: std::fmt::Display + Send + 'static>(
     incoming: impl Stream<Item = Result<(IO, SocketAddr), E>> + Send + 'static,
     routes: Routes,
     slot: MemberSlot,
     tls: Option<Tls>,
+    connections_max: usize,
 ) {
     let said = Said::default();
     let service = Guard::new(routes.prepare(), slot, said.clone());
@@ -83,20 +81,39 @@ pub async fn serve<IO: Io, E: std::fmt::Display + Send + 'static>(
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
-    let mut connections = pin!(secured(incoming, tls, said));
-    while let Some(Accepted { io, remote, permit }) = connections.next().await {
+    let mut connections = pin!(secured(incoming, tls, said, connections_max));
+    while let Some(Accepted {
+        io,
+        remote,
+        mut place,
+    }) = connections.next().await
+    {
+        let has_called = Arc::new(AtomicBool::new(false));
+        let calls = has_called.clone();
         let service = service
             .clone()
             .map_request(move |mut request: http::Request<Incoming>| {
+                calls.store(true, Ordering::Relaxed);
                 request.extensions_mut().insert(remote);
                 request.map(Body::new)
             });
         let served = http.serve_connection(TokioIo::new(io), TowerToHyperService::new(service));
         millrace_relay::spawn(async move {
-            if let Err(error) = served.await {
-                tracing::debug!(%error, "peer connection closed");
+            let silent = pin!(async {
+                place.overdue().await;
+                if has_called.load(Ordering::Relaxed) {
+                    std::future::pending::<()>().await;
+                }
+            });
+            tokio::select! {
+                biased;
+                served = served => {
+                    if let Err(error) = served {
+                        tracing::debug!(%error, "peer connection closed");
+                    }
+                }
+                () = millrace_relay::rare(silent) => tracing::debug!("closed a peer connection that made no call"),
             }
-            drop(permit);
         });
     }
 }
@@ -105,31 +122,37 @@ pub async fn serve<IO: Io, E: std::fmt::Display + Send + 'static>(
 struct Accepted {
     io: Box<dyn Io>,
     remote: Remote,
-    permit: OwnedSemaphorePermit,
+    place: Place,
 }
 
 impl Accepted {
-    fn new(io: impl Io, remote: Remote, permit: OwnedSemaphorePermit) -> Self {
+    fn new(io: impl Io, remote: Remote, place: Place) -> Self {
         Self {
             io: Box::new(io),
             remote,
-            permit,
+            place,
         }
     }
 }
 
-/// Runs several handshakes at a time, and drops the connections of those that fail.
+/// Accepts connections while there is room, and drops those whose TLS handshake fails. All handshakes run in one task, so
+/// that a flood of them occupies only one of the threads that consensus needs.
 fn secured<IO: Io, E: std::fmt::Display + Send + 'static>(
     incoming: impl Stream<Item = Result<(IO, SocketAddr), E>> + Send + 'static,
     tls: Option<Tls>,
     said: Said,
+    connections_max: usize,
 ) -> impl Stream<Item = Accepted> + Send + 'static {
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let shake = move |accepted: Result<(IO, SocketAddr), E>| {
+    let state = (Box::pin(incoming), Room::new(connections_max));
+    let placed = stream::unfold(state, |(mut incoming, room)| async move {
+        let permit = room.permit().await;
+        let accepted = incoming.next().await?;
+        Some(((accepted, room.place(permit)), (incoming, room)))
+    });
+    let shake = move |(accepted, mut place): (Result<(IO, SocketAddr), E>, Place)| {
         let acceptor = tls.as_ref().map(Tls::acceptor);
-        let (room, said) = (room.clone(), said.clone());
+        let said = said.clone();
         async move {
-            let permit = room.acquire_owned().await.ok()?;
             let (io, address) = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
@@ -138,24 +161,29 @@ fn secured<IO: Io, E: std::fmt::Display + Send + 'static>(
                 }
             };
             let Some(acceptor) = acceptor else {
-                return Some(Accepted::new(io, Remote::new(address, None), permit));
+                return Some(Accepted::new(io, Remote::new(address, None), place));
             };
-            match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(io)).await {
-                Ok(Ok(io)) => {
+            let secured = tokio::select! {
+                biased;
+                secured = acceptor.accept(io) => secured,
+                () = place.overdue() => return None,
+            };
+            match secured {
+                Ok(io) => {
                     let remote = Remote::new(address, Some(io.get_ref().1));
-                    Some(Accepted::new(io, remote, permit))
+                    Some(Accepted::new(io, remote, place))
                 }
-                Ok(Err(error)) => {
+                Err(error) => {
                     said.turned_away(&format!("TLS: {error}"));
                     None
                 }
-                Err(_) => None,
             }
         }
     };
-    incoming
+    placed
         .map(shake)
-        .buffer_unordered(HANDSHAKES_MAX)
+        // The room is the limit. One more, so that it notices when it is full.
+        .buffer_unordered(connections_max + 1)
         .filter_map(futures::future::ready)
 }
 

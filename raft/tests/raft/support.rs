@@ -209,6 +209,7 @@ impl Seat {
             grpc::service(slot.clone()),
             slot.clone(),
             self.tls.clone(),
+            grpc::CONNECTIONS_MAX,
         ));
         let mut options = MetaOptions::new(self.dir, NodeId(self.node));
         options.cluster = Some(self.cluster);

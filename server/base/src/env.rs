@@ -178,13 +178,25 @@ impl Stores for SystemStores {
     }
 }
 
+/// Connections that wait to be accepted. Beyond this the kernel drops attempts, and clients pause for seconds.
+const BACKLOG: u32 = 1024;
+/// Bytes that the kernel holds for a connection beyond those in flight. Without a limit it takes megabytes and asks for
+/// more only when a third of them has left, so that a slow reader looks like a stalled one.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 256 * 1024;
+
 struct TcpNetwork;
 
 #[async_trait]
 impl Network for TcpNetwork {
-    #[allow(clippy::disallowed_methods)] // The one place that listens.
     async fn listen(&self, addr: SocketAddr) -> io::Result<Box<dyn Listener>> {
-        Ok(Box::new(tokio::net::TcpListener::bind(addr).await?))
+        let socket = match addr {
+            SocketAddr::V4(_) => tokio::net::TcpSocket::new_v4()?,
+            SocketAddr::V6(_) => tokio::net::TcpSocket::new_v6()?,
+        };
+        socket.set_reuseaddr(true)?;
+        socket.bind(addr)?;
+        Ok(Box::new(socket.listen(BACKLOG)?))
     }
 
     async fn listen_in(&self, path: &Path) -> io::Result<Box<dyn Listener>> {
@@ -204,6 +216,9 @@ impl Listener for tokio::net::TcpListener {
     async fn accept(&self) -> io::Result<(BoxedIo, SocketAddr)> {
         let (stream, peer) = tokio::net::TcpListener::accept(self).await?;
         stream.set_nodelay(true)?;
+        // Some sandboxes lack this option. Connections work without it.
+        #[cfg(target_os = "linux")]
+        let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
         Ok((Box::new(stream), peer))
     }
 

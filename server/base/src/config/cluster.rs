@@ -97,6 +97,8 @@ pub struct ClusterConfig {
     pub forward_addr: SocketAddr,
     /// `None`: the host of `cluster_advertise`, with the port that is listened on.
     pub forward_advertise: Option<String>,
+    /// Open connections on the cluster port, and as many on the forward port.
+    pub connections_max: usize,
     pub tls: Option<TlsFiles>,
     pub lease: LeaseTiming,
     pub timing: Timing,

@@ -67,10 +67,11 @@ impl Default for FlushLimits {
 /// What connections may take.
 #[derive(Debug, Clone, Copy)]
 pub struct ConnectionLimits {
-    /// Served at a time. Those beyond wait in the kernel's queue until one ends.
+    /// Kept at a time. Beyond this, connections are evicted.
     pub count: usize,
-    /// How long a connection is kept on which no request comes. Connections of HTTP/2 are kept for as long as the peer
-    /// answers pings: they can be closed without losing a request, and so need not be.
+    /// Accepted beyond `count`, for the time that it takes to see who they are and to make room. At least 1.
+    pub newcomers: usize,
+    /// How long a connection is kept on which no request comes.
     pub idle_timeout: Duration,
 }
 
@@ -79,6 +80,7 @@ impl Default for ConnectionLimits {
     fn default() -> Self {
         Self {
             count: 10_000,
+            newcomers: 256,
             idle_timeout: Duration::from_secs(75),
         }
     }

@@ -10,6 +10,19 @@ use crate::error::ServiceError;
 
 /// The status of a failed call.
 pub fn status(error: &ServiceError) -> Status {
+    with_detail(error, &detail(error))
+}
+
+/// The status of a call that certainly had no effect, even if its code does not promise that.
+pub fn not_applied(error: &ServiceError) -> Status {
+    let detail = ErrorDetail {
+        may_have_happened: false,
+        ..detail(error)
+    };
+    with_detail(error, &detail)
+}
+
+fn with_detail(error: &ServiceError, detail: &ErrorDetail) -> Status {
     let (code, message) = match error {
         ServiceError::Code { code, message, .. } => (grpc_code(*code), message.clone()),
         ServiceError::FencingTokenMismatch { .. } | ServiceError::SeqNumMismatch { .. } => {
@@ -18,7 +31,7 @@ pub fn status(error: &ServiceError) -> Status {
         ServiceError::WriterUnknown => (grpc_code(ErrorCode::Other), error.to_string()),
         ServiceError::ReadPastTail { .. } => (Code::OutOfRange, error.to_string()),
     };
-    let details = encode_status_details(code as i32, &message, &detail(error));
+    let details = encode_status_details(code as i32, &message, detail);
     Status::with_details(code, message, details)
 }
 

@@ -82,7 +82,13 @@ impl Cluster {
         let transport =
             GrpcTransport::new(Connector(env.clone()), tls.clone(), slot.clone(), runtime.clone());
         let listener = listen(&env, config.cluster_addr).await?;
-        runtime.spawn(grpc::serve(accepted(listener), routes, slot.clone(), tls.clone()));
+        runtime.spawn(grpc::serve(
+            accepted(listener),
+            routes,
+            slot.clone(),
+            tls.clone(),
+            config.connections_max,
+        ));
         let fresh = if config.peers.is_empty() {
             Fresh::Join
         } else {
@@ -162,6 +168,7 @@ impl Cluster {
             Routes::from(services),
             self.slot.clone(),
             self.tls.clone(),
+            self.config.connections_max,
         );
         tokio::spawn(async move {
             tokio::select! {

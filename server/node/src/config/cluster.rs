@@ -134,6 +134,7 @@ pub(super) fn resolve(settings: &Settings) -> Result<Option<ClusterConfig>, Conf
             .forward_addr
             .unwrap_or_else(|| SocketAddr::new(cluster_addr.ip(), 0)),
         forward_advertise: settings.forward_advertise.clone(),
+        connections_max: millrace_raft::grpc::CONNECTIONS_MAX,
         tls: tls_files(
             settings.cluster_tls_ca.clone(),
             settings.cluster_tls_cert.clone(),

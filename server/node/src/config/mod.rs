@@ -79,7 +79,7 @@ pub struct Settings {
 
     /// TOML or JSON file of basins and streams to create or update at startup
     ///
-    /// Applied at every start, before the HTTP port opens. Missing basins and streams are created, differing
+    /// Applied at every start, before requests are served. Missing basins and streams are created, differing
     /// configurations are replaced, and anything not in the file is left unchanged. If an entry is rejected,
     /// startup fails and earlier changes remain.
     #[arg(long, value_name = "FILE", env = "MILLRACE_INIT_FILE", help_heading = "Storage")]
@@ -127,12 +127,13 @@ pub struct Settings {
 
     /// Maximum number of concurrent client connections [default: 10000]
     ///
-    /// Further connections wait to be accepted. At least 1. Raise the open file limit along with it.
+    /// Up to 256 more are accepted while the node makes room. It closes connections that never authenticated
+    /// first, then those of the token and address with the most. At least 1. A low open files limit lowers it.
     #[arg(long, value_name = "N", env = "MILLRACE_CONNECTIONS_MAX", help_heading = "Network",
           hide_short_help = true)]
     pub connections_max: Option<usize>,
 
-    /// How long an idle HTTP/1.1 connection is kept open [default: 75s]
+    /// How long a connection without requests is kept open [default: 75s]
     ///
     /// From 1s to 24h. Must be longer than the idle timeout of any proxy or load balancer in front of the
     /// node, or requests will be lost.
@@ -804,6 +805,7 @@ impl NodeConfig {
                     settings.connections_max.unwrap_or(connections.count),
                     1,
                 )?,
+                newcomers: connections.newcomers,
                 idle_timeout: http_idle_timeout(settings.http_idle_timeout, connections.idle_timeout)?,
             },
             channels: at_least("channels", settings.channels.unwrap_or(1), 1)?,

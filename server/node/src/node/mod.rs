@@ -6,6 +6,7 @@ mod check;
 mod frontend;
 pub mod init_file;
 mod membership;
+mod port;
 mod space;
 mod storage;
 mod upkeep;
@@ -54,6 +55,7 @@ use crate::metrics::Registry;
 use crate::node::channels::TakingOver;
 use crate::node::init_file::{Declaration, InitError};
 use crate::node::membership::Membership;
+use crate::node::port::Port;
 use crate::node::storage::Storage;
 use crate::node::upkeep::Upkeep;
 use crate::peer::channels::Channels;
@@ -185,6 +187,7 @@ impl Node {
     async fn start_parts(config: NodeConfig, env: Env) -> Result<Self, NodeError> {
         check::check_files(&config, &env)?;
         let data_dir = lock_with_retry(&config.data_dir).await?;
+        let port = Port::open(&config, &env).await?;
         let space = Space::new(&config.space());
         let monitor = Monitor::start(space.clone(), env.clone()).await;
         let metadata_dir = match &config.cluster {
@@ -205,7 +208,7 @@ impl Node {
         let frontend = membership.is_frontend().then_some(basis.node);
         let started = tokio::select! {
             biased;
-            started = Self::start_on(config, data_dir, basis, membership, monitor, stop) => started,
+            started = Self::start_on(config, data_dir, basis, membership, monitor, stop, port) => started,
             // Nobody waits for a group that will not answer any more.
             why = meta.failed() => Err(MetaError::Closed(why).into()),
         };
@@ -225,7 +228,9 @@ impl Node {
         membership: Membership,
         monitor: Monitor,
         stop: Stops,
+        port: Port,
     ) -> Result<Self, NodeError> {
+        let Port { http, lifecycle } = port;
         let Basis { env, meta, space, .. } = &basis;
         if membership.is_frontend() {
             frontend::must_have_a_place(meta)?;
@@ -256,7 +261,6 @@ impl Node {
         let causes = || waiting::store_troubles(&stores.wals, space);
         let checked = refuse_losses(&stores, &storage.claims, &config, &basis);
         waiting::logged("checking the store", causes, checked).await?;
-        let lifecycle = Lifecycle::default();
         let (tracer, traces) = trace(&config, &basis)?;
         let usage = Usage::new(meta.clone());
         let limits = match &config.limits {
@@ -360,7 +364,7 @@ impl Node {
             web::router(routes, frontend.clone(), options).merge(grpc)
         };
         let socket = access::listen_for_owner(&config, &data_dir, &basis, api, options.clone()).await;
-        let http = listen(&config, env, api(options)).await?;
+        http.switch_to(api(options));
         let (express, claims) = (stores.express.clone(), storage.claims.clone());
         tasks.spawn(collector.run(stop.tasks.clone()));
         let upkeep = Upkeep {

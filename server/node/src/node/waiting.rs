@@ -1,4 +1,4 @@
-//! Logs what a slow start waits for. The port is not open yet, so the log is all that an operator has.
+//! Logs what a slow start waits for. Metrics are not served yet, so the log is all that an operator has.
 
 use std::convert::Infallible;
 use std::time::Duration;

@@ -3,6 +3,7 @@
 pub mod grpc;
 pub mod http;
 pub mod listener;
+mod revocable;
 pub mod web;
 
 pub use millrace_server_service::frontend::*;

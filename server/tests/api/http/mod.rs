@@ -11,6 +11,7 @@ mod audit_kept;
 mod basins;
 mod concurrency;
 mod connections;
+mod crowding;
 mod encryption;
 mod faulty_store;
 mod idle;

@@ -9,6 +9,7 @@ mod append;
 mod basins;
 mod encryption;
 mod fixture;
+mod paused_reader;
 mod read;
 mod read_session;
 mod restart;

@@ -50,6 +50,7 @@ impl Served {
             cluster_advertise: "127.0.0.1:1".into(),
             forward_addr: any_port,
             forward_advertise: None,
+            connections_max: millrace_raft::grpc::CONNECTIONS_MAX,
             tls: None,
             lease: LeaseTiming::default(),
             timing: Timing::default(),

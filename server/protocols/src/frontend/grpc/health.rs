@@ -1,9 +1,8 @@
 //! `grpc.health.v1.Health`: either all services of the node serve, or none does.
 
-use std::sync::Arc;
-
 use futures::StreamExt;
 use futures::stream::{BoxStream, unfold};
+use millrace_server_base::lifecycle::Lifecycle;
 use tonic::server::NamedService;
 use tonic::{Request, Response, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
@@ -15,7 +14,6 @@ use super::basin::Basin;
 use super::generated::account_service_server::AccountServiceServer;
 use super::generated::basin_service_server::BasinServiceServer;
 use super::stream;
-use crate::frontend::service::Frontend;
 
 /// The empty name stands for the node as a whole.
 const SERVICES: [&str; 4] = [
@@ -25,7 +23,7 @@ const SERVICES: [&str; 4] = [
     stream::NAME,
 ];
 
-pub(super) struct Health(pub Arc<Frontend>);
+pub(super) struct Health(pub Lifecycle);
 
 #[tonic::async_trait]
 impl HealthService for Health {
@@ -64,26 +62,28 @@ enum Awaited {
 }
 
 /// Reports the state and each change of it. Ends when the node stops, so as not to delay that.
-fn watch(frontend: Arc<Frontend>, known: bool) -> BoxStream<'static, Result<HealthCheckResponse, Status>> {
+fn watch(lifecycle: Lifecycle, known: bool) -> BoxStream<'static, Result<HealthCheckResponse, Status>> {
     let answers = unfold(Some(Awaited::Nothing), move |awaited| {
-        let frontend = frontend.clone();
+        let lifecycle = lifecycle.clone();
         async move {
             let awaited = awaited?;
             match awaited {
                 Awaited::Nothing => {}
                 Awaited::Readiness => tokio::select! {
-                    () = frontend.readied() => {}
-                    () = frontend.drained() => {}
+                    () = lifecycle.readied() => {}
+                    () = lifecycle.drained() => {}
                 },
-                Awaited::Stop => frontend.drained().await,
+                Awaited::Stop => lifecycle.drained().await,
             }
             let next = match awaited {
-                Awaited::Nothing if !frontend.ready() && !frontend.draining() => Some(Awaited::Readiness),
+                Awaited::Nothing if !lifecycle.is_ready() && !lifecycle.is_draining() => {
+                    Some(Awaited::Readiness)
+                }
                 Awaited::Nothing | Awaited::Readiness => Some(Awaited::Stop),
                 Awaited::Stop => None,
             };
             let now = if known {
-                health(&frontend)
+                health(&lifecycle)
             } else {
                 answer(ServingStatus::ServiceUnknown)
             };
@@ -93,8 +93,8 @@ fn watch(frontend: Arc<Frontend>, known: bool) -> BoxStream<'static, Result<Heal
     answers.boxed()
 }
 
-fn health(frontend: &Frontend) -> HealthCheckResponse {
-    answer(if frontend.ready() {
+fn health(lifecycle: &Lifecycle) -> HealthCheckResponse {
+    answer(if lifecycle.is_ready() {
         ServingStatus::Serving
     } else {
         ServingStatus::NotServing

@@ -35,6 +35,7 @@ use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use millrace_api::error::ErrorCode;
 use millrace_api::grpc::FILE_DESCRIPTOR_SET;
+use millrace_server_base::lifecycle::Lifecycle;
 use tonic::body::Body;
 use tonic::server::NamedService;
 use tonic_health::pb::health_server::HealthServer;
@@ -60,7 +61,7 @@ mod generated {
 
 /// The routes of all services. Their paths differ from those of HTTP, with which they share a router.
 pub fn router(frontend: Arc<Frontend>, auth: Auth) -> Router {
-    let health = HealthServer::new(health::Health(frontend.clone()));
+    let health = HealthServer::new(health::Health(frontend.lifecycle().clone()));
     let entrance = Entrance { frontend, auth };
     let account = AccountServiceServer::new(account::Account(entrance.clone()));
     let basin = BasinServiceServer::new(basin::Basin(entrance.clone()));
@@ -80,6 +81,14 @@ pub fn router(frontend: Arc<Frontend>, auth: Auth) -> Router {
         .merge(others)
         .layer(from_fn_with_state(Intake::default(), with_bounds))
         .layer(from_fn(over_http_2))
+}
+
+/// The health service alone, for a node that is starting.
+pub(crate) fn health_router(lifecycle: Lifecycle) -> Router {
+    let health = HealthServer::new(health::Health(lifecycle));
+    route(Router::new(), health.max_decoding_message_size(SMALL_LEN_MAX))
+        .route_layer(from_fn_with_state(Intake::default(), with_bounds))
+        .route_layer(from_fn(over_http_2))
 }
 
 const DESCRIPTORS: &str = "the descriptors come from a compiler";

@@ -19,6 +19,7 @@ use super::{SMALL_LEN_MAX, append_session, names, read_session};
 use crate::error::ServiceError;
 use crate::frontend::access::Entrance;
 use crate::frontend::cipher::RequestKey;
+use crate::frontend::revocable::revocable;
 use crate::rpc::error::{invalid, status};
 use crate::rpc::incoming::Incoming;
 use crate::rpc::reply::{self, Refusal, read_chunks};
@@ -55,7 +56,8 @@ async fn append_session(State(entrance): State<Entrance>, request: Request) -> R
     let frontend = entrance.admitted(request.extensions()).map_err(Status::from)?;
     let (caller, key) = (frontend.caller(request.headers()), key(&request)?);
     let requests = Incoming::new(request, GRPC_APPEND_LEN_MAX)?;
-    Ok(append_session::reply(frontend, requests, caller, key).await?)
+    let reply = append_session::reply(frontend.clone(), requests, caller, key).await?;
+    Ok(revocable(&frontend, reply))
 }
 
 async fn read(State(entrance): State<Entrance>, request: Request) -> Reply {
@@ -80,7 +82,10 @@ async fn read_session(State(entrance): State<Entrance>, request: Request) -> Rep
     let request = read::ReadRequest::try_from(&request).map_err(invalid)?;
     let session = frontend.read_session_for(caller, &key, &basin, &stream, request);
     let session = session.await.map(Box::new).map_err(|e| status(&e))?;
-    Ok(read_session::reply(frontend, session))
+    Ok(revocable(
+        &frontend,
+        read_session::reply(frontend.clone(), session),
+    ))
 }
 
 async fn check_tail(State(entrance): State<Entrance>, request: Request) -> Reply {

@@ -18,6 +18,7 @@ use super::stream_path::StreamPath;
 use super::{Call, append_session, headers};
 use crate::error::ServiceError;
 use crate::frontend::cipher::RequestKey;
+use crate::frontend::revocable::revocable;
 use crate::frontend::service::Intent;
 use crate::frontend::web::body::Kind;
 use crate::frontend::web::failure::Failure;
@@ -111,7 +112,7 @@ async fn session(
         .called_by(caller);
     let frontend = app.frontend.clone();
     let body = written_by(|output| append_session::run(frontend, session, body, output));
-    let mut response = reply::stream(media::S2S, body);
+    let mut response = revocable(&app.frontend, reply::stream(media::S2S, body));
     if parts.version < Version::HTTP_2 {
         // A session that fails leaves input unread, so that its connection cannot carry another request. The client
         // has to know in time.

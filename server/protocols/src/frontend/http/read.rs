@@ -16,6 +16,7 @@ use super::stream_path::StreamPath;
 use super::{Call, frames, headers, read_session, sse};
 use crate::error::ServiceError;
 use crate::frontend::cipher::RequestKey;
+use crate::frontend::revocable::revocable;
 use crate::frontend::service::Intent;
 use crate::frontend::service::types::RecordBatch;
 use crate::frontend::web::failure::Failure;
@@ -66,7 +67,7 @@ async fn session(
         .read_session_for(caller, &key, basin, stream, request);
     let session = Box::new(session.await?);
     let body = written_by(|output| read_session::run(app.frontend.clone(), session, compression, output));
-    Ok(reply::stream(media::S2S, body))
+    Ok(revocable(&app.frontend, reply::stream(media::S2S, body)))
 }
 
 async fn events(
@@ -104,7 +105,7 @@ async fn events(
     }
     let events = sse::Events::new(format, seen);
     let body = written_by(|output| sse::run(app.frontend.clone(), session, first, events, output));
-    Ok(reply::stream(media::EVENT_STREAM, body))
+    Ok(revocable(&app.frontend, reply::stream(media::EVENT_STREAM, body)))
 }
 
 /// For a client that returns and has everything that it asked for. It tells browsers not to return again; they do so

@@ -2,16 +2,16 @@
 
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::{Body, Bytes, HttpBody};
-use axum::http::{HeaderName, HeaderValue, Version, header};
+use axum::http::{HeaderName, HeaderValue, Method, Version, header};
 use axum::response::Response;
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use http_body::{Frame, SizeHint};
 use hyper::body::Incoming;
@@ -22,7 +22,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use super::last_call;
+use super::peer::{Busy, Peer};
+use super::routes::Routes;
+use super::{hangup, last_call};
+use crate::frontend::web::media::{self, Protocol};
 
 /// All headers of a request together. An escaped stream name of 512 bytes takes 1.5 KiB.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
@@ -37,18 +40,28 @@ const LINGER_BYTES_MAX: usize = 16 * 1024 * 1024;
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 const CLOSE: HeaderValue = HeaderValue::from_static("close");
 
-/// Serves requests until the client leaves, until no complete request has come for `idle_timeout`, or, after
-/// `shutdown`, until the current one is answered.
+/// Serves requests until the client leaves, until no complete request has come for `idle_timeout`, or, once the
+/// connection is closing, until the current one is answered.
 pub(super) async fn serve<T>(
     io: T,
-    router: Router,
+    routes: Routes,
+    peer: Arc<Peer>,
     idle_timeout: Duration,
-    shutdown: CancellationToken,
 ) -> hyper::Result<()>
 where
     T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let persistence = Persistence::new(idle_timeout, shutdown.clone());
+    let persistence = Persistence::new(idle_timeout, peer.closing.clone());
+    let (io, hangup) = hangup::watch(io);
+    let in_read_session = Arc::new(AtomicBool::new(false));
+    let service = {
+        let (peer, in_read_session) = (peer.clone(), in_read_session.clone());
+        service_fn(move |mut request: hyper::Request<Incoming>| {
+            in_read_session.store(is_read_session(&request), Ordering::Relaxed);
+            let busy = peer.begin(request.extensions_mut());
+            answer(&routes, persistence.clone(), busy, request)
+        })
+    };
     let mut connection = Builder::new()
         .timer(TokioTimer::new())
         // Time for the head of a request, counted from the end of the request before it.
@@ -57,26 +70,33 @@ where
         .max_buf_size(BUFFER_BYTES_MAX)
         // A client may end its own direction after the request and still wait for acknowledgements.
         .half_close(true)
-        .serve_connection(
-            TokioIo::new(io),
-            service_fn(move |request| answer(router.clone(), persistence.clone(), request)),
-        );
-    let ended = tokio::select! {
-        ended = poll_fn(|cx| connection.poll_without_shutdown(cx)) => Some(ended),
-        () = last_call(&shutdown) => None,
-    };
-    let ended = match ended {
-        Some(ended) => ended,
-        None => {
+        .serve_connection(TokioIo::new(io), service);
+    let mut last_call = pin!(last_call(&peer.closing).fuse());
+    let ended = poll_fn(|cx| {
+        if last_call.as_mut().poll(cx).is_ready() {
             Pin::new(&mut connection).graceful_shutdown();
-            poll_fn(|cx| connection.poll_without_shutdown(cx)).await
         }
-    };
-    linger(connection.into_parts().io.into_inner()).await;
+        if let Poll::Ready(ended) = connection.poll_without_shutdown(cx) {
+            return Poll::Ready(ended);
+        }
+        // A reader that closes its side has left. Its session must not count until the next heartbeat fails.
+        if in_read_session.load(Ordering::Relaxed) && peer.activity().requests > 0 {
+            return hangup.poll(cx).map(Ok);
+        }
+        Poll::Pending
+    })
+    .await;
+    // A statement of its own, so that the response is dropped before the wait.
+    let io = connection.into_parts().io.into_inner();
+    linger(io).await;
     ended
 }
 
-type ResponseFuture = BoxFuture<'static, Result<Response, Infallible>>;
+fn is_read_session(request: &hyper::Request<Incoming>) -> bool {
+    request.method() == Method::GET && !matches!(media::read_protocol(request.headers()), Protocol::Unary(_))
+}
+
+type ResponseFuture = BoxFuture<'static, Result<Response<Answer>, Infallible>>;
 
 /// What an answer says about the future of its connection. HTTP/1.1 cannot close a connection without the chance that a
 /// request is on its way, so clients have to know beforehand.
@@ -117,7 +137,13 @@ fn asks_to_stay(request: &hyper::Request<Incoming>) -> bool {
 
 /// If a refusal does not wait for the rest of the request, it says that the connection ends. Otherwise the client would
 /// send its next request here, and nobody would read it.
-fn answer(router: Router, persistence: Persistence, request: hyper::Request<Incoming>) -> ResponseFuture {
+fn answer(
+    routes: &Routes,
+    persistence: Persistence,
+    busy: Busy,
+    request: hyper::Request<Incoming>,
+) -> ResponseFuture {
+    let router = routes.current().clone();
     Box::pin(async move {
         let stays = asks_to_stay(&request);
         let read = Arc::new(AtomicBool::new(request.body().is_end_stream()));
@@ -132,8 +158,34 @@ fn answer(router: Router, persistence: Persistence, request: hyper::Request<Inco
             response.headers_mut().insert(header::CONNECTION, CLOSE);
         }
         persistence.tell(&mut response, stays);
-        Ok(response)
+        Ok(response.map(|body| Answer { body, _busy: busy }))
     })
+}
+
+/// The body of a response. The connection is busy until hyper drops it.
+struct Answer {
+    body: Body,
+    _busy: Busy,
+}
+
+impl HttpBody for Answer {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        Pin::new(&mut self.body).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
 }
 
 /// The body of a request, which notes when all of it was read.
@@ -188,6 +240,7 @@ async fn linger<T: AsyncRead + AsyncWrite + Unpin>(mut io: T) {
 
 #[cfg(test)]
 mod tests {
+    use axum::Router;
     use axum::routing::get;
     use tokio::io::DuplexStream;
     use tokio::task::JoinHandle;
@@ -201,10 +254,11 @@ mod tests {
     /// A connection as a node has it, and what ends the node.
     fn connection() -> (DuplexStream, Served, CancellationToken) {
         let (client, server) = tokio::io::duplex(64 * 1024);
-        let shutdown = CancellationToken::new();
+        let peer = Peer::alone();
+        let shutdown = peer.closing.clone();
         let router = Router::new().route("/", get(|| async { "answer" }));
         let idle_timeout = ConnectionLimits::default().idle_timeout;
-        let served = tokio::spawn(serve(server, router, idle_timeout, shutdown.clone()));
+        let served = tokio::spawn(serve(server, Routes::new(router), peer, idle_timeout));
         (client, served, shutdown)
     }
 

@@ -1,19 +1,25 @@
 //! Connections of clients: accepts them, tells HTTP/1.1 from HTTP/2, serves a router on each, and ends them all.
 //!
 //! ```text
-//!  accept (a permit for each connection) ─► TLS ─► sniff ─┬─► http1 ───────────────────────► router
-//!                                                        └─► http2 (joined frames) ◄─ gather
+//!  accept (places) ─► stall ─► TLS ─► sniff ─┬─► http1 (hangup) ──────────────► router
+//!                                            └─► http2 (joined frames) ◄─ gather
 //! ```
 //!
 //! One port serves both versions, with or without TLS: HTTP/2 clients are known by the preface that they send first.
-//! Everything that a connection may hold is limited: the number of connections, the time for a handshake and for the
-//! head of a request, the size of heads and windows.
+//! Everything that a connection may hold is limited: the number of connections, the time for a handshake, for the
+//! next request and for taking a response, the size of heads and windows.
 
+mod eviction;
 mod gather;
+mod hangup;
 mod http1;
 mod http2;
 mod joined;
+mod peer;
+mod places;
+mod routes;
 mod sniff;
+mod stall;
 
 use std::io;
 use std::net::SocketAddr;
@@ -23,10 +29,14 @@ use std::time::Duration;
 
 use axum::Router;
 use millrace_relay::rare;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::peer::Peer;
+use self::places::Places;
+use self::routes::Routes;
+use self::stall::Impatient;
 use crate::config::ConnectionLimits;
 use crate::env::{BoxedIo, Listener};
 use crate::tls::Tls;
@@ -43,6 +53,7 @@ const LAST_CALL: Duration = Duration::from_millis(500);
 /// A port that is served. Dropping this closes the port and all connections.
 pub struct Server {
     addr: SocketAddr,
+    routes: Routes,
     connections: TaskTracker,
     shutdown: CancellationToken,
     cut: CancellationToken,
@@ -58,24 +69,30 @@ impl Server {
     ) -> io::Result<Self> {
         let server = Self {
             addr: listener.local_addr()?,
+            routes: Routes::new(router),
             connections: TaskTracker::new(),
             shutdown: CancellationToken::new(),
             cut: CancellationToken::new(),
         };
         let acceptor = Acceptor {
             listener,
-            permits: Arc::new(Semaphore::new(limits.count.min(Semaphore::MAX_PERMITS))),
+            places: Places::new(limits),
             connections: server.connections.clone(),
+            shutdown: server.shutdown.clone(),
             cut: server.cut.clone(),
             connection: Connection {
-                router,
+                routes: server.routes.clone(),
                 tls,
                 idle_timeout: limits.idle_timeout,
-                shutdown: server.shutdown.clone(),
             },
         };
         server.connections.spawn(acceptor.run());
         Ok(server)
+    }
+
+    /// Serves all further requests with `router`, also on open connections. Panics if it is called twice.
+    pub fn switch_to(&self, router: Router) {
+        self.routes.replace(router);
     }
 
     /// The address with the actual port.
@@ -108,8 +125,9 @@ impl Drop for Server {
 
 struct Acceptor {
     listener: Box<dyn Listener>,
-    permits: Arc<Semaphore>,
+    places: Arc<Places>,
     connections: TaskTracker,
+    shutdown: CancellationToken,
     cut: CancellationToken,
     connection: Connection,
 }
@@ -117,13 +135,21 @@ struct Acceptor {
 impl Acceptor {
     /// Runs until the shutdown, then closes the port.
     async fn run(self) {
+        tokio::select! {
+            biased;
+            () = self.shutdown.cancelled() => {}
+            () = self.places.make_room() => {}
+            () = self.accept() => {}
+        }
+    }
+
+    /// Never returns.
+    async fn accept(&self) {
         loop {
-            let accepted = tokio::select! {
-                accepted = accept(&*self.listener, &self.permits) => accepted,
-                () = self.connection.shutdown.cancelled() => return,
-            };
-            match accepted {
-                Ok((io, peer, permit)) => self.spawn(io, peer, permit),
+            // The permit comes first, so that connections beyond the limit take no file descriptor.
+            let permit = self.places.permit().await;
+            match self.listener.accept().await {
+                Ok((io, addr)) => self.spawn(io, addr, permit),
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept a connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -132,39 +158,26 @@ impl Acceptor {
         }
     }
 
-    fn spawn(&self, io: BoxedIo, peer: SocketAddr, permit: OwnedSemaphorePermit) {
+    fn spawn(&self, io: BoxedIo, addr: SocketAddr, permit: OwnedSemaphorePermit) {
         let connection = self.connection.clone();
-        let cut = self.cut.clone();
+        let peer = Peer::new(addr, &self.shutdown, &self.cut);
+        let place = self.places.take(permit, peer.clone());
         millrace_relay::spawn(self.connections.track_future(async move {
-            let _permit = permit;
-            let cut = pin!(cut.cancelled());
+            let _place = place;
+            let cut = pin!(peer.cut.cancelled());
             tokio::select! {
-                () = connection.serve(io, peer) => {}
+                () = connection.serve(io, &peer) => {}
                 () = rare(cut) => {}
             }
         }));
     }
 }
 
-/// Gets a permit first, so that connections beyond the limit cost nothing here.
-async fn accept(
-    listener: &dyn Listener,
-    permits: &Arc<Semaphore>,
-) -> io::Result<(BoxedIo, SocketAddr, OwnedSemaphorePermit)> {
-    let permit = Arc::clone(permits)
-        .acquire_owned()
-        .await
-        .expect("the semaphore is never closed");
-    let (io, peer) = listener.accept().await?;
-    Ok((io, peer, permit))
-}
-
 #[derive(Clone)]
 struct Connection {
-    router: Router,
+    routes: Routes,
     tls: Option<Tls>,
     idle_timeout: Duration,
-    shutdown: CancellationToken,
 }
 
 /// Ready when idle connections have been kept for long enough after `shutdown`.
@@ -175,33 +188,40 @@ async fn last_call(shutdown: &CancellationToken) {
 
 impl Connection {
     /// Logs failures for debugging only: the client or the network causes them.
-    async fn serve(self, io: BoxedIo, peer: SocketAddr) {
-        if let Err(error) = self.try_serve(io).await {
-            tracing::debug!(%peer, error, "connection ended");
+    async fn serve(self, io: BoxedIo, peer: &Arc<Peer>) {
+        if let Err(error) = self.try_serve(io, peer).await {
+            tracing::debug!(peer = %peer.addr, error, "connection ended");
         }
     }
 
-    async fn try_serve(self, io: BoxedIo) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    async fn try_serve(
+        self,
+        io: BoxedIo,
+        peer: &Arc<Peer>,
+    ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        let io = Impatient::new(io, peer.congestion.clone());
         let io = match &self.tls {
-            None => io,
+            None => Box::new(io) as BoxedIo,
             Some(tls) => {
                 let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.acceptor().accept(io));
                 let stream = tokio::select! {
                     done = handshake => done??,
-                    () = self.shutdown.cancelled() => return Ok(()),
+                    () = peer.closing.cancelled() => return Ok(()),
                 };
                 Box::new(stream) as BoxedIo
             }
         };
         let sniffed = tokio::select! {
             sniffed = sniff::sniff(io, self.idle_timeout) => sniffed?,
-            () = last_call(&self.shutdown) => return Ok(()),
+            () = last_call(&peer.closing) => return Ok(()),
         };
         match sniffed {
             sniff::Sniffed::Http1(io) => {
-                http1::serve(io, self.router, self.idle_timeout, self.shutdown).await?;
+                http1::serve(io, self.routes, peer.clone(), self.idle_timeout).await?;
             }
-            sniff::Sniffed::Http2(io) => http2::serve(io, self.router, self.shutdown).await?,
+            sniff::Sniffed::Http2(io) => {
+                http2::serve(io, self.routes, peer.clone(), self.idle_timeout).await?;
+            }
             sniff::Sniffed::Closed => {}
         }
         Ok(())

@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use axum::routing::{get, post};
 use bytes::Bytes;
 use futures::StreamExt;
+use millrace_server_base::socket::PeerAddr;
 use millrace_testkit::http_client;
 use reqwest::Version;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -257,16 +258,32 @@ async fn garbage_is_answered_or_closed_and_the_next_connection_served() {
 }
 
 #[tokio::test]
-async fn connections_beyond_the_bound_wait_for_one_to_end() {
+async fn a_connection_beyond_the_bound_is_served_at_once() {
     let served = serve_with(None, router(), 1).await;
-    let first = served.connect().await;
+    let _first = served.connect().await;
     let request = b"GET /version HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
-    let mut second = served.connect().await;
-    second.write_all(request).await.unwrap();
-    let early = tokio::time::timeout(Duration::from_millis(200), read_all(&mut second)).await;
-    assert!(early.is_err(), "served beside the first");
-    drop(first);
-    assert!(read_all(&mut second).await.ends_with("HTTP/1.1"));
+    let answer = tokio::time::timeout(Duration::from_secs(60), served.exchange(request)).await;
+    assert!(answer.unwrap().ends_with("HTTP/1.1"));
+}
+
+#[tokio::test]
+async fn a_new_router_serves_open_connections_and_sees_their_address() {
+    let served = serve_default().await;
+    let h1 = http_client::builder().http1_only().build().unwrap();
+    let h2 = http_client::builder().http2_prior_knowledge().build().unwrap();
+    for client in [&h1, &h2] {
+        let response = client.get(served.url("/peer")).send().await.unwrap();
+        assert_eq!(response.status(), StatusCode::NOT_FOUND);
+    }
+    let peer = |request: Request| async move {
+        let addr = request.extensions().get::<PeerAddr>();
+        addr.expect("an address").0.ip().to_string()
+    };
+    served.server.switch_to(Router::new().route("/peer", get(peer)));
+    for client in [&h1, &h2] {
+        let response = client.get(served.url("/peer")).send().await.unwrap();
+        assert_eq!(response.text().await.unwrap(), "127.0.0.1");
+    }
 }
 
 #[tokio::test]

@@ -12,6 +12,7 @@ pub(crate) mod headers;
 pub(crate) mod media;
 mod operate;
 pub(crate) mod reply;
+mod starting;
 
 use std::sync::Arc;
 
@@ -25,6 +26,7 @@ pub use self::body::BodyBudget;
 use self::compress::CompressLayer;
 use self::failure::Failure;
 pub use self::media::Exposition;
+pub use self::starting::starting;
 use crate::auth::Auth;
 use crate::config::Cors;
 use crate::frontend::access::Entrance;
@@ -42,10 +44,9 @@ pub struct HttpOptions {
     pub metrics: Arc<dyn Fn(Exposition) -> String + Send + Sync>,
 }
 
-/// The state of the health and metrics handlers.
+/// The state of the metrics handler.
 #[derive(Clone)]
 struct App {
-    frontend: Arc<Frontend>,
     entrance: Entrance,
     metrics: Arc<dyn Fn(Exposition) -> String + Send + Sync>,
     metrics_need_token: bool,
@@ -60,19 +61,15 @@ pub fn router(routes: Router, frontend: Arc<Frontend>, options: HttpOptions) -> 
             frontend: frontend.clone(),
             auth: options.auth,
         },
-        frontend,
         metrics: options.metrics,
         metrics_need_token: options.metrics_need_token,
     };
     let operate: Router = Router::new()
-        .route("/health", get(operate::health))
-        .route("/ping", get(operate::health))
-        .route("/readyz", get(operate::readyz))
-        .route("/livez", get(operate::livez))
         .route("/metrics", get(operate::metrics))
         .with_state(app);
     let router = routes
         .merge(operate)
+        .merge(operate::probes(frontend.lifecycle().clone()))
         .fallback(unknown_path)
         .method_not_allowed_fallback(unknown_method)
         .layer((MapResponseLayer::new(reply::uncached), CompressLayer));

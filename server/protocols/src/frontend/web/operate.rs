@@ -1,18 +1,31 @@
 //! Endpoints for operators and load balancers, outside the API.
 
+use axum::Router;
 use axum::extract::State;
 use axum::http::{Extensions, HeaderMap, StatusCode};
 use axum::response::Response;
+use axum::routing::get;
 use millrace_api::access::Operation;
+use millrace_server_base::lifecycle::Lifecycle;
 
 use super::failure::Failure;
 use super::{App, media, reply};
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
+/// The health checks. They need nothing but the node's state, so they are served during startup, too.
+pub(super) fn probes(lifecycle: Lifecycle) -> Router {
+    Router::new()
+        .route("/health", get(health))
+        .route("/ping", get(health))
+        .route("/readyz", get(readyz))
+        .route("/livez", get(livez))
+        .with_state(lifecycle)
+}
+
 /// 200 while the node can serve, else 503.
-pub(super) async fn health(State(app): State<App>) -> Response {
-    if app.frontend.ready() {
+async fn health(State(lifecycle): State<Lifecycle>) -> Response {
+    if lifecycle.is_ready() {
         reply::bytes(StatusCode::OK, TEXT, "OK".into())
     } else {
         reply::bytes(StatusCode::SERVICE_UNAVAILABLE, TEXT, "not ready".into())
@@ -20,8 +33,8 @@ pub(super) async fn health(State(app): State<App>) -> Response {
 }
 
 /// 503 if another node would do better. Every condition that holds has a line, whatever the status.
-pub(super) async fn readyz(State(app): State<App>) -> Response {
-    let mut conditions = app.frontend.lifecycle().conditions();
+async fn readyz(State(lifecycle): State<Lifecycle>) -> Response {
+    let mut conditions = lifecycle.conditions();
     conditions.retain(|condition| condition.holds);
     let (status, first) = if conditions.iter().any(|condition| condition.unready) {
         (StatusCode::SERVICE_UNAVAILABLE, "not ready")
@@ -38,8 +51,8 @@ pub(super) async fn readyz(State(app): State<App>) -> Response {
 }
 
 /// 503 if only a restart helps.
-pub(super) async fn livez(State(app): State<App>) -> Response {
-    if app.frontend.lifecycle().is_stuck() {
+async fn livez(State(lifecycle): State<Lifecycle>) -> Response {
+    if lifecycle.is_stuck() {
         reply::bytes(StatusCode::SERVICE_UNAVAILABLE, TEXT, "stuck\n".into())
     } else {
         reply::bytes(StatusCode::OK, TEXT, "alive\n".into())

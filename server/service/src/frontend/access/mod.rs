@@ -8,6 +8,7 @@
 //! Each method does what that of [`Frontend`] with its name does. Without tokens there is nothing to it.
 
 mod account;
+mod connection;
 mod records;
 mod streams;
 mod usage;
@@ -20,6 +21,7 @@ use millrace_api::access::{Names, Operation, Right};
 use millrace_api::error::ErrorCode;
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
 
+pub use self::connection::{ConnectionUser, User};
 use crate::auth::{Auth, Caller, Ending};
 use crate::error::ServiceError;
 use crate::frontend::audit::{Actor, Subject};
@@ -74,6 +76,7 @@ impl Entrance {
     }
 
     fn access(&self, caller: Caller, request: &Extensions) -> Access {
+        connection::claim(request, &caller);
         Access {
             frontend: self.frontend.clone(),
             caller,

@@ -5,6 +5,7 @@
 //! its flow-control window is full. So the connection regularly moves unread frames into the compact buffers of their
 //! [`request`] bodies, without reopening the window. hyper cannot do that: it reopens the window for every frame it takes.
 
+mod backlog;
 mod metered;
 mod request;
 mod response;
@@ -12,21 +13,22 @@ mod response;
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use axum::Router;
 use h2::server::{Builder, Connection};
 use h2::{Ping, PingPong};
 use millrace_relay::rare;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep_until, timeout};
-use tokio_util::sync::CancellationToken;
 
+use self::backlog::Outgoing;
 use self::metered::Meter;
 use self::request::Bodies;
 use super::gather::gather;
-use crate::rpc::pieces::Pieces;
+use super::peer::Peer;
+use super::routes::Routes;
 
 /// Bytes a client may send on one stream before we have read them. More than the 5 MiB that SDKs let wait for
 /// acknowledgement, so that their own bound decides and not ours; and 400 MiB/s over a round trip of 20 ms. Messages
@@ -48,6 +50,8 @@ const HEADER_LIST_BYTES_MAX: u32 = 64 * 1024;
 /// A client that vanished without closing is noticed after both times together.
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
+/// After GOAWAY, a connection without requests is closed even if the client has not confirmed it in this time.
+const GOAWAY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Streams that a client may have reset by protocol errors before its connection is closed.
 const ERROR_RESETS_MAX: usize = 1024;
 /// Turns off h2's limit on small DATA frames. Compaction bounds their memory instead, and h2 would also charge for good
@@ -56,8 +60,14 @@ const DATA_FRAME_BUDGET: usize = usize::MAX;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// Serves requests until the client leaves or, after `shutdown`, until the current ones are answered.
-pub(super) async fn serve<T>(io: T, router: Router, shutdown: CancellationToken) -> Result<(), Error>
+/// Serves requests until the client leaves. Once the connection is closing, or has had no request for `idle_timeout`,
+/// sends GOAWAY and answers the requests that the client sent before it saw that.
+pub(super) async fn serve<T>(
+    io: T,
+    routes: Routes,
+    peer: Arc<Peer>,
+    idle_timeout: Duration,
+) -> Result<(), Error>
 where
     T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
@@ -77,26 +87,28 @@ where
     let pings = connection.ping_pong().expect("it is taken once");
     let lost = pin!(keep_alive(pings, &meter));
     let mut lost = rare(lost);
-    let shutdown = pin!(shutdown.cancelled());
+    let closing = pin!(peer.closing.run_until_cancelled(peer.idle_for(idle_timeout)));
     let mut bodies = Bodies::default();
     tokio::select! {
         biased;
-        served = writes.drive(accept(&mut connection, &router, &meter, &mut bodies)) => return served,
+        served = writes.drive(accept(&mut connection, &routes, &peer, &meter, &mut bodies)) => return served,
         why = &mut lost => return Err(why),
-        () = rare(shutdown) => {}
+        _ = rare(closing) => {}
     }
     connection.graceful_shutdown();
     tokio::select! {
         biased;
-        served = writes.drive(accept(&mut connection, &router, &meter, &mut bodies)) => served,
+        served = writes.drive(accept(&mut connection, &routes, &peer, &meter, &mut bodies)) => served,
         why = lost => Err(why),
+        () = peer.idle_for(GOAWAY_TIMEOUT) => Ok(()),
     }
 }
 
 /// Drives the connection until it ends, and starts a task for each request. Cancel safe.
 async fn accept<T: AsyncRead + AsyncWrite + Unpin>(
-    connection: &mut Connection<T, Pieces>,
-    router: &Router,
+    connection: &mut Connection<T, Outgoing>,
+    routes: &Routes,
+    peer: &Arc<Peer>,
     meter: &Meter,
     bodies: &mut Bodies,
 ) -> Result<(), Error> {
@@ -104,7 +116,8 @@ async fn accept<T: AsyncRead + AsyncWrite + Unpin>(
         loop {
             match connection.poll_accept(cx)? {
                 Poll::Ready(Some((request, respond))) => {
-                    millrace_relay::spawn(response::answer(router, bodies.open(request), respond));
+                    let request = bodies.open(request);
+                    millrace_relay::spawn(response::answer(routes.current(), peer, request, respond));
                 }
                 Poll::Ready(None) => return Poll::Ready(Ok(())),
                 Poll::Pending if meter.next_round() => bodies.compact(),

@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::SystemTime;
 
@@ -10,19 +11,25 @@ use axum::body::Body;
 use bytes::Buf;
 use h2::server::SendResponse;
 use h2::{Reason, SendStream};
-use http::{HeaderValue, Request, Response, header};
+use http::{HeaderValue, Method, Request, Response, header};
 use http_body::Body as _;
 use tower::Service;
 
+use super::backlog::{Backlog, Outgoing};
 use crate::frontend::listener::joined::Joined;
-use crate::rpc::pieces::Pieces;
+use crate::frontend::listener::peer::Peer;
+use crate::frontend::web::media::{self, ContentType};
 
-/// The task of a request. It ends, and so cancels the handler, when the client resets the stream or goes away.
+/// The task of a request. It ends, and so cancels the handler, when the client resets the stream, goes away, or
+/// stops taking the response.
 pub(super) fn answer(
     router: &Router,
-    request: Request<Body>,
-    mut respond: SendResponse<Pieces>,
+    peer: &Arc<Peer>,
+    mut request: Request<Body>,
+    mut respond: SendResponse<Outgoing>,
 ) -> impl Future<Output = ()> + Send + use<> {
+    let busy = peer.begin(request.extensions_mut());
+    let if_stalled = reason_if_stalled(&request);
     // A router is always ready. Boxed, so that the task of a long session keeps no room for it.
     let mut handler = Box::pin(router.clone().call(request));
     async move {
@@ -31,7 +38,7 @@ pub(super) fn answer(
             Poll::Pending => respond.poll_reset(cx).map(|reset| Err(reset?.into())),
         });
         let sent = match started.await {
-            Ok(Some(mut sending)) => poll_fn(|cx| sending.poll(cx)).await,
+            Ok(Some(mut sending)) => poll_fn(|cx| sending.poll_in_time(cx, busy.peer(), if_stalled)).await,
             Ok(None) => Ok(()),
             Err(error) => Err(error),
         };
@@ -41,10 +48,20 @@ pub(super) fn answer(
     }
 }
 
+/// S2's Rust SDK resumes a read session after no other reset than `REFUSED_STREAM`. That code says that the request had no
+/// effect, so nothing but a read may get it.
+fn reason_if_stalled(request: &Request<Body>) -> Reason {
+    if request.method() == Method::GET && media::content_type(request.headers()) == ContentType::S2s {
+        Reason::REFUSED_STREAM
+    } else {
+        Reason::CANCEL
+    }
+}
+
 /// Returns the body, if there is one.
 fn send_head(
     response: Response<Body>,
-    respond: &mut SendResponse<Pieces>,
+    respond: &mut SendResponse<Outgoing>,
 ) -> Result<Option<Sending>, h2::Error> {
     let (mut head, body) = response.into_parts();
     // Handlers set it for HTTP/1.1. HTTP/2 forbids it.
@@ -61,6 +78,8 @@ fn send_head(
         body: Joined::new(body),
         stream,
         waiting: None,
+        backlog: Backlog::default(),
+        is_handed_over: false,
     }))
 }
 
@@ -71,12 +90,34 @@ fn date() -> HeaderValue {
 
 struct Sending {
     body: Joined<Body>,
-    stream: SendStream<Pieces>,
+    stream: SendStream<Outgoing>,
     /// Data that wait for the client's window. The body is not polled meanwhile.
-    waiting: Option<Pieces>,
+    waiting: Option<Outgoing>,
+    backlog: Backlog,
+    /// h2 has the whole response.
+    is_handed_over: bool,
 }
 
 impl Sending {
+    /// Ready when the whole response has left. Resets the stream if the client stalls before that.
+    fn poll_in_time(
+        &mut self,
+        cx: &mut Context<'_>,
+        peer: &Peer,
+        if_stalled: Reason,
+    ) -> Poll<Result<(), h2::Error>> {
+        if !self.is_handed_over && self.poll(cx)?.is_ready() {
+            self.is_handed_over = true;
+            self.body = Joined::new(Body::empty());
+        }
+        if self.is_handed_over && self.backlog.poll_empty(cx).is_ready() {
+            return Poll::Ready(Ok(()));
+        }
+        ready!(self.backlog.poll_stalled(cx, &peer.congestion));
+        self.stream.send_reset(if_stalled);
+        Poll::Ready(Err(if_stalled.into()))
+    }
+
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
         loop {
             if let Poll::Ready(reason) = self.stream.poll_reset(cx)? {
@@ -96,7 +137,7 @@ impl Sending {
                 continue;
             }
             match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
-                None => return Poll::Ready(self.stream.send_data(Pieces::default(), true)),
+                None => return Poll::Ready(self.stream.send_data(Outgoing::default(), true)),
                 Some(Err(error)) => {
                     tracing::debug!(%error, "response body failed");
                     self.stream.send_reset(Reason::INTERNAL_ERROR);
@@ -107,7 +148,7 @@ impl Sending {
                         // Only now, and only one byte: an idle session must not hold any of the connection's window.
                         // h2 asks for the rest when it gets the data.
                         self.stream.reserve_capacity(1);
-                        self.waiting = Some(data);
+                        self.waiting = Some(self.backlog.add(data));
                     }
                     Ok(_) => {}
                     Err(frame) => {

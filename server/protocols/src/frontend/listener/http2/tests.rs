@@ -1,5 +1,6 @@
 //! Time is paused: a timeout fires only when client and server both have nothing left to do.
 
+use axum::Router;
 use axum::body::Body;
 use axum::routing::post;
 use bytes::Bytes;
@@ -10,11 +11,13 @@ use http::{Request, StatusCode, header};
 use tokio::io::{AsyncWriteExt, duplex};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use super::metered::ROUND_BYTES;
 use super::*;
 
 const IDLE: Duration = Duration::from_secs(1);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 struct Client {
     requests: SendRequest<Bytes>,
@@ -46,7 +49,7 @@ async fn connect() -> Client {
         .route("/count", post(count))
         .route("/ignore", post(ignore));
     let (near, far) = duplex(4 << 20);
-    let server = tokio::spawn(serve(far, router, CancellationToken::new()));
+    let server = tokio::spawn(serve(far, Routes::new(router), Peer::alone(), IDLE_TIMEOUT));
     let (requests, connection) = h2::client::handshake(near).await.unwrap();
     tokio::spawn(connection);
     sleep(IDLE).await;
@@ -175,11 +178,36 @@ async fn an_idle_client_is_kept_while_it_answers_pings() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_idle_timeout_counts_from_the_last_request_and_ignores_pings() {
+    let mut client = connect().await;
+    let (response, mut stream) = client.post("/echo");
+    sleep(3 * IDLE_TIMEOUT + IDLE_TIMEOUT / 2).await;
+    client.go.cancel();
+    stream.send_data(Bytes::from_static(b"quiet"), true).unwrap();
+    assert_eq!(body_of(response).await, b"quiet");
+    let answered = Instant::now();
+    // The last write fails if the client closes first.
+    let _ = client.server.await.unwrap();
+    assert_eq!(answered.elapsed().as_secs(), IDLE_TIMEOUT.as_secs());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_ignores_goaway_is_disconnected() {
+    let (mut near, far) = duplex(1 << 16);
+    near.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+    let start = Instant::now();
+    serve(far, Routes::new(Router::new()), Peer::alone(), IDLE)
+        .await
+        .unwrap();
+    assert_eq!(start.elapsed(), IDLE + GOAWAY_TIMEOUT);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_client_that_answers_no_ping_is_disconnected() {
     let (mut near, far) = duplex(1 << 16);
     near.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
     let start = Instant::now();
-    let error = serve(far, Router::new(), CancellationToken::new())
+    let error = serve(far, Routes::new(Router::new()), Peer::alone(), IDLE_TIMEOUT)
         .await
         .unwrap_err();
     assert!(error.to_string().contains("ping"), "{error}");

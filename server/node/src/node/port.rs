@@ -1,0 +1,43 @@
+//! Opens the HTTP port at the beginning of the start, so that probes can tell a node that waits from a dead one.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::{NodeError, listen};
+use crate::config::NodeConfig;
+use crate::env::Env;
+use crate::frontend::listener::Server;
+use crate::frontend::web;
+use crate::lifecycle::Lifecycle;
+
+/// A former process may release its port a moment after the data directory.
+const PATIENCE: Duration = Duration::from_secs(1);
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// The HTTP port of a node that is starting.
+pub(super) struct Port {
+    /// Refuses API requests until it is switched to the API.
+    pub http: Server,
+    /// What its health checks report.
+    pub lifecycle: Lifecycle,
+}
+
+impl Port {
+    pub async fn open(config: &NodeConfig, env: &Env) -> Result<Self, NodeError> {
+        let lifecycle = Lifecycle::default();
+        let router = web::starting(lifecycle.clone(), config.cors.clone());
+        let deadline = Instant::now() + PATIENCE;
+        let http = loop {
+            match listen(config, env, router.clone()).await {
+                Err(NodeError::Listen { cause, .. })
+                    if cause.kind() == ErrorKind::AddrInUse && Instant::now() < deadline => {}
+                opened => break opened?,
+            }
+            sleep(PAUSE).await;
+        };
+        tracing::info!(http = %http.local_addr(), "starting; answering only health checks");
+        Ok(Self { http, lifecycle })
+    }
+}

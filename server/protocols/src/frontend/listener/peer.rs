@@ -1,0 +1,100 @@
+//! What is known of one connection, for everything that serves it or may end it.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::Extensions;
+use millrace_server_base::socket::PeerAddr;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+use super::stall::Congestion;
+use crate::frontend::access::ConnectionUser;
+
+pub(super) struct Peer {
+    pub(super) addr: SocketAddr,
+    pub(super) client: ConnectionUser,
+    /// Once cancelled, the connection answers the requests that it has, and ends.
+    pub(super) closing: CancellationToken,
+    /// Once cancelled, the connection is dropped.
+    pub(super) cut: CancellationToken,
+    pub(super) congestion: Congestion,
+    activity: Mutex<Activity>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Activity {
+    /// Requests whose responses are not complete.
+    pub(super) requests: usize,
+    /// When the last request began or ended, or else when the connection was accepted.
+    pub(super) since: Instant,
+}
+
+/// A request counts until this is dropped.
+pub(super) struct Busy(Arc<Peer>);
+
+impl Peer {
+    pub(super) fn new(addr: SocketAddr, shutdown: &CancellationToken, cut: &CancellationToken) -> Arc<Self> {
+        Arc::new(Self {
+            addr,
+            client: ConnectionUser::default(),
+            closing: shutdown.child_token(),
+            cut: cut.child_token(),
+            congestion: Congestion::default(),
+            activity: Mutex::new(Activity {
+                requests: 0,
+                since: Instant::now(),
+            }),
+        })
+    }
+
+    /// A connection that belongs to no server.
+    #[cfg(test)]
+    pub(super) fn alone() -> Arc<Self> {
+        let never = CancellationToken::new();
+        Self::new(([192, 0, 2, 1], 1234).into(), &never, &never)
+    }
+
+    /// Counts a request, and adds what its handler may know of the connection.
+    pub(super) fn begin(self: &Arc<Self>, request: &mut Extensions) -> Busy {
+        request.insert(PeerAddr(self.addr));
+        request.insert(self.client.clone());
+        let mut activity = self.activity.lock();
+        activity.requests += 1;
+        activity.since = Instant::now();
+        Busy(self.clone())
+    }
+
+    pub(super) fn activity(&self) -> Activity {
+        *self.activity.lock()
+    }
+
+    /// Resolves when the connection has had no request for so long, counted from this call at the earliest.
+    pub(super) async fn idle_for(&self, time: Duration) {
+        sleep(time).await;
+        loop {
+            let Activity { requests, since } = self.activity();
+            match requests {
+                0 if since.elapsed() >= time => return,
+                0 => sleep_until(since + time).await,
+                _ => sleep(time).await,
+            }
+        }
+    }
+}
+
+impl Busy {
+    pub(super) fn peer(&self) -> &Peer {
+        &self.0
+    }
+}
+
+impl Drop for Busy {
+    fn drop(&mut self) {
+        let mut activity = self.0.activity.lock();
+        activity.requests -= 1;
+        activity.since = Instant::now();
+    }
+}

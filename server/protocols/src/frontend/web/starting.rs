@@ -1,0 +1,52 @@
+//! What the port answers until the node serves: health checks as always, and a retryable error to everything else.
+
+use axum::Router;
+use axum::body::Body;
+use axum::http::{HeaderMap, Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use millrace_api::error::ErrorCode;
+use millrace_api::sse;
+use millrace_server_base::lifecycle::Lifecycle;
+use tower::util::MapResponseLayer;
+
+use super::failure::{Failure, error_body};
+use super::media::{self, Protocol};
+use super::{cors, operate, reply};
+use crate::config::Cors;
+use crate::error::ServiceError;
+use crate::frontend::grpc;
+use crate::rpc::error::not_applied;
+use crate::rpc::reply::Refusal;
+
+/// The router of a node that is starting.
+pub fn starting(lifecycle: Lifecycle, cors: Cors) -> Router {
+    let router = operate::probes(lifecycle.clone())
+        .route("/metrics", get(|| async { StatusCode::SERVICE_UNAVAILABLE }))
+        .fallback(refuse)
+        .layer(MapResponseLayer::new(reply::uncached));
+    let router = match cors::layer(cors) {
+        Some(cors) => router.layer(cors),
+        None => router,
+    };
+    router.merge(grpc::health_router(lifecycle))
+}
+
+async fn refuse(method: Method, headers: HeaderMap) -> Response {
+    let message = "this node is starting and did not apply the request; retry or use another node";
+    if grpc::is_grpc(&headers) {
+        // `millrace-client` turns to another node after this code, and reads in the detail that nothing was applied.
+        let error = ServiceError::new(ErrorCode::Unavailable, message);
+        return Refusal::from(not_applied(&error)).into_response();
+    }
+    // All of S2's SDKs know that a request with this code had no effect, so they also retry appends.
+    let error = ServiceError::new(ErrorCode::HotServer, message);
+    if method == Method::GET && media::read_protocol(&headers) == Protocol::EventStream {
+        // A browser's EventSource gives up for good after an error status. It reconnects after an error event.
+        let mut event = Vec::new();
+        sse::write_error(&mut event, &error_body(&error));
+        reply::stream(media::EVENT_STREAM, Body::from(event))
+    } else {
+        Failure::from(error).into_response()
+    }
+}

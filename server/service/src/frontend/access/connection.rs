@@ -1,0 +1,54 @@
+//! Who uses a connection. The listener needs that to share connections fairly, and knows nothing of tokens.
+
+use std::sync::Arc;
+
+use http::Extensions;
+use millrace_api::name::AccessTokenId;
+use parking_lot::Mutex;
+
+use super::Access;
+use crate::auth::Caller;
+
+/// The sender of the last request that was let in.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum User {
+    /// No request was let in yet.
+    #[default]
+    Unknown,
+    /// The node asks for no token.
+    Anybody,
+    Token(AccessTokenId),
+}
+
+/// The client of one connection. The listener puts a clone into the extensions of each request.
+#[derive(Clone, Default)]
+pub struct ConnectionUser(Arc<Mutex<User>>);
+
+impl ConnectionUser {
+    pub fn get(&self) -> User {
+        self.0.lock().clone()
+    }
+
+    pub fn set(&self, client: User) {
+        *self.0.lock() = client;
+    }
+}
+
+impl User {
+    fn of(caller: &Caller) -> Self {
+        caller.token_id().cloned().map_or(Self::Anybody, Self::Token)
+    }
+}
+
+impl Access {
+    pub fn user(&self) -> User {
+        User::of(&self.caller)
+    }
+}
+
+/// Counts the connection of this request as the caller's.
+pub(super) fn claim(request: &Extensions, caller: &Caller) {
+    if let Some(connection) = request.get::<ConnectionUser>() {
+        connection.set(User::of(caller));
+    }
+}
