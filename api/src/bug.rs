@@ -189,6 +189,8 @@ bugs! {
     UsageTwice => "usage-twice",
     /// A node uses the part of a rate that its clients have of the demand.
     RateUnshared => "rate-unshared",
+    /// A token that is revoked while it issues another leaves none behind.
+    IssuerUnchecked => "issuer-unchecked",
 }
 
 /// Whether the rule is broken in this process. Never, without the feature `bugs`.

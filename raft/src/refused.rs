@@ -24,6 +24,13 @@ pub enum Refused {
     StreamExists(StreamName),
     #[error("access token {0:?} already exists")]
     AccessTokenExists(AccessTokenId),
+    #[error("the issuing access token was revoked or has expired")]
+    IssuerGone,
+    /// A limit on tokens, basins or streams. The text is for the client.
+    #[error("{0}")]
+    LimitReached(String),
+    #[error("the basin's streams are still being counted for its stream limit; retry")]
+    StreamsUncounted,
     /// The id leads to nothing: the stream was purged, or never existed.
     #[error("the stream no longer exists")]
     StreamGone,
@@ -114,6 +121,13 @@ pub enum Refused {
 }
 
 impl Refused {
+    /// The basin has all the streams that it may have.
+    pub fn stream_limit(most: u64) -> Self {
+        Refused::LimitReached(format!(
+            "stream limit reached: the basin is limited to {most} streams; delete streams or raise the limit"
+        ))
+    }
+
     /// The code for clients. Refusals that only nodes can run into become `hot_server`, which promises that nothing was
     /// applied and that a retry is safe.
     pub fn code(&self) -> ErrorCode {
@@ -127,6 +141,8 @@ impl Refused {
             Refused::StreamDeletionPending(_) => ErrorCode::StreamDeletionPending,
             Refused::Invalid(_) => ErrorCode::Invalid,
             Refused::IdTaken => ErrorCode::TransactionConflict,
+            Refused::IssuerGone => ErrorCode::Authn,
+            Refused::LimitReached(_) => ErrorCode::QuotaExhausted,
             Refused::CellInitialized { .. }
             | Refused::ZoneRegistered { .. }
             | Refused::NodeUnknown(_)
@@ -145,6 +161,7 @@ impl Refused {
             | Refused::StreamletOpen { .. }
             | Refused::BasinNotEmpty(_)
             | Refused::NotDeleting
+            | Refused::StreamsUncounted
             | Refused::FlushOutOfOrder { .. }
             | Refused::MergeOutOfOrder { .. }
             | Refused::PackOutOfOrder { .. }

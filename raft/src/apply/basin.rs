@@ -3,7 +3,7 @@
 use millrace_api::config::{BasinConfig, Patch, StorageClass, StreamConfig};
 use millrace_api::name::{BasinName, ClassName};
 
-use super::Outcome;
+use super::{Outcome, quotas};
 use crate::command::{
     BasinProvisioned, CreateBasin, CreateMode, DeleteBasin, Outcome as Did, ReconfigureBasin, Response,
 };
@@ -113,6 +113,7 @@ pub fn delete(txn: &mut Txn<'_>, c: &DeleteBasin) -> Outcome<Response> {
     basin.deleted_at_ms = Some(c.now_ms);
     txn.write::<Basins>(&c.name, &basin);
     txn.write::<DeletingBasins>(&basin.id, &DeletingBasin::default());
+    quotas::basin_deleted(txn, basin.id)?;
     answer(Did::Updated, basin)
 }
 

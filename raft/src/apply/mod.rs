@@ -12,6 +12,7 @@
 //! | `flush`, `merge`, `chain` | segments: new ones, compacted ones, those in manifests |
 //! | `segments`, `objects`, `marks` | retention, and dead objects |
 //! | `tokens` | access tokens |
+//! | `quotas` | the counts behind limits on tokens, basins and streams |
 //! | `usage` | what was used, for bills |
 
 mod basin;
@@ -24,13 +25,14 @@ mod merge;
 mod objects;
 mod placement;
 mod purge;
+mod quotas;
 mod seal;
 mod segments;
 mod stream;
 mod tokens;
 mod usage;
 
-use crate::command::{Command, Response, StateChecksum};
+use crate::command::{Command, Response, StateChecksum, TOKENS_PER_STEP};
 use crate::error::StoreError;
 use crate::record::{Applied, LogPosition, Members};
 use crate::refused::Refused;
@@ -142,6 +144,11 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::SetVersion(c) => cell::set_version(txn, c),
         Command::IssueToken(c) => tokens::issue(txn, c),
         Command::RevokeToken(c) => tokens::revoke(txn, c),
+        Command::RevokeTokenTree(c) => tokens::revoke_tree(txn, c),
+        Command::ForgetExpiredTokens(c) => tokens::forget_expired(txn, c.now_ms, TOKENS_PER_STEP),
+        Command::CreateBasinBy(c) => quotas::create_basin(txn, c),
+        Command::CreateStreamWithin(c) => quotas::create_stream(txn, c),
+        Command::CountStreams(c) => quotas::count_streams(txn, c),
         Command::InstallRootToken(c) => tokens::install_root(txn, c),
         Command::RecordUsage(c) => usage::record(txn, c),
         Command::FoldUsage(c) => usage::fold(txn, c),

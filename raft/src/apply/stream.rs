@@ -7,7 +7,7 @@ use millrace_api::name::{ClassName, StreamName};
 
 use super::Outcome;
 use super::basin::name_after;
-use super::{basin, channel, segments};
+use super::{basin, channel, quotas, segments};
 use crate::command::{
     CreateMode, CreateStream, DeleteEmptyStream, DeleteStream, Outcome as Did, ReconfigureStream, Response,
     StreamProvisioned,
@@ -75,6 +75,7 @@ fn new(txn: &mut Txn<'_>, c: &CreateStream, basin: &BasinRecord) -> Outcome<Resp
         unpacked_through: 0,
     };
     write(txn, &stream);
+    quotas::stream_changed(txn, &stream, 1)?;
     answer(Did::Created, stream)
 }
 
@@ -210,6 +211,7 @@ pub fn mark(txn: &mut Txn<'_>, mut stream: StreamRecord, now_ms: u64, index: u64
     });
     write(txn, &stream);
     txn.write::<DeletingStreams>(&(index, stream.id), &());
+    quotas::stream_changed(txn, &stream, -1)?;
     Ok(stream)
 }
 

@@ -81,14 +81,11 @@ fn encode_kind(command: &Command) -> Kind {
             channel: c.channel.0,
             epoch: c.epoch.0,
         }),
-        Command::CreateBasin(c) => Kind::CreateBasin(pb::CreateBasin {
-            name: c.name.to_string(),
-            id: id_bytes(c.id.0),
-            config: Some(basin_config_message(&c.config)),
-            location: c.location.clone(),
-            mode: Some(mode_message(&c.mode)),
-            now_ms: c.now_ms,
-            class_name: class_name_text(&c.class_name),
+        Command::CreateBasin(c) => Kind::CreateBasin(create_basin_message(c)),
+        Command::CreateBasinBy(c) => Kind::CreateBasinBy(pb::CreateBasinBy {
+            create: Some(create_basin_message(&c.create)),
+            tokens: tokens::id_texts(&c.tokens),
+            quotas: tokens::quota_messages(&c.quotas),
         }),
         Command::ReconfigureBasin(c) => Kind::ReconfigureBasin(pb::ReconfigureBasin {
             name: c.name.to_string(),
@@ -108,14 +105,13 @@ fn encode_kind(command: &Command) -> Kind {
         Command::PurgeBasin(c) => Kind::PurgeBasin(pb::PurgeBasin {
             basin: id_bytes(c.basin.0),
         }),
-        Command::CreateStream(c) => Kind::CreateStream(pb::CreateStream {
+        Command::CreateStream(c) => Kind::CreateStream(create_stream_message(c)),
+        Command::CreateStreamWithin(c) => Kind::CreateStreamWithin(pb::CreateStreamWithin {
+            create: Some(create_stream_message(&c.create)),
+            most: c.most,
+        }),
+        Command::CountStreams(c) => Kind::CountStreams(pb::CountStreams {
             basin: c.basin.to_string(),
-            name: c.name.to_string(),
-            id: id_bytes(c.id.0),
-            config: Some(stream_config_message(&c.config)),
-            mode: Some(mode_message(&c.mode)),
-            now_ms: c.now_ms,
-            class_name: class_name_text(&c.class_name),
         }),
         Command::ReconfigureStream(c) => Kind::ReconfigureStream(pb::ReconfigureStream {
             basin: c.basin.to_string(),
@@ -198,7 +194,14 @@ fn encode_kind(command: &Command) -> Kind {
         Command::IssueToken(c) => Kind::IssueToken(pb::IssueToken {
             token: Some(tokens::token_message(&c.token)),
             now_ms: c.now_ms,
+            quotas: tokens::quota_messages(&c.quotas),
         }),
+        Command::RevokeTokenTree(c) => Kind::RevokeTokenTree(pb::RevokeTokenTree {
+            top: Some(tokens::issuer_message(&c.top)),
+        }),
+        Command::ForgetExpiredTokens(c) => {
+            Kind::ForgetExpiredTokens(pb::ForgetExpiredTokens { now_ms: c.now_ms })
+        }
         Command::RevokeToken(c) => Kind::RevokeToken(pb::RevokeToken {
             id: c.id.to_string(),
             secret_hash: c.secret_hash.to_vec(),
@@ -297,14 +300,11 @@ pub fn decode(command: pb::Command) -> Result<Command, DecodeError> {
             epoch: Epoch(c.epoch),
         }
         .into(),
-        Kind::CreateBasin(c) => CreateBasin {
-            name: basin_name(&c.name)?,
-            id: basin_id(&c.id)?,
-            config: basin_config(c.config)?,
-            location: c.location,
-            mode: mode(c.mode)?,
-            now_ms: c.now_ms,
-            class_name: class_name(c.class_name)?,
+        Kind::CreateBasin(c) => create_basin(c)?.into(),
+        Kind::CreateBasinBy(c) => CreateBasinBy {
+            create: create_basin(required(c.create, "creation")?)?,
+            tokens: tokens::ids(&c.tokens)?,
+            quotas: tokens::quotas(&c.quotas)?,
         }
         .into(),
         Kind::ReconfigureBasin(c) => ReconfigureBasin {
@@ -329,14 +329,14 @@ pub fn decode(command: pb::Command) -> Result<Command, DecodeError> {
             basin: basin_id(&c.basin)?,
         }
         .into(),
-        Kind::CreateStream(c) => CreateStream {
+        Kind::CreateStream(c) => create_stream(c)?.into(),
+        Kind::CreateStreamWithin(c) => CreateStreamWithin {
+            create: create_stream(required(c.create, "creation")?)?,
+            most: c.most,
+        }
+        .into(),
+        Kind::CountStreams(c) => CountStreams {
             basin: basin_name(&c.basin)?,
-            name: stream_name(&c.name)?,
-            id: stream_id(&c.id)?,
-            config: stream_config(required(c.config, "stream config")?)?,
-            mode: mode(c.mode)?,
-            now_ms: c.now_ms,
-            class_name: class_name(c.class_name)?,
         }
         .into(),
         Kind::ReconfigureStream(c) => ReconfigureStream {
@@ -436,6 +436,12 @@ pub fn decode(command: pb::Command) -> Result<Command, DecodeError> {
         Kind::IssueToken(c) => IssueToken {
             token: tokens::token(required(c.token, "token")?)?,
             now_ms: c.now_ms,
+            quotas: tokens::quotas(&c.quotas)?,
+        }
+        .into(),
+        Kind::ForgetExpiredTokens(c) => ForgetExpiredTokens { now_ms: c.now_ms }.into(),
+        Kind::RevokeTokenTree(c) => RevokeTokenTree {
+            top: tokens::issuer(&required(c.top, "token")?)?,
         }
         .into(),
         Kind::RevokeToken(c) => RevokeToken {
@@ -450,6 +456,54 @@ pub fn decode(command: pb::Command) -> Result<Command, DecodeError> {
         .into(),
         Kind::RecordUsage(c) => usage::record(c)?.into(),
         Kind::FoldUsage(c) => usage::fold(c)?.into(),
+    })
+}
+
+fn create_basin_message(c: &CreateBasin) -> pb::CreateBasin {
+    pb::CreateBasin {
+        name: c.name.to_string(),
+        id: id_bytes(c.id.0),
+        config: Some(basin_config_message(&c.config)),
+        location: c.location.clone(),
+        mode: Some(mode_message(&c.mode)),
+        now_ms: c.now_ms,
+        class_name: class_name_text(&c.class_name),
+    }
+}
+
+fn create_basin(c: pb::CreateBasin) -> Result<CreateBasin, DecodeError> {
+    Ok(CreateBasin {
+        name: basin_name(&c.name)?,
+        id: basin_id(&c.id)?,
+        config: basin_config(c.config)?,
+        location: c.location,
+        mode: mode(c.mode)?,
+        now_ms: c.now_ms,
+        class_name: class_name(c.class_name)?,
+    })
+}
+
+fn create_stream_message(c: &CreateStream) -> pb::CreateStream {
+    pb::CreateStream {
+        basin: c.basin.to_string(),
+        name: c.name.to_string(),
+        id: id_bytes(c.id.0),
+        config: Some(stream_config_message(&c.config)),
+        mode: Some(mode_message(&c.mode)),
+        now_ms: c.now_ms,
+        class_name: class_name_text(&c.class_name),
+    }
+}
+
+fn create_stream(c: pb::CreateStream) -> Result<CreateStream, DecodeError> {
+    Ok(CreateStream {
+        basin: basin_name(&c.basin)?,
+        name: stream_name(&c.name)?,
+        id: stream_id(&c.id)?,
+        config: stream_config(required(c.config, "stream config")?)?,
+        mode: mode(c.mode)?,
+        now_ms: c.now_ms,
+        class_name: class_name(c.class_name)?,
     })
 }
 

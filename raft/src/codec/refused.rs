@@ -56,6 +56,12 @@ fn fill(refused: &Refused, m: &mut pb::Refusal) -> Reason {
         }
         Refused::StreamGone => Reason::StreamGone,
         Refused::IdTaken => Reason::IdTaken,
+        Refused::IssuerGone => Reason::IssuerGone,
+        Refused::LimitReached(why) => {
+            m.text = why.clone();
+            Reason::LimitReached
+        }
+        Refused::StreamsUncounted => Reason::StreamsUncounted,
         Refused::NotFlushed => Reason::NotFlushed,
         Refused::NotDeleting => Reason::NotDeleting,
         Refused::TermOver => Reason::TermOver,
@@ -196,6 +202,9 @@ pub fn decode(m: pb::Refusal) -> Result<Refused, DecodeError> {
         Reason::StreamGone => Refused::StreamGone,
         Reason::Invalid => Refused::Invalid(m.text),
         Reason::IdTaken => Refused::IdTaken,
+        Reason::IssuerGone => Refused::IssuerGone,
+        Reason::LimitReached => Refused::LimitReached(m.text),
+        Reason::StreamsUncounted => Refused::StreamsUncounted,
         Reason::CellInitialized => Refused::CellInitialized {
             cell_id: id(&m.id, "cell id")?,
         },

@@ -4,7 +4,7 @@ use millrace_api::id::{ChannelId, ChunkSeq, Epoch, Incarnation, StreamId, Stream
 use pb::response::Kind;
 
 use super::common::*;
-use super::{DecodeError, record, required};
+use super::{DecodeError, record, required, tokens};
 use crate::command::*;
 use crate::pb;
 
@@ -93,6 +93,10 @@ fn kind(response: &Response) -> Kind {
         }),
         Response::ChainUnpacked(r) => Kind::ChainUnpacked(r.segments),
         Response::StreamMoved(r) => Kind::StreamMoved(r.streamlet.0),
+        Response::TokensRevoked(r) => Kind::TokensRevoked(m::TokensRevoked {
+            ids: tokens::id_texts(&r.ids),
+            done: r.done,
+        }),
     }
 }
 
@@ -180,6 +184,10 @@ pub fn decode(message: pb::Response) -> Result<Response, DecodeError> {
             segments: m.segments,
         }),
         Kind::ChainUnpacked(segments) => Response::ChainUnpacked(ChainUnpacked { segments }),
+        Kind::TokensRevoked(m) => Response::TokensRevoked(TokensRevoked {
+            ids: tokens::ids(&m.ids)?,
+            done: m.done,
+        }),
         Kind::StreamMoved(streamlet) => Response::StreamMoved(StreamMoved {
             streamlet: StreamletId(streamlet),
         }),

@@ -1,11 +1,13 @@
 //! Access tokens.
 
 use millrace_api::access::{Expiry, Groups, Names, Operation, Rights, Scope};
+use millrace_api::name::AccessTokenId;
 
 use super::common::access_token_id;
 use super::{DecodeError, required};
+use crate::command::Quota;
 use crate::pb;
-use crate::record::AccessTokenRecord;
+use crate::record::{AccessTokenRecord, Issuer};
 
 pub fn token_message(token: &AccessTokenRecord) -> pb::AccessToken {
     let names = |names: &Option<Names>| names.as_ref().map(names_message);
@@ -20,6 +22,7 @@ pub fn token_message(token: &AccessTokenRecord) -> pb::AccessToken {
         auto_prefix: token.auto_prefix,
         stream_prefix: token.stream_prefix.clone(),
         expires_at: token.expires_at.as_ref().map(ToString::to_string),
+        issuers: token.issuers.iter().map(issuer_message).collect(),
     }
 }
 
@@ -44,7 +47,47 @@ pub fn token(message: pb::AccessToken) -> Result<AccessTokenRecord, DecodeError>
         auto_prefix: message.auto_prefix,
         stream_prefix: message.stream_prefix,
         expires_at: message.expires_at.map(expiry).transpose()?,
+        issuers: message.issuers.iter().map(issuer).collect::<Result<_, _>>()?,
     })
+}
+
+pub fn issuer_message(issuer: &Issuer) -> pb::Issuer {
+    pb::Issuer {
+        id: issuer.id.to_string(),
+        key: issuer.key.to_vec(),
+    }
+}
+
+pub fn issuer(message: &pb::Issuer) -> Result<Issuer, DecodeError> {
+    let wrong = |_| DecodeError::unknown("issuer key", format_args!("{} bytes", message.key.len()));
+    Ok(Issuer {
+        id: access_token_id(&message.id)?,
+        key: message.key.as_slice().try_into().map_err(wrong)?,
+    })
+}
+
+pub fn quota_messages(quotas: &[Quota]) -> Vec<pb::Quota> {
+    let message = |quota: &Quota| pb::Quota {
+        token: quota.token.to_string(),
+        most: quota.most,
+    };
+    quotas.iter().map(message).collect()
+}
+
+pub fn quotas(messages: &[pb::Quota]) -> Result<Vec<Quota>, DecodeError> {
+    let quota = |message: &pb::Quota| {
+        let most = message.most;
+        access_token_id(&message.token).map(|token| Quota { token, most })
+    };
+    messages.iter().map(quota).collect()
+}
+
+pub fn id_texts(ids: &[AccessTokenId]) -> Vec<String> {
+    ids.iter().map(ToString::to_string).collect()
+}
+
+pub fn ids(texts: &[String]) -> Result<Vec<AccessTokenId>, DecodeError> {
+    texts.iter().map(|text| access_token_id(text)).collect()
 }
 
 pub fn secret_hash(bytes: &[u8]) -> Result<[u8; 32], DecodeError> {

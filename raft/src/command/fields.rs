@@ -3,7 +3,7 @@
 use millrace_api::config::{Cipher, Patch};
 use millrace_api::name::ClassName;
 
-use super::{Command, CreateBasin, CreateStream, ReconfigureBasin, ReconfigureStream};
+use super::{Command, CreateBasin, CreateStream, IssueToken, ReconfigureBasin, ReconfigureStream};
 use crate::version::Version;
 
 impl CreateBasin {
@@ -27,6 +27,16 @@ impl CreateStream {
 impl ReconfigureStream {
     pub fn fields_need(&self) -> Version {
         second_if(self.class_name.is_some() || self.now_ms.is_some())
+    }
+}
+
+impl IssueToken {
+    pub fn fields_need(&self) -> Version {
+        if self.token.issuers.is_empty() && self.quotas.is_empty() {
+            Version::FIRST
+        } else {
+            Version(3)
+        }
     }
 }
 

@@ -10,6 +10,7 @@ mod moves;
 pub(crate) mod outcome;
 #[cfg(any(test, feature = "probe"))]
 mod probe;
+mod quotas;
 mod segments;
 mod tokens;
 mod usage;
@@ -31,6 +32,7 @@ pub use self::chain::*;
 pub use self::moves::*;
 #[cfg(any(test, feature = "probe"))]
 pub use self::probe::*;
+pub use self::quotas::*;
 pub use self::segments::*;
 pub use self::tokens::*;
 pub use self::usage::*;
@@ -163,7 +165,7 @@ commands! {
     DropIndex since 1 => (), Response::Done => ();
     // Although members of the first version do not know it: nobody proposes it before all members are of a later release.
     SetVersion since 1 => (), Response::Done => ();
-    IssueToken since 2 => (), Response::Done => ();
+    IssueToken since 2 and IssueToken::fields_need => (), Response::Done => ();
     RevokeToken since 2 => (), Response::Done => ();
     InstallRootToken since 2 => (), Response::Done => ();
     RecordUsage since 2 => (), Response::Done => ();
@@ -171,6 +173,11 @@ commands! {
     RegisterFrontend since 2 => NodeRegistered, Response::NodeRegistered(reply) => reply;
     ForgetFrontend since 2 => (), Response::Done => ();
     MoveStream since 2 => StreamMoved, Response::StreamMoved(reply) => reply;
+    RevokeTokenTree since 3 => TokensRevoked, Response::TokensRevoked(reply) => reply;
+    ForgetExpiredTokens since 3 => (), Response::Done => ();
+    CreateBasinBy since 3 => BasinProvisioned, Response::Basin(reply) => reply;
+    CreateStreamWithin since 3 => StreamProvisioned, Response::Stream(reply) => *reply;
+    CountStreams since 3 => (), Response::Done => ();
     #[cfg(any(test, feature = "probe"))]
     Probe since 2 and Probe::fields_need => (), Response::Done => ();
 }
@@ -483,6 +490,7 @@ pub enum Response {
     ChainPacked(ChainPacked),
     ChainUnpacked(ChainUnpacked),
     StreamMoved(StreamMoved),
+    TokensRevoked(TokensRevoked),
 }
 
 /// The checksum of a state as it was just before the entry at `index`.

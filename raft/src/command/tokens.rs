@@ -4,12 +4,40 @@ use std::fmt;
 
 use millrace_api::name::AccessTokenId;
 
-use crate::record::AccessTokenRecord;
+use super::Quota;
+use crate::record::{AccessTokenRecord, Issuer};
 
-/// Creates a token. Refused while another one has its id; a token that has expired by `now_ms` is none.
+/// Most tokens that one [`RevokeTokenTree`] or [`ForgetExpiredTokens`] removes, besides the top of the tree.
+pub const TOKENS_PER_STEP: usize = 1000;
+
+/// Creates a token. Refused while another one has its id; a token that has expired by `now_ms` is none. Also refused if
+/// the first of its issuers no longer exists or has expired.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IssueToken {
     pub token: AccessTokenRecord,
+    pub now_ms: u64,
+    /// Limits on the tokens below its issuers.
+    pub quotas: Vec<Quota>,
+}
+
+/// Removes a token, if it still exists, and up to [`TOKENS_PER_STEP`] of the tokens that have it among their issuers.
+/// To be proposed again until it answers that it is done.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RevokeTokenTree {
+    pub top: Issuer,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TokensRevoked {
+    /// Those that this step removed.
+    pub ids: Vec<AccessTokenId>,
+    /// No token of the tree is left, so none can be added to it.
+    pub done: bool,
+}
+
+/// Removes up to [`TOKENS_PER_STEP`] tokens that have expired by `now_ms`, so that they count against no limit.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ForgetExpiredTokens {
     pub now_ms: u64,
 }
 

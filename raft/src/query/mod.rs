@@ -34,7 +34,7 @@ pub use crate::record::segment::{
 pub use crate::record::usage::{Counts, Holder, Reading, Readings, Span, UsageRow};
 pub use crate::record::{
     AccessTokenRecord, BasinRecord, ChannelRecord, ChannelStreamlet, Deletion, EpochState, FRONTENDS_FROM,
-    Fencing, NodeRecord, OpenStreamlet, Owner, Seal, Slot, StreamEntry, StreamRecord, ZoneRecord,
+    Fencing, Issuer, NodeRecord, OpenStreamlet, Owner, Seal, Slot, StreamEntry, StreamRecord, ZoneRecord,
     is_frontend,
 };
 
@@ -166,6 +166,15 @@ impl<'a> View<'a> {
         let within = |text: &str| [&basin.to_bytes()[..], text.as_bytes()].concat();
         let after = (!start_after.is_empty()).then(|| within(start_after));
         self.page::<StreamNames, _>(&within(prefix), after.as_deref(), limit, |_, entry| entry)
+    }
+
+    /// Whether [`crate::command::CountStreams`] has finished for the basin with this name.
+    pub fn has_counted_streams(&self, basin: &BasinName) -> Result<bool, StoreError> {
+        let Some(basin) = self.basin(basin)? else {
+            return Ok(false);
+        };
+        let count = self.state.row::<StreamCounts>(&basin.id)?;
+        Ok(count.is_some_and(|count| count.is_complete()))
     }
 
     pub fn channel(&self, channel: ChannelId) -> Result<Option<ChannelRecord>, StoreError> {
@@ -457,6 +466,7 @@ at_one_moment! {
     stream(basin: BasinId, name: &StreamName) -> Option<StreamRecord>;
     list_streams(basin: BasinId, prefix: &str, start_after: &str, limit: usize) -> Page<StreamEntry>;
     channel(channel: ChannelId) -> Option<ChannelRecord>;
+    has_counted_streams(basin: &BasinName) -> bool;
     channels() -> Vec<ChannelRecord>;
     open_streamlets(channel: ChannelId) -> Vec<ChannelStreamlet>;
     open_streamlet(channel: ChannelId, stream: StreamId) -> Option<ChannelStreamlet>;

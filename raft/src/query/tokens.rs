@@ -4,8 +4,10 @@ use millrace_api::name::AccessTokenId;
 
 use super::{Page, STEP, StateReader, View, page_limit};
 use crate::error::StoreError;
-use crate::record::AccessTokenRecord;
-use crate::state::table::{AccessTokenIds, AccessTokens, ReadTable, RootSecrets, Table, secret_key};
+use crate::record::{AccessTokenRecord, Issuer};
+use crate::state::table::{
+    AccessTokenIds, AccessTokens, ExpiringTokens, IssuedTokens, ReadTable, RootSecrets, Table, secret_key,
+};
 
 impl View<'_> {
     /// The token whose secret has a hash that begins like this one, expired or not. The caller compares the rest, in
@@ -20,6 +22,37 @@ impl View<'_> {
             Some(secret_hash) => self.access_token_like(&secret_hash),
             None => Ok(None),
         }
+    }
+
+    /// The next tokens, expired or not, that have an issuer with this id, each with that issuer. `after` is the last item
+    /// of the previous call. Empty at the end.
+    pub fn access_tokens_below(
+        &self,
+        id: &AccessTokenId,
+        after: Option<&(Issuer, AccessTokenRecord)>,
+    ) -> Result<Vec<(Issuer, AccessTokenRecord)>, StoreError> {
+        let after =
+            after.map(|(issuer, token)| IssuedTokens::key(&(issuer.clone(), secret_key(&token.secret_hash))));
+        let step = self
+            .state
+            .rows::<IssuedTokens>(&IssuedTokens::of_id(id), after.as_deref(), STEP)?;
+        let mut found = Vec::new();
+        for ((issuer, secret), ()) in step {
+            found.extend(
+                self.state
+                    .row::<AccessTokens>(&secret)?
+                    .map(|token| (issuer, token)),
+            );
+        }
+        Ok(found)
+    }
+
+    /// Whether a token that has expired by then is still stored.
+    pub fn has_expired_access_tokens(&self, now_ms: u64) -> Result<bool, StoreError> {
+        let first = self
+            .state
+            .rows::<ExpiringTokens>(ExpiringTokens::PREFIX, None, 1)?;
+        Ok(first.iter().any(|((expires_ms, _), ())| *expires_ms <= now_ms))
     }
 
     /// Whether there was ever a root token.

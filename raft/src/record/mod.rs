@@ -1,5 +1,6 @@
 //! The records of the state, in the types of the rest of the program.
 
+mod quota;
 pub mod segment;
 mod token;
 pub mod usage;
@@ -16,7 +17,8 @@ use millrace_api::position::{SeqNum, StreamPosition};
 
 use crate::identity::DirectoryId;
 
-pub use self::token::AccessTokenRecord;
+pub use self::quota::{Holdings, StreamCount};
+pub use self::token::{AccessTokenRecord, Issuer};
 
 /// An entry's place in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]

@@ -5,6 +5,8 @@ use std::fmt;
 use millrace_api::access::{Expiry, Scope};
 use millrace_api::name::AccessTokenId;
 
+use crate::state::table::{SecretKey, secret_key};
+
 #[derive(Clone, PartialEq, Eq)]
 pub struct AccessTokenRecord {
     pub id: AccessTokenId,
@@ -18,9 +20,36 @@ pub struct AccessTokenRecord {
     pub stream_prefix: String,
     /// `None`: never.
     pub expires_at: Option<Expiry>,
+    /// The token that issued it, then the issuer of that one, and so on, whether or not they still exist. A long
+    /// chain lacks links after the first. Empty if it was issued without a token, or below version 3 of the cluster.
+    pub issuers: Vec<Issuer>,
+}
+
+/// One token, as distinct from earlier and later ones with the same ID.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Issuer {
+    pub id: AccessTokenId,
+    pub key: SecretKey,
+}
+
+/// Without the key, which is a part of the secret's hash.
+impl fmt::Debug for Issuer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Issuer")
+            .field("id", &self.id)
+            .finish_non_exhaustive()
+    }
 }
 
 impl AccessTokenRecord {
+    /// How the tokens that it issues refer to it.
+    pub fn as_issuer(&self) -> Issuer {
+        Issuer {
+            id: self.id.clone(),
+            key: secret_key(&self.secret_hash),
+        }
+    }
+
     /// Whether it has expired when so many milliseconds have passed since the Unix epoch.
     pub fn is_over(&self, now_ms: u64) -> bool {
         self.expires_at
@@ -38,6 +67,7 @@ impl fmt::Debug for AccessTokenRecord {
             .field("auto_prefix", &self.auto_prefix)
             .field("stream_prefix", &self.stream_prefix)
             .field("expires_at", &self.expires_at)
+            .field("issuers", &self.issuers)
             .finish_non_exhaustive()
     }
 }

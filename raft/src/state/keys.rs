@@ -13,6 +13,10 @@
 /// | | `access_token_id/`, id | `AccessTokenId` |
 /// | | `access_token_expiry/`, time in ms u64, first half of the hash | `ExpiringToken` |
 /// | | `root_secret/`, hash | `RootSecret` |
+/// | | `issued_token/`, length u8 and id of an issuer, first halves of its hash and of the token's | `IssuedToken` |
+/// | | `holdings/`, token id | `Holdings` |
+/// | | `basin_holders/`, basin id u128 | `BasinHolders` |
+/// | | `stream_count/`, basin id u128 | `StreamCount` |
 /// | | `usage/`, basin name or nothing for the account, `/`, minute u32 | `Usage`: from that minute on |
 /// | | `usage_stored/`, `b` and basin name, or `s` and stream id u128 | `StoredUsage` |
 /// | | `usage_reports/`, node u64 | `UsageReports` |

@@ -350,6 +350,69 @@ table! {
     row () => pb::RootSecret {}, (_, _message: pb::RootSecret) => Ok(());
 }
 
+impl IssuedTokens {
+    pub const PREFIX: &[u8] = b"issued_token/";
+
+    /// What the keys of all issuers with this id begin with.
+    pub fn of_id(id: &AccessTokenId) -> Vec<u8> {
+        let len = u8::try_from(id.len()).expect("an id is short");
+        [Self::PREFIX, &[len], id.as_bytes()].concat()
+    }
+
+    /// What the keys of one issuer begin with.
+    pub fn of(issuer: &Issuer) -> Vec<u8> {
+        [&Self::of_id(&issuer.id)[..], &issuer.key].concat()
+    }
+}
+impl TokenHoldings {
+    pub const PREFIX: &[u8] = b"holdings/";
+}
+impl BasinHolders {
+    pub const PREFIX: &[u8] = b"basin_holders/";
+}
+impl StreamCounts {
+    pub const PREFIX: &[u8] = b"stream_count/";
+}
+
+table! {
+    /// Each token, under each of its issuers.
+    IssuedTokens in System: (Issuer, SecretKey) => ();
+    key (issuer, secret) => [&Self::of(issuer)[..], secret].concat(),
+        bytes => {
+            let key = behind(Self::PREFIX, bytes)?;
+            let id_end = 1 + usize::from(number::<1>(key, 0)?[0]);
+            let (issuer, secret) = (number(key, id_end)?, number(key, id_end + 16)?);
+            let id = access_token_id(text(&key[1..id_end])?)?;
+            Ok((Issuer { id, key: issuer }, secret))
+        };
+    row () => pb::IssuedToken {}, (_, _message: pb::IssuedToken) => Ok(());
+}
+table! {
+    /// Without a row for an id that holds nothing.
+    TokenHoldings in System: AccessTokenId => Holdings;
+    key id => [Self::PREFIX, id.as_bytes()].concat(), bytes => access_token_id(text(behind(Self::PREFIX, bytes)?)?);
+    row held => pb::Holdings { tokens: held.tokens, basins: held.basins },
+        (_, message: pb::Holdings) => Ok(Holdings { tokens: message.tokens, basins: message.basins });
+}
+table! {
+    /// The ids whose holdings include a basin.
+    BasinHolders in System: BasinId => Vec<AccessTokenId>;
+    key basin => [Self::PREFIX, &basin.to_bytes()].concat(),
+        bytes => Ok(BasinId::from_bytes(whole(behind(Self::PREFIX, bytes)?)?));
+    row ids => pb::BasinHolders { tokens: tokens::id_texts(ids) },
+        (_, message: pb::BasinHolders) => tokens::ids(&message.tokens);
+}
+table! {
+    StreamCounts in System: BasinId => StreamCount;
+    key basin => [Self::PREFIX, &basin.to_bytes()].concat(),
+        bytes => Ok(BasinId::from_bytes(whole(behind(Self::PREFIX, bytes)?)?));
+    row count => pb::StreamCount { streams: count.streams, through: count.through.as_ref().map(ToString::to_string) },
+        (_, message: pb::StreamCount) => Ok(StreamCount {
+            streams: message.streams,
+            through: message.through.as_deref().map(stream_name).transpose()?,
+        });
+}
+
 impl Usage {
     pub const PREFIX: &[u8] = b"usage/";
 

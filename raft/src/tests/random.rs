@@ -25,7 +25,7 @@ fn stream(n: u8) -> millrace_api::name::StreamName {
     stream_name(&format!("s{n}"))
 }
 
-fn mode() -> impl Strategy<Value = CreateMode> {
+pub fn mode() -> impl Strategy<Value = CreateMode> {
     prop_oneof![
         proptest::option::of(0u8..2).prop_map(|key| CreateMode::CreateOnly {
             request_key: key.map(|key| [key; 32])
@@ -216,7 +216,7 @@ fn placing() -> BoxedStrategy<Command> {
 pub fn command() -> BoxedStrategy<Command> {
     prop_oneof![
         10 => naming(), 8 => owning(), 8 => placing(), 3 => random_moves::moving(), 12 => random_segments::flushing(),
-        1 => random_tokens::tokens(), 2 => random_usage::usage()
+        1 => random_tokens::tokens(), 2 => random_usage::usage(), 2 => super::random_quotas::quotas()
     ]
     .boxed()
 }
@@ -317,6 +317,11 @@ fn leave_out_later(version: Version, command: &mut Command) {
         Command::IssueToken(_) | Command::RevokeToken(_) | Command::InstallRootToken(_) => {
             *command = CompareState {}.into();
         }
+        Command::CreateBasinBy(_)
+        | Command::CreateStreamWithin(_)
+        | Command::CountStreams(_)
+        | Command::RevokeTokenTree(_)
+        | Command::ForgetExpiredTokens(_) => *command = CompareState {}.into(),
         Command::RecordUsage(_)
         | Command::FoldUsage(_)
         | Command::MoveStream(_)
@@ -374,6 +379,7 @@ pub fn steer(model: &mut Model, mut command: Command) -> Command {
             c.epoch = channel(c.channel).map_or(c.epoch, |channel| channel.epoch);
         }
         Command::MoveStream(c) => random_moves::steer(view, c),
+        Command::IssueToken(c) => super::random_quotas::steer(view, c),
         other => random_segments::steer(view, &mut model.written, other),
     }
     command
@@ -491,6 +497,7 @@ fn check(model: &Model) -> Seen {
         .map(|channel| (channel.channel, channel))
         .collect();
     random_tokens::check(state);
+    super::random_quotas::check(state);
     random_usage::check(state, &streams);
     let frames = random_moves::check(state, &streams);
     let stored = random_segments::check(state, &model.written, &streams);
@@ -607,7 +614,7 @@ fn random_commands_reach_deep_states() {
             }
         }
     }
-    assert_eq!(accepted.len(), 38, "every command was tried: {accepted:?}");
+    assert_eq!(accepted.len(), 43, "every command was tried: {accepted:?}");
     assert!(
         accepted.values().all(|count| *count > 0),
         "every command was accepted: {accepted:?}"

@@ -19,7 +19,7 @@ fn rights(bits: u8) -> Rights {
     }
 }
 
-fn token() -> impl Strategy<Value = AccessTokenRecord> {
+pub fn token() -> impl Strategy<Value = AccessTokenRecord> {
     (
         "[a-c]",
         0u8..6,
@@ -44,12 +44,13 @@ fn token() -> impl Strategy<Value = AccessTokenRecord> {
             auto_prefix,
             stream_prefix: "p/".repeat(usize::from(secret % 2)),
             expires_at: expires.map(|s| Expiry::parse(format!("1970-01-01T00:00:0{s}.5Z")).unwrap()),
+            issuers: Vec::new(),
         })
 }
 
 pub fn tokens() -> BoxedStrategy<Command> {
     prop_oneof![
-        4 => (token(), 0u64..10_000).prop_map(|(token, now_ms)| IssueToken { token, now_ms }.into()),
+        4 => (token(), 0u64..10_000).prop_map(|(token, now_ms)| IssueToken { token, now_ms, quotas: Vec::new() }.into()),
         2 => token().prop_map(|token| {
             RevokeToken { id: token.id, secret_hash: token.secret_hash }.into()
         }),

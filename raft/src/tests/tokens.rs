@@ -5,7 +5,7 @@ use super::harness::Model;
 use crate::command::{InstallRootToken, IssueToken, RevokeToken};
 use crate::record::AccessTokenRecord;
 
-fn token(id: &str, secret: u8) -> AccessTokenRecord {
+pub fn token(id: &str, secret: u8) -> AccessTokenRecord {
     AccessTokenRecord {
         id: AccessTokenId::new(id).unwrap(),
         secret_hash: [secret; 32],
@@ -13,10 +13,11 @@ fn token(id: &str, secret: u8) -> AccessTokenRecord {
         auto_prefix: false,
         stream_prefix: String::new(),
         expires_at: None,
+        issuers: Vec::new(),
     }
 }
 
-fn until(second: u8, token: AccessTokenRecord) -> AccessTokenRecord {
+pub fn until(second: u8, token: AccessTokenRecord) -> AccessTokenRecord {
     let expiry = Expiry::parse(format!("1970-01-01T00:00:{second:02}Z")).unwrap();
     AccessTokenRecord {
         expires_at: Some(expiry),
@@ -24,18 +25,22 @@ fn until(second: u8, token: AccessTokenRecord) -> AccessTokenRecord {
     }
 }
 
-fn issue(token: AccessTokenRecord) -> IssueToken {
-    IssueToken { token, now_ms: 1000 }
+pub fn issue(token: AccessTokenRecord) -> IssueToken {
+    IssueToken {
+        token,
+        now_ms: 1000,
+        quotas: Vec::new(),
+    }
 }
 
-fn revoke(token: &AccessTokenRecord) -> RevokeToken {
+pub fn revoke(token: &AccessTokenRecord) -> RevokeToken {
     RevokeToken {
         id: token.id.clone(),
         secret_hash: token.secret_hash,
     }
 }
 
-fn ids(model: &Model) -> Vec<String> {
+pub fn ids(model: &Model) -> Vec<String> {
     let page = model.view().list_access_tokens("", "", 0, |_| true).unwrap();
     page.items.iter().map(|token| token.id.to_string()).collect()
 }
@@ -66,7 +71,10 @@ fn an_expired_token_gives_its_id_back_and_goes_with_the_next_that_is_issued() {
     for n in 0..20 {
         model.ok(issue(until(2 + n, token(&format!("t{n:02}"), n))));
     }
-    let late = |token, now_ms| IssueToken { token, now_ms };
+    let late = |token, now_ms| IssueToken {
+        now_ms,
+        ..issue(token)
+    };
     let refused = model.code(late(token("t19", 100), 20_999));
     assert_eq!(refused, "resource_already_exists");
     assert_eq!(ids(&model).len(), 20, "what is refused changes nothing");
