@@ -34,8 +34,9 @@ pub struct TokenArgs {
 pub enum TokenCommand {
     /// Issue a token and print its secret, which is shown only once
     ///
-    /// The token has all permissions unless options restrict it. NAMES is a prefix, or an exact name if it
-    /// starts with `=`: `--basins =orders`.
+    /// Without options for names or operations, the token has all permissions. With any of them, it has no
+    /// rights over the account or other tokens unless you ask for them. NAMES is a prefix, or an exact name if
+    /// it starts with `=`: `--basins =orders`.
     Issue(Box<IssueArgs>),
     /// List tokens and their permissions
     List {
@@ -47,6 +48,12 @@ pub enum TokenCommand {
     Revoke {
         /// Token ID
         id: AccessTokenId,
+
+        /// Also revoke the tokens that it issued, directly or through others
+        ///
+        /// Works even if the token itself was already revoked. Requires cluster version 3.
+        #[arg(long)]
+        cascade: bool,
     },
 }
 
@@ -63,12 +70,13 @@ pub struct IssueArgs {
     #[arg(long, value_name = "NAMES", value_parser = names)]
     streams: Option<Names>,
 
-    /// IDs of the tokens that this token can issue, list and revoke: PREFIX or =ID [default: all]
+    /// IDs of the tokens that this token can issue, list and revoke: PREFIX or =ID [default: none if
+    /// the token is restricted, unless --ops names such an operation]
     #[arg(long, value_name = "NAMES", value_parser = names)]
     access_tokens: Option<Names>,
 
     /// Permissions (r, w or rw) per operation group (account, basin, stream), such as stream=rw,basin=r
-    /// [default: all, unless --ops is given]
+    /// [default: none with --ops; otherwise basin=rw,stream=rw if the token is restricted]
     #[arg(long, value_name = "GROUPS", value_parser = groups)]
     op_group_perms: Option<Groups>,
 
@@ -85,20 +93,41 @@ pub struct IssueArgs {
     pub expires_in: Option<Duration>,
 }
 
+const TOKEN_OPERATIONS: [Operation; 3] = [
+    Operation::IssueAccessToken,
+    Operation::ListAccessTokens,
+    Operation::RevokeAccessToken,
+];
+
 impl IssueArgs {
     pub fn scope(&self) -> Scope {
+        let has_names = self.basins.is_some() || self.streams.is_some() || self.access_tokens.is_some();
+        let has_operations = self.op_group_perms.is_some() || !self.ops.is_empty();
+        if !has_names && !has_operations {
+            return Scope::all();
+        }
+        let (mut op_groups, mut ops) = (self.op_group_perms.unwrap_or_default(), self.ops.clone());
+        if !has_operations {
+            op_groups = Groups {
+                account: Rights::default(),
+                ..Groups::ALL
+            };
+            if self.access_tokens.is_some() {
+                ops.extend(TOKEN_OPERATIONS);
+            }
+        }
+        // The account group does not ask for tokens: it is also the way to create basins.
+        let asks_for_tokens = ops.iter().any(|operation| TOKEN_OPERATIONS.contains(operation));
         let names = |given: &Option<Names>| Some(given.clone().unwrap_or_else(Names::all));
-        let all = if self.ops.is_empty() {
-            Groups::ALL
-        } else {
-            Groups::default()
-        };
         Scope {
             basins: names(&self.basins),
             streams: names(&self.streams),
-            access_tokens: names(&self.access_tokens),
-            op_groups: self.op_group_perms.unwrap_or(all),
-            ops: self.ops.clone(),
+            access_tokens: self
+                .access_tokens
+                .clone()
+                .or_else(|| asks_for_tokens.then(Names::all)),
+            op_groups,
+            ops,
         }
     }
 }
@@ -161,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_may_do_everything_that_is_not_narrowed() {
+    fn options_narrow_names_and_operations() {
         assert_eq!(scope(&[]).unwrap(), Scope::all());
         let narrow = scope(&["--basins", "=orders", "--streams", "eu/", "--ops", "append,read"]).unwrap();
         assert_eq!(narrow.basins, Some(Names::Exact("orders".into())));
@@ -170,6 +199,33 @@ mod tests {
         let groups = scope(&["--op-group-perms", "stream=rw,basin=r", "--ops", "list-basins"]).unwrap();
         assert!(groups.grants(Operation::Trim) && groups.grants(Operation::ListStreams));
         assert!(groups.grants(Operation::ListBasins) && !groups.grants(Operation::CreateStream));
+    }
+
+    #[test]
+    fn a_restricted_token_has_no_rights_over_the_account_or_tokens_unless_asked() {
+        for args in [
+            ["--basins", "=team-aaaa"],
+            ["--basins", ""],
+            ["--streams", "eu/"],
+            ["--ops", "read"],
+            ["--op-group-perms", "stream=r"],
+        ] {
+            let scope = scope(&args).unwrap();
+            assert!(scope.grants(Operation::Read), "{args:?}");
+            assert_eq!(
+                (scope.access_tokens, scope.op_groups.account),
+                (None, Rights::default()),
+                "{args:?}"
+            );
+        }
+        let creates = scope(&["--basins", "team-", "--op-group-perms", "account=rw"]).unwrap();
+        assert!(creates.grants(Operation::CreateBasin) && creates.access_tokens.is_none());
+        let issues = scope(&["--access-tokens", "a-"]).unwrap();
+        assert!(issues.grants(Operation::IssueAccessToken) && !issues.grants(Operation::DeleteBasin));
+        assert_eq!(issues.access_tokens, Some(Names::Prefix("a-".into())));
+        let lists = scope(&["--ops", "list-access-tokens"]).unwrap();
+        assert_eq!(lists.access_tokens, Some(Names::all()));
+        assert_eq!(scope(&["--expires-in", "1h"]).unwrap(), Scope::all());
     }
 
     #[test]
