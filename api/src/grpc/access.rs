@@ -21,6 +21,7 @@ impl From<json::AccessTokenInfo> for AccessTokenInfo {
             expires_at: token.expires_at.map(|expiry| expiry.to_string()),
             auto_prefix_streams: token.auto_prefix_streams,
             scope: Some(token.scope.into()),
+            issuers: token.issuers.iter().map(ToString::to_string).collect(),
         }
     }
 }
@@ -116,6 +117,7 @@ mod tests {
             id: AccessTokenId::new("ci").unwrap(),
             expires_at: Some(Expiry::parse("2030-01-01T00:00:00.000000001Z").unwrap()),
             auto_prefix_streams: true,
+            issuers: Vec::new(),
             scope: Scope {
                 basins: Some(Names::Exact(String::new())),
                 streams: Some(Names::Prefix("ci/".into())),

@@ -30,6 +30,16 @@ pub struct AccessTokenInfo {
     pub expires_at: Option<Expiry>,
     pub auto_prefix_streams: bool,
     pub scope: Scope,
+    /// The token that issued it, then the issuer of that one, and so on. Not part of S2's API.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub issuers: Vec<AccessTokenId>,
+}
+
+/// `DELETE /access-tokens/{id}?cascade=true`. Not part of S2's API.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RevokeAccessTokensResponse {
+    /// How many tokens were revoked.
+    pub revoked: u64,
 }
 
 /// A page of `GET /access-tokens`, in order of ids.

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 pub use access::{
     AccessTokenInfo, IssueAccessTokenRequest, IssueAccessTokenResponse, ListAccessTokensResponse,
+    RevokeAccessTokensResponse,
 };
 pub use append::{AppendAck, parse_append};
 pub use config::{

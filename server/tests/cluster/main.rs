@@ -23,6 +23,7 @@ mod not_applied;
 mod pages;
 mod paused;
 mod processes;
+mod quotas;
 mod resend;
 #[path = "../support/stored.rs"]
 mod stored;

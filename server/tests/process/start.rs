@@ -246,6 +246,17 @@ async fn an_operator_who_has_lost_every_token_gets_another_from_the_data_directo
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!(json["access_tokens"][0]["id"], "again");
 
+    let team = millrace(&data_dir, &["token", "issue", "team", "--basins", "=team-aaaa"]).await;
+    let revoke = http_client::new().delete(format!("{url}/v1/access-tokens/again"));
+    let refused = revoke
+        .bearer_auth(text(&team.stdout).trim())
+        .send()
+        .await
+        .unwrap();
+    assert_eq!(refused.status(), 403);
+    let revoked = millrace(&data_dir, &["token", "revoke", "team", "--cascade"]).await;
+    assert_eq!(text(&revoked.stdout), "tokens revoked: 1\n");
+
     let missing = millrace(&data_dir, &["token", "revoke", "root"]).await;
     assert_eq!(missing.status.code(), Some(1));
     assert!(text(&missing.stderr).contains("does not exist"));

@@ -133,6 +133,16 @@ pub static DISK_RESERVE_REACHED: Rule = rule(
 );
 /// This node's clock and those that count are apart.
 pub static CLOCK_OFF: Rule = rule("clock_off", Level::WARN, 10, Unready::Never, Status::Remark);
+/// The limits file cannot be reloaded. The previous limits stay in force, but the next start would fail.
+pub static LIMITS_INVALID: Rule = rule("limits_invalid", Level::ERROR, 10, Unready::Never, Status::Remark);
+/// The leader sees that nodes have different limits, for longer than it takes to roll out a file.
+pub static LIMITS_DIFFER: Rule = rule(
+    "limits_differ",
+    Level::WARN,
+    5 * MINUTE,
+    Unready::Never,
+    Status::Remark,
+);
 /// The cure of these two is a restart, which nothing should keep an operator from.
 pub static CERTIFICATE_ENDS: Rule = rule("certificate_ends", Level::WARN, 0, Unready::Never, Status::Remark);
 pub static CERTIFICATE_ENDS_SOON: Rule = rule(
@@ -144,7 +154,7 @@ pub static CERTIFICATE_ENDS_SOON: Rule = rule(
 );
 
 /// Every rule.
-pub static RULES: [&Rule; 19] = [
+pub static RULES: [&Rule; 21] = [
     &STARTING,
     &STOPPING,
     &LEFT_BEHIND,
@@ -162,6 +172,8 @@ pub static RULES: [&Rule; 19] = [
     &DISK_FULL,
     &DISK_RESERVE_REACHED,
     &CLOCK_OFF,
+    &LIMITS_INVALID,
+    &LIMITS_DIFFER,
     &CERTIFICATE_ENDS,
     &CERTIFICATE_ENDS_SOON,
 ];

@@ -3,7 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytesize::ByteSize;
+use millrace_api::name::{AccessTokenId, BasinName, StreamName};
 use serde::Deserialize;
+use sha2::{Digest, Sha256};
+
+/// The ID of the root token.
+pub(super) const ROOT: &str = "root";
 
 /// What one name may use; as much as there is where it says nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
@@ -20,6 +25,38 @@ pub struct Limit {
     /// Bytes that are stored.
     pub storage: Option<ByteSize>,
     pub streams: Option<u64>,
+    /// Basins that a token and the tokens below it have created.
+    pub basins: Option<u64>,
+    /// Tokens below a token.
+    pub tokens: Option<u64>,
+}
+
+impl Limit {
+    /// The values that are set, by their keys.
+    fn values(self) -> impl Iterator<Item = (&'static str, u64)> {
+        let bytes = |size: Option<ByteSize>| size.map(|size| size.0);
+        let Self {
+            append_bytes,
+            append_batches,
+            read_bytes,
+            sessions,
+            storage,
+            streams,
+            basins,
+            tokens,
+        } = self;
+        let all = [
+            ("append-bytes", bytes(append_bytes)),
+            ("append-batches", append_batches),
+            ("read-bytes", bytes(read_bytes)),
+            ("sessions", sessions),
+            ("storage", bytes(storage)),
+            ("streams", streams),
+            ("basins", basins),
+            ("tokens", tokens),
+        ];
+        all.into_iter().filter_map(|(key, value)| Some((key, value?)))
+    }
 }
 
 /// By names, or by what they begin with: `logs/*`.
@@ -59,12 +96,7 @@ impl Rules {
     /// What to write instead, for people.
     pub fn parse(text: &str) -> Result<Self, String> {
         let rules: Self = toml::from_str(text).map_err(|error| error.to_string())?;
-        let tables = [
-            ("tokens", &rules.tokens),
-            ("basins", &rules.basins),
-            ("streams", &rules.streams),
-        ];
-        for (table, limits) in tables {
+        for (table, _, limits) in rules.tables() {
             for (name, limit) in limits {
                 let refused = |why: &str| Err(format!("[{table}.{name:?}]: {why}"));
                 if limit.streams.is_some() && table != "basins" {
@@ -72,6 +104,9 @@ impl Rules {
                 }
                 if limit.storage.is_some() && table == "tokens" {
                     return refused("a `storage` limit applies only to basins and streams");
+                }
+                if (limit.basins.is_some() || limit.tokens.is_some()) && table != "tokens" {
+                    return refused("`basins` and `tokens` limits apply only to tokens");
                 }
                 let rates = [limit.append_bytes, limit.read_bytes].map(|rate| rate.map(|rate| rate.0));
                 if rates.contains(&Some(0)) || limit.append_batches == Some(0) {
@@ -86,6 +121,51 @@ impl Rules {
             }
         }
         Ok(rules)
+    }
+
+    fn tables(&self) -> [(&'static str, Kind, &ByName); 3] {
+        [
+            ("tokens", Kind::Token, &self.tokens),
+            ("basins", Kind::Basin, &self.basins),
+            ("streams", Kind::Stream, &self.streams),
+        ]
+    }
+
+    /// What is wrong with each entry that cannot match the names it is meant for.
+    pub fn unmatchable(&self) -> Vec<String> {
+        let mut found = Vec::new();
+        for (table, kind, limits) in self.tables() {
+            for name in limits.keys() {
+                if let Err(why) = check_pattern(kind, name) {
+                    found.push(format!("[{table}.{name:?}]: {why}"));
+                }
+            }
+        }
+        found
+    }
+
+    /// The same for files with the same rules, however they are written. Nodes of different releases compare it.
+    pub fn digest(&self) -> u64 {
+        let mut hash = Sha256::new();
+        for (table, _, limits) in self.tables() {
+            for (name, limit) in limits {
+                hash.update(format!("[{table} {} {name}]", name.len()));
+                for (key, value) in limit.values() {
+                    hash.update(format!("{key}={value};"));
+                }
+            }
+        }
+        u64::from_be_bytes(*hash.finalize().first_chunk().expect("a hash is longer"))
+    }
+
+    /// The limits on a token together with all tokens below it. The root token issues those of all tenants, who must not
+    /// share one allowance because of an entry like `*`: only an entry with its exact ID counts.
+    pub fn of_issuer(&self, id: &str) -> Limit {
+        if id == ROOT {
+            self.tokens.get(id).copied().unwrap_or_default()
+        } else {
+            self.of(Kind::Token, id)
+        }
     }
 
     /// The limits of this name alone, or else those of the longest beginning.
@@ -105,6 +185,28 @@ impl Rules {
         let longest = begins.max_by_key(|(pattern, _)| pattern.len());
         longest.map_or_else(Limit::default, |(_, limit)| *limit)
     }
+}
+
+fn check_pattern(kind: Kind, pattern: &str) -> Result<(), String> {
+    let (text, is_prefix) = pattern
+        .strip_suffix('*')
+        .map_or((pattern, false), |text| (text, true));
+    if text.contains('*') {
+        return Err("`*` is a wildcard only at the end of a name; use an exact name or a prefix".into());
+    }
+    let checked = match (kind, text.split_once('/'), is_prefix) {
+        (Kind::Token, _, true) => AccessTokenId::check_prefix(text),
+        (Kind::Token, _, false) => AccessTokenId::new(text).map(drop),
+        (Kind::Stream, Some((basin, stream)), true) => {
+            BasinName::new(basin).and(StreamName::check_prefix(stream))
+        }
+        (Kind::Stream, Some((basin, stream)), false) => {
+            BasinName::new(basin).and(StreamName::new(stream).map(drop))
+        }
+        (Kind::Basin | Kind::Stream, _, true) => BasinName::check_prefix(text),
+        (Kind::Basin | Kind::Stream, _, false) => BasinName::new(text).map(drop),
+    };
+    checked.map_err(|why| format!("no {} can match: {why}", kind.as_str()))
 }
 
 #[cfg(test)]
@@ -153,11 +255,63 @@ mod tests {
                 "[tokens.a]\nstreams = 1",
                 "`streams` limit applies only to basins",
             ),
+            ("[basins.a]\nbasins = 1", "only to tokens"),
+            ("[streams.'*']\ntokens = 1", "only to tokens"),
             ("[streams.a]\nsessions = 1", "my-basin/my-stream"),
         ] {
             let error = Rules::parse(text).unwrap_err();
             assert!(error.contains(why), "{error}");
         }
         assert_eq!(Rules::parse("").unwrap(), Rules::default());
+    }
+
+    #[test]
+    fn entries_that_match_nothing_parse_and_are_reported() {
+        let reported = |entry: &str| Rules::parse(&format!("[{entry}]")).unwrap().unmatchable().len();
+        for entry in [
+            "basins.Team-Alpha",
+            "basins.team_alpha",
+            "basins.short",
+            "basins.'Team*'",
+            "basins.'*-prod'",
+            "basins.'team-alpha '",
+            "streams.'*/logs'",
+            "streams.'*/logs/*'",
+            "streams.'short/*'",
+            "streams.'team-alpha/'",
+            "streams.'team-alpha/*/x'",
+            "tokens.''",
+            "tokens.'ci-**'",
+        ] {
+            assert_eq!(reported(entry), 1, "{entry}");
+        }
+        for entry in [
+            "basins.'*'",
+            "basins.'team-*'",
+            "basins.team-alpha",
+            "streams.'*'",
+            "streams.'team*'",
+            "streams.'team-alpha/*'",
+            "streams.'team-alpha/Logs/a b'",
+            "tokens.'*'",
+            "tokens.'CI/7'",
+        ] {
+            assert_eq!(reported(entry), 0, "{entry}");
+        }
+    }
+
+    #[test]
+    fn the_digest_is_of_the_rules_and_not_of_the_text() {
+        let digest = |text: &str| Rules::parse(text).unwrap().digest();
+        let first = digest("[tokens.a]\nread-bytes = '1KiB'\n[tokens.b]");
+        assert_eq!(first, digest("# note\n[tokens.b]\n[tokens.a]\nread-bytes = 1024"));
+        for other in [
+            "[tokens.a]\nread-bytes = '1KiB'",
+            "[tokens.a]\nread-bytes = '2KiB'\n[tokens.b]",
+            "[tokens.a]\nappend-bytes = '1KiB'\n[tokens.b]",
+            "[basins.a]\nread-bytes = '1KiB'\n[basins.b]",
+        ] {
+            assert_ne!(first, digest(other), "{other}");
+        }
     }
 }

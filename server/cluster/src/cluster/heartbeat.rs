@@ -211,6 +211,7 @@ impl HeartbeatTask {
             now_ms: self.env.now_ms(),
             conditions: told(&self.lifecycle.conditions()),
             demands: limited::told(self.limits.demands()),
+            limits: limited::digest(&self.limits, &self.meta),
             disk: disks::told(self.registration.owner.node, &self.space, &self.meta),
         }
     }

@@ -17,9 +17,12 @@ use crate::zones::standard::StoreError;
 ///
 /// # Errors
 ///
-/// The first thing that would end a start.
+/// The first thing that would end a start, or an entry of the limits file that matches nothing.
 pub fn check(config: &NodeConfig, env: &Env) -> Result<(), NodeError> {
     check_files(config, env)?;
+    if let Some(path) = &config.limits {
+        limits::check(path).map_err(NodeError::Limits)?;
+    }
     if let Some(config) = &config.traces {
         traces::check(config).map_err(|error| NodeError::Traces(error.to_string()))?;
     }
@@ -105,5 +108,10 @@ mod tests {
         assert!(why.contains("ftp://host/dir"), "{why}");
         let why = refusal(&format!("{basic}store = 'file://relative/dir'")).unwrap();
         assert!(why.contains("absolute path"), "{why}");
+
+        let limits = dir.path().join("limits.toml");
+        std::fs::write(&limits, "[basins.'*-prod']").unwrap();
+        let why = refusal(&format!("{basic}limits = '{}'", limits.display())).unwrap();
+        assert!(why.contains("*-prod"), "{why}");
     }
 }

@@ -345,6 +345,7 @@ impl Node {
             express: stores.express.clone(),
             control,
             space: space.clone(),
+            limits: frontend.limits().clone(),
         };
         tasks.spawn(Watch::new(watched, &config).run());
         let options = HttpOptions {

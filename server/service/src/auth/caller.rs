@@ -11,10 +11,13 @@ use millrace_api::command::Command;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{AccessTokenInfo, IssueAccessTokenRequest};
 use millrace_api::name::{AccessTokenId, BasinName, InvalidName, StreamName};
-use millrace_raft::query::AccessTokenRecord;
+use millrace_raft::query::{AccessTokenRecord, Issuer};
 
 use super::{Ending, Tokens};
 use crate::error::ServiceError;
+
+/// Most recorded issuers of one token. Each is stored with it, and charged for its requests.
+const ISSUERS_MAX: usize = 16;
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -33,6 +36,8 @@ pub struct NewToken {
     pub auto_prefix: bool,
     pub stream_prefix: String,
     pub expires_at: Option<Expiry>,
+    /// The caller's token and its issuers.
+    pub issuers: Vec<Issuer>,
 }
 
 /// What the token of a caller says.
@@ -126,6 +131,14 @@ impl Caller {
         self.0.as_ref().map(|known| &known.token.id)
     }
 
+    /// The IDs whose limits the caller counts against: of its token, and then of that token's issuers.
+    pub fn lineage(&self) -> impl Iterator<Item = &AccessTokenId> {
+        let issuers = self.0.as_ref().map_or(&[][..], |known| &known.token.issuers[..]);
+        self.token_id()
+            .into_iter()
+            .chain(issuers.iter().map(|issuer| &issuer.id))
+    }
+
     /// The names of a kind that lists show, within what the caller asks for.
     pub fn listed(&self, kind: impl Fn(&Scope) -> &Option<Names>) -> Names {
         let none = || Names::Exact(String::new());
@@ -171,7 +184,11 @@ impl Caller {
     pub fn new_token(&self, asked: IssueAccessTokenRequest) -> Result<NewToken, ServiceError> {
         asked.scope.check().map_err(malformed)?;
         self.may(Operation::IssueAccessToken, None, None, Some(&asked.id))?;
-        new_token(self.own(), asked)
+        let mut token = new_token(self.own(), asked)?;
+        if let Some(known) = &self.0 {
+            token.issuers = issuers_below(&known.token);
+        }
+        Ok(token)
     }
 
     /// A token as the caller sees it; `None` if it is none of their business.
@@ -219,16 +236,28 @@ fn new_token(own: Option<Own<'_>>, asked: IssueAccessTokenRequest) -> Result<New
         auto_prefix,
         stream_prefix,
         expires_at,
+        issuers: Vec::new(),
     })
+}
+
+/// The issuers of a token that this one issues. A full chain keeps its oldest links and the immediate issuer, so a token
+/// can issue its own successor for ever and still stays below the token that began the chain.
+fn issuers_below(token: &AccessTokenRecord) -> Vec<Issuer> {
+    let dropped = token.issuers.len().saturating_sub(ISSUERS_MAX - 1);
+    [&[token.as_issuer()][..], &token.issuers[dropped..]].concat()
 }
 
 fn seen(own: Option<Own<'_>>, token: &AccessTokenRecord) -> Option<AccessTokenInfo> {
     let own_prefix = own.map_or("", |own| own.stream_prefix);
-    let is_own = own.is_none_or(|own| {
-        let ids = own.scope.access_tokens.as_ref();
-        ids.is_some_and(|ids| ids.contain(&token.id)) && token.stream_prefix.starts_with(own_prefix)
-    });
-    if !is_own {
+    let in_scope = |id: &AccessTokenId| {
+        own.is_none_or(|own| {
+            own.scope
+                .access_tokens
+                .as_ref()
+                .is_some_and(|ids| ids.contain(id))
+        })
+    };
+    if !in_scope(&token.id) || !token.stream_prefix.starts_with(own_prefix) {
         return None;
     }
     let streams = match &token.scope.streams {
@@ -243,6 +272,12 @@ fn seen(own: Option<Own<'_>>, token: &AccessTokenRecord) -> Option<AccessTokenIn
             streams,
             ..token.scope.clone()
         },
+        issuers: token
+            .issuers
+            .iter()
+            .map(|issuer| issuer.id.clone())
+            .filter(in_scope)
+            .collect(),
     })
 }
 
@@ -328,6 +363,7 @@ mod tests {
             auto_prefix: new.auto_prefix,
             stream_prefix: new.stream_prefix,
             expires_at: new.expires_at,
+            issuers: new.issuers,
         }
     }
 
@@ -379,6 +415,20 @@ mod tests {
         for foreign in [&other, &operator] {
             assert_eq!(seen(Some(own(&tenant)), foreign), None);
         }
+    }
+
+    #[test]
+    fn a_long_chain_of_issuers_keeps_its_oldest_links_and_the_immediate_issuer() {
+        let mut token = record(new_token(None, ask(Scope::all(), false, None)).unwrap());
+        for generation in 0..40_usize {
+            token.id = AccessTokenId::new(generation.to_string()).unwrap();
+            token.issuers = issuers_below(&token);
+        }
+        let kept: Vec<usize> = token.issuers.iter().map(|it| it.id.parse().unwrap()).collect();
+        assert_eq!(
+            kept,
+            Vec::from_iter([39].into_iter().chain((0..ISSUERS_MAX - 1).rev()))
+        );
     }
 
     #[test]

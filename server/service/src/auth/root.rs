@@ -140,6 +140,7 @@ async fn install(meta: &Meta, secret: &Secret, first: bool) -> Result<bool, Meta
         auto_prefix: false,
         stream_prefix: String::new(),
         expires_at: None,
+        issuers: Vec::new(),
     };
     meta.propose(InstallRootToken { token, first }).await?;
     Ok(meta.state().access_token_like(&secret.hash())?.is_some())

@@ -8,7 +8,7 @@ use http::Method;
 use millrace_api::access::{Expiry, Names, Operation, Scope};
 use millrace_api::json::{
     self, AccessTokenInfo, IssueAccessTokenRequest, IssueAccessTokenResponse, ListAccessTokensResponse,
-    Rfc3339,
+    RevokeAccessTokensResponse, Rfc3339,
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -52,7 +52,21 @@ pub async fn run(args: TokenArgs, env: Env) -> anyhow::Result<()> {
                 print!("{}", listed(&tokens));
             }
         }
-        TokenCommand::Revoke { id } => {
+        TokenCommand::Revoke { id, cascade: true } => {
+            let path = format!("{PATH}/{}?cascade=true", escaped(&id));
+            let answer = api.request(Method::DELETE, &path, Vec::new()).await?;
+            anyhow::ensure!(
+                !answer.is_empty(),
+                "revoked only {id:?}: the node runs an earlier release, which does not support --cascade"
+            );
+            if args.json {
+                print_json(&answer);
+            } else {
+                let revoked = json::parse::<RevokeAccessTokensResponse>(&answer)?.revoked;
+                println!("tokens revoked: {revoked}");
+            }
+        }
+        TokenCommand::Revoke { id, cascade: false } => {
             let path = format!("{PATH}/{}", escaped(&id));
             api.request(Method::DELETE, &path, Vec::new()).await?;
             if args.json {
@@ -122,9 +136,15 @@ fn listed(tokens: &[AccessTokenInfo]) -> String {
             .expires_at
             .as_ref()
             .map_or("never".to_owned(), ToString::to_string);
+        let issuers: Vec<_> = token.issuers.iter().map(|id| id.as_str()).collect();
         let scope = &token.scope;
         vec![
             token.id.to_string(),
+            if issuers.is_empty() {
+                "-".to_owned()
+            } else {
+                issuers.join(",")
+            },
             expires,
             names(&scope.basins),
             names(&scope.streams),
@@ -132,7 +152,15 @@ fn listed(tokens: &[AccessTokenInfo]) -> String {
             operations(scope),
         ]
     };
-    let heading = ["ID", "EXPIRES", "BASINS", "STREAMS", "TOKENS", "OPERATIONS"];
+    let heading = [
+        "ID",
+        "ISSUERS",
+        "EXPIRES",
+        "BASINS",
+        "STREAMS",
+        "TOKENS",
+        "OPERATIONS",
+    ];
     table(&heading, &tokens.iter().map(row).collect::<Vec<_>>(), &[])
 }
 

@@ -88,6 +88,7 @@ async fn a_call_needs_a_token_that_allows_it() {
         listed.access_tokens[0].scope.as_ref().unwrap().ops,
         ["check-tail"]
     );
+    assert_eq!(listed.access_tokens[0].issuers, ["root"]);
 
     let tail = CheckTailRequest {
         basin: api.basin.clone(),
@@ -108,7 +109,7 @@ async fn a_call_needs_a_token_that_allows_it() {
     let refused = api.streams.create_stream(with(&reader, create)).await;
     expect_code(refused, Code::PermissionDenied, "permission_denied");
 
-    let revoke = RevokeAccessTokenRequest { id };
+    let revoke = RevokeAccessTokenRequest { id, cascade: false };
     api.account
         .revoke_access_token(with(ROOT, revoke.clone()))
         .await
@@ -126,4 +127,13 @@ async fn a_call_needs_a_token_that_allows_it() {
         .check(HealthCheckRequest::default())
         .await
         .expect("it needs no token");
+
+    let issue = IssueAccessTokenRequest { token: Some(token) };
+    api.account.issue_access_token(with(ROOT, issue)).await.unwrap();
+    let all = RevokeAccessTokenRequest {
+        id: "root".into(),
+        cascade: true,
+    };
+    let revoked = api.account.revoke_access_token(with(ROOT, all)).await.unwrap();
+    assert_eq!(revoked.into_inner().revoked, Some(2));
 }

@@ -37,7 +37,7 @@ fn too_long() -> String {
 }
 
 /// The same node and basin with another token.
-fn with(api: &Api, token: &str) -> Api {
+pub fn with(api: &Api, token: &str) -> Api {
     let bearer = HeaderValue::from_str(&format!("Bearer {token}")).expect("a header");
     let headers = HeaderMap::from_iter([(AUTHORIZATION, bearer)]);
     let client = http_client::builder().http1_only().default_headers(headers);
@@ -58,7 +58,7 @@ pub async fn operator_of(node: &TestNode) -> Api {
     api
 }
 
-async fn issue(api: &Api, body: Value) -> String {
+pub async fn issue(api: &Api, body: Value) -> String {
     let reply = api.post("/access-tokens", body).await.expect(201).json();
     let members = reply.as_object().expect("an object");
     assert_eq!(members.len(), 1, "{reply}");
@@ -82,7 +82,7 @@ async fn listed(api: &Api, id: &str) -> Value {
     page.expect(200).json()["access_tokens"][0].clone()
 }
 
-fn ids(page: &Value) -> Vec<&str> {
+pub fn ids(page: &Value) -> Vec<&str> {
     let tokens = page["access_tokens"].as_array().expect("tokens");
     tokens
         .iter()
@@ -192,7 +192,9 @@ async fn api_141_a_token_is_listed_as_it_was_issued_and_without_its_secret() {
         };
         let secret = issue(&api, with_id(asked)).await;
         let page = api.get(&format!("/access-tokens?prefix={id}")).await.expect(200);
-        assert_eq!(page.json()["access_tokens"], json!([with_id(shown)]));
+        let mut shown = with_id(shown);
+        shown["issuers"] = json!(["root"]);
+        assert_eq!(page.json()["access_tokens"], json!([shown]));
         assert!(!String::from_utf8_lossy(&page.body).contains(&secret));
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use crate::http::support::{Api, TestNode, input, open};
 
 /// A node with these limits, and the file that they are in.
-fn node(limits: &str) -> (TestNode, NamedTempFile) {
+pub fn node(limits: &str) -> (TestNode, NamedTempFile) {
     let mut file = NamedTempFile::new().expect("a file");
     file.write_all(limits.as_bytes()).expect("it is written");
     let path = file.path().to_owned();
@@ -153,5 +153,12 @@ async fn who_has_stored_all_that_they_may_can_only_trim() {
     let record = json!({"records": [{"body": "x"}]});
     api.post(&path, record).await.expect_error(403, "quota_exhausted");
     let trim = json!({"headers": [["", "trim"]], "body": "\0\0\0\0\0\0\0\u{1}"});
+    // Commands that make no room would be stored without a limit.
+    let fence = json!({"headers": [["", "fence"]], "body": "mine"});
+    let idle = json!({"headers": [["", "trim"]], "body": "\0\0\0\0\0\0\0\0"});
+    for records in [json!([fence]), json!([idle]), json!([trim, trim])] {
+        let refused = api.post(&path, json!({"records": records})).await;
+        refused.expect_error(403, "quota_exhausted");
+    }
     api.post(&path, json!({"records": [trim]})).await.expect(200);
 }

@@ -2,8 +2,18 @@
 
 use std::collections::HashMap;
 
+use millrace_raft::group::Meta;
+use millrace_raft::version::Version;
+
+use crate::limits::Limits;
 use crate::limits::meter::Demand;
 use crate::peer::pb;
+
+/// Of this node's limits, for its heartbeat, if the version of the cluster allows for it.
+pub fn digest(limits: &Limits, meta: &Meta) -> Option<u64> {
+    let may_send = meta.version().is_ok_and(|version| version >= Version(3));
+    may_send.then(|| limits.digest())
+}
 
 /// As a message.
 pub fn told(demands: impl IntoIterator<Item = (u64, Demand)>) -> Vec<pb::Demand> {

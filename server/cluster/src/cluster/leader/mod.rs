@@ -95,6 +95,8 @@ struct Report {
     now_ms: u64,
     conditions: Vec<pb::Condition>,
     demands: HashMap<u64, Demand>,
+    /// The digest of its limits.
+    limits: Option<u64>,
     disk: Option<pb::ZoneDisk>,
 }
 
@@ -108,6 +110,7 @@ impl Report {
             now_ms: request.now_ms,
             conditions: request.conditions.clone(),
             demands: limited::heard(&request.demands),
+            limits: request.limits,
             disk: request.disk,
         }
     }

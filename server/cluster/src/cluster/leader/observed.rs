@@ -97,6 +97,16 @@ impl Control {
         )
     }
 
+    /// The digests of the limits of nodes that were heard lately; empty if this node does not lead.
+    pub fn observed_limits(&self) -> BTreeMap<NodeId, u64> {
+        let term = self.term();
+        let reports = term.iter().flat_map(|term| &term.reports);
+        let recent = reports.filter(|(_, report)| report.at.elapsed() < self.patience());
+        recent
+            .filter_map(|(node, report)| Some((*node, report.limits?)))
+            .collect()
+    }
+
     /// The load of each channel, as its owner last reported it; `None` if this node does not lead.
     pub fn observed_loads(&self) -> Option<BTreeMap<(ChannelId, Epoch), u64>> {
         let term = self.term();

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!  group    lease, members, channels ─┐
+//!  limits   the limits file ──────────┤
 //!  stores   store, replica stores ────┼─► tracker ─┬─► log, once when a condition begins and once when it ends
 //!  machine  disks, clock, certificates┘            └─► Lifecycle ─► /readyz, metrics, heartbeats, `cluster status`
 //! ```
@@ -10,6 +11,7 @@
 
 mod certificate;
 mod group;
+mod limits;
 mod machine;
 mod stores;
 mod tracker;
@@ -29,6 +31,7 @@ use crate::cluster::leader::Control;
 use crate::config::NodeConfig;
 use crate::env::Env;
 use crate::lifecycle::Lifecycle;
+use crate::limits::Limits;
 use crate::peer::channels::Channels;
 use crate::space::Space;
 use crate::zones::express::ExpressZones;
@@ -52,6 +55,7 @@ pub struct Sources {
     /// `None` on a node that is alone.
     pub control: Option<Control>,
     pub space: Space,
+    pub limits: Limits,
 }
 
 /// Watches over a node.
@@ -96,6 +100,7 @@ impl Watch {
         let mut seen = self.see_group();
         seen.extend(self.see_stores());
         seen.extend(self.see_machine());
+        seen.extend(self.see_limits());
         seen
     }
 

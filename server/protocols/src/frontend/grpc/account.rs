@@ -141,8 +141,13 @@ impl AccountService for Account {
     ) -> Result<Response<RevokeAccessTokenResponse>, Status> {
         let frontend = self.0.admitted(request.extensions())?;
         let id = names::access_token(&request.get_ref().id)?;
-        frontend.revoke_token(id).await?;
-        Ok(Response::new(RevokeAccessTokenResponse {}))
+        let revoked = if request.get_ref().cascade {
+            Some(frontend.revoke_token_tree(id).await?)
+        } else {
+            frontend.revoke_token(id).await?;
+            None
+        };
+        Ok(Response::new(RevokeAccessTokenResponse { revoked }))
     }
 }
 

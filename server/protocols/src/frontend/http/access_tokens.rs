@@ -4,6 +4,7 @@ use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use millrace_api::json;
+use serde::Deserialize;
 
 use super::Call;
 use super::query::{ListQuery, Parsed};
@@ -33,7 +34,24 @@ pub(super) async fn issue(app: Call, headers: HeaderMap, body: Body) -> Result<R
     ))
 }
 
-pub(super) async fn revoke(app: Call, AccessTokenPath(id): AccessTokenPath) -> Result<Response, Failure> {
+#[derive(Deserialize)]
+pub(super) struct RevokeQuery {
+    #[serde(default)]
+    cascade: bool,
+}
+
+pub(super) async fn revoke(
+    app: Call,
+    AccessTokenPath(id): AccessTokenPath,
+    Parsed(query): Parsed<RevokeQuery>,
+) -> Result<Response, Failure> {
+    if query.cascade {
+        let revoked = app.frontend.revoke_token_tree(id).await?;
+        return Ok(reply::json(
+            StatusCode::OK,
+            &json::RevokeAccessTokensResponse { revoked },
+        ));
+    }
     app.frontend.revoke_token(id).await?;
     Ok(reply::empty(StatusCode::NO_CONTENT))
 }

@@ -46,7 +46,9 @@ impl Access {
         request: CreateBasin,
     ) -> Result<Provisioned<BasinInfo>, ServiceError> {
         self.may_on_basin(Operation::CreateBasin, &name)?;
-        self.asked(self.frontend.create_basin(name, request)).await
+        let tokens = self.caller.lineage().cloned().collect();
+        self.asked(self.frontend.create_basin_by(tokens, name, request))
+            .await
     }
 
     pub async fn ensure_basin(
@@ -56,7 +58,9 @@ impl Access {
     ) -> Result<Provisioned<BasinInfo>, ServiceError> {
         self.may_on_basin(Operation::CreateBasin, &name)?;
         self.may_on_basin(Operation::ReconfigureBasin, &name)?;
-        self.asked(self.frontend.ensure_basin(name, request)).await
+        let tokens = self.caller.lineage().cloned().collect();
+        self.asked(self.frontend.ensure_basin_by(tokens, name, request))
+            .await
     }
 
     pub async fn basin_config(&self, name: &BasinName) -> Result<Named<BasinConfig>, ServiceError> {
@@ -118,6 +122,20 @@ impl Access {
         self.may(Operation::RevokeAccessToken, None, None, Some(&id))?;
         let seen = |token: &_| self.caller.sees(token);
         self.asked(self.frontend.revoke_token(id, seen)).await
+    }
+
+    /// Refused if a token below this one is outside the caller's scope.
+    pub async fn revoke_token_tree(&self, id: AccessTokenId) -> Result<u64, ServiceError> {
+        self.may(Operation::RevokeAccessToken, None, None, Some(&id))?;
+        let subject = Subject::access_token(&id);
+        let is_seen = |token: &_| self.caller.sees(token).is_some();
+        let revoked = self.asked(self.frontend.revoke_token_tree(id, is_seen)).await;
+        revoked.inspect_err(|error| {
+            if error.status() == 403 {
+                let (by, audit) = (self.actor(), self.frontend.audit());
+                audit.refused(&by, Some(Operation::RevokeAccessToken), || subject, error);
+            }
+        })
     }
 }
 

@@ -20,7 +20,7 @@ use crate::traces;
 impl Access {
     /// What limits the caller there; the stream's name is whole.
     fn limited(&self, basin: &BasinName, stream: &StreamName) -> Option<Limited> {
-        self.frontend.limits().on(self.caller.token_id(), basin, stream)
+        self.frontend.limits().on(self.caller.lineage(), basin, stream)
     }
 
     /// Counts one more session among what the caller may have there.
@@ -29,7 +29,9 @@ impl Access {
         basin: &BasinName,
         stream: &StreamName,
     ) -> Result<Option<LimitedSession>, ServiceError> {
-        self.limited(basin, stream).map(Limited::session).transpose()
+        self.frontend
+            .limits()
+            .session(self.caller.lineage(), basin, stream)
     }
 
     /// The caller's trace, if requests are traced.
@@ -71,11 +73,16 @@ impl Access {
                 .audit()
                 .allow(&self.actor(), commands, &batch, (basin, &stream))?;
         }
-        if let Some(limited) = self.limited(basin, &stream) {
-            limited.append(&batch)?;
-        }
+        let charge = match self.limited(basin, &stream) {
+            Some(limited) => Some(limited.append(&batch)?.sent()),
+            None => None,
+        };
         let ack = self.frontend.append_for(from, key, basin, &stream, batch);
-        self.asked(ack).await.map_err(|error| self.told(error))
+        let ack = self.asked(ack).await;
+        if let Some(charge) = charge {
+            charge.settle(&ack);
+        }
+        ack.map_err(|error| self.told(error))
     }
 
     pub async fn append_session(
@@ -128,8 +135,9 @@ impl Access {
     ) -> Result<RecordBatch, ServiceError> {
         let stream = self.enter(Operation::Read, basin, stream)?;
         let limited = self.limited(basin, &stream);
-        let reading = limited.as_ref().map(Limited::read).transpose()?;
-        let batch = self.frontend.read_for(from, key, basin, &stream, request);
+        let batch = self
+            .frontend
+            .read_within(limited.as_ref(), from, key, basin, &stream, request);
         let batch = self.asked(batch);
         let batch = match request.wait {
             None => batch.await,
@@ -139,9 +147,6 @@ impl Access {
                 why = self.caller.ending() => Err(why),
             },
         };
-        if let (Some(reading), Ok(batch)) = (reading, &batch) {
-            reading.got(batch.metered_bytes);
-        }
         batch.map_err(|error| self.told(error))
     }
 

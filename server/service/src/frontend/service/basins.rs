@@ -6,8 +6,8 @@ use millrace_api::error::ErrorCode;
 use millrace_api::id::BasinId;
 use millrace_api::json;
 use millrace_api::limits::LIST_PAGE_MAX;
-use millrace_api::name::{BasinName, RequestToken};
-use millrace_raft::command::{self, CreateMode, DeleteBasin, ReconfigureBasin};
+use millrace_api::name::{AccessTokenId, BasinName, RequestToken};
+use millrace_raft::command::{self, CreateBasinBy, CreateMode, DeleteBasin, ReconfigureBasin};
 use millrace_raft::query::BasinRecord;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
@@ -46,6 +46,16 @@ impl Frontend {
         name: BasinName,
         request: CreateBasin,
     ) -> Result<Provisioned<BasinInfo>, ServiceError> {
+        self.create_basin_by(Vec::new(), name, request).await
+    }
+
+    /// The same for a caller. A new basin counts against the limits of `tokens`: the caller's and its issuers.
+    pub async fn create_basin_by(
+        &self,
+        tokens: Vec<AccessTokenId>,
+        name: BasinName,
+        request: CreateBasin,
+    ) -> Result<Provisioned<BasinInfo>, ServiceError> {
         let requested = (
             json::BasinConfig::from(request.config.clone()),
             request.location.as_deref(),
@@ -54,7 +64,7 @@ impl Frontend {
             .request_token
             .as_ref()
             .map(|token| request_key(token, &requested));
-        self.provision_basin(name, request, CreateMode::CreateOnly { request_key })
+        self.provision_basin(tokens, name, request, CreateMode::CreateOnly { request_key })
             .await
     }
 
@@ -64,11 +74,23 @@ impl Frontend {
         name: BasinName,
         request: CreateBasin,
     ) -> Result<Provisioned<BasinInfo>, ServiceError> {
-        self.provision_basin(name, request, CreateMode::Ensure).await
+        self.ensure_basin_by(Vec::new(), name, request).await
+    }
+
+    /// The same for a caller: see [`Self::create_basin_by`].
+    pub async fn ensure_basin_by(
+        &self,
+        tokens: Vec<AccessTokenId>,
+        name: BasinName,
+        request: CreateBasin,
+    ) -> Result<Provisioned<BasinInfo>, ServiceError> {
+        self.provision_basin(tokens, name, request, CreateMode::Ensure)
+            .await
     }
 
     async fn provision_basin(
         &self,
+        tokens: Vec<AccessTokenId>,
         name: BasinName,
         request: CreateBasin,
         mode: CreateMode,
@@ -80,8 +102,9 @@ impl Frontend {
             .validate()
             .map_err(|e| ServiceError::invalid(e.to_string()))?;
         let location = self.location_to_store(&name, request.location).await?;
+        let quotas = self.basin_quotas(&name, &tokens).await?;
         let subject = Subject::basin(&name);
-        let command = command::CreateBasin {
+        let create = command::CreateBasin {
             name,
             id: BasinId(self.env.random_u128()),
             config,
@@ -91,11 +114,18 @@ impl Frontend {
             now_ms: self.env.now_ms(),
         };
         let noted = |reply: &command::BasinProvisioned| subject.provisioned(reply.outcome);
-        let reply = self
-            .audit
-            .propose(&self.meta, command, noted)
-            .await
-            .map_err(|error| change_error(&error))?;
+        let reply = match quotas {
+            Some(quotas) => {
+                let command = CreateBasinBy {
+                    create,
+                    tokens,
+                    quotas,
+                };
+                self.audit.propose(&self.meta, command, noted).await
+            }
+            None => self.audit.propose(&self.meta, create, noted).await,
+        };
+        let reply = reply.map_err(|error| change_error(&error))?;
         self.usage.account_did(Counter::basin_provisioned(reply.outcome));
         Ok(provisioned_basin(&reply, &self.location))
     }

@@ -14,11 +14,13 @@
 
 mod append;
 mod basins;
+mod cascade;
 mod convert;
 mod cut;
 pub(crate) mod fan_out;
 mod locations;
 mod owner;
+mod quotas;
 mod read;
 mod recent;
 mod resolve;

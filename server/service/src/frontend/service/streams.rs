@@ -7,7 +7,7 @@ use millrace_api::error::ErrorCode;
 use millrace_api::id::StreamId;
 use millrace_api::json;
 use millrace_api::name::{BasinName, StreamName};
-use millrace_raft::command::{self, CreateMode, DeleteStream, ReconfigureStream};
+use millrace_raft::command::{self, CreateMode, CreateStreamWithin, DeleteStream, ReconfigureStream};
 use millrace_raft::error::MetaError;
 use millrace_raft::query::StreamRecord;
 use millrace_raft::refused::Refused;
@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use super::basins::{page_limit, request_key};
 use super::convert::{provisioned_stream, stream_entry_info};
 use super::owner::{OWNER_TIMEOUT, Search};
+use super::quotas::StreamLimit;
 use super::types::{CreateStream, ListRequest, Page, Provisioned, StreamInfo};
 use super::{Frontend, change_error, read_error};
 use crate::channel::message::Refusal;
@@ -101,15 +102,21 @@ impl Frontend {
             .validate()
             .map_err(|error| ServiceError::invalid(error.to_string()))?;
         if let Ok(None) = self.look_up(basin, &name) {
-            if !self.audit.is_in(basin) {
-                self.limits.check_streams(basin).await?;
-            }
             // The init file and the audit pass, so that a full disk never keeps a node from starting.
             if !self.space.has_room_for_metadata() && self.lifecycle.is_ready() {
                 let why = "disk full: cannot create streams until streams are deleted or disk space is freed";
                 return Err(ServiceError::new(ErrorCode::QuotaExhausted, why));
             }
         }
+        let limit = match self
+            .limits
+            .streams_max(basin)
+            .filter(|_| !self.audit.is_in(basin))
+        {
+            // In memory of its own: this is a part of every request that may create its stream.
+            Some(most) => Box::pin(self.stream_limit(basin, &name, most)).await?,
+            None => StreamLimit::None,
+        };
         let id = if planted(Bug::StreamIdReused) {
             name.bytes()
                 .fold(1, |id: u128, byte| id.wrapping_mul(257).wrapping_add(byte.into()))
@@ -128,7 +135,23 @@ impl Frontend {
         let name = command.name.clone();
         let subject = Subject::stream(basin, &name);
         let noted = |reply: &command::StreamProvisioned| subject.provisioned(reply.outcome);
-        let created = self.audit.propose(&self.meta, command, noted).await;
+        let created = match limit {
+            StreamLimit::Group(most) => {
+                let command = CreateStreamWithin {
+                    create: command,
+                    most,
+                };
+                self.audit.propose(&self.meta, command, noted).await
+            }
+            StreamLimit::None | StreamLimit::Node(_) => self.audit.propose(&self.meta, command, noted).await,
+        };
+        if let StreamLimit::Node(turn) = limit {
+            match &created {
+                Ok(reply) => turn.end(reply.outcome == command::Outcome::Created),
+                Err(error) if error.may_have_happened() => {}
+                Err(_) => turn.end(false),
+            }
+        }
         if let Err(MetaError::Refused(Refused::StreamDeletionPending(_))) = &created {
             self.linearize().await?;
             if let Some(stream) = self.look_up(basin, &name)?.filter(|it| it.deletion.is_some()) {

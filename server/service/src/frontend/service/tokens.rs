@@ -27,6 +27,7 @@ impl Frontend {
         {
             return Err(ServiceError::invalid("expires_at must be in the future"));
         }
+        let (issuers, quotas) = self.token_quotas(token.issuers, now_ms).await?;
         let secret = Secret::random(&self.env);
         let token = AccessTokenRecord {
             id: token.id,
@@ -35,10 +36,15 @@ impl Frontend {
             auto_prefix: token.auto_prefix,
             stream_prefix: token.stream_prefix,
             expires_at: token.expires_at,
+            issuers,
         };
         let subject = Subject::issued(&token);
         let noted = |_: &_| Some((Operation::IssueAccessToken, subject));
-        let command = IssueToken { token, now_ms };
+        let command = IssueToken {
+            token,
+            now_ms,
+            quotas,
+        };
         let issued = self.audit.propose(&self.meta, command, noted).await;
         issued.map_err(|error| change_error(&error))?;
         self.usage.account_did(Counter::IssueAccessToken);

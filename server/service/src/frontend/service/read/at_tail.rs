@@ -20,10 +20,7 @@ impl ReadSession {
     pub fn is_at_tail(&self) -> bool {
         self.extent == Extent::Endless
             && self.key.is_none()
-            && self
-                .limited
-                .as_ref()
-                .is_none_or(|limited| !limited.limits_reads())
+            && self.read_limits().is_none()
             && self.live
             && !self.ended
             && self.frames.is_empty()
@@ -41,7 +38,7 @@ impl ReadSession {
         encode: impl FnMut(ReadEvent) -> Result<Vec<Bytes>, ServiceError>,
         out: &mut VecDeque<Bytes>,
     ) -> Poll<bool> {
-        let Seek::SeqNum(seq_num) = self.seek else {
+        let (Seek::SeqNum(seq_num), None) = (self.seek, self.read_limits()) else {
             return Poll::Ready(false);
         };
         if let Source::Unknown = self.source {

@@ -38,7 +38,7 @@ use crate::channel::message::{ReadReply, ReadView, Refusal};
 use crate::error::ServiceError;
 use crate::frontend::cipher::{RequestKey, StreamKey};
 use crate::frontend::service::fan_out::Asked;
-use crate::limits::LimitedSession;
+use crate::limits::{Limited, LimitedSession};
 use crate::traces::{Caller, Span, Trace};
 use crate::usage::OfBasin;
 use crate::usage::counter::Counter;
@@ -65,9 +65,23 @@ impl Frontend {
         stream: &StreamName,
         request: ReadRequest,
     ) -> Result<RecordBatch, ServiceError> {
+        self.read_within(None, caller, key, basin, stream, request).await
+    }
+
+    /// The same within the caller's limits.
+    pub async fn read_within(
+        self: &Arc<Self>,
+        limited: Option<&Limited>,
+        caller: Option<Caller>,
+        key: &RequestKey,
+        basin: &BasinName,
+        stream: &StreamName,
+        request: ReadRequest,
+    ) -> Result<RecordBatch, ServiceError> {
+        limited.map_or(Ok(()), Limited::may_read)?;
         let span = self.trace("read", caller, (basin, stream));
         let trace = span.as_deref().map(Span::below);
-        let answer = self.read_in(trace, key, basin, stream, request).await;
+        let answer = self.read_in(limited, trace, key, basin, stream, request).await;
         if let Some(span) = span {
             span.answered(answer.as_ref().err());
         }
@@ -76,6 +90,7 @@ impl Frontend {
 
     async fn read_in(
         self: &Arc<Self>,
+        limited: Option<&Limited>,
         trace: Option<Trace>,
         key: &RequestKey,
         basin: &BasinName,
@@ -123,6 +138,9 @@ impl Frontend {
             .view
             .map(|view| view.tail)
             .filter(|tail| all.count == 0 || next == tail.seq_num);
+        if let Some(limited) = limited {
+            limited.reply(all.metered_bytes)?;
+        }
         session.used.read(all.metered_bytes);
         Ok(all)
     }
@@ -285,7 +303,7 @@ pub struct ReadSession {
     until_first: Option<Box<Span>>,
     /// Counts what the client gets.
     used: OfBasin,
-    /// Set if something limits it.
+    /// Set if the node has a limits file.
     limited: Option<LimitedSession>,
 }
 
@@ -380,6 +398,11 @@ impl ReadSession {
         Self { limited, ..self }
     }
 
+    /// Set while what it reads is limited, which a reload of the limits file may change.
+    fn read_limits(&self) -> Option<&LimitedSession> {
+        self.limited.as_ref().filter(|limited| limited.limits_reads())
+    }
+
     /// Finds the start, or refuses one that the request may not have.
     async fn start(&mut self, request: &ReadRequest) -> Result<(), Failed> {
         let seek = match request.start {
@@ -459,7 +482,7 @@ impl ReadSession {
     ///
     /// Cancel safe: what was not returned is returned by the next call.
     pub async fn next(&mut self) -> Option<Result<ReadEvent, ServiceError>> {
-        if let Some(limited) = &self.limited {
+        if let Some(limited) = self.read_limits() {
             Box::pin(limited.read()).await;
         }
         let event = self.advance().await.transpose();
@@ -485,7 +508,7 @@ impl ReadSession {
                 if self.extent != Extent::OneReply {
                     self.used.streamed(1, batch.metered_bytes);
                 }
-                if let Some(limited) = &self.limited {
+                if let Some(limited) = self.read_limits() {
                     limited.has_read(batch.metered_bytes);
                 }
                 self.silent_since = None;

@@ -34,7 +34,7 @@ use crate::channel::writers::WriterInput;
 use crate::error::ServiceError;
 use crate::frontend::audit::{Actor, Audit, Entry};
 use crate::frontend::cipher::{RequestKey, StreamKey};
-use crate::limits::LimitedSession;
+use crate::limits::{Charge, LimitedSession};
 use crate::traces::{Caller, Span};
 
 /// A writer of which nothing is under way is renewed before it is used again after this long.
@@ -157,13 +157,15 @@ pub struct AppendSession {
     who: auth::Caller,
     /// Those that it takes.
     commands: Commands,
-    /// Set if something limits it.
+    /// Set if the node has a limits file.
     limited: Option<LimitedSession>,
 }
 
 /// An append on its way. Dropping it does not undo the append.
 pub struct PendingAck {
     shared: Arc<Shared>,
+    /// In memory of its own: few sessions have limits.
+    charge: Option<Box<Charge>>,
 }
 
 struct Shared {
@@ -197,7 +199,7 @@ impl AppendSession {
         &self,
         limited: &LimitedSession,
         batch: &AppendBatch,
-    ) -> Result<(), ServiceError> {
+    ) -> Result<Charge, ServiceError> {
         tokio::select! {
             allowed = limited.append(batch, self.shared.admission.timeout) => allowed,
             () = self.shared.frontend.drained() => Err(ServiceError::draining()),
@@ -275,10 +277,11 @@ impl AppendSession {
             let shared = &self.shared;
             let (by, audit) = (&shared.by, &shared.frontend.audit);
             audit.allow(by, self.commands, &batch, (&shared.basin, &shared.name))?;
-            if let Some(limited) = &self.limited {
+            let charge = match self.limited.as_ref().filter(|limited| limited.is_limited()) {
                 // In memory of its own: few sessions have limits.
-                Box::pin(self.wait_for_limits(limited, &batch)).await?;
-            }
+                Some(limited) => Some(Box::pin(self.wait_for_limits(limited, &batch)).await?),
+                None => None,
+            };
             let batch = match &shared.key {
                 Some(key) => key.encrypt(&batch, || shared.frontend.env.random_u128()),
                 None => batch,
@@ -308,6 +311,7 @@ impl AppendSession {
             });
             Ok(PendingAck {
                 shared: shared.clone(),
+                charge: charge.map(|charge| Box::new(charge.sent())),
             })
         }
     }
@@ -317,11 +321,17 @@ impl PendingAck {
     /// Waits until the append is durable or has failed. While the stream has no owner it waits for one, and for
     /// storage at most for the node's append timeout.
     pub async fn wait(self) -> Result<AppendAck, ServiceError> {
-        match self.shared.oldest().await? {
-            Ok(ack) => Ok(ack),
+        let outcome = match self.shared.oldest().await {
+            Ok(Ok(ack)) => Ok(ack),
             // In memory of its own: it is rare, and sessions that wait are many.
-            Err(refused) => Ok(Box::pin(self.shared.search(refused)).await?),
+            Ok(Err(refused)) => Box::pin(self.shared.search(refused)).await,
+            Err(failure) => Err(failure),
+        };
+        let outcome = outcome.map_err(ServiceError::from);
+        if let Some(charge) = self.charge {
+            charge.settle(&outcome);
         }
+        outcome
     }
 }
 

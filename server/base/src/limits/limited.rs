@@ -1,0 +1,227 @@
+//! Rates and session counts, as one request or session meets them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use millrace_api::batch::AppendBatch;
+use millrace_api::error::ErrorCode;
+use millrace_api::limits::BATCH_METERED_BYTES_MAX;
+use millrace_api::name::{BasinName, StreamName};
+use tokio::time::Instant;
+
+use super::Shared;
+use super::meter::{Each, Exceeded};
+use super::named::Named;
+use crate::error::ServiceError;
+
+/// A session has nothing to say to a reader for at most so long: clients give silent ones up after twenty seconds.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// What a client that has too many sessions open is told to wait.
+const SESSION_PAUSE: Duration = Duration::from_secs(1);
+
+/// The limits on what one caller does with one stream, in one request or session.
+#[derive(Clone)]
+pub struct Limited(Arc<Inner>);
+
+struct Inner {
+    limits: Arc<Shared>,
+    names: Vec<Arc<Named>>,
+    basin: BasinName,
+    stream: StreamName,
+    /// An append was rejected, so no later one of the session is applied.
+    rejected: AtomicBool,
+}
+
+/// The same while a session is open, which counts until this is dropped.
+pub struct LimitedSession(Limited);
+
+/// What an append has taken of the rates. It is given back if the append is certainly not applied: when this is dropped
+/// before [`Self::sent`], or after a rejection of this append or of an earlier one in its session.
+pub struct Charge {
+    limited: Limited,
+    amounts: Each<u64>,
+    sent: bool,
+}
+
+impl Charge {
+    /// The append may be applied from now on.
+    pub fn sent(mut self) -> Self {
+        self.sent = true;
+        self
+    }
+
+    /// The append has ended like this.
+    pub fn settle<T>(self, outcome: &Result<T, ServiceError>) {
+        if outcome.as_ref().is_err_and(|error| !error.may_have_happened()) {
+            self.limited.0.rejected.store(true, Relaxed);
+        }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        if !self.sent || self.limited.0.rejected.load(Relaxed) {
+            self.limited
+                .names()
+                .for_each(|it| it.meter.give_back(&self.amounts));
+        }
+    }
+}
+
+fn appends(batch: &AppendBatch) -> Each<u64> {
+    [batch.metered_bytes() as u64, 1, 0]
+}
+
+fn reads(bytes: usize) -> Each<u64> {
+    [0, 0, bytes as u64]
+}
+
+fn too_much(Exceeded { after, why }: Exceeded) -> ServiceError {
+    ServiceError::Code {
+        code: ErrorCode::RateLimited,
+        message: why,
+        retry_after: Some(after),
+    }
+}
+
+impl Limited {
+    pub(super) fn new(
+        limits: Arc<Shared>,
+        names: Vec<Arc<Named>>,
+        basin: &BasinName,
+        stream: &StreamName,
+    ) -> Self {
+        Self(Arc::new(Inner {
+            limits,
+            names,
+            basin: basin.clone(),
+            stream: stream.clone(),
+            rejected: AtomicBool::new(false),
+        }))
+    }
+
+    /// Refuses the batch if the limits do not allow for it now.
+    pub fn append(&self, batch: &AppendBatch) -> Result<Charge, ServiceError> {
+        self.check_storage(batch)?;
+        self.charge(batch).map_err(too_much)
+    }
+
+    /// Refuses a read before it begins, if too much was read before. Takes nothing: the read may wait, or find nothing.
+    pub fn may_read(&self) -> Result<(), ServiceError> {
+        // A refusal counts as demand: for a whole reply, or for what a second allows.
+        let rates = self.names().filter_map(|it| it.meter.limit().read_bytes);
+        let wanted = rates.map(|rate| rate.0).min().unwrap_or(0);
+        let wanted = wanted.min(BATCH_METERED_BYTES_MAX as u64);
+        self.ask(&[0, 0, wanted]).map_err(too_much)
+    }
+
+    /// Takes the bytes of a reply, or refuses it if concurrent reads have used the rate up meanwhile.
+    pub fn reply(&self, bytes: usize) -> Result<(), ServiceError> {
+        self.ask_and_take(&reads(bytes)).map_err(too_much)
+    }
+
+    /// Begins a session, if there are not too many.
+    pub(super) fn session(self) -> Result<LimitedSession, ServiceError> {
+        let charging = self.0.limits.charging.lock();
+        for named in self.names() {
+            let checked = named.meter.check_sessions(named.sessions.load(Relaxed));
+            let after = SESSION_PAUSE;
+            checked.map_err(|why| too_much(Exceeded { after, why }))?;
+        }
+        for named in &self.0.names {
+            named.sessions.fetch_add(1, Relaxed);
+        }
+        drop(charging);
+        Ok(LimitedSession(self))
+    }
+
+    /// Those that have limits now.
+    fn names(&self) -> impl Iterator<Item = &Arc<Named>> {
+        self.0.names.iter().filter(|it| it.is_limited())
+    }
+
+    /// Fails with the name that has to wait the longest.
+    fn ask(&self, amounts: &Each<u64>) -> Result<(), Exceeded> {
+        let now = Instant::now();
+        let exceeded = self.names().filter_map(|it| it.meter.ask(amounts, now).err());
+        exceeded.max_by_key(|exceeded| exceeded.after).map_or(Ok(()), Err)
+    }
+
+    fn take(&self, amounts: &Each<u64>) {
+        let now = Instant::now();
+        self.names().for_each(|it| it.meter.take(amounts, now));
+    }
+
+    fn ask_and_take(&self, amounts: &Each<u64>) -> Result<(), Exceeded> {
+        let _charging = self.0.limits.charging.lock();
+        self.ask(amounts)?;
+        self.take(amounts);
+        Ok(())
+    }
+
+    fn charge(&self, batch: &AppendBatch) -> Result<Charge, Exceeded> {
+        let amounts = appends(batch);
+        self.ask_and_take(&amounts)?;
+        Ok(Charge {
+            limited: self.clone(),
+            amounts,
+            sent: false,
+        })
+    }
+
+    fn check_storage(&self, batch: &AppendBatch) -> Result<(), ServiceError> {
+        let (limits, stream) = (&self.0.limits, (&self.0.basin, &self.0.stream));
+        self.names()
+            .try_for_each(|named| limits.check_storage(named, stream, batch))
+    }
+}
+
+impl LimitedSession {
+    /// Waits until the limits allow for the batch. Refuses it if that is not before `patience` is over.
+    pub async fn append(&self, batch: &AppendBatch, patience: Duration) -> Result<Charge, ServiceError> {
+        self.0.check_storage(batch)?;
+        let deadline = Instant::now() + patience;
+        loop {
+            let exceeded = match self.0.charge(batch) {
+                Ok(charge) => return Ok(charge),
+                Err(exceeded) => exceeded,
+            };
+            if Instant::now() + exceeded.after > deadline {
+                return Err(too_much(exceeded));
+            }
+            tokio::time::sleep(exceeded.after).await;
+        }
+    }
+
+    /// Waits until more may be read. Cancel safe.
+    pub async fn read(&self) {
+        if let Err(Exceeded { after, .. }) = self.0.ask(&reads(1)) {
+            tokio::time::sleep(after.min(SILENCE_MAX)).await;
+        }
+    }
+
+    /// So many bytes were read.
+    pub fn has_read(&self, bytes: usize) {
+        self.0.take(&reads(bytes));
+    }
+
+    /// Whether there is any limit now. Takes no lock.
+    pub fn is_limited(&self) -> bool {
+        self.0.names().next().is_some()
+    }
+
+    /// Whether there is a limit on what is read now. Takes no lock.
+    pub fn limits_reads(&self) -> bool {
+        self.0.names().any(|it| it.limits_reads())
+    }
+}
+
+impl Drop for LimitedSession {
+    fn drop(&mut self) {
+        let Limited(inner) = &self.0;
+        for named in &inner.names {
+            named.sessions.fetch_sub(1, Relaxed);
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! The limit on stored bytes.
+
+use millrace_api::batch::AppendBatch;
+use millrace_api::command::Command;
+use millrace_api::name::{BasinName, StreamName};
+use millrace_raft::error::StoreError;
+use millrace_raft::query::{Holder, StreamRecord};
+
+use super::named::{Name, Named, ReadOff};
+use super::{Shared, unread, used_up};
+use crate::error::ServiceError;
+
+impl Shared {
+    /// Refuses a batch for this stream if `named` has stored all that it may, unless the batch makes room.
+    pub(super) fn check_storage(
+        &self,
+        named: &Named,
+        (basin, stream): (&BasinName, &StreamName),
+        batch: &AppendBatch,
+    ) -> Result<(), ServiceError> {
+        let Some(most) = named.meter.limit().storage else {
+            return Ok(());
+        };
+        let known = *named.stored.lock();
+        let stored = match known.filter(|stored| stored.is_believed(most.0)) {
+            Some(stored) => stored,
+            None => {
+                let stored = self.stored(&named.name).map_err(|error| unread(&error))?;
+                *named.stored.lock().insert(ReadOff::now(stored))
+            }
+        };
+        if stored.value < most.0 {
+            return Ok(());
+        }
+        let remedy = match lone_trim(batch) {
+            Some(to) => {
+                let stream = self.stream(basin, stream).map_err(|error| unread(&error))?;
+                if to > stream.map_or(0, |stream| stream.trim) {
+                    return Ok(());
+                }
+                "the stream is already trimmed to this point; trim further or delete streams"
+            }
+            None => "delete streams, or send a trim in a batch of its own",
+        };
+        let kind = named.name.kind().as_str();
+        Err(used_up(format!(
+            "storage limit reached: the {kind} is limited to {most}; {remedy}"
+        )))
+    }
+
+    fn stream(&self, basin: &BasinName, name: &StreamName) -> Result<Option<StreamRecord>, StoreError> {
+        let state = self.meta.state();
+        match state.basin(basin)? {
+            Some(basin) => state.stream(basin.id, name),
+            None => Ok(None),
+        }
+    }
+
+    fn stored(&self, name: &Name) -> Result<u64, StoreError> {
+        let holder = match name {
+            Name::Token(_) | Name::RootTree => None,
+            Name::Basin(name) => Some(Holder::Basin(name.clone())),
+            Name::Stream(basin, name) => self.stream(basin, name)?.map(|it| Holder::Stream(it.id)),
+        };
+        let readings = holder
+            .map(|holder| self.meta.state().stored(&holder))
+            .transpose()?;
+        let latest = readings.and_then(|readings| readings.latest());
+        Ok(latest.map_or(0, |reading| reading.bytes))
+    }
+}
+
+/// The trim point of a batch that is one trim, with at most one fence. Commands are stored like other records, so any
+/// other batch of them is a way around the limit.
+pub(super) fn lone_trim(batch: &AppendBatch) -> Option<u64> {
+    match batch.commands() {
+        _ if !batch.has_only_commands() => None,
+        [(_, Command::Trim(to))]
+        | [(_, Command::Fence(_)), (_, Command::Trim(to))]
+        | [(_, Command::Trim(to)), (_, Command::Fence(_))] => Some(*to),
+        _ => None,
+    }
+}

@@ -1,0 +1,113 @@
+//! Tokens that tokens have issued: who is shown as their issuer, whose limits they use, and revoking with cascade.
+
+use futures::future::join_all;
+use serde_json::{Value, json};
+use tempfile::NamedTempFile;
+
+use crate::http::access_tokens::{ids, issue, node, operator_of, with};
+use crate::http::support::{Api, TestNode};
+
+/// A token for everything but the tokens whose IDs do not start with `prefix`.
+fn request(id: &str, prefix: &str) -> Value {
+    let (all, rights) = (json!({"prefix": ""}), json!({"read": true, "write": true}));
+    json!({"id": id, "scope": {
+        "basins": all, "streams": all, "access_tokens": {"prefix": prefix},
+        "op_groups": {"account": rights, "basin": rights, "stream": rights},
+    }})
+}
+
+async fn child(by: &Api, id: &str) -> Api {
+    with(by, &issue(by, request(id, "a-")).await)
+}
+
+async fn listed(api: &Api) -> Value {
+    api.get("/access-tokens").await.expect(200).json()
+}
+
+async fn cascade(api: &Api, id: &str) -> Value {
+    let reply = api.delete(&format!("/access-tokens/{id}?cascade=true")).await;
+    reply.expect(200).json()["revoked"].clone()
+}
+
+fn limited(limits: &str) -> (TestNode, NamedTempFile) {
+    let file = NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), limits).unwrap();
+    (
+        node(|settings| settings.limits = Some(file.path().to_owned())),
+        file,
+    )
+}
+
+#[tokio::test]
+async fn a_cascade_finds_what_a_revoked_token_has_issued() {
+    let node = node(|_| {});
+    let root = operator_of(&node).await;
+    let link = child(&child(&root, "a-top").await, "a-link").await;
+    let leaf = child(&link, "a-leaf").await;
+    for id in ["a-link", "a-top"] {
+        root.delete(&format!("/access-tokens/{id}")).await.expect(204);
+    }
+    let issuers = |page: Value| page["access_tokens"][0]["issuers"].clone();
+    assert_eq!(issuers(listed(&root).await), json!(["a-link", "a-top", "root"]));
+    assert_eq!(issuers(listed(&leaf).await), json!(["a-link", "a-top"]));
+
+    // A new token with the same ID has not issued the leaf.
+    child(&child(&root, "a-top").await, "a-new").await;
+    assert_eq!(cascade(&root, "a-top").await, 2);
+    assert_eq!(ids(&listed(&root).await), ["a-leaf", "root"]);
+    assert_eq!(cascade(&root, "a-top").await, 1);
+    leaf.get("/basins").await.expect_error(401, "authn");
+    let again = root.delete("/access-tokens/a-top?cascade=true").await;
+    again.expect_error(404, "access_token_not_found");
+}
+
+#[tokio::test]
+async fn a_cascade_stays_within_the_callers_scope() {
+    let node = node(|_| {});
+    let root = operator_of(&node).await;
+    let wide = with(&root, &issue(&root, request("a-wide", "")).await);
+    child(&wide, "b-other").await;
+    let tenant = child(&root, "a-tenant").await;
+    for id in ["a-wide", "root"] {
+        let refused = tenant.delete(&format!("/access-tokens/{id}?cascade=true")).await;
+        refused.expect_error(403, "permission_denied");
+    }
+    assert_eq!(
+        ids(&listed(&root).await),
+        ["a-tenant", "a-wide", "b-other", "root"]
+    );
+}
+
+#[tokio::test]
+async fn issued_tokens_share_the_limits_of_their_issuer() {
+    let (node, _file) = limited("[tokens.a-top]\nsessions = 1\nbasins = 2\ntokens = 3");
+    let root = operator_of(&node).await;
+    let path = root.stream().await;
+    let top = child(&root, "a-top").await;
+    let link = child(&top, "a-link").await;
+    let leaf = child(&link, "a-leaf").await;
+
+    let _session = top.append_session(&path).await;
+    let Err(refused) = leaf.try_append_session(&path, None).await else {
+        panic!("a second session");
+    };
+    refused.expect_error(429, "rate_limited");
+
+    let issuing = (0..6).map(|n| leaf.post("/access-tokens", request(&format!("a-{n}"), "a-")));
+    let issued = join_all(issuing).await;
+    assert_eq!(issued.iter().filter(|reply| reply.status == 201).count(), 1);
+    top.delete("/access-tokens/a-link").await.expect(204);
+    child(&leaf, "a-last").await;
+    let refused = top.post("/access-tokens", request("a-more", "a-")).await;
+    refused.expect_error(403, "quota_exhausted");
+
+    top.put("/basins/the-first", json!({})).await.expect(201);
+    leaf.post("/basins", json!({"basin": "the-second"}))
+        .await
+        .expect(201);
+    leaf.put("/basins/the-first", json!({})).await.expect(200);
+    let refused = leaf.put("/basins/the-third", json!({})).await;
+    refused.expect_error(403, "quota_exhausted");
+    root.delete("/basins/the-second").await.expect(202);
+    leaf.put("/basins/the-third", json!({})).await.expect(201);
+}

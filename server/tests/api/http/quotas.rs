@@ -1,0 +1,109 @@
+//! Limits count what is used and nothing else, and follow their file.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use millrace_server::config::FinalizeAfter;
+use serde_json::json;
+use tokio::time::{sleep, timeout};
+
+use crate::http::limits::node;
+use crate::http::support::{Api, PATIENCE, Reply, TestNode, input};
+
+#[tokio::test]
+async fn the_first_writers_of_a_stream_are_one_stream_at_every_cluster_version() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), "[basins.'*']\nstreams = 2").unwrap();
+    for finalize_after in [None, Some(FinalizeAfter(None))] {
+        let node = TestNode::start(|settings| {
+            settings.limits = Some(file.path().to_owned());
+            settings.finalize_after = finalize_after;
+        });
+        let api = Api::at(node.addr);
+        let basin = json!({"basin": api.basin, "config": {"create_stream_on_append": true}});
+        api.post("/basins", basin).await.expect(201);
+        join_all((0..8).map(|_| api.append("/streams/first/records", &["x"]))).await;
+        api.post("/streams", json!({"stream": "first"})).await.expect(409);
+        let creating = (0..8).map(|n| api.post("/streams", json!({"stream": format!("s{n}")})));
+        let mut statuses: Vec<_> = join_all(creating)
+            .await
+            .iter()
+            .map(|it| it.status.as_u16())
+            .collect();
+        statuses.sort_unstable();
+        assert_eq!(statuses, [201, 403, 403, 403, 403, 403, 403, 403]);
+        api.put("/streams/first", json!({})).await.expect(200);
+    }
+}
+
+#[tokio::test]
+async fn reads_that_wait_use_no_rate() {
+    let (node, _file) = node("[basins.'*']\nread-bytes = '1KiB'");
+    let api = Api::on(&node).await;
+    let path = format!("{}?seq_num=0&wait=1", api.stream().await);
+    for reply in join_all((0..10).map(|_| api.get(&path))).await {
+        reply.expect(200);
+    }
+}
+
+#[tokio::test]
+async fn rejected_appends_use_no_rate() {
+    let (node, _file) = node("[basins.'*']\nappend-bytes = '1KiB'");
+    let api = Api::on(&node).await;
+    let path = api.stream().await;
+    // Each would take a minute to pay for.
+    let body = "x".repeat(64 << 10);
+    let mismatched = json!({"records": [{"body": body}], "match_seq_num": 7});
+    api.post(&path, mismatched).await.expect(412);
+    let missing = api.post("/streams/none/records", json!({"records": [{"body": body}]}));
+    missing.await.expect(404);
+    let mut session = api.append_session(&path).await;
+    let mut mismatched = input(&[&body]);
+    mismatched.match_seq_num = Some(7);
+    session.submit(&mismatched).await;
+    assert_eq!(session.terminal().await.0, 412);
+    api.append(&path, &["x"]).await;
+}
+
+#[tokio::test]
+async fn a_reload_limits_open_sessions_and_a_broken_file_is_a_condition() {
+    // An entry that matches nothing does not stop the start.
+    let (node, file) = node("[basins.'*-prod']\nsessions = 1");
+    let api = Api::on(&node).await;
+    let path = api.stream().await;
+    let _early = api.append_session(&path).await;
+    std::fs::write(file.path(), "[basins.'*']\nsessions = 1\nstreams = 1").unwrap();
+    let reloaded = async {
+        for n in 0.. {
+            if api
+                .post("/streams", json!({"stream": format!("s{n}")}))
+                .await
+                .status
+                == 403
+            {
+                break;
+            }
+            sleep(Duration::from_millis(200)).await;
+        }
+    };
+    timeout(PATIENCE, reloaded).await.unwrap();
+    assert!(api.try_append_session(&path, None).await.is_err());
+
+    std::fs::write(file.path(), "[basins.'*']\nsesions = 1").unwrap();
+    let told = async {
+        loop {
+            let ready = Reply::of(api.client.get(format!("{}/readyz", node.url())))
+                .await
+                .expect(200);
+            if String::from_utf8_lossy(&ready.body).contains("limits_invalid") {
+                break;
+            }
+            sleep(Duration::from_millis(200)).await;
+        }
+    };
+    timeout(PATIENCE, told).await.unwrap();
+    assert!(
+        api.try_append_session(&path, None).await.is_err(),
+        "the previous limits hold"
+    );
+}

@@ -1,0 +1,74 @@
+//! Limits and token issuers across nodes, and below the cluster version that has them.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use millrace_raft::command::SetVersion;
+use millrace_raft::version::{VERSION_MAX, Version};
+use millrace_server::config::{FinalizeAfter, Settings};
+use millrace_server::frontend::service::types::CreateStream;
+use millrace_testkit::http_client;
+use tokio::time::{Instant, sleep};
+
+use crate::cell::{Cell, PATIENCE, stream};
+
+async fn until(what: &str, done: impl Fn() -> bool) {
+    let deadline = Instant::now() + PATIENCE;
+    while !done() {
+        assert!(Instant::now() < deadline, "not in time: {what}");
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_together_stay_within_a_stream_limit_and_notice_different_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = |node: u64| dir.path().join(format!("{node}.toml"));
+    let rules = "[basins.'*']\nstreams = 4";
+    std::fs::write(file(1), rules).unwrap();
+    std::fs::write(file(2), format!("# a comment\n{rules}")).unwrap();
+    std::fs::write(file(3), format!("{rules}\nsessions = 9")).unwrap();
+    let path = dir.path().to_owned();
+    let cell = Cell::start_with(move |settings| Settings {
+        limits: settings.node_id.map(|node| path.join(format!("{node}.toml"))),
+        ..settings
+    })
+    .await;
+    until("the newest version", || {
+        cell.meta(0).version().unwrap() == VERSION_MAX
+    })
+    .await;
+
+    let creating = (0..30).map(|n| {
+        cell.node(n % 3)
+            .create_stream(&cell.basin, stream(n), CreateStream::default())
+    });
+    let created = join_all(creating).await;
+    assert_eq!(created.iter().flatten().count(), 4, "{created:?}");
+
+    let differ = || {
+        let mut conditions = (0..3).flat_map(|node| cell.node(node).lifecycle().conditions());
+        conditions.find(|condition| condition.rule.name == "limits_differ")
+    };
+    let names_third = || differ().is_some_and(|seen| seen.why.ends_with("(1, 2), (3)") && !seen.unready);
+    until("the difference is seen", names_third).await;
+    std::fs::write(file(3), rules).unwrap();
+    until("it has ended", || differ().is_none()).await;
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn below_version_3_a_cascade_is_refused_with_the_remedy() {
+    let cell = Cell::start_with(|settings| Settings {
+        finalize_after: Some(FinalizeAfter(None)),
+        ..settings
+    })
+    .await;
+    let version = Version(2);
+    cell.meta(0).propose(SetVersion { version }).await.unwrap();
+    let url = format!("http://{}/v1/access-tokens/any?cascade=true", cell.http(1));
+    let refused = http_client::new().delete(url).send().await.unwrap();
+    assert_eq!(refused.status(), 422);
+    assert!(refused.text().await.unwrap().contains("upgrade finalize"));
+    cell.stop_all().await;
+}
