@@ -4,9 +4,11 @@
 //! | file | what must hold |
 //! |---|---|
 //! | `tokens` | a token is valid from when it was issued until it is revoked, and for the grace of a cut-off node at most |
+//! | `cascade` | revoking with cascade leaves no token behind, also while those tokens issue more |
 //! | `usage` | what is kept of appends is what was appended |
 //! | `limits` | nodes share a rate, whatever became of some of them |
 
+mod cascade;
 mod door;
 mod limits;
 mod tokens;
@@ -84,9 +86,10 @@ impl Tenants {
         let (counted, limited) = (basins(usage::BASIN)?, basins(limits::BASIN)?);
         let rng = |part| SmallRng::seed_from_u64(self.seed.wrapping_add(part));
         let tokens = tokens::run(&self.doors, rng(1), &self.findings, stop.clone());
+        let cascade = cascade::run(&self.doors, rng(3), &self.findings, stop.clone());
         let usage = usage::run(&counted, &self.appends, rng(2), stop.clone());
         let limits = limits::run(&limited, &self.findings, stop);
-        let ((), usage, limits) = tokio::join!(tokens, usage, limits);
+        let ((), (), usage, limits) = tokio::join!(tokens, cascade, usage, limits);
         usage.and(limits).map_err(Into::into)
     }
 }
