@@ -13,6 +13,9 @@
 //! - Memory is limited: by batches in flight, windows of connections, and histograms of fixed size.
 //! - The bench says if it was itself the limit. `bench/README.md` has the rules and definitions.
 
+// These macros panic if the stream is closed or full. Use `Console`.
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
 pub mod args;
 pub mod batch;
 pub mod chain;
@@ -53,35 +56,46 @@ use self::sink::NullSink;
 /// Version of the JSON's fields.
 const FORMAT: u32 = 1;
 
+/// Where a run prints.
+#[derive(Clone, Copy)]
+pub struct Console {
+    /// Writes results to standard output.
+    pub print: fn(&str) -> Result<()>,
+    /// Writes to standard error, and never waits.
+    pub note: fn(&str),
+}
+
 /// Runs the plan and prints the result. `Err` if an endpoint failed or broke a promise; the results of the rounds
 /// before that are printed all the same.
-pub async fn run(plan: Plan) -> Result<()> {
-    let progress = Progress::stderr();
+pub async fn run(plan: Plan, console: Console) -> Result<()> {
+    let progress = Progress::stderr(console.note);
     let measured = measure(&plan, &progress).await;
     progress.clear();
     let (report, done) = measured?;
     let rounds = report.endpoints.iter().map(|endpoint| endpoint.rounds.len());
     if rounds.sum::<usize>() > 0 {
-        publish(&plan, &report)?;
+        publish(&plan, &report, console)?;
     }
     done
 }
 
-fn publish(plan: &Plan, report: &Report) -> Result<()> {
+fn publish(plan: &Plan, report: &Report, console: Console) -> Result<()> {
     let table = report::render(report);
-    if plan.output.json_on_stdout() {
-        eprint!("{table}");
+    // The files are written even if the table cannot be.
+    let printed = if plan.output.json_on_stdout() {
+        (console.note)(&table);
+        Ok(())
     } else {
-        print!("{table}");
-    }
+        (console.print)(&table)
+    };
     if let Some(path) = &plan.output.json {
-        write_json(report, path)?;
+        write_json(report, path, console)?;
     }
     if let Some(path) = &plan.output.plot {
         let svg = plot::draw(report)?;
         std::fs::write(path, svg).with_context(|| format!("failed to write {}", path.display()))?;
     }
-    Ok(())
+    printed
 }
 
 /// Runs the plan and prints nothing. `Err` if any round failed.
@@ -177,12 +191,10 @@ fn settings(plan: &Plan) -> Settings {
     }
 }
 
-fn write_json(report: &Report, path: &Path) -> Result<()> {
-    let mut json = serde_json::to_vec_pretty(report)?;
-    json.push(b'\n');
+fn write_json(report: &Report, path: &Path, console: Console) -> Result<()> {
+    let json = serde_json::to_string_pretty(report)? + "\n";
     if path.as_os_str() == "-" {
-        use std::io::Write;
-        return Ok(std::io::stdout().write_all(&json)?);
+        return (console.print)(&json);
     }
     std::fs::write(path, json).with_context(|| format!("failed to write {}", path.display()))
 }

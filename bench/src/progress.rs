@@ -1,6 +1,6 @@
 //! One line on a terminal with the progress of the run. Nothing elsewhere.
 
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 
 use super::report::Interval;
 
@@ -9,18 +9,23 @@ const REWRITE: &str = "\r\x1b[2K";
 
 pub struct Progress {
     live: bool,
+    note: fn(&str),
 }
 
 impl Progress {
     /// On standard error, if that is a terminal.
-    pub fn stderr() -> Self {
+    pub fn stderr(note: fn(&str)) -> Self {
         Self {
             live: std::io::stderr().is_terminal(),
+            note,
         }
     }
 
     pub fn silent() -> Self {
-        Self { live: false }
+        Self {
+            live: false,
+            note: |_| {},
+        }
     }
 
     pub fn say(&self, text: &str) {
@@ -37,7 +42,7 @@ impl Progress {
     /// What a person should know whether or not anybody watches.
     pub fn warn(&self, text: &str) {
         self.clear();
-        eprintln!("millrace: {text}");
+        (self.note)(&format!("millrace: {text}\n"));
     }
 
     /// Leaves an empty line to whoever prints next.
@@ -47,9 +52,7 @@ impl Progress {
 
     fn write(&self, text: &str) {
         if self.live {
-            // A terminal that went away is no reason to stop measuring.
-            let mut stderr = std::io::stderr().lock();
-            drop(stderr.write_all(text.as_bytes()).and_then(|()| stderr.flush()));
+            (self.note)(text);
         }
     }
 }

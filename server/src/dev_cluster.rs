@@ -9,6 +9,7 @@ use std::process::Stdio;
 
 use anyhow::{Context, ensure};
 use futures::future::join_all;
+use millrace_server::output;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 use tokio::process::{Child, Command};
@@ -62,10 +63,10 @@ pub async fn run(
     drop(lines);
     announce(&running, &data_dir, at(first_http, CLUSTER_PORT_DISTANCE));
     if stored.iter().any(|argument| argument == "none") {
-        println!(
+        output::announce(
             "All streams are served as Express streams: an append is acknowledged once it is on the disks of \
              two of three nodes. To use the Standard class, start with a new --data-dir and a store, such as \
-             --store file:///tmp/streams."
+             --store file:///tmp/streams.",
         );
     }
     tokio::pin!(stop);
@@ -73,7 +74,7 @@ pub async fn run(
     loop {
         tokio::select! {
             line = printed.recv() => match line {
-                Some(line) => println!("{line}"),
+                Some(line) => output::announce(&line),
                 // Nobody writes any more: every node has ended.
                 None => break,
             },
@@ -189,13 +190,16 @@ fn end(node: &Node) {
 }
 
 fn announce(nodes: &[Node], data_dir: &Path, cluster: SocketAddr) {
-    println!("{} nodes, data in {}", nodes.len(), data_dir.display());
+    output::announce(&format!("{} nodes, data in {}", nodes.len(), data_dir.display()));
     for node in nodes {
         let pid = node.process.id().unwrap_or_default();
-        println!("  node {}  http://{}  pid {pid}", node.number, node.http);
+        output::announce(&format!(
+            "  node {}  http://{}  pid {pid}",
+            node.number, node.http
+        ));
     }
     if let Some(first) = nodes.first() {
-        println!(
+        output::announce(&format!(
             r#"
 Every node serves every stream. With the s2 CLI:
   export S2_ACCOUNT_ENDPOINT=http://{0} S2_BASIN_ENDPOINT=http://{0} S2_ACCESS_TOKEN=local
@@ -206,7 +210,7 @@ Check cluster health from another terminal:
 Kill a node to test failover. Ctrl-C stops all nodes; run the same command again to restart them.
 "#,
             first.http
-        );
+        ));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Corrects environment variables that came from files with stray line breaks or empty values.
+//! Corrects environment variables that came from files with stray line breaks or empty values, or from a platform.
 
 use std::ffi::OsStr;
 
@@ -21,6 +21,8 @@ const OURS: [&str; 10] = [
     "OTEL_",
 ];
 
+const LOOPBACK: &str = "localhost,127.0.0.0/8,::1";
+
 /// Removes empty variables, and white space around values. Compose and systemd write an empty text for a variable that
 /// should not be set. A secret from a file, or a file with the line ends of Windows, leaves a line break behind a
 /// value.
@@ -37,24 +39,22 @@ pub fn tidy() {
             Some(meant) => unsafe { std::env::set_var(name, meant) },
         }
     }
-}
-
-/// Where OpenTelemetry's own variables send traces; `None` if they say nothing, or that there are to be none.
-pub fn otlp() -> Option<String> {
-    otlp_by(|name| std::env::var(name).ok())
-}
-
-fn otlp_by(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
-    let is = |name, value: &str| variable(name).is_some_and(|set| set.eq_ignore_ascii_case(value));
-    if is("OTEL_SDK_DISABLED", "true") || is("OTEL_TRACES_EXPORTER", "none") {
-        return None;
+    if let Some(hosts) = no_proxy(|name| std::env::var(name).ok()) {
+        // SAFETY: as above.
+        unsafe { std::env::set_var("NO_PROXY", hosts) };
     }
-    let mut names = [
-        "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT",
-        "OTEL_EXPORTER_OTLP_ENDPOINT",
-    ]
-    .into_iter();
-    names.find_map(variable)
+}
+
+/// `NO_PROXY` with this machine added, if a proxy is set. A proxy cannot reach a store or a collector on loopback.
+fn no_proxy(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
+    let either = |name: &str| variable(name).or_else(|| variable(&name.to_ascii_lowercase()));
+    ["HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"]
+        .into_iter()
+        .find_map(either)?;
+    match either("NO_PROXY") {
+        Some(given) if !given.is_empty() => Some(format!("{given},{LOOPBACK}")),
+        _ => Some(LOOPBACK.to_owned()),
+    }
 }
 
 /// The corrected value, empty if the variable is to be removed. `None` if nothing is wrong.
@@ -71,19 +71,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn traces_go_where_opentelemetry_is_told() {
-        let otlp = |set: &[(&str, &str)]| {
+    fn loopback_is_never_reached_through_a_proxy() {
+        let excluded = |set: &[(&str, &str)]| {
             let value = |name: &str| set.iter().find(|(known, _)| *known == name);
-            otlp_by(|name| value(name).map(|(_, value)| (*value).to_owned()))
+            no_proxy(|name| value(name).map(|(_, value)| (*value).to_owned()))
         };
-        let all = ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://a");
-        let traces = ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://b");
-        assert_eq!(otlp(&[]), None);
-        assert_eq!(otlp(&[all]).as_deref(), Some("http://a"));
-        assert_eq!(otlp(&[all, traces]).as_deref(), Some("http://b"));
-        assert_eq!(otlp(&[all, ("OTEL_SDK_DISABLED", "True")]), None);
-        assert_eq!(otlp(&[all, ("OTEL_TRACES_EXPORTER", "none")]), None);
-        assert!(otlp(&[all, ("OTEL_TRACES_EXPORTER", "otlp")]).is_some());
+        let proxy = ("http_proxy", "http://proxy:3128");
+        assert_eq!(excluded(&[]), None);
+        assert_eq!(excluded(&[proxy]).as_deref(), Some(LOOPBACK));
+        assert_eq!(
+            excluded(&[proxy, ("no_proxy", ".svc")]),
+            Some(format!(".svc,{LOOPBACK}"))
+        );
+    }
+
+    /// Kubernetes sets variables for each service, such as `MILLRACE_STORE_PORT` for one named `millrace-store`.
+    #[test]
+    fn no_setting_has_the_name_of_a_kubernetes_service_link() {
+        let mut commands = vec![<crate::Cli as clap::CommandFactory>::command()];
+        while let Some(command) = commands.pop() {
+            for name in command.get_arguments().filter_map(|arg| arg.get_env()?.to_str()) {
+                let is_link =
+                    name.ends_with("_PORT") || name.contains("_PORT_") || name.contains("_SERVICE_");
+                assert!(!is_link, "{name}");
+            }
+            commands.extend(command.get_subcommands().cloned());
+        }
     }
 
     #[test]

@@ -8,10 +8,14 @@
 //!                               └─► cluster ──────────────┘
 //! ```
 
+// These macros panic if the stream is closed or full. Use `output`.
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
 pub mod admin;
+pub mod output;
 
 use millrace_server_base::socket;
-pub use millrace_server_base::{clock, env, error, lifecycle, rpc, space, tls, traces, usage};
+pub use millrace_server_base::{clock, env, error, lifecycle, process, rpc, space, tls, traces, usage};
 pub use millrace_server_channel::{channel, peer};
 use millrace_server_cluster::tasks;
 pub use millrace_server_cluster::{cluster, zones};

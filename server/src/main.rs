@@ -1,14 +1,20 @@
 //! The `millrace` program.
 
+// These macros panic if the stream is closed or full. Use `output`.
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
 #[cfg(feature = "jemalloc")]
 mod allocator;
 mod dev_cluster;
 mod environment;
 mod once;
 mod open_files;
+mod otel;
 #[cfg(test)]
 mod reference_pages;
+mod signals;
 
+use std::io::{IsTerminal, Write};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -16,6 +22,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, Parser, Subcommand};
+use millrace_bench::Console;
 use millrace_bench::args::BenchArgs;
 use millrace_server::admin;
 use millrace_server::admin::args::ClusterArgs;
@@ -23,10 +30,12 @@ use millrace_server::admin::storage::args::StorageArgs;
 use millrace_server::admin::token::args::TokenArgs;
 use millrace_server::admin::usage::args::UsageArgs;
 use millrace_server::config::{
-    ConfigError, DATA_DIR_DEFAULT, HTTP_ADDR_DEFAULT, NodeConfig, Settings, TlsConfig, parse_addr,
+    ConfigError, DATA_DIR_DEFAULT, HTTP_ADDR_DEFAULT, NodeConfig, Settings, TRACE_RATIO_DEFAULT, TlsConfig,
+    TracesConfig, parse_addr,
 };
 use millrace_server::env::Env;
 use millrace_server::node::{self, Ended, Node};
+use millrace_server::output;
 use millrace_server::telemetry;
 
 /// The text that `--version` prints after the program name.
@@ -193,23 +202,29 @@ impl ServerArgs {
     /// Those of all sources. A setting that lacks another one ends the program, as any wrong argument does.
     fn settings(self) -> Result<Settings, ConfigError> {
         let given = self.settings;
-        let mut all = match self.config {
+        let all = match self.config {
             None => given.clone(),
             Some(path) => given.clone().over(Settings::from_file(&path)?),
         };
-        all.otlp = all.otlp.or_else(environment::otlp);
         match given.lack(&all) {
             None => Ok(all),
-            Some(why) => Cli::command()
-                .error(ErrorKind::MissingRequiredArgument, why)
-                .exit(),
+            Some(why) => exit_with(&Cli::command().error(ErrorKind::MissingRequiredArgument, why)),
         }
     }
 }
 
 fn main() -> ExitCode {
     environment::tidy();
-    let cli = Cli::parse();
+    output::report_panics();
+    let code = match signals::survive_hangup().context("failed to handle SIGHUP") {
+        Ok(()) => run(Cli::try_parse().unwrap_or_else(|error| exit_with(&error))),
+        Err(error) => failed(&error),
+    };
+    output::flush();
+    code
+}
+
+fn run(cli: Cli) -> ExitCode {
     open_files::raise();
     let done = match cli.command {
         Command::Dev(args) if args.nodes > 1 => run_cluster(*args),
@@ -231,17 +246,43 @@ fn main() -> ExitCode {
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("millrace: {}", once::said_once(&error));
-            ExitCode::FAILURE
-        }
+        Err(error) => failed(&error),
     }
+}
+
+fn failed(error: &anyhow::Error) -> ExitCode {
+    output::note(&format!("millrace: {}\n", once::said_once(error)));
+    ExitCode::FAILURE
+}
+
+/// Prints the help, the version or a usage error, and exits. `clap` would wait forever for a blocked standard error,
+/// and report success if the help cannot be written.
+fn exit_with(error: &clap::Error) -> ! {
+    let mut code = error.exit_code();
+    if !error.use_stderr() {
+        let printed = error.print().and_then(|()| std::io::stdout().flush());
+        if let Err(error) = output::written(printed) {
+            failed(&error);
+            code = 1;
+        }
+    } else if std::io::stderr().is_terminal() {
+        // In color.
+        let _ = error.print();
+    } else {
+        output::note(&error.to_string());
+    }
+    output::flush();
+    std::process::exit(code)
 }
 
 fn run_bench(args: BenchArgs) -> anyhow::Result<()> {
     let plan = args.plan(Env::system().random_u128() as u64)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    runtime.block_on(millrace_bench::run(plan))
+    let console = Console {
+        print: output::print,
+        note: output::note,
+    };
+    runtime.block_on(millrace_bench::run(plan, console))
 }
 
 fn run_operator<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
@@ -252,7 +293,7 @@ fn run_operator<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::
 }
 
 fn run_cluster(args: DevArgs) -> anyhow::Result<()> {
-    telemetry::init_logging("warn", Default::default()).map_err(anyhow::Error::msg)?;
+    init_logging(&Settings::default(), true)?;
     let data_dir = args.data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into());
     let http_addr = args.http_addr.unwrap_or(HTTP_ADDR_DEFAULT);
     let further = args.browsers.for_server();
@@ -260,7 +301,7 @@ fn run_cluster(args: DevArgs) -> anyhow::Result<()> {
         .enable_all()
         .build()?;
     runtime.block_on(async {
-        let stop = stop_signal()?;
+        let stop = stop_signal(true)?;
         let store = args.store.as_deref();
         dev_cluster::run(args.nodes, &data_dir, store, &further, http_addr, stop).await
     })
@@ -272,10 +313,24 @@ fn run_server(args: ServerArgs) -> anyhow::Result<()> {
     if !check {
         return run_node(settings, false);
     }
-    telemetry::log_filter(&log_filter(&settings, false)).map_err(anyhow::Error::msg)?;
-    node::check(&NodeConfig::resolve(settings)?, &surroundings())?;
-    println!("configuration is valid");
-    Ok(())
+    init_logging(&settings, false)?;
+    node::check(&resolve(settings, false)?, &surroundings())?;
+    output::print("configuration is valid\n")
+}
+
+fn init_logging(settings: &Settings, dev: bool) -> anyhow::Result<()> {
+    let format = settings.log_format.unwrap_or_default();
+    telemetry::init_logging(&log_filter(settings, dev), format, || output::Log).map_err(anyhow::Error::msg)
+}
+
+/// Without a collector of its own, `millrace server` takes the one in OpenTelemetry's variables.
+fn resolve(settings: Settings, dev: bool) -> Result<NodeConfig, ConfigError> {
+    let ratio = settings.trace_ratio.unwrap_or(TRACE_RATIO_DEFAULT);
+    let mut config = NodeConfig::resolve(settings)?;
+    if config.traces.is_none() && !dev {
+        config.traces = otel::collector().map(|collector| TracesConfig { collector, ratio });
+    }
+    Ok(config)
 }
 
 fn log_filter(settings: &Settings, dev: bool) -> String {
@@ -284,22 +339,23 @@ fn log_filter(settings: &Settings, dev: bool) -> String {
 }
 
 fn run_node(settings: Settings, dev: bool) -> anyhow::Result<()> {
-    let filter = log_filter(&settings, dev);
-    telemetry::init_logging(&filter, settings.log_format.unwrap_or_default()).map_err(anyhow::Error::msg)?;
-    let mut config = NodeConfig::resolve(settings)?;
+    init_logging(&settings, dev)?;
+    let mut config = resolve(settings, dev)?;
     open_files::fit(&mut config);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(serve(config, dev))
 }
 
 async fn serve(config: NodeConfig, dev: bool) -> anyhow::Result<()> {
-    let stop = stop_signal()?;
+    let stop = stop_signal(dev)?;
+    let env = surroundings();
+    signals::reload_on_hangup(env.process.clone())?;
     let (tls, express) = (config.tls.clone(), config.express.is_some());
     let data_dir = config.data_dir.display().to_string();
     let basin_domain = config.basin_domain.clone();
     tokio::pin!(stop);
     let node = tokio::select! {
-        node = Node::start(config, surroundings()) => node.context("failed to start the node")?,
+        node = Node::start(config, env) => node.context("failed to start the node")?,
         // Storage that is down can keep a start waiting; nothing was accepted yet.
         () = &mut stop => return Ok(()),
     };
@@ -311,7 +367,7 @@ async fn serve(config: NodeConfig, dev: bool) -> anyhow::Result<()> {
         if let Some(domain) = basin_domain {
             print_browser_example(scheme, &domain, node.http_addr().port());
         }
-        println!("\nPress Ctrl-C to stop the node.");
+        output::announce("\nPress Ctrl-C to stop the node.");
     }
     match node.run(stop).await {
         Ended::Stopped => Ok(()),
@@ -323,27 +379,32 @@ async fn serve(config: NodeConfig, dev: bool) -> anyhow::Result<()> {
 fn surroundings() -> Env {
     let mut env = Env::system();
     env.release.name = option_env!("MILLRACE_COMMIT").unwrap_or_default().to_owned();
+    env.process.log_lines_dropped = output::log_lines_dropped();
     env
 }
 
-/// Resolves at SIGTERM or Ctrl-C.
-fn stop_signal() -> anyhow::Result<impl Future<Output = ()>> {
+/// Resolves at SIGTERM or Ctrl-C, and for `millrace dev` when its terminal is closed.
+fn stop_signal(dev: bool) -> anyhow::Result<impl Future<Output = ()>> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
+    let terminal_closed = signals::terminal_closed()?;
     Ok(async move {
         tokio::select! {
             _ = terminate.recv() => (),
             _ = interrupt.recv() => (),
+            () = terminal_closed, if dev => (),
         }
     })
 }
 
 /// For people and for programs that wait for the node: it serves from now on.
 fn announce(url: &str, express: bool) {
-    println!("listening {url}");
+    // Whoever sees this line finds the warnings of the start in the log.
+    output::flush();
+    output::announce(&format!("listening {url}"));
     if !express {
-        println!("Express is not configured; all streams are served as Standard");
+        output::announce("Express is not configured; all streams are served as Standard");
     }
 }
 
@@ -353,7 +414,7 @@ fn print_examples(url: &str, unsigned: bool, data_dir: &str) {
     } else {
         ("", "curl")
     };
-    println!(
+    output::announce(&format!(
         r#"
 data in {data_dir}
 
@@ -369,16 +430,16 @@ With curl:
   {curl} {url}/v1/streams/my-stream/records -H 's2-basin: my-basin' \
     -H 'content-type: application/json' -d '{{"records": [{{"body": "hello"}}]}}'
   {curl} '{url}/v1/streams/my-stream/records?seq_num=0' -H 's2-basin: my-basin'"#
-    );
+    ));
 }
 
 fn print_browser_example(scheme: &str, domain: &str, port: u16) {
-    println!(
+    output::announce(&format!(
         r#"
 In a browser:
   new EventSource("{scheme}://my-basin.{domain}:{port}/v1/streams/my-stream/records?seq_num=0")
     .addEventListener("batch", (event) => console.log(JSON.parse(event.data).records))"#
-    );
+    ));
 }
 
 #[cfg(test)]

@@ -150,6 +150,7 @@ impl SimNode {
             blocking: Blocking::Inline,
             release: Release::default(),
             knowledge: None,
+            process: Default::default(),
         };
         let (shows, world, over) = (shown.clone(), world.clone(), ended.clone());
         let orders = Orders::default();

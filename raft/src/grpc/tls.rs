@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
@@ -11,8 +12,12 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 const ALPN: &[u8] = b"h2";
 
 /// Both sides of a member's TLS. Certificates name the host of the address under which others reach the member.
+/// Clones share them.
 #[derive(Clone)]
-pub struct Tls {
+pub struct Tls(Arc<Mutex<Sides>>);
+
+#[derive(Clone)]
+struct Sides {
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
 }
@@ -42,10 +47,16 @@ impl Tls {
     pub fn new(mut client: ClientConfig, mut server: ServerConfig) -> Self {
         client.alpn_protocols = vec![ALPN.to_vec()];
         server.alpn_protocols = vec![ALPN.to_vec()];
-        Self {
+        Self(Arc::new(Mutex::new(Sides {
             client: Arc::new(client),
             server: Arc::new(server),
-        }
+        })))
+    }
+
+    /// New connections in both directions use the certificate and the authority of `new`, through every clone.
+    pub fn replace(&self, new: &Self) {
+        let new = new.0.lock().clone();
+        *self.0.lock() = new;
     }
 
     /// Reads three PEM texts: the cluster's authority, this member's certificate with its chain, and its key. Both
@@ -84,11 +95,11 @@ impl Tls {
     }
 
     pub(super) fn connector(&self) -> TlsConnector {
-        TlsConnector::from(self.client.clone())
+        TlsConnector::from(self.0.lock().client.clone())
     }
 
     pub(super) fn acceptor(&self) -> TlsAcceptor {
-        TlsAcceptor::from(self.server.clone())
+        TlsAcceptor::from(self.0.lock().server.clone())
     }
 }
 

@@ -13,6 +13,7 @@ use millrace_raft::version::{Knowledge, Release};
 use millrace_wal::{LogSettings, StoreEnvOptions, StoreError, Use, ZoneStore, open_url};
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use crate::process::Process;
 use crate::socket;
 
 /// A connection.
@@ -90,6 +91,7 @@ pub struct Env {
     pub release: Release,
     /// `None`: this node knows what this program does.
     pub knowledge: Option<Arc<dyn Knowledge>>,
+    pub process: Process,
 }
 
 impl Env {
@@ -102,6 +104,7 @@ impl Env {
             blocking: Blocking::Pool,
             release: Release::default(),
             knowledge: None,
+            process: Process::default(),
         }
     }
 

@@ -9,6 +9,7 @@ pub mod lifecycle;
 pub mod limits;
 pub mod metrics;
 pub mod patience;
+pub mod process;
 pub mod read_ahead;
 pub mod rpc;
 pub mod socket;

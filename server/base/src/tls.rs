@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -44,10 +45,10 @@ pub fn acceptor(config: &TlsConfig) -> Result<Option<Tls>, TlsError> {
     }
 }
 
-/// A server identity, offering `h2` and `http/1.1` in this order.
+/// A server identity, offering `h2` and `http/1.1` in this order. Clones share it.
 #[derive(Clone)]
 pub struct Tls {
-    config: Arc<ServerConfig>,
+    config: Arc<ArcSwap<ServerConfig>>,
     certificate: CertificateDer<'static>,
 }
 
@@ -94,18 +95,24 @@ impl Tls {
             .with_single_cert(chain, key)?;
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(Self {
-            config: Arc::new(config),
+            config: Arc::new(ArcSwap::from_pointee(config)),
             certificate,
         })
     }
 
-    /// The certificate of the server, for clients that trust only this one.
+    /// New connections get the identity of `new`, through every clone.
+    pub fn replace(&self, new: &Self) {
+        self.config.store(new.config.load_full());
+    }
+
+    /// The certificate that the server started with, for clients that trust only this one.
     pub fn certificate(&self) -> &CertificateDer<'static> {
         &self.certificate
     }
 
+    /// Call it for each connection: the identity may be [replaced](Self::replace).
     pub fn acceptor(&self) -> tokio_rustls::TlsAcceptor {
-        Arc::clone(&self.config).into()
+        self.config.load_full().into()
     }
 }
 
@@ -122,7 +129,10 @@ mod tests {
         std::fs::write(&key, made.signing_key.serialize_pem()).unwrap();
         let tls = Tls::from_files(&cert, &key).unwrap();
         assert_eq!(tls.certificate(), made.cert.der());
-        assert_eq!(tls.config.alpn_protocols, [b"h2".to_vec(), b"http/1.1".to_vec()]);
+        assert_eq!(
+            tls.config.load().alpn_protocols,
+            [b"h2".to_vec(), b"http/1.1".to_vec()]
+        );
     }
 
     #[test]

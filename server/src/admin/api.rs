@@ -40,11 +40,20 @@ impl Api {
             value.set_sensitive(true);
             headers.insert(header::AUTHORIZATION, value);
         }
-        let client = builder()
-            .default_headers(headers)
-            .tls_danger_accept_invalid_certs(insecure);
+        let client = || {
+            builder()
+                .default_headers(headers.clone())
+                .tls_danger_accept_invalid_certs(insecure)
+        };
+        let client = match client().build() {
+            // Plain HTTP works on a machine without CA certificates.
+            Err(_) if url.scheme() == "http" => client().tls_certs_only([]).build()?,
+            built => built.context(
+                "failed to set up TLS; install the ca-certificates package, or set SSL_CERT_FILE to a PEM file",
+            )?,
+        };
         Ok(Self {
-            client: client.build()?,
+            client,
             url: url.clone(),
             target: url.to_string(),
             timeout: REQUEST_TIMEOUT,

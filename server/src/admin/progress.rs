@@ -1,6 +1,8 @@
 //! Tells the operator what a command waits for. On standard error, because programs read standard output.
 
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
+
+use crate::output;
 
 pub struct Progress {
     terminal: bool,
@@ -21,12 +23,11 @@ impl Progress {
             return;
         }
         self.said = text.to_owned();
-        let mut out = std::io::stderr().lock();
-        let _ = if self.terminal {
-            write!(out, "\r\x1b[K{text} ...").and_then(|()| out.flush())
+        if self.terminal {
+            output::note(&format!("\r\x1b[K{text} ..."));
         } else {
-            writeln!(out, "{text} ...")
-        };
+            output::note(&format!("{text} ...\n"));
+        }
     }
 
     /// Like [`Self::say`] on a terminal. Nothing elsewhere, because the text changes all the time.
@@ -39,13 +40,13 @@ impl Progress {
     /// A line that stays.
     pub fn note(&mut self, text: &str) {
         self.clear();
-        eprintln!("{text}");
+        output::note(&format!("{text}\n"));
     }
 
     /// Leaves an empty line for whatever is printed next.
     pub fn clear(&mut self) {
         if self.terminal && !self.said.is_empty() {
-            eprint!("\r\x1b[K");
+            output::note("\r\x1b[K");
         }
         self.said.clear();
     }

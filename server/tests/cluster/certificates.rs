@@ -11,7 +11,7 @@ use crate::cell::{PATIENCE, free_ports};
 use crate::processes::Process;
 
 /// Needs the command `openssl`.
-fn make(dir: &Path, names: &[&str]) {
+pub fn make(dir: &Path, names: &[&str]) {
     if let Err(error) = Command::new("openssl").arg("version").output() {
         panic!("openssl cannot be run, `scripts/deps.sh openssl` installs it: {error}");
     }
@@ -21,7 +21,7 @@ fn make(dir: &Path, names: &[&str]) {
 }
 
 /// Flags that name a certificate.
-fn identity(dir: &Path, name: &str) -> Vec<PathBuf> {
+pub fn identity(dir: &Path, name: &str) -> Vec<PathBuf> {
     let files = [
         ("--cluster-tls-ca", "ca.pem".to_owned()),
         ("--cluster-tls-cert", format!("{name}.pem")),
@@ -31,7 +31,7 @@ fn identity(dir: &Path, name: &str) -> Vec<PathBuf> {
     flags.into_iter().flatten().collect()
 }
 
-fn spawn(dir: &Path, certificates: &Path, ports: &[u16], node: usize) -> Process {
+pub fn spawn(dir: &Path, certificates: &Path, ports: &[u16], node: usize) -> Process {
     let at = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
     let peers: Vec<_> = (0..3)
         .map(|node| format!("{}=localhost:{}", node + 1, ports[node]))
@@ -54,7 +54,7 @@ fn spawn(dir: &Path, certificates: &Path, ports: &[u16], node: usize) -> Process
     Process { http, child }
 }
 
-async fn status(port: u16, who: &[PathBuf]) -> Output {
+pub async fn status(port: u16, who: &[PathBuf]) -> Output {
     let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_millrace"));
     command
         .args(["cluster", "status", "--node", &format!("localhost:{port}")])

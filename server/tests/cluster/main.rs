@@ -24,6 +24,7 @@ mod pages;
 mod paused;
 mod processes;
 mod quotas;
+mod renewal;
 mod resend;
 #[path = "../support/stored.rs"]
 mod stored;

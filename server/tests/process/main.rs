@@ -4,5 +4,6 @@ mod crash;
 mod port;
 mod start;
 mod storage;
+mod supervised;
 mod support;
 mod upgrade;

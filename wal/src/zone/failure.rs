@@ -1,5 +1,7 @@
 //! Errors of object stores, by remedy.
 
+use std::error::Error as _;
+
 use object_store::Error;
 
 use super::StoreError;
@@ -34,12 +36,54 @@ const OTHER_REGION: [&str; 4] = [
     "AuthorizationHeaderMalformed",
     "IllegalLocationConstraintException",
 ];
+/// What the TLS library says of a certificate that a correct clock or a renewal makes valid.
+const OUT_OF_DATE: [&str; 4] = [
+    "certificate expired",
+    "certificate not valid yet",
+    "certificate: Expired",
+    "certificate: NotValidYet",
+];
+/// What the client or a server says of a wrong setup, and the remedy. The first match counts.
+const MISCONFIGURED: [(&[&str], &str); 7] = [
+    (
+        &["certificate not valid for name", "certificate: NotValidForName"],
+        "the store's TLS certificate is for another host: use a host that it names in the endpoint",
+    ),
+    (
+        &["invalid peer certificate"],
+        "the store's TLS certificate is not trusted: set SSL_CERT_FILE, or AWS_CA_BUNDLE for S3, to a PEM \
+         file with the CA that signed it",
+    ),
+    (
+        &["corrupt message of type InvalidContentType"],
+        "the endpoint does not speak TLS: use http://, or the store's TLS port",
+    ),
+    (
+        &["peer is incompatible", "fatal alert: ProtocolVersion"],
+        "the store's TLS version or cipher suites are not supported: enable TLS 1.2 or 1.3 on it",
+    ),
+    (
+        &[
+            "HTTP request to an HTTPS server",
+            "plain HTTP request was sent to HTTPS port",
+        ],
+        "the endpoint requires TLS: use https://",
+    ),
+    (
+        &["URL scheme is not allowed"],
+        "a request would be sent without TLS: use https:// for the store and its credential service",
+    ),
+    (
+        &["InvalidBucketName", "must be made to API port"],
+        "the server rejects the bucket name or the port: check the store's URL and endpoint",
+    ),
+];
 /// What stands before the status of an answer in the client library's text.
 const STATUS: &str = "status code: ";
 
 /// The library keeps its types to itself, so that what a server said is found in the text of an error alone.
 pub(super) fn explain(error: &Error) -> StoreError {
-    let message = error.to_string();
+    let message = with_causes(error);
     let says = |what: &[&str]| what.iter().any(|what| message.contains(what));
     if says(&OTHER_TIME) {
         // Not for good: the clock may be set at any time.
@@ -63,6 +107,11 @@ pub(super) fn explain(error: &Error) -> StoreError {
              ({message})"
         ));
     }
+    if !says(&OUT_OF_DATE)
+        && let Some((_, remedy)) = MISCONFIGURED.iter().find(|(signs, _)| says(signs))
+    {
+        return StoreError::misconfigured(&format!("{remedy} ({message})"));
+    }
     match error {
         Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => StoreError::Denied(message),
         Error::InvalidPath { .. }
@@ -75,6 +124,18 @@ pub(super) fn explain(error: &Error) -> StoreError {
         )),
         _ => StoreError::Retry(message),
     }
+}
+
+/// The error's text, and that of each cause which it does not quote. Why a connection failed is only in the causes.
+fn with_causes(error: &Error) -> String {
+    let mut message = error.to_string();
+    let causes = std::iter::successors(error.source(), |&cause| cause.source());
+    for cause in causes.map(ToString::to_string) {
+        if !message.contains(&cause) {
+            message = format!("{message}: {cause}");
+        }
+    }
+    message
 }
 
 /// What it means that a store has not found where to put an object.
@@ -98,4 +159,62 @@ pub(super) fn is_upload_gone(error: &Error) -> bool {
 fn status(message: &str) -> Option<u16> {
     let (_, status) = message.split_once(STATUS)?;
     status.get(..3)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::CertificateError;
+    use rustls::pki_types::UnixTime;
+
+    use super::*;
+
+    #[derive(Debug, thiserror::Error)]
+    #[error("error sending request")]
+    struct Sending(#[source] std::io::Error);
+
+    fn explained(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> StoreError {
+        explain(&Error::Generic {
+            store: "S3",
+            source: Box::new(Sending(std::io::Error::other(cause))),
+        })
+    }
+
+    #[test]
+    fn a_wrong_certificate_is_a_misconfiguration_with_a_remedy() {
+        for (cause, remedy) in [
+            (CertificateError::UnknownIssuer, "AWS_CA_BUNDLE"),
+            (CertificateError::BadSignature, "SSL_CERT_FILE"),
+            (CertificateError::NotValidForName, "another host"),
+        ] {
+            let error = explained(rustls::Error::InvalidCertificate(cause));
+            assert!(error.is_misconfigured() && error.retryable(), "{error}");
+            assert!(error.to_string().contains(remedy), "{error}");
+        }
+    }
+
+    #[test]
+    fn what_may_pass_is_waited_for_and_names_its_cause() {
+        let at = |secs| UnixTime::since_unix_epoch(std::time::Duration::from_secs(secs));
+        let expired = CertificateError::ExpiredContext {
+            time: at(2),
+            not_after: at(1),
+        };
+        let early = CertificateError::NotValidYetContext {
+            time: at(1),
+            not_before: at(2),
+        };
+        let dates = [
+            expired,
+            early,
+            CertificateError::Expired,
+            CertificateError::NotValidYet,
+        ];
+        let dates = dates.map(|cause| rustls::Error::InvalidCertificate(cause).to_string());
+        let others = ["dns error", "Connection refused", "tls handshake eof"].map(String::from);
+        for cause in dates.into_iter().chain(others) {
+            let error = explained(cause.clone());
+            assert!(error.retryable() && !error.is_misconfigured(), "{error}");
+            assert!(error.to_string().contains(&cause), "{error}");
+        }
+    }
 }

@@ -103,7 +103,21 @@ pub enum StoreError {
     Corrupt(String),
 }
 
+/// How the text of a [misconfiguration](StoreError::is_misconfigured) starts.
+const MISCONFIGURED: &str = "configuration error: ";
+
 impl StoreError {
+    /// See [`Self::is_misconfigured`].
+    pub(crate) fn misconfigured(why: &str) -> Self {
+        Self::Retry(format!("{MISCONFIGURED}{why}"))
+    }
+
+    /// Whether the request fails until somebody changes the setup, as with an untrusted certificate. That ends a start.
+    /// A running node retries, because its store did work and may be put right at any time.
+    pub fn is_misconfigured(&self) -> bool {
+        matches!(self, Self::Retry(why) if why.starts_with(MISCONFIGURED))
+    }
+
     /// Whether asking again without changing anything may help.
     pub fn retryable(&self) -> bool {
         matches!(self, Self::Retry(_))

@@ -59,7 +59,7 @@ impl fmt::Debug for StoreEnvOptions {
 /// - `memory://`: a new, empty store with each call.
 /// - `file:///directory`. This and the former with `?shape=…` are as slow as a store far away, see [`Shape`].
 /// - `s3://bucket/prefix`, `gs://bucket/prefix`, `az://container/prefix`. Each takes settings in the query, under the
-///   names of `object_store`'s configuration: for S3 `endpoint`, `region`, `allow_http`, `access_key_id`,
+///   names of `object_store`'s configuration: for S3 `endpoint`, `region`, `access_key_id`,
 ///   `secret_access_key`, `virtual_hosted_style_request` and more. One is our own: `list_ordered=true` for a store
 ///   known to list keys in byte order. This is assumed of AWS, Google and Azure, and of no custom endpoint. A bucket
 ///   whose name ends in `--x-s3` is a directory bucket.

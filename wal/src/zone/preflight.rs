@@ -25,7 +25,7 @@ pub enum PreflightError {
 impl PreflightError {
     /// Whether asking again without changing anything may help.
     pub fn retryable(&self) -> bool {
-        matches!(self, Self::Store(error) if error.retryable())
+        matches!(self, Self::Store(error) if error.retryable() && !error.is_misconfigured())
     }
 
     pub(super) fn unanswered(limit: Duration) -> Self {

@@ -78,6 +78,7 @@ mod tests {
             PreflightError::IgnoresCondition,
             StoreError::Denied("wrong key".into()).into(),
             StoreError::Invalid("no such bucket".into()).into(),
+            StoreError::misconfigured("untrusted certificate").into(),
         ] {
             let began = Instant::now();
             let told = answered("test", || async { Err::<(), _>(error.clone()) }).await;

@@ -143,7 +143,7 @@ pub static LIMITS_DIFFER: Rule = rule(
     Unready::Never,
     Status::Remark,
 );
-/// The cure of these two is a restart, which nothing should keep an operator from.
+/// These two must not keep an operator from maintenance.
 pub static CERTIFICATE_ENDS: Rule = rule("certificate_ends", Level::WARN, 0, Unready::Never, Status::Remark);
 pub static CERTIFICATE_ENDS_SOON: Rule = rule(
     "certificate_ends_soon",

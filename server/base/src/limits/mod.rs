@@ -36,6 +36,7 @@ use millrace_api::name::{AccessTokenId, BasinName, StreamName};
 use millrace_raft::command::Quota;
 use millrace_raft::group::Meta;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -58,6 +59,7 @@ pub struct Limits(Option<Arc<Shared>>);
 
 struct Shared {
     file: PathBuf,
+    reload: Notify,
     meta: Meta,
     rules: Mutex<Rules>,
     names: Mutex<HashMap<Name, Arc<Named>>>,
@@ -80,6 +82,7 @@ impl Limits {
         warn_of_unmatchable(file, &rules);
         Ok(Self(Some(Arc::new(Shared {
             file: file.to_owned(),
+            reload: Notify::new(),
             meta,
             rules: Mutex::new(rules),
             names: Mutex::default(),
@@ -89,12 +92,19 @@ impl Limits {
         }))))
     }
 
+    /// Makes [`run`](Self::run) read the file now.
+    pub fn reload(&self) {
+        if let Some(shared) = &self.0 {
+            shared.reload.notify_one();
+        }
+    }
+
     /// Follows the file until cancelled.
     pub async fn run(self, stop: CancellationToken) {
         let Some(shared) = self.0 else { return };
         let mut wrong = None;
         while stop
-            .run_until_cancelled(tokio::time::sleep(LOOK_INTERVAL))
+            .run_until_cancelled(tokio::time::timeout(LOOK_INTERVAL, shared.reload.notified()))
             .await
             .is_some()
         {

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use millrace_api::id::NodeId;
 use opentelemetry::{InstrumentationScope, KeyValue};
 use opentelemetry_http::{HttpClient, HttpError};
-use opentelemetry_otlp::{ExporterBuildError, Protocol, SpanExporter, WithExportConfig, WithHttpConfig};
+use opentelemetry_otlp::{Protocol, SpanExporter, WithExportConfig, WithHttpConfig};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::resource::{EnvResourceDetector, ResourceDetector};
 use opentelemetry_sdk::trace::{SpanData, SpanExporter as Exporter};
@@ -40,8 +40,6 @@ const QUEUED_MAX: usize = 8192;
 const BATCH_MAX: usize = 1024;
 /// How long the first span of a request waits for others.
 const GATHER: Duration = Duration::from_secs(1);
-/// How long the collector may take to answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// What a graceful stop gives the last spans.
 const LAST_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -101,13 +99,13 @@ impl Exports {
 ///
 /// # Errors
 ///
-/// If a variable of OpenTelemetry makes no sense.
+/// If the exporter does not accept the collector's URL.
 pub fn start(
     config: &TracesConfig,
     env: &Env,
     cluster: Option<&str>,
     node: NodeId,
-) -> Result<(Tracer, Exports), ExporterBuildError> {
+) -> Result<(Tracer, Exports), Box<dyn Error + Send + Sync>> {
     let failure = Failure::default();
     let mut exporter = exporter(config, failure.clone())?;
     exporter.set_resource(&resource(cluster, node, &env.release.name));
@@ -121,22 +119,20 @@ pub fn start(
 }
 
 /// Whether [`start`] would fail.
-pub fn check(config: &TracesConfig) -> Result<(), ExporterBuildError> {
+pub fn check(config: &TracesConfig) -> Result<(), Box<dyn Error + Send + Sync>> {
     exporter(config, Failure::default()).map(drop)
 }
 
 /// Credentials and the like come from variables of OpenTelemetry.
-fn exporter(config: &TracesConfig, failure: Failure) -> Result<SpanExporter, ExporterBuildError> {
-    // Where another one is installed, that is as good.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let client = reqwest::Client::builder().timeout(ANSWER_TIMEOUT).build();
-    let client = client.unwrap_or_default();
-    SpanExporter::builder()
+fn exporter(config: &TracesConfig, failure: Failure) -> Result<SpanExporter, Box<dyn Error + Send + Sync>> {
+    let client = super::client::client(&config.collector)?;
+    let exporter = SpanExporter::builder()
         .with_http()
         .with_endpoint(config.collector.as_str())
         .with_protocol(Protocol::HttpBinary)
         .with_http_client(Way { client, failure })
-        .build()
+        .build()?;
+    Ok(exporter)
 }
 
 fn spawn<E: Exporter + 'static>(export: Export<E>, ratio: f64, env: &Env) -> (Tracer, Exports) {

@@ -13,6 +13,7 @@
 //! - No record, fencing token or key gets into a span, and neither does the text of an error, which may have them.
 
 mod caller;
+mod client;
 mod export;
 mod sampler;
 mod span;

@@ -69,15 +69,15 @@ impl Cluster {
     /// node's state is as new as the group's was then.
     ///
     /// Members find this one in `slot`, and `routes` on its cluster address from the start, so that a node that waits
-    /// can say so.
+    /// can say so. `tls` holds the files of `config.tls`; the caller keeps it up to date.
     pub async fn open(
         config: ClusterConfig,
+        tls: Option<Tls>,
         env: Env,
         dir: PathBuf,
         slot: MemberSlot,
         routes: Routes,
     ) -> Result<Self, ClusterError> {
-        let tls = config.tls.as_ref().map(read_tls).transpose()?;
         let runtime = GroupRuntime::start(env.blocking)?;
         let transport =
             GrpcTransport::new(Connector(env.clone()), tls.clone(), slot.clone(), runtime.clone());

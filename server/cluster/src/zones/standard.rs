@@ -191,6 +191,7 @@ async fn open_for(
         };
     loop {
         match env.stores.open_for(url, how, log) {
+            Err(error) if error.is_misconfigured() => return Err(error),
             Err(error) if error.retryable() && Instant::now() < deadline => sleep(PAUSE).await,
             opened => return opened,
         }

@@ -205,7 +205,7 @@ pub struct ReachArgs {
 
     /// Connect without TLS, to nodes that run with --cluster-plain
     #[arg(long, value_name = "BOOL", env = "MILLRACE_CLUSTER_PLAIN", num_args = 0..=1, require_equals = true,
-          default_missing_value = "true", global = true)]
+          value_parser = clap::builder::BoolishValueParser::new(), default_missing_value = "true", global = true)]
     pub cluster_plain: Option<bool>,
 
     /// Config file of a node, which supplies defaults for the connection options

@@ -2,11 +2,14 @@
 //!
 //! The other one may come from any source, the file included. In a file such a setting is passed over.
 
-use super::{AuthMode, Role, Settings};
+use super::{AuthMode, Balance, Role, Settings};
 
 impl Settings {
     /// What is missing to these settings, if they are given and `all` is what they come to with the file.
     pub fn lack(&self, all: &Settings) -> Option<String> {
+        if self.tls_self == Some(true) && (self.tls_cert.is_some() || self.tls_key.is_some()) {
+            return Some("--tls-self cannot be combined with --tls-cert or --tls-key".into());
+        }
         let tls =
             all.cluster_tls_ca.is_some() && all.cluster_tls_cert.is_some() && all.cluster_tls_key.is_some();
         let cluster = (all.cluster_addr.is_some(), "--cluster-addr");
@@ -23,8 +26,12 @@ impl Settings {
             ("cluster-advertise", self.cluster_advertise.is_some(), cluster),
             ("forward-addr", self.forward_addr.is_some(), cluster),
             ("forward-advertise", self.forward_advertise.is_some(), cluster),
-            ("role", self.role.is_some(), cluster),
-            ("balance", self.balance.is_some(), cluster),
+            ("role", self.role == Some(Role::Frontend), cluster),
+            (
+                "balance",
+                self.balance.is_some_and(|mode| mode != Balance::Off),
+                cluster,
+            ),
             ("balance-interval", self.balance_interval.is_some(), cluster),
             ("channel-load", self.channel_load.is_some(), cluster),
             ("channels-max", self.channels_max.is_some(), cluster),
@@ -44,7 +51,7 @@ impl Settings {
             ("express-linger", self.express_linger.is_some(), express),
             ("root-token-file", self.root_token_file.is_some(), tokens),
             ("auth-grace", self.auth_grace.is_some(), tokens),
-            ("auth-metrics", self.auth_metrics.is_some(), tokens),
+            ("auth-metrics", self.auth_metrics == Some(true), tokens),
             (
                 "tls-cert",
                 self.tls_cert.is_some(),
@@ -85,5 +92,17 @@ mod tests {
         let file: Settings = toml::from_str("cluster = 'eu'\nexpress-near = 2").unwrap();
         assert_eq!(Settings::default().lack(&file), None);
         assert!(file.lack(&file).is_some());
+    }
+
+    #[test]
+    fn a_switch_that_is_off_needs_nothing_and_conflicts_with_nothing() {
+        let lack = |text: &str| {
+            let given: Settings = toml::from_str(text).unwrap();
+            given.lack(&given)
+        };
+        let files = "tls-cert = 'cert.pem'\ntls-key = 'key.pem'";
+        let off = "tls-self = false\nauth-metrics = false\nbalance = 'off'\nrole = 'node'";
+        assert_eq!(lack(&format!("{files}\n{off}")), None);
+        assert!(lack(&format!("{files}\ntls-self = true")).is_some());
     }
 }

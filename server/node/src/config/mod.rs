@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use clap::Args;
+use clap::builder::BoolishValueParser;
 use millrace_api::name::{BasinName, LocationName};
 use millrace_wal::segment::CHAIN_ENTRIES_MAX;
 use serde::Deserialize;
@@ -25,6 +26,7 @@ mod traces;
 pub use self::auth::{AuthConfig, AuthMode};
 pub use self::cluster::NAME_DEFAULT as CLUSTER_NAME_DEFAULT;
 pub use self::cluster::{Role, parse_peers, tls_files};
+pub use self::traces::{RATIO_DEFAULT as TRACE_RATIO_DEFAULT, collector as otlp_collector};
 pub use millrace_server_base::config::*;
 
 /// Declares the settings, and how one level of precedence is laid over another, from the same list.
@@ -121,6 +123,7 @@ pub struct Settings {
 
     /// Disable CORS, so that browsers block cross-origin requests to the API
     #[arg(long, value_name = "BOOL", env = "MILLRACE_NO_CORS", num_args = 0..=1,
+          value_parser = BoolishValueParser::new(),
           default_missing_value = "true", hide_possible_values = true, help_heading = "Network",
           hide_short_help = true)]
     pub no_cors: Option<bool>,
@@ -144,13 +147,13 @@ pub struct Settings {
 
     /// TLS certificate chain (PEM)
     ///
-    /// Enables TLS for clients. Requires --tls-key. Read once, at startup.
+    /// Enables TLS for clients. Requires --tls-key. Reloaded when it changes, and on SIGHUP.
     #[arg(long, value_name = "FILE", env = "MILLRACE_TLS_CERT", help_heading = "TLS")]
     pub tls_cert: Option<PathBuf>,
 
     /// TLS private key (PEM)
     ///
-    /// Requires --tls-cert. Read once, at startup.
+    /// Requires --tls-cert. Reloaded together with it.
     #[arg(long, value_name = "FILE", env = "MILLRACE_TLS_KEY", help_heading = "TLS")]
     pub tls_key: Option<PathBuf>,
 
@@ -159,8 +162,8 @@ pub struct Settings {
     /// For testing. A new certificate is generated at every start. Cannot be combined with --tls-cert or
     /// --tls-key.
     #[arg(long, value_name = "BOOL", env = "MILLRACE_TLS_SELF", num_args = 0..=1,
-          default_missing_value = "true", conflicts_with_all = ["tls_cert", "tls_key"],
-          hide_possible_values = true, help_heading = "TLS")]
+          value_parser = BoolishValueParser::new(),
+          default_missing_value = "true", hide_possible_values = true, help_heading = "TLS")]
     pub tls_self: Option<bool>,
 
     /// Client authentication mode [default: none]
@@ -193,6 +196,7 @@ pub struct Settings {
     ///
     /// The token needs the account-metrics operation. Requires --auth tokens.
     #[arg(long, value_name = "BOOL", env = "MILLRACE_AUTH_METRICS", num_args = 0..=1,
+          value_parser = BoolishValueParser::new(),
           default_missing_value = "true", hide_possible_values = true,
           help_heading = "Authentication and limits", hide_short_help = true)]
     pub auth_metrics: Option<bool>,
@@ -291,7 +295,7 @@ pub struct Settings {
     /// CA certificate for mutual TLS between nodes (PEM)
     ///
     /// Nodes authenticate each other with certificates signed by this CA. Requires --cluster-tls-cert and
-    /// --cluster-tls-key.
+    /// --cluster-tls-key. All three are reloaded when they change, and on SIGHUP.
     #[arg(long, value_name = "FILE", env = "MILLRACE_CLUSTER_TLS_CA", help_heading = "Cluster")]
     pub cluster_tls_ca: Option<PathBuf>,
 
@@ -311,6 +315,7 @@ pub struct Settings {
     /// Use only on a private network: anyone who can reach the cluster and forward ports is trusted. Must be
     /// set on all nodes. Cannot be combined with the --cluster-tls-* settings.
     #[arg(long, value_name = "BOOL", env = "MILLRACE_CLUSTER_PLAIN", num_args = 0..=1,
+          value_parser = BoolishValueParser::new(),
           default_missing_value = "true", hide_possible_values = true, help_heading = "Cluster")]
     pub cluster_plain: Option<bool>,
 
@@ -597,7 +602,7 @@ pub struct Settings {
     /// otherwise OTEL_EXPORTER_OTLP_ENDPOINT]
     ///
     /// Example: http://localhost:4318. Sampled appends and reads are exported with OTLP over HTTP (protobuf).
-    /// /v1/traces is appended if missing. Without a collector, tracing is off.
+    /// /v1/traces is appended to this setting if missing. Without a collector, tracing is off.
     #[arg(long, value_name = "URL", env = "MILLRACE_OTLP", help_heading = "Logging and tracing",
           hide_short_help = true)]
     pub otlp: Option<String>,

@@ -6,7 +6,7 @@ use super::{ConfigError, Settings, TracesConfig};
 
 /// Where collectors take traces over HTTP.
 const PATH: &str = "/v1/traces";
-const RATIO_DEFAULT: f64 = 0.001;
+pub const RATIO_DEFAULT: f64 = 0.001;
 
 /// `None` if there is no collector.
 pub(super) fn resolve(settings: &Settings) -> Result<Option<TracesConfig>, ConfigError> {
@@ -26,7 +26,8 @@ pub(super) fn resolve(settings: &Settings) -> Result<Option<TracesConfig>, Confi
     Ok(Some(TracesConfig { collector, ratio }))
 }
 
-fn collector(text: &str) -> Option<Url> {
+/// The URL for traces at the collector with this base URL; `None` unless it is an HTTP URL.
+pub fn collector(text: &str) -> Option<Url> {
     let mut url = Url::parse(text.trim()).ok()?;
     let is_http = matches!(url.scheme(), "http" | "https") && url.has_host();
     let path = url.path().trim_end_matches('/').to_owned();

@@ -40,12 +40,13 @@ impl Membership {
     /// Opens the metadata in `dir`: the group's, or this node's own. Ways to other nodes end with `stop`.
     pub async fn open(
         config: &NodeConfig,
+        tls: Option<grpc::Tls>,
         env: &Env,
         dir: PathBuf,
         stop: &CancellationToken,
     ) -> Result<(Meta, Self), NodeError> {
         if let Some(cluster) = config.cluster.clone() {
-            let member = Member::join(cluster, env.clone(), dir, stop).await?;
+            let member = Member::join(cluster, tls, env.clone(), dir, stop).await?;
             return Ok((member.cluster.meta.clone(), Self::Member(Box::new(member))));
         }
         let options = MetaOptions {
@@ -118,6 +119,7 @@ impl Member {
     /// Becomes a member of the metadata group. Operators are answered from the start.
     async fn join(
         config: ClusterConfig,
+        tls: Option<grpc::Tls>,
         env: Env,
         dir: PathBuf,
         stop: &CancellationToken,
@@ -130,7 +132,7 @@ impl Member {
         };
         let routes = grpc::service(slot.clone()).add_service(AdminServer::new(service));
         let joining = Joining::of(&config, &env).map(|joining| tokio::spawn(joining.run()));
-        let cluster = Cluster::open(config, env, dir, slot, routes).await;
+        let cluster = Cluster::open(config, tls, env, dir, slot, routes).await;
         if let Some(joining) = joining {
             joining.abort();
         }

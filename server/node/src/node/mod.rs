@@ -1,6 +1,7 @@
 //! The one place where a node is wired: metadata, store, channels, frontend, listener, background work.
 
 mod access;
+pub(crate) mod certificates;
 mod channels;
 mod check;
 mod frontend;
@@ -30,6 +31,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use self::access::AccessError;
+use self::certificates::Certificates;
 use self::channels::{channel_failure, parts};
 pub use self::check::check;
 use crate::channel::claims::{ClaimError, Claims};
@@ -64,7 +66,7 @@ use crate::tasks::cell::Cell;
 use crate::tasks::replace_alone::Replacement;
 use crate::telemetry::conditions::{self, Watch};
 use crate::telemetry::metrics;
-use crate::tls::{self, TlsError};
+use crate::tls::{Tls, TlsError};
 use crate::traces::{self, Exports, Tracer};
 use crate::usage::Usage;
 use crate::usage::reports::Reports;
@@ -165,6 +167,7 @@ pub(crate) struct Basis {
     pub clock: CellClock,
     pub meta: Meta,
     pub space: Space,
+    pub certificates: Certificates,
 }
 
 /// They end in this order when the node stops.
@@ -186,8 +189,9 @@ impl Node {
 
     async fn start_parts(config: NodeConfig, env: Env) -> Result<Self, NodeError> {
         check::check_files(&config, &env)?;
+        let certificates = Certificates::load(&config, &env)?;
         let data_dir = lock_with_retry(&config.data_dir).await?;
-        let port = Port::open(&config, &env).await?;
+        let port = Port::open(&config, certificates.clients.clone(), &env).await?;
         let space = Space::new(&config.space());
         let monitor = Monitor::start(space.clone(), env.clone()).await;
         let metadata_dir = match &config.cluster {
@@ -196,7 +200,8 @@ impl Node {
             _ => data_dir.metadata(),
         };
         let stop = Stops::default();
-        let (meta, membership) = Membership::open(&config, &env, metadata_dir, &stop.serving).await?;
+        let tls = certificates.cluster.clone();
+        let (meta, membership) = Membership::open(&config, tls, &env, metadata_dir, &stop.serving).await?;
         let basis = Basis {
             node: membership.node(),
             in_cluster: membership.in_cluster(),
@@ -204,6 +209,7 @@ impl Node {
             env,
             meta: meta.clone(),
             space,
+            certificates,
         };
         let frontend = membership.is_frontend().then_some(basis.node);
         let started = tokio::select! {
@@ -291,6 +297,8 @@ impl Node {
             audit,
             space: space.clone(),
         }));
+        let reloaded = limits.clone();
+        tasks.spawn(env.process.reloads().for_each(move || reloaded.reload()));
         tasks.spawn(limits.run(stop.tasks.clone()));
         tasks.spawn(follow_version(meta.left_behind(), lifecycle.clone()));
         start_zones(&stores, &config, &basis, &mut tasks, &stop).await?;
@@ -328,6 +336,7 @@ impl Node {
         frontend.admission().register(&mut registry);
         lifecycle.register(&mut registry);
         space.register(&mut registry);
+        env.process.register(&mut registry);
         if let Some(express) = &stores.express {
             express.register(&mut registry);
         }
@@ -347,7 +356,7 @@ impl Node {
             space: space.clone(),
             limits: frontend.limits().clone(),
         };
-        tasks.spawn(Watch::new(watched, &config).run());
+        tasks.spawn(Watch::new(watched, basis.certificates.clone(), &config).run());
         let options = HttpOptions {
             cors: config.cors.clone(),
             metrics_need_token: matches!(config.auth, AuthConfig::Tokens { metrics: true, .. }),
@@ -618,8 +627,7 @@ async fn start_zones(
     Ok(())
 }
 
-async fn listen(config: &NodeConfig, env: &Env, api: Router) -> Result<Server, NodeError> {
-    let tls = tls::acceptor(&config.tls)?;
+async fn listen(config: &NodeConfig, tls: Option<Tls>, env: &Env, api: Router) -> Result<Server, NodeError> {
     let addr = config.http_addr;
     let listener = env
         .network

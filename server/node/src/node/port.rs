@@ -11,6 +11,7 @@ use crate::env::Env;
 use crate::frontend::listener::Server;
 use crate::frontend::web;
 use crate::lifecycle::Lifecycle;
+use crate::tls::Tls;
 
 /// A former process may release its port a moment after the data directory.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -25,12 +26,12 @@ pub(super) struct Port {
 }
 
 impl Port {
-    pub async fn open(config: &NodeConfig, env: &Env) -> Result<Self, NodeError> {
+    pub async fn open(config: &NodeConfig, tls: Option<Tls>, env: &Env) -> Result<Self, NodeError> {
         let lifecycle = Lifecycle::default();
         let router = web::starting(lifecycle.clone(), config.cors.clone());
         let deadline = Instant::now() + PATIENCE;
         let http = loop {
-            match listen(config, env, router.clone()).await {
+            match listen(config, tls.clone(), env, router.clone()).await {
                 Err(NodeError::Listen { cause, .. })
                     if cause.kind() == ErrorKind::AddrInUse && Instant::now() < deadline => {}
                 opened => break opened?,

@@ -23,14 +23,18 @@ const SAID_AT_EVERY_STOP: [&str; 3] = [
     "openraft::core::sm::handle",
 ];
 
-/// Sets up logging to stderr for the whole process. `filter` in the syntax of `tracing`'s environment filter, checked
+/// Sets up logging to `writer` for the whole process. `filter` in the syntax of `tracing`'s environment filter, checked
 /// by [`log_filter`].
-pub fn init_logging(filter: &str, format: LogFormat) -> Result<(), String> {
+pub fn init_logging<W: std::io::Write + 'static>(
+    filter: &str,
+    format: LogFormat,
+    writer: fn() -> W,
+) -> Result<(), String> {
     let filter = log_filter(filter)?;
     let all = filter
         .max_level_hint()
         .is_none_or(|level| level >= LevelFilter::DEBUG);
-    let lines = fmt::layer().with_writer(std::io::stderr);
+    let lines = fmt::layer().with_writer(writer);
     let lines: Box<dyn Layer<Registry> + Send + Sync> = match format {
         LogFormat::Text => lines.with_ansi(false).boxed(),
         LogFormat::Json => lines.json().boxed(),

@@ -9,10 +9,9 @@ mod upgrade;
 mod zones;
 
 use std::future::Future;
-use std::io::Write;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Response, Status};
@@ -22,6 +21,7 @@ use super::client::{Client, Seen};
 use super::pb::admin_client::AdminClient;
 use super::progress::Progress;
 use crate::env::Env;
+use crate::output;
 
 /// Time for commands that are answered at once.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -100,11 +100,7 @@ impl Session {
         } else {
             text.to_owned()
         };
-        match std::io::stdout().lock().write_all(text.as_bytes()) {
-            // The reader has read enough.
-            Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
-            done => done.context("failed to write to standard output"),
-        }
+        output::print(&text)
     }
 
     /// The answer of the leader. Waits for one until the command's deadline.

@@ -1,8 +1,5 @@
 //! The output of `millrace storage`: text for people, or a JSON object on each line for programs.
 
-use std::io::{ErrorKind, Write};
-
-use anyhow::Context;
 use bytesize::ByteSize;
 use millrace_api::json;
 use serde::Serialize;
@@ -11,6 +8,7 @@ use crate::admin::inspect::{Inspection, Part};
 use crate::admin::pb;
 use crate::admin::progress::Progress;
 use crate::admin::table::table;
+use crate::output;
 
 /// Width of the progress bar in characters.
 const BAR: u64 = 24;
@@ -37,12 +35,7 @@ impl Printer {
         } else {
             text.into()
         };
-        let mut out = std::io::stdout().lock();
-        match out.write_all(&text).and_then(|()| out.flush()) {
-            // The reader has read enough.
-            Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
-            done => done.context("failed to write to standard output"),
-        }
+        output::print(&String::from_utf8_lossy(&text))
     }
 
     pub fn progress(&mut self, progress: &pb::Progress) {

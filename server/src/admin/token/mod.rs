@@ -4,6 +4,7 @@ pub mod args;
 
 use std::path::PathBuf;
 
+use anyhow::Context;
 use http::Method;
 use millrace_api::access::{Expiry, Names, Operation, Scope};
 use millrace_api::json::{
@@ -18,6 +19,7 @@ use super::table::table;
 use crate::config::{DATA_DIR_DEFAULT, Settings};
 use crate::data_dir::socket_in;
 use crate::env::Env;
+use crate::output;
 
 const PATH: &str = "access-tokens";
 
@@ -32,14 +34,16 @@ pub async fn run(args: TokenArgs, env: Env) -> anyhow::Result<()> {
         TokenCommand::Issue(asked) => {
             let request = request(&asked, &env)?;
             let answer = api.request(Method::POST, PATH, json::to_vec(&request)).await?;
-            if args.json {
-                print_json(&answer);
+            let line = if args.json {
+                format!("{}\n", String::from_utf8_lossy(&answer))
             } else {
-                println!(
-                    "{}",
+                format!(
+                    "{}\n",
                     json::parse::<IssueAccessTokenResponse>(&answer)?.access_token
-                );
-            }
+                )
+            };
+            output::print_secret(&line)
+                .context("the token was issued, but its secret is lost; revoke it and issue it again")?;
         }
         TokenCommand::List { prefix } => {
             let tokens = list(&api, &prefix).await?;
@@ -47,9 +51,9 @@ pub async fn run(args: TokenArgs, env: Env) -> anyhow::Result<()> {
                 print_json(&json::to_vec(&ListAccessTokensResponse {
                     access_tokens: tokens,
                     has_more: false,
-                }));
+                }))?;
             } else {
-                print!("{}", listed(&tokens));
+                output::print(&listed(&tokens))?;
             }
         }
         TokenCommand::Revoke { id, cascade: true } => {
@@ -60,17 +64,17 @@ pub async fn run(args: TokenArgs, env: Env) -> anyhow::Result<()> {
                 "revoked only {id:?}: the node runs an earlier release, which does not support --cascade"
             );
             if args.json {
-                print_json(&answer);
+                print_json(&answer)?;
             } else {
                 let revoked = json::parse::<RevokeAccessTokensResponse>(&answer)?.revoked;
-                println!("tokens revoked: {revoked}");
+                output::print(&format!("tokens revoked: {revoked}\n"))?;
             }
         }
         TokenCommand::Revoke { id, cascade: false } => {
             let path = format!("{PATH}/{}", escaped(&id));
             api.request(Method::DELETE, &path, Vec::new()).await?;
             if args.json {
-                println!("{{}}");
+                output::print("{}\n")?;
             }
         }
     }
@@ -120,8 +124,8 @@ fn escaped(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 
-fn print_json(body: &[u8]) {
-    println!("{}", String::from_utf8_lossy(body));
+fn print_json(body: &[u8]) -> anyhow::Result<()> {
+    output::print(&format!("{}\n", String::from_utf8_lossy(body)))
 }
 
 fn listed(tokens: &[AccessTokenInfo]) -> String {

@@ -14,6 +14,7 @@ use self::args::UsageArgs;
 use super::api::Api;
 use super::table::table;
 use crate::env::Env;
+use crate::output;
 
 /// Longest period that one request asks for. Older servers accept no more.
 const REQUEST_SECS_MAX: u32 = 30 * 24 * 3600;
@@ -68,9 +69,9 @@ pub async fn run(args: UsageArgs, env: Env) -> anyhow::Result<()> {
         basins: basins.try_collect().await?,
     };
     if args.json {
-        println!("{}", serde_json::to_string(&bill)?);
+        output::print(&(serde_json::to_string(&bill)? + "\n"))?;
     } else {
-        print!("{}", rendered(&bill));
+        output::print(&rendered(&bill))?;
     }
     Ok(())
 }

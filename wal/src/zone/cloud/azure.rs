@@ -1,9 +1,11 @@
 //! Azure Blob Storage.
 
+use object_store::ClientConfigKey::AllowHttp;
 use object_store::azure::{AzureConfigKey as Key, MicrosoftAzureBuilder};
 
 use super::credentials::from_machine;
 use super::settings::{is_on, last};
+use super::transport::Connector;
 use super::{Opened, Purpose, Settings, StoreError, is_in, refused};
 
 /// Where Azure has its storage, in each of its clouds.
@@ -18,9 +20,16 @@ const MISSING: &str =
     "no credentials for Azure: set AZURE_STORAGE_ACCOUNT_KEY, or give the machine a managed identity";
 
 pub(super) fn open(container: &str, settings: &Settings) -> Result<Opened, StoreError> {
-    let known = known(settings)?;
+    let mut known = known(settings)?;
+    let connector = if last(&known, Key::UseEmulator).is_some_and(is_on) {
+        Connector::plain()
+    } else {
+        let endpoint = last(&known, Key::Endpoint).map(str::to_owned);
+        Connector::new(endpoint.as_deref(), &mut known, Key::Client(AllowHttp))?
+    };
+    let client = |purpose| client(container, &known, purpose).with_http_connector(connector.clone());
     let machine = if asks_machine(&known)? {
-        let client = client(container, &known, Purpose::Other);
+        let client = client(Purpose::Other);
         Some(from_machine(
             client.build().map_err(refused)?.credentials(),
             MISSING,
@@ -29,7 +38,7 @@ pub(super) fn open(container: &str, settings: &Settings) -> Result<Opened, Store
         None
     };
     Opened::new(lists_in_order(&known), |purpose| {
-        let client = client(container, &known, purpose);
+        let client = client(purpose);
         let client = match &machine {
             Some(machine) => client.with_credentials(machine.clone()),
             None => client,

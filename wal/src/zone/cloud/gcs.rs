@@ -3,12 +3,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use object_store::ClientConfigKey::AllowHttp;
 use object_store::StaticCredentialProvider;
 use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder, GoogleConfigKey as Key};
 
 use super::credentials::from_machine;
-use super::honest::Connector;
 use super::settings::{is_on, last};
+use super::transport::Connector;
 use super::{Opened, Purpose, Settings, StoreError, is_in, refused};
 
 /// Where Google has its services.
@@ -20,15 +21,18 @@ const MISSING: &str = "no credentials for Google Cloud Storage: set GOOGLE_SERVI
 const LOGIN: &str = ".config/gcloud/application_default_credentials.json";
 
 pub(super) fn open(bucket: &str, settings: &Settings) -> Result<Opened, StoreError> {
-    let known = settings.known("google_")?;
+    let mut known = settings.known("google_")?;
+    let endpoint = last(&known, Key::BaseUrl).map(str::to_owned);
+    let connector = Connector::new(endpoint.as_deref(), &mut known, Key::Client(AllowHttp))?;
+    let client = |purpose| client(bucket, &known, purpose).with_http_connector(connector.clone());
     let machine = if asks_machine(&known, settings)? {
-        let client = client(bucket, &known, Purpose::Other).build().map_err(refused)?;
+        let client = client(Purpose::Other).build().map_err(refused)?;
         Some(from_machine(client.credentials(), MISSING))
     } else {
         None
     };
     Opened::new(lists_in_order(&known), |purpose| {
-        let client = client(bucket, &known, purpose);
+        let client = client(purpose);
         let client = match &machine {
             Some(machine) => client.with_credentials(machine.clone()),
             None => client,
@@ -65,9 +69,7 @@ fn lists_in_order(known: &[(Key, String)]) -> bool {
 }
 
 fn client(bucket: &str, known: &[(Key, String)], purpose: Purpose) -> GoogleCloudStorageBuilder {
-    let builder = GoogleCloudStorageBuilder::new()
-        .with_client_options(purpose.client())
-        .with_http_connector(Connector::default());
+    let builder = GoogleCloudStorageBuilder::new().with_client_options(purpose.client());
     let builder = known
         .iter()
         .fold(builder, |builder, (key, value)| builder.with_config(*key, value))

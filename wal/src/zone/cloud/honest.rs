@@ -5,28 +5,16 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use http_body_util::BodyExt;
-use object_store::ClientOptions;
-use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
-};
+use object_store::client::{HttpClient, HttpError, HttpRequest, HttpResponse, HttpService};
 
 /// In the query of every listing.
 const LISTING: &str = "list-type=2";
 /// The name of the element that a listing is.
 const LISTED: &[u8] = b"ListBucketResult";
 
-/// Connects to servers whose listings are looked at before they are believed.
-#[derive(Debug, Default)]
-pub(super) struct Connector(ReqwestConnector);
-
-impl HttpConnector for Connector {
-    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(Honest(self.0.connect(options)?)))
-    }
-}
-
+/// A client that looks at listings before they are believed.
 #[derive(Debug)]
-struct Honest(HttpClient);
+pub(super) struct Honest(pub HttpClient);
 
 #[async_trait]
 impl HttpService for Honest {

@@ -15,6 +15,7 @@ mod server;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod transport;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -154,6 +155,12 @@ fn is_in(url: &str, domains: &[&str]) -> bool {
 }
 
 /// The builders' messages may quote a setting's value, which may be a secret.
-fn refused(_: object_store::Error) -> StoreError {
-    StoreError::Invalid("the store's settings conflict or have an invalid value".into())
+fn refused(error: object_store::Error) -> StoreError {
+    StoreError::Invalid(match error {
+        object_store::Error::Generic {
+            store: transport::NO_AUTHORITIES,
+            source,
+        } => source.to_string(),
+        _ => "the store's settings conflict or have an invalid value".into(),
+    })
 }

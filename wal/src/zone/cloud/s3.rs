@@ -1,10 +1,11 @@
 //! S3, and servers that speak like it.
 
+use object_store::ClientConfigKey::AllowHttp;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, S3ConditionalPut};
 
 use super::credentials::from_machine;
-use super::honest::Connector;
 use super::settings::{is_on, last};
+use super::transport::Connector;
 use super::{Opened, Purpose, Settings, StoreError, is_in, refused};
 
 /// Where AWS has its services.
@@ -29,6 +30,7 @@ struct Bucket {
     /// Nothing names credentials, so that the metadata service of the machine is asked for them.
     asks_machine: bool,
     settings: Vec<(Key, String)>,
+    connector: Connector,
 }
 
 pub(super) fn open(bucket: &str, settings: &Settings) -> Result<Opened, StoreError> {
@@ -53,9 +55,12 @@ impl Bucket {
     fn new(name: &str, settings: &Settings) -> Result<Self, StoreError> {
         let metadata = metadata_service(settings).map(|service| (Key::MetadataEndpoint, service));
         let metadata_disabled = settings.variable("aws_ec2_metadata_disabled").is_some_and(is_on);
-        let (endpoints, settings): (Vec<_>, Vec<_>) = settings
+        let bundle = settings.variable("aws_ca_bundle");
+        let foreign_token = foreign_token(settings);
+        let (endpoints, mut settings): (Vec<_>, Vec<_>) = settings
             .known("aws_")?
             .into_iter()
+            .filter(|(key, value)| *key != Key::Token || Some(value.as_str()) != foreign_token)
             .chain(metadata)
             .partition(|(key, _)| matches!(key, Key::Endpoint | Key::S3Endpoint));
         // The last one wins, as with every setting: the client would prefer the variable for S3 to the URL.
@@ -70,6 +75,7 @@ impl Bucket {
                 "the directory bucket {name} requires a region: set it with region= in the URL, or in AWS_REGION"
             )));
         }
+        let connector = Connector::new(endpoint.as_deref(), &mut settings, Key::Client(AllowHttp))?;
         Ok(Self {
             name: name.to_owned(),
             is_directory,
@@ -77,6 +83,7 @@ impl Bucket {
             endpoint: endpoint.filter(|_| !is_directory),
             asks_machine: asks_machine(&settings, metadata_disabled)?,
             settings,
+            connector: connector.trusting(bundle),
         })
     }
 
@@ -87,7 +94,7 @@ impl Bucket {
     fn client(&self, purpose: Purpose) -> AmazonS3Builder {
         let builder = AmazonS3Builder::new()
             .with_client_options(purpose.client())
-            .with_http_connector(Connector::default())
+            .with_http_connector(self.connector.clone())
             .with_s3_express(self.is_directory)
             // Chunks carry CRCs of their own; hashing them once more for the signature costs more than all else.
             .with_unsigned_payload(true)
@@ -101,6 +108,13 @@ impl Bucket {
             .with_conditional_put(S3ConditionalPut::ETagMatch)
             .with_retry(purpose.config())
     }
+}
+
+/// The session token in the environment, if it belongs to another access key than the one in the URL.
+fn foreign_token(settings: &Settings) -> Option<&str> {
+    let own = settings.in_url("access_key_id")?;
+    let other = settings.variable("aws_access_key_id")?;
+    settings.variable("aws_session_token").filter(|_| own != other)
 }
 
 /// Where AWS's own tools are told to look for the metadata service.
@@ -216,6 +230,22 @@ mod tests {
             Some("http://127.0.0.1:9")
         );
         assert_eq!(client.get_config_value(&for_s3), None);
+    }
+
+    #[test]
+    fn a_session_token_is_used_only_with_its_own_access_key() {
+        let env = [
+            ("AWS_ACCESS_KEY_ID", "platform"),
+            ("AWS_SECRET_ACCESS_KEY", "b"),
+            ("AWS_SESSION_TOKEN", "session"),
+        ];
+        let token = |keys: &str| {
+            let url = format!("s3://bucket?endpoint=http://127.0.0.1:9{keys}");
+            let client = bucket(&url, &env).unwrap().client(Purpose::Other);
+            client.get_config_value(&Key::Token)
+        };
+        assert_eq!(token("").as_deref(), Some("session"));
+        assert_eq!(token("&access_key_id=own&secret_access_key=c"), None);
     }
 
     const ROLE: [(&str, &str); 2] = [

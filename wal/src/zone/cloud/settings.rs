@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use millrace_api::text;
+use object_store::ClientConfigKey;
 use url::Url;
 
-use super::StoreError;
+use super::{StoreError, transport};
 
 /// The settings of one store by their lower-case names. An empty value counts as none: Compose and systemd write one for
 /// a variable that should not be set.
@@ -48,12 +49,21 @@ impl Settings {
         self.env.get(name).map(String::as_str)
     }
 
+    /// A setting in the URL, by its lower-case name.
+    pub fn in_url(&self, name: &str) -> Option<&str> {
+        let found = self.url.iter().rfind(|(key, _)| key == name);
+        found
+            .map(|(_, value)| value.as_str())
+            .filter(|value| !value.is_empty())
+    }
+
     /// Every setting that a store knows, in the order in which they are to be applied: what the URL says wins. Variables
     /// of the store begin with `prefix`. An unknown name in the URL is an error, in the environment it is somebody
     /// else's.
     pub fn known<K: FromStr>(&self, prefix: &str) -> Result<Vec<(K, String)>, StoreError> {
         let variables = self.env.iter().filter(|(name, _)| name.starts_with(prefix));
         let mut known: Vec<_> = variables
+            .filter(|(name, value)| !is_foreign(name, prefix, value))
             .filter_map(|(name, value)| Some((name.parse().ok()?, value.clone())))
             .collect();
         for (name, value) in &self.url {
@@ -66,6 +76,24 @@ impl Settings {
         }
         Ok(known)
     }
+}
+
+/// Whether a variable has the name of an option of the HTTP client, but a value for another program: `AWS_TIMEOUT=30`.
+/// A proxy is never bypassed for this reason.
+fn is_foreign(name: &str, prefix: &str, value: &str) -> bool {
+    let option = name
+        .strip_prefix(prefix)
+        .filter(|option| !option.starts_with("proxy_"));
+    let option = option.and_then(|option| option.parse::<ClientConfigKey>().ok());
+    let is_foreign = option.is_some_and(|option| !transport::accepts(option, value));
+    if is_foreign {
+        tracing::warn!(
+            variable = name.to_ascii_uppercase(),
+            "ignoring an environment variable whose value is invalid for the store's client; durations need \
+             a unit, such as 30s"
+        );
+    }
+    is_foreign
 }
 
 /// What a setting is among those that a store knows: the last value wins, as in the store's client.

@@ -207,6 +207,10 @@ impl Inner {
         let outcome = match temp.link(&dir, name) {
             Ok(()) => CreateOutcome::Created,
             Err(Errno::EXIST) => CreateOutcome::Exists,
+            Err(error @ (Errno::OPNOTSUPP | Errno::NOSYS | Errno::PERM | Errno::XDEV)) => {
+                lock(&self.dirs).clear();
+                return Err(no_hard_links(&self.root, error));
+            }
             Err(error) => return Err(failed(error.into())),
         };
         // Also for `Exists`: the other's link may not be synced yet.
@@ -430,7 +434,23 @@ pub(super) fn explain(what: &dyn std::fmt::Display, error: io::Error) -> StoreEr
         Some(Errno::ACCESS | Errno::PERM | Errno::ROFS) => StoreError::Denied(message),
         Some(Errno::NOTDIR | Errno::ISDIR | Errno::NAMETOOLONG | Errno::LOOP) => StoreError::Invalid(message),
         Some(Errno::IO) => StoreError::Corrupt(message),
+        Some(Errno::OPNOTSUPP | Errno::NOSYS) => {
+            StoreError::misconfigured(&format!("{message}; use another file system"))
+        }
         _ => StoreError::Retry(message),
+    }
+}
+
+/// SMB shares, FAT and most buckets mounted with FUSE have none.
+fn no_hard_links(root: &Path, error: Errno) -> StoreError {
+    let message = format!(
+        "failed to create a hard link in {}: {error}. A directory store needs one file system that \
+         supports hard links; move it, or use an object store URL such as s3://",
+        root.display()
+    );
+    match error {
+        Errno::PERM => StoreError::Denied(message),
+        _ => StoreError::misconfigured(&message),
     }
 }
 

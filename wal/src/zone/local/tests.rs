@@ -124,3 +124,14 @@ async fn after_a_failed_sync_nothing_is_promised_any_more() {
         Err(StoreError::Corrupt(_))
     ));
 }
+
+#[test]
+fn a_file_system_without_hard_links_ends_a_start() {
+    for errno in [Errno::OPNOTSUPP, Errno::NOSYS, Errno::PERM, Errno::XDEV] {
+        let error = crate::zone::PreflightError::from(no_hard_links(Path::new("/mnt"), errno));
+        assert!(!error.retryable(), "{error}");
+        assert!(error.to_string().contains("hard links"), "{error}");
+    }
+    let full = crate::zone::PreflightError::from(explain(&"key", Errno::NOSPC.into()));
+    assert!(full.retryable());
+}

@@ -62,7 +62,15 @@ impl Served {
         };
         let slot = MemberSlot::default();
         let routes = grpc::service(slot.clone());
-        let opened = Cluster::open(config, Env::system(), directory.path().join("meta"), slot, routes).await;
+        let opened = Cluster::open(
+            config,
+            None,
+            Env::system(),
+            directory.path().join("meta"),
+            slot,
+            routes,
+        )
+        .await;
         let cluster = Arc::new(opened.unwrap());
         let stop = CancellationToken::new();
         let server = tokio::runtime::Builder::new_multi_thread()

@@ -7,7 +7,6 @@ use rustls::pki_types::pem::PemObject;
 use time::PrimitiveDateTime;
 use time::macros::format_description;
 
-use crate::config::{NodeConfig, TlsConfig};
 use crate::text_file;
 
 const INTEGER: u8 = 0x02;
@@ -25,21 +24,8 @@ pub struct Certificate {
     pub ends_ms: u64,
 }
 
-/// Those that the node has read at its start, and uses until the next.
-pub fn of_node(config: &NodeConfig) -> Vec<Certificate> {
-    let cluster = config.cluster.as_ref().and_then(|cluster| cluster.tls.as_ref());
-    let cluster = cluster
-        .into_iter()
-        .flat_map(|tls| [&tls.authority, &tls.certificate]);
-    let clients = match &config.tls {
-        TlsConfig::Files { cert, .. } => Some(cert),
-        TlsConfig::Off | TlsConfig::SelfSigned => None,
-    };
-    cluster.chain(clients).filter_map(|path| read(path)).collect()
-}
-
 /// `None` for a file that cannot be read: whoever needs it says so.
-fn read(path: &Path) -> Option<Certificate> {
+pub fn read(path: &Path) -> Option<Certificate> {
     let pem = text_file::read_certificates(path).ok()?;
     let certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).filter_map(Result::ok);
     let ends_ms = certificates

@@ -29,9 +29,9 @@ impl Watch {
             .flat_map(|(directory, disk)| see_disk(&directory.path, disk));
         let shortage = self.of.space.shortage();
         let disks = disks.chain(shortage.map(|why| Sighting::new(&DISK_RESERVE_REACHED, why)));
-        let certificates = (0..).zip(&self.certificates);
+        let certificates = (0..).zip(self.certificates.in_use());
         let certificates =
-            certificates.flat_map(|(at, certificate)| see_certificate(at, certificate, now_ms));
+            certificates.flat_map(|(at, certificate)| see_certificate(at, &certificate, now_ms));
         clock.into_iter().chain(disks).chain(certificates).collect()
     }
 }
@@ -57,10 +57,10 @@ fn see_certificate(at: u64, certificate: &Certificate, now_ms: u64) -> Vec<Sight
     let path = certificate.path.display();
     let why = || match left.as_secs() / DAY.as_secs() {
         _ if left.is_zero() => {
-            format!("a certificate in {path} has expired; replace it and restart the node")
+            format!("a certificate in {path} has expired; replace the file")
         }
-        0 => format!("a certificate in {path} expires within 24 hours; replace it and restart the node"),
-        days => format!("a certificate in {path} expires in {days} days; replace it and restart the node"),
+        0 => format!("a certificate in {path} expires within 24 hours; replace the file"),
+        days => format!("a certificate in {path} expires in {days} days; replace the file"),
     };
     let near = LEFT.iter().filter(|(days, _)| left < DAY * *days);
     near.map(|(_, rule)| Sighting::new(rule, why()).of(at)).collect()

@@ -9,7 +9,7 @@
 //!
 //! [`condition`](crate::lifecycle::condition) has the rules. What takes long or may hang is asked apart from the rest.
 
-mod certificate;
+pub(crate) mod certificate;
 mod group;
 mod limits;
 mod machine;
@@ -23,7 +23,6 @@ use millrace_raft::group::Meta;
 use tokio::time::{Instant, sleep};
 use tracing::Level;
 
-use self::certificate::Certificate;
 use self::tracker::{Change, Sighting, Tracker};
 use crate::channel::wals::Wals;
 use crate::clock::CellClock;
@@ -32,6 +31,7 @@ use crate::config::NodeConfig;
 use crate::env::Env;
 use crate::lifecycle::Lifecycle;
 use crate::limits::Limits;
+use crate::node::certificates::Certificates;
 use crate::peer::channels::Channels;
 use crate::space::Space;
 use crate::zones::express::ExpressZones;
@@ -61,16 +61,16 @@ pub struct Sources {
 /// Watches over a node.
 pub struct Watch {
     of: Sources,
-    certificates: Vec<Certificate>,
+    certificates: Certificates,
     /// Bytes that a channel may hold for flushes before it refuses appends.
     unflushed_bytes_max: u64,
 }
 
 impl Watch {
-    pub fn new(of: Sources, config: &NodeConfig) -> Self {
+    pub(crate) fn new(of: Sources, certificates: Certificates, config: &NodeConfig) -> Self {
         Self {
             of,
-            certificates: certificate::of_node(config),
+            certificates,
             unflushed_bytes_max: config.flush.unflushed_bytes_max,
         }
     }

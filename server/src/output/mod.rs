@@ -1,0 +1,139 @@
+//! Standard output and standard error. Either may be blocked, full or closed, and neither may hang or crash the program.
+//!
+//! | Text | Function | If it cannot be written |
+//! |---|---|---|
+//! | A command's result | [`print`] | Waits for the reader. An error, unless the reader has left |
+//! | A result that is shown only once | [`print_secret`] | Waits for the reader. Always an error |
+//! | Logs, progress, errors | [`Log`], [`note`] | Queued, then dropped |
+//! | What a node says on standard output | [`announce`] | Queued, then dropped |
+
+mod queue;
+
+use std::backtrace::{Backtrace, BacktraceStatus};
+use std::io::{self, ErrorKind, Write};
+use std::os::fd::AsFd;
+use std::sync::{LazyLock, OnceLock};
+use std::time::Duration;
+
+use anyhow::Context;
+use millrace_server_base::metrics::Counter;
+use rustix::io::Errno;
+
+use self::queue::Queue;
+
+/// How long [`flush`] waits for each of the two streams.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time between two attempts to write to a full pipe that the parent process has made non-blocking.
+const FULL_PAUSE: Duration = Duration::from_millis(10);
+
+static STDOUT: OnceLock<Queue> = OnceLock::new();
+static STDERR: OnceLock<Queue> = OnceLock::new();
+static LOG_LINES_DROPPED: LazyLock<Counter> = LazyLock::new(Counter::default);
+
+/// Writes a command's result. A reader that has left, such as `head`, has read enough.
+pub fn print(text: &str) -> anyhow::Result<()> {
+    written(write_result(text))
+}
+
+/// Writes a result that cannot be shown again, so that a reader that has left is an error too.
+pub fn print_secret(text: &str) -> anyhow::Result<()> {
+    write_result(text).context("failed to write to standard output")
+}
+
+/// What the outcome of writing a result to standard output means for the command.
+pub fn written(outcome: io::Result<()>) -> anyhow::Result<()> {
+    match outcome {
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
+        done => done.context("failed to write to standard output"),
+    }
+}
+
+fn write_result(text: &str) -> io::Result<()> {
+    // On a terminal, the progress line is cleared first.
+    flush();
+    Direct(io::stdout()).write_all(text.as_bytes())
+}
+
+/// Writes to standard error. Never waits.
+pub fn note(text: &str) {
+    stderr().push(text.as_bytes());
+}
+
+/// Writes a line to standard output. Never waits.
+pub fn announce(line: &str) {
+    let start = || {
+        Queue::start(Direct(io::stdout()), Counter::default(), |dropped| {
+            tracing::warn!(dropped, "standard output is writable again; lines were dropped");
+        })
+    };
+    STDOUT.get_or_init(start).push(format!("{line}\n").as_bytes());
+}
+
+fn stderr() -> &'static Queue {
+    STDERR.get_or_init(|| {
+        Queue::start(Direct(io::stderr()), log_lines_dropped(), |dropped| {
+            tracing::warn!(
+                dropped,
+                "standard error is writable again; log lines were dropped"
+            );
+        })
+    })
+}
+
+pub fn log_lines_dropped() -> Counter {
+    LOG_LINES_DROPPED.clone()
+}
+
+/// Waits briefly until what is queued has been written. Call it before the process exits.
+pub fn flush() {
+    for queue in [&STDOUT, &STDERR].into_iter().filter_map(OnceLock::get) {
+        queue.flush(FLUSH_TIMEOUT);
+    }
+}
+
+/// Sends the messages of panics through the queue. The default hook would block the panicking thread.
+pub fn report_panics() {
+    std::panic::set_hook(Box::new(|panic| {
+        let thread = std::thread::current();
+        let name = thread.name().unwrap_or("<unnamed>");
+        note(&format!("thread '{name}' {panic}\n"));
+        let backtrace = Backtrace::capture();
+        if backtrace.status() == BacktraceStatus::Captured {
+            note(&backtrace.to_string());
+        }
+        flush();
+    }));
+}
+
+/// The writer for logs. Each write is queued or dropped as a whole.
+pub struct Log;
+
+impl Write for Log {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        stderr().push(line);
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Writes without the buffer and the lock of the standard library, which also hides some errors.
+struct Direct<F>(F);
+
+impl<F: AsFd> Write for Direct<F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        loop {
+            match rustix::io::write(&self.0, bytes) {
+                Err(Errno::AGAIN) => std::thread::sleep(FULL_PAUSE),
+                Err(Errno::INTR) => {}
+                done => return Ok(done?),
+            }
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

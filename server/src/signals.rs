@@ -1,0 +1,57 @@
+//! SIGHUP, and the terminal that may be behind it.
+
+use std::io::{self, IsTerminal};
+use std::time::Duration;
+
+use millrace_server::process::Process;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Time between two looks at the terminal. Some terminals send SIGHUP before they close.
+const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Keeps SIGHUP from ending a node from its first moment: parsing the arguments may already wait for DNS. Other
+/// commands keep the default, and end with their terminal.
+pub fn survive_hangup() -> io::Result<()> {
+    let command = std::env::args_os().nth(1);
+    if command.is_some_and(|command| command == "server" || command == "dev") {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_io()
+            .build()?;
+        let _entered = runtime.enter();
+        // Tokio never removes a handler that it has installed.
+        drop(signal(SignalKind::hangup())?);
+    }
+    Ok(())
+}
+
+/// Asks for a reload at each SIGHUP, as long as the runtime runs.
+pub fn reload_on_hangup(process: Process) -> io::Result<()> {
+    let mut hangups = signal(SignalKind::hangup())?;
+    tokio::spawn(async move {
+        while hangups.recv().await.is_some() {
+            tracing::info!("received SIGHUP; reloading certificates and limits");
+            process.reload();
+        }
+    });
+    Ok(())
+}
+
+/// Resolves when the terminal that the program runs in has been closed. Never without one, as under `nohup`.
+pub fn terminal_closed() -> io::Result<impl Future<Output = ()>> {
+    let had_terminal = has_terminal();
+    let mut hangups = signal(SignalKind::hangup())?;
+    Ok(async move {
+        if !had_terminal {
+            std::future::pending::<()>().await;
+        }
+        hangups.recv().await;
+        while has_terminal() {
+            tokio::time::sleep(TERMINAL_INTERVAL).await;
+        }
+    })
+}
+
+/// A terminal that was closed no longer counts as one.
+fn has_terminal() -> bool {
+    io::stdin().is_terminal() || io::stdout().is_terminal() || io::stderr().is_terminal()
+}

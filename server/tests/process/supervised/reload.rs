@@ -1,0 +1,111 @@
+//! SIGHUP, and certificates that are replaced.
+
+use std::fs;
+
+use millrace_testkit::http_client;
+use rcgen::{CertificateParams, KeyPair};
+use rustix::process::Signal;
+use time::{Duration, OffsetDateTime};
+use tokio::process::Command;
+
+use super::{Place, exit, send, stop};
+use crate::support::program;
+
+/// Writes `cert.pem` and `key.pem` into the directory `name`. Returns a client that trusts only this certificate.
+fn certificate(place: &Place, name: &str, days: i64) -> reqwest::Client {
+    let now = millrace_server::env::Env::system().now();
+    let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
+    params.not_after = OffsetDateTime::UNIX_EPOCH + now + Duration::days(days);
+    let key = KeyPair::generate().unwrap();
+    let made = params.self_signed(&key).unwrap();
+    let dir = place.path(name);
+    fs::create_dir(&dir).unwrap();
+    fs::write(dir.join("cert.pem"), made.pem()).unwrap();
+    fs::write(dir.join("key.pem"), key.serialize_pem()).unwrap();
+    let trusted = reqwest::Certificate::from_der(made.der()).unwrap();
+    let client = http_client::builder().tls_certs_only([trusted]);
+    client.http1_only().pool_max_idle_per_host(0).build().unwrap()
+}
+
+#[tokio::test]
+async fn a_replaced_certificate_is_served_and_a_mismatched_one_is_not() {
+    let place = Place::new();
+    let (old, new) = (certificate(&place, "old", 20), certificate(&place, "new", 90));
+    let swap = |to: &str| {
+        std::os::unix::fs::symlink(to, place.path("next")).unwrap();
+        fs::rename(place.path("next"), place.path("current")).unwrap();
+    };
+    let trusts = async |client: &reqwest::Client| {
+        let request = client.get(format!("https://{}/livez", place.address()));
+        request.send().await.is_ok()
+    };
+    swap("old");
+    let mut server = place.server();
+    server.env("MILLRACE_TLS_CERT", place.path("current/cert.pem"));
+    server.env("MILLRACE_TLS_KEY", place.path("current/key.pem"));
+    let node = server.env("MILLRACE_TLS_SELF", "False").spawn().unwrap();
+    place.logged("expires in").await;
+    place.until("the old one", async || trusts(&old).await).await;
+
+    fs::copy(place.path("new/cert.pem"), place.path("old/cert.pem")).unwrap();
+    send(&node, Signal::HUP);
+    place.logged("failed to reload the TLS certificate").await;
+    assert!(trusts(&old).await);
+    assert!(!place.log().contains("resolved: a certificate"));
+
+    swap("new");
+    place.until("the new one", async || trusts(&new).await).await;
+    assert!(!trusts(&old).await);
+    place.logged("resolved: a certificate").await;
+    stop(node).await;
+}
+
+#[tokio::test]
+async fn sighup_reloads_the_limits() {
+    let place = Place::new();
+    let limits = place.path("limits.toml");
+    fs::write(&limits, "[basins.'*']\nstreams = 1").unwrap();
+    let node = place.server().env("MILLRACE_LIMITS", &limits).spawn().unwrap();
+    place.healthy().await;
+    fs::write(&limits, "[basins.'*']\nstreams = 2").unwrap();
+    send(&node, Signal::HUP);
+    place.logged("reloaded the limits file").await;
+    stop(node).await;
+}
+
+#[tokio::test]
+async fn sighup_does_not_end_a_start_that_waits() {
+    let place = Place::new();
+    let store = format!(
+        "s3://bucket?access_key_id=a&secret_access_key=b&endpoint=http://127.0.0.1:{}",
+        place.ports[1]
+    );
+    let node = place.server().env("MILLRACE_STORE", store).spawn().unwrap();
+    place.logged("waiting for the store").await;
+    send(&node, Signal::HUP);
+    place.logged("received SIGHUP").await;
+    stop(node).await;
+}
+
+/// Runs its arguments in a terminal, closes that once the node listens, and exits as they do.
+const IN_A_TERMINAL: &str = "
+import os, pty, sys
+pid, terminal = pty.fork()
+if pid == 0:
+    os.execv(sys.argv[1], sys.argv[1:])
+shown = b''
+while b'listening http' not in shown:
+    shown += os.read(terminal, 4096)
+os.close(terminal)
+sys.exit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+";
+
+#[tokio::test]
+async fn dev_stops_gracefully_when_its_terminal_closes() {
+    let place = Place::new();
+    let mut python = Command::new("python3");
+    python.args(["-c", IN_A_TERMINAL]).arg(program());
+    python.args(["dev", "--http-addr", "127.0.0.1:0", "--data-dir"]);
+    let python = python.arg(place.path("data")).kill_on_drop(true).spawn();
+    assert_eq!(exit(python.expect("python3 is installed")).await, Some(0));
+}
