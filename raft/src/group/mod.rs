@@ -90,6 +90,8 @@ struct Shared {
     followed: Followed,
     proposals: mpsc::Sender<Proposed>,
     readers: mpsc::Sender<Reader>,
+    /// Reads that only the leader answers. Leases depend on them, so they do not queue behind those of clients.
+    confirmers: mpsc::Sender<Reader>,
     timing: Timing,
     blocking: Blocking,
     release: Release,
@@ -150,6 +152,12 @@ impl Meta {
         core.spawn(follow);
         core.spawn(batcher::run(router.clone(), proposed));
         core.spawn(linearizer::run(router.clone(), timing.propose_timeout, reading));
+        let (confirmers, confirming) = mpsc::channel(queue);
+        core.spawn(linearizer::run(
+            router.clone(),
+            timing.propose_timeout,
+            confirming,
+        ));
         let failed = core.watch_failure();
         let shared = Arc::new(Shared {
             core,
@@ -162,6 +170,7 @@ impl Meta {
             followed: started.followed,
             proposals,
             readers,
+            confirmers,
             timing,
             blocking,
             release,
@@ -326,7 +335,12 @@ impl Meta {
         let (answer, answered) = oneshot::channel();
         let closed = || Undone::Error(self.closed());
         let reader = Reader { answer, here };
-        self.shared.readers.send(reader).await.map_err(|_| closed())?;
+        let queue = if here {
+            &self.shared.confirmers
+        } else {
+            &self.shared.readers
+        };
+        queue.send(reader).await.map_err(|_| closed())?;
         answered.await.map_err(|_| closed())?
     }
 

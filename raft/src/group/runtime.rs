@@ -1,12 +1,15 @@
 //! The threads of a member.
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
+use tokio::task::AbortHandle;
 
 use crate::error::{MetaError, StoreError};
 use crate::store::blocking::Blocking;
@@ -33,6 +36,21 @@ struct Own {
     thread: Mutex<Option<JoinHandle<()>>>,
     /// Ready when every task is gone, and everything that the tasks held is dropped.
     ended: tokio::sync::Mutex<Option<oneshot::Receiver<()>>>,
+}
+
+/// A task that the member's threads poll, and that its caller still owns.
+struct Lent<F> {
+    task: Arc<Mutex<Option<Pin<Box<F>>>>>,
+    running: AbortHandle,
+}
+
+impl<F> Drop for Lent<F> {
+    fn drop(&mut self) {
+        self.running.abort();
+        // Dropped without the lock: dropping the member waits for its threads.
+        let task = self.task.lock().take();
+        drop(task);
+    }
 }
 
 impl std::fmt::Debug for GroupRuntime {
@@ -70,6 +88,31 @@ impl GroupRuntime {
                 () = task => {}
             }
         });
+    }
+
+    /// Runs a task on the member's threads, where it goes on while the caller's are busy. `None` if they end first.
+    ///
+    /// Dropping the future drops the task at once and on the caller's thread, so the task may hold the member.
+    pub async fn run<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> Option<T> {
+        if self.shared.own.is_none() {
+            return Some(task.await);
+        }
+        let task = Arc::new(Mutex::new(Some(Box::pin(task))));
+        let polled = task.clone();
+        let running = self.shared.handle.spawn(poll_fn(move |cx| {
+            let mut task = polled.lock();
+            task.as_mut()
+                .map_or(Poll::Ready(None), |task| task.as_mut().poll(cx).map(Some))
+        }));
+        let _lent = Lent {
+            task,
+            running: running.abort_handle(),
+        };
+        match running.await {
+            Ok(output) => output,
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            Err(_) => None,
+        }
     }
 
     pub(crate) fn handle(&self) -> &Handle {
@@ -127,5 +170,36 @@ impl Own {
             ended: tokio::sync::Mutex::new(Some(ended)),
         };
         Ok((handle, own))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_task_runs_while_its_caller_is_blocked_and_is_dropped_with_the_call() {
+        let runtime = GroupRuntime::start(Blocking::Pool).unwrap();
+        let (ran, has_run) = std::sync::mpsc::channel();
+        let held = Arc::new(());
+        let holding = held.clone();
+        let mut call = Box::pin(runtime.run(async move {
+            let _holding = holding;
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            ran.send(()).unwrap();
+            std::future::pending::<()>().await;
+        }));
+        assert_eq!(call.as_mut().now_or_never(), None);
+        has_run.recv_timeout(Duration::from_secs(60)).unwrap();
+        drop(call);
+        assert_eq!(Arc::strong_count(&held), 1);
+
+        assert_eq!(runtime.run(async { 7 }).await, Some(7));
+        runtime.end().await;
+        assert_eq!(runtime.run(async { 7 }).await, None);
     }
 }

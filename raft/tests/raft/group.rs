@@ -194,3 +194,19 @@ async fn a_million_streams() {
     let (log, snapshots) = (dir.path().join("meta/log"), meta.metrics().snapshot_index);
     assert!(log.exists() && snapshots > 0);
 }
+
+/// A read whose caller gets no CPU holds its place in the queue. Leases must not wait for it.
+#[tokio::test]
+async fn leadership_is_confirmed_while_the_queue_of_reads_is_full() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut options = options(dir.path(), Blocking::Inline);
+    options.queue = 1;
+    let meta = Meta::open(options).await.unwrap();
+    let mut reads = [Box::pin(meta.linearize()), Box::pin(meta.linearize())];
+    tokio::task::yield_now().await;
+    for read in &mut reads {
+        assert!(futures::poll!(read).is_pending());
+    }
+    meta.confirm_leadership().await.unwrap();
+    meta.shutdown().await;
+}

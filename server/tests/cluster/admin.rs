@@ -347,6 +347,7 @@ async fn operators_of_other_clusters_are_turned_away_and_none_speaks_as_a_node()
     let operator = OperatorTransport::new(Network(Env::system()), None, cluster, runtime);
     for (port, path) in [
         ("cluster_address", "/millrace.node.v1.Group/Call"),
+        ("cluster_address", "/millrace.peer.v1.Peer/Heartbeat"),
         ("forward_address", "/millrace.peer.v1.Peer/Heartbeat"),
         ("forward_address", "/millrace.peer.v1.Peer/Link"),
     ] {

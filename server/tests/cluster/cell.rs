@@ -20,6 +20,7 @@ use millrace_server::error::ServiceError;
 use millrace_server::frontend::service::Frontend;
 use millrace_server::frontend::service::types::{CreateBasin, CreateStream};
 use millrace_server::node::{Ended, Node};
+use millrace_server::peer::channels::Channels;
 use millrace_testkit::http_client;
 use millrace_wal::fault::{FaultStore, Faults};
 use millrace_wal::{StoreError, ZoneStore};
@@ -37,6 +38,7 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 pub struct Running {
     pub frontend: Arc<Frontend>,
     pub meta: Meta,
+    pub channels: Channels,
     http: SocketAddr,
     stop: oneshot::Sender<()>,
     ended: JoinHandle<Ended>,
@@ -231,7 +233,7 @@ impl Cell {
     /// Stops gracefully.
     pub async fn stop(&mut self, node: usize) {
         let running = self.nodes[node].take().expect("the node runs");
-        drop((running.stop, running.frontend, running.meta));
+        drop((running.stop, running.frontend, running.meta, running.channels));
         let ended = running.ended.await.expect("the node does not panic");
         assert!(matches!(ended, Ended::Stopped), "{ended:?}");
     }
@@ -239,7 +241,7 @@ impl Cell {
     pub async fn stop_all(mut self) {
         let running = std::mem::take(&mut self.nodes).into_iter().flatten();
         let stops = running.map(|running| async {
-            drop((running.stop, running.frontend, running.meta));
+            drop((running.stop, running.frontend, running.meta, running.channels));
             running.ended.await.expect("the node does not panic")
         });
         futures::future::join_all(stops).await;
@@ -348,11 +350,13 @@ impl NodeSetup {
         let started = tokio::time::timeout(PATIENCE, Node::start(config, env));
         let node = started.await.expect("a start in time").expect("the node starts");
         let (frontend, meta, http) = (node.frontend().clone(), node.meta().clone(), node.http_addr());
+        let channels = node.channels().clone();
         let (stop, stopped) = oneshot::channel();
         let ended = tokio::spawn(node.run(async { drop(stopped.await) }));
         Running {
             frontend,
             meta,
+            channels,
             http,
             stop,
             ended,

@@ -6,6 +6,7 @@ mod alone;
 mod audit;
 mod behind;
 mod broken_disk;
+mod busy;
 mod cell;
 mod certificates;
 mod clocks;

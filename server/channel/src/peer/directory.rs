@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::heartbeats::cluster_port;
 use super::link::{self, Opened};
 use super::pb::{self, peer_client::PeerClient};
 use crate::channel::handle::ChannelHandle;
@@ -33,6 +34,8 @@ pub struct Peers {
 struct Shared {
     meta: Meta,
     transport: GrpcTransport,
+    /// Its connections run on the threads of the metadata group.
+    heartbeats: GrpcTransport,
     links: Mutex<BTreeMap<NodeId, [mpsc::Sender<Outgoing>; LINKS]>>,
     /// Ends the links.
     stop: CancellationToken,
@@ -40,11 +43,17 @@ struct Shared {
 
 impl Peers {
     /// Links end with `stop`. Requests that wait for them are then told that the other node cannot be reached.
-    pub fn new(meta: Meta, transport: GrpcTransport, stop: CancellationToken) -> Self {
+    pub fn new(
+        meta: Meta,
+        transport: GrpcTransport,
+        heartbeats: GrpcTransport,
+        stop: CancellationToken,
+    ) -> Self {
         Self {
             shared: Arc::new(Shared {
                 meta,
                 transport,
+                heartbeats,
                 links: Mutex::default(),
                 stop,
             }),
@@ -77,8 +86,11 @@ impl Peers {
         request: pb::HeartbeatRequest,
         timeout: Duration,
     ) -> Result<pb::HeartbeatResponse, tonic::Status> {
-        let peer = self.dialer(node).peer()?;
-        let mut client = client(self.shared.transport.channel(&peer));
+        let peer = match cluster_port(&self.shared.meta, node)? {
+            Some(peer) => peer,
+            None => self.dialer(node).peer()?,
+        };
+        let mut client = client(self.shared.heartbeats.channel(&peer));
         match tokio::time::timeout(timeout, client.heartbeat(request)).await {
             Ok(answer) => Ok(answer?.into_inner()),
             Err(_) => Err(tonic::Status::deadline_exceeded("timed out")),

@@ -14,6 +14,7 @@ mod appends;
 pub mod channels;
 pub mod codec;
 pub mod directory;
+pub mod heartbeats;
 pub mod link;
 pub mod parts;
 pub mod serve;

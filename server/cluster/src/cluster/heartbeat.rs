@@ -83,6 +83,11 @@ impl HeartbeatTask {
                 () = stop.cancelled() => return Ok(()),
             }
             draining = self.lifecycle.is_draining();
+            // This task has threads of its own. If those of the channels hang, the lease must run out, so that other nodes
+            // take the channels over.
+            if self.lifecycle.is_stuck() {
+                continue;
+            }
             let asked = self.lease.ask();
             let request = self.request(&mut rates);
             let tells = draining;

@@ -1,6 +1,6 @@
 //! A node as one of several: its way to the others, and its registrations as an owner of channels.
 //!
-//! Consensus and what members say about it run on threads of their own, with a port of their own. Requests for
+//! Consensus, heartbeats and leases run on threads of their own, with a port of their own. Requests for
 //! channels go to another port, on the threads that serve clients.
 
 mod disks;
@@ -32,6 +32,7 @@ use crate::config::TlsFiles;
 use crate::env::{BoxedIo, Env, Listener};
 use crate::lifecycle::condition::NO_LEASE;
 use crate::peer::directory::Peers;
+use crate::peer::heartbeats::HeartbeatService;
 use crate::segments::cache::zone::ZonePeers;
 use crate::text_file;
 use crate::zones::disk::serve::ZoneService;
@@ -58,6 +59,10 @@ pub struct Cluster {
     pub meta: Meta,
     /// This node's disk, if it is a zone for the others.
     pub disk: ZoneService,
+    /// Answers heartbeats on the cluster port.
+    pub heartbeats: HeartbeatService,
+    /// The threads of the metadata group, which do no work for clients.
+    pub runtime: GroupRuntime,
     config: ClusterConfig,
     env: Env,
     slot: MemberSlot,
@@ -82,6 +87,8 @@ impl Cluster {
         let transport =
             GrpcTransport::new(Connector(env.clone()), tls.clone(), slot.clone(), runtime.clone());
         let listener = listen(&env, config.cluster_addr).await?;
+        let heartbeats = HeartbeatService::default();
+        let routes = Routes::from(routes.into_axum_router().merge(heartbeats.clone().router()));
         runtime.spawn(grpc::serve(
             accepted(listener),
             routes,
@@ -103,7 +110,7 @@ impl Cluster {
             transport: Arc::new(transport),
             fresh,
             blocking: env.blocking,
-            runtime: Some(runtime),
+            runtime: Some(runtime.clone()),
             slot: slot.clone(),
             timing: config.timing,
             release: env.release.clone(),
@@ -115,6 +122,8 @@ impl Cluster {
         Ok(Self {
             meta,
             disk: ZoneService::default(),
+            heartbeats,
+            runtime,
             config,
             env,
             slot,
@@ -128,7 +137,8 @@ impl Cluster {
 
     /// The way to the channels of other nodes.
     pub fn peers(&self, stop: CancellationToken) -> Result<Peers, ClusterError> {
-        Ok(Peers::new(self.meta.clone(), self.transport()?, stop))
+        let heartbeats = self.transport_on(self.runtime.clone());
+        Ok(Peers::new(self.meta.clone(), self.transport()?, heartbeats, stop))
     }
 
     /// The nodes of this one's zone, for its cache. There is nobody left after `stop`.
@@ -140,10 +150,12 @@ impl Cluster {
 
     /// Connections of their own, driven by the threads that serve clients and not by those of consensus.
     fn transport(&self) -> Result<GrpcTransport, ClusterError> {
-        let runtime = GroupRuntime::start(Blocking::Inline)?;
+        Ok(self.transport_on(GroupRuntime::start(Blocking::Inline)?))
+    }
+
+    fn transport_on(&self, runtime: GroupRuntime) -> GrpcTransport {
         let connector = Connector(self.env.clone());
-        let transport = GrpcTransport::new(connector, self.tls.clone(), self.slot.clone(), runtime);
-        Ok(transport)
+        GrpcTransport::new(connector, self.tls.clone(), self.slot.clone(), runtime)
     }
 
     /// Takes in what other nodes ask of this one, until `stop`; answers the address under which they reach it.

@@ -15,7 +15,7 @@ use millrace_api::id::Incarnation;
 use millrace_api::id::NodeId;
 use millrace_raft::command::{RegisterFrontend, RegisterNode};
 use millrace_raft::error::MetaError;
-use millrace_raft::group::Meta;
+use millrace_raft::group::{GroupRuntime, Meta};
 use millrace_raft::refused::Refused;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -139,6 +139,8 @@ pub struct Registrations {
     pub env: Env,
     pub control: Control,
     pub peers: Peers,
+    /// Runs the heartbeat, so that clients cannot delay it.
+    pub runtime: GroupRuntime,
     pub lifecycle: Lifecycle,
     pub limits: Limits,
     pub space: Space,
@@ -220,7 +222,7 @@ impl Registrations {
             ended
         };
         let heartbeat = async {
-            let beaten = heartbeat.run(stop_heartbeat.clone()).await;
+            let beaten = self.runtime.run(heartbeat.run(stop_heartbeat.clone())).await;
             stop_owning.cancel();
             beaten
         };
@@ -238,7 +240,8 @@ impl Registrations {
         if let Err(trouble) = owned {
             tracing::error!(?trouble, "a channel failed; the node is registering again");
         }
-        beaten.is_ok() && stop.is_cancelled()
+        // `None`: the metadata group has been shut down, so there is nothing to register with.
+        beaten.is_none_or(|beaten| beaten.is_ok() && stop.is_cancelled())
     }
 }
 

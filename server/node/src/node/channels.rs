@@ -48,6 +48,7 @@ use crate::node::membership::Member;
 use crate::node::membership::Membership;
 use crate::node::storage::Storage;
 use crate::peer::channels::Channels;
+use crate::peer::serve::Heartbeats;
 use crate::peer::serve::PeerParts;
 use crate::peer::serve::PeerService;
 use crate::tasks::cell::Cell;
@@ -132,7 +133,11 @@ impl TakingOver<'_> {
             return Ok((ownership, None));
         };
         let (control, balancer, registrations) = self.among_others(member, stop.serving.clone()).await?;
-        tasks.spawn(control.clone().run(stop.tasks.clone()));
+        let runtime = member.cluster.runtime.clone();
+        let leading = control.clone().run(stop.tasks.clone());
+        tasks.spawn(async move {
+            runtime.run(leading).await;
+        });
         tasks.spawn(balancer.run(stop.tasks.clone()));
         let ownership = own_assigned(registrations, stop.channels.clone()).await;
         Ok((ownership, Some(control)))
@@ -147,11 +152,13 @@ impl TakingOver<'_> {
         let (cluster, peers) = (&member.cluster, &member.peers);
         let settings = cluster.config();
         let control = Control::new(cluster.meta.clone(), settings.lease, self.config.channels);
+        let heartbeats: Arc<dyn Heartbeats> = Arc::new(control.clone());
+        cluster.heartbeats.answer_with(&heartbeats);
         let answering = PeerParts {
             meta: cluster.meta.clone(),
             channels: self.parts.channels.clone(),
             admission: self.frontend.admission(),
-            heartbeats: Arc::new(control.clone()),
+            heartbeats,
             tracer: self.tracer.clone(),
         };
         let mut services = PeerService::new(answering, stop.clone())
@@ -188,6 +195,7 @@ impl TakingOver<'_> {
             env: self.basis.env.clone(),
             control: control.clone(),
             peers: peers.clone(),
+            runtime: cluster.runtime.clone(),
             lifecycle: self.lifecycle.clone(),
             limits: self.frontend.limits().clone(),
             space: self.basis.space.clone(),
