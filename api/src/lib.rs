@@ -14,6 +14,7 @@
 //! | `encrypted` | the form in which encrypted streams store records; ciphers and keys are not here |
 //! | `json`, `s2s`, `sse`, `grpc`, `proto` | the protocols; `assembler` and `wire` help to parse them |
 //! | `text` | files as people save them |
+//! | `printable` | untrusted text in terminals, logs and error messages |
 //! | `bug` | rules that tests can break on purpose |
 
 pub mod access;
@@ -30,6 +31,7 @@ pub mod json;
 pub mod limits;
 pub mod name;
 pub mod position;
+pub mod printable;
 pub mod proto;
 pub mod read;
 pub mod record;

@@ -156,7 +156,7 @@ impl EndpointReport {
         Self {
             label: target.label,
             protocol: target.protocol,
-            url: target.endpoint.url.to_string(),
+            url: millrace_api::printable::without_userinfo(target.endpoint.url.as_str()),
             rounds: Vec::new(),
         }
     }

@@ -10,6 +10,7 @@ use std::process::Stdio;
 use anyhow::{Context, ensure};
 use futures::future::join_all;
 use millrace_server::output;
+use millrace_server_node::data_dir::create_private;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 use tokio::process::{Child, Command};
@@ -51,7 +52,7 @@ pub async fn run(
         u16::MAX - CLUSTER_PORT_DISTANCE - nodes,
         first_http.port()
     );
-    std::fs::create_dir_all(data_dir).with_context(|| format!("failed to create {}", data_dir.display()))?;
+    create_private(data_dir).with_context(|| format!("failed to create {}", data_dir.display()))?;
     let data_dir = std::fs::canonicalize(data_dir)?;
     let stored = stored(nodes, &data_dir, store);
     let arguments = [&stored, further].concat();

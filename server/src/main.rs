@@ -314,7 +314,11 @@ fn run_server(args: ServerArgs) -> anyhow::Result<()> {
         return run_node(settings, false);
     }
     init_logging(&settings, false)?;
-    node::check(&resolve(settings, false)?, &surroundings())?;
+    let config = resolve(settings, false)?;
+    node::check(&config, &surroundings())?;
+    for warning in node::warnings(&config) {
+        output::note(&format!("millrace: warning: {warning}\n"));
+    }
     output::print("configuration is valid\n")
 }
 

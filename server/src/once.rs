@@ -1,5 +1,7 @@
 //! Errors as an operator reads them.
 
+use millrace_api::printable;
+
 /// The error and its causes, each said once: many errors quote their cause.
 pub fn said_once(error: &anyhow::Error) -> String {
     let mut text = String::new();
@@ -12,7 +14,7 @@ pub fn said_once(error: &anyhow::Error) -> String {
         }
         text.push_str(&cause);
     }
-    text
+    printable::lines(&text)
 }
 
 #[cfg(test)]

@@ -11,8 +11,9 @@
 //! incoming/       snapshots that are being received or built; emptied at the start
 //! ```
 
-use std::fs::{File, OpenOptions, TryLockError};
+use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io::Write;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use crate::error::{MetaError, StoreError};
@@ -37,7 +38,8 @@ pub struct MetaDir {
 impl MetaDir {
     /// Locks a directory, which must be fresh or belong to this node.
     pub fn open(path: &Path, owner: impl Into<Owner>) -> Result<Self, MetaError> {
-        std::fs::create_dir_all(path).map_err(|error| StoreError::io("create data directory", error))?;
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
+        created.map_err(|error| StoreError::io("create data directory", error))?;
         let lock = lock(path)?;
         let identity = IdentityFile::open(path, owner.into())?;
         let dir = Self {

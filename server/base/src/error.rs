@@ -5,6 +5,7 @@ use std::time::Duration;
 use millrace_api::error::ErrorCode;
 use millrace_api::name::FencingToken;
 use millrace_api::position::{SeqNum, StreamPosition};
+use millrace_api::printable;
 use millrace_api::scan::ScanError;
 
 /// The error of a request. Its [`ErrorCode`] says whether the request may have been applied.
@@ -32,10 +33,11 @@ pub enum ServiceError {
 }
 
 impl ServiceError {
+    /// A long message is shortened: it may quote megabytes of input.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self::Code {
             code,
-            message: message.into(),
+            message: printable::shortened(message.into()),
             retry_after: None,
         }
     }

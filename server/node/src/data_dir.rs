@@ -1,7 +1,8 @@
 //! The data directory of a node, used by one process at a time.
 
-use std::fs::{File, TryLockError};
+use std::fs::{DirBuilder, File, TryLockError};
 use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 /// A locked data directory. It is unlocked when this is dropped or the process ends.
@@ -25,7 +26,7 @@ impl DataDir {
             path: path.to_owned(),
             cause,
         };
-        std::fs::create_dir_all(path).map_err(unusable)?;
+        create_private(path).map_err(unusable)?;
         let lock = File::create(path.join("lock")).map_err(unusable)?;
         match lock.try_lock() {
             Ok(()) => Ok(Self {
@@ -88,6 +89,11 @@ impl DataDir {
             _ => Ok(path),
         }
     }
+}
+
+/// Creates a directory and its missing parents for their owner alone. Existing ones keep their mode.
+pub fn create_private(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
 /// The socket of the node that uses this data directory.

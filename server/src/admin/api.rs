@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use millrace_api::json::{self, ErrorBody};
+use millrace_api::printable;
 use reqwest::{Client, ClientBuilder, Method, header};
 use url::Url;
 
@@ -52,12 +53,13 @@ impl Api {
                 "failed to set up TLS; install the ca-certificates package, or set SSL_CERT_FILE to a PEM file",
             )?,
         };
+        let target = printable::without_userinfo(url.as_str());
         Ok(Self {
             client,
             url: url.clone(),
-            target: url.to_string(),
+            unreachable: format!("request to {target} failed"),
+            target,
             timeout: REQUEST_TIMEOUT,
-            unreachable: format!("request to {url} failed"),
             _socket_dir: None,
         })
     }
@@ -120,8 +122,8 @@ impl Api {
         let (status, body) = exchanged?;
         match (status.is_success(), json::parse::<ErrorBody>(&body)) {
             (true, _) => Ok(body),
-            (false, Ok(error)) => bail!("{}: {}", error.code, error.message),
-            (false, Err(_)) => bail!("{} returned HTTP {status}", self.url),
+            (false, Ok(error)) => bail!("{}: {}", error.code, printable::line(&error.message)),
+            (false, Err(_)) => bail!("{} returned HTTP {status}", self.target),
         }
     }
 }

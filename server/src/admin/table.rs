@@ -1,8 +1,13 @@
 //! Text in columns.
 
+use millrace_api::printable;
+
 /// Rows under a heading, in columns as wide as their content. `right` has the indexes of the columns with numbers,
-/// which are aligned to the right. Ends with a line break.
+/// which are aligned to the right. Control characters in cells are escaped. Ends with a line break.
 pub fn table(heading: &[&str], rows: &[Vec<String>], right: &[usize]) -> String {
+    let escaped =
+        |row: &Vec<String>| -> Vec<String> { row.iter().map(|cell| printable::line(cell)).collect() };
+    let rows: Vec<_> = rows.iter().map(escaped).collect();
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));
         let longest = cells.map(|cell| cell.chars().count()).max().unwrap_or(0);
@@ -10,7 +15,7 @@ pub fn table(heading: &[&str], rows: &[Vec<String>], right: &[usize]) -> String 
     };
     let widths: Vec<usize> = (0..heading.len()).map(width).collect();
     let mut text = line(heading, &widths, right);
-    for row in rows {
+    for row in &rows {
         text += &line(row, &widths, right);
     }
     text
@@ -46,6 +51,15 @@ mod tests {
         assert_eq!(
             table(&["NODE", "STATE", "LAG"], &rows, &[0, 2]),
             "NODE  STATE   LAG\n   1  alive     7\n  12  -      1234\n"
+        );
+    }
+
+    #[test]
+    fn a_cell_stays_in_its_row_and_column() {
+        let rows = [vec!["a\n\x1b".into(), "1".into()]];
+        assert_eq!(
+            table(&["NAME", "N"], &rows, &[]),
+            "NAME       N\na\\n\\u{1b}  1\n"
         );
     }
 }

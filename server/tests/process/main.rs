@@ -1,6 +1,7 @@
 //! Tests of the `millrace` program as a process: starts, kills, storage commands and upgrades.
 
 mod crash;
+mod exposure;
 mod port;
 mod start;
 mod storage;

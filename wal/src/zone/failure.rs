@@ -2,6 +2,7 @@
 
 use std::error::Error as _;
 
+use millrace_api::printable::without_userinfo;
 use object_store::Error;
 
 use super::StoreError;
@@ -83,7 +84,8 @@ const STATUS: &str = "status code: ";
 
 /// The library keeps its types to itself, so that what a server said is found in the text of an error alone.
 pub(super) fn explain(error: &Error) -> StoreError {
-    let message = with_causes(error);
+    // It quotes the request's URL, which has the password of an endpoint.
+    let message = without_userinfo(&with_causes(error));
     let says = |what: &[&str]| what.iter().any(|what| message.contains(what));
     if says(&OTHER_TIME) {
         // Not for good: the clock may be set at any time.
@@ -140,6 +142,7 @@ fn with_causes(error: &Error) -> String {
 
 /// What it means that a store has not found where to put an object.
 pub(super) fn no_bucket(error: &Error) -> StoreError {
+    let error = without_userinfo(&error.to_string());
     StoreError::Invalid(format!("the bucket does not exist: create it ({error})"))
 }
 
@@ -215,6 +218,21 @@ mod tests {
             let error = explained(cause.clone());
             assert!(error.retryable() && !error.is_misconfigured(), "{error}");
             assert!(error.to_string().contains(&cause), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_password_of_an_endpoint_is_not_quoted() {
+        for answer in ["connection refused", "NoSuchBucket"] {
+            let error = Error::Generic {
+                store: "S3",
+                source: format!("PUT http://user:HIDDEN@localhost:9/key: {answer}").into(),
+            };
+            let said = explain(&error).to_string();
+            assert!(
+                said.contains("http://localhost:9/key") && !said.contains("HIDDEN"),
+                "{said}"
+            );
         }
     }
 }

@@ -22,11 +22,21 @@ pub struct ExpressConfig {
 }
 
 /// Where a zone is stored.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub enum ExpressZone {
     Url(String),
     /// The disk of a node of the cluster.
     Disk(NodeId),
+}
+
+impl std::fmt::Debug for ExpressZone {
+    /// Without the URL, which may have credentials.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Url(_) => f.debug_tuple("Url").finish_non_exhaustive(),
+            Self::Disk(node) => f.debug_tuple("Disk").field(node).finish(),
+        }
+    }
 }
 
 /// Numbers of the zones of a class, in the order in which its WAL has them.

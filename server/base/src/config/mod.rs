@@ -112,7 +112,7 @@ pub enum Cors {
     Origins(Vec<HeaderValue>),
 }
 
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Clone, PartialEq)]
 pub struct TracesConfig {
     /// With its path.
     pub collector: Url,
@@ -125,5 +125,14 @@ impl TracesConfig {
     pub fn collector_shown(&self) -> String {
         self.collector[..url::Position::BeforeUsername].to_owned()
             + &self.collector[url::Position::BeforeHost..url::Position::AfterPath]
+    }
+}
+
+impl std::fmt::Debug for TracesConfig {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("TracesConfig")
+            .field("collector", &self.collector_shown())
+            .field("ratio", &self.ratio)
+            .finish()
     }
 }

@@ -168,6 +168,11 @@ impl Rules {
         }
     }
 
+    /// Whether there is any `[tokens.…]` entry.
+    pub fn has_tokens(&self) -> bool {
+        !self.tokens.is_empty()
+    }
+
     /// The limits of this name alone, or else those of the longest beginning.
     pub fn of(&self, kind: Kind, name: &str) -> Limit {
         let limits = match kind {

@@ -29,6 +29,7 @@ pub mod standard;
 pub mod stores;
 
 use millrace_api::config::StorageClass;
+use millrace_api::printable::without_userinfo;
 use millrace_raft::query::ZoneRecord;
 
 use crate::config::zone_numbers;
@@ -52,10 +53,18 @@ pub fn redacted(url: &str) -> String {
         return "(not a URL)".into();
     };
     let _ = parsed.set_password(None);
+    let _ = parsed.set_username("");
+    parsed.set_fragment(None);
+    // An endpoint is a URL itself. A mistyped separator leaves the following settings in a value or in the path.
+    let public_part = |text: &str| without_userinfo(text.split(['?', '&', ';']).next().unwrap_or_default());
+    if parsed.scheme() != "file" {
+        let path = public_part(parsed.path());
+        parsed.set_path(&path);
+    }
     let public: Vec<(String, String)> = parsed
         .query_pairs()
         .filter(|(name, _)| matches!(&**name, "endpoint" | "region"))
-        .map(|(name, value)| (name.into_owned(), value.into_owned()))
+        .map(|(name, value)| (name.into_owned(), public_part(&value)))
         .collect();
     parsed.set_query(None);
     if !public.is_empty() {
@@ -74,5 +83,22 @@ mod tests {
         let shown = redacted(url);
         assert!(shown.contains("127.0.0.1"), "{shown}");
         assert!(!shown.contains("sk") && !shown.contains("=ak"), "{shown}");
+    }
+
+    #[test]
+    fn nor_are_those_in_an_endpoint_or_a_mistyped_url() {
+        for url in [
+            "s3://HIDDEN:HIDDEN@bucket/p#HIDDEN",
+            "s3://bucket/p?endpoint=http://user:HIDDEN@localhost:9",
+            "az://bucket/p?endpoint=http://localhost:9/?sig=HIDDEN",
+            "s3://bucket/p&secret_access_key=HIDDEN",
+            "s3://bucket/p?region=x;secret_access_key=HIDDEN",
+        ] {
+            let shown = redacted(url);
+            assert!(
+                shown.contains("://bucket/p") && !shown.contains("HIDDEN"),
+                "{shown}"
+            );
+        }
     }
 }

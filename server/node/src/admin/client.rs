@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Context;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
+use millrace_api::printable;
 use millrace_raft::group::{Blocking, GroupRuntime};
 use millrace_raft::grpc::{Channel, OperatorTransport};
 use millrace_raft::identity::ClusterId;
@@ -259,7 +260,7 @@ fn said(status: &Status) -> String {
     match (std::error::Error::source(status), status.message()) {
         (Some(source), _) => source.to_string(),
         (None, "") => format!("{:?}", status.code()),
-        (None, message) => message.to_owned(),
+        (None, message) => printable::line(message),
     }
 }
 

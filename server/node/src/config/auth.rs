@@ -62,6 +62,15 @@ pub(super) fn audit_retention(given: Option<Duration>) -> Result<Option<Duration
     }
 }
 
+pub(super) fn token_settings(settings: &Settings) -> Vec<&'static str> {
+    let given = [
+        settings.root_token_file.is_some().then_some("root-token-file"),
+        settings.auth_grace.is_some().then_some("auth-grace"),
+        (settings.auth_metrics == Some(true)).then_some("auth-metrics"),
+    ];
+    given.into_iter().flatten().collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

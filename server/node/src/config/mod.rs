@@ -20,6 +20,7 @@ mod cluster;
 mod cors;
 mod express;
 mod given;
+mod secrets;
 mod store;
 mod traces;
 
@@ -37,6 +38,14 @@ macro_rules! settings {
             $($(#[$of_one])* pub $field: $Type,)*
         }
 
+        impl std::fmt::Debug for $Settings {
+            /// Only the names of those that are set: values may be secret.
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                let names = [$(self.$field.is_some().then_some(stringify!($field)),)*];
+                f.debug_set().entries(names.into_iter().flatten()).finish()
+            }
+        }
+
         impl $Settings {
             /// These settings, and where they are silent the `lower` ones.
             pub fn over(self, lower: $Settings) -> $Settings {
@@ -48,7 +57,7 @@ macro_rules! settings {
 
 settings! {
 /// Every setting, each of them optional: one level of precedence.
-#[derive(Debug, Clone, Default, Args, Deserialize)]
+#[derive(Clone, Default, Args, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Settings {
     /// Directory for this node's metadata [default: ./millrace-data]
@@ -67,7 +76,8 @@ pub struct Settings {
     /// segments are stored in the --express zones; this is the default for a cluster node with --express. All
     /// nodes of a cluster must use the same store. A data directory is permanently tied to its store,
     /// including `none`.
-    #[arg(long, value_name = "URL", env = "MILLRACE_STORE", help_heading = "Storage")]
+    #[arg(long, value_name = "URL", env = "MILLRACE_STORE", hide_env_values = true,
+          help_heading = "Storage")]
     pub store: Option<String>,
 
     /// Free space that appends must leave on each volume that holds records [default: 1/16 of the volume,
@@ -385,7 +395,8 @@ pub struct Settings {
     /// Segments go to --store, or to these zones if there is no store. Without this setting, Express streams
     /// are served as Standard streams. Once Express channels exist, every node needs it; otherwise that
     /// node's Express streams stall.
-    #[arg(long, value_name = "URLS", env = "MILLRACE_EXPRESS", help_heading = "Express")]
+    #[arg(long, value_name = "URLS", env = "MILLRACE_EXPRESS", hide_env_values = true,
+          help_heading = "Express")]
     pub express: Option<String>,
 
     /// Express zone that this node reads from first: 1, 2 or 3 [default: this node's disk, if it is a zone]
@@ -603,8 +614,8 @@ pub struct Settings {
     ///
     /// Example: http://localhost:4318. Sampled appends and reads are exported with OTLP over HTTP (protobuf).
     /// /v1/traces is appended to this setting if missing. Without a collector, tracing is off.
-    #[arg(long, value_name = "URL", env = "MILLRACE_OTLP", help_heading = "Logging and tracing",
-          hide_short_help = true)]
+    #[arg(long, value_name = "URL", env = "MILLRACE_OTLP", hide_env_values = true,
+          help_heading = "Logging and tracing", hide_short_help = true)]
     pub otlp: Option<String>,
 
     /// Fraction of appends and reads to trace when the client makes no sampling decision, from 0 to 1
@@ -650,7 +661,7 @@ impl ConfigError {
 impl Settings {
     pub fn from_file(path: &Path) -> Result<Self, ConfigError> {
         let text = text_file::read(path).map_err(|cause| ConfigError::unreadable(path, cause))?;
-        parse_toml(path, &text)
+        secrets::parse_settings(path, &text)
     }
 }
 
@@ -679,7 +690,7 @@ pub fn parse_toml<T: for<'a> Deserialize<'a>>(path: &Path, text: &str) -> Result
 }
 
 /// Settings with every default filled in and checked.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct NodeConfig {
     /// `None`: the node is alone.
     pub cluster: Option<ClusterConfig>,
@@ -690,6 +701,8 @@ pub struct NodeConfig {
     pub express: Option<ExpressConfig>,
     pub http_addr: SocketAddr,
     pub auth: AuthConfig,
+    /// The given settings that only apply with `auth = tokens`, by name.
+    pub token_settings: Vec<&'static str>,
     /// `None`: nothing is limited.
     pub limits: Option<PathBuf>,
     /// `None`: there is no audit.
@@ -745,6 +758,7 @@ impl NodeConfig {
         let cors = cors::resolve(&settings)?;
         let traces = traces::resolve(&settings)?;
         let auth = auth::resolve(&settings)?;
+        let token_settings = auth::token_settings(&settings);
         let data_dir = settings.data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into());
         let data_dir = std::path::absolute(&data_dir).map_err(|cause| ConfigError::Unreadable {
             path: data_dir.clone(),
@@ -786,6 +800,7 @@ impl NodeConfig {
             cluster,
             http_addr: settings.http_addr.unwrap_or(HTTP_ADDR_DEFAULT),
             auth,
+            token_settings,
             limits: settings.limits,
             audit: settings.audit,
             audit_retention: auth::audit_retention(settings.audit_retention)?,

@@ -1,6 +1,5 @@
 //! Who may use the node, as it starts.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,7 +47,6 @@ pub async fn begin(
     tasks: &mut JoinSet<()>,
     stop: &CancellationToken,
 ) -> Result<Auth, AccessError> {
-    warn_of_open_ports(config);
     let AuthConfig::Tokens {
         root_token_file,
         grace,
@@ -124,48 +122,5 @@ async fn settle_version(config: &NodeConfig, basis: &Basis) -> Result<(), Access
         }
         upkeep::finalizing(basis, config).begin().await;
         sleep(VERSION_PAUSE).await;
-    }
-}
-
-fn warn_of_open_ports(config: &NodeConfig) {
-    for (addr, why) in open_ports(config) {
-        tracing::warn!(%addr, "{why}");
-    }
-}
-
-/// Ports that others reach, and what whoever does may do there.
-fn open_ports(config: &NodeConfig) -> Vec<(SocketAddr, &'static str)> {
-    let mut ports = Vec::new();
-    if config.auth == AuthConfig::None {
-        let why = "authentication is off: anyone who can reach this address can read, write and delete all data; \
-             set auth = tokens to require access tokens";
-        ports.push((config.http_addr, why));
-    }
-    if let Some(cluster) = config.cluster.as_ref().filter(|cluster| cluster.tls.is_none()) {
-        let why = "cluster-plain disables TLS and authentication: anyone who can reach this address is trusted \
-             as a node or an operator, without a token";
-        ports.extend([cluster.cluster_addr, cluster.forward_addr].map(|addr| (addr, why)));
-    }
-    ports.retain(|(addr, _)| !addr.ip().to_canonical().is_loopback());
-    ports
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn whoever_opens_a_port_to_others_is_told_what_they_may_do() {
-        let ports = |settings: &str| {
-            let config = NodeConfig::resolve(toml::from_str(settings).unwrap()).unwrap();
-            let open = open_ports(&config).into_iter();
-            open.map(|(addr, _)| addr.port()).collect::<Vec<_>>()
-        };
-        let cluster = "node-id = 1\npeers = '1=10.0.0.1:7000'\ncluster-addr = '10.0.0.1:7000'\n\
-                       forward-addr = '10.0.0.1:7001'\ncluster-plain = true\n";
-        assert!(ports("http-addr = '127.0.0.1:80'").is_empty());
-        assert_eq!(ports("http-addr = '10.0.0.1:80'"), [80]);
-        assert!(ports("http-addr = '10.0.0.1:80'\nauth = 'tokens'").is_empty());
-        assert_eq!(ports(&format!("{cluster}auth = 'tokens'")), [7000, 7001]);
     }
 }

@@ -12,6 +12,7 @@ mod space;
 mod storage;
 mod upkeep;
 mod waiting;
+mod warnings;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -34,6 +35,7 @@ use self::access::AccessError;
 use self::certificates::Certificates;
 use self::channels::{channel_failure, parts};
 pub use self::check::check;
+pub use self::warnings::warnings;
 use crate::channel::claims::{ClaimError, Claims};
 use crate::channel::losses::{LossError, Survey};
 use crate::channel::recovery::RecoveryError;
@@ -247,6 +249,7 @@ impl Node {
         tasks.spawn(space::monitor(monitor, channels.clone(), meta.clone()));
         upkeep::finalizing(&basis, &config).begin().await;
         let auth = access::begin(&config, &data_dir, &basis, &mut tasks, &stop.serving).await?;
+        warnings::log(&config, !matches!(auth, crate::auth::Auth::Open));
         let log = zones::logs::settings(&config.flush, &config.trims, meta);
         tasks.spawn(zones::logs::follow_version(log.clone(), meta.clone()));
         let causes = || Vec::from_iter(space.shortage());

@@ -2,6 +2,7 @@
 
 mod busy;
 pub mod conditions;
+mod escaped;
 mod exposition;
 mod filter;
 pub(crate) mod metrics;
@@ -12,6 +13,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, fmt};
 
+use self::escaped::Escaped;
 pub use self::filter::log_filter;
 use crate::config::LogFormat;
 
@@ -36,8 +38,8 @@ pub fn init_logging<W: std::io::Write + 'static>(
         .is_none_or(|level| level >= LevelFilter::DEBUG);
     let lines = fmt::layer().with_writer(writer);
     let lines: Box<dyn Layer<Registry> + Send + Sync> = match format {
-        LogFormat::Text => lines.with_ansi(false).boxed(),
-        LogFormat::Json => lines.json().boxed(),
+        LogFormat::Text => lines.with_ansi(false).map_event_format(Escaped::text).boxed(),
+        LogFormat::Json => lines.json().map_event_format(Escaped::json).boxed(),
     };
     let lines = lines.with_filter(filter_fn(move |line| all || !is_said_at_every_stop(line)));
     let result = tracing_subscriber::registry().with(lines).with(filter).try_init();

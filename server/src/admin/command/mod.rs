@@ -12,6 +12,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use anyhow::bail;
+use millrace_api::printable;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Response, Status};
@@ -98,7 +99,7 @@ impl Session {
         let text = if self.json {
             serde_json::to_string_pretty(json)? + "\n"
         } else {
-            text.to_owned()
+            printable::lines(text)
         };
         output::print(&text)
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
+use millrace_api::printable;
 use millrace_wal::segment::SEGMENT_OBJECT_LEN_MAX;
 use millrace_wal::{LogSettings, ReadRange, Use};
 use serde_json::json;
@@ -88,7 +89,8 @@ async fn verify(worker: &Worker, source: &Source, repair: bool) -> anyhow::Resul
                 why,
             })) => {
                 let json = json!({"broken": promise, "subject": subject, "why": why});
-                printer.print(&json, &format!("BROKEN {promise:<8} {subject}: {why}\n"))?;
+                let line = printable::line(&format!("BROKEN {promise:<8} {subject}: {why}"));
+                printer.print(&json, &(line + "\n"))?;
             }
             Some(Event::Repaired(key)) => {
                 printer.print(&json!({"repaired": key}), &format!("repaired {key}\n"))?;
@@ -121,7 +123,8 @@ async fn sweep(worker: &Worker, source: &Source, dry_run: bool) -> anyhow::Resul
             Some(Event::Found(pb::FoundObject { key, orphan, why })) => {
                 let what = if orphan { "orphan" } else { "unknown" };
                 let json = json!({"found": what, "key": key, "why": why});
-                printer.print(&json, &format!("{what:<8} {key}: {why}\n"))?;
+                let line = printable::line(&format!("{what:<8} {key}: {why}"));
+                printer.print(&json, &(line + "\n"))?;
             }
             Some(Event::WaitingMs(ms)) => {
                 let pause = humantime::format_duration(Duration::from_millis(ms));

@@ -1,7 +1,7 @@
 //! The output of `millrace storage`: text for people, or a JSON object on each line for programs.
 
 use bytesize::ByteSize;
-use millrace_api::json;
+use millrace_api::{json, printable};
 use serde::Serialize;
 
 use crate::admin::inspect::{Inspection, Part};
@@ -33,7 +33,7 @@ impl Printer {
         let text = if self.json {
             [&json::to_vec(object)[..], b"\n"].concat()
         } else {
-            text.into()
+            printable::lines(text).into()
         };
         output::print(&String::from_utf8_lossy(&text))
     }

@@ -23,6 +23,7 @@ use std::fs::File;
 use std::io::{self, IoSlice, Write};
 use std::ops::Range;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -291,7 +292,9 @@ impl Inner {
             None => {
                 let (parent, name) = split(key);
                 let parent_fd = self.dir(parent)?;
-                match mkdirat(&parent_fd, name, Mode::from_raw_mode(0o755)) {
+                // The top level decides who may read. Whoever can read an existing store can also read what is added.
+                let mode = if parent.is_empty() { 0o700 } else { 0o755 };
+                match mkdirat(&parent_fd, name, Mode::from_raw_mode(mode)) {
                     Ok(()) | Err(Errno::EXIST) => {}
                     Err(error) => return Err(error.into()),
                 }
@@ -412,6 +415,7 @@ fn read_at(file: &File, range: Range<u64>) -> io::Result<Bytes> {
     Ok(bytes.into())
 }
 
+/// New directories are for their owner alone. Existing ones keep their mode.
 pub(super) fn create_dir_durably(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
@@ -421,7 +425,7 @@ pub(super) fn create_dir_durably(path: &Path) -> io::Result<()> {
         _ => Path::new("."),
     };
     create_dir_durably(parent)?;
-    match std::fs::create_dir(path) {
+    match std::fs::DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         _ => {}
     }

@@ -135,3 +135,22 @@ fn a_file_system_without_hard_links_ends_a_start() {
     let full = crate::zone::PreflightError::from(explain(&"key", Errno::NOSPC.into()));
     assert!(full.retryable());
 }
+
+#[test]
+fn a_new_store_is_for_its_owner_and_an_existing_directory_keeps_its_mode() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let dir = tempfile::tempdir().expect("a directory");
+    std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).expect("a mode");
+    let mode = |name: &str| {
+        std::fs::metadata(dir.path().join(name))
+            .expect("there")
+            .permissions()
+            .mode()
+            & 0o777
+    };
+    LocalStore::open(dir.path().join("new"), Blocking::Inline).expect("a store");
+    let existing = LocalStore::open(dir.path(), Blocking::Inline).expect("a store");
+    existing.create_now("wal/1/1", &payload("x")).expect("created");
+    assert_eq!([mode("new"), mode("."), mode("wal")], [0o700, 0o755, 0o700]);
+}

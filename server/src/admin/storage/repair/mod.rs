@@ -7,7 +7,7 @@ mod plan;
 mod report;
 mod swap;
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,6 +28,7 @@ use super::source::Stopped;
 use crate::channel::claims::Claims;
 use crate::channel::losses::{Content, Survey};
 use crate::channel::wals::Wals;
+use crate::data_dir::create_private;
 use crate::env::Env;
 use crate::zones::{redacted, standard};
 
@@ -155,7 +156,7 @@ async fn keep_original(survey: &Survey<'_>, id: ChunkId, directory: &Path) -> an
     };
     let path: PathBuf = directory.join(id.key().replace('/', "-"));
     let write = || {
-        fs::create_dir_all(directory)?;
+        create_private(directory)?;
         let mut file = File::create(&path)?;
         file.write_all(&bytes)?;
         file.sync_all()?;
