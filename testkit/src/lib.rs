@@ -5,5 +5,6 @@
 pub mod collector;
 pub mod http_client;
 pub mod known;
+pub mod linear;
 pub mod metrics;
 pub mod releases;

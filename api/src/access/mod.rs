@@ -214,7 +214,9 @@ fn each_once<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Operation>, D::Er
     let mut seen = Vec::new();
     operations.retain(|operation| {
         let is_first = !seen.contains(operation);
-        seen.push(*operation);
+        if is_first {
+            seen.push(*operation);
+        }
         is_first
     });
     Ok(operations)

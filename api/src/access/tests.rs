@@ -230,3 +230,15 @@ fn an_expiry_is_shown_as_it_was_written_and_compared_as_a_time() {
         assert!(Expiry::parse(wrong).is_err(), "{wrong}");
     }
 }
+
+#[test]
+fn a_long_list_of_operations_is_parsed_in_linear_time() {
+    let scope = |count: usize| {
+        let ops = [vec!["read"; count], vec!["trim"; count]].concat();
+        json!({"ops": ops}).to_string()
+    };
+    millrace_testkit::linear::assert_linear("ops", 20_000, scope, |text| {
+        let scope: Scope = serde_json::from_str(text).unwrap();
+        assert_eq!(scope.ops, [Operation::Read, Operation::Trim]);
+    });
+}

@@ -5,6 +5,7 @@ mod client;
 mod grpc;
 mod http;
 mod in_process;
+mod linear;
 mod node;
 mod sdk;
 mod store_outage;
