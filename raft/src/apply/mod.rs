@@ -11,6 +11,7 @@
 //! | `placement` | which channel a stream is open on: activation, deactivation, moves |
 //! | `flush`, `merge`, `chain` | segments: new ones, compacted ones, those in manifests |
 //! | `segments`, `objects`, `marks` | retention, and dead objects |
+//! | `security` | the security settings of the cluster |
 //! | `tokens` | access tokens |
 //! | `quotas` | the counts behind limits on tokens, basins and streams |
 //! | `usage` | what was used, for bills |
@@ -27,6 +28,7 @@ mod placement;
 mod purge;
 mod quotas;
 mod seal;
+mod security;
 mod segments;
 mod stream;
 mod tokens;
@@ -108,6 +110,8 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::RegisterFrontend(c) => cell::register_frontend(txn, c),
         Command::ForgetFrontend(c) => cell::forget_frontend(txn, c),
         Command::ExpireNode(c) => cell::expire_node(txn, c, at),
+        Command::RaiseSecurity(c) => security::raise(txn, c),
+        Command::SetSecurity(c) => security::set(txn, c),
         Command::CreateChannel(c) => channel::create(txn, c),
         Command::AssignChannel(c) => channel::assign(txn, c),
         Command::ReleaseChannels(c) => channel::release(txn, c, index),

@@ -6,7 +6,7 @@ use millrace_api::id::{
 };
 
 use super::common::*;
-use super::{DecodeError, required, segments, tokens, usage};
+use super::{DecodeError, required, security, segments, tokens, usage};
 use crate::command::*;
 use crate::pb;
 use crate::version::Version;
@@ -190,6 +190,8 @@ fn encode_kind(command: &Command) -> Kind {
             index: c.computed.index,
             checksum: c.computed.checksum,
         }),
+        Command::RaiseSecurity(c) => Kind::RaiseSecurity(security::message(&c.0)),
+        Command::SetSecurity(c) => Kind::SetSecurity(security::message(&c.0)),
         Command::SetVersion(c) => Kind::SetVersion(pb::SetVersion { version: c.version.0 }),
         Command::IssueToken(c) => Kind::IssueToken(pb::IssueToken {
             token: Some(tokens::token_message(&c.token)),
@@ -429,6 +431,8 @@ pub fn decode(command: pb::Command) -> Result<Command, DecodeError> {
             },
         }
         .into(),
+        Kind::RaiseSecurity(c) => RaiseSecurity(security::settings(c)?).into(),
+        Kind::SetSecurity(c) => SetSecurity(security::settings(c)?).into(),
         Kind::SetVersion(c) => SetVersion {
             version: Version(c.version),
         }

@@ -15,6 +15,7 @@ pub mod record;
 pub mod refused;
 pub mod response;
 pub mod rpc;
+pub mod security;
 pub mod segments;
 pub mod tokens;
 pub mod usage;

@@ -11,6 +11,7 @@ pub(crate) mod outcome;
 #[cfg(any(test, feature = "probe"))]
 mod probe;
 mod quotas;
+mod security;
 mod segments;
 mod tokens;
 mod usage;
@@ -33,6 +34,7 @@ pub use self::moves::*;
 #[cfg(any(test, feature = "probe"))]
 pub use self::probe::*;
 pub use self::quotas::*;
+pub use self::security::*;
 pub use self::segments::*;
 pub use self::tokens::*;
 pub use self::usage::*;
@@ -172,6 +174,8 @@ commands! {
     FoldUsage since 2 => (), Response::Done => ();
     RegisterFrontend since 2 => NodeRegistered, Response::NodeRegistered(reply) => reply;
     ForgetFrontend since 2 => (), Response::Done => ();
+    RaiseSecurity since 3 => (), Response::Done => ();
+    SetSecurity since 3 => (), Response::Done => ();
     MoveStream since 2 => StreamMoved, Response::StreamMoved(reply) => reply;
     RevokeTokenTree since 3 => TokensRevoked, Response::TokensRevoked(reply) => reply;
     ForgetExpiredTokens since 3 => (), Response::Done => ();

@@ -1,6 +1,7 @@
 //! The records of the state, in the types of the rest of the program.
 
 mod quota;
+mod security;
 pub mod segment;
 mod token;
 pub mod usage;
@@ -18,6 +19,7 @@ use millrace_api::position::{SeqNum, StreamPosition};
 use crate::identity::DirectoryId;
 
 pub use self::quota::{Holdings, StreamCount};
+pub use self::security::Security;
 pub use self::token::{AccessTokenRecord, Issuer};
 
 /// An entry's place in the log.

@@ -7,7 +7,7 @@ use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 use prost::Message;
 
 use crate::codec::common::{access_token_id, basin_name, id, id_bytes, stream_name};
-use crate::codec::{DecodeError, record, segments, strictly, tokens, usage};
+use crate::codec::{DecodeError, record, security, segments, strictly, tokens, usage};
 use crate::error::StoreError;
 use crate::pb;
 use crate::record::segment::{ChainRow, ManifestNamesRow, SegmentObjectRow};
@@ -174,6 +174,7 @@ macro_rules! table {
 pub const APPLIED: &[u8] = b"applied";
 pub const CELL: &[u8] = b"cell";
 pub const VERSION: &[u8] = b"version";
+pub const SECURITY: &[u8] = b"security";
 
 table! {
     /// How far the state follows the log.
@@ -191,6 +192,12 @@ table! {
     VersionTable in System: () => Version;
     key () => VERSION.to_vec(), _bytes => Ok(());
     row version => pb::Version { version: version.0 }, (_, message: pb::Version) => Ok(Version(message.version));
+}
+table! {
+    /// Without a row until a voter or an operator records something, which takes version 3.
+    SecurityTable in System: () => Security;
+    key () => SECURITY.to_vec(), _bytes => Ok(());
+    row row => security::message(row), (_, message: pb::Security) => security::settings(message);
 }
 table! {
     Zones in Zones: u32 => ZoneGen;

@@ -25,6 +25,7 @@ mod random_segments;
 mod random_tokens;
 mod random_usage;
 mod replicas;
+mod security;
 mod segments;
 mod streams;
 mod suite;

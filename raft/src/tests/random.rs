@@ -216,7 +216,8 @@ fn placing() -> BoxedStrategy<Command> {
 pub fn command() -> BoxedStrategy<Command> {
     prop_oneof![
         10 => naming(), 8 => owning(), 8 => placing(), 3 => random_moves::moving(), 12 => random_segments::flushing(),
-        1 => random_tokens::tokens(), 2 => random_usage::usage(), 2 => super::random_quotas::quotas()
+        1 => random_tokens::tokens(), 2 => random_usage::usage(), 2 => super::random_quotas::quotas(),
+        1 => super::security::commands()
     ]
     .boxed()
 }
@@ -329,6 +330,7 @@ fn leave_out_later(version: Version, command: &mut Command) {
         | Command::ForgetFrontend(_) => {
             *command = CompareState {}.into();
         }
+        Command::RaiseSecurity(_) | Command::SetSecurity(_) => *command = CompareState {}.into(),
         other => panic!("{other} gets into the log all the same"),
     }
 }
