@@ -185,6 +185,8 @@ bugs! {
     TokensForEver => "tokens-for-ever",
     /// A node refuses an access token that it does not know when the leader has said that there is no such one.
     TokenUnasked => "token-unasked",
+    /// A node requires access tokens if its cluster does, whatever its own settings say.
+    SecurityOwn => "security-own",
     /// What was appended is counted once.
     UsageTwice => "usage-twice",
     /// A node uses the part of a rate that its clients have of the demand.

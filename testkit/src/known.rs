@@ -16,7 +16,8 @@ use prost_reflect::{
 
 /// What earlier releases are told all the same, though they do not know it: fields that they may ignore, as
 /// `MESSAGE.NUMBER`, and calls that they may refuse, as `/SERVICE/METHOD`.
-const HINTS: [&str; 11] = [
+const HINTS: [&str; 12] = [
+    "millrace.admin.v1.DescribeResponse.30",
     "millrace.peer.v1.ChannelLoad.4",
     "millrace.peer.v1.ChannelLoad.5",
     "millrace.peer.v1.Ended.1",

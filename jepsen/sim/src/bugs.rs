@@ -313,7 +313,7 @@ fn place(bug: Bug) -> Setup {
         // It knows a token that is revoked while it is cut off.
         Bug::TokensForEver => ("plain", Planned("hold:follower:1-9,hold:follower:11-19")),
         Bug::UsageTwice => ("plain", Drawn("membership,lag")),
-        Bug::RateUnshared | Bug::IssuerUnchecked => ("plain", Drawn("none")),
+        Bug::RateUnshared | Bug::IssuerUnchecked | Bug::SecurityOwn => ("plain", Drawn("none")),
         Bug::EmptyFrame => ("lagging", Planned("hold:follower:1-14")),
         Bug::SealIsStale
         | Bug::SealInOneZone
@@ -359,6 +359,7 @@ fn place(bug: Bug) -> Setup {
                 | Bug::UsageTwice
                 | Bug::RateUnshared
                 | Bug::IssuerUnchecked
+                | Bug::SecurityOwn
         ),
         goes_wrong,
         pause_ms: match bug {

@@ -3,7 +3,7 @@
 //!
 //! | file | what must hold |
 //! |---|---|
-//! | `tokens` | a token is valid from when it was issued until it is revoked, and for the grace of a cut-off node at most |
+//! | `tokens` | a token is valid from when it was issued until it is revoked, and for the grace of a cut-off node at most; no node serves without one |
 //! | `cascade` | revoking with cascade leaves no token behind, also while those tokens issue more |
 //! | `usage` | what is kept of appends is what was appended |
 //! | `limits` | nodes share a rate, whatever became of some of them |
@@ -53,10 +53,11 @@ pub fn prepare() -> std::io::Result<()> {
     std::fs::write(LIMITS_FILE, limits::file())
 }
 
-/// What every node is configured with.
+/// What nodes are configured with. Every second one lacks `auth`, and has to adopt it from the cluster.
 pub fn configure(settings: Settings) -> Settings {
+    let has_auth = settings.node_id.is_some_and(|node| node % 2 == 1);
     Settings {
-        auth: Some(AuthMode::Tokens),
+        auth: has_auth.then_some(AuthMode::Tokens),
         auth_grace: Some(GRACE),
         root_token_file: Some(ROOT_FILE.into()),
         limits: Some(LIMITS_FILE.into()),

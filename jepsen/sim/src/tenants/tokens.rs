@@ -32,6 +32,14 @@ pub async fn run(doors: &[Door], mut rng: SmallRng, findings: &Findings, stop: w
             return;
         }
         sleep(Duration::from_millis(rng.random_range(50..300))).await;
+        let node = rng.random_range(0..doors.len());
+        let answer = doors[node].ask("never-issued", "GET /v1/basins", "").await;
+        if answer.is_ok_and(|answer| answer.status == 200) {
+            findings.add(format!(
+                "A3: node {} serves a client without a valid token",
+                node + 1
+            ));
+        }
         if let Some(secret) = issue(pick(doors, &mut rng), number).await {
             let node = rng.random_range(0..doors.len());
             if let Some(401) = status(&doors[node], &secret).await {

@@ -133,6 +133,14 @@ pub static DISK_RESERVE_REACHED: Rule = rule(
 );
 /// This node's clock and those that count are apart.
 pub static CLOCK_OFF: Rule = rule("clock_off", Level::WARN, 10, Unready::Never, Status::Remark);
+/// The node's `auth`, `auth-metrics` or `audit` is not the cluster's. A rolling restart changes that, and has to go on.
+pub static SECURITY_DIFFERS: Rule = rule(
+    "security_differs",
+    Level::WARN,
+    MINUTE,
+    Unready::Never,
+    Status::Remark,
+);
 /// The limits file cannot be reloaded. The previous limits stay in force, but the next start would fail.
 pub static LIMITS_INVALID: Rule = rule("limits_invalid", Level::ERROR, 10, Unready::Never, Status::Remark);
 /// The leader sees that nodes have different limits, for longer than it takes to roll out a file.
@@ -154,7 +162,7 @@ pub static CERTIFICATE_ENDS_SOON: Rule = rule(
 );
 
 /// Every rule.
-pub static RULES: [&Rule; 21] = [
+pub static RULES: [&Rule; 22] = [
     &STARTING,
     &STOPPING,
     &LEFT_BEHIND,
@@ -174,6 +182,7 @@ pub static RULES: [&Rule; 21] = [
     &CLOCK_OFF,
     &LIMITS_INVALID,
     &LIMITS_DIFFER,
+    &SECURITY_DIFFERS,
     &CERTIFICATE_ENDS,
     &CERTIFICATE_ENDS_SOON,
 ];

@@ -25,6 +25,7 @@ pub struct Lifecycle {
     /// Why.
     left_behind: Arc<OnceLock<String>>,
     cordoned: Arc<AtomicBool>,
+    tokens_required: Arc<AtomicBool>,
     removed: CancellationToken,
     found: Arc<ArcSwap<Vec<Condition>>>,
     /// When the node's threads were last seen to get on; `None` before anybody looks.
@@ -78,6 +79,15 @@ impl Lifecycle {
 
     pub fn is_cordoned(&self) -> bool {
         self.cordoned.load(Relaxed)
+    }
+
+    /// Takes from a heartbeat whether the cluster requires access tokens. This node's metadata may not show it yet.
+    pub fn hear_tokens_required(&self, required: bool) {
+        self.tokens_required.store(required, Relaxed);
+    }
+
+    pub fn leader_requires_tokens(&self) -> bool {
+        self.tokens_required.load(Relaxed)
     }
 
     /// The leader says that the node is no member of the cluster any more. No such node becomes one again.

@@ -222,6 +222,7 @@ impl HeartbeatTask {
     }
 
     fn act_upon(&self, granted: pb::Granted) {
+        self.lifecycle.hear_tokens_required(granted.tokens_required);
         let loads: BTreeMap<ChannelId, u64> = granted
             .loads
             .iter()

@@ -5,6 +5,7 @@ mod audited;
 pub mod client;
 pub mod maintenance;
 mod moves;
+mod security;
 pub mod service;
 mod view;
 

@@ -13,9 +13,11 @@ use futures::TryFutureExt;
 use millrace_api::id::{ChannelId, NodeId};
 use millrace_api::limits::LIST_PAGE_MAX;
 use millrace_api::name::BasinName;
+use millrace_raft::command::SetSecurity;
 use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::group::{MemberSlot, Meta, Role};
 use millrace_raft::query::{View as StateView, is_frontend};
+use millrace_raft::record::Security;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
@@ -73,6 +75,8 @@ impl AdminSlot {
 pub struct AdminService {
     /// The cluster's name.
     pub cluster: String,
+    /// The settings that this node was started with.
+    pub security: Security,
     pub member: MemberSlot,
     pub node: AdminSlot,
 }
@@ -159,6 +163,7 @@ impl AdminService {
         if leads {
             view.led = Some(self.led(&meta, own, &view));
         }
+        let recorded = state.security().map_err(|error| status(error.into()))?;
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         Ok(pb::DescribeResponse {
             cluster: self.cluster.clone(),
@@ -175,6 +180,8 @@ impl AdminService {
             channels_active: count(active),
             serving: self.node.parts.load().is_some(),
             remark,
+            configured_security: Some(pb::Security::from(&self.security)),
+            recorded_security: recorded.as_ref().map(pb::Security::from),
         })
     }
 
@@ -479,6 +486,25 @@ impl admin_server::Admin for AdminService {
             .await?;
         let r#gen = zone_gen.to_string();
         Ok(Response::new(pb::ReplaceZoneResponse { r#gen }))
+    }
+
+    async fn set_security(
+        &self,
+        request: Request<pb::SetSecurityRequest>,
+    ) -> RpcResult<pb::SetSecurityResponse> {
+        let audited = self.audited(&request);
+        let security = request.into_inner().security;
+        let security =
+            security.ok_or_else(|| Status::invalid_argument("the security settings are missing"))?;
+        let security = security
+            .settings()
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let meta = self.meta()?;
+        let arguments = json!({"security": security.to_string()});
+        let set = meta.propose(SetSecurity(security.clone())).map_err(status);
+        audited.change("cluster-security-apply", arguments, set).await?;
+        tracing::warn!(%security, "the cluster's security settings were replaced by an operator");
+        Ok(Response::new(pb::SetSecurityResponse {}))
     }
 
     async fn describe_upgrade(

@@ -27,14 +27,12 @@ pub enum AuthConfig {
     Tokens {
         /// `None`: the first node of a cell makes one.
         root_token_file: Option<PathBuf>,
-        /// How long a node that does not hear the leader goes by what it knows.
-        grace: Duration,
         /// Whether `/metrics` needs a token, too.
         metrics: bool,
     },
 }
 
-pub(super) fn resolve(settings: &Settings) -> Result<AuthConfig, ConfigError> {
+pub(super) fn grace(settings: &Settings) -> Result<Duration, ConfigError> {
     let grace = settings.auth_grace.unwrap_or(GRACE_DEFAULT);
     if grace < Duration::from_secs(1) {
         return Err(ConfigError::Invalid(format!(
@@ -42,14 +40,17 @@ pub(super) fn resolve(settings: &Settings) -> Result<AuthConfig, ConfigError> {
             humantime::format_duration(grace)
         )));
     }
-    Ok(match settings.auth.unwrap_or_default() {
+    Ok(grace)
+}
+
+pub(super) fn resolve(settings: &Settings) -> AuthConfig {
+    match settings.auth.unwrap_or_default() {
         AuthMode::None => AuthConfig::None,
         AuthMode::Tokens => AuthConfig::Tokens {
             root_token_file: settings.root_token_file.clone(),
-            grace,
             metrics: settings.auth_metrics.unwrap_or(false),
         },
-    })
+    }
 }
 
 pub(super) fn audit_retention(given: Option<Duration>) -> Result<Option<Duration>, ConfigError> {
@@ -78,16 +79,17 @@ mod tests {
     #[test]
     fn tokens_are_asked_for_only_where_somebody_says_so() {
         let resolve = |text: &str| resolve(&toml::from_str(text).unwrap());
-        assert_eq!(resolve("").unwrap(), AuthConfig::None);
-        assert_eq!(resolve("auth = 'none'").unwrap(), AuthConfig::None);
+        assert_eq!(resolve(""), AuthConfig::None);
+        assert_eq!(resolve("auth = 'none'"), AuthConfig::None);
         let tokens = resolve("auth = 'tokens'\nroot-token-file = '/run/secrets/root'\nauth-metrics = true");
         let expected = AuthConfig::Tokens {
             root_token_file: Some("/run/secrets/root".into()),
-            grace: Duration::from_secs(60),
             metrics: true,
         };
-        assert_eq!(tokens.unwrap(), expected);
-        assert!(resolve("auth-grace = '1ms'").is_err());
+        assert_eq!(tokens, expected);
+        let grace = |text: &str| grace(&toml::from_str(text).unwrap());
+        assert_eq!(grace("").unwrap(), Duration::from_secs(60));
+        assert!(grace("auth-grace = '1ms'").is_err());
         assert!(toml::from_str::<Settings>("auth = 'token'").is_err());
     }
 }

@@ -178,8 +178,9 @@ pub struct Settings {
 
     /// Client authentication mode [default: none]
     ///
-    /// Must be the same on every node. A node that is reachable from other hosts without authentication logs
-    /// a warning at every start.
+    /// On a voter, `tokens` turns authentication on for the whole cluster; to turn it off, see `millrace
+    /// cluster security`. A node that is reachable from other hosts without authentication logs a warning at
+    /// every start.
     #[arg(long, value_name = "MODE", env = "MILLRACE_AUTH", help_heading = "Authentication and limits")]
     pub auth: Option<AuthMode>,
 
@@ -220,8 +221,8 @@ pub struct Settings {
 
     /// Write an audit log of create, update and delete operations to this basin
     ///
-    /// The name must not belong to an existing basin. --audit without a value uses millrace-audit. Must be
-    /// the same on every node.
+    /// The name must not belong to an existing basin. --audit without a value uses millrace-audit. On a
+    /// voter, it applies to the whole cluster.
     #[arg(long, value_name = "BASIN", env = "MILLRACE_AUDIT", num_args = 0..=1,
           default_missing_value = "millrace-audit", value_parser = |name: &str| BasinName::new(name),
           help_heading = "Authentication and limits", hide_short_help = true)]
@@ -703,6 +704,9 @@ pub struct NodeConfig {
     pub auth: AuthConfig,
     /// The given settings that only apply with `auth = tokens`, by name.
     pub token_settings: Vec<&'static str>,
+    /// How long a node that does not hear the leader goes by the tokens that it knows. Also where only its cluster requires
+    /// them.
+    pub auth_grace: Duration,
     /// `None`: nothing is limited.
     pub limits: Option<PathBuf>,
     /// `None`: there is no audit.
@@ -757,8 +761,9 @@ impl NodeConfig {
         let express = express::resolve(&settings, cluster.as_ref())?;
         let cors = cors::resolve(&settings)?;
         let traces = traces::resolve(&settings)?;
-        let auth = auth::resolve(&settings)?;
         let token_settings = auth::token_settings(&settings);
+        let auth = auth::resolve(&settings);
+        let auth_grace = auth::grace(&settings)?;
         let data_dir = settings.data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into());
         let data_dir = std::path::absolute(&data_dir).map_err(|cause| ConfigError::Unreadable {
             path: data_dir.clone(),
@@ -801,6 +806,7 @@ impl NodeConfig {
             http_addr: settings.http_addr.unwrap_or(HTTP_ADDR_DEFAULT),
             auth,
             token_settings,
+            auth_grace,
             limits: settings.limits,
             audit: settings.audit,
             audit_retention: auth::audit_retention(settings.audit_retention)?,

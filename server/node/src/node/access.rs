@@ -17,6 +17,7 @@ use crate::data_dir::DataDir;
 use crate::frontend::listener::Server;
 use crate::frontend::web::HttpOptions;
 use crate::patience::retry;
+use crate::security::{self, Follower, Policy, SecurityError};
 
 /// From this version of the cluster on all nodes look at tokens.
 const TOKENS_SINCE: Version = Version(2);
@@ -28,6 +29,8 @@ const VERSION_PAUSE: Duration = Duration::from_millis(200);
 pub enum AccessError {
     #[error(transparent)]
     RootToken(#[from] RootTokenError),
+    #[error(transparent)]
+    Security(#[from] SecurityError),
     #[error(
         "auth = tokens requires cluster version {TOKENS_SINCE}, but the cluster is at version {0}: nodes \
          of the previous release do not check tokens. Start with auth = none until the upgrade is \
@@ -40,30 +43,55 @@ pub enum AccessError {
 }
 
 /// Has the node look at tokens from now on, if it is to, and be there for its operator when all are lost.
+/// In a cluster, start the follower before the node serves.
 pub async fn begin(
     config: &NodeConfig,
     data_dir: &DataDir,
     basis: &Basis,
     tasks: &mut JoinSet<()>,
     stop: &CancellationToken,
-) -> Result<Auth, AccessError> {
-    let AuthConfig::Tokens {
-        root_token_file,
-        grace,
-        ..
-    } = &config.auth
-    else {
-        return Ok(Auth::Open);
-    };
+) -> Result<(Auth, Option<Follower>), AccessError> {
     let Basis { env, meta, clock, .. } = basis;
-    settle_version(config, basis).await?;
-    match root_token_file {
-        Some(path) => root::take(meta, path, &data_dir.root_token_hash()).await?,
-        None => root::make(meta, env, &data_dir.root_token()).await?,
+    match &config.auth {
+        AuthConfig::Tokens { root_token_file, .. } => {
+            settle_version(config, basis).await?;
+            match root_token_file {
+                Some(path) => root::take(meta, path, &data_dir.root_token_hash()).await?,
+                None => root::make(meta, env, &data_dir.root_token()).await?,
+            }
+        }
+        AuthConfig::None if basis.in_cluster => {}
+        AuthConfig::None => {
+            if security::has_had_tokens(meta)? {
+                tracing::warn!(
+                    "authentication is off, but this data directory was used with auth = tokens before: \
+                     access tokens are ignored and every client has full access; set auth = tokens to \
+                     require them again"
+                );
+            }
+            return Ok((Auth::Open, None));
+        }
     }
-    let tokens = Arc::new(Tokens::new(meta.clone(), env.clone(), clock.clone(), *grace));
+    let tokens = Arc::new(Tokens::new(
+        meta.clone(),
+        env.clone(),
+        clock.clone(),
+        config.auth_grace,
+    ));
+    let mut follower = None;
+    if let Some(cluster) = &config.cluster {
+        let policy = Policy::learn(security::configured(config), cluster, meta, env).await?;
+        let enforced = policy.enforced()?;
+        tokens.require(enforced.tokens, enforced.metrics);
+        follower = Some(Follower {
+            policy,
+            tokens: tokens.clone(),
+            env: env.clone(),
+            audit_retention: config.audit_retention,
+        });
+    }
     tasks.spawn(tokens.clone().run(stop.clone()));
-    Ok(Auth::Tokens(tokens))
+    Ok((Auth::Tokens(tokens), follower))
 }
 
 /// The whole API at a socket in the data directory, where it asks for no token: whoever can open the socket could read the
@@ -75,7 +103,7 @@ pub async fn listen_for_owner(
     api: impl FnOnce(HttpOptions) -> axum::Router,
     options: HttpOptions,
 ) -> Option<Server> {
-    if config.auth == AuthConfig::None {
+    if !options.auth.requires_tokens() {
         return None;
     }
     let path = data_dir.socket();

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use millrace_api::id::NodeId;
 use millrace_raft::group::{MemberSlot, Meta, MetaOptions};
 use millrace_raft::grpc;
+use millrace_raft::record::Security;
 use millrace_wal::LogSettings;
 use tokio_util::sync::CancellationToken;
 
@@ -18,6 +19,7 @@ use crate::env::Env;
 use crate::node::NodeError;
 use crate::node::frontend::Joining;
 use crate::peer::directory::Peers;
+use crate::security;
 use crate::segments::cache::zone::ZonePeers;
 use crate::space::Space;
 use crate::zones::source::Disks;
@@ -46,7 +48,8 @@ impl Membership {
         stop: &CancellationToken,
     ) -> Result<(Meta, Self), NodeError> {
         if let Some(cluster) = config.cluster.clone() {
-            let member = Member::join(cluster, tls, env.clone(), dir, stop).await?;
+            let member =
+                Member::join(cluster, tls, security::configured(config), env.clone(), dir, stop).await?;
             return Ok((member.cluster.meta.clone(), Self::Member(Box::new(member))));
         }
         let options = MetaOptions {
@@ -120,6 +123,7 @@ impl Member {
     async fn join(
         config: ClusterConfig,
         tls: Option<grpc::Tls>,
+        security: Security,
         env: Env,
         dir: PathBuf,
         stop: &CancellationToken,
@@ -127,6 +131,7 @@ impl Member {
         let (slot, operators) = (MemberSlot::default(), AdminSlot::default());
         let service = AdminService {
             cluster: config.name.clone(),
+            security,
             member: slot.clone(),
             node: operators.clone(),
         };

@@ -248,8 +248,8 @@ impl Node {
         let mut tasks = JoinSet::new();
         tasks.spawn(space::monitor(monitor, channels.clone(), meta.clone()));
         upkeep::finalizing(&basis, &config).begin().await;
-        let auth = access::begin(&config, &data_dir, &basis, &mut tasks, &stop.serving).await?;
-        warnings::log(&config, !matches!(auth, crate::auth::Auth::Open));
+        let (auth, security) = access::begin(&config, &data_dir, &basis, &mut tasks, &stop.serving).await?;
+        warnings::log(&config, auth.requires_tokens());
         let log = zones::logs::settings(&config.flush, &config.trims, meta);
         tasks.spawn(zones::logs::follow_version(log.clone(), meta.clone()));
         let causes = || Vec::from_iter(space.shortage());
@@ -326,6 +326,12 @@ impl Node {
             auditor.prepare(&frontend, config.audit_retention).await?;
             tasks.spawn(auditor.run(frontend.clone(), stop.tasks.clone()));
         }
+        let policy = security.as_ref().map(|security| security.policy.clone());
+        if let Some(security) = security {
+            security
+                .start(&frontend, &lifecycle, &mut tasks, &stop.tasks)
+                .await?;
+        }
         if let Some(path) = &config.init_file {
             let converged = Declaration::read(path)?.apply(&frontend).await?;
             tracing::info!(?converged, path = %path.display(), "applied the init file");
@@ -356,6 +362,7 @@ impl Node {
             wals: stores.wals.clone(),
             express: stores.express.clone(),
             control,
+            policy,
             space: space.clone(),
             limits: frontend.limits().clone(),
         };

@@ -13,6 +13,7 @@ use millrace_api::json::{AccessTokenInfo, IssueAccessTokenRequest};
 use millrace_api::name::{AccessTokenId, BasinName, InvalidName, StreamName};
 use millrace_raft::query::{AccessTokenRecord, Issuer};
 
+use super::tokens::Guest;
 use super::{Ending, Tokens};
 use crate::error::ServiceError;
 
@@ -21,7 +22,7 @@ const ISSUERS_MAX: usize = 16;
 
 /// Cheap to clone.
 #[derive(Clone)]
-pub struct Caller(Option<Arc<Known>>);
+pub struct Caller(Option<Arc<Known>>, Option<Guest>);
 
 struct Known {
     token: AccessTokenRecord,
@@ -51,11 +52,16 @@ struct Own<'a> {
 impl Caller {
     /// Somebody who needs no token and may do everything.
     pub fn anybody() -> Self {
-        Self(None)
+        Self(None, None)
+    }
+
+    /// The same, until authentication is turned on.
+    pub(super) fn guest(guest: Guest) -> Self {
+        Self(None, Some(guest))
     }
 
     pub(super) fn with(token: AccessTokenRecord, tokens: Arc<Tokens>) -> Self {
-        Self(Some(Arc::new(Known { token, tokens })))
+        Self(Some(Arc::new(Known { token, tokens })), None)
     }
 
     fn own(&self) -> Option<Own<'_>> {
@@ -171,7 +177,7 @@ impl Caller {
     /// Resolves when the caller's token is not valid any more.
     pub fn ending(&self) -> Ending {
         match &self.0 {
-            None => Ending::never(),
+            None => self.1.as_ref().map_or_else(Ending::never, Guest::ending),
             Some(known) => known.tokens.ending(known.token.secret_hash),
         }
     }

@@ -32,10 +32,21 @@ pub use self::tokens::{Ending, Tokens, now_ms};
 pub enum Auth {
     /// Whoever reaches the port may do everything.
     Open,
+    /// Also on every node of a cluster, which may require tokens at any time: see [`Tokens::require`].
     Tokens(Arc<Tokens>),
 }
 
 impl Auth {
+    /// Whether callers have to show a token now.
+    pub fn requires_tokens(&self) -> bool {
+        matches!(self, Self::Tokens(tokens) if tokens.are_required())
+    }
+
+    /// Whether the cluster requires one for `/metrics` now.
+    pub fn guards_metrics(&self) -> bool {
+        matches!(self, Self::Tokens(tokens) if tokens.guards_metrics())
+    }
+
     /// Who sends a request with these headers.
     ///
     /// # Errors

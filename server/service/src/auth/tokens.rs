@@ -5,15 +5,18 @@
 //! - A node that is cut off goes on with the tokens that it knows for `grace`. Then it cannot say who is who.
 //! - A token that is not known may have been issued through another node a moment ago. So the leader is asked before it
 //!   is refused, and once for all who wait. If the leader does not answer, nobody can say whether the token is valid.
+//! - A cluster turns authentication on and off while its nodes run. While it is off, every caller is a [`Guest`], and the
+//!   leader is not asked.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use http::HeaderMap;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::error::ErrorCode;
@@ -49,13 +52,30 @@ pub struct Tokens {
     asking: tokio::sync::Mutex<()>,
     /// Tokens of open sessions, by the hashes of their secrets.
     in_use: Mutex<HashMap<[u8; 32], Weak<InUse>>>,
+    /// Set while no token is required.
+    guests: ArcSwapOption<InUse>,
+    /// Whether the cluster requires a token for `/metrics`.
+    guards_metrics: AtomicBool,
 }
 
 /// The token of at least one open session.
+#[derive(Default)]
 struct InUse {
     over: CancellationToken,
     /// Set before `over` is cancelled.
     why: OnceLock<ServiceError>,
+}
+
+/// A caller who was admitted while authentication was off, until it is turned on.
+#[derive(Clone)]
+pub(super) struct Guest(Arc<InUse>);
+
+impl Guest {
+    pub(super) fn ending(&self) -> Ending {
+        let in_use = self.0.clone();
+        let over = Box::pin(in_use.over.clone().cancelled_owned());
+        Ending(Some(Box::new(Waiting { in_use, over })))
+    }
 }
 
 impl Tokens {
@@ -68,10 +88,36 @@ impl Tokens {
             current_at: AtomicU64::new(0),
             asking: tokio::sync::Mutex::default(),
             in_use: Mutex::default(),
+            guests: ArcSwapOption::empty(),
+            guards_metrics: AtomicBool::new(false),
         }
     }
 
+    /// Sets whether the API and `/metrics` require a token. Turning that on ends the sessions of guests. Only one task may
+    /// call this.
+    pub fn require(&self, api: bool, metrics: bool) {
+        self.guards_metrics.store(metrics, Ordering::Relaxed);
+        if api == self.are_required() {
+            return;
+        }
+        if let Some(guests) = self.guests.swap((!api).then(Arc::default)) {
+            let _ = guests.why.set(turned_on());
+            guests.over.cancel();
+        }
+    }
+
+    pub(super) fn are_required(&self) -> bool {
+        self.guests.load().is_none()
+    }
+
+    pub(super) fn guards_metrics(&self) -> bool {
+        self.guards_metrics.load(Ordering::Relaxed)
+    }
+
     pub(super) async fn caller(self: &Arc<Self>, headers: &HeaderMap) -> Result<Caller, ServiceError> {
+        if let Some(guests) = self.guests.load_full() {
+            return Ok(Caller::guest(Guest(guests)));
+        }
         let secret = Secret::of_request(headers).ok_or_else(missing)?;
         let hash = secret.hash();
         if self.is_current()
@@ -129,8 +175,11 @@ impl Tokens {
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         let looks = async {
             loop {
-                let _ = timeout(LOOK_INTERVAL, self.confirm()).await;
-                self.look_at_sessions();
+                let has_sessions = !self.in_use.lock().is_empty();
+                if self.are_required() || has_sessions {
+                    let _ = timeout(LOOK_INTERVAL, self.confirm()).await;
+                    self.look_at_sessions();
+                }
                 sleep(LOOK_INTERVAL).await;
             }
         };
@@ -234,6 +283,14 @@ pub fn missing() -> ServiceError {
 /// The same for tokens that never were, were revoked or have expired.
 fn unknown() -> ServiceError {
     ServiceError::new(ErrorCode::Authn, "invalid access token")
+}
+
+/// Retryable: the client may have sent a valid token, which nobody looked at.
+fn turned_on() -> ServiceError {
+    ServiceError::new(
+        ErrorCode::Unavailable,
+        "authentication was turned on after this request began; retry with an access token",
+    )
 }
 
 fn cut_off() -> ServiceError {

@@ -478,6 +478,7 @@ impl Control {
             }),
             demands: limited::told(demands),
             disks: term.reports.values().filter_map(|report| report.disk).collect(),
+            tokens_required: meta.state().security()?.is_some_and(|security| security.tokens),
         }))
     }
 

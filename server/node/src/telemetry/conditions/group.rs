@@ -6,7 +6,9 @@ use millrace_raft::query::{ChannelRecord, NodeRecord};
 use super::Watch;
 use super::tracker::Sighting;
 use crate::cluster::leader::Control;
-use crate::lifecycle::condition::{CHANNEL_UNSERVED, MEMBER_SILENT, NO_LEASE, REMOVED, STUCK};
+use crate::lifecycle::condition::{
+    CHANNEL_UNSERVED, MEMBER_SILENT, NO_LEASE, REMOVED, SECURITY_DIFFERS, STUCK,
+};
 
 /// Channels that are named. Of more, there is only the number.
 const NAMED_MAX: usize = 8;
@@ -21,6 +23,11 @@ impl Watch {
         let Some(control) = &self.of.control else {
             return seen;
         };
+        if let Some(policy) = &self.of.policy
+            && let Ok(Some(why)) = policy.difference()
+        {
+            seen.push(Sighting::new(&SECURITY_DIFFERS, why));
+        }
         let members = self.of.meta.members();
         let is_member = members.iter().any(|member| member.node == self.of.node);
         if !is_member || self.of.lifecycle.has_left_cluster() {

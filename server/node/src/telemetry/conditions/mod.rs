@@ -33,6 +33,7 @@ use crate::lifecycle::Lifecycle;
 use crate::limits::Limits;
 use crate::node::certificates::Certificates;
 use crate::peer::channels::Channels;
+use crate::security::Policy;
 use crate::space::Space;
 use crate::zones::express::ExpressZones;
 
@@ -54,6 +55,8 @@ pub struct Sources {
     pub express: Option<ExpressZones>,
     /// `None` on a node that is alone.
     pub control: Option<Control>,
+    /// `None` on a node that is alone.
+    pub policy: Option<Policy>,
     pub space: Space,
     pub limits: Limits,
 }

@@ -64,7 +64,7 @@ pub(super) async fn metrics(
     headers: HeaderMap,
     extensions: Extensions,
 ) -> Result<Response, Failure> {
-    if app.metrics_need_token {
+    if app.metrics_need_token || app.entrance.auth.guards_metrics() {
         let admitted = app
             .entrance
             .admit(&headers, &extensions, Some(Operation::AccountMetrics));

@@ -20,6 +20,7 @@ mod writer;
 
 use std::sync::Arc;
 
+use arc_swap::ArcSwapOption;
 use millrace_api::access::Operation;
 use millrace_api::batch::AppendBatch;
 use millrace_api::command::Command;
@@ -56,7 +57,7 @@ tokio::task_local! {
 
 /// Notes events, if there is an audit. Clones share it.
 #[derive(Clone, Default)]
-pub struct Audit(Option<Arc<Shared>>);
+pub struct Audit(Arc<ArcSwapOption<Shared>>);
 
 struct Shared {
     basin: BasinName,
@@ -74,7 +75,7 @@ impl Audit {
     /// An audit in this basin, and who writes it.
     pub fn new(basin: BasinName, node: NodeId, env: Env) -> (Self, Writer) {
         let (queue, events) = mpsc::unbounded_channel();
-        let audit = Self(Some(Arc::new(Shared {
+        let audit = Self(Arc::new(ArcSwapOption::from_pointee(Shared {
             basin: basin.clone(),
             node,
             env,
@@ -87,9 +88,18 @@ impl Audit {
         (audit, Writer::new(basin, events))
     }
 
+    /// From now on, this and its clones note events where `other` does, or nowhere. The former writer ends when it has
+    /// written what it has.
+    pub fn switch_to(&self, other: &Self) {
+        self.0.store(other.0.load_full());
+    }
+
     /// Whether the audit is in this basin.
     pub fn is_in(&self, basin: &str) -> bool {
-        self.0.as_ref().is_some_and(|shared| *shared.basin == *basin)
+        self.0
+            .load()
+            .as_ref()
+            .is_some_and(|shared| *shared.basin == *basin)
     }
 
     /// Carries out a request of this caller, whose name is on whatever it changes.
@@ -98,7 +108,11 @@ impl Audit {
         by: impl FnOnce() -> Actor,
         request: F,
     ) -> tokio::task::futures::TaskLocalFuture<Actor, F> {
-        let by = if self.0.is_some() { by() } else { Actor::default() };
+        let by = if self.0.load().is_some() {
+            by()
+        } else {
+            Actor::default()
+        };
         BY.scope(by, request)
     }
 
@@ -119,7 +133,7 @@ impl Audit {
         P::Reply: Send + 'static,
         C: IntoIterator<Item = (Operation, Subject)> + 'static,
     {
-        let Some(shared) = self.0.clone() else {
+        let Some(shared) = self.0.load_full() else {
             return meta.propose(command).await;
         };
         let mut first = Some(shared.changes.place().await);
@@ -148,7 +162,7 @@ impl Audit {
 
     /// Waits for a place for a change that is no command of the metadata. Cancel safe.
     pub async fn begin(&self, by: Actor, operation: &'static str, subject: Subject) -> Entry {
-        let Some(shared) = self.0.clone() else {
+        let Some(shared) = self.0.load_full() else {
             return Entry::default();
         };
         let action = Action {
@@ -171,7 +185,7 @@ impl Audit {
             Command::Fence(_) => None,
         };
         let highest = batch.commands().iter().filter_map(trim_point).max();
-        let (Some(_), Some(trim_point)) = (&self.0, highest) else {
+        let Some(trim_point) = highest.filter(|_| self.0.load().is_some()) else {
             return Entry::default();
         };
         let subject = Subject::stream(basin, stream).with(Detail::Trim { trim_point });
@@ -203,7 +217,7 @@ impl Audit {
         subject: impl FnOnce() -> Subject,
         error: &ServiceError,
     ) {
-        let Some(shared) = &self.0 else { return };
+        let Some(shared) = self.0.load_full() else { return };
         if !shared.sampling.lock().takes(by, Instant::now()) {
             *shared.left_out.lock() += 1;
             return;

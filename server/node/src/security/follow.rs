@@ -1,0 +1,156 @@
+//! Keeps a running node at the settings that it has to enforce, and the cluster at those of its voters.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use millrace_api::bug::{Bug, planted};
+use millrace_api::name::BasinName;
+use millrace_raft::error::MetaError;
+use millrace_raft::record::Security;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::Policy;
+use crate::auth::Tokens;
+use crate::env::Env;
+use crate::frontend::audit::Audit;
+use crate::frontend::service::Frontend;
+use crate::lifecycle::Lifecycle;
+use crate::patience::retry;
+
+/// Time between two looks at this node's metadata.
+const INTERVAL: Duration = Duration::from_millis(200);
+/// Before an audit basin is tried again that could not be used.
+const AUDIT_PAUSE: Duration = Duration::from_secs(60);
+
+pub struct Follower {
+    pub policy: Policy,
+    pub tokens: Arc<Tokens>,
+    pub env: Env,
+    pub audit_retention: Option<Duration>,
+}
+
+impl Follower {
+    /// The node enforces the cluster's settings when this returns, and follows them until `stop`. Call it when the node's own
+    /// audit basin exists, if it has one.
+    pub async fn start(
+        self,
+        frontend: &Arc<Frontend>,
+        lifecycle: &Lifecycle,
+        tasks: &mut JoinSet<()>,
+        stop: &CancellationToken,
+    ) -> Result<(), MetaError> {
+        let Self {
+            policy,
+            tokens,
+            env,
+            audit_retention,
+        } = self;
+        retry(|| policy.raise(&policy.own)).await?;
+        let mut auditing = Auditing {
+            basin: policy.own.audit.clone(),
+            policy: policy.clone(),
+            frontend: frontend.clone(),
+            env,
+            retention: audit_retention,
+            writers: JoinSet::new(),
+            stop: stop.clone(),
+        };
+        let pause = auditing.step().await;
+        let mut enforcing = Enforcing {
+            last: policy.own.clone(),
+            policy: policy.clone(),
+            tokens,
+            lifecycle: lifecycle.clone(),
+        };
+        enforcing.step()?;
+        // Apart, because the other two wait for a leader. All end with the node's other tasks.
+        tasks.spawn(enforcing.run());
+        tasks.spawn(auditing.run(pause));
+        tasks.spawn(record(policy, stop.clone()));
+        Ok(())
+    }
+}
+
+/// Records this node's settings once the cluster is finalized, or the node is promoted.
+async fn record(policy: Policy, stop: CancellationToken) {
+    while !stop.is_cancelled() {
+        if let Err(error) = policy.raise(&policy.own).await {
+            tracing::warn!(%error, "failed to record this node's security settings; will retry");
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Whether tokens are required.
+struct Enforcing {
+    policy: Policy,
+    tokens: Arc<Tokens>,
+    lifecycle: Lifecycle,
+    last: Security,
+}
+
+impl Enforcing {
+    async fn run(mut self) {
+        loop {
+            sleep(INTERVAL).await;
+            // An error: the metadata cannot be read, which ends the node. Until then nothing changes.
+            let _ = self.step();
+        }
+    }
+
+    fn step(&mut self) -> Result<(), MetaError> {
+        let mut now = self.policy.enforced()?;
+        now.tokens |= self.lifecycle.leader_requires_tokens() && !planted(Bug::SecurityOwn);
+        self.tokens.require(now.tokens, now.metrics);
+        if now != self.last {
+            tracing::warn!(configured = %self.policy.own, enforced = %now, "adopted the cluster's security settings");
+            self.last = now;
+        }
+        Ok(())
+    }
+}
+
+/// Where the audit log is written.
+struct Auditing {
+    policy: Policy,
+    frontend: Arc<Frontend>,
+    env: Env,
+    basin: Option<BasinName>,
+    retention: Option<Duration>,
+    writers: JoinSet<()>,
+    stop: CancellationToken,
+}
+
+impl Auditing {
+    async fn run(mut self, mut pause: Duration) {
+        loop {
+            sleep(pause).await;
+            pause = self.step().await;
+        }
+    }
+
+    /// Returns the time until the next step. A basin that cannot be used does not end the node: no node would start any
+    /// more, and none could change the setting.
+    async fn step(&mut self) -> Duration {
+        let wanted = match self.policy.enforced() {
+            Ok(enforced) if enforced.audit != self.basin => enforced.audit,
+            Ok(_) | Err(_) => return INTERVAL,
+        };
+        let mut next = Audit::default();
+        if let Some(basin) = &wanted {
+            let (audit, writer) = Audit::new(basin.clone(), self.policy.meta.node(), self.env.clone());
+            if let Err(error) = writer.prepare(&self.frontend, self.retention).await {
+                tracing::error!(%error, "failed to open the cluster's audit log; will retry");
+                return AUDIT_PAUSE;
+            }
+            self.writers
+                .spawn(writer.run(self.frontend.clone(), self.stop.clone()));
+            next = audit;
+        }
+        self.frontend.audit().switch_to(&next);
+        self.basin = wanted;
+        INTERVAL
+    }
+}

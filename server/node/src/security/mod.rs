@@ -1,0 +1,145 @@
+//! The settings `auth`, `auth-metrics` and `audit` belong to the cluster.
+//!
+//! ```text
+//!  a voter's settings ─► RaiseSecurity ─┐
+//!  an operator ────────► SetSecurity ───┴─► metadata ─┐
+//!  until something is recorded: the voters' answers ──┼─► what a node enforces
+//!                                  its own settings ──┘
+//! ```
+//!
+//! - A node enforces whatever its own settings or the cluster's require. Only an operator weakens the cluster's.
+//! - Only voters raise them, so that a stray frontend cannot lock the clients of all nodes out.
+//! - A node's replica is current when it starts, because it has waited for a quorum. Later, heartbeats also say whether
+//!   tokens are required, in case the replica falls behind. A node that reaches no leader keeps what it enforces.
+//! - Nothing is recorded below version 3 of the cluster: see `peers`.
+//!
+//! A standalone node goes by its own settings.
+
+mod follow;
+mod peers;
+
+use millrace_api::bug::{Bug, planted};
+use millrace_raft::command::RaiseSecurity;
+use millrace_raft::error::MetaError;
+use millrace_raft::group::Meta;
+use millrace_raft::record::Security;
+use millrace_raft::version::Version;
+
+pub use self::follow::Follower;
+use crate::config::{AuthConfig, ClusterConfig, NodeConfig};
+use crate::env::Env;
+use crate::patience::retry;
+
+/// From this version of the cluster on, the settings are recorded.
+const RECORDED_SINCE: Version = RaiseSecurity::SINCE;
+
+#[derive(Debug, thiserror::Error)]
+pub enum SecurityError {
+    #[error(
+        "this node has auth = none, but the cluster has had a root token, and its voters run a release that \
+         does not report whether they require tokens. Set auth = tokens on this node; if the cluster no \
+         longer requires tokens, upgrade a voter first"
+    )]
+    Unknown,
+    #[error("failed to ask the voters for their security settings: {0}")]
+    Ask(String),
+    #[error("metadata: {0}")]
+    Meta(#[from] MetaError),
+}
+
+/// What a node's own settings say.
+pub fn configured(config: &NodeConfig) -> Security {
+    Security {
+        tokens: config.auth != AuthConfig::None,
+        metrics: matches!(config.auth, AuthConfig::Tokens { metrics: true, .. }),
+        audit: config.audit.clone(),
+    }
+}
+
+/// Whether a node was ever started with `auth = tokens` on these metadata.
+pub fn has_had_tokens(meta: &Meta) -> Result<bool, MetaError> {
+    Ok(meta.state().at_once(|state| state.has_had_root_token())?)
+}
+
+/// What one node of a cluster has to enforce.
+#[derive(Clone)]
+pub struct Policy {
+    meta: Meta,
+    own: Security,
+    /// What the voters' settings required when this node started. Counts until something is recorded.
+    of_voters: Security,
+}
+
+impl Policy {
+    /// Call it when the replica is current and, if the node's settings require tokens, there is a root token.
+    pub async fn learn(
+        own: Security,
+        cluster: &ClusterConfig,
+        meta: &Meta,
+        env: &Env,
+    ) -> Result<Self, SecurityError> {
+        let mut policy = Self {
+            meta: meta.clone(),
+            own,
+            of_voters: Security::default(),
+        };
+        // The audit basin is recorded when it exists: its name may be taken.
+        let auth = Security {
+            audit: None,
+            ..policy.own.clone()
+        };
+        retry(|| policy.raise(&auth)).await?;
+        if policy.recorded()?.is_none() {
+            policy.of_voters = peers::ask(&policy.own, cluster, meta, env).await?;
+        }
+        Ok(policy)
+    }
+
+    fn recorded(&self) -> Result<Option<Security>, MetaError> {
+        Ok(self.meta.state().security()?)
+    }
+
+    fn is_voter(&self) -> bool {
+        let members = self.meta.members();
+        members
+            .iter()
+            .any(|member| member.voter && member.node == self.meta.node())
+    }
+
+    /// Adds `wanted` to the cluster's settings, if they lack some of it and this node may.
+    async fn raise(&self, wanted: &Security) -> Result<(), MetaError> {
+        let before = self.recorded()?.unwrap_or_default();
+        if before.covers(wanted) || self.meta.version()? < RECORDED_SINCE || !self.is_voter() {
+            return Ok(());
+        }
+        self.meta.propose(RaiseSecurity(wanted.clone())).await?;
+        tracing::info!(security = %before.with(wanted), "recorded this node's security settings for the whole cluster");
+        Ok(())
+    }
+
+    pub fn enforced(&self) -> Result<Security, MetaError> {
+        Ok(match self.recorded()? {
+            Some(_) if planted(Bug::SecurityOwn) => self.own.clone(),
+            Some(recorded) => recorded.with(&self.own),
+            None => self.own.with(&self.of_voters),
+        })
+    }
+
+    /// How this node's settings differ from the cluster's, and what to do about it.
+    pub fn difference(&self) -> Result<Option<String>, MetaError> {
+        let cluster = match self.recorded()? {
+            Some(recorded) => recorded,
+            None if !self.own.covers(&self.of_voters) => self.of_voters.clone(),
+            // The voters would have recorded anything else.
+            None if self.meta.version()? >= RECORDED_SINCE && !self.is_voter() => Security::default(),
+            None => return Ok(None),
+        };
+        Ok((cluster != self.own).then(|| {
+            format!(
+                "its security settings ({}) differ from the cluster's ({cluster}), and the stricter ones \
+                 apply; correct the settings, or see `millrace cluster security --help`",
+                self.own
+            )
+        }))
+    }
+}
