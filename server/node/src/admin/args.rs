@@ -35,7 +35,8 @@ pub enum ClusterCommand {
     ///
     /// Exits with status 1 if the cluster is unhealthy: there is no leader; a member is unreachable, starting
     /// or stopping; a node is silent or expired; a channel has no owner or is still recovering; or a store is
-    /// lost, full or incomplete. Warnings that do not affect clients yet are printed after `healthy`.
+    /// lost, full or incomplete. Every member except frontends must itself answer the command and have caught
+    /// up with the leader. Warnings that do not affect clients yet are printed after `healthy`.
     Status,
     /// List nodes with their Raft role, state and owned channels
     ///
@@ -149,6 +150,15 @@ pub enum ClusterCommand {
         #[command(subcommand)]
         command: Option<UpgradeCommand>,
     },
+    /// Show the cluster's and each node's auth, auth-metrics and audit settings, or turn them off
+    ///
+    /// A setting that one voter turns on is recorded for the cluster, and every node enforces it. To turn it
+    /// off or to change the audit basin, change the settings of every node, do a rolling restart, and run
+    /// `security apply`.
+    Security {
+        #[command(subcommand)]
+        command: Option<SecurityCommand>,
+    },
     /// Compare the metadata of all replicas at the same log index and print the checksum
     ///
     /// Each replica reads all of its metadata. A replica that differs stops and logs the mismatch.
@@ -177,6 +187,15 @@ pub enum UpgradeCommand {
     /// Rejected unless every member is reachable and runs a release that supports the new version. Upgrades
     /// are also finalized automatically: see `millrace server --finalize-after`.
     Finalize,
+}
+
+#[derive(Debug, Clone, Subcommand)]
+pub enum SecurityCommand {
+    /// Replace the cluster's security settings with those of the voters, even if that turns authentication off
+    ///
+    /// Rejected unless every voter is reachable and all were started with the same auth, auth-metrics and
+    /// audit. Running nodes follow without a restart. Requires cluster version 3.
+    Apply,
 }
 
 /// How the cluster is reached.

@@ -25,6 +25,13 @@ impl Session {
         if !has_heir(&seen, node) {
             bail!("cannot drain node {node}: no other live node can take over its channels");
         }
+        // The leader's view may be from before a restart, which ends a drain.
+        if seen
+            .node(node)
+            .is_some_and(|known| known.state() == State::Draining)
+        {
+            self.set_aside(&seen, node, true).await?;
+        }
         loop {
             let seen = self.led().await?;
             let Some(known) = seen.node(node) else {
@@ -60,10 +67,11 @@ impl Session {
         loop {
             let seen = self.led().await?;
             self.member(&seen, node)?;
-            if seen.node(node).is_some_and(|known| known.state() == State::Alive) {
+            // The node is asked in any case: a new leader of 030deb2 shows a drained node as alive until it hears of it.
+            let told = self.set_aside(&seen, node, false).await?;
+            if told && seen.node(node).is_some_and(|known| known.state() == State::Alive) {
                 break;
             }
-            self.set_aside(&seen, node, false).await?;
             self.wait(&format!(
                 "waiting for node {node} to report to the leader that it has resumed"
             ))
@@ -75,22 +83,22 @@ impl Session {
     }
 
     /// Asks the node itself to be cordoned, or no longer. If it does not answer and may be alive, this only waits: the
-    /// caller looks at the cluster again, and so notices when the node expires.
-    async fn set_aside(&mut self, seen: &Seen, node: u64, aside: bool) -> anyhow::Result<()> {
+    /// caller looks at the cluster again, and so notices when the node expires. Returns whether it answered.
+    async fn set_aside(&mut self, seen: &Seen, node: u64, aside: bool) -> anyhow::Result<bool> {
         let address = self.member(seen, node)?;
         let request = pb::SetAsideRequest { node, aside };
         let asked = self
             .client
             .ask(&address, async |mut admin| admin.set_aside(request).await);
         let Err(status) = asked.await else {
-            return Ok(());
+            return Ok(true);
         };
         let failed = format!(
             "request to node {node} at {address} failed: {}",
             self.client.why(&status)
         );
         if again(&status) && lives(seen, node) {
-            return self.wait(&failed).await;
+            return self.wait(&failed).await.map(|()| false);
         }
         bail!("{failed}. To take the node out of service, stop it: other nodes will take over its channels")
     }

@@ -1,4 +1,4 @@
-//! The commands that change nothing: status, nodes, channels, streams.
+//! The commands that change nothing: nodes, channels, streams.
 
 use anyhow::bail;
 use tonic::Code;
@@ -6,23 +6,15 @@ use tonic::Code;
 use super::Session;
 use crate::admin::client::Seen;
 use crate::admin::pb;
-use crate::admin::render::{self, ChannelJson, NodeJson, StatusJson, StreamJson};
+use crate::admin::render::{self, ChannelJson, NodeJson, StreamJson};
 use crate::admin::verdict::verdict;
 
 /// Streams of one answer.
 const PAGE: u32 = 1000;
 
 impl Session {
-    pub(super) async fn status(&mut self) -> anyhow::Result<bool> {
-        let seen = self.client.look().await?;
-        let verdict = verdict(&seen);
-        let status = StatusJson::new(&seen, &verdict);
-        self.print(&status, &status.text(&verdict))?;
-        Ok(verdict.is_healthy())
-    }
-
     /// Also answers without a leader, with a note about that.
-    async fn look(&mut self) -> anyhow::Result<Seen> {
+    pub(super) async fn look(&mut self) -> anyhow::Result<Seen> {
         let seen = self.client.look().await?;
         if !seen.has_leader() {
             let verdict = verdict(&seen);

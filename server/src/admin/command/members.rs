@@ -7,6 +7,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::drain::lives;
+use super::status::{ask_member, doubt};
 use super::{Session, again};
 use crate::admin::client::Seen;
 use crate::admin::pb::{self, State};
@@ -35,7 +36,14 @@ impl Session {
         self.make_member(node, address).await?;
         loop {
             let seen = self.led().await?;
-            match lacks(&seen, node) {
+            let mut lacking = lacks(&seen, node);
+            if let (None, Some(member)) = (&lacking, seen.node(node)) {
+                // The leader may not have missed it yet.
+                let answer = ask_member(&self.client, seen.best(), member).await;
+                let found = answer.map_or_else(Some, |answer| doubt(seen.best(), &answer));
+                lacking = found.map(|found| format!("it {found}"));
+            }
+            match lacking {
                 None => break,
                 Some(lacks) => self.wait(&format!("node {node} is a member; {lacks}")).await?,
             }

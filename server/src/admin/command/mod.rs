@@ -5,6 +5,8 @@ mod drain;
 mod look;
 mod members;
 mod moves;
+mod security;
+mod status;
 mod upgrade;
 mod zones;
 
@@ -17,7 +19,7 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Response, Status};
 
-use super::args::{ClusterArgs, ClusterCommand, UpgradeCommand, ZonesCommand};
+use super::args::{ClusterArgs, ClusterCommand, SecurityCommand, UpgradeCommand, ZonesCommand};
 use super::client::{Client, Seen};
 use super::pb::admin_client::AdminClient;
 use super::progress::Progress;
@@ -83,6 +85,10 @@ pub async fn run(args: ClusterArgs, env: Env) -> anyhow::Result<bool> {
         ClusterCommand::Upgrade {
             command: Some(UpgradeCommand::Finalize),
         } => session.finalize_upgrade().await,
+        ClusterCommand::Security { command: None } => session.security().await,
+        ClusterCommand::Security {
+            command: Some(SecurityCommand::Apply),
+        } => session.apply_security().await,
         ClusterCommand::Check => session.check().await,
     }
 }

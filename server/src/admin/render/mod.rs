@@ -1,6 +1,7 @@
 //! The output of `millrace cluster`: JSON with stable names for programs, columns for people.
 
 mod moves;
+mod security;
 mod upgrade;
 
 use bytesize::ByteSize;
@@ -13,6 +14,7 @@ use super::table::table;
 use super::verdict::Verdict;
 
 pub use self::moves::{MoveJson, moves};
+pub use self::security::SecurityJson;
 pub use self::upgrade::UpgradeJson;
 
 /// `status --json`.
@@ -40,10 +42,12 @@ pub struct StatusJson {
     channels_active: u32,
     /// The node that gave this answer.
     answered_by: u64,
+    /// The settings that are recorded for the cluster.
+    security: Option<SecurityJson>,
 }
 
 impl StatusJson {
-    pub fn new(seen: &Seen, verdict: &Verdict) -> Self {
+    pub fn new(seen: &Seen, verdict: &Verdict) -> anyhow::Result<Self> {
         let best = seen.best();
         let members = || best.nodes.iter().filter(|node| node.member);
         let numbers = |voter: bool| {
@@ -61,7 +65,7 @@ impl StatusJson {
                 .count()
         };
         let alive = |node: &&pb::Node| matches!(node.state(), pb::State::Alive | pb::State::Draining);
-        Self {
+        Ok(Self {
             verdict: verdict.name(),
             healthy: verdict.is_healthy(),
             reasons: verdict.reasons(),
@@ -80,7 +84,8 @@ impl StatusJson {
             channels_owned: best.channels_owned,
             channels_active: best.channels_active,
             answered_by: best.node,
-        }
+            security: SecurityJson::of_cluster(best)?,
+        })
     }
 
     pub fn text(&self, verdict: &Verdict) -> String {
@@ -119,6 +124,7 @@ impl StatusJson {
                     self.channels_owned, self.channels, self.channels_active
                 ),
             ),
+            ("security", SecurityJson::text(self.security.as_ref())),
             (
                 "applied",
                 format!("entry {} on node {}", self.applied_index, self.answered_by),
@@ -555,7 +561,7 @@ mod tests {
         };
         let seen = Seen::new([("b:9080".to_owned(), answer)].into(), Default::default()).unwrap();
         let verdict = Verdict::Degraded(vec!["node 3 is silent".into()]);
-        let status = StatusJson::new(&seen, &verdict);
+        let status = StatusJson::new(&seen, &verdict).unwrap();
         let text = status.text(&verdict);
         assert_eq!(text.lines().next(), Some("degraded: node 3 is silent"));
         assert!(text.contains("voters    1 of 1 reachable: 2"), "{text}");

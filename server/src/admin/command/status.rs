@@ -1,0 +1,214 @@
+//! `status`: healthy only if every member says so itself.
+//!
+//! The leader's view is not enough. It takes seconds to miss a node, and a new leader of release 030deb2 counts nodes as
+//! alive that it has never heard.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::{Instant, sleep};
+use tonic::Code;
+
+use super::Session;
+use crate::admin::client::{Client, Seen};
+use crate::admin::pb::{self, State};
+use crate::admin::render::StatusJson;
+use crate::admin::verdict::{Verdict, verdict};
+
+/// Time for a member to apply what the leader had applied when it answered.
+const CATCHES_UP_WITHIN: Duration = Duration::from_secs(3);
+const PAUSE: Duration = Duration::from_millis(50);
+
+impl Session {
+    pub(super) async fn status(&mut self) -> anyhow::Result<bool> {
+        let mut seen = self.client.look().await?;
+        let mut found = verdict(&seen);
+        if found.is_healthy() {
+            found = confirmed(&self.client, &mut seen).await;
+        }
+        let status = StatusJson::new(&seen, &found)?;
+        self.print(&status, &status.text(&found))?;
+        Ok(found.is_healthy())
+    }
+}
+
+/// The verdict after asking every member but frontends. Adds what they say to `seen`.
+async fn confirmed(client: &Client, seen: &mut Seen) -> Verdict {
+    let mut leader = seen.best().clone();
+    let members = leader.nodes.iter().filter(|node| node.member && !node.frontend);
+    let members: Vec<pb::Node> = members.cloned().collect();
+    let asked: Vec<_> = members
+        .iter()
+        .map(|member| examine(client, &leader, member))
+        .collect();
+    let answers = join_all(asked).await;
+    let mut doubts = Vec::new();
+    for (member, (answer, doubt)) in members.iter().zip(answers) {
+        doubts.extend(doubt.map(|doubt| format!("node {} {doubt}", member.node)));
+        let is_it = |node: &pb::Node| node.node == member.node;
+        let Some(listed) = leader.nodes.iter_mut().find(|node| is_it(node)) else {
+            continue;
+        };
+        match answer.and_then(|answer| answer.nodes.into_iter().find(is_it)) {
+            // Newer than its last heartbeat, and a leader of 030deb2 passes none on.
+            Some(itself) => listed.conditions = itself.conditions,
+            None => listed.answers = None,
+        }
+    }
+    // Where the leader's word was withdrawn, a member counts as reachable only if it is among these.
+    let address = seen.address().to_owned();
+    seen.answers = [(address, leader)].into();
+    match verdict(seen) {
+        found if doubts.is_empty() => found,
+        Verdict::Degraded(reasons) => Verdict::Degraded([doubts, reasons].concat()),
+        Verdict::Healthy { .. } | Verdict::NoLeader(_) => Verdict::Degraded(doubts),
+    }
+}
+
+/// The member's own answer, and why it may not be up.
+async fn examine(
+    client: &Client,
+    leader: &pb::DescribeResponse,
+    member: &pb::Node,
+) -> (Option<pb::DescribeResponse>, Option<String>) {
+    let answer = match ask_member(client, leader, member).await {
+        Ok(answer) => answer,
+        Err(why) => return (None, Some(why)),
+    };
+    let mut found = doubt(leader, &answer);
+    if found.is_none() && answer.configured_security.is_none() {
+        found = doubt_of_earlier_release(client, member).await;
+    }
+    (Some(answer), found)
+}
+
+/// What the member itself says, once it has caught up or has had the time to. An error continues "node N".
+pub(super) async fn ask_member(
+    client: &Client,
+    leader: &pb::DescribeResponse,
+    member: &pb::Node,
+) -> Result<pb::DescribeResponse, String> {
+    if member.node == leader.node {
+        return Ok(leader.clone());
+    }
+    let address = &member.cluster_address;
+    let deadline = client.deadline.min(Instant::now() + CATCHES_UP_WITHIN);
+    loop {
+        let answer = client.describe(address).await;
+        let answer =
+            answer.map_err(|status| format!("does not answer at {address}: {}", client.why(&status)))?;
+        if answer.node != member.node {
+            return Err(format!("is not at {address}, where node {} answers", answer.node));
+        }
+        if !answer.serving
+            || answer.applied_index >= leader.applied_index
+            || Instant::now() + PAUSE >= deadline
+        {
+            return Ok(answer);
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Why a member's answer does not show that it is up and has caught up. Continues "node N".
+pub(super) fn doubt(leader: &pb::DescribeResponse, answer: &pb::DescribeResponse) -> Option<String> {
+    if !answer.serving {
+        Some("is starting or stopping".into())
+    } else if (answer.leader, answer.term) != (Some(leader.node), leader.term) {
+        Some(format!(
+            "does not follow node {} in term {}",
+            leader.node, leader.term
+        ))
+    } else if answer.applied_index < leader.applied_index {
+        let behind = leader.applied_index - answer.applied_index;
+        Some(format!("is {behind} log entries behind"))
+    } else {
+        None
+    }
+}
+
+/// Release 030deb2 reports no conditions, so this asks for what they would say. It is the one without cluster versions.
+async fn doubt_of_earlier_release(client: &Client, member: &pb::Node) -> Option<String> {
+    let address = &member.cluster_address;
+    let silent = |status| format!("does not answer at {address}: {}", client.why(&status));
+    let upgrade = client.look_at(address, async |mut admin| {
+        admin.describe_upgrade(pb::DescribeUpgradeRequest {}).await
+    });
+    match upgrade.await {
+        Ok(_) => return None,
+        Err(status) if status.code() == Code::Unimplemented => {}
+        Err(status) => return Some(silent(status)),
+    }
+    if member.state() == State::Draining {
+        return Some(
+            "is drained or stopping (its release does not report which); restart or resume it".into(),
+        );
+    }
+    let zones = client.look_at(address, async |mut admin| {
+        admin.list_zones(pb::ListZonesRequest::default()).await
+    });
+    match zones.await {
+        Ok(listed) => listed.zones.iter().find_map(doubt_of_zone),
+        Err(status) => Some(silent(status)),
+    }
+}
+
+fn doubt_of_zone(zone: &pb::Zone) -> Option<String> {
+    match (zone.state.as_str(), zone.repair_backlog) {
+        ("ok", 0) => None,
+        ("ok", missing) => Some(format!(
+            "reports that zone {} is missing {missing} objects",
+            zone.zone
+        )),
+        (state, _) => Some(format!("reports zone {} as {state}", zone.zone)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn answer(node: u64) -> pb::DescribeResponse {
+        pb::DescribeResponse {
+            node,
+            leader: Some(1),
+            term: 7,
+            applied_index: 100,
+            serving: true,
+            ..pb::DescribeResponse::default()
+        }
+    }
+
+    #[test]
+    fn a_member_counts_only_if_it_serves_follows_the_leader_and_has_caught_up() {
+        let of = |change: fn(&mut pb::DescribeResponse)| {
+            let mut member = answer(2);
+            change(&mut member);
+            doubt(&answer(1), &member)
+        };
+        assert_eq!(of(|member| member.applied_index = 101), None);
+        assert_eq!(
+            of(|member| member.applied_index = 90).unwrap(),
+            "is 10 log entries behind"
+        );
+        assert_eq!(
+            of(|member| member.serving = false).unwrap(),
+            "is starting or stopping"
+        );
+        assert!(of(|member| member.leader = None).is_some());
+        assert!(of(|member| member.term = 8).is_some());
+    }
+
+    #[test]
+    fn a_zone_counts_only_if_it_is_complete() {
+        let of = |state: &str, repair_backlog| {
+            doubt_of_zone(&pb::Zone {
+                state: state.into(),
+                repair_backlog,
+                ..pb::Zone::default()
+            })
+        };
+        assert_eq!(of("ok", 0), None);
+        assert!(of("ok", 3).is_some() && of("dark", 0).is_some());
+    }
+}
