@@ -11,10 +11,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::cell::{Cell, PATIENCE, stream};
 
-const ROOT: &str = "the-root-token-of-the-tests-of-clusters";
+pub const ROOT: &str = "the-root-token-of-the-tests-of-clusters";
 const GRACE: Duration = Duration::from_secs(3);
 
-fn tokens(settings: Settings) -> Settings {
+pub fn tokens(settings: Settings) -> Settings {
     static FILE: LazyLock<tempfile::NamedTempFile> = LazyLock::new(|| {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), ROOT).expect("it is written");

@@ -215,6 +215,11 @@ impl Cell {
         self.nodes[node] = Some(self.places[node].start().await);
     }
 
+    /// How the node's settings differ from the usual ones from its next start on.
+    pub fn configure(&mut self, node: usize, change: impl Fn(Settings) -> Settings + Send + Sync + 'static) {
+        self.places[node].change = Arc::new(change);
+    }
+
     /// What the node runs from its next start on.
     pub fn install(&mut self, node: usize, release: Release) {
         self.places[node].release = release;

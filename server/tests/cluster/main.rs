@@ -27,6 +27,8 @@ mod processes;
 mod quotas;
 mod renewal;
 mod resend;
+mod security;
+mod status;
 #[path = "../support/stored.rs"]
 mod stored;
 mod traces;

@@ -8,6 +8,7 @@ mod append;
 mod append_session;
 mod audit;
 mod audit_kept;
+mod auth_off;
 mod basins;
 mod concurrency;
 mod connections;

@@ -1,0 +1,223 @@
+//! `auth`, `auth-metrics` and `audit` belong to the cluster: no node is weaker than the others.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use millrace_api::name::BasinName;
+use millrace_raft::command::{RaiseSecurity, SetVersion};
+use millrace_raft::record::Security;
+use millrace_raft::version::Version;
+use millrace_server::config::{AuthMode, FinalizeAfter, NodeConfig, Role, Settings};
+use millrace_server::env::Env;
+use millrace_server::node::Node;
+use millrace_testkit::http_client;
+use serde_json::json;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::access_tokens::{ROOT, tokens};
+use crate::cell::{Cell, PATIENCE, free_ports, stream};
+use crate::status::{healthy, run};
+
+const AUDIT: &str = "the-audit-log";
+
+fn strict(settings: Settings) -> Settings {
+    Settings {
+        auth_metrics: Some(true),
+        audit: Some(BasinName::new(AUDIT).unwrap()),
+        ..tokens(settings)
+    }
+}
+
+fn open(settings: Settings) -> Settings {
+    Settings {
+        auth: Some(AuthMode::None),
+        auth_metrics: None,
+        audit: None,
+        ..settings
+    }
+}
+
+fn never_finalized(settings: Settings) -> Settings {
+    Settings {
+        finalize_after: Some(FinalizeAfter(None)),
+        ..settings
+    }
+}
+
+/// The status of a request without a token.
+async fn get(node: SocketAddr, path: &str) -> u16 {
+    let answer = http_client::get(format!("http://{node}{path}")).await;
+    answer.unwrap().status().as_u16()
+}
+
+async fn until(what: &str, holds: impl AsyncFn() -> bool) {
+    let deadline = Instant::now() + PATIENCE;
+    while !holds().await {
+        assert!(Instant::now() < deadline, "not in time: {what}");
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+async fn until_all_answer(cell: &Cell, path: &str, status: u16) {
+    for node in 0..3 {
+        until(path, async || get(cell.http(node), path).await == status).await;
+    }
+}
+
+async fn restart(cell: &mut Cell, node: usize, change: fn(Settings) -> Settings) {
+    cell.stop(node).await;
+    cell.configure(node, change);
+    cell.restart(node).await;
+}
+
+/// What a new frontend answers first to a request without a token.
+async fn through_frontend(cell: &Cell, change: fn(Settings) -> Settings) -> u16 {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports(2));
+    let addrs = [0, 1].map(|at| SocketAddr::from(([127, 0, 0, 1], ports[at])));
+    for addr in addrs {
+        cell.wire.knows(addr, usize::from(ports[0]));
+    }
+    let settings = Settings {
+        role: Some(Role::Frontend),
+        node_id: None,
+        cluster_addr: Some(addrs[0]),
+        forward_addr: Some(addrs[1]),
+        data_dir: Some(dir.path().join("frontend")),
+        ..change(cell.settings())
+    };
+    let config = NodeConfig::resolve(settings).expect("a valid configuration");
+    let started = timeout(PATIENCE, Node::start(config, Env::system())).await;
+    let node = started.expect("a start in time").expect("it starts");
+    let status = get(node.http_addr(), "/v1/basins").await;
+    node.run(async {}).await;
+    status
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_without_the_settings_adopt_them_before_they_serve() {
+    let only_first = |settings: Settings| match settings.node_id {
+        Some(1) => strict(settings),
+        _ => settings,
+    };
+    let mut cell = Cell::start_with(only_first).await;
+    assert_eq!(get(cell.http(1), "/v1/basins").await, 401);
+    assert_eq!(through_frontend(&cell, open).await, 401);
+    restart(&mut cell, 2, open).await;
+    assert_eq!(get(cell.http(2), "/v1/basins").await, 401);
+    assert_eq!(get(cell.http(2), "/metrics").await, 401);
+
+    let client = http_client::new();
+    let url = |path: &str| format!("http://{}/v1/{path}", cell.http(2));
+    let created = client
+        .put(url("basins/through-node-3"))
+        .bearer_auth(ROOT)
+        .json(&json!({}));
+    created.send().await.unwrap().error_for_status().unwrap();
+    until("node 3 writes the audit log", async || {
+        let read = client.get(url("streams/events/records?seq_num=0"));
+        let read = read.header("s2-basin", AUDIT).bearer_auth(ROOT).send().await;
+        read.unwrap().text().await.unwrap().contains("through-node-3")
+    })
+    .await;
+
+    let status = healthy(&cell.cluster_addrs()[0].to_string()).await;
+    let recorded = json!({"auth": "tokens", "auth_metrics": true, "audit": AUDIT});
+    assert_eq!(status["security"], recorded);
+    assert!(
+        status["reasons"]
+            .to_string()
+            .contains("differ from the cluster's"),
+        "{status}"
+    );
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_voter_turns_authentication_on_and_only_an_operator_turns_it_off() {
+    let mut cell = Cell::start().await;
+    assert_eq!(through_frontend(&cell, strict).await, 401);
+    assert_eq!(
+        cell.meta(0).state().security().unwrap(),
+        None,
+        "a frontend changes nothing"
+    );
+
+    cell.create(1, &stream("s")).await;
+    let url = format!(
+        "http://{}/v1/streams/s/records?seq_num=0&clamp=true",
+        cell.http(1)
+    );
+    let session = http_client::new()
+        .get(url)
+        .header("s2-basin", cell.basin.as_str());
+    let session = session
+        .header("accept", "text/event-stream")
+        .send()
+        .await
+        .unwrap();
+    assert_eq!(session.status(), 200);
+    restart(&mut cell, 0, strict).await;
+    until_all_answer(&cell, "/v1/basins", 401).await;
+    let events = timeout(PATIENCE, session.text()).await.expect("it ends").unwrap();
+    assert!(events.contains("authentication was turned on"), "{events}");
+    until("the audit log is on", async || cell.node(1).audit().is_in(AUDIT)).await;
+
+    let operator = cell.cluster_addrs()[1];
+    let refused = run(operator, &["security", "apply"]).await;
+    assert!(
+        String::from_utf8_lossy(&refused.stderr).contains("differ"),
+        "{refused:?}"
+    );
+    restart(&mut cell, 0, open).await;
+    assert_eq!(get(cell.http(0), "/v1/basins").await, 401);
+    let applied = run(operator, &["security", "apply"]).await;
+    assert!(applied.status.success(), "{applied:?}");
+    until_all_answer(&cell, "/v1/basins", 200).await;
+    until_all_answer(&cell, "/metrics", 200).await;
+    until("the audit log is off", async || {
+        !cell.node(1).audit().is_in(AUDIT)
+    })
+    .await;
+    assert_eq!(through_frontend(&cell, open).await, 200);
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn below_version_3_a_new_node_asks_the_voters_and_finalizing_records_their_settings() {
+    let mut cell = Cell::start_with(never_finalized).await;
+    let version = Version(2);
+    cell.meta(0).propose(SetVersion { version }).await.unwrap();
+    restart(&mut cell, 0, |settings| never_finalized(tokens(settings))).await;
+    assert_eq!(through_frontend(&cell, open).await, 401);
+    restart(&mut cell, 1, never_finalized).await;
+    assert_eq!(get(cell.http(1), "/v1/basins").await, 401);
+    assert_eq!(get(cell.http(2), "/v1/basins").await, 200, "it has not restarted");
+    assert_eq!(cell.meta(0).state().security().unwrap(), None);
+    until("the upgrade is finalized", async || {
+        cell.meta(0).finalize().await.is_ok()
+    })
+    .await;
+    until_all_answer(&cell, "/v1/basins", 401).await;
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_replica_is_behind_hears_it_from_the_leader() {
+    let cell = Cell::start().await;
+    let status = healthy(&cell.cluster_addrs()[0].to_string()).await;
+    let leader = status["leader"].as_u64().unwrap() as usize - 1;
+    let behind = (leader + 1) % 3;
+    cell.leave_behind(behind);
+    let security = Security {
+        tokens: true,
+        ..Security::default()
+    };
+    cell.meta(leader).propose(RaiseSecurity(security)).await.unwrap();
+    until("it requires tokens", async || {
+        get(cell.http(behind), "/v1/locations").await == 401
+    })
+    .await;
+    assert_eq!(cell.meta(behind).state().security().unwrap(), None);
+    cell.wire.heal();
+    cell.stop_all().await;
+}
