@@ -83,12 +83,14 @@ impl Policy {
             own,
             of_voters: Security::default(),
         };
-        // The audit basin is recorded when it exists: its name may be taken.
-        let auth = Security {
-            audit: None,
-            ..policy.own.clone()
-        };
-        retry(|| policy.raise(&auth)).await?;
+        let mut early = policy.own.clone();
+        // An existing basin may be a client's. It is recorded once this node has opened it as its audit log.
+        if let Some(basin) = &policy.own.audit
+            && meta.state().basin(basin).map_err(MetaError::from)?.is_some()
+        {
+            early.audit = None;
+        }
+        retry(|| policy.raise(&early)).await?;
         if policy.recorded()?.is_none() {
             policy.of_voters = peers::ask(&policy.own, cluster, meta, env).await?;
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
-use tonic::Code;
+use tonic::{Code, Status};
 
 use super::Session;
 use crate::admin::client::{Client, Seen};
@@ -130,7 +130,7 @@ pub(super) fn doubt(leader: &pb::DescribeResponse, answer: &pb::DescribeResponse
 /// Release 030deb2 reports no conditions, so this asks for what they would say. It is the one without cluster versions.
 async fn doubt_of_earlier_release(client: &Client, member: &pb::Node) -> Option<String> {
     let address = &member.cluster_address;
-    let silent = |status| format!("does not answer at {address}: {}", client.why(&status));
+    let silent = |status: Status| format!("does not answer at {address}: {}", client.why(&status));
     let upgrade = client.look_at(address, async |mut admin| {
         admin.describe_upgrade(pb::DescribeUpgradeRequest {}).await
     });
