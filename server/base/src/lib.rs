@@ -7,6 +7,7 @@ pub mod env;
 pub mod error;
 pub mod lifecycle;
 pub mod limits;
+pub mod memory;
 pub mod metrics;
 pub mod patience;
 pub mod process;

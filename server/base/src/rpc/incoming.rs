@@ -22,7 +22,7 @@ const ENCODING_HEADER: &str = "grpc-encoding";
 const ACCEPT_ENCODING_HEADER: &str = "grpc-accept-encoding";
 const IDENTITY: &str = "identity";
 
-/// Messages in the order in which they were sent. `Intake` has to bound their body.
+/// Messages in the order in which they were sent. The body of a client must pass through `Intake` first.
 pub struct Incoming<M> {
     body: Body,
     len_max: usize,

@@ -1,0 +1,353 @@
+//! A number of bytes that clients share.
+//!
+//! - **A client may hold as much as it leaves free.** One alone gets half, two get a third each, and a newcomer finds
+//!   some. A client that holds nothing may take whatever is free.
+//! - **Clients that wait are served in turns**, and the leases of one client in the order in which they asked.
+//! - **Small amounts do not queue**, and may go an eighth beyond the share: a client's short requests pass its long ones.
+//! - **Leases that grow piecemeal use [spare](Lease::try_grow_spare) memory only.** They may wait for each other, so
+//!   they must leave enough for one of them to finish.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use millrace_api::error::ErrorCode;
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use super::Client;
+use crate::error::ServiceError;
+use crate::metrics::Counter;
+
+/// The largest amount that does not queue.
+const SMALL_BYTES: usize = 64 * 1024;
+
+/// Clones share the bytes.
+#[derive(Clone)]
+pub struct Budget(Arc<Shared>);
+
+struct Shared {
+    name: &'static str,
+    wait: Duration,
+    refusals: Counter,
+    state: Mutex<State>,
+}
+
+/// One client's access to a budget.
+#[derive(Clone)]
+pub struct Account {
+    budget: Budget,
+    client: Client,
+}
+
+/// Bytes that a client holds until this is dropped.
+pub struct Lease {
+    account: Account,
+    bytes: usize,
+    /// Set from when it queues until it learns that it was served.
+    asked: Option<Asked>,
+}
+
+#[derive(Clone, Copy)]
+struct Asked {
+    number: u64,
+    bytes: usize,
+}
+
+struct State {
+    size: usize,
+    free: usize,
+    /// Those that hold bytes or wait for some.
+    clients: BTreeMap<Client, Share>,
+    /// Those that wait, each once. The first is served next.
+    turns: VecDeque<Client>,
+    /// The number of the next lease that queues.
+    next: u64,
+}
+
+#[derive(Default)]
+struct Share {
+    held: usize,
+    /// Bytes that are waited for, by number.
+    waiting: BTreeMap<u64, (usize, Waker)>,
+}
+
+/// The rule by which bytes are granted.
+#[derive(Clone, Copy)]
+enum Rule {
+    Spare,
+    InTurn,
+    Ahead,
+}
+
+impl Rule {
+    fn by_size(bytes: usize) -> Self {
+        if bytes <= SMALL_BYTES {
+            Self::Ahead
+        } else {
+            Self::InTurn
+        }
+    }
+}
+
+impl Budget {
+    /// `wait` is the longest that [`Lease::grow_in_time`] waits.
+    pub fn new(name: &'static str, size: usize, wait: Duration) -> Self {
+        Self(Arc::new(Shared {
+            name,
+            wait,
+            refusals: Counter::default(),
+            state: Mutex::new(State {
+                size,
+                free: size,
+                clients: BTreeMap::new(),
+                turns: VecDeque::new(),
+                next: 0,
+            }),
+        }))
+    }
+
+    pub fn of(&self, client: Client) -> Account {
+        Account {
+            budget: self.clone(),
+            client,
+        }
+    }
+
+    pub fn name(&self) -> &'static str {
+        self.0.name
+    }
+
+    pub fn size(&self) -> usize {
+        self.0.state.lock().size
+    }
+
+    pub fn used(&self) -> usize {
+        let state = self.0.state.lock();
+        state.size - state.free
+    }
+
+    pub fn refusals(&self) -> u64 {
+        self.0.refusals.get()
+    }
+
+    fn refuse(&self, bytes: usize) -> ServiceError {
+        self.0.refusals.inc();
+        let message = format!(
+            "no memory for {bytes} bytes of {}: this client's share is in use; nothing was applied, retry later or \
+             with fewer requests at once",
+            self.0.name
+        );
+        ServiceError::new(ErrorCode::HotServer, message)
+    }
+}
+
+impl Account {
+    /// A lease of no bytes yet.
+    pub fn lease(&self) -> Lease {
+        Lease {
+            account: self.clone(),
+            bytes: 0,
+            asked: None,
+        }
+    }
+
+    /// A lease for bytes that exist already, and so cannot wait.
+    pub fn lease_now(&self, bytes: usize) -> Result<Lease, ServiceError> {
+        let mut lease = self.lease();
+        if lease.try_by(Rule::Ahead, bytes) {
+            Ok(lease)
+        } else {
+            Err(self.budget.refuse(bytes))
+        }
+    }
+}
+
+impl Lease {
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether it neither holds bytes nor waits for any.
+    pub fn is_idle(&self) -> bool {
+        self.bytes == 0 && self.asked.is_none()
+    }
+
+    /// Moves everything into a new lease, and leaves this one idle.
+    pub fn take(&mut self) -> Self {
+        let idle = self.account.lease();
+        std::mem::replace(self, idle)
+    }
+
+    /// Grows to at least `bytes`, if that needs no waiting.
+    pub fn try_grow(&mut self, bytes: usize) -> bool {
+        self.try_by(Rule::by_size(bytes.saturating_sub(self.bytes)), bytes)
+    }
+
+    /// The same, but only while the client holds at most a quarter of the budget and half of it stays free.
+    pub fn try_grow_spare(&mut self, bytes: usize) -> bool {
+        self.try_by(Rule::Spare, bytes)
+    }
+
+    fn try_by(&mut self, rule: Rule, bytes: usize) -> bool {
+        if bytes <= self.bytes {
+            return true;
+        }
+        let mut state = self.account.budget.0.state.lock();
+        let is_taken = state.take(self.account.client, bytes - self.bytes, rule);
+        if is_taken {
+            self.bytes = bytes;
+        }
+        is_taken
+    }
+
+    /// Ready when it has at least `bytes`. It keeps its place in the queue until it is resized or dropped.
+    pub fn poll_grow(&mut self, cx: &mut Context<'_>, bytes: usize) -> Poll<()> {
+        if bytes <= self.bytes {
+            return Poll::Ready(());
+        }
+        let client = self.account.client;
+        let mut state = self.account.budget.0.state.lock();
+        if let Some(asked) = self.asked {
+            let share = state.clients.get_mut(&client);
+            if let Some((_, waker)) = share.and_then(|share| share.waiting.get_mut(&asked.number)) {
+                waker.clone_from(cx.waker());
+                return Poll::Pending;
+            }
+            self.asked = None;
+            self.bytes += asked.bytes;
+        }
+        let missing = bytes.saturating_sub(self.bytes);
+        if missing == 0 || state.take(client, missing, Rule::by_size(missing)) {
+            self.bytes += missing;
+            return Poll::Ready(());
+        }
+        self.asked = Some(state.queue(client, missing, cx.waker().clone()));
+        Poll::Pending
+    }
+
+    /// Waits until it has at least `bytes`. Cancel safe.
+    pub async fn grow(&mut self, bytes: usize) {
+        poll_fn(|cx| self.poll_grow(cx, bytes)).await;
+    }
+
+    /// The same, but refuses after the budget's time to wait, with nothing applied.
+    pub async fn grow_in_time(&mut self, bytes: usize) -> Result<(), ServiceError> {
+        let wait = self.account.budget.0.wait;
+        let grown = timeout(wait, self.grow(bytes)).await;
+        grown.map_err(|_| self.account.budget.refuse(bytes))
+    }
+
+    /// Stops waiting, and gives back what it has beyond `bytes`.
+    pub fn shrink(&mut self, bytes: usize) {
+        if bytes >= self.bytes && self.asked.is_none() {
+            return;
+        }
+        let client = self.account.client;
+        let mut state = self.account.budget.0.state.lock();
+        if let Some(asked) = self.asked.take()
+            && !state.leave(client, asked.number)
+        {
+            self.bytes += asked.bytes;
+        }
+        let surplus = self.bytes.saturating_sub(bytes);
+        self.bytes -= surplus;
+        state.give_back(client, surplus);
+        let served = state.serve();
+        drop(state);
+        served.into_iter().for_each(Waker::wake);
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        self.shrink(0);
+    }
+}
+
+impl State {
+    fn allows(&self, held: usize, bytes: usize, rule: Rule) -> bool {
+        let Some(left) = self.free.checked_sub(bytes) else {
+            return false;
+        };
+        match rule {
+            Rule::Spare => held + bytes <= self.size / 4 && left >= self.size / 2,
+            Rule::InTurn => held == 0 || held + bytes <= left,
+            Rule::Ahead => held == 0 || held + bytes <= left + left / 8,
+        }
+    }
+
+    /// Takes the bytes if the client may have them now.
+    fn take(&mut self, client: Client, bytes: usize, rule: Rule) -> bool {
+        let share = self.clients.get(&client);
+        let (held, waits) = share.map_or((0, false), |share| (share.held, !share.waiting.is_empty()));
+        if (waits && matches!(rule, Rule::InTurn)) || !self.allows(held, bytes, rule) {
+            return false;
+        }
+        self.free -= bytes;
+        self.clients.entry(client).or_default().held += bytes;
+        true
+    }
+
+    fn give_back(&mut self, client: Client, bytes: usize) {
+        self.free += bytes;
+        if let Entry::Occupied(mut share) = self.clients.entry(client) {
+            share.get_mut().held -= bytes;
+            if share.get().held == 0 && share.get().waiting.is_empty() {
+                share.remove();
+            }
+        }
+    }
+
+    fn queue(&mut self, client: Client, bytes: usize, waker: Waker) -> Asked {
+        let number = self.next;
+        self.next += 1;
+        let share = self.clients.entry(client).or_default();
+        if share.waiting.is_empty() {
+            self.turns.push_back(client);
+        }
+        share.waiting.insert(number, (bytes, waker));
+        Asked { number, bytes }
+    }
+
+    /// Removes a lease from the queue. `false` if it was served before.
+    fn leave(&mut self, client: Client, number: u64) -> bool {
+        let Some(share) = self.clients.get_mut(&client) else {
+            return false;
+        };
+        let was_waiting = share.waiting.remove(&number).is_some();
+        if was_waiting && share.waiting.is_empty() {
+            self.turns.retain(|waits| *waits != client);
+        }
+        was_waiting
+    }
+
+    /// Takes the bytes for those that can have them now, and returns their wakers.
+    fn serve(&mut self) -> Vec<Waker> {
+        let mut served = Vec::new();
+        // Those before it cannot be served, and keep their places.
+        let mut at = 0;
+        while let Some(&client) = self.turns.get(at) {
+            let share = &self.clients[&client];
+            let first = share.waiting.values().next();
+            if !first.is_some_and(|(bytes, _)| self.allows(share.held, *bytes, Rule::InTurn)) {
+                at += 1;
+                continue;
+            }
+            let share = self.clients.entry(client).or_default();
+            if let Some((_, (bytes, waker))) = share.waiting.pop_first() {
+                share.held += bytes;
+                self.free -= bytes;
+                served.push(waker);
+            }
+            self.turns.remove(at);
+            if !share.waiting.is_empty() {
+                self.turns.push_back(client);
+            }
+        }
+        served
+    }
+}

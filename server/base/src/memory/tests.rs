@@ -1,0 +1,140 @@
+use bytes::Bytes;
+use futures::FutureExt;
+use proptest::prelude::*;
+
+use super::*;
+
+fn budget(mib: usize) -> Budget {
+    Budget::new("test", mib * MIB, Duration::from_secs(1))
+}
+
+fn lease(budget: &Budget, client: u64) -> Lease {
+    budget.of(Client::Token(client)).lease()
+}
+
+/// Takes a mebibyte at a time until the client would have to wait.
+fn fill(budget: &Budget, client: u64) -> Vec<Lease> {
+    let next = || {
+        let mut lease = lease(budget, client);
+        lease.try_grow(MIB).then_some(lease)
+    };
+    std::iter::from_fn(next).collect()
+}
+
+fn has(lease: &mut Lease, bytes: usize) -> bool {
+    lease.grow(bytes).now_or_never().is_some()
+}
+
+#[test]
+fn a_client_holds_no_more_than_it_leaves_free() {
+    let budget = budget(64);
+    let held = [1, 2, 3].map(|client| fill(&budget, client));
+    assert_eq!(held.each_ref().map(Vec::len), [32, 16, 8]);
+    drop(held);
+    assert_eq!(budget.used(), 0);
+}
+
+#[test]
+fn a_client_waits_in_order_and_holds_up_neither_others_nor_its_own_small_requests() {
+    let budget = budget(64);
+    let mut held = fill(&budget, 1);
+    let (mut first, mut second) = (lease(&budget, 1), lease(&budget, 1));
+    assert!(!has(&mut first, 2 * MIB) && !has(&mut second, MIB));
+    assert!(lease(&budget, 2).try_grow(8 * MIB));
+    assert!(lease(&budget, 1).try_grow(1000));
+    held.pop();
+    assert!(!has(&mut second, MIB), "it would fit, but is not the first");
+    held.pop();
+    assert!(has(&mut first, 2 * MIB) && !has(&mut second, MIB));
+    drop(first);
+    assert!(has(&mut second, MIB));
+}
+
+#[test]
+fn a_lease_that_stops_waiting_makes_way() {
+    let budget = budget(64);
+    let mut held = fill(&budget, 1);
+    held.pop();
+    let (mut large, mut small) = (lease(&budget, 1), lease(&budget, 1));
+    assert!(!has(&mut large, 8 * MIB) && !has(&mut small, MIB));
+    drop(large);
+    assert!(has(&mut small, MIB));
+}
+
+#[test]
+fn leases_that_grow_piecemeal_leave_enough_for_one_to_finish() {
+    let budget = budget(64);
+    let mut partial = Vec::new();
+    for client in (0..4).flat_map(|client| [client; 32]) {
+        let mut lease = lease(&budget, client);
+        if lease.try_grow_spare(MIB) {
+            partial.push(lease);
+        }
+    }
+    assert_eq!(partial.len(), 32);
+    assert!(has(&mut partial[0], 8 * MIB));
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_too_long_is_a_refusal_without_effect() {
+    let budget = budget(4);
+    let _held = fill(&budget, 1);
+    let error = lease(&budget, 1).grow_in_time(MIB).await.unwrap_err();
+    assert_eq!((error.kind(), error.may_have_happened()), ("hot_server", false));
+    assert!(budget.of(Client::Token(1)).lease_now(MIB).is_err());
+    assert_eq!((budget.refusals(), budget.used()), (2, 2 * MIB));
+}
+
+#[test]
+fn a_response_counts_until_its_last_byte_is_dropped() {
+    let budget = budget(64);
+    let mut lease = lease(&budget, 1);
+    assert!(lease.try_grow(MIB));
+    let mut chunks = vec![Bytes::from(vec![1; 100]), Bytes::from(vec![2; 100]), Bytes::new()];
+    let size = Held::size_of(&chunks);
+    drop(Held::until_sent(lease, &mut chunks));
+    let rest = chunks[1].slice(99..);
+    drop(chunks);
+    assert_eq!(budget.used(), size);
+    drop(rest);
+    assert_eq!(budget.used(), 0);
+}
+
+#[test]
+fn a_client_without_a_token_is_its_address_or_network() {
+    let at = |address: &str| {
+        let mut request = Extensions::new();
+        request.insert(PeerAddr(address.parse().unwrap()));
+        Client::at(&request)
+    };
+    assert_eq!(at("192.0.2.1:1"), at("[::ffff:192.0.2.1]:2"));
+    assert_ne!(at("192.0.2.1:1"), at("192.0.2.2:1"));
+    assert_eq!(at("[2001:db8::1]:1"), at("[2001:db8::2]:1"));
+    assert_ne!(at("[2001:db8::1]:1"), at("[2001:db8:0:1::1]:1"));
+}
+
+proptest! {
+    #[test]
+    fn everybody_is_served_and_everything_comes_back(
+        steps in prop::collection::vec((0..4u64, 1..6 * MIB, any::<Option<prop::sample::Index>>()), 0..100),
+    ) {
+        let budget = budget(16);
+        let mut leases: Vec<(Lease, usize)> = Vec::new();
+        for (client, bytes, dropped) in steps {
+            match dropped {
+                Some(at) if !leases.is_empty() => drop(leases.remove(at.index(leases.len()))),
+                _ => {
+                    let mut lease = lease(&budget, client);
+                    has(&mut lease, bytes);
+                    leases.push((lease, bytes));
+                }
+            }
+        }
+        while !leases.is_empty() {
+            let before = leases.len();
+            leases.retain_mut(|(lease, bytes)| !has(lease, *bytes));
+            prop_assert!(leases.len() < before);
+        }
+        prop_assert_eq!(budget.used(), 0);
+    }
+}
