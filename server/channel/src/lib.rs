@@ -4,6 +4,6 @@ pub mod channel;
 pub mod peer;
 
 use millrace_server_base::{
-    clock, config, deadline, env, error, metrics, read_ahead, rpc, space, traces, usage,
+    clock, config, deadline, env, error, memory, metrics, read_ahead, rpc, space, traces, usage,
 };
 use millrace_server_segments::segments;

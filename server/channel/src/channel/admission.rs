@@ -7,6 +7,7 @@
 //! - **Who waits is served in turns**, a batch of each stream at a time, and not in the order of arrival: a quiet stream
 //!   does not wait behind the queue of a busy one. The batches of one stream keep their order.
 //! - A stream that holds nothing may take what is free, so that somebody always goes on.
+//! - **No client takes everything**, however many streams and basins it writes to: it waits at seven eighths.
 
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
@@ -22,12 +23,15 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::error::ServiceError;
+use crate::memory::Client;
 use crate::metrics::Registry;
 
 /// What a batch costs in memory beside its records until it is acknowledged: headers, index entry, bookkeeping.
 const BATCH_OVERHEAD_BYTES: usize = 512;
 /// A stream or basin may hold this many times the bytes that are free.
 const SHARE: usize = 3;
+/// The same for a client. Two of its basins can have their full shares.
+const CLIENT_SHARE: usize = 7;
 /// Streams whose turn is looked at when room becomes free. There is a next time as long as anybody holds room.
 const TURNS_AT_ONCE_MAX: usize = 32;
 
@@ -45,6 +49,8 @@ pub struct Holder {
     pub stream: StreamId,
     /// `None` for an append that came from another node: the basin had its share there.
     pub basin: Option<BasinId>,
+    /// `None` for an append that was admitted before, here or on another node.
+    pub client: Option<Client>,
 }
 
 /// The bytes that one node admits, and who has them.
@@ -66,6 +72,8 @@ struct Shares {
     streams: FxHashMap<StreamId, Share>,
     /// Basins that hold room, with their bytes.
     basins: FxHashMap<BasinId, usize>,
+    /// The same for clients.
+    clients: FxHashMap<Client, usize>,
     /// Streams that wait, each once. The first is the next to be served.
     turns: VecDeque<StreamId>,
     /// The number of the next one that waits.
@@ -91,6 +99,7 @@ impl Admission {
             free: bytes,
             streams: FxHashMap::default(),
             basins: FxHashMap::default(),
+            clients: FxHashMap::default(),
             turns: VecDeque::new(),
             next: 0,
         };
@@ -223,6 +232,11 @@ impl Shares {
         let Some(left) = self.free.checked_sub(bytes) else {
             return false;
         };
+        // Whatever the size of the batch, so that a client's small ones do not keep its large ones waiting.
+        let by_client = holder.client.and_then(|client| self.clients.get(&client));
+        if by_client.is_some_and(|held| *held > self.free.saturating_mul(CLIENT_SHARE)) {
+            return false;
+        }
         let by_stream = self.streams.get(&holder.stream).map_or(0, |share| share.held);
         if by_stream == 0 {
             return true;
@@ -237,6 +251,9 @@ impl Shares {
         if let Some(basin) = holder.basin {
             *self.basins.entry(basin).or_default() += bytes;
         }
+        if let Some(client) = holder.client {
+            *self.clients.entry(client).or_default() += bytes;
+        }
     }
 
     fn give_back(&mut self, holder: Holder, bytes: usize) {
@@ -248,6 +265,12 @@ impl Shares {
             }
         }
         if let Some(Entry::Occupied(mut held)) = holder.basin.map(|basin| self.basins.entry(basin)) {
+            *held.get_mut() -= bytes;
+            if *held.get() == 0 {
+                held.remove();
+            }
+        }
+        if let Some(Entry::Occupied(mut held)) = holder.client.map(|client| self.clients.entry(client)) {
             *held.get_mut() -= bytes;
             if *held.get() == 0 {
                 held.remove();
@@ -340,6 +363,7 @@ impl Permit {
         let holder = Holder {
             stream: StreamId(0),
             basin: None,
+            client: None,
         };
         let room = Admission::new(1, Duration::ZERO).room;
         room.shares.lock().hold(holder, 1);
@@ -377,6 +401,7 @@ mod tests {
         Holder {
             stream: StreamId(stream),
             basin: None,
+            client: None,
         }
     }
 
@@ -424,6 +449,26 @@ mod tests {
             "but for one batch of each stream"
         );
         assert!(fill(&all, of(8, 9)).len() > 8);
+    }
+
+    #[test]
+    fn a_client_with_many_streams_leaves_room_for_others() {
+        let (all, size) = (room(1024), batch(8 * KIB));
+        let of = |client, stream| Holder {
+            client: Some(Client::Token(client)),
+            ..holder(stream)
+        };
+        let permits: Vec<_> = (0..200)
+            .filter_map(|stream| all.at_once(of(1, stream), &size))
+            .collect();
+        assert_eq!(
+            permits.len(),
+            113,
+            "seven eighths, and the batch that crosses them"
+        );
+        assert!(all.at_once(of(2, 200), &size).is_some());
+        drop(permits);
+        assert!(all.room().shares.lock().clients.is_empty());
     }
 
     #[test]
@@ -520,6 +565,7 @@ mod tests {
                         let holder = Holder {
                             stream: StreamId(random.random_range(0..50)),
                             basin: Some(BasinId(random.random_range(0..3))),
+                            client: Some(Client::Token(random.random_range(0..2))),
                         };
                         waiting.push(Box::pin(room.permit(holder, &size[random.random_range(0..4)])));
                     }

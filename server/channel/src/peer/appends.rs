@@ -64,7 +64,11 @@ impl Appends {
         source: Source,
         trace: Option<Trace>,
     ) -> impl Future<Output = Option<Pending<AppendAck>>> + Send + 'static {
-        let holder = Holder { stream, basin: None };
+        let holder = Holder {
+            stream,
+            basin: None,
+            client: None,
+        };
         let before = self.last_of(stream);
         let room = trace.as_ref().map(|trace| trace.part("room"));
         if before.is_none()

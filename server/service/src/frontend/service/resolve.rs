@@ -57,6 +57,7 @@ impl Resolved {
         Holder {
             stream: self.stream,
             basin: Some(self.basin),
+            client: None,
         }
     }
 }
