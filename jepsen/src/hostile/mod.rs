@@ -47,7 +47,7 @@ use crate::live::cluster::Cluster;
 use crate::workload::Findings;
 
 /// How much the resident size of a node may grow.
-pub const MEMORY_BOUND_MIB: u64 = 1024;
+pub const MEMORY_BOUND_MIB: u64 = 896;
 
 /// The `connections-max` of the nodes.
 const CONNECTIONS_MAX: usize = 256;

@@ -4,7 +4,8 @@ pub mod auth;
 pub mod frontend;
 
 use millrace_server_base::{
-    clock, config, env, error, lifecycle, limits, patience, rpc, socket, space, text_file, traces, usage,
+    clock, config, env, error, lifecycle, limits, memory, patience, rpc, socket, space, text_file, traces,
+    usage,
 };
 use millrace_server_channel::{channel, peer};
 use millrace_server_segments::segments;

@@ -52,9 +52,10 @@ use crate::frontend::http;
 use crate::frontend::listener::Server;
 use crate::frontend::service::Frontend;
 use crate::frontend::service::ServiceParts;
-use crate::frontend::web::{self, BodyBudget, HttpOptions};
+use crate::frontend::web::{self, HttpOptions};
 use crate::lifecycle::Lifecycle;
 use crate::limits::Limits;
+use crate::memory::Memory;
 use crate::metrics::Registry;
 use crate::node::channels::TakingOver;
 use crate::node::init_file::{Declaration, InitError};
@@ -293,6 +294,7 @@ impl Node {
             chunks: storage.chunks.clone(),
             segments: storage.segments.clone(),
             appends: config.appends.clone(),
+            memory: Memory::default(),
             lifecycle: lifecycle.clone(),
             tracer: tracer.clone(),
             usage: usage.clone(),
@@ -343,6 +345,7 @@ impl Node {
         storage.cache.register(&mut registry);
         storage.chunks.stats().register(&mut registry);
         frontend.admission().register(&mut registry);
+        frontend.memory().register(&mut registry);
         lifecycle.register(&mut registry);
         space.register(&mut registry);
         env.process.register(&mut registry);
@@ -379,8 +382,7 @@ impl Node {
                 frontend: frontend.clone(),
                 auth: options.auth.clone(),
             };
-            let bodies = BodyBudget::default();
-            let routes = http::router(entrance, bodies, config.basin_domain.as_deref());
+            let routes = http::router(entrance, config.basin_domain.as_deref());
             web::router(routes, frontend.clone(), options).merge(grpc)
         };
         let socket = access::listen_for_owner(&config, &data_dir, &basis, api, options.clone()).await;

@@ -2,6 +2,7 @@
 
 pub mod grpc;
 pub mod http;
+mod intake;
 pub mod listener;
 mod revocable;
 pub mod web;

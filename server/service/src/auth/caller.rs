@@ -4,7 +4,9 @@
 //! loses it once, on its way out. That holds for the tokens that it issues, too, and for the names in their scopes.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use http::Extensions;
 use millrace_api::access::{Expiry, Names, Operation, Scope, permits};
 use millrace_api::batch::AppendBatch;
 use millrace_api::command::Command;
@@ -16,17 +18,19 @@ use millrace_raft::query::{AccessTokenRecord, Issuer};
 use super::tokens::Guest;
 use super::{Ending, Tokens};
 use crate::error::ServiceError;
+use crate::memory::Client;
 
 /// Most recorded issuers of one token. Each is stored with it, and charged for its requests.
 const ISSUERS_MAX: usize = 16;
 
 /// Cheap to clone.
 #[derive(Clone)]
-pub struct Caller(Option<Arc<Known>>, Option<Guest>);
+pub struct Caller(Option<Arc<Known>>, Option<Guest>, Client);
 
 struct Known {
     token: AccessTokenRecord,
     tokens: Arc<Tokens>,
+    found_at: Duration,
 }
 
 /// A token that is to be issued. Names of streams are whole.
@@ -52,16 +56,58 @@ struct Own<'a> {
 impl Caller {
     /// Somebody who needs no token and may do everything.
     pub fn anybody() -> Self {
-        Self(None, None)
+        Self(None, None, Client::Local)
     }
 
     /// The same, until authentication is turned on.
     pub(super) fn guest(guest: Guest) -> Self {
-        Self(None, Some(guest))
+        Self(None, Some(guest), Client::Local)
     }
 
     pub(super) fn with(token: AccessTokenRecord, tokens: Arc<Tokens>) -> Self {
-        Self(Some(Arc::new(Known { token, tokens })), None)
+        let client = Client::Token(u64::from_be_bytes(std::array::from_fn(|at| {
+            token.secret_hash[at]
+        })));
+        let found_at = tokens.now();
+        Self(
+            Some(Arc::new(Known {
+                token,
+                tokens,
+                found_at,
+            })),
+            None,
+            client,
+        )
+    }
+
+    /// The same as the sender of this request. Callers without a token are told apart by their addresses.
+    pub fn at(self, request: &Extensions) -> Self {
+        match self.0 {
+            Some(_) => self,
+            None => Self(None, self.1, Client::at(request)),
+        }
+    }
+
+    /// Whose memory the caller's requests take.
+    pub fn client(&self) -> Client {
+        self.2
+    }
+
+    /// Refuses a caller whose token was revoked or has expired since the request began, or who needs one by now.
+    pub fn check(&self) -> Result<(), ServiceError> {
+        match &self.0 {
+            Some(known) => known.tokens.check(&known.token.secret_hash, known.found_at),
+            None => self.1.as_ref().map_or(Ok(()), Guest::check),
+        }
+    }
+
+    /// Whether the operation can be allowed at all, in this basin if that is known.
+    pub fn may_somewhere(&self, operation: Operation, basin: Option<&BasinName>) -> bool {
+        self.own().is_none_or(|own| {
+            let basins = own.scope.basins.as_ref();
+            own.scope.grants(operation)
+                && basin.is_none_or(|basin| basins.is_some_and(|basins| basins.contain(basin.as_str())))
+        })
     }
 
     fn own(&self) -> Option<Own<'_>> {

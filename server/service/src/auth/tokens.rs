@@ -38,6 +38,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(300);
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Between two questions about unknown tokens, however many come.
 const ASK_PAUSE: Duration = Duration::from_millis(20);
+/// A token is looked up again before its request acts, unless that follows within this time.
+const FRESH: Duration = Duration::from_millis(1);
 
 /// The tokens of the cell, as this node knows them.
 pub struct Tokens {
@@ -71,6 +73,10 @@ struct InUse {
 pub(super) struct Guest(Arc<InUse>);
 
 impl Guest {
+    pub(super) fn check(&self) -> Result<(), ServiceError> {
+        self.0.why.get().cloned().map_or(Ok(()), Err)
+    }
+
     pub(super) fn ending(&self) -> Ending {
         let in_use = self.0.clone();
         let over = Box::pin(in_use.over.clone().cancelled_owned());
@@ -133,6 +139,22 @@ impl Tokens {
             .find(&hash)?
             .ok_or_else(|| if is_up_to_date { unknown() } else { cut_off() })?;
         Ok(Caller::with(token, self.clone()))
+    }
+
+    /// The time for [`Tokens::check`].
+    pub(super) fn now(&self) -> Duration {
+        self.env.boot()
+    }
+
+    /// Refuses a token that was valid at `found_at`, and may not be any more.
+    pub(super) fn check(&self, hash: &[u8; 32], found_at: Duration) -> Result<(), ServiceError> {
+        if self.now().saturating_sub(found_at) < FRESH {
+            return Ok(());
+        }
+        if !self.is_current() {
+            return Err(cut_off());
+        }
+        self.find(hash)?.map(drop).ok_or_else(unknown)
     }
 
     /// The token with this secret, if it is valid.

@@ -121,16 +121,18 @@ async fn api_143_a_credential_that_is_none_gets_401_before_anything_else_is_look
 }
 
 #[tokio::test]
-async fn malformed_requests_are_told_so_before_what_their_sender_may_do() {
+async fn a_malformed_head_is_told_first_then_what_is_forbidden_then_a_malformed_body() {
     let api = operator().await;
     let idle = user(&api, &["list-basins"], json!({})).await;
     idle.get(&too_long()).await.expect_error(400, "bad_path");
-    idle.post("/basins", json!({"basin": 7}))
-        .await
-        .expect_error(400, "bad_json");
-    idle.post("/access-tokens", json!({"id": "", "scope": {}}))
-        .await
-        .expect_error(400, "bad_json");
+    for (path, body) in [
+        ("/basins", json!({"basin": 7})),
+        ("/access-tokens", json!({"id": "", "scope": {}})),
+    ] {
+        let refused = idle.post(path, body.clone()).await;
+        refused.expect_error(403, "permission_denied");
+        api.post(path, body).await.expect_error(400, "bad_json");
+    }
     idle.delete("/basins/not-there")
         .await
         .expect_error(403, "permission_denied");

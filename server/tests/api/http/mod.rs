@@ -21,6 +21,7 @@ mod lagging;
 mod lifecycle;
 mod limits;
 mod locations;
+mod memory;
 mod quotas;
 mod read;
 mod read_session;

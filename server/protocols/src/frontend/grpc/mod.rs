@@ -1,7 +1,7 @@
 //! The gRPC API: translates messages into calls of the service, and its answers back.
 //!
-//! - `millrace.v1`: accounts, basins and streams, as in `api/proto`. Where tokens are needed, they are looked at before a
-//!   message is read.
+//! - `millrace.v1`: accounts, basins and streams, as in `api/proto`. Where tokens are needed, they and the operation are
+//!   looked at before a message is read.
 //! - `grpc.health.v1` and server reflection, for load balancers and people. They need no token.
 //!
 //! Every failure carries a `millrace.v1.ErrorDetail`, also that of a malformed request.
@@ -18,8 +18,8 @@ mod account;
 mod append_session;
 mod basin;
 pub(crate) mod codec;
+mod gate;
 mod health;
-mod intake;
 mod names;
 mod operation;
 mod read_session;
@@ -44,11 +44,11 @@ use tower::Service;
 
 use self::generated::account_service_server::AccountServiceServer;
 use self::generated::basin_service_server::BasinServiceServer;
-use self::intake::Intake;
 use crate::auth::Auth;
 use crate::error::ServiceError;
 use crate::frontend::access::Entrance;
 use crate::frontend::service::Frontend;
+use crate::memory::Memory;
 use crate::rpc::error;
 
 /// Longest message without records: names, a configuration, a token, or a request of health or reflection.
@@ -62,12 +62,14 @@ mod generated {
 /// The routes of all services. Their paths differ from those of HTTP, with which they share a router.
 pub fn router(frontend: Arc<Frontend>, auth: Auth) -> Router {
     let health = HealthServer::new(health::Health(frontend.lifecycle().clone()));
+    let memory = frontend.memory().clone();
     let entrance = Entrance { frontend, auth };
     let account = AccountServiceServer::new(account::Account(entrance.clone()));
     let basin = BasinServiceServer::new(basin::Basin(entrance.clone()));
     let ours = stream::router(entrance.clone());
     let ours = route(ours, account.max_decoding_message_size(SMALL_LEN_MAX));
     let ours = route(ours, basin.max_decoding_message_size(SMALL_LEN_MAX));
+    let ours = ours.layer(from_fn_with_state(entrance.clone(), gate::authorized));
     let ours = match entrance.auth {
         Auth::Open => ours,
         Auth::Tokens(_) => ours.layer(from_fn_with_state(entrance, with_caller)),
@@ -78,16 +80,15 @@ pub fn router(frontend: Arc<Frontend>, auth: Auth) -> Router {
     let reflection = self::reflection().build_v1alpha().expect(DESCRIPTORS);
     let others = route(others, reflection.max_decoding_message_size(SMALL_LEN_MAX));
     ours.layer(from_fn(with_detail))
-        .merge(others)
-        .layer(from_fn_with_state(Intake::default(), with_bounds))
+        .merge(others.layer(from_fn_with_state(memory, gate::open)))
         .layer(from_fn(over_http_2))
 }
 
-/// The health service alone, for a node that is starting.
+/// The health service alone, for a node that is starting. It has budgets of its own until the service exists.
 pub(crate) fn health_router(lifecycle: Lifecycle) -> Router {
     let health = HealthServer::new(health::Health(lifecycle));
     route(Router::new(), health.max_decoding_message_size(SMALL_LEN_MAX))
-        .route_layer(from_fn_with_state(Intake::default(), with_bounds))
+        .route_layer(from_fn_with_state(Memory::default(), gate::open))
         .route_layer(from_fn(over_http_2))
 }
 
@@ -146,10 +147,6 @@ pub fn is_grpc(headers: &HeaderMap) -> bool {
 pub fn unknown_service() -> Response {
     let unknown = ServiceError::new(ErrorCode::NotImplemented, "unknown gRPC service");
     error::status(&unknown).into_http::<Body>().into_response()
-}
-
-async fn with_bounds(State(intake): State<Intake>, request: axum::extract::Request, next: Next) -> Response {
-    next.run(request.map(|body| intake.bounded(body))).await
 }
 
 /// Refuses HTTP/1.1: its clients ask for no trailers, and would take a status in missing trailers for success.

@@ -7,7 +7,7 @@ use millrace_api::grpc::ReadResponse;
 use crate::error::ServiceError;
 use crate::frontend::access::Access;
 use crate::frontend::service::types::ReadEvent;
-use crate::frontend::service::{Form, ReadSession};
+use crate::frontend::service::{Form, ReadSession, Rendering};
 use crate::frontend::session::read::{self, Encode};
 use crate::rpc::error::status;
 use crate::rpc::reply::{self, read_chunks};
@@ -23,6 +23,8 @@ pub(super) fn reply(frontend: Access, session: Box<ReadSession>) -> Response {
 struct Messages;
 
 impl Encode for Messages {
+    const RENDERING: Rendering = Rendering::Protobuf;
+
     fn form(&self) -> Option<Form> {
         Some(Form::Grpc)
     }

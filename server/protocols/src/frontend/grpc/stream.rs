@@ -20,6 +20,7 @@ use crate::error::ServiceError;
 use crate::frontend::access::Entrance;
 use crate::frontend::cipher::RequestKey;
 use crate::frontend::revocable::revocable;
+use crate::frontend::service::Rendering;
 use crate::rpc::error::{invalid, status};
 use crate::rpc::incoming::Incoming;
 use crate::rpc::reply::{self, Refusal, read_chunks};
@@ -45,7 +46,8 @@ async fn append(State(entrance): State<Entrance>, request: Request) -> Reply {
     let (caller, key) = (frontend.caller(request.headers()), key(&request)?);
     let request: AppendRequest = Incoming::new(request, GRPC_APPEND_LEN_MAX)?.only().await?;
     let (basin, stream) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
-    let batch = decode(request.input).map_err(|e| status(&e))?;
+    // The message counts for as long as a part of it lives.
+    let batch = decode(request.input.clone()).map_err(|e| status(&e))?;
     let ack = frontend.append_for(caller, &key, &basin, &stream, batch).await;
     Ok(reply::message(&AppendResponse {
         ack: Some((&ack.map_err(|e| status(&e))?).into()),
@@ -66,12 +68,14 @@ async fn read(State(entrance): State<Entrance>, request: Request) -> Reply {
     let request: ReadRequest = small(request).await?;
     let (basin, stream) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
     let request = read::ReadRequest::try_from(&request).map_err(invalid)?;
-    let batch = frontend.read_for(caller, &key, &basin, &stream, request).await;
+    let mut memory = frontend.read_memory(Rendering::Protobuf);
+    let batch = frontend
+        .read_for(caller, &key, &basin, &stream, request, &mut memory)
+        .await;
     let batch = batch.map_err(|e| status(&e))?;
-    Ok(reply::chunks(read_chunks(ReadResponse::new(
-        batch.parts,
-        batch.tail,
-    ))))
+    let mut chunks = read_chunks(ReadResponse::new(batch.parts, batch.tail));
+    memory.until_sent(&mut chunks);
+    Ok(reply::chunks(chunks))
 }
 
 async fn read_session(State(entrance): State<Entrance>, request: Request) -> Reply {

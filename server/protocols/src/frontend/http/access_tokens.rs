@@ -3,6 +3,7 @@
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
+use millrace_api::access::Operation;
 use millrace_api::json;
 use serde::Deserialize;
 
@@ -15,16 +16,14 @@ use crate::frontend::web::reply;
 
 pub(super) async fn list(app: Call, Parsed(query): Parsed<ListQuery>) -> Result<Response, Failure> {
     let page = app.frontend.list_tokens(query.of_access_tokens()?).await?;
-    Ok(reply::json(
-        StatusCode::OK,
-        &json::ListAccessTokensResponse {
-            access_tokens: page.items,
-            has_more: page.has_more,
-        },
-    ))
+    app.list(&json::ListAccessTokensResponse {
+        access_tokens: page.items,
+        has_more: page.has_more,
+    })
 }
 
 pub(super) async fn issue(app: Call, headers: HeaderMap, body: Body) -> Result<Response, Failure> {
+    app.frontend.authorize(Operation::IssueAccessToken, None, None)?;
     let request: json::IssueAccessTokenRequest = required_json(&app.bodies, &headers, body).await?;
     let secret = app.frontend.issue_token(request).await?;
     let access_token = secret.reveal().to_owned();

@@ -18,6 +18,7 @@ use super::stream_path::StreamPath;
 use super::{Call, append_session, headers};
 use crate::error::ServiceError;
 use crate::frontend::cipher::RequestKey;
+use crate::frontend::intake::Intake;
 use crate::frontend::revocable::revocable;
 use crate::frontend::service::Intent;
 use crate::frontend::web::body::Kind;
@@ -33,8 +34,9 @@ pub(super) async fn records(
     StreamPath(stream): StreamPath,
     request: Request,
 ) -> Result<Response, Failure> {
-    let answer = append(&app, &basin, &stream, request).await;
-    answer.map_err(|failure| app.first_of(failure, Operation::Append, &basin, &stream))
+    app.frontend
+        .authorize(Operation::Append, Some(&basin), Some(&stream))?;
+    append(&app, &basin, &stream, request).await
 }
 
 async fn append(
@@ -45,14 +47,15 @@ async fn append(
 ) -> Result<Response, Failure> {
     let (parts, body) = request.into_parts();
     let key = RequestKey::of(&parts.headers)?;
-    let batch = match media::content_type(&parts.headers) {
+    // The batch counts until it is answered.
+    let (batch, _lease) = match media::content_type(&parts.headers) {
         ContentType::S2s => {
             create(app, basin, stream, Intent::Append, &parts.headers, Some(&key)).await?;
             return session(app, basin, stream, &parts, body, &key).await;
         }
         ContentType::Protobuf => {
             let received = body::receive(&app.bodies, &parts.headers, body, Kind::Protobuf).await?;
-            AppendBatch::decode(received.bytes)?
+            (AppendBatch::decode(received.bytes)?, received.lease)
         }
         _ => {
             let format = headers::format(&parts.headers)?;
@@ -111,7 +114,8 @@ async fn session(
         .await?
         .called_by(caller);
     let frontend = app.frontend.clone();
-    let body = written_by(|output| append_session::run(frontend, session, body, output));
+    let intake = Intake::new(&app.bodies, body);
+    let body = written_by(|output| append_session::run(frontend, session, intake, output));
     let mut response = revocable(&app.frontend, reply::stream(media::S2S, body));
     if parts.version < Version::HTTP_2 {
         // A session that fails leaves input unread, so that its connection cannot carry another request. The client

@@ -1,10 +1,8 @@
 //! An append session over S2S: frames with inputs, and frames with acknowledgements. A failure ends it with a terminal
 //! frame. A client that ends its side properly gets none.
 
-use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use futures::TryFutureExt;
-use http_body_util::BodyExt;
 use millrace_api::batch::AppendBatch;
 use millrace_api::error::ErrorCode;
 use millrace_api::s2s::{Frame, FrameDecoder};
@@ -13,18 +11,19 @@ use super::frames::{put_ack, terminal};
 use crate::channel::message::AppendAck;
 use crate::error::ServiceError;
 use crate::frontend::access::Access;
+use crate::frontend::intake::{Framing, Intake, Messages, Unreceived};
 use crate::frontend::service::{AppendSession, PendingAck};
 use crate::frontend::session::append::{self, Protocol};
 use crate::rpc::output::{Broken, Output};
 
-/// Runs the session over `body` until either side ends it.
+/// Runs the session over the body of `intake` until either side ends it.
 pub(super) fn run(
     frontend: Access,
     session: AppendSession,
-    body: Body,
+    intake: Intake,
     output: Output,
 ) -> impl Future<Output = Result<(), Broken>> {
-    let mut inputs = Inputs::new(body);
+    let mut inputs = Inputs::new(intake);
     async move {
         match append::run(&frontend, &session, &mut inputs, &output).await? {
             None => Ok(()),
@@ -47,16 +46,16 @@ impl From<ServiceError> for Failure {
 }
 
 struct Inputs {
-    body: Body,
+    frames: Messages,
     decoder: FrameDecoder,
     /// Received, and not decoded yet.
     received: Bytes,
 }
 
 impl Inputs {
-    fn new(body: Body) -> Self {
+    fn new(intake: Intake) -> Self {
         Self {
-            body,
+            frames: Messages::new(intake, Framing::S2s),
             decoder: FrameDecoder::new(),
             received: Bytes::new(),
         }
@@ -79,15 +78,16 @@ impl Protocol for Inputs {
                 Ok(None) => {}
                 Err(error) => return Err(bad_frame(error.to_string())),
             }
-            match self.body.frame().await {
-                None => {
+            match self.frames.next().await {
+                Ok(None) => {
                     let complete = self.decoder.finish();
                     return complete
                         .map(|()| None)
                         .map_err(|error| bad_frame(error.to_string()));
                 }
-                Some(Ok(frame)) => self.received = frame.into_data().unwrap_or_default(),
-                Some(Err(_)) => return Err(Failure::Broken),
+                Ok(Some(frames)) => self.received = frames,
+                Err(Unreceived::Refused(error)) => return Err(error.into()),
+                Err(Unreceived::Broken(_)) => return Err(Failure::Broken),
             }
         }
     }

@@ -3,6 +3,7 @@
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
+use millrace_api::access::Operation;
 use millrace_api::json::{self, Rfc3339};
 
 use super::provision::provisioned;
@@ -17,16 +18,14 @@ use crate::frontend::web::reply;
 pub(super) async fn list(app: Call, Parsed(query): Parsed<ListQuery>) -> Result<Response, Failure> {
     let page = app.frontend.list_basins(query.of_basins()?).await?;
     let basins = page.items.into_iter().map(info).collect();
-    Ok(reply::json(
-        StatusCode::OK,
-        &json::ListBasinsResponse {
-            basins,
-            has_more: page.has_more,
-        },
-    ))
+    app.list(&json::ListBasinsResponse {
+        basins,
+        has_more: page.has_more,
+    })
 }
 
 pub(super) async fn create(app: Call, headers: HeaderMap, body: Body) -> Result<Response, Failure> {
+    app.frontend.authorize(Operation::CreateBasin, None, None)?;
     let request_token = headers::request_token(&headers)?;
     let request: json::CreateBasinRequest = required_json(&app.bodies, &headers, body).await?;
     let create = CreateBasin {
@@ -44,6 +43,10 @@ pub(super) async fn ensure(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Failure> {
+    app.frontend
+        .authorize(Operation::CreateBasin, Some(&basin), None)?;
+    app.frontend
+        .authorize(Operation::ReconfigureBasin, Some(&basin), None)?;
     let request: Option<json::EnsureBasinRequest> = optional_json(&app.bodies, &headers, body).await?;
     let request = request.unwrap_or_default();
     let create = CreateBasin {
@@ -66,6 +69,8 @@ pub(super) async fn reconfigure(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Failure> {
+    app.frontend
+        .authorize(Operation::ReconfigureBasin, Some(&basin), None)?;
     let change: json::BasinReconfiguration = required_json(&app.bodies, &headers, body).await?;
     let config = app.frontend.reconfigure_basin(&basin, change.into()).await?;
     Ok(reply::json(StatusCode::OK, &json::BasinConfig::from(config)))

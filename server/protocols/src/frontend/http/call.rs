@@ -2,13 +2,14 @@
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use millrace_api::access::Operation;
-use millrace_api::name::{BasinName, StreamName};
+use axum::response::Response;
+use serde::Serialize;
 
 use super::{App, operation};
 use crate::frontend::access::Access;
-use crate::frontend::web::body::BodyBudget;
+use crate::frontend::intake::BodyBudget;
 use crate::frontend::web::failure::Failure;
+use crate::frontend::web::{media, reply};
 
 /// The first argument of every handler, so that nobody hears what else is wrong with a request before it is known who
 /// they are. There is no other way to the service.
@@ -22,25 +23,19 @@ impl FromRequestParts<App> for Call {
 
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Self, Failure> {
         let operation = operation::of(parts);
-        Ok(Self {
-            frontend: app
-                .entrance
-                .admit(&parts.headers, &parts.extensions, operation)
-                .await?,
-            bodies: app.bodies.clone(),
-        })
+        let frontend = app
+            .entrance
+            .admit(&parts.headers, &parts.extensions, operation)
+            .await?;
+        let bodies = BodyBudget::new(frontend.memory(), frontend.payer(), &parts.extensions);
+        Ok(Self { frontend, bodies })
     }
 }
 
 impl Call {
-    /// See [`Access::first_of`].
-    pub fn first_of(
-        &self,
-        failure: Failure,
-        operation: Operation,
-        basin: &BasinName,
-        stream: &StreamName,
-    ) -> Failure {
-        failure.map(|error| self.frontend.first_of(error, operation, basin, stream))
+    /// The response with a list, which may be long. It counts for the caller until it is sent.
+    pub fn list(&self, list: &impl Serialize) -> Result<Response, Failure> {
+        let body = millrace_api::json::to_vec(list);
+        Ok(reply::counted(&self.frontend.responses(), media::JSON, body)?)
     }
 }

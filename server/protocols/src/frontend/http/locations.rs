@@ -3,6 +3,7 @@
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
+use millrace_api::access::Operation;
 use millrace_api::config::{ResolvedStreamConfig, StorageClass};
 use millrace_api::json::LocationInfo;
 use millrace_api::name::LocationName;
@@ -25,6 +26,8 @@ pub(super) async fn default(app: Call) -> Result<Response, Failure> {
 }
 
 pub(super) async fn set_default(app: Call, headers: HeaderMap, body: Body) -> Result<Response, Failure> {
+    app.frontend
+        .authorize(Operation::SetDefaultLocation, None, None)?;
     let name: LocationName = required_json(&app.bodies, &headers, body).await?;
     let chosen = app.frontend.set_default_location(&name)?;
     Ok(reply::json(StatusCode::OK, &info(chosen)))

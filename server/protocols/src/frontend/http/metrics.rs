@@ -2,7 +2,7 @@
 
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Query};
-use axum::http::{StatusCode, Uri};
+use axum::http::Uri;
 use axum::response::Response;
 use millrace_api::json::{Interval, Metric, MetricsResponse};
 use millrace_api::name::{BasinName, InvalidName, StreamName};
@@ -13,7 +13,6 @@ use super::Call;
 use super::stream_path::BasinPath;
 use crate::frontend::service::usage::{AccountSet, Asked, BasinSet};
 use crate::frontend::web::failure::Failure;
-use crate::frontend::web::reply;
 
 #[derive(Debug, Deserialize)]
 struct MetricsQuery<S> {
@@ -55,7 +54,7 @@ pub(super) async fn account(app: Call, uri: Uri) -> Result<Response, Failure> {
         OfAccount::AccountOps => AccountSet::AccountOps,
         OfAccount::EstimatedBillableUsage => AccountSet::EstimatedBillableUsage,
     };
-    Ok(answer(app.frontend.account_usage(set, asked).await?))
+    answer(&app, app.frontend.account_usage(set, asked).await?)
 }
 
 pub(super) async fn basin(app: Call, BasinPath(basin): BasinPath, uri: Uri) -> Result<Response, Failure> {
@@ -68,7 +67,7 @@ pub(super) async fn basin(app: Call, BasinPath(basin): BasinPath, uri: Uri) -> R
         OfBasin::AppendThroughput => BasinSet::AppendThroughput,
         OfBasin::BasinOps => BasinSet::BasinOps,
     };
-    Ok(answer(app.frontend.basin_usage(&basin, set, asked).await?))
+    answer(&app, app.frontend.basin_usage(&basin, set, asked).await?)
 }
 
 pub(super) async fn stream(
@@ -81,7 +80,7 @@ pub(super) async fn stream(
     let (OfStream::Storage, asked) = query(&app, &uri)?;
     let basin = BasinName::new(basin).map_err(bad_path)?;
     let stream = StreamName::new(stream).map_err(bad_path)?;
-    Ok(answer(app.frontend.stream_usage(&basin, &stream, asked).await?))
+    answer(&app, app.frontend.stream_usage(&basin, &stream, asked).await?)
 }
 
 fn query<S: DeserializeOwned>(app: &Call, uri: &Uri) -> Result<(S, Asked), Failure> {
@@ -96,6 +95,6 @@ fn query<S: DeserializeOwned>(app: &Call, uri: &Uri) -> Result<(S, Asked), Failu
     Ok((query.set, asked))
 }
 
-fn answer(values: Vec<Metric>) -> Response {
-    reply::json(StatusCode::OK, &MetricsResponse { values })
+fn answer(app: &Call, values: Vec<Metric>) -> Result<Response, Failure> {
+    app.list(&MetricsResponse { values })
 }

@@ -1,6 +1,7 @@
 //! The S2 v1 API over HTTP: translates requests into calls of the service, and its answers back.
 //!
 //! `/v1/…` is as in S2. Handlers take a [`Call`] first: it refuses whoever shows no valid token, where one is needed.
+//! Those that take a body authorize what the head names before they read it.
 //!
 //! Every refusal carries the API's error body, also that of a malformed request.
 //!
@@ -36,24 +37,21 @@ use axum::routing::{delete, get};
 
 use self::call::Call;
 use crate::frontend::access::Entrance;
-use crate::frontend::web::BodyBudget;
 
 /// The state that every handler gets.
 #[derive(Clone)]
 struct App {
     entrance: Entrance,
     basin_domain: Option<Arc<str>>,
-    bodies: BodyBudget,
 }
 
 /// The routes under `/v1`, to be passed to [`web::router`](super::web::router).
 ///
 /// With the `basin_domain` `b.example.com`, requests to the host `{basin}.b.example.com` need no `s2-basin` header.
-pub fn router(entrance: Entrance, bodies: BodyBudget, basin_domain: Option<&str>) -> Router {
+pub fn router(entrance: Entrance, basin_domain: Option<&str>) -> Router {
     let app = App {
         entrance,
         basin_domain: basin_domain.map(|domain| domain.to_ascii_lowercase().into()),
-        bodies,
     };
     Router::new().nest("/v1", api_routes()).with_state(app)
 }

@@ -17,8 +17,8 @@ use super::{Call, frames, headers, read_session, sse};
 use crate::error::ServiceError;
 use crate::frontend::cipher::RequestKey;
 use crate::frontend::revocable::revocable;
-use crate::frontend::service::Intent;
 use crate::frontend::service::types::RecordBatch;
+use crate::frontend::service::{Intent, Rendering};
 use crate::frontend::web::failure::Failure;
 use crate::frontend::web::media::{self, Encoding, Protocol};
 use crate::frontend::web::reply;
@@ -42,12 +42,13 @@ pub(super) async fn records(
     Parsed(query): Parsed<ReadQuery>,
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
-    let answer = match media::read_protocol(&headers) {
+    app.frontend
+        .authorize(Operation::Read, Some(&basin), Some(&stream))?;
+    match media::read_protocol(&headers) {
         Protocol::S2s => session(&app, &basin, &stream, &query, &headers).await,
         Protocol::EventStream => events(&app, &basin, &stream, &query, &headers).await,
         Protocol::Unary(encoding) => unary(&app, &basin, &stream, &query, &headers, encoding).await,
-    };
-    answer.map_err(|failure| app.first_of(failure, Operation::Read, &basin, &stream))
+    }
 }
 
 async fn session(
@@ -92,6 +93,7 @@ async fn events(
         .frontend
         .read_session_for(caller, &key, basin, stream, request);
     let mut session = Box::new(session.await?);
+    session.reserve_in(app.frontend.read_memory(Rendering::Json));
     let mut first = None;
     if seen.is_some() && !request.limits.is_unlimited() {
         // What is left of the limits may be less than the next record. There is an event soon if it is not.
@@ -128,18 +130,25 @@ async fn unary(
     let format = headers::format(headers)?;
     create(app, basin, stream, Intent::Read, headers, Some(&key)).await?;
     let caller = app.frontend.caller(headers);
+    let mut memory = app.frontend.read_memory(match encoding {
+        Encoding::Protobuf => Rendering::Protobuf,
+        Encoding::Json => Rendering::Json,
+    });
     let batch = app
         .frontend
-        .read_for(caller, &key, basin, stream, request)
+        .read_for(caller, &key, basin, stream, request, &mut memory)
         .await?;
-    match encoding {
-        Encoding::Protobuf => Ok(reply::parts(media::PROTOBUF, frames::read_batch(batch))),
+    let (content_type, mut chunks) = match encoding {
+        Encoding::Protobuf => (media::PROTOBUF, frames::read_batch(batch)),
         Encoding::Json => {
             let mut body = Vec::with_capacity(json_capacity(&batch));
             json::write_read_batch(&mut body, parts(&batch), batch.tail, format)?;
-            Ok(reply::bytes(StatusCode::OK, media::JSON, body.into()))
+            body.shrink_to_fit();
+            (media::JSON, vec![body.into()])
         }
-    }
+    };
+    let held = memory.until_sent(&mut chunks);
+    Ok(reply::holding(held, reply::parts(content_type, chunks)))
 }
 
 /// The encoded records of a batch, for the functions of the API crate.

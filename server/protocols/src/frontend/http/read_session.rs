@@ -7,13 +7,15 @@ use super::frames::{read_event, terminal};
 use crate::error::ServiceError;
 use crate::frontend::access::Access;
 use crate::frontend::service::types::ReadEvent;
-use crate::frontend::service::{Form, ReadSession};
+use crate::frontend::service::{Form, ReadSession, Rendering};
 use crate::frontend::session::read::{self, Encode};
 use crate::rpc::output::{Broken, Output};
 
 struct Frames(Compression);
 
 impl Encode for Frames {
+    const RENDERING: Rendering = Rendering::Protobuf;
+
     fn form(&self) -> Option<Form> {
         Some(match self.0 {
             Compression::None => Form::S2s,

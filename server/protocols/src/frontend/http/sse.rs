@@ -9,7 +9,7 @@ use super::read::{json_capacity, parts};
 use crate::error::ServiceError;
 use crate::frontend::access::Access;
 use crate::frontend::service::types::ReadEvent;
-use crate::frontend::service::{Form, ReadSession};
+use crate::frontend::service::{Form, ReadSession, Rendering};
 use crate::frontend::session::read::{self, Encode};
 use crate::frontend::web::failure::error_body;
 use crate::rpc::output::{Broken, Output};
@@ -43,6 +43,7 @@ impl Events {
                 };
                 out.reserve(json_capacity(&batch));
                 sse::write_batch(&mut out, id, parts(&batch), batch.tail, self.format)?;
+                out.shrink_to_fit();
             }
             ReadEvent::KeepAlive { now_ms } => ping(now_ms, None, &mut out),
             ReadEvent::Heartbeat { tail, now_ms } => ping(now_ms, Some(tail), &mut out),
@@ -56,6 +57,8 @@ fn ping(timestamp: u64, tail: Option<StreamPosition>, out: &mut Vec<u8>) {
 }
 
 impl Encode for Events {
+    const RENDERING: Rendering = Rendering::Json;
+
     /// None: every event contains how much its client has received before.
     fn form(&self) -> Option<Form> {
         None
@@ -70,14 +73,18 @@ impl Encode for Events {
 /// without that mark.
 pub(super) async fn run(
     frontend: Access,
-    session: Box<ReadSession>,
+    mut session: Box<ReadSession>,
     first: Option<ReadEvent>,
     mut events: Events,
     output: Output,
 ) -> Result<(), Broken> {
     if let Some(event) = first {
-        match events.write(event) {
-            Ok(event) => output.send(event).await?,
+        match read::encode(&mut session, &mut events, event) {
+            Ok(chunks) => {
+                for chunk in chunks {
+                    output.send(chunk).await?;
+                }
+            }
             Err(error) => return output.send(failed(&error)).await,
         }
     }

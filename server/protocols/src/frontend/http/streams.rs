@@ -3,6 +3,7 @@
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
+use millrace_api::access::Operation;
 use millrace_api::json::{self, Rfc3339};
 
 use super::basin::Basin;
@@ -22,13 +23,10 @@ pub(super) async fn list(
 ) -> Result<Response, Failure> {
     let page = app.frontend.list_streams(&basin, query.of_streams()?).await?;
     let streams = page.items.into_iter().map(info).collect();
-    Ok(reply::json(
-        StatusCode::OK,
-        &json::ListStreamsResponse {
-            streams,
-            has_more: page.has_more,
-        },
-    ))
+    app.list(&json::ListStreamsResponse {
+        streams,
+        has_more: page.has_more,
+    })
 }
 
 pub(super) async fn create(
@@ -37,6 +35,8 @@ pub(super) async fn create(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Failure> {
+    app.frontend
+        .authorize(Operation::CreateStream, Some(&basin), None)?;
     let request_token = headers::request_token(&headers)?;
     let request: json::CreateStreamRequest = required_json(&app.bodies, &headers, body).await?;
     let create = CreateStream {
@@ -54,6 +54,10 @@ pub(super) async fn ensure(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Failure> {
+    app.frontend
+        .authorize(Operation::ReconfigureStream, Some(&basin), Some(&stream))?;
+    app.frontend
+        .authorize(Operation::CreateStream, Some(&basin), Some(&stream))?;
     let config: Option<json::StreamConfig> = optional_json(&app.bodies, &headers, body).await?;
     let config = config.map(Into::into).unwrap_or_default();
     let done = app.frontend.ensure_stream(&basin, stream, config).await?;
@@ -76,6 +80,8 @@ pub(super) async fn reconfigure(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Failure> {
+    app.frontend
+        .authorize(Operation::ReconfigureStream, Some(&basin), Some(&stream))?;
     let change: json::StreamReconfiguration = required_json(&app.bodies, &headers, body).await?;
     let config = app
         .frontend

@@ -1,86 +1,25 @@
-//! Bodies of unary requests: read whole, then decompressed. Both lengths are limited, and so is the memory of all
-//! bodies together.
+//! Bodies of unary requests: read whole, then decompressed. Both lengths are limited; `intake` limits memory and time.
 
 use std::io::Read;
-use std::sync::Arc;
-use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, header};
 use bytes::Bytes;
 use http_body::Body as _;
-use http_body_util::BodyExt;
 use millrace_api::batch::AppendBatch;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{self, BadJson, Format};
 use millrace_api::limits::{HTTP_BODY_MAX, HTTP_JSON_APPEND_MAX};
 use serde::de::DeserializeOwned;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::failure::Failure;
 use super::headers;
 use super::media::{self, ContentType};
+use crate::frontend::intake::{BodyBudget, Intake, Unreceived};
+use crate::memory::Lease;
 
-/// Time for a body to arrive.
-const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a request waits for memory before it is refused.
-const BUDGET_WAIT: Duration = Duration::from_secs(1);
 /// The largest window that a zstd frame may ask for, as a power of two. Every decoder is expected to support it.
 const ZSTD_WINDOW_LOG_MAX: u32 = 23;
-/// Memory of all bodies together, received and decompressed.
-const BUDGET_BYTES: usize = 256 * 1024 * 1024;
-/// The unit in which the memory is counted.
-const BUDGET_UNIT: usize = 1024;
-/// First size of the buffer for a decompressed body. It doubles when it is full.
-const DECODED_STEP: usize = 64 * 1024;
-
-/// The memory for all bodies.
-#[derive(Clone)]
-pub struct BodyBudget(Arc<Semaphore>);
-
-impl Default for BodyBudget {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(BUDGET_BYTES / BUDGET_UNIT)))
-    }
-}
-
-/// The memory of one body, until this is dropped.
-struct Share<'a> {
-    budget: &'a BodyBudget,
-    taken: Option<OwnedSemaphorePermit>,
-}
-
-impl<'a> Share<'a> {
-    fn of(budget: &'a BodyBudget) -> Self {
-        Self { budget, taken: None }
-    }
-
-    /// Waits until the share has so many bytes. Two bodies that wait for each other do not wait for long: after
-    /// [`BUDGET_WAIT`] they are refused.
-    async fn grow_to(&mut self, bytes: usize) -> Result<(), Failure> {
-        let has = self.taken.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-        let missing = bytes.div_ceil(BUDGET_UNIT).saturating_sub(has);
-        if missing == 0 {
-            return Ok(());
-        }
-        let missing = u32::try_from(missing).expect("bounded by a body's size");
-        let room = Arc::clone(&self.budget.0).acquire_many_owned(missing);
-        match tokio::time::timeout(BUDGET_WAIT, room).await {
-            Ok(permit) => {
-                let permit = permit.expect("the semaphore is never closed");
-                match &mut self.taken {
-                    Some(taken) => taken.merge(permit),
-                    none => *none = Some(permit),
-                }
-                Ok(())
-            }
-            Err(_) => Err(Failure::new(
-                ErrorCode::HotServer,
-                "too many requests are being received at once; retry later",
-            )),
-        }
-    }
-}
 
 /// The content of a body. It decides how long the body may be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,12 +53,20 @@ impl Kind {
             self.bytes_max()
         ))
     }
+
+    fn unreceived(self, why: Unreceived) -> Failure {
+        match why {
+            Unreceived::Broken(_) => self.malformed("the request body is incomplete"),
+            Unreceived::Refused(error) => error.into(),
+        }
+    }
 }
 
-/// A complete body. Its memory counts until this is dropped.
+/// A complete body.
 pub(crate) struct Received {
     pub bytes: Bytes,
-    _share: Option<OwnedSemaphorePermit>,
+    /// The body counts until this is dropped.
+    pub lease: Lease,
 }
 
 /// Reads and decompresses a body, within the limits of its kind.
@@ -130,59 +77,52 @@ pub(crate) async fn receive(
     kind: Kind,
 ) -> Result<Received, Failure> {
     let coding = Coding::of(headers)?;
-    let mut share = Share::of(budget);
-    let collected = tokio::time::timeout(ARRIVAL_TIMEOUT, collect(body, kind, &mut share));
-    let received = collected.await.map_err(|_| {
-        Failure::new(
-            ErrorCode::RequestTimeout,
-            "timed out waiting for the request body",
-        )
-    })??;
-    let bytes = coding.decode(received, kind, &mut share).await?;
-    Ok(Received {
-        bytes,
-        _share: share.taken,
-    })
-}
-
-/// Does not copy a body that comes in one piece. The buffer of any other has the announced length.
-async fn collect(mut body: Body, kind: Kind, share: &mut Share<'_>) -> Result<Bytes, Failure> {
-    let hint = body.size_hint();
-    let max = kind.bytes_max();
+    let (hint, max) = (body.size_hint(), kind.bytes_max());
     if hint.lower() > max as u64 {
         return Err(kind.too_large());
     }
-    let announced = hint.upper().and_then(|bytes| usize::try_from(bytes).ok());
-    share.grow_to(announced.unwrap_or_default().min(max)).await?;
-    let mut first = Bytes::new();
-    let mut joined = Vec::new();
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|_| kind.malformed("the request body is incomplete"))?;
-        let Ok(chunk) = frame.into_data() else {
-            continue;
-        };
-        let len = first.len() + joined.len() + chunk.len();
-        if len > max {
+    let len_max = hint.upper().map_or(max, |len| len.min(max as u64) as usize);
+    let expansion = if coding == Coding::Identity { 0 } else { max };
+    let mut intake = Intake::new(budget, body);
+    let received = collect(&mut intake, kind, len_max, expansion).await?;
+    let bytes = coding.decode(received, kind)?;
+    let mut lease = intake.take_lease();
+    lease.shrink(bytes.len());
+    Ok(Received { bytes, lease })
+}
+
+/// A body of at most `len_max` bytes, with `expansion` more reserved. Does not copy one that comes in one piece and has
+/// announced its length.
+async fn collect(
+    intake: &mut Intake,
+    kind: Kind,
+    len_max: usize,
+    expansion: usize,
+) -> Result<Bytes, Failure> {
+    let unreceived = |why| kind.unreceived(why);
+    let (mut whole, mut joined) = (Bytes::new(), Vec::new());
+    while let Some(chunk) = intake.chunk(true).await.map_err(unreceived)? {
+        if whole.len() + joined.len() + chunk.len() > len_max {
             return Err(kind.too_large());
         }
-        if len == chunk.len() {
-            share.grow_to(len).await?;
-            first = chunk;
-            continue;
+        if chunk.len() == len_max {
+            intake
+                .reserve(len_max, len_max + expansion)
+                .await
+                .map_err(unreceived)?;
+            whole = chunk;
+        } else {
+            let extended = intake.extend(&mut joined, &chunk, len_max, expansion).await;
+            extended.map_err(unreceived)?;
         }
-        if len > joined.capacity() {
-            let capacity = announced.unwrap_or(2 * len).clamp(len, max);
-            share.grow_to(capacity).await?;
-            joined.reserve_exact(capacity - joined.len());
-        }
-        joined.extend_from_slice(&std::mem::take(&mut first));
-        joined.extend_from_slice(&chunk);
     }
-    if joined.is_empty() {
-        Ok(first)
-    } else {
-        Ok(joined.into())
+    if !joined.is_empty() {
+        joined.shrink_to_fit();
+        whole = joined.into();
     }
+    let bytes = whole.len() + expansion;
+    intake.reserve(bytes, bytes).await.map_err(unreceived)?;
+    Ok(whole)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -205,11 +145,12 @@ impl Coding {
         }
     }
 
-    async fn decode(self, received: Bytes, kind: Kind, share: &mut Share<'_>) -> Result<Bytes, Failure> {
+    /// Never waits, so that only as many decoders exist as threads.
+    fn decode(self, received: Bytes, kind: Kind) -> Result<Bytes, Failure> {
         let unreadable = |_| {
             kind.malformed("failed to decompress the request body: it does not match its content-encoding")
         };
-        let mut decoder: Box<dyn Read + Send + '_> = match self {
+        let decoder: Box<dyn Read + '_> = match self {
             Self::Identity => return Ok(received),
             Self::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(&received[..])),
             Self::Zstd => {
@@ -219,19 +160,13 @@ impl Coding {
             }
         };
         let mut bytes = Vec::new();
-        loop {
-            // One byte more than allowed is enough to recognise a body that is too long.
-            let room = (2 * bytes.len()).clamp(DECODED_STEP, kind.bytes_max() + 1);
-            share.grow_to(received.len() + room).await?;
-            bytes.reserve_exact(room - bytes.len());
-            let wanted = room - bytes.len();
-            let read = decoder.by_ref().take(wanted as u64).read_to_end(&mut bytes);
-            match read.map_err(unreadable)? {
-                _ if bytes.len() > kind.bytes_max() => return Err(kind.too_large()),
-                read if read < wanted => return Ok(bytes.into()),
-                _ => {}
-            }
+        // One byte more than allowed is enough to recognise a body that is too long.
+        let read = decoder.take(kind.bytes_max() as u64 + 1).read_to_end(&mut bytes);
+        if read.map_err(unreadable)? > kind.bytes_max() {
+            return Err(kind.too_large());
         }
+        bytes.shrink_to_fit();
+        Ok(bytes.into())
     }
 }
 
@@ -246,16 +181,18 @@ pub(crate) async fn required_json<T: DeserializeOwned>(
     Ok(json::parse(&received.bytes)?)
 }
 
-/// A batch of records in JSON.
+/// A batch of records in JSON. It counts until the lease is dropped.
 pub(crate) async fn json_append(
     budget: &BodyBudget,
     headers: &HeaderMap,
     body: Body,
     format: Format,
-) -> Result<AppendBatch, Failure> {
+) -> Result<(AppendBatch, Lease), Failure> {
     expect_json(headers)?;
-    let received = receive(budget, headers, body, Kind::JsonAppend).await?;
-    Ok(json::parse_append(&received.bytes, format)?)
+    let Received { bytes, mut lease } = receive(budget, headers, body, Kind::JsonAppend).await?;
+    let batch = json::parse_append(&bytes, format)?;
+    lease.shrink(batch.input().len());
+    Ok((batch, lease))
 }
 
 fn expect_json(headers: &HeaderMap) -> Result<(), Failure> {
@@ -293,16 +230,22 @@ mod tests {
     use std::convert::Infallible;
     use std::io::Write;
 
-    use axum::http::{HeaderValue, StatusCode};
+    use axum::http::{Extensions, HeaderValue, StatusCode};
     use axum::response::IntoResponse;
+    use futures::{FutureExt, StreamExt};
 
     use super::*;
+    use crate::memory::{Client, Memory, Sizes};
 
     const MIB: usize = 1024 * 1024;
 
+    fn budget_of(memory: &Memory, client: u64) -> BodyBudget {
+        BodyBudget::new(memory, Client::Token(client), &Extensions::new())
+    }
+
     async fn receive_as(coding: &'static str, body: Body) -> Result<Bytes, StatusCode> {
         let headers = HeaderMap::from_iter([(header::CONTENT_ENCODING, HeaderValue::from_static(coding))]);
-        receive(&BodyBudget::default(), &headers, body, Kind::Protobuf)
+        receive(&budget_of(&Memory::default(), 1), &headers, body, Kind::Protobuf)
             .await
             .map(|received| received.bytes)
             .map_err(|failure| failure.into_response().status())
@@ -415,7 +358,7 @@ mod tests {
     /// Neither needs to say how long it is.
     #[tokio::test]
     async fn small_bodies_take_little_of_the_budget() {
-        let budget = BodyBudget::default();
+        let budget = budget_of(&Memory::default(), 1);
         let mut gzipped = HeaderMap::new();
         gzipped.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
         let mut held = Vec::new();
@@ -431,7 +374,7 @@ mod tests {
     #[tokio::test]
     async fn records_in_json_may_take_six_times_what_they_say() {
         let receive = async |len: usize, kind| {
-            let (budget, headers) = (BodyBudget::default(), HeaderMap::new());
+            let (budget, headers) = (budget_of(&Memory::default(), 1), HeaderMap::new());
             receive(&budget, &headers, in_chunks(&vec![0; len], MIB), kind)
                 .await
                 .is_ok()
@@ -442,25 +385,41 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_request_beyond_the_budget_is_shed_and_the_budget_comes_back() {
-        let budget = BodyBudget::default();
-        let headers = HeaderMap::new();
-        let get = || {
+    async fn a_client_beyond_its_share_is_refused_and_others_are_not() {
+        let memory = Memory::new(Sizes {
+            requests: 64 * MIB,
+            ..Sizes::default()
+        });
+        let get = async |client| {
+            let (budget, headers) = (budget_of(&memory, client), HeaderMap::new());
             receive(
                 &budget,
                 &headers,
                 Body::from(vec![0; HTTP_BODY_MAX]),
                 Kind::Protobuf,
             )
+            .await
         };
         let mut held = Vec::new();
-        while let Ok(received) = get().await {
+        while let Ok(received) = get(1).await {
             held.push(received);
         }
-        assert_eq!(held.len() * HTTP_BODY_MAX, BUDGET_BYTES);
-        let shed = get().await.err().unwrap().into_response().status();
+        assert_eq!(held.len() * HTTP_BODY_MAX, 32 * MIB);
+        let shed = get(1).await.err().unwrap().into_response().status();
         assert_eq!(shed, StatusCode::BAD_GATEWAY);
+        assert!(get(2).await.is_ok());
         held.pop();
-        assert!(get().await.is_ok());
+        assert!(get(1).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_body_that_has_only_begun_takes_little_of_the_budget() {
+        let (memory, headers) = (Memory::default(), HeaderMap::new());
+        let budget = budget_of(&memory, 1);
+        let begun = futures::stream::iter([Ok::<_, Infallible>(vec![0; 1000])]);
+        let body = Body::from_stream(begun.chain(futures::stream::pending()));
+        let mut receiving = Box::pin(receive(&budget, &headers, body, Kind::JsonAppend));
+        assert!(receiving.as_mut().now_or_never().is_none());
+        assert!((1000..10_000).contains(&memory.requests.used()));
     }
 }

@@ -2,20 +2,27 @@
 //!
 //! Sessions bypass it. They compress their own frames and must not wait for a compressor, which also takes about as
 //! much memory as all that HTTP/2 keeps for a session. Server-sent events are not compressed.
+//!
+//! A reply is compressed at once, so that a client that does not read it holds its bytes and no compressor.
 
 use std::convert::Infallible;
 use std::task::{Context, Poll, ready};
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::response::Response;
-use futures::future::{Either, MapOk, TryFutureExt};
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use futures::future::{self, AndThen, BoxFuture, Either, Ready, TryFutureExt};
+use http_body_util::BodyExt;
+use millrace_api::error::ErrorCode;
 use tower::{Layer, Service};
 use tower_http::CompressionLevel;
 use tower_http::compression::predicate::{And, NotForContentType, Predicate, SizeAbove};
 use tower_http::compression::{Compression, CompressionBody, ResponseFuture};
 
+use super::failure::Failure;
 use super::media::{self, ContentType};
+use crate::memory::Held;
 
 /// Shorter replies are not compressed.
 const COMPRESS_ABOVE: u16 = 1024;
@@ -63,14 +70,73 @@ where
     fn call(&mut self, request: Request) -> Self::Future {
         match media::content_type(request.headers()) {
             ContentType::S2s => Either::Left(self.session.call(request)),
-            _ => Either::Right(self.compressed.call(request).map_ok(with_any_body as AnyBody)),
+            _ => Either::Right(self.compressed.call(request).and_then(finish as Finish)),
         }
     }
 }
 
-type Compressed<F> = MapOk<ResponseFuture<F, Which>, AnyBody>;
-type AnyBody = fn(http::Response<CompressionBody<Body>>) -> Response;
+type Compressed<F> = AndThen<ResponseFuture<F, Which>, Finishing, Finish>;
+type Finish = fn(http::Response<CompressionBody<Body>>) -> Finishing;
+type Finishing =
+    Either<Ready<Result<Response, Infallible>>, BoxFuture<'static, Result<Response, Infallible>>>;
 
-fn with_any_body(response: http::Response<CompressionBody<Body>>) -> Response {
-    response.map(Body::new)
+fn finish(response: http::Response<CompressionBody<Body>>) -> Finishing {
+    let response = response.map(Body::new);
+    if response.headers().contains_key(header::CONTENT_ENCODING) {
+        Either::Right(Box::pin(collected(response)))
+    } else {
+        Either::Left(future::ok(response))
+    }
+}
+
+async fn collected(response: Response) -> Result<Response, Infallible> {
+    let (mut head, body) = response.into_parts();
+    let bytes = match body.collect().await {
+        Ok(collected) => collected.to_bytes(),
+        Err(error) => {
+            let message = format!("failed to compress the response: {error}");
+            return Ok(Failure::new(ErrorCode::Other, message).into_response());
+        }
+    };
+    let bytes = match head.extensions.remove::<Held>() {
+        Some(held) => held.attach(bytes),
+        None => bytes,
+    };
+    Ok(Response::from_parts(head, Body::from(bytes)))
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::Router;
+    use axum::routing::get;
+    use tower::ServiceExt;
+
+    use super::*;
+    use crate::frontend::web::reply;
+    use crate::memory::{Client, Memory};
+
+    #[tokio::test]
+    async fn a_compressed_reply_counts_until_it_is_sent() {
+        let memory = Memory::default();
+        let account = memory.responses.of(Client::Local);
+        let list = move || future::ready(reply::counted(&account, media::JSON, vec![b' '; 100_000]).unwrap());
+        let router: Router = Router::new().route("/", get(list)).layer(CompressLayer);
+        let request = http::Request::get("/").header(header::ACCEPT_ENCODING, "zstd");
+        let response = router
+            .oneshot(request.body(Body::empty()).unwrap())
+            .await
+            .unwrap();
+        let unsent = response
+            .into_body()
+            .frame()
+            .await
+            .unwrap()
+            .unwrap()
+            .into_data()
+            .unwrap();
+        assert_eq!(zstd::decode_all(&unsent[..]).unwrap().len(), 100_000);
+        assert!(memory.responses.used() > 0);
+        drop(unsent);
+        assert_eq!(memory.responses.used(), 0);
+    }
 }

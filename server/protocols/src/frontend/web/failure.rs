@@ -50,16 +50,6 @@ impl Failure {
     }
 }
 
-impl Failure {
-    /// The same with the error that `change` makes of it.
-    pub fn map(self, change: impl FnOnce(ServiceError) -> ServiceError) -> Self {
-        Self {
-            error: change(self.error),
-            ..self
-        }
-    }
-}
-
 impl From<ServiceError> for Failure {
     fn from(error: ServiceError) -> Self {
         Self { error, status: None }

@@ -22,7 +22,6 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use tower::util::MapResponseLayer;
 
-pub use self::body::BodyBudget;
 use self::compress::CompressLayer;
 use self::failure::Failure;
 pub use self::media::Exposition;

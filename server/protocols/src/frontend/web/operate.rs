@@ -10,6 +10,7 @@ use millrace_server_base::lifecycle::Lifecycle;
 
 use super::failure::Failure;
 use super::{App, media, reply};
+use crate::memory::Client;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
@@ -72,9 +73,15 @@ pub(super) async fn metrics(
     }
     let exposition = media::exposition(&headers);
     let text = (app.metrics)(exposition);
-    Ok(reply::bytes(
-        StatusCode::OK,
+    let account = app
+        .entrance
+        .frontend
+        .memory()
+        .responses
+        .of(Client::at(&extensions));
+    Ok(reply::counted(
+        &account,
         exposition.content_type(),
-        text.into(),
-    ))
+        text.into_bytes(),
+    )?)
 }

@@ -13,6 +13,8 @@ use http_body::{Frame, SizeHint};
 use serde::Serialize;
 
 use super::{headers, media};
+use crate::error::ServiceError;
+use crate::memory::{Account, Held};
 
 pub(crate) fn empty(status: StatusCode) -> Response {
     let mut response = HttpResponse::new(Body::empty());
@@ -26,6 +28,25 @@ pub(crate) fn bytes(status: StatusCode, content_type: &'static str, body: Bytes)
 
 pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Response {
     bytes(status, media::JSON, millrace_api::json::to_vec(value).into())
+}
+
+/// A body that may be long, and counts for `account` until it is sent. It may be refused, so its request must have
+/// changed nothing.
+pub(crate) fn counted(
+    account: &Account,
+    content_type: &'static str,
+    mut body: Vec<u8>,
+) -> Result<Response, ServiceError> {
+    body.shrink_to_fit();
+    let mut body = Bytes::from(body);
+    let held = Held::now(account, &mut body)?;
+    Ok(holding(held, bytes(StatusCode::OK, content_type, body)))
+}
+
+/// Notes the memory that is attached to the body, so that a compressed body can take it over.
+pub(crate) fn holding(held: Held, mut response: Response) -> Response {
+    response.extensions_mut().insert(held);
+    response
 }
 
 /// A body in several pieces that are not copied, with its length.

@@ -99,6 +99,7 @@ impl Access {
 
     /// Refused for whatever goes beyond the caller's own token.
     pub async fn issue_token(&self, request: IssueAccessTokenRequest) -> Result<Secret, ServiceError> {
+        self.caller.check()?;
         let subject = Subject::access_token(&request.id);
         let refused = |error: &ServiceError| {
             if error.status() == 403 {

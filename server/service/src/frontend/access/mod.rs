@@ -8,6 +8,7 @@
 //! Each method does what that of [`Frontend`] with its name does. Without tokens there is nothing to it.
 
 mod account;
+mod ahead;
 mod connection;
 mod records;
 mod streams;
@@ -79,7 +80,7 @@ impl Entrance {
         connection::claim(request, &caller);
         Access {
             frontend: self.frontend.clone(),
-            caller,
+            caller: caller.at(request),
             address: address(request),
         }
     }
@@ -122,21 +123,6 @@ impl Access {
         self.caller.told(error)
     }
 
-    /// What to say about a request that is wrong: first that it is malformed, then that the caller may not do such a
-    /// thing, and only then anything else.
-    pub fn first_of(
-        &self,
-        error: ServiceError,
-        operation: Operation,
-        basin: &BasinName,
-        stream: &StreamName,
-    ) -> ServiceError {
-        match error.status() {
-            400 | 401 | 403 => error,
-            _ => self.enter(operation, basin, stream).err().unwrap_or(error),
-        }
-    }
-
     /// The whole name of a stream, if the caller may do this there.
     fn enter(
         &self,
@@ -149,7 +135,7 @@ impl Access {
         Ok(stream)
     }
 
-    /// Refuses an operation that the caller may not do there. The stream's name is whole.
+    /// Refuses an operation that the caller may not do there, or not any more. The stream's name is whole.
     fn may(
         &self,
         operation: Operation,
@@ -157,7 +143,8 @@ impl Access {
         stream: Option<&StreamName>,
         access_token: Option<&AccessTokenId>,
     ) -> Result<(), ServiceError> {
-        let allowed = self.caller.may(operation, basin, stream, access_token);
+        let allowed = self.caller.check();
+        let allowed = allowed.and_then(|()| self.caller.may(operation, basin, stream, access_token));
         let allowed = allowed.and_then(|()| self.leave_audit_alone(operation, basin));
         if let Err(error) = &allowed {
             let subject = || subject(basin, stream, access_token);

@@ -13,7 +13,7 @@ use crate::channel::message::AppendAck;
 use crate::error::ServiceError;
 use crate::frontend::cipher::RequestKey;
 use crate::frontend::service::types::RecordBatch;
-use crate::frontend::service::{AppendSession, Intent, ReadSession, Writer};
+use crate::frontend::service::{AppendSession, Intent, ReadMemory, ReadSession, Writer};
 use crate::limits::{Limited, LimitedSession};
 use crate::traces;
 
@@ -77,7 +77,9 @@ impl Access {
             Some(limited) => Some(limited.append(&batch)?.sent()),
             None => None,
         };
-        let ack = self.frontend.append_for(from, key, basin, &stream, batch);
+        let ack = self
+            .frontend
+            .append_as(&self.caller, from, key, basin, &stream, batch);
         let ack = self.asked(ack).await;
         if let Some(charge) = charge {
             charge.settle(&ack);
@@ -132,12 +134,18 @@ impl Access {
         basin: &BasinName,
         stream: &StreamName,
         request: ReadRequest,
+        memory: &mut ReadMemory,
     ) -> Result<RecordBatch, ServiceError> {
         let stream = self.enter(Operation::Read, basin, stream)?;
         let limited = self.limited(basin, &stream);
-        let batch = self
-            .frontend
-            .read_within(limited.as_ref(), from, key, basin, &stream, request);
+        let batch = self.frontend.read_as(
+            (&self.caller, limited.as_ref(), memory),
+            from,
+            key,
+            basin,
+            &stream,
+            request,
+        );
         let batch = self.asked(batch);
         let batch = match request.wait {
             None => batch.await,

@@ -10,7 +10,8 @@ use tokio::time::timeout;
 
 use super::Frontend;
 use super::resolve::{Intent, Resolved};
-use crate::channel::admission::Admission;
+use crate::auth;
+use crate::channel::admission::{Admission, Holder};
 use crate::channel::handle::Pending;
 use crate::channel::message::AppendAck;
 use crate::channel::message::{Refusal, Source};
@@ -40,8 +41,24 @@ impl Frontend {
         stream: &StreamName,
         batch: AppendBatch,
     ) -> Result<AppendAck, ServiceError> {
+        let anybody = auth::Caller::anybody();
+        self.append_as(&anybody, caller, key, basin, stream, batch).await
+    }
+
+    /// The same within the share of `who`, and only while their token is valid.
+    pub(crate) async fn append_as(
+        &self,
+        who: &auth::Caller,
+        caller: Option<Caller>,
+        key: &RequestKey,
+        basin: &BasinName,
+        stream: &StreamName,
+        batch: AppendBatch,
+    ) -> Result<AppendAck, ServiceError> {
         let span = self.trace("append", caller, (basin, stream));
-        let answer = self.append_in(span.as_deref(), key, basin, stream, batch).await;
+        let answer = self
+            .append_in(who, span.as_deref(), key, basin, stream, batch)
+            .await;
         if let Some(span) = span {
             span.answered(answer.as_ref().err());
         }
@@ -50,6 +67,7 @@ impl Frontend {
 
     async fn append_in(
         &self,
+        who: &auth::Caller,
         span: Option<&Span>,
         key: &RequestKey,
         basin: &BasinName,
@@ -73,8 +91,13 @@ impl Frontend {
                 .audit
                 .begin_append(Audit::asker, &batch, (basin, stream))
                 .await;
-            let permit = admission.permit(resolved.holder(), &batch).await?;
+            let holder = Holder {
+                client: Some(who.client()),
+                ..resolved.holder()
+            };
+            let permit = admission.permit(holder, &batch).await?;
             let place = resolved.channel.place().await;
+            who.check()?;
             drop(room);
             let trace = span.map(Span::below);
             let reply = place.append(resolved.stream, batch, Source::Unary, permit, trace);

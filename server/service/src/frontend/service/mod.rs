@@ -54,6 +54,7 @@ use crate::error::ServiceError;
 use crate::frontend::audit::Audit;
 use crate::lifecycle::Lifecycle;
 use crate::limits::Limits;
+use crate::memory::Memory;
 use crate::peer::channels::Channels;
 use crate::segments::reader::SegmentReader;
 use crate::space::Space;
@@ -61,7 +62,7 @@ use crate::traces::{BASIN, Caller, STREAM, Span, Tracer};
 use crate::usage::Usage;
 
 pub use self::fan_out::encoded::Form;
-pub use self::read::ReadSession;
+pub use self::read::{ReadMemory, ReadSession, Rendering};
 pub use self::resolve::Intent;
 pub use self::session::{AppendSession, PendingAck, Writer};
 pub use crate::channel::writers::SESSION_WINDOW;
@@ -79,6 +80,7 @@ pub struct ServiceParts {
     pub chunks: Arc<ChunkReader>,
     pub segments: Arc<SegmentReader>,
     pub appends: AppendLimits,
+    pub memory: Memory,
     pub lifecycle: Lifecycle,
     pub tracer: Tracer,
     pub usage: Usage,
@@ -104,6 +106,7 @@ pub struct Frontend {
     /// Streams that were looked up lately.
     recent: Recent<StreamRecord>,
     admission: Admission,
+    memory: Memory,
     lifecycle: Lifecycle,
     tracer: Tracer,
     usage: Usage,
@@ -124,6 +127,7 @@ impl Frontend {
             chunks,
             segments,
             appends,
+            memory,
             lifecycle,
             tracer,
             usage,
@@ -143,6 +147,7 @@ impl Frontend {
             followed: TailFanOut::new(lifecycle.clone()),
             recent: Recent::default(),
             admission: Admission::new(appends.bytes_in_flight, appends.timeout),
+            memory,
             lifecycle,
             tracer,
             usage,
@@ -160,6 +165,11 @@ impl Frontend {
     /// What clients may use.
     pub fn limits(&self) -> &Limits {
         &self.limits
+    }
+
+    /// The memory that clients can make this node hold.
+    pub fn memory(&self) -> &Memory {
+        &self.memory
     }
 
     /// The span that a request was made in, if anybody wants to know.

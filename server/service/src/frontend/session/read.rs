@@ -9,16 +9,23 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures::FutureExt;
+use tokio::task::yield_now;
 
 use crate::auth::Ending;
 use crate::error::ServiceError;
 use crate::frontend::access::Access;
 use crate::frontend::service::types::ReadEvent;
-use crate::frontend::service::{Form, ReadSession};
+use crate::frontend::service::{Form, ReadSession, Rendering};
 use crate::rpc::output::{Broken, Output, Source};
+
+/// After a batch of this size, the session waits until the connection has taken it. Otherwise a slow reader would hold
+/// as many batches as [`Output`] queues, all from its client's share of memory.
+const LARGE_BATCH_BYTES: usize = 128 * 1024;
 
 /// How a protocol writes events.
 pub trait Encode: Send {
+    const RENDERING: Rendering;
+
     /// Set if the protocol writes an event in the same way for every session. Only then encoded replies can be shared.
     fn form(&self) -> Option<Form>;
 
@@ -27,12 +34,13 @@ pub trait Encode: Send {
 
 /// Writes the events of the session. Returns the failure that ended it, which the caller reports to the client; `None`
 /// if it ended as requested.
-pub async fn run(
+pub async fn run<E: Encode + 'static>(
     frontend: Access,
-    session: Box<ReadSession>,
+    mut session: Box<ReadSession>,
     output: &Output,
-    encoder: impl Encode + 'static,
+    encoder: E,
 ) -> Result<Option<ServiceError>, Broken> {
+    session.reserve_in(frontend.read_memory(E::RENDERING));
     let mut reading = Reading {
         session,
         encoder,
@@ -52,10 +60,15 @@ pub async fn run(
         let Some(event) = event else {
             return Ok(None);
         };
-        match event.and_then(|event| reading.encoder.encode(event)) {
+        match event.and_then(|event| encode(&mut reading.session, &mut reading.encoder, event)) {
             Ok(chunks) => {
+                let len: usize = chunks.iter().map(Bytes::len).sum();
                 for chunk in chunks {
                     output.send(chunk).await?;
+                }
+                if len >= LARGE_BATCH_BYTES {
+                    // The body runs this code again only when its queue is empty.
+                    yield_now().await;
                 }
             }
             Err(error) => return Ok(Some(error)),
@@ -64,6 +77,20 @@ pub async fn run(
             reading = output.write_from(reading).await?;
         }
     }
+}
+
+/// Encodes the session's latest event. A batch keeps its memory until it is sent.
+pub fn encode(
+    session: &mut ReadSession,
+    encoder: &mut impl Encode,
+    event: ReadEvent,
+) -> Result<Vec<Bytes>, ServiceError> {
+    let is_batch = matches!(event, ReadEvent::Batch(_));
+    let mut chunks = encoder.encode(event)?;
+    if is_batch {
+        session.until_sent(&mut chunks);
+    }
+    Ok(chunks)
 }
 
 struct Reading<E> {

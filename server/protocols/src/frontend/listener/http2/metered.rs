@@ -41,18 +41,23 @@ impl Meter {
         Metered { io, reads }
     }
 
-    /// Starts another round if the current one is used up, and returns whether it did.
-    pub(super) fn next_round(&self) -> bool {
-        let mut reads = self.0.lock();
-        let used_up = reads.bytes_left == 0;
-        if used_up {
-            reads.bytes_left = ROUND_BYTES;
-        }
-        used_up
+    pub(super) fn is_round_over(&self) -> bool {
+        self.0.lock().bytes_left == 0
     }
 
+    pub(super) fn next_round(&self) {
+        let mut reads = self.0.lock();
+        (reads.bytes_left, reads.last) = (ROUND_BYTES, Instant::now());
+    }
+
+    /// Between two rounds it is this node that does not read, so the client is not silent.
     pub(super) fn last_read(&self) -> Instant {
-        self.0.lock().last
+        let reads = self.0.lock();
+        if reads.bytes_left == 0 {
+            Instant::now()
+        } else {
+            reads.last
+        }
     }
 }
 

@@ -120,7 +120,7 @@ async fn accept<T: AsyncRead + AsyncWrite + Unpin>(
                     millrace_relay::spawn(response::answer(routes.current(), peer, request, respond));
                 }
                 Poll::Ready(None) => return Poll::Ready(Ok(())),
-                Poll::Pending if meter.next_round() => bodies.compact(),
+                Poll::Pending if meter.is_round_over() && bodies.compact(cx) => meter.next_round(),
                 Poll::Pending => return Poll::Pending,
             }
         }

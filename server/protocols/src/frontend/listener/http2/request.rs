@@ -1,10 +1,15 @@
 //! Request bodies whose unread frames the connection can take out of h2.
 //!
-//! The flow-control window reopens only when the handler reads the bytes. So the windows bound what is buffered here, and
-//! a handler that waits makes its client wait.
+//! The flow-control window reopens only when the handler has read the bytes and asks for more. So the windows bound what
+//! one connection buffers, and a handler that waits makes its client wait.
+//!
+//! A window cannot be taken back, so the bound over all connections works differently. Unread bytes count for the client
+//! that the handler [names](Inflow::charge_to). A connection with bytes beyond that client's share, or of nobody yet, stops
+//! reading its socket until they are consumed or covered.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker, ready};
 
@@ -15,43 +20,74 @@ use http::{Request, header};
 use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
 
+use super::CONNECTION_WINDOW;
+use crate::frontend::intake::{Backlog, Inflow};
+use crate::memory::Lease;
+
 /// Shorter frames are copied together. Longer ones are kept as they are.
 const COPIED_BELOW: usize = 1024;
 /// Copied frames are joined into pieces of about this size.
 const PIECE_BYTES: usize = 16 * 1024;
+/// Unread bytes of a connection that need not be covered by a budget.
+pub(super) const UNCOVERED_BYTES_MAX: usize = 64 * 1024;
 
 /// The request bodies of one connection.
 #[derive(Default)]
-pub(super) struct Bodies(Vec<Weak<Mutex<Inbox>>>);
+pub(super) struct Bodies {
+    inboxes: Vec<Weak<Mutex<Inbox>>>,
+    backlog: Arc<Backlog>,
+}
 
 impl Bodies {
-    pub(super) fn open(&mut self, request: Request<RecvStream>) -> Request<Body> {
+    pub(super) fn open(&mut self, mut request: Request<RecvStream>) -> Request<Body> {
         if request.body().is_end_stream() {
             return request.map(|_| Body::empty());
         }
         // h2 resets a stream whose data do not match this header.
         let length = request.headers().get(header::CONTENT_LENGTH);
         let remaining = length.and_then(|length| length.to_str().ok()?.parse().ok());
-        if self.0.len() == self.0.capacity() {
-            self.0.retain(|inbox| inbox.strong_count() > 0);
+        if self.inboxes.len() == self.inboxes.capacity() {
+            self.inboxes.retain(|inbox| inbox.strong_count() > 0);
         }
+        let inflow = Inflow::new(self.backlog.clone(), CONNECTION_WINDOW as usize);
+        request.extensions_mut().insert(inflow.clone());
         request.map(|stream| {
             let inbox = Arc::new(Mutex::new(Inbox {
                 stream,
                 pieces: VecDeque::new(),
                 open_piece: BytesMut::new(),
                 reader: Waker::noop().clone(),
+                unread: 0,
+                lent: 0,
+                inflow,
+                lease: None,
             }));
-            self.0.push(Arc::downgrade(&inbox));
+            self.inboxes.push(Arc::downgrade(&inbox));
             Body::new(RequestBody { inbox, remaining })
         })
     }
 
-    /// Takes all unread DATA frames out of h2.
-    pub(super) fn compact(&mut self) {
-        for inbox in self.0.iter().filter_map(Weak::upgrade) {
-            inbox.lock().compact();
+    /// Takes all unread DATA frames out of h2, and returns whether the connection may read more. If not, `cx` is woken
+    /// when that may have changed.
+    pub(super) fn compact(&mut self, cx: &mut Context<'_>) -> bool {
+        let mut may_read = self.uncovered(cx) <= UNCOVERED_BYTES_MAX;
+        if !may_read {
+            self.backlog.waker.register(cx.waker());
+            // A handler may have gone on before that.
+            may_read = self.uncovered(cx) <= UNCOVERED_BYTES_MAX;
         }
+        self.backlog.is_paused.store(!may_read, Relaxed);
+        may_read
+    }
+
+    fn uncovered(&self, cx: &mut Context<'_>) -> usize {
+        let mut uncovered = 0;
+        for inbox in self.inboxes.iter().filter_map(Weak::upgrade) {
+            let mut inbox = inbox.lock();
+            inbox.compact();
+            uncovered += inbox.cover(cx);
+        }
+        uncovered
     }
 }
 
@@ -62,6 +98,13 @@ struct Inbox {
     open_piece: BytesMut,
     /// h2 remembers the waker of the last poll only, so a compaction polls with that of the handler.
     reader: Waker,
+    /// Bytes that were taken out of h2, and whose part of the window is not reopened yet.
+    unread: usize,
+    /// Those of them that the handler got last.
+    lent: usize,
+    inflow: Inflow,
+    /// Covers `unread` as of the last compaction, or waits to.
+    lease: Option<Lease>,
 }
 
 impl Inbox {
@@ -70,6 +113,7 @@ impl Inbox {
         let reader = self.reader.clone();
         let mut cx = Context::from_waker(&reader);
         while let Poll::Ready(Some(Ok(data))) = self.stream.poll_data(&mut cx) {
+            self.count(data.len());
             if data.len() >= COPIED_BELOW {
                 self.close_piece();
                 self.pieces.push_back(data);
@@ -82,6 +126,23 @@ impl Inbox {
         }
     }
 
+    fn count(&mut self, bytes: usize) {
+        self.unread += bytes;
+        self.inflow.backlog().bytes.fetch_add(bytes, Relaxed);
+    }
+
+    /// Asks for memory for the unread bytes. Returns how many have none.
+    fn cover(&mut self, cx: &mut Context<'_>) -> usize {
+        let Some(account) = self.inflow.account().filter(|_| self.unread > 0) else {
+            return self.unread;
+        };
+        let lease = self.lease.get_or_insert_with(|| account.lease());
+        match lease.poll_grow(cx, self.unread) {
+            Poll::Ready(()) => 0,
+            Poll::Pending => self.unread.saturating_sub(lease.bytes()),
+        }
+    }
+
     fn close_piece(&mut self) {
         if !self.open_piece.is_empty() {
             let piece = std::mem::take(&mut self.open_piece);
@@ -91,38 +152,46 @@ impl Inbox {
 
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
         self.reader.clone_from(cx.waker());
+        let lent = std::mem::take(&mut self.lent);
+        self.release(lent);
         if self.pieces.is_empty() {
             self.close_piece();
         }
         let data = match self.pieces.pop_front() {
             Some(piece) => Some(piece),
-            None => ready!(self.stream.poll_data(cx)?),
+            None => ready!(self.stream.poll_data(cx)?).inspect(|data| self.count(data.len())),
         };
         let Some(data) = data else {
             let trailers = ready!(self.stream.poll_trailers(cx))?;
             return Poll::Ready(trailers.map(|trailers| Ok(Frame::trailers(trailers))));
         };
-        self.reopen_window(data.len());
+        self.lent = data.len();
         Poll::Ready(Some(Ok(Frame::data(data))))
     }
 
-    fn reopen_window(&mut self, bytes: usize) {
+    /// Reopens the window for bytes that are gone, and gives back their memory.
+    fn release(&mut self, bytes: usize) {
+        if bytes == 0 {
+            return;
+        }
         // It fails only if h2 has released the bytes itself, because the stream is closed.
         let _ = self.stream.flow_control().release_capacity(bytes);
-    }
-
-    fn buffered_bytes(&self) -> usize {
-        self.pieces.iter().map(Bytes::len).sum::<usize>() + self.open_piece.len()
+        self.unread -= bytes;
+        if let Some(lease) = &mut self.lease
+            && self.unread <= lease.bytes()
+        {
+            lease.shrink(self.unread);
+        }
+        let backlog = self.inflow.backlog();
+        backlog.bytes.fetch_sub(bytes, Relaxed);
+        backlog.waker.wake();
     }
 }
 
 impl Drop for Inbox {
     /// What a handler leaves unread must not count against the window of the connection.
     fn drop(&mut self) {
-        let unread = self.buffered_bytes();
-        if unread > 0 {
-            self.reopen_window(unread);
-        }
+        self.release(self.unread);
     }
 }
 

@@ -14,7 +14,10 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::metered::ROUND_BYTES;
+use super::request::UNCOVERED_BYTES_MAX;
 use super::*;
+use crate::frontend::intake::BodyBudget;
+use crate::memory::{self, Memory, Sizes};
 
 const IDLE: Duration = Duration::from_secs(1);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -27,6 +30,17 @@ struct Client {
 }
 
 async fn connect() -> Client {
+    connect_within(Some(Memory::default())).await
+}
+
+/// Without `memory`, no handler says whose input it has.
+async fn connect_within(memory: Option<Memory>) -> Client {
+    let charge = move |request: Request<Body>| {
+        if let Some(memory) = &memory {
+            BodyBudget::new(memory, memory::Client::Local, request.extensions());
+        }
+        request
+    };
     let go = CancellationToken::new();
     let (echo, count, ignore) = (go.clone(), go.clone(), go.clone());
     let count = async move |body: Body| {
@@ -47,7 +61,8 @@ async fn connect() -> Client {
     let router = Router::new()
         .route("/echo", post(echo))
         .route("/count", post(count))
-        .route("/ignore", post(ignore));
+        .route("/ignore", post(ignore))
+        .layer(tower::util::MapRequestLayer::new(charge));
     let (near, far) = duplex(4 << 20);
     let server = tokio::spawn(serve(far, Routes::new(router), Peer::alone(), IDLE_TIMEOUT));
     let (requests, connection) = h2::client::handshake(near).await.unwrap();
@@ -107,6 +122,43 @@ async fn a_waiting_request_may_fill_its_window_with_small_frames() {
     client.go.cancel();
     stream.send_data(Bytes::from_static(b"end"), true).unwrap();
     assert!(body_of(response).await == [&sent[..], b"end"].concat());
+}
+
+#[tokio::test(start_paused = true)]
+async fn connections_stop_reading_beyond_their_clients_share_and_lose_nothing() {
+    const SHARE: usize = 2 << 20;
+    let memory = Memory::new(Sizes {
+        unread: 2 * SHARE,
+        ..Sizes::default()
+    });
+    let sent = Bytes::from(vec![7; STREAM_WINDOW as usize]);
+    let mut waiting = Vec::new();
+    for _ in 0..3 {
+        let mut client = connect_within(Some(memory.clone())).await;
+        let (response, mut stream) = client.post("/echo");
+        stream.send_data(sent.clone(), true).unwrap();
+        waiting.push((client, response));
+    }
+    // No ping is answered meanwhile, and none is missed.
+    sleep(2 * (PING_INTERVAL + PING_TIMEOUT)).await;
+    assert!((SHARE / 2..=SHARE + SHARE / 8).contains(&memory.unread.used()));
+    for (client, response) in waiting {
+        client.go.cancel();
+        assert!(body_of(response).await == sent);
+    }
+    assert_eq!(memory.unread.used(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn input_that_counts_for_nobody_is_not_buffered() {
+    let mut client = connect_within(None).await;
+    let (response, mut stream) = client.post("/echo");
+    let sent = fill(&mut stream, &[16_000]).await.len();
+    // The rest is in the pipe, and in the client's send buffer.
+    assert!(sent < UNCOVERED_BYTES_MAX + ROUND_BYTES + (5 << 20), "{sent}");
+    client.go.cancel();
+    stream.send_data(Bytes::new(), true).unwrap();
+    assert_eq!(body_of(response).await.len(), sent);
 }
 
 /// Frames that stayed in h2 would reach the handler one by one.

@@ -62,6 +62,7 @@ impl ReadSession {
     /// The owner has just said that nothing is there for the session.
     pub(super) fn at_tail(&mut self, view: ReadView) -> ReadEvent {
         self.look_at(view);
+        self.release_memory();
         self.schedule_heartbeat();
         ReadEvent::Heartbeat {
             tail: view.tail,
@@ -69,7 +70,7 @@ impl ReadSession {
         }
     }
 
-    fn keep_alive(&mut self) -> ReadEvent {
+    pub(super) fn keep_alive(&mut self) -> ReadEvent {
         self.schedule_heartbeat();
         ReadEvent::KeepAlive {
             now_ms: self.frontend.env.now_ms(),

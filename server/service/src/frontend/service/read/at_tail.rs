@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use millrace_api::error::ErrorCode;
 use millrace_api::read::Seek;
 
 use super::{Extent, FirstRecord, ReadSession, Source, sounded};
@@ -27,6 +28,7 @@ impl ReadSession {
             && !self.source.is_stored()
             && self.search.is_none()
             && self.confirming.is_none()
+            && !self.uses_memory()
     }
 
     /// Adds the next records for a session [at the tail](Self::is_at_tail) to `out`, in the form that `encode` gives it.
@@ -35,7 +37,7 @@ impl ReadSession {
         &mut self,
         cx: &mut Context<'_>,
         form: Form,
-        encode: impl FnMut(ReadEvent) -> Result<Vec<Bytes>, ServiceError>,
+        mut encode: impl FnMut(ReadEvent) -> Result<Vec<Bytes>, ServiceError>,
         out: &mut VecDeque<Bytes>,
     ) -> Poll<bool> {
         let (Seek::SeqNum(seq_num), None) = (self.seek, self.read_limits()) else {
@@ -50,6 +52,18 @@ impl ReadSession {
         };
         if let Poll::Ready(answered) = asked.poll_answered(cx) {
             self.source = Source::Unknown;
+            let frontend = &self.frontend;
+            let encode = |event: ReadEvent| -> Result<Vec<Bytes>, ServiceError> {
+                let mut chunks = encode(event)?;
+                if frontend.hold_for_followers(&mut chunks) {
+                    return Ok(chunks);
+                }
+                // No client sees it: each session then reads by itself, within its own share.
+                Err(ServiceError::new(
+                    ErrorCode::HotServer,
+                    "no memory for a shared reply",
+                ))
+            };
             let written = answered
                 .as_ref()
                 .and_then(|answered| answered.written(form, encode));

@@ -5,6 +5,7 @@
 
 mod alive;
 mod at_tail;
+mod memory;
 mod unowned;
 
 use std::collections::VecDeque;
@@ -25,6 +26,7 @@ use millrace_wal::Frame;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use self::alive::Confirming;
+pub use self::memory::{ReadMemory, Rendering};
 use super::cut::encrypted::next_decrypted_batch;
 use super::cut::{FirstRecord, Remaining, next_batch};
 use super::owner::{OWNER_TIMEOUT, Search, is_unowned};
@@ -32,6 +34,7 @@ use super::resolve::{Dormant, Intent, Resolved};
 use super::stored::{Stored, Unread};
 use super::types::{ReadEvent, RecordBatch};
 use super::{Frontend, refusal_error};
+use crate::auth;
 use crate::channel::chunk_reader::ChunkRange;
 use crate::channel::handle::ReadBounds;
 use crate::channel::message::{ReadReply, ReadView, Refusal};
@@ -65,23 +68,42 @@ impl Frontend {
         stream: &StreamName,
         request: ReadRequest,
     ) -> Result<RecordBatch, ServiceError> {
-        self.read_within(None, caller, key, basin, stream, request).await
+        let anybody = auth::Caller::anybody();
+        let mut memory = self.read_memory(anybody.client(), Rendering::Protobuf);
+        self.read_as((&anybody, None, &mut memory), caller, key, basin, stream, request)
+            .await
     }
 
-    /// The same within the caller's limits.
-    pub async fn read_within(
+    /// The same within the limits of `who`, with the memory for a response of these records reserved.
+    pub(crate) async fn read_as(
         self: &Arc<Self>,
-        limited: Option<&Limited>,
+        (who, limited, memory): (&auth::Caller, Option<&Limited>, &mut ReadMemory),
         caller: Option<Caller>,
         key: &RequestKey,
         basin: &BasinName,
         stream: &StreamName,
-        request: ReadRequest,
+        mut request: ReadRequest,
     ) -> Result<RecordBatch, ServiceError> {
         limited.map_or(Ok(()), Limited::may_read)?;
         let span = self.trace("read", caller, (basin, stream));
-        let trace = span.as_deref().map(Span::below);
-        let answer = self.read_in(limited, trace, key, basin, stream, request).await;
+        let answer = loop {
+            let trace = span.as_deref().map(Span::below);
+            let first = match self.read_in(trace, key, basin, stream, request).await {
+                Ok((batch, used)) if memory.try_reserve(batch.count, batch.metered_bytes) => {
+                    if let Some(Err(error)) = limited.map(|limited| limited.reply(batch.metered_bytes)) {
+                        break Err(error);
+                    }
+                    used.read(batch.metered_bytes);
+                    break Ok(batch);
+                }
+                Ok((batch, _)) => batch.end_seq() - batch.count as u64,
+                Err(error) => break Err(error),
+            };
+            (request.start, request.wait) = (ReadStart::SeqNum(first), None);
+            if let Err(error) = Box::pin(self.wait_for_memory(who, memory)).await {
+                break Err(error);
+            }
+        };
         if let Some(span) = span {
             span.answered(answer.as_ref().err());
         }
@@ -90,13 +112,12 @@ impl Frontend {
 
     async fn read_in(
         self: &Arc<Self>,
-        limited: Option<&Limited>,
         trace: Option<Trace>,
         key: &RequestKey,
         basin: &BasinName,
         stream: &StreamName,
         mut request: ReadRequest,
-    ) -> Result<RecordBatch, ServiceError> {
+    ) -> Result<(RecordBatch, OfBasin), ServiceError> {
         let count = request
             .limits
             .count
@@ -138,11 +159,7 @@ impl Frontend {
             .view
             .map(|view| view.tail)
             .filter(|tail| all.count == 0 || next == tail.seq_num);
-        if let Some(limited) = limited {
-            limited.reply(all.metered_bytes)?;
-        }
-        session.used.read(all.metered_bytes);
-        Ok(all)
+        Ok((all, session.used))
     }
 
     /// The durable tail: everything acknowledged before the call is below it.
@@ -305,6 +322,10 @@ pub struct ReadSession {
     used: OfBasin,
     /// Set if the node has a limits file.
     limited: Option<LimitedSession>,
+    /// Set if its batches become responses.
+    memory: Option<ReadMemory>,
+    /// Set from when it has dropped its records for lack of memory until it has some.
+    lacks_memory: bool,
 }
 
 /// How much is read, and so how long the session tries to go on.
@@ -360,6 +381,8 @@ impl ReadSession {
         Self {
             used: frontend.used(&names.0),
             limited: None,
+            memory: None,
+            lacks_memory: false,
             frontend,
             names,
             resolved,
@@ -503,6 +526,13 @@ impl ReadSession {
         loop {
             if self.ended {
                 return Ok(None);
+            }
+            if !self.remaining.is_exhausted() && !self.reserve() {
+                // Boxed, since it is rare.
+                match Box::pin(self.wait_for_memory_or_speak()).await {
+                    Some(event) => return Ok(Some(event)),
+                    None => continue,
+                }
             }
             if let Some(batch) = self.cut()? {
                 if self.extent != Extent::OneReply {

@@ -289,7 +289,22 @@ impl AppendSession {
             let span = self.trace();
             let room = span.as_ref().map(|span| span.part("room"));
             let entry = shared.audited(&batch).await;
-            let permit = shared.admission.permit(shared.holder, &batch).await?;
+            if !batch.commands().is_empty() {
+                // It may have waited for the audit.
+                self.who.check()?;
+            }
+            let holder = Holder {
+                client: Some(self.who.client()),
+                ..shared.holder
+            };
+            let permit = match shared.admission.at_once(holder, &batch) {
+                Some(permit) => permit,
+                None => {
+                    let permit = shared.admission.permit(holder, &batch).await?;
+                    self.who.check()?;
+                    permit
+                }
+            };
             let mut under_way = shared.under_way.lock().await;
             let number = match number {
                 Some(number) => Some(number),

@@ -1,0 +1,158 @@
+//! Cuts a body of length-prefixed messages, of S2S or gRPC, so that decoders see only whole ones. They would reserve
+//! the announced length for the others.
+//!
+//! Messages that arrive whole are passed on as they are; their connection counts them until more is asked for.
+
+use bytes::{Buf, Bytes};
+use millrace_api::limits::{S2S_BODY_DECOMPRESSED_MAX, S2S_FRAME_LEN_MAX};
+
+use super::{Intake, Unreceived};
+use crate::rpc::framing::{HEAD_LEN, message_len};
+
+/// Bytes of an S2S frame's length. Its flags follow.
+const S2S_LENGTH_LEN: usize = 3;
+/// The flags that say how an S2S frame is compressed.
+const S2S_COMPRESSION: u8 = 0x60;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Framing {
+    S2s,
+    /// A gRPC call whose client may rest between messages.
+    GrpcStream {
+        len_max: usize,
+    },
+    /// A gRPC call of one message. It is due at once, and so is the end of the body.
+    GrpcUnary {
+        len_max: usize,
+    },
+}
+
+/// The size of one or several messages.
+#[derive(Debug, Default, Clone, Copy)]
+struct Size {
+    /// With the heads.
+    len: usize,
+    /// The most that one of them takes beside that, once it is decompressed.
+    expansion: usize,
+}
+
+impl Framing {
+    /// The size of the first message; `None` until its head is complete. Of a message that its decoder refuses by its
+    /// length, only the head is waited for.
+    fn first(self, bytes: &[u8]) -> Option<Size> {
+        let plain = |len| Size { len, expansion: 0 };
+        match self {
+            Self::S2s => {
+                let &[high, middle, low] = bytes.first_chunk::<S2S_LENGTH_LEN>()?;
+                let len = u32::from_be_bytes([0, high, middle, low]) as usize;
+                if len == 0 || len > S2S_FRAME_LEN_MAX {
+                    return Some(plain(S2S_LENGTH_LEN));
+                }
+                let expansion = match *bytes.get(S2S_LENGTH_LEN)? & S2S_COMPRESSION {
+                    0 => 0,
+                    _ => S2S_BODY_DECOMPRESSED_MAX,
+                };
+                Some(Size {
+                    len: S2S_LENGTH_LEN + len,
+                    expansion,
+                })
+            }
+            Self::GrpcStream { len_max } | Self::GrpcUnary { len_max } => {
+                let len = message_len(bytes.first_chunk::<HEAD_LEN>()?);
+                Some(plain(if len > len_max { HEAD_LEN } else { HEAD_LEN + len }))
+            }
+        }
+    }
+
+    /// The size of the whole messages at the front.
+    fn whole(self, bytes: &[u8]) -> Size {
+        let mut all = Size::default();
+        while let Some(next) = self.first(&bytes[all.len..])
+            && all.len + next.len <= bytes.len()
+        {
+            all.len += next.len;
+            all.expansion = all.expansion.max(next.expansion);
+        }
+        all
+    }
+
+    fn is_unary(self) -> bool {
+        matches!(self, Self::GrpcUnary { .. })
+    }
+}
+
+pub(crate) struct Messages {
+    intake: Intake,
+    framing: Framing,
+    /// The incomplete message.
+    partial: Vec<u8>,
+    /// What follows it.
+    received: Bytes,
+    has_ended: bool,
+}
+
+impl Messages {
+    pub fn new(intake: Intake, framing: Framing) -> Self {
+        Self {
+            intake,
+            framing,
+            partial: Vec::new(),
+            received: Bytes::new(),
+            has_ended: false,
+        }
+    }
+
+    /// One or more whole messages, or the incomplete one that the body ends with. They count until the next call; those
+    /// of a unary call for as long as they live. Cancel safe.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, Unreceived> {
+        let is_unary = self.framing.is_unary();
+        if self.partial.is_empty() && !is_unary {
+            self.intake.reset();
+        }
+        let messages = self.collect().await?;
+        Ok(match messages {
+            Some(messages) if is_unary => Some(self.intake.attach_lease(messages)),
+            messages => messages,
+        })
+    }
+
+    async fn collect(&mut self) -> Result<Option<Bytes>, Unreceived> {
+        let is_unary = self.framing.is_unary();
+        while !self.has_ended {
+            if self.partial.is_empty() {
+                let whole = self.framing.whole(&self.received);
+                if whole.len > 0 {
+                    let bytes = if is_unary { whole.len } else { whole.expansion };
+                    self.intake.reserve(bytes, bytes).await?;
+                    return Ok(Some(self.received.split_to(whole.len)));
+                }
+            }
+            match self.framing.first(&self.partial) {
+                Some(size) if size.len == self.partial.len() => {
+                    let bytes = size.len + size.expansion;
+                    self.intake.reserve(bytes, bytes).await?;
+                    break;
+                }
+                _ if self.received.is_empty() => {
+                    // Even an empty rest keeps its buffer alive.
+                    self.received = Bytes::new();
+                    match self.intake.chunk(is_unary || !self.partial.is_empty()).await? {
+                        Some(chunk) => self.received = chunk,
+                        None => self.has_ended = true,
+                    }
+                }
+                None => self.partial.push(self.received.get_u8()),
+                Some(Size { len, expansion }) => {
+                    let came = self.received.len().min(len - self.partial.len());
+                    let bytes = &self.received[..came];
+                    self.intake
+                        .extend(&mut self.partial, bytes, len, expansion)
+                        .await?;
+                    self.received.advance(came);
+                }
+            }
+        }
+        let message = std::mem::take(&mut self.partial);
+        Ok((!message.is_empty()).then(|| message.into()))
+    }
+}

@@ -1,0 +1,198 @@
+//! The memory of a read's response. It is reserved when records are at hand, and before they are encoded.
+//!
+//! A read that waits for records holds none. A read that has to wait for memory drops its records, and asks for them
+//! again when it has enough for the largest batch.
+
+use bytes::Bytes;
+use millrace_api::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
+use tokio::time::timeout_at;
+
+use super::{ReadSession, Source};
+use crate::auth::Caller;
+use crate::error::ServiceError;
+use crate::frontend::service::Frontend;
+use crate::frontend::service::types::ReadEvent;
+use crate::memory::{Client, Held, Lease};
+
+/// The most that a record takes in a response, beside its headers and body.
+const RECORD_OVERHEAD_BYTES: usize = 128;
+/// The same for what surrounds the records.
+const BATCH_OVERHEAD_BYTES: usize = 1024;
+
+/// How records are written in a response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rendering {
+    /// A short header takes twice its metered size.
+    Protobuf,
+    /// A byte takes up to six, as in `\u0001`.
+    Json,
+}
+
+impl Rendering {
+    /// The most that a batch of these records can take.
+    fn size_max(self, count: usize, metered_bytes: usize) -> usize {
+        let factor = match self {
+            Self::Protobuf => 2,
+            Self::Json => 6,
+        };
+        factor * metered_bytes.min(BATCH_METERED_BYTES_MAX)
+            + RECORD_OVERHEAD_BYTES * count.min(BATCH_RECORDS_MAX)
+            + BATCH_OVERHEAD_BYTES
+    }
+}
+
+/// The memory for the next response of one read.
+pub struct ReadMemory {
+    lease: Lease,
+    rendering: Rendering,
+}
+
+impl ReadMemory {
+    /// Moves the reservation to the encoded records.
+    pub fn until_sent(&mut self, chunks: &mut [Bytes]) -> Held {
+        Held::until_sent(self.lease.take(), chunks)
+    }
+
+    /// Reserves for these records, if that needs no waiting.
+    pub(super) fn try_reserve(&mut self, count: usize, metered_bytes: usize) -> bool {
+        count == 0 || self.lease.try_grow(self.rendering.size_max(count, metered_bytes))
+    }
+
+    fn batch_max(&self) -> usize {
+        self.rendering
+            .size_max(BATCH_RECORDS_MAX, BATCH_METERED_BYTES_MAX)
+    }
+}
+
+impl Frontend {
+    pub(crate) fn read_memory(&self, client: Client, rendering: Rendering) -> ReadMemory {
+        ReadMemory {
+            lease: self.memory.responses.of(client).lease(),
+            rendering,
+        }
+    }
+
+    /// Waits until a unary read has memory for any batch.
+    pub(super) async fn wait_for_memory(
+        &self,
+        who: &Caller,
+        memory: &mut ReadMemory,
+    ) -> Result<(), ServiceError> {
+        let bytes = memory.batch_max();
+        tokio::select! {
+            biased;
+            grown = memory.lease.grow_in_time(bytes) => grown?,
+            () = self.drained() => return Err(ServiceError::draining()),
+        }
+        who.check()
+    }
+
+    /// Counts a reply that followers share, once for all of them. `false` if there is no memory for it.
+    pub(super) fn hold_for_followers(&self, chunks: &mut [Bytes]) -> bool {
+        let mut lease = self.memory.responses.of(Client::Followers).lease();
+        let is_held = lease.try_grow(Held::size_of(chunks));
+        if is_held {
+            Held::until_sent(lease, chunks);
+        }
+        is_held
+    }
+}
+
+impl ReadSession {
+    /// From now on, every batch has a reservation in `memory`, to be passed on with [`until_sent`](Self::until_sent).
+    /// Only the first call counts.
+    pub fn reserve_in(&mut self, memory: ReadMemory) {
+        self.memory.get_or_insert(memory);
+    }
+
+    /// Moves the reservation of the last batch to its encoded form.
+    pub fn until_sent(&mut self, chunks: &mut [Bytes]) {
+        if let Some(memory) = &mut self.memory {
+            memory.until_sent(chunks);
+        }
+    }
+
+    /// Whether the session holds memory or waits for it.
+    pub(super) fn uses_memory(&self) -> bool {
+        self.memory.as_ref().is_some_and(|memory| !memory.lease.is_idle())
+    }
+
+    pub(super) fn release_memory(&mut self) {
+        if let Some(memory) = &mut self.memory {
+            memory.lease.shrink(0);
+        }
+    }
+
+    /// Whether the session may go on: it has memory for a batch of what is buffered. If not, it drops that, and has to
+    /// [wait](Self::wait_for_memory_or_speak).
+    pub(super) fn reserve(&mut self) -> bool {
+        let Some(memory) = &mut self.memory else {
+            return true;
+        };
+        if self.lacks_memory {
+            return false;
+        }
+        let (mut count, mut metered_bytes) = (0, 0);
+        for frame in &self.frames {
+            count += frame.header.record_count as usize;
+            metered_bytes += frame.header.metered_bytes as usize;
+            if count >= BATCH_RECORDS_MAX && metered_bytes >= BATCH_METERED_BYTES_MAX {
+                break;
+            }
+        }
+        if memory.try_reserve(count, metered_bytes) {
+            return true;
+        }
+        memory.lease.shrink(0);
+        self.frames = Default::default();
+        (self.source, self.read_without_owner) = (Source::Unknown, 0);
+        self.lacks_memory = true;
+        false
+    }
+
+    /// Waits for memory for as long as the client may hear nothing; then returns what it is to hear. Cancel safe.
+    pub(super) async fn wait_for_memory_or_speak(&mut self) -> Option<ReadEvent> {
+        let memory = self.memory.as_mut()?;
+        let bytes = memory.batch_max();
+        let grown = timeout_at(self.heartbeat_at, memory.lease.grow(bytes)).await;
+        self.lacks_memory = grown.is_err();
+        self.lacks_memory.then(|| self.keep_alive())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use millrace_api::batch::AppendBatch;
+    use millrace_api::json::{self, Format};
+    use millrace_api::position::StreamPosition;
+    use millrace_api::proto::{AppendInput, AppendRecord, Header};
+
+    use super::*;
+
+    #[test]
+    fn the_reservation_covers_the_records_that_grow_most() {
+        let header = Header {
+            name: Bytes::from_static(&[1]),
+            value: Bytes::from_static(&[1]),
+        };
+        for (headers, body) in [(0, 0), (0, 100_000), (10_000, 0)] {
+            let record = AppendRecord {
+                headers: vec![header.clone(); headers],
+                body: vec![1; body].into(),
+                ..Default::default()
+            };
+            let input = AppendInput {
+                records: vec![record],
+                ..Default::default()
+            };
+            let (batch, mut stored) = (AppendBatch::from_proto(input).unwrap(), BytesMut::new());
+            batch.encode_record(0, u64::MAX - 1, u64::MAX, &mut stored);
+            let (tail, mut text) = (Some(StreamPosition::new(u64::MAX, u64::MAX)), Vec::new());
+            json::write_read_batch(&mut text, [&stored[..]].into_iter(), tail, Format::Raw).unwrap();
+            let metered_bytes = 8 + 4 * headers + body;
+            assert!(stored.len() <= Rendering::Protobuf.size_max(1, metered_bytes));
+            assert!(text.len() <= Rendering::Json.size_max(1, metered_bytes));
+        }
+    }
+}
