@@ -198,6 +198,12 @@ impl Caller {
             .map_or_else(Names::all, |own| kind(own.scope).clone().unwrap_or_else(none))
     }
 
+    /// Whether the caller sees the usage of the whole account, or of whole basins, with this operation.
+    pub fn sees_totals(&self, operation: Operation) -> bool {
+        self.own()
+            .is_none_or(|own| super::totals::are_seen(operation, own.scope, own.stream_prefix))
+    }
+
     /// The error as the caller may see it. Messages have names of streams in quotes.
     pub fn told(&self, error: ServiceError) -> ServiceError {
         match error {
@@ -282,6 +288,11 @@ fn new_token(own: Option<Own<'_>>, asked: IssueAccessTokenRequest) -> Result<New
             ));
         }
     };
+    if let Some(own) = own
+        && let Some(why) = super::totals::widened((own.scope, own_prefix), (&scope, &stream_prefix))
+    {
+        return Err(beyond(&why));
+    }
     Ok(NewToken {
         id: asked.id,
         scope,

@@ -15,6 +15,7 @@ mod caller;
 pub mod root;
 mod secret;
 mod tokens;
+mod totals;
 
 use std::sync::Arc;
 

@@ -70,3 +70,28 @@ async fn a_token_for_some_streams_sees_those_and_not_their_basin() {
     let own = format!("/{basin}/a1?set=storage");
     usage(&tenant, &own).await.expect(200);
 }
+
+#[tokio::test]
+async fn a_billing_token_without_names_sees_totals_and_no_tenant_can_issue_one() {
+    let node = node(|settings| settings.housekeeping_interval = Some(Duration::from_millis(100)));
+    let root = operator_of(&node).await;
+    let of_basin = format!("/{}?set=append-ops", root.basin);
+    let billing = user(&root, &["basin-metrics"], json!({"streams": null})).await;
+    usage(&billing, &of_basin).await.expect(200);
+    let billing = user(&root, &["account-metrics"], json!({"basins": null})).await;
+    while !has_account_ops(&billing).await {
+        sleep(Duration::from_millis(50)).await;
+    }
+
+    let ops = ["issue-access-token", "account-metrics", "basin-metrics"];
+    let (basins, streams) = (json!({"exact": root.basin}), json!({"prefix": "a"}));
+    let tenant = user(&root, &ops, json!({"basins": basins, "streams": streams})).await;
+    for (scope, status) in [
+        (json!({"ops": ["account-metrics"]}), 403),
+        (json!({"basins": basins, "ops": ["basin-metrics"]}), 403),
+        (json!({"basins": basins, "streams": streams, "ops": ops}), 201),
+    ] {
+        let child = json!({"id": "child", "scope": scope});
+        tenant.post("/access-tokens", child).await.expect(status);
+    }
+}

@@ -1,6 +1,6 @@
 //! What was used. Who sees a part of the account is told of that part.
 
-use millrace_api::access::{Names, Operation};
+use millrace_api::access::Operation;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::Metric;
 use millrace_api::name::{BasinName, StreamName};
@@ -19,7 +19,8 @@ impl Access {
     pub async fn account_usage(&self, set: AccountSet, asked: Asked) -> Result<Vec<Metric>, ServiceError> {
         self.may(Operation::AccountMetrics, None, None, None)?;
         let names = self.caller.listed(|scope| &scope.basins);
-        let mut metrics = self.frontend.account_usage(set, asked, &names).await?;
+        let totals = self.caller.sees_totals(Operation::AccountMetrics);
+        let mut metrics = self.frontend.account_usage(set, asked, &names, totals).await?;
         for metric in &mut metrics {
             if let Metric::Label(basins) = metric {
                 basins.values.retain(|basin| !self.is_hidden(basin));
@@ -28,7 +29,7 @@ impl Access {
         Ok(metrics)
     }
 
-    /// Refused unless all streams are in the caller's scope: traffic is not counted by stream.
+    /// Refused for a token that is scoped to some streams: traffic is not counted by stream.
     pub async fn basin_usage(
         &self,
         basin: &BasinName,
@@ -36,9 +37,9 @@ impl Access {
         asked: Asked,
     ) -> Result<Vec<Metric>, ServiceError> {
         self.may(Operation::BasinMetrics, Some(basin), None, None)?;
-        if self.caller.listed(|scope| &scope.streams) != Names::all() {
-            let why = "basin metrics cover all streams of the basin, but the access token does not; use \
-                       stream metrics, or a token with an empty stream prefix";
+        if !self.caller.sees_totals(Operation::BasinMetrics) {
+            let why = "basin metrics cover all streams of the basin, but the access token is scoped to some; \
+                       use stream metrics, or a token for all streams or for none";
             return Err(self.too_narrow(Operation::BasinMetrics, Subject::basin(basin), why));
         }
         self.frontend.basin_usage(basin, set, asked).await
@@ -54,17 +55,15 @@ impl Access {
         self.frontend.stream_usage(basin, &stream, asked).await
     }
 
-    /// Refuses a caller who may not see how the node is. A token for some basins is a tenant's, and one for none a scraper's.
+    /// Refuses a caller who may not see how the node is.
     pub fn see_metrics(&self) -> Result<(), ServiceError> {
         self.may(Operation::AccountMetrics, None, None, None)?;
-        match self.caller.listed(|scope| &scope.basins) {
-            Names::Exact(name) | Names::Prefix(name) if name.is_empty() => Ok(()),
-            _ => {
-                let why = "/metrics covers all basins, but the access token is scoped to some; use a token \
-                           with an empty basin prefix, or without basins";
-                Err(self.too_narrow(Operation::AccountMetrics, Subject::default(), why))
-            }
+        if !self.caller.sees_totals(Operation::AccountMetrics) {
+            let why = "/metrics covers the whole account, but the access token is scoped to a part of it; use a \
+                       token for all basins or for none, without an automatic stream prefix";
+            return Err(self.too_narrow(Operation::AccountMetrics, Subject::default(), why));
         }
+        Ok(())
     }
 
     fn too_narrow(&self, operation: Operation, subject: Subject, why: &str) -> ServiceError {

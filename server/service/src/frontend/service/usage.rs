@@ -70,12 +70,13 @@ impl Frontend {
         }
     }
 
-    /// Of these basins. Operations of the account belong to no basin, so a part of the basins has none.
+    /// Of these basins. Operations of the account belong to no basin, and are told only with `totals`.
     pub async fn account_usage(
         &self,
         set: AccountSet,
         asked: Asked,
         basins: &Names,
+        totals: bool,
     ) -> Result<Vec<Metric>, ServiceError> {
         let period = self.period(asked).await?;
         let metrics = match set {
@@ -85,7 +86,7 @@ impl Frontend {
             }),
             AccountSet::AccountOps => {
                 let interval = asked.interval.unwrap_or(Interval::Hour);
-                let rows = if *basins == Names::all() {
+                let rows = if totals {
                     self.meta.state().usage(None, period.minutes())
                 } else {
                     Ok(Vec::new())
