@@ -5,6 +5,8 @@
 
 use bytes::Bytes;
 use millrace_api::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
+use millrace_api::position::SeqNum;
+use millrace_api::read::ReadStart;
 use tokio::time::timeout_at;
 
 use super::{ReadSession, Source};
@@ -38,6 +40,18 @@ impl Rendering {
         factor * metered_bytes.min(BATCH_METERED_BYTES_MAX)
             + RECORD_OVERHEAD_BYTES * count.min(BATCH_RECORDS_MAX)
             + BATCH_OVERHEAD_BYTES
+    }
+}
+
+/// Where a unary read starts again after it has dropped its records, of which `first` was the first.
+///
+/// Only a start that depends on the tail is replaced. The stream may have been recreated meanwhile, and a read of the new
+/// one must not skip the records below the old one's trim point.
+pub(super) fn start_again(start: ReadStart, clamp: bool, first: SeqNum) -> ReadStart {
+    match start {
+        ReadStart::SeqNum(asked) => ReadStart::SeqNum(asked.min(first)),
+        ReadStart::Timestamp(_) if !clamp => start,
+        ReadStart::Timestamp(_) | ReadStart::TailOffset(_) => ReadStart::SeqNum(first),
     }
 }
 
@@ -169,6 +183,20 @@ mod tests {
     use millrace_api::proto::{AppendInput, AppendRecord, Header};
 
     use super::*;
+
+    #[test]
+    fn a_read_starts_again_no_later_than_it_asked_for() {
+        use ReadStart::{SeqNum, TailOffset, Timestamp};
+        for (start, clamp, again) in [
+            (SeqNum(0), false, SeqNum(0)),
+            (SeqNum(500), true, SeqNum(100)),
+            (Timestamp(7), false, Timestamp(7)),
+            (Timestamp(7), true, SeqNum(100)),
+            (TailOffset(0), false, SeqNum(100)),
+        ] {
+            assert_eq!(start_again(start, clamp, 100), again);
+        }
+    }
 
     #[test]
     fn the_reservation_covers_the_records_that_grow_most() {

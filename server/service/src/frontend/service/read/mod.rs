@@ -99,7 +99,10 @@ impl Frontend {
                 Ok((batch, _)) => batch.end_seq() - batch.count as u64,
                 Err(error) => break Err(error),
             };
-            (request.start, request.wait) = (ReadStart::SeqNum(first), None);
+            (request.start, request.wait) = (
+                self::memory::start_again(request.start, request.clamp, first),
+                None,
+            );
             if let Err(error) = Box::pin(self.wait_for_memory(who, memory)).await {
                 break Err(error);
             }
