@@ -62,6 +62,17 @@ async fn a_cascade_finds_what_a_revoked_token_has_issued() {
 }
 
 #[tokio::test]
+async fn a_leaked_token_cannot_escape_a_cascade_by_reusing_its_id() {
+    let node = node(|_| {});
+    let root = operator_of(&node).await;
+    let heir = child(&child(&root, "a-leaked").await, "a-heir").await;
+    heir.delete("/access-tokens/a-leaked").await.expect(204);
+    child(&heir, "a-leaked").await;
+    assert_eq!(cascade(&root, "a-leaked").await, 2);
+    assert_eq!(ids(&listed(&root).await), ["root"]);
+}
+
+#[tokio::test]
 async fn a_cascade_stays_within_the_callers_scope() {
     let node = node(|_| {});
     let root = operator_of(&node).await;

@@ -66,9 +66,22 @@ impl Frontend {
         let valid = match found.map_err(|error| read_error(&error.into()))? {
             Some(token) if token.is_over(now_ms) => None,
             Some(token) if !is_seen(&token) => return Err(not_found()),
-            token => token.map(|token| token.as_issuer()),
+            token => token,
         };
-        let (mut tops, mut after) = (BTreeSet::from_iter(valid.clone()), None);
+        let (mut tops, mut after) = (
+            valid
+                .iter()
+                .map(|token| token.as_issuer())
+                .collect::<BTreeSet<_>>(),
+            None,
+        );
+        // An earlier token with the ID is meant too if the valid one descends from it. Otherwise a leaked token could
+        // have itself replaced by a decoy, and keep its other descendants.
+        let is_meant = |top: &Issuer| {
+            valid
+                .as_ref()
+                .is_none_or(|valid| valid.as_issuer() == *top || valid.issuers.contains(top))
+        };
         loop {
             let step = self
                 .meta
@@ -76,7 +89,7 @@ impl Frontend {
                 .at_once(|state| state.access_tokens_below(id, after.as_ref()));
             let mut step = step.map_err(|error| read_error(&error.into()))?;
             for (top, token) in &step {
-                if token.is_over(now_ms) || valid.as_ref().is_some_and(|valid| valid != top) {
+                if token.is_over(now_ms) || !is_meant(top) {
                     continue;
                 }
                 if !is_seen(token) {
