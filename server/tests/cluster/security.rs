@@ -202,6 +202,18 @@ async fn below_version_3_a_new_node_asks_the_voters_and_finalizing_records_their
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn below_version_3_a_restarted_member_with_tokens_adopts_the_other_settings() {
+    let mut cell = Cell::start_with(never_finalized).await;
+    let version = Version(2);
+    cell.meta(0).propose(SetVersion { version }).await.unwrap();
+    restart(&mut cell, 0, |settings| never_finalized(strict(settings))).await;
+    restart(&mut cell, 1, |settings| never_finalized(tokens(settings))).await;
+    assert_eq!(get(cell.http(1), "/metrics").await, 401);
+    assert!(cell.node(1).audit().is_in(AUDIT));
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_replica_is_behind_hears_it_from_the_leader() {
     let cell = Cell::start().await;
     let status = healthy(&cell.cluster_addrs()[0].to_string()).await;

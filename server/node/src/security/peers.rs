@@ -12,7 +12,7 @@ use millrace_raft::group::Meta;
 use millrace_raft::record::Security;
 use tokio::time::sleep;
 
-use super::{SecurityError, has_had_tokens};
+use super::{RECORDED_SINCE, SecurityError, has_had_tokens};
 use crate::admin::args::Reach;
 use crate::admin::client::Client;
 use crate::config::ClusterConfig;
@@ -35,7 +35,8 @@ pub(super) async fn ask(
         .map_err(MetaError::from)?
         .is_none();
     let may_lack_tokens = !own.tokens && has_had_tokens(meta)?;
-    if !is_new && !may_lack_tokens {
+    // Where nothing can be recorded, a member would otherwise lose at a restart what it adopted when it was new.
+    if !is_new && !may_lack_tokens && meta.version()? >= RECORDED_SINCE {
         return Ok(Security::default());
     }
     let answers = answers(cluster, meta, env).await?;
