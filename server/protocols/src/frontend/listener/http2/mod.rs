@@ -29,6 +29,7 @@ use self::request::Bodies;
 use super::gather::gather;
 use super::peer::Peer;
 use super::routes::Routes;
+use super::stall::Congestion;
 
 /// Bytes a client may send on one stream before we have read them. More than the 5 MiB that SDKs let wait for
 /// acknowledgement, so that their own bound decides and not ours; and 400 MiB/s over a round trip of 20 ms. Messages
@@ -85,7 +86,7 @@ where
         .handshake(meter.wrap(io));
     let mut connection = writes.drive(handshake).await?;
     let pings = connection.ping_pong().expect("it is taken once");
-    let lost = pin!(keep_alive(pings, &meter));
+    let lost = pin!(keep_alive(pings, &meter, &peer.congestion));
     let mut lost = rare(lost);
     let closing = pin!(peer.closing.run_until_cancelled(peer.idle_for(idle_timeout)));
     let mut bodies = Bodies::default();
@@ -129,18 +130,26 @@ async fn accept<T: AsyncRead + AsyncWrite + Unpin>(
 }
 
 /// Pings a silent client. Returns only if it does not answer.
-async fn keep_alive(mut pings: PingPong, meter: &Meter) -> Error {
+///
+/// The ping waits behind responses on a slow link, and its answer behind requests that this node does not read yet. So it
+/// times out only if nothing came and no write had to wait. Writes that wait have a deadline of their own.
+async fn keep_alive(mut pings: PingPong, meter: &Meter, congestion: &Congestion) -> Error {
     loop {
         let last_read = meter.last_read();
         sleep_until(last_read + PING_INTERVAL).await;
         if meter.last_read() > last_read {
             continue;
         }
-        match timeout(PING_TIMEOUT, pings.ping(Ping::opaque())).await {
-            Ok(Ok(_)) => {}
-            // The connection is closing, and reports why.
-            Ok(Err(_)) => return std::future::pending().await,
-            Err(_) => return io::Error::new(io::ErrorKind::TimedOut, "HTTP/2 ping timed out").into(),
+        let mut pong = pin!(pings.ping(Ping::opaque()));
+        loop {
+            let before = (meter.last_read(), congestion.total());
+            match timeout(PING_TIMEOUT, &mut pong).await {
+                Ok(Ok(_)) => break,
+                // The connection is closing, and reports why.
+                Ok(Err(_)) => return std::future::pending().await,
+                Err(_) if (meter.last_read(), congestion.total()) != before => {}
+                Err(_) => return io::Error::new(io::ErrorKind::TimedOut, "HTTP/2 ping timed out").into(),
+            }
         }
     }
 }

@@ -265,3 +265,42 @@ async fn a_client_that_answers_no_ping_is_disconnected() {
     assert!(error.to_string().contains("ping"), "{error}");
     assert_eq!(start.elapsed(), PING_INTERVAL + PING_TIMEOUT);
 }
+
+/// The client has a large window and nothing to say, and the ping is half a minute behind in the link's buffer.
+#[tokio::test(start_paused = true)]
+async fn a_reader_on_a_slow_link_is_not_cut_for_a_late_pong() {
+    use tokio::io::AsyncReadExt;
+
+    use crate::frontend::listener::stall::Impatient;
+
+    let endless = async || {
+        let chunks = futures::stream::repeat_with(|| io::Result::Ok(Bytes::from(vec![0; 16 * 1024])));
+        Body::from_stream(chunks)
+    };
+    let routes = Routes::new(Router::new().route("/endless", post(endless)));
+    let ((near, link_near), (link_far, far)) = (duplex(64 * 1024), duplex(64 * 1024));
+    let (mut from_client, mut to_client) = tokio::io::split(link_near);
+    let (mut from_server, mut to_server) = tokio::io::split(link_far);
+    tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_server).await });
+    tokio::spawn(async move {
+        let mut piece = [0; 2048];
+        while let Ok(len @ 1..) = from_server.read(&mut piece).await {
+            to_client.write_all(&piece[..len]).await.unwrap();
+            sleep(Duration::from_secs(1)).await;
+        }
+    });
+    let peer = Peer::alone();
+    let far = Impatient::new(far, peer.congestion.clone());
+    let server = tokio::spawn(serve(far, routes, peer, IDLE_TIMEOUT));
+    let mut client = h2::client::Builder::new();
+    client
+        .initial_window_size(16 << 20)
+        .initial_connection_window_size(16 << 20);
+    let (mut requests, connection) = client.handshake::<_, Bytes>(near).await.unwrap();
+    tokio::spawn(connection);
+    let request = Request::post("http://test/endless").body(()).unwrap();
+    let (response, _) = requests.send_request(request, true).unwrap();
+    let _response = response.await.unwrap();
+    sleep(Duration::from_secs(300)).await;
+    assert!(!server.is_finished());
+}
