@@ -11,6 +11,8 @@ use crate::memory::Account;
 #[derive(Default)]
 pub(crate) struct Backlog {
     pub bytes: AtomicUsize,
+    /// All bytes that were read from the socket. It wraps around.
+    pub received: AtomicUsize,
     /// Set while the connection does not read from its socket.
     pub is_paused: AtomicBool,
     /// Of the connection, while it is paused.
@@ -47,6 +49,16 @@ impl Inflow {
 
     pub fn backlog(&self) -> &Backlog {
         &self.backlog
+    }
+
+    /// The most that a client can have sent ahead of a request's next bytes.
+    pub fn window(&self) -> usize {
+        self.window
+    }
+
+    /// See [`Backlog::received`].
+    pub fn received(&self) -> usize {
+        self.backlog.received.load(Relaxed)
     }
 
     /// Whether the client may be unable to send because of other requests on the connection.

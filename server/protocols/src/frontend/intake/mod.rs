@@ -4,6 +4,8 @@
 //!   Otherwise a message waits until it can have all that it may need. So messages never wait for each other.
 //! - **A message may stall for [`PATIENCE`].** Each byte earns back a millisecond of that, so that a slow link has all
 //!   the time it needs, and a trickle has not. Time in which this node holds the client back does not count.
+//! - **On HTTP/2 the connection's bytes earn patience too**, up to one window between two chunks: a request sees nothing
+//!   of a DATA frame until all of it is there, nor while frames of other requests are ahead of it.
 
 mod inflow;
 mod messages;
@@ -68,6 +70,10 @@ pub(crate) struct Intake {
     lease: Lease,
     patience: Duration,
     tick: Option<Pin<Box<Sleep>>>,
+    /// What the connection had received when it was last looked at.
+    seen: usize,
+    /// Bytes of the connection that have earned patience since the last chunk.
+    credited: usize,
 }
 
 impl Intake {
@@ -78,6 +84,8 @@ impl Intake {
             lease: budget.account.lease(),
             patience: PATIENCE,
             tick: None,
+            seen: budget.inflow.as_ref().map_or(0, Inflow::received),
+            credited: 0,
         }
     }
 
@@ -97,10 +105,15 @@ impl Intake {
             // Trailers of a request have no agreed meaning.
             let chunk = frame.into_data().unwrap_or_default();
             if !chunk.is_empty() {
-                self.patience = PATIENCE.min(self.patience + Duration::from_millis(chunk.len() as u64));
+                self.earn(chunk.len());
+                (self.seen, self.credited) = (self.inflow.as_ref().map_or(0, Inflow::received), 0);
                 return Poll::Ready(Ok(Some(chunk)));
             }
         }
+    }
+
+    fn earn(&mut self, bytes: usize) {
+        self.patience = PATIENCE.min(self.patience + Duration::from_millis(bytes as u64));
     }
 
     fn poll_stalled(&mut self, cx: &mut Context<'_>) -> Poll<ServiceError> {
@@ -110,6 +123,14 @@ impl Intake {
             self.tick = None;
             if !self.inflow.as_ref().is_some_and(Inflow::is_held_back) {
                 self.patience = self.patience.saturating_sub(TICK);
+            }
+            if let Some(inflow) = &self.inflow {
+                let received = inflow.received();
+                let bytes = received
+                    .wrapping_sub(self.seen)
+                    .min(inflow.window() - self.credited);
+                (self.seen, self.credited) = (received, self.credited + bytes);
+                self.earn(bytes);
             }
         }
         Poll::Ready(ServiceError::new(

@@ -159,6 +159,26 @@ async fn time_in_which_the_connection_holds_the_client_back_does_not_count() {
     assert_eq!(code(intake.chunk(true).await), "request_timeout");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_request_waits_for_a_long_frame_on_a_slow_connection_but_not_beyond_a_window() {
+    let (backlog, mut request) = (Arc::new(Backlog::default()), Extensions::new());
+    request.insert(Inflow::new(backlog.clone(), MIB));
+    let budget = BodyBudget::new(&Memory::default(), Client::Local, &request);
+    let mut intake = Intake::new(&budget, stalling(Vec::new()));
+    let began = Instant::now();
+    let link = async {
+        loop {
+            sleep(TICK).await;
+            backlog.received.fetch_add(MIB / 128, Relaxed);
+        }
+    };
+    tokio::select! {
+        chunk = intake.chunk(true) => assert_eq!(code(chunk), "request_timeout"),
+        () = link => {}
+    }
+    assert!(began.elapsed() > 128 * TICK, "{:?}", began.elapsed());
+}
+
 #[tokio::test]
 async fn the_head_of_a_message_that_is_too_long_reaches_its_decoder_at_once() {
     for (head, framing) in [(&[0, 255, 0, 0, 0][..], STREAM), (&[255, 0, 0][..], Framing::S2s)] {

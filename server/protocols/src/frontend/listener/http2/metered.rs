@@ -19,6 +19,8 @@ struct Reads {
     /// Of the current round.
     bytes_left: usize,
     last: Instant,
+    /// Of all rounds. It wraps around.
+    total: usize,
 }
 
 /// At the end of a round its reads are pending **without a wake-up**: whoever polls it must then call
@@ -33,6 +35,7 @@ impl Meter {
         Self(Arc::new(Mutex::new(Reads {
             bytes_left: ROUND_BYTES,
             last: Instant::now(),
+            total: 0,
         })))
     }
 
@@ -43,6 +46,10 @@ impl Meter {
 
     pub(super) fn is_round_over(&self) -> bool {
         self.0.lock().bytes_left == 0
+    }
+
+    pub(super) fn total(&self) -> usize {
+        self.0.lock().total
     }
 
     pub(super) fn next_round(&self) {
@@ -70,7 +77,9 @@ impl<T: AsyncRead + Unpin> AsyncRead for Metered<T> {
         }
         let before = buf.filled().len();
         ready!(Pin::new(&mut io.take(reads.bytes_left as u64)).poll_read(cx, buf))?;
-        reads.bytes_left -= buf.filled().len() - before;
+        let read = buf.filled().len() - before;
+        reads.bytes_left -= read;
+        reads.total = reads.total.wrapping_add(read);
         reads.last = Instant::now();
         Poll::Ready(Ok(()))
     }

@@ -122,7 +122,10 @@ async fn accept<T: AsyncRead + AsyncWrite + Unpin>(
                 }
                 Poll::Ready(None) => return Poll::Ready(Ok(())),
                 Poll::Pending if meter.is_round_over() && bodies.compact(cx) => meter.next_round(),
-                Poll::Pending => return Poll::Pending,
+                Poll::Pending => {
+                    bodies.set_received(meter.total());
+                    return Poll::Pending;
+                }
             }
         }
     })

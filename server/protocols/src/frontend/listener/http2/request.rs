@@ -67,6 +67,11 @@ impl Bodies {
         })
     }
 
+    /// Tells the handlers how many bytes the connection has read so far.
+    pub(super) fn set_received(&self, bytes: usize) {
+        self.backlog.received.store(bytes, Relaxed);
+    }
+
     /// Takes all unread DATA frames out of h2, and returns whether the connection may read more. If not, `cx` is woken
     /// when that may have changed.
     pub(super) fn compact(&mut self, cx: &mut Context<'_>) -> bool {
