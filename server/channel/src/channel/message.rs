@@ -20,6 +20,7 @@ use crate::traces::Span;
 
 /// A request to a channel. Every answer goes through the request's own `oneshot`. A requester that went away costs
 /// nothing but the answer.
+#[allow(clippy::large_enum_variant)] // Most requests are appends; a box would cost each an allocation.
 pub enum Request {
     Append(Append),
     Read(Read),

@@ -217,7 +217,7 @@ mod tests {
             let (batch, mut stored) = (AppendBatch::from_proto(input).unwrap(), BytesMut::new());
             batch.encode_record(0, u64::MAX - 1, u64::MAX, &mut stored);
             let (tail, mut text) = (Some(StreamPosition::new(u64::MAX, u64::MAX)), Vec::new());
-            json::write_read_batch(&mut text, [&stored[..]].into_iter(), tail, Format::Raw).unwrap();
+            json::write_read_batch(&mut text, [&stored[..]], tail, Format::Raw).unwrap();
             let metered_bytes = 8 + 4 * headers + body;
             assert!(stored.len() <= Rendering::Protobuf.size_max(1, metered_bytes));
             assert!(text.len() <= Rendering::Json.size_max(1, metered_bytes));
