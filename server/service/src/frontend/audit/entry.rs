@@ -11,7 +11,7 @@ use super::{DONE, Shared};
 use crate::channel::handle::Pending;
 use crate::channel::message::{AppendAck, Refusal};
 
-/// Has a place in the audit. Nothing is noted if it is dropped before the change begins.
+/// Has had its turn in the audit. Nothing is noted if it is dropped before the change begins.
 #[must_use]
 #[derive(Default)]
 pub struct Entry(Option<Box<Begun>>);
@@ -63,16 +63,32 @@ impl Entry {
         result
     }
 
+    /// For an append, which may wait for its own channel without end: it gives its place back, and takes one again in
+    /// [`watch`](Self::watch). The memory for appends bounds how many do that.
+    pub(super) fn without_place(mut self) -> Self {
+        if let Some(begun) = &mut self.0 {
+            begun.place = None;
+        }
+        self
+    }
+
     /// Passes a channel's answer on, and notes it also if the client is gone or reads no acknowledgements.
     pub fn watch(self, reply: Pending<AppendAck>) -> Pending<AppendAck> {
-        if self.0.is_none() {
+        let Some(mut begun) = self.0 else {
             return reply;
-        }
+        };
         let (pass_on, passed) = oneshot::channel();
         tokio::spawn(async move {
-            let answer = async { reply.await.unwrap_or(Err(Refusal::Unknown)) };
-            let answer = self.around(answer, Refusal::may_have_happened).await;
+            let answer = reply.await.unwrap_or(Err(Refusal::Unknown));
+            begun.outcome = match &answer {
+                Ok(_) => Some(DONE),
+                Err(refusal) => refusal.may_have_happened().then_some(ErrorCode::Other.as_str()),
+            };
             let _ = pass_on.send(answer);
+            if begun.outcome.is_some() {
+                let place = begun.shared.changes.place().await;
+                begun.place = place;
+            }
         });
         passed
     }

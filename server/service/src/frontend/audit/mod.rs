@@ -44,7 +44,7 @@ use crate::auth::Commands;
 use crate::env::Env;
 use crate::error::ServiceError;
 
-/// Changes that are under way or wait to be written.
+/// Changes that wait to be written, and those other than trims that are under way.
 const CHANGES_MAX: usize = 4096;
 /// Refusals that wait to be written.
 const REFUSALS_MAX: usize = 1024;
@@ -190,7 +190,9 @@ impl Audit {
         };
         let subject = Subject::stream(basin, stream).with(Detail::Trim { trim_point });
         // In memory of its own: few appends trim.
-        Box::pin(self.begin(by(), Operation::Trim.as_str(), subject)).await
+        Box::pin(self.begin(by(), Operation::Trim.as_str(), subject))
+            .await
+            .without_place()
     }
 
     /// Refuses a batch with commands that this caller may not append there.

@@ -112,3 +112,34 @@ async fn a_trim_that_may_have_happened_is_noted_although_its_client_is_gone() {
     });
     assert_eq!(written(&mut writer), [trim]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn trims_that_wait_for_their_channel_take_no_place_and_are_all_noted_later() {
+    const TRIMS: usize = CHANGES_MAX + 100;
+    let (audit, mut writer) = audit();
+    let input = AppendInput {
+        records: vec![Command::Trim(1).to_record()],
+        ..AppendInput::default()
+    };
+    let batch = AppendBatch::from_proto(input).unwrap();
+    let (basin, stream) = (basin(), StreamName::new("s").unwrap());
+    let mut stalled = Vec::new();
+    for _ in 0..TRIMS {
+        let entry = audit
+            .begin_append(Actor::default, &batch, (&basin, &stream))
+            .await;
+        let (answer, reply) = oneshot::channel();
+        drop(entry.watch(reply));
+        stalled.push(answer);
+    }
+    change(&audit).await;
+    assert_eq!(
+        written(&mut writer),
+        [json!({"node": 7, "operation": "change", "outcome": "done"})]
+    );
+    drop(stalled);
+    for count in [CHANGES_MAX, TRIMS - CHANGES_MAX] {
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(written(&mut writer).len(), count);
+    }
+}
