@@ -176,7 +176,9 @@ impl Access {
     /// Has the service do something for the caller.
     async fn asked<T>(&self, request: impl Future<Output = T>) -> T {
         let audit = self.frontend.audit();
-        audit.asked_by(|| self.actor(), request).await
+        audit
+            .asked_by(|| (self.actor(), self.caller.clone()), request)
+            .await
     }
 
     /// The caller, as the audit names them.

@@ -40,7 +40,7 @@ pub use self::event::{Actor, Detail, Subject};
 use self::room::{Place, Room};
 use self::sampling::Sampling;
 pub use self::writer::{AuditError, Writer};
-use crate::auth::Commands;
+use crate::auth::{Caller, Commands};
 use crate::env::Env;
 use crate::error::ServiceError;
 
@@ -52,7 +52,7 @@ const DONE: &str = "done";
 
 tokio::task_local! {
     /// Whose request this task carries out.
-    static BY: Actor;
+    static BY: Option<(Actor, Caller)>;
 }
 
 /// Notes events, if there is an audit. Clones share it.
@@ -105,20 +105,27 @@ impl Audit {
     /// Carries out a request of this caller, whose name is on whatever it changes.
     pub fn asked_by<F: Future>(
         &self,
-        by: impl FnOnce() -> Actor,
+        by: impl FnOnce() -> (Actor, Caller),
         request: F,
-    ) -> tokio::task::futures::TaskLocalFuture<Actor, F> {
-        let by = if self.0.load().is_some() {
-            by()
-        } else {
-            Actor::default()
-        };
+    ) -> tokio::task::futures::TaskLocalFuture<Option<(Actor, Caller)>, F> {
+        let by = self.0.load().is_some().then(by);
         BY.scope(by, request)
     }
 
     /// Whose request this task carries out: see [`Self::asked_by`].
     pub fn asker() -> Actor {
-        BY.try_with(Clone::clone).unwrap_or_default()
+        let actor = BY.try_with(|by| by.as_ref().map(|(actor, _)| actor.clone()));
+        actor.ok().flatten().unwrap_or_default()
+    }
+
+    /// Fails if the asker's token is not valid any more. Nothing was proposed then, and a retry is told `authn`.
+    fn check_asker() -> Result<(), MetaError> {
+        match BY.try_with(|by| by.as_ref().map(|(_, caller)| caller.check())) {
+            Ok(Some(Err(error))) => Err(MetaError::Retry(format!(
+                "after waiting for the audit log: {error}"
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// Proposes a command, and notes each thing that was changed by it. That happens also if the client is gone by then.
@@ -136,7 +143,12 @@ impl Audit {
         let Some(shared) = self.0.load_full() else {
             return meta.propose(command).await;
         };
-        let mut first = Some(shared.changes.place().await);
+        let mut place = shared.changes.free_place();
+        if place.is_none() {
+            place = shared.changes.place().await;
+            Self::check_asker()?;
+        }
+        let mut first = Some(place);
         let (by, meta) = (Self::asker(), meta.clone());
         let proposed = tokio::spawn(async move {
             let reply = meta.propose(command).await?;
