@@ -2,7 +2,7 @@
 
 use super::Outcome;
 use crate::command::{RaiseSecurity, Response, SetSecurity};
-use crate::state::table::{ReadTable, SecurityTable};
+use crate::state::table::{ReadTable, SecuritySetTable, SecurityTable};
 use crate::state::txn::Txn;
 
 pub fn raise(txn: &mut Txn<'_>, c: &RaiseSecurity) -> Outcome<Response> {
@@ -13,5 +13,6 @@ pub fn raise(txn: &mut Txn<'_>, c: &RaiseSecurity) -> Outcome<Response> {
 
 pub fn set(txn: &mut Txn<'_>, c: &SetSecurity) -> Outcome<Response> {
     txn.write::<SecurityTable>(&(), &c.0);
+    txn.write::<SecuritySetTable>(&(), &());
     Ok(Response::Done)
 }

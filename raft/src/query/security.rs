@@ -3,12 +3,17 @@
 use super::{StateReader, View};
 use crate::error::StoreError;
 use crate::record::Security;
-use crate::state::table::{ReadTable, SecurityTable};
+use crate::state::table::{ReadTable, SecuritySetTable, SecurityTable};
 
 impl View<'_> {
     /// `None` until something is recorded, and always below version 3.
     pub fn security(&self) -> Result<Option<Security>, StoreError> {
         self.state.row::<SecurityTable>(&())
+    }
+
+    /// Whether an operator has ever set them. Until then they are only what some voters have recorded so far.
+    pub fn is_security_set(&self) -> Result<bool, StoreError> {
+        Ok(self.state.row::<SecuritySetTable>(&())?.is_some())
     }
 }
 
@@ -16,5 +21,10 @@ impl StateReader {
     /// The latest row, without a snapshot: one get.
     pub fn security(&self) -> Result<Option<Security>, StoreError> {
         View::new(&*self.db).security()
+    }
+
+    /// The latest row, without a snapshot: one get.
+    pub fn is_security_set(&self) -> Result<bool, StoreError> {
+        View::new(&*self.db).is_security_set()
     }
 }

@@ -175,6 +175,7 @@ pub const APPLIED: &[u8] = b"applied";
 pub const CELL: &[u8] = b"cell";
 pub const VERSION: &[u8] = b"version";
 pub const SECURITY: &[u8] = b"security";
+pub const SECURITY_SET: &[u8] = b"security_set";
 
 table! {
     /// How far the state follows the log.
@@ -198,6 +199,12 @@ table! {
     SecurityTable in System: () => Security;
     key () => SECURITY.to_vec(), _bytes => Ok(());
     row row => security::message(row), (_, message: pb::Security) => security::settings(message);
+}
+table! {
+    /// Has a row once an operator has set the security settings.
+    SecuritySetTable in System: () => ();
+    key () => SECURITY_SET.to_vec(), _bytes => Ok(());
+    row () => pb::SecuritySet {}, (_, _message: pb::SecuritySet) => Ok(());
 }
 table! {
     Zones in Zones: u32 => ZoneGen;

@@ -42,7 +42,9 @@ fn nodes_only_raise_the_settings_and_an_operator_replaces_them() {
         model.ok(RaiseSecurity(raised));
         assert_eq!(model.view().security().unwrap(), Some(then));
     }
+    assert!(!model.view().is_security_set().unwrap());
     model.ok(SetSecurity(Security::default()));
+    assert!(model.view().is_security_set().unwrap());
     assert_eq!(model.view().security().unwrap(), Some(Security::default()));
     assert_eq!([RaiseSecurity::SINCE, SetSecurity::SINCE], [Version(3); 2]);
 }

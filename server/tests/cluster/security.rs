@@ -233,3 +233,57 @@ async fn a_node_whose_replica_is_behind_hears_it_from_the_leader() {
     cell.wire.heal();
     cell.stop_all().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_weaker_record_does_not_open_a_node_that_adopted_tokens() {
+    let mut cell = Cell::start_with(never_finalized).await;
+    cell.meta(0)
+        .propose(SetVersion { version: Version(2) })
+        .await
+        .unwrap();
+    restart(&mut cell, 0, |settings| never_finalized(tokens(settings))).await;
+    restart(&mut cell, 1, never_finalized).await;
+    cell.stop(0).await;
+    let security = Security {
+        audit: Some(BasinName::new(AUDIT).unwrap()),
+        ..Security::default()
+    };
+    until("only the audit basin is recorded", async || {
+        let meta = cell.meta(1);
+        meta.propose(SetVersion { version: Version(3) }).await.is_ok()
+            && meta.propose(RaiseSecurity(security.clone())).await.is_ok()
+    })
+    .await;
+    until("the node follows the record", async || {
+        cell.node(1).audit().is_in(AUDIT)
+    })
+    .await;
+    sleep(Duration::from_millis(500)).await;
+    assert_eq!(get(cell.http(1), "/v1/basins").await, 401);
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_voter_whose_start_fails_records_nothing() {
+    let mut cell = Cell::start().await;
+    cell.stop(0).await;
+    let settings = Settings {
+        // A client's basin.
+        audit: Some(cell.basin.clone()),
+        ..tokens(cell.settings())
+    };
+    let config = NodeConfig::resolve(settings).expect("a valid configuration");
+    let started = timeout(PATIENCE, Node::start(config, Env::system())).await;
+    let why = started
+        .expect("an end in time")
+        .err()
+        .expect("no start")
+        .to_string();
+    assert!(why.contains("not an audit basin"), "{why}");
+    until("the replica is current", async || {
+        cell.meta(1).linearize().await.is_ok()
+    })
+    .await;
+    assert_eq!(cell.meta(1).state().security().unwrap(), None);
+    cell.stop_all().await;
+}

@@ -338,6 +338,9 @@ impl Node {
             let converged = Declaration::read(path)?.apply(&frontend).await?;
             tracing::info!(?converged, path = %path.display(), "applied the init file");
         }
+        if let Some(policy) = &policy {
+            policy.record().await?;
+        }
         let mut registry = Registry::default();
         metrics::register(meta, &mut registry);
         channels.register(&mut registry);

@@ -17,7 +17,6 @@ use crate::env::Env;
 use crate::frontend::audit::Audit;
 use crate::frontend::service::Frontend;
 use crate::lifecycle::Lifecycle;
-use crate::patience::retry;
 
 /// Time between two looks at this node's metadata.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -47,7 +46,6 @@ impl Follower {
             env,
             audit_retention,
         } = self;
-        retry(|| policy.raise(&policy.own)).await?;
         let mut auditing = Auditing {
             basin: policy.own.audit.clone(),
             policy: policy.clone(),
@@ -68,13 +66,14 @@ impl Follower {
         // Apart, because the other two wait for a leader. All end with the node's other tasks.
         tasks.spawn(enforcing.run());
         tasks.spawn(auditing.run(pause));
-        tasks.spawn(record(policy, stop.clone()));
+        tasks.spawn(record(policy, lifecycle.clone(), stop.clone()));
         Ok(())
     }
 }
 
 /// Records this node's settings once the cluster is finalized, or the node is promoted.
-async fn record(policy: Policy, stop: CancellationToken) {
+async fn record(policy: Policy, lifecycle: Lifecycle, stop: CancellationToken) {
+    lifecycle.readied().await;
     while !stop.is_cancelled() {
         if let Err(error) = policy.raise(&policy.own).await {
             tracing::warn!(%error, "failed to record this node's security settings; will retry");

@@ -3,12 +3,13 @@
 //! ```text
 //!  a voter's settings ─► RaiseSecurity ─┐
 //!  an operator ────────► SetSecurity ───┴─► metadata ─┐
-//!  until something is recorded: the voters' answers ──┼─► what a node enforces
+//!  until an operator sets them: the voters' answers ──┼─► what a node enforces
 //!                                  its own settings ──┘
 //! ```
 //!
 //! - A node enforces whatever its own settings or the cluster's require. Only an operator weakens the cluster's.
-//! - Only voters raise them, so that a stray frontend cannot lock the clients of all nodes out.
+//! - Only voters raise them, and only when their start can no longer fail, so that neither a stray frontend nor a
+//!   misconfigured voter that never serves locks the clients of all nodes out.
 //! - A node's replica is current when it starts, because it has waited for a quorum. Later, heartbeats also say whether
 //!   tokens are required, in case the replica falls behind. A node that reaches no leader keeps what it enforces.
 //! - Nothing is recorded below version 3 of the cluster: see `peers`.
@@ -66,7 +67,8 @@ pub fn has_had_tokens(meta: &Meta) -> Result<bool, MetaError> {
 pub struct Policy {
     meta: Meta,
     own: Security,
-    /// What the voters' settings required when this node started. Counts until something is recorded.
+    /// What the voters' settings required when this node started. Counts until an operator sets the cluster's: voters
+    /// record theirs one by one, and the weaker may be first.
     of_voters: Security,
 }
 
@@ -83,22 +85,24 @@ impl Policy {
             own,
             of_voters: Security::default(),
         };
-        let mut early = policy.own.clone();
-        // An existing basin may be a client's. It is recorded once this node has opened it as its audit log.
-        if let Some(basin) = &policy.own.audit
-            && meta.state().basin(basin).map_err(MetaError::from)?.is_some()
-        {
-            early.audit = None;
-        }
-        retry(|| policy.raise(&early)).await?;
-        if policy.recorded()?.is_none() {
-            policy.of_voters = peers::ask(&policy.own, cluster, meta, env).await?;
+        if !policy.is_set()? {
+            let known = policy.recorded()?.unwrap_or_default().with(&policy.own);
+            policy.of_voters = peers::ask(&known, cluster, meta, env).await?;
         }
         Ok(policy)
     }
 
     fn recorded(&self) -> Result<Option<Security>, MetaError> {
         Ok(self.meta.state().security()?)
+    }
+
+    fn is_set(&self) -> Result<bool, MetaError> {
+        Ok(self.meta.state().is_security_set()?)
+    }
+
+    /// Records this node's settings for the cluster, if it may. The last step of a start that can fail.
+    pub async fn record(&self) -> Result<(), MetaError> {
+        retry(|| self.raise(&self.own)).await
     }
 
     fn is_voter(&self) -> bool {
@@ -122,7 +126,8 @@ impl Policy {
     pub fn enforced(&self) -> Result<Security, MetaError> {
         Ok(match self.recorded()? {
             Some(_) if planted(Bug::SecurityOwn) => self.own.clone(),
-            Some(recorded) => recorded.with(&self.own),
+            Some(recorded) if self.is_set()? => recorded.with(&self.own),
+            Some(recorded) => recorded.with(&self.own).with(&self.of_voters),
             None => self.own.with(&self.of_voters),
         })
     }

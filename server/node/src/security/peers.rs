@@ -1,4 +1,4 @@
-//! Asks the voters for their settings, while the metadata have none: below version 3, and in a new cluster.
+//! Asks the voters for their settings, which the metadata may lack: below version 3, and in a new cluster.
 //!
 //! Earlier releases do not report them. All that they leave is a root token, which stays when authentication is turned off
 //! again. That keeps a new node without tokens out. It does not stop a member, whose restart may be part of the upgrade of
@@ -22,9 +22,9 @@ use crate::env::Env;
 const TIMEOUT: Duration = Duration::from_secs(4);
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// What the other voters' settings require.
+/// What the other voters' settings require. `known` is what this node enforces anyway.
 pub(super) async fn ask(
-    own: &Security,
+    known: &Security,
     cluster: &ClusterConfig,
     meta: &Meta,
     env: &Env,
@@ -34,7 +34,7 @@ pub(super) async fn ask(
         .node(cluster.node)
         .map_err(MetaError::from)?
         .is_none();
-    let may_lack_tokens = !own.tokens && has_had_tokens(meta)?;
+    let may_lack_tokens = !known.tokens && has_had_tokens(meta)?;
     // Where nothing can be recorded, a member would otherwise lose at a restart what it adopted when it was new.
     if !is_new && !may_lack_tokens && meta.version()? >= RECORDED_SINCE {
         return Ok(Security::default());
