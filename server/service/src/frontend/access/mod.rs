@@ -25,7 +25,7 @@ use millrace_api::name::{AccessTokenId, BasinName, StreamName};
 pub use self::connection::{ConnectionUser, User};
 use crate::auth::{Auth, Caller, Ending};
 use crate::error::ServiceError;
-use crate::frontend::audit::{Actor, Subject};
+use crate::frontend::audit::{Actor, Audit, Subject};
 use crate::frontend::service::Frontend;
 use crate::frontend::service::types::ListRequest;
 use crate::socket::PeerAddr;
@@ -175,10 +175,7 @@ impl Access {
 
     /// Has the service do something for the caller.
     async fn asked<T>(&self, request: impl Future<Output = T>) -> T {
-        let audit = self.frontend.audit();
-        audit
-            .asked_by(|| (self.actor(), self.caller.clone()), request)
-            .await
+        Audit::asked_by((self.actor(), self.caller.clone()), request).await
     }
 
     /// The caller, as the audit names them.

@@ -52,7 +52,7 @@ const DONE: &str = "done";
 
 tokio::task_local! {
     /// Whose request this task carries out.
-    static BY: Option<(Actor, Caller)>;
+    static BY: (Actor, Caller);
 }
 
 /// Notes events, if there is an audit. Clones share it.
@@ -103,25 +103,24 @@ impl Audit {
     }
 
     /// Carries out a request of this caller, whose name is on whatever it changes.
+    /// Also while there is no audit: the cluster may turn it on during a session.
     pub fn asked_by<F: Future>(
-        &self,
-        by: impl FnOnce() -> (Actor, Caller),
+        by: (Actor, Caller),
         request: F,
-    ) -> tokio::task::futures::TaskLocalFuture<Option<(Actor, Caller)>, F> {
-        let by = self.0.load().is_some().then(by);
+    ) -> tokio::task::futures::TaskLocalFuture<(Actor, Caller), F> {
         BY.scope(by, request)
     }
 
     /// Whose request this task carries out: see [`Self::asked_by`].
     pub fn asker() -> Actor {
-        let actor = BY.try_with(|by| by.as_ref().map(|(actor, _)| actor.clone()));
-        actor.ok().flatten().unwrap_or_default()
+        let actor = BY.try_with(|(actor, _)| actor.clone());
+        actor.unwrap_or_default()
     }
 
     /// Fails if the asker's token is not valid any more. Nothing was proposed then, and a retry is told `authn`.
     fn check_asker() -> Result<(), MetaError> {
-        match BY.try_with(|by| by.as_ref().map(|(_, caller)| caller.check())) {
-            Ok(Some(Err(error))) => Err(MetaError::Retry(format!(
+        match BY.try_with(|(_, caller)| caller.check()) {
+            Ok(Err(error)) => Err(MetaError::Retry(format!(
                 "after waiting for the audit log: {error}"
             ))),
             _ => Ok(()),
