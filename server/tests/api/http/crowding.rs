@@ -127,7 +127,12 @@ async fn a_closed_session_is_free_before_its_next_heartbeat() {
     let api = operator_of(&node).await;
     let path = api.stream().await;
     let mut stream = session(&node, &events_request(&api, "page", &path).await).await;
-    stream.shutdown().await.unwrap();
+    // Closing with unread input would reset the connection, which is easier to notice.
+    let mut received = Vec::new();
+    while !received.ends_with(b"\n\n\r\n") {
+        assert_ne!(stream.read_buf(&mut received).await.unwrap(), 0);
+    }
+    drop(stream);
     session_is_free_soon(&api, &path).await;
 }
 

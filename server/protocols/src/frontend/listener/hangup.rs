@@ -1,7 +1,7 @@
 //! Notices that an HTTP/1.1 client has closed its side while hyper does not read.
 //!
-//! hyper either ends every request then or none. Append sessions and unary requests must go on, because their clients
-//! may close their side and wait for the answer.
+//! hyper either ends every request then or none. None may end, because a client may close its side and wait for the
+//! answer. A read session uses the news to [`probe`](super::probe) its client.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -91,11 +91,14 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Shared<T> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::time::Duration;
 
     use axum::Router;
+    use axum::body::Body;
     use axum::routing::any;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+    use http::{HeaderMap, HeaderValue};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
     use tokio::time::sleep;
 
     use crate::frontend::listener::http1::serve;
@@ -108,37 +111,51 @@ mod tests {
     const READS: &str = "GET / HTTP/1.1\r\nhost: x\r\ncontent-type: s2s/proto\r\n\r\n";
     const APPENDS: &str = "POST / HTTP/1.1\r\nhost: x\r\ncontent-type: s2s/proto\r\n\r\n";
 
-    /// Sends the requests a second apart, closes the client's side after `pause`, and counts the answers. Each takes
-    /// ten seconds.
-    async fn answers(requests: &[&str], pause: Duration) -> usize {
-        let slow = || async {
-            sleep(10 * SECOND).await;
-            "answer"
+    /// Each response is a session that is silent for ten seconds.
+    fn connect() -> (DuplexStream, Arc<Peer>) {
+        let slow = |request: HeaderMap| async move {
+            let content_type = request.get("content-type").cloned();
+            let content_type = content_type.unwrap_or(HeaderValue::from_static("text/event-stream"));
+            let body = futures::stream::once(async {
+                sleep(10 * SECOND).await;
+                Ok::<_, std::io::Error>("\0\0\x07\0answer")
+            });
+            ([("content-type", content_type)], Body::from_stream(body))
         };
         let routes = Routes::new(Router::new().route("/", any(slow)));
-        let (mut client, server) = duplex(64 * 1024);
-        tokio::spawn(serve(server, routes, Peer::alone(), 75 * SECOND));
+        let (peer, (client, server)) = (Peer::alone(), duplex(64 * 1024));
+        tokio::spawn(serve(server, routes, peer.clone(), 75 * SECOND));
+        (client, peer)
+    }
+
+    async fn send(client: &mut DuplexStream, requests: &[&str]) {
         for request in requests {
             client.write_all(request.as_bytes()).await.unwrap();
             sleep(SECOND).await;
         }
-        sleep(pause).await;
-        client.shutdown().await.unwrap();
-        let mut text = String::new();
-        client.read_to_string(&mut text).await.unwrap();
-        text.matches("answer").count()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_read_sessions_end_when_the_client_closes_its_side() {
-        for (request, answered) in [(UNARY, 1), (APPENDS, 1), (EVENTS, 0), (READS, 0)] {
-            assert_eq!(answers(&[request], Duration::ZERO).await, answered, "{request}");
+    async fn a_client_that_closes_only_its_side_gets_every_response() {
+        for requests in [&[UNARY][..], &[APPENDS], &[EVENTS], &[READS], &[EVENTS, UNARY]] {
+            let (mut client, _peer) = connect();
+            send(&mut client, requests).await;
+            client.shutdown().await.unwrap();
+            let mut text = String::new();
+            client.read_to_string(&mut text).await.unwrap();
+            assert_eq!(text.matches("answer").count(), requests.len(), "{requests:?}");
         }
-        assert_eq!(answers(&[EVENTS, "more"], Duration::ZERO).await, 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_request_behind_a_read_session_is_not_lost() {
-        assert_eq!(answers(&[EVENTS, UNARY], 12 * SECOND).await, 2);
+    async fn a_silent_read_session_ends_when_its_client_is_gone() {
+        for requests in [&[EVENTS][..], &[READS], &[EVENTS, "more"]] {
+            let (mut client, peer) = connect();
+            send(&mut client, requests).await;
+            assert_eq!(peer.activity().requests, 1);
+            drop(client);
+            sleep(SECOND).await;
+            assert_eq!(peer.activity().requests, 0, "{requests:?}");
+        }
     }
 }

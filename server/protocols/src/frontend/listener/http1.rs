@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use super::peer::{Busy, Peer};
+use super::probe::Probe;
 use super::routes::Routes;
 use super::{hangup, last_call};
 use crate::frontend::web::media::{self, Protocol};
@@ -54,12 +55,20 @@ where
     let persistence = Persistence::new(idle_timeout, peer.closing.clone());
     let (io, hangup) = hangup::watch(io);
     let in_read_session = Arc::new(AtomicBool::new(false));
+    let has_closed = Arc::new(AtomicBool::new(false));
     let service = {
-        let (peer, in_read_session) = (peer.clone(), in_read_session.clone());
+        let (peer, in_read_session, has_closed) = (peer.clone(), in_read_session.clone(), has_closed.clone());
         service_fn(move |mut request: hyper::Request<Incoming>| {
-            in_read_session.store(is_read_session(&request), Ordering::Relaxed);
+            let is_read = is_read_session(&request);
+            in_read_session.store(is_read, Ordering::Relaxed);
             let busy = peer.begin(request.extensions_mut());
-            answer(&routes, persistence.clone(), busy, request)
+            answer(
+                &routes,
+                persistence.clone(),
+                busy,
+                is_read.then(|| has_closed.clone()),
+                request,
+            )
         })
     };
     let mut connection = Builder::new()
@@ -79,9 +88,15 @@ where
         if let Poll::Ready(ended) = connection.poll_without_shutdown(cx) {
             return Poll::Ready(ended);
         }
-        // A reader that closes its side has left. Its session must not count until the next heartbeat fails.
-        if in_read_session.load(Ordering::Relaxed) && peer.activity().requests > 0 {
-            return hangup.poll(cx).map(Ok);
+        // A reader that closes its side may have left. Its session must not count until a heartbeat fails.
+        if in_read_session.load(Ordering::Relaxed)
+            && !has_closed.load(Ordering::Relaxed)
+            && peer.activity().requests > 0
+            && hangup.poll(cx).is_ready()
+        {
+            has_closed.store(true, Ordering::Relaxed);
+            // The response starts its probes when it is polled again.
+            cx.waker().wake_by_ref();
         }
         Poll::Pending
     })
@@ -141,6 +156,7 @@ fn answer(
     routes: &Routes,
     persistence: Persistence,
     busy: Busy,
+    reader_has_closed: Option<Arc<AtomicBool>>,
     request: hyper::Request<Incoming>,
 ) -> ResponseFuture {
     let router = routes.current().clone();
@@ -158,13 +174,20 @@ fn answer(
             response.headers_mut().insert(header::CONNECTION, CLOSE);
         }
         persistence.tell(&mut response, stays);
-        Ok(response.map(|body| Answer { body, _busy: busy }))
+        let probe = reader_has_closed.and_then(|has_closed| Probe::of(response.headers(), has_closed));
+        Ok(response.map(|body| Answer {
+            body,
+            probe,
+            _busy: busy,
+        }))
     })
 }
 
 /// The body of a response. The connection is busy until hyper drops it.
 struct Answer {
     body: Body,
+    /// Set for a read session.
+    probe: Option<Probe>,
     _busy: Busy,
 }
 
@@ -176,7 +199,17 @@ impl HttpBody for Answer {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        Pin::new(&mut self.body).poll_frame(cx)
+        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        match (&polled, &mut self.probe) {
+            (Poll::Pending, Some(probe)) => return probe.poll(cx).map(|probe| Some(Ok(Frame::data(probe)))),
+            (Poll::Ready(Some(Ok(frame))), Some(probe)) => {
+                if let Some(data) = frame.data_ref() {
+                    probe.pass(data);
+                }
+            }
+            _ => {}
+        }
+        polled
     }
 
     fn is_end_stream(&self) -> bool {

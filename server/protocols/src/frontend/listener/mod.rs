@@ -17,6 +17,7 @@ mod http2;
 mod joined;
 mod peer;
 mod places;
+mod probe;
 mod routes;
 mod sniff;
 mod stall;
