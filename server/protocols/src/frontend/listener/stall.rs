@@ -1,7 +1,8 @@
 //! The deadline for clients that do not take their responses.
 //!
 //! In each period of 30 seconds, a client must take 16 KiB, or all that waited when the period began. So it is cut 30 to
-//! 60 seconds after it stops. Time in which nothing waits for the client does not count.
+//! 60 seconds after it stops. Time in which nothing waits for the client does not count. A full TCP socket reports
+//! progress only in steps of 128 KiB (see `UNSENT_BYTES_MAX` in `env`), so the docs state that as the minimum.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
