@@ -1,4 +1,5 @@
-//! Ends a session when its token is revoked or expires, even if the client does not read.
+//! Ends a session when its token is revoked or expires, or when a session without one meets authentication being
+//! turned on, even if the client does not read.
 //!
 //! A session runs only while its response body is polled, so one whose client has stopped reading would keep its place in
 //! the session limits. A task therefore runs it to its end. The client gets the rest when it reads again: all
@@ -18,7 +19,7 @@ use http_body::{Body as _, Frame};
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::frontend::access::{Access, User};
+use crate::frontend::access::Access;
 use crate::rpc::output::Broken;
 
 /// A session whose client reads has ended by itself after this.
@@ -30,10 +31,11 @@ type Item = Result<Frame<Bytes>, axum::Error>;
 
 /// Wraps the response of a session of this caller.
 pub(crate) fn revocable(caller: &Access, response: Response) -> Response {
-    match caller.user() {
-        User::Token(_) => response.map(|body| finished_after(caller.ending(), body)),
-        User::Anybody | User::Unknown => response,
+    let ending = caller.ending();
+    if ending.is_never() {
+        return response;
     }
+    response.map(|body| finished_after(ending, body))
 }
 
 fn finished_after(ending: impl Future<Output: Send> + Send + 'static, body: Body) -> Body {

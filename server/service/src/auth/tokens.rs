@@ -267,6 +267,10 @@ impl Ending {
     pub fn never() -> Self {
         Self(None)
     }
+
+    pub fn is_never(&self) -> bool {
+        self.0.is_none()
+    }
 }
 
 impl Future for Ending {

@@ -6,7 +6,6 @@ use http::Extensions;
 use millrace_api::name::AccessTokenId;
 use parking_lot::Mutex;
 
-use super::Access;
 use crate::auth::Caller;
 
 /// The sender of the last request that was let in.
@@ -37,12 +36,6 @@ impl ConnectionUser {
 impl User {
     fn of(caller: &Caller) -> Self {
         caller.token_id().cloned().map_or(Self::Anybody, Self::Token)
-    }
-}
-
-impl Access {
-    pub fn user(&self) -> User {
-        User::of(&self.caller)
     }
 }
 
