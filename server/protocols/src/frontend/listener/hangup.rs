@@ -109,6 +109,7 @@ mod tests {
     const UNARY: &str = "GET / HTTP/1.1\r\nhost: x\r\n\r\n";
     const EVENTS: &str = "GET / HTTP/1.1\r\nhost: x\r\naccept: text/event-stream\r\n\r\n";
     const READS: &str = "GET / HTTP/1.1\r\nhost: x\r\ncontent-type: s2s/proto\r\n\r\n";
+    const BOUNDED: &str = "GET /?seq_num=0&count=9 HTTP/1.1\r\nhost: x\r\ncontent-type: s2s/proto\r\n\r\n";
     const APPENDS: &str = "POST / HTTP/1.1\r\nhost: x\r\ncontent-type: s2s/proto\r\n\r\n";
 
     /// Each response is a session that is silent for ten seconds.
@@ -118,7 +119,7 @@ mod tests {
             let content_type = content_type.unwrap_or(HeaderValue::from_static("text/event-stream"));
             let body = futures::stream::once(async {
                 sleep(10 * SECOND).await;
-                Ok::<_, std::io::Error>("\0\0\x07\0answer")
+                Ok::<_, std::io::Error>("answer")
             });
             ([("content-type", content_type)], Body::from_stream(body))
         };
@@ -137,7 +138,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_client_that_closes_only_its_side_gets_every_response() {
-        for requests in [&[UNARY][..], &[APPENDS], &[EVENTS], &[READS], &[EVENTS, UNARY]] {
+        for requests in [&[UNARY][..], &[APPENDS], &[EVENTS], &[BOUNDED], &[EVENTS, UNARY]] {
             let (mut client, _peer) = connect();
             send(&mut client, requests).await;
             client.shutdown().await.unwrap();
@@ -154,7 +155,7 @@ mod tests {
             send(&mut client, requests).await;
             assert_eq!(peer.activity().requests, 1);
             drop(client);
-            sleep(SECOND).await;
+            sleep(3 * SECOND).await;
             assert_eq!(peer.activity().requests, 0, "{requests:?}");
         }
     }

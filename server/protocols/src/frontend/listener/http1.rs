@@ -162,6 +162,7 @@ fn answer(
     let router = routes.current().clone();
     Box::pin(async move {
         let stays = asks_to_stay(&request);
+        let reader = reader_has_closed.map(|has_closed| (request.uri().clone(), has_closed));
         let read = Arc::new(AtomicBool::new(request.body().is_end_stream()));
         let request = request.map(|inner| {
             Body::new(Watched {
@@ -174,7 +175,7 @@ fn answer(
             response.headers_mut().insert(header::CONNECTION, CLOSE);
         }
         persistence.tell(&mut response, stays);
-        let probe = reader_has_closed.and_then(|has_closed| Probe::of(response.headers(), has_closed));
+        let probe = reader.and_then(|(uri, has_closed)| Probe::of(&uri, response.headers(), has_closed));
         Ok(response.map(|body| Answer {
             body,
             probe,
@@ -200,14 +201,13 @@ impl HttpBody for Answer {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let polled = Pin::new(&mut self.body).poll_frame(cx);
-        match (&polled, &mut self.probe) {
-            (Poll::Pending, Some(probe)) => return probe.poll(cx).map(|probe| Some(Ok(Frame::data(probe)))),
-            (Poll::Ready(Some(Ok(frame))), Some(probe)) => {
-                if let Some(data) = frame.data_ref() {
-                    probe.pass(data);
-                }
+        match &mut self.probe {
+            Some(probe) if polled.is_pending() => {
+                let probed = ready!(probe.poll(cx));
+                return Poll::Ready(Some(probed.map(Frame::data).map_err(axum::Error::new)));
             }
-            _ => {}
+            Some(probe) => probe.restart(),
+            None => {}
         }
         polled
     }
