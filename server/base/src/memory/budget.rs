@@ -24,6 +24,8 @@ use crate::metrics::Counter;
 
 /// The largest amount that does not queue.
 const SMALL_BYTES: usize = 64 * 1024;
+/// [`Client::Followers`] hold at most one part in so many, because any client can fill their share beside its own.
+const FOLLOWERS_PART: usize = 8;
 
 /// Clones share the bytes.
 #[derive(Clone)]
@@ -285,6 +287,9 @@ impl State {
         let share = self.clients.get(&client);
         let (held, waits) = share.map_or((0, false), |share| (share.held, !share.waiting.is_empty()));
         if (waits && matches!(rule, Rule::InTurn)) || !self.allows(held, bytes, rule) {
+            return false;
+        }
+        if client == Client::Followers && held + bytes > self.size / FOLLOWERS_PART {
             return false;
         }
         self.free -= bytes;

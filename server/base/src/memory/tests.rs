@@ -51,6 +51,17 @@ fn a_client_waits_in_order_and_holds_up_neither_others_nor_its_own_small_request
 }
 
 #[test]
+fn followers_that_stall_add_little_to_the_share_of_their_client() {
+    let budget = budget(64);
+    let next = || {
+        let mut lease = budget.of(Client::Followers).lease();
+        lease.try_grow(MIB).then_some(lease)
+    };
+    let shared: Vec<_> = std::iter::from_fn(next).collect();
+    assert_eq!((shared.len(), fill(&budget, 1).len()), (8, 28));
+}
+
+#[test]
 fn a_lease_that_stops_waiting_makes_way() {
     let budget = budget(64);
     let mut held = fill(&budget, 1);
