@@ -8,6 +8,7 @@
 //!   does not wait behind the queue of a busy one. The batches of one stream keep their order.
 //! - A stream that holds nothing may take what is free, so that somebody always goes on.
 //! - **No client takes everything**, however many streams and basins it writes to: it waits at seven eighths.
+//!   Meanwhile, other clients pass it in the queue of a stream.
 
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
@@ -34,6 +35,8 @@ const SHARE: usize = 3;
 const CLIENT_SHARE: usize = 7;
 /// Streams whose turn is looked at when room becomes free. There is a next time as long as anybody holds room.
 const TURNS_AT_ONCE_MAX: usize = 32;
+/// Batches at the front of a stream's queue among which its next one is looked for.
+const LOOKED_AT_MAX: usize = 256;
 
 /// Gives out permits for the node's appends. Clones share its room.
 #[derive(Clone)]
@@ -208,10 +211,7 @@ impl Budget {
 impl Shares {
     /// Takes the room if the holder may have it now.
     fn take(&mut self, holder: Holder, bytes: usize) -> bool {
-        let waits = self
-            .streams
-            .get(&holder.stream)
-            .is_some_and(|share| !share.waiting.is_empty());
+        let waits = self.next_of(holder.stream).is_some();
         if waits || self.is_reserved() || !self.may_take(holder, bytes) {
             return false;
         }
@@ -219,12 +219,28 @@ impl Shares {
         true
     }
 
+    /// The first batch in the stream's queue whose client may have more, with its position.
+    fn next_of(&self, stream: StreamId) -> Option<(usize, &Waiting)> {
+        let waiting = self.streams.get(&stream)?.waiting.iter().take(LOOKED_AT_MAX);
+        waiting
+            .enumerate()
+            .find(|(_, it)| !self.has_full_share(it.holder))
+    }
+
+    /// Whatever the size of the batch, so that a client's small ones do not keep its large ones waiting.
+    fn has_full_share(&self, holder: Holder) -> bool {
+        let by_client = holder.client.and_then(|client| self.clients.get(&client));
+        by_client.is_some_and(|held| *held > self.free.saturating_mul(CLIENT_SHARE))
+    }
+
     /// Whether all that is free is kept for the stream whose turn it is: it holds nothing and lacks nothing but room.
     /// Otherwise small batches would keep a large one waiting for ever.
     fn is_reserved(&self) -> bool {
-        let next = self.turns.front().and_then(|stream| self.streams.get(stream));
-        next.is_some_and(|share| {
-            share.held == 0 && share.waiting.front().is_some_and(|first| first.bytes > self.free)
+        self.turns.front().is_some_and(|stream| {
+            self.streams.get(stream).is_some_and(|share| share.held == 0)
+                && self
+                    .next_of(*stream)
+                    .is_some_and(|(_, next)| next.bytes > self.free)
         })
     }
 
@@ -232,9 +248,7 @@ impl Shares {
         let Some(left) = self.free.checked_sub(bytes) else {
             return false;
         };
-        // Whatever the size of the batch, so that a client's small ones do not keep its large ones waiting.
-        let by_client = holder.client.and_then(|client| self.clients.get(&client));
-        if by_client.is_some_and(|held| *held > self.free.saturating_mul(CLIENT_SHARE)) {
+        if self.has_full_share(holder) {
             return false;
         }
         let by_stream = self.streams.get(&holder.stream).map_or(0, |share| share.held);
@@ -323,17 +337,18 @@ impl Shares {
             let Some(stream) = self.turns.pop_front() else {
                 break;
             };
-            let first = self.streams.get(&stream).and_then(|share| share.waiting.front());
-            let first = first.map(|first| (first.holder, first.bytes));
-            let fits = first.filter(|(holder, bytes)| self.may_take(*holder, *bytes));
-            if let Some((holder, bytes)) = fits {
+            let next = self
+                .next_of(stream)
+                .map(|(at, next)| (at, next.holder, next.bytes));
+            let fits = next.filter(|(_, holder, bytes)| self.may_take(*holder, *bytes));
+            if let Some((_, holder, bytes)) = fits {
                 self.hold(holder, bytes);
             }
             let Some(share) = self.streams.get_mut(&stream) else {
                 continue;
             };
-            if fits.is_some() {
-                served.extend(share.waiting.pop_front());
+            if let Some((at, ..)) = fits {
+                served.extend(share.waiting.remove(at));
             }
             if !share.waiting.is_empty() {
                 self.turns.push_back(stream);
@@ -469,6 +484,29 @@ mod tests {
         assert!(all.at_once(of(2, 200), &size).is_some());
         drop(permits);
         assert!(all.room().shares.lock().clients.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_at_its_share_does_not_delay_others_on_the_same_stream() {
+        let (all, size, large) = (room(1024), batch(8 * KIB), batch(100 * KIB));
+        let of = |client, stream| Holder {
+            client: Some(Client::Token(client)),
+            ..holder(stream)
+        };
+        let _full: Vec<_> = (0..200)
+            .filter_map(|stream| all.at_once(of(1, stream), &size))
+            .collect();
+        let mut blocked = Box::pin(all.permit(of(1, 200), &size));
+        assert!((&mut blocked).now_or_never().is_none());
+        assert!(all.at_once(of(2, 200), &size).is_some());
+
+        // One that has to queue is served before the client that came first.
+        let elsewhere = all.at_once(of(3, 201), &large).unwrap();
+        let mut queued = Box::pin(all.permit(of(2, 200), &large));
+        assert!((&mut queued).now_or_never().is_none());
+        drop(elsewhere);
+        assert!(queued.now_or_never().is_some_and(|permit| permit.is_ok()));
+        assert!(blocked.now_or_never().is_none());
     }
 
     #[test]
