@@ -120,9 +120,9 @@ impl Audit {
     /// Fails if the asker's token is not valid any more. Nothing was proposed then, and a retry is told `authn`.
     fn check_asker() -> Result<(), MetaError> {
         match BY.try_with(|(_, caller)| caller.check()) {
-            Ok(Err(error)) => Err(MetaError::Retry(format!(
-                "after waiting for the audit log: {error}"
-            ))),
+            Ok(Err(error)) => Err(MetaError::Retry(
+                format!("after waiting for the audit log: {error}").into(),
+            )),
             _ => Ok(()),
         }
     }
