@@ -21,7 +21,7 @@ use crate::error::ServiceError;
 use crate::memory::Client;
 
 /// Most recorded issuers of one token. Each is stored with it, and charged for its requests.
-const ISSUERS_MAX: usize = 16;
+pub const ISSUERS_MAX: usize = 16;
 
 /// Cheap to clone.
 #[derive(Clone)]

@@ -23,7 +23,7 @@ use http::HeaderMap;
 
 use crate::error::ServiceError;
 
-pub use self::caller::{Caller, Commands, NewToken};
+pub use self::caller::{Caller, Commands, ISSUERS_MAX, NewToken};
 pub use self::secret::Secret;
 pub use self::tokens::missing;
 pub use self::tokens::{Ending, Tokens, now_ms};

@@ -122,3 +122,24 @@ async fn issued_tokens_share_the_limits_of_their_issuer() {
     root.delete("/basins/the-second").await.expect(202);
     leaf.put("/basins/the-third", json!({})).await.expect(201);
 }
+
+#[tokio::test]
+async fn a_cascade_that_could_miss_descendants_is_refused() {
+    let node = node(|_| {});
+    let root = operator_of(&node).await;
+    // `a-15` is the first with 15 issuers.
+    let mut last = root.clone();
+    for depth in 1..=17 {
+        last = child(&last, &format!("a-{depth}")).await;
+    }
+    for _while_valid_and_once_revoked in 0..2 {
+        let refused = root.delete("/access-tokens/a-15?cascade=true").await;
+        refused.expect_error(422, "invalid");
+        root.delete("/access-tokens/a-15").await;
+    }
+    // A distant descendant that reuses an ID does not get the cascade refused.
+    root.delete("/access-tokens/a-14").await.expect(204);
+    child(&last, "a-14").await;
+    assert_eq!(cascade(&root, "a-14").await, 3);
+    last.get("/basins").await.expect_error(401, "authn");
+}

@@ -10,7 +10,7 @@ use millrace_raft::query::{AccessTokenRecord, Issuer};
 
 use super::quotas::too_early;
 use super::{Frontend, change_error, read_error};
-use crate::auth::now_ms;
+use crate::auth::{ISSUERS_MAX, now_ms};
 use crate::error::ServiceError;
 use crate::frontend::audit::Subject;
 use crate::usage::counter::Counter;
@@ -58,7 +58,7 @@ impl Frontend {
     ) -> Result<BTreeSet<Issuer>, ServiceError> {
         let not_found = || {
             let message =
-                format!("access token {id:?} does not exist, and neither does a token that it issued");
+                format!("access token {id:?} does not exist, and no token lists it among its issuers");
             ServiceError::new(ErrorCode::AccessTokenNotFound, message)
         };
         let now_ms = now_ms(&self.env, &self.clock);
@@ -68,6 +68,9 @@ impl Frontend {
             Some(token) if !is_seen(&token) => return Err(not_found()),
             token => token,
         };
+        if let Some(valid) = &valid {
+            must_be_within_reach(id, &valid.issuers)?;
+        }
         let (mut tops, mut after) = (
             valid
                 .iter()
@@ -97,6 +100,11 @@ impl Frontend {
                                scope; use a token with a wider scope";
                     return Err(ServiceError::new(ErrorCode::PermissionDenied, why));
                 }
+                if let Some((issuer, above)) = token.issuers.split_first()
+                    && issuer == top
+                {
+                    must_be_within_reach(id, above)?;
+                }
                 tops.insert(top.clone());
             }
             after = step.pop();
@@ -110,6 +118,20 @@ impl Frontend {
         } else {
             Ok(tops)
         }
+    }
+}
+
+/// Refuses a cascade from a token with these issuers if the chains of its descendants have no room for it. An earlier
+/// holder of the ID among the oldest links is revoked too, and covers them all.
+fn must_be_within_reach(id: &AccessTokenId, issuers: &[Issuer]) -> Result<(), ServiceError> {
+    const KEPT: usize = ISSUERS_MAX - 1;
+    match issuers.last_chunk::<KEPT>() {
+        Some(oldest) if oldest.iter().all(|issuer| issuer.id != *id) => Err(ServiceError::invalid(format!(
+            "cannot revoke {id:?} with cascade: it has {KEPT} or more issuers, so not all of its descendants \
+             record it. Nothing was revoked; cascade from one of its {KEPT} oldest issuers (the last ones in \
+             the token list), or revoke it without cascade"
+        ))),
+        _ => Ok(()),
     }
 }
 
