@@ -3,6 +3,7 @@
 //! The files are compared by content, so it does not matter how they are replaced: in place, by a rename, or by
 //! swapping a symbolic link as Kubernetes does. New connections get the new certificates, and open ones stay open.
 
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -112,6 +113,10 @@ struct Files {
     seen: Contents,
     /// At the last attempt to load them, whether or not it succeeded.
     tried: Contents,
+    /// Of the node's own certificate in use.
+    validity: Option<Range<u64>>,
+    /// The files were last put off for their dates, which has been logged.
+    put_off: Contents,
     expiries: Expiries,
 }
 
@@ -123,6 +128,8 @@ impl Files {
         Self {
             expiries: Arc::new(Mutex::new(expiries(&paths))),
             tried: seen.clone(),
+            validity: certificate::validity_of_first(&paths[paths.len() - 2]),
+            put_off: Contents::new(),
             seen,
             paths,
         }
@@ -134,6 +141,18 @@ impl Files {
         if !asked && (self.seen != before || self.seen == self.tried) {
             return;
         }
+        let own = &self.paths[self.paths.len() - 2];
+        let (certificate, validity) = (own.display(), certificate::validity_of_first(own));
+        // Peers would reject it. Later looks try again: it may become valid, and the one in use expires.
+        if self.validity.as_ref().is_some_and(|old| old.contains(&now_ms))
+            && validity.as_ref().is_some_and(|new| !new.contains(&now_ms))
+        {
+            if asked || self.put_off != self.seen {
+                self.put_off.clone_from(&self.seen);
+                tracing::warn!(%certificate, "the new TLS certificate is expired or not yet valid; keeping the previous one");
+            }
+            return;
+        }
         let loaded = self.load(port, now_ms);
         let expiries = expiries(&self.paths);
         // What was checked may not be what was loaded. Later looks try again.
@@ -141,10 +160,10 @@ impl Files {
             return;
         }
         self.tried.clone_from(&self.seen);
-        let certificate = self.paths[self.paths.len() - 2].display();
         match loaded {
             Ok(install) => {
                 install();
+                self.validity = validity;
                 *self.expiries.lock() = expiries;
                 tracing::info!(%certificate, "reloaded the TLS certificate");
             }
@@ -226,6 +245,31 @@ mod tests {
         assert_eq!([look(false), look(false)], [old, new]);
         swap("old");
         assert_eq!(look(true), old);
+    }
+
+    #[test]
+    fn a_valid_certificate_is_kept_while_the_new_one_is_expired_or_not_yet_valid() {
+        let dir = tempfile::tempdir().unwrap();
+        let (cert, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
+        let ms = |year| date_time_ymd(year, 1, 1).unix_timestamp() as u64 * 1000;
+        let old = write(dir.path(), 2100);
+        let port = Port::Clients(Tls::from_files(&cert, &key).unwrap());
+        let mut files = Files::new(vec![cert.clone()], key.clone());
+        let mut look = |asked, year| {
+            files.look(&port, asked, ms(year));
+            files.expiries.lock()[0].ends_ms
+        };
+        write(dir.path(), 2020);
+        assert_eq!([look(false, 2030), look(false, 2030), look(true, 2030)], [old; 3]);
+
+        let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
+        params.not_before = date_time_ymd(2040, 1, 1);
+        params.not_after = date_time_ymd(2101, 1, 1);
+        let pair = KeyPair::generate().unwrap();
+        fs::write(&cert, params.self_signed(&pair).unwrap().pem()).unwrap();
+        fs::write(&key, pair.serialize_pem()).unwrap();
+        assert_eq!([look(false, 2030), look(false, 2030), look(true, 2030)], [old; 3]);
+        assert_eq!(look(false, 2041), ms(2101));
     }
 
     #[test]

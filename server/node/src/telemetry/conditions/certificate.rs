@@ -1,5 +1,6 @@
 //! When certificates end. The libraries for TLS check that, and do not tell it.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use rustls::pki_types::CertificateDer;
@@ -35,8 +36,19 @@ pub fn read(path: &Path) -> Option<Certificate> {
     Some(Certificate { path, ends_ms })
 }
 
-/// The end of an X.509 certificate (RFC 5280, section 4.1); `None` if it is none.
+/// When the first certificate in a file is valid, in milliseconds since the Unix epoch.
+pub fn validity_of_first(path: &Path) -> Option<Range<u64>> {
+    let pem = text_file::read_certificates(path).ok()?;
+    let first = CertificateDer::pem_slice_iter(pem.as_bytes()).next()?.ok()?;
+    validity_ms(&first)
+}
+
 fn ends_ms(certificate: &[u8]) -> Option<u64> {
+    validity_ms(certificate).map(|validity| validity.end)
+}
+
+/// The validity of an X.509 certificate (RFC 5280, section 4.1); `None` if it is none.
+fn validity_ms(certificate: &[u8]) -> Option<Range<u64>> {
     let mut certificate = Fields(Fields(certificate).next_of(SEQUENCE)?);
     let mut signed = Fields(certificate.next_of(SEQUENCE)?);
     if signed.0.first() == Some(&VERSION) {
@@ -45,9 +57,12 @@ fn ends_ms(certificate: &[u8]) -> Option<u64> {
     signed.next_of(INTEGER)?;
     let (_algorithm, _issuer) = (signed.next_of(SEQUENCE)?, signed.next_of(SEQUENCE)?);
     let mut validity = Fields(signed.next_of(SEQUENCE)?);
-    let (_begin, end) = (validity.next()?, validity.next()?);
-    let text = std::str::from_utf8(end.1).ok()?;
-    let text = match end.0 {
+    Some(time_ms(validity.next()?)?..time_ms(validity.next()?)?)
+}
+
+fn time_ms((tag, content): (u8, &[u8])) -> Option<u64> {
+    let text = std::str::from_utf8(content).ok()?;
+    let text = match tag {
         // Two digits for the year, from 1950 to 2049.
         UTC_TIME if text < "50" => format!("20{text}"),
         UTC_TIME => format!("19{text}"),
@@ -55,9 +70,9 @@ fn ends_ms(certificate: &[u8]) -> Option<u64> {
         _ => return None,
     };
     let format = format_description!("[year][month][day][hour][minute][second]Z");
-    let end = PrimitiveDateTime::parse(&text, format).ok()?.assume_utc();
+    let at = PrimitiveDateTime::parse(&text, format).ok()?.assume_utc();
     Some(
-        u64::try_from(end.unix_timestamp())
+        u64::try_from(at.unix_timestamp())
             .unwrap_or(0)
             .saturating_mul(1000),
     )
