@@ -110,7 +110,8 @@ fn compress_zstd(body: &[Bytes], len: usize) -> io::Result<Vec<u8>> {
 }
 
 fn compress_gzip(body: &[Bytes], len: usize) -> io::Result<Vec<u8>> {
-    let mut encoder = GzEncoder::new(Vec::with_capacity(len / 2), flate2::Compression::fast());
+    // Level 1 has only fixed Huffman codes, which save nothing on text without repeats.
+    let mut encoder = GzEncoder::new(Vec::with_capacity(len / 2), flate2::Compression::new(2));
     body.iter().try_for_each(|part| encoder.write_all(part))?;
     encoder.finish()
 }

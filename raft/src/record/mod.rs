@@ -20,7 +20,7 @@ use crate::identity::DirectoryId;
 
 pub use self::quota::{Holdings, StreamCount};
 pub use self::security::Security;
-pub use self::token::{AccessTokenRecord, Issuer};
+pub use self::token::{AccessTokenRecord, Issuer, SecretKey, secret_key};
 
 /// An entry's place in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]

@@ -5,7 +5,12 @@ use std::fmt;
 use millrace_api::access::{Expiry, Scope};
 use millrace_api::name::AccessTokenId;
 
-use crate::state::table::{SecretKey, secret_key};
+/// The part of a secret's hash that its token is found by. Whoever finds one compares the rest, in constant time.
+pub type SecretKey = [u8; 16];
+
+pub fn secret_key(secret_hash: &[u8; 32]) -> SecretKey {
+    secret_hash.first_chunk().copied().expect("the hash is longer")
+}
 
 #[derive(Clone, PartialEq, Eq)]
 pub struct AccessTokenRecord {

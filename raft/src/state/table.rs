@@ -13,6 +13,7 @@ use crate::pb;
 use crate::record::segment::{ChainRow, ManifestNamesRow, SegmentObjectRow};
 use crate::record::usage::{Holder, Readings, ReportsRow, UsageRow};
 use crate::record::*;
+pub use crate::record::{SecretKey, secret_key};
 use crate::state::keys::{Family, key_after, prefix_end};
 use crate::state::kv::Read;
 use crate::state::txn::Txn;
@@ -307,13 +308,6 @@ table! {
     key object => object_key(object), bytes => object_at(bytes, 0);
     row index => segments::chain_index_message(index),
         (_, message: pb::ChainIndex) => segments::chain_index(message);
-}
-
-/// The part of a secret's hash that its token is found by. Whoever finds one compares the rest, in constant time.
-pub type SecretKey = [u8; 16];
-
-pub fn secret_key(secret_hash: &[u8; 32]) -> SecretKey {
-    secret_hash.first_chunk().copied().expect("the hash is longer")
 }
 
 /// The part of a key behind what all keys of its table begin with, where several share a family.

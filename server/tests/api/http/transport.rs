@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::http::support::{Api, DOMAIN, Reply, TestNode, shared_addr};
 
 pub fn gzip(bytes: &[u8]) -> Vec<u8> {
-    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::new(2));
     encoder.write_all(bytes).unwrap();
     encoder.finish().unwrap()
 }

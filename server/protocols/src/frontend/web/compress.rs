@@ -40,7 +40,8 @@ impl<S: Clone> Layer<S> for CompressLayer {
         let which = SizeAbove::new(COMPRESS_ABOVE + 1).and(NotForContentType::SSE);
         Compress {
             compressed: Compression::new(service.clone())
-                .quality(CompressionLevel::Fastest)
+                // At level 1, gzip has only fixed Huffman codes, which save nothing on base64.
+                .quality(CompressionLevel::Precise(2))
                 .compress_when(which),
             session: service,
         }
