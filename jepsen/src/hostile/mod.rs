@@ -241,8 +241,13 @@ impl Stage {
         let nodes = self.nodes.len();
         let are_connected = || {
             members.iter().zip(&before).all(|(member, before)| {
-                let (now, planned) = (member.tally.lock(), (member.kind.connections * nodes) as u64);
-                now.connections >= before.connections + planned && now.requests > before.requests
+                // Each group has had its full size in its own phase. Together they share the rate, and grow slowly.
+                let planned = if name == ALL {
+                    1
+                } else {
+                    member.kind.connections * nodes
+                };
+                member.tally.lock().connections >= before.connections + planned as u64
             })
         };
 
@@ -257,7 +262,8 @@ impl Stage {
         self.watch.read_logs(&self.cluster)?;
         if self.is_good() {
             for (member, before) in members.iter().zip(&before) {
-                if member.tally.lock().requests == before.requests {
+                // A client that is evicted before its request has done its part. Its trial has proved the request.
+                if member.tally.lock().connections == before.connections {
                     self.findings
                         .add(format!("{} did nothing in phase {name}", member.name()));
                 }

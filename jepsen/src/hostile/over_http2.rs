@@ -24,7 +24,8 @@ pub(super) async fn connection(offender: &Offender, node: SocketAddr) -> io::Res
     }
     let handshake = builder.handshake::<_, Bytes>(socket).await;
     let (sender, connection) = handshake.map_err(io::Error::other)?;
-    let streams = (0..offender.kind.requests).map(|_| keep_requesting(offender, sender.clone()));
+    let streams =
+        (0..offender.kind.requests).map(|number| keep_requesting(offender, sender.clone(), number == 0));
     tokio::select! {
         _ = connection => {}
         _ = join_all(streams) => {}
@@ -33,11 +34,20 @@ pub(super) async fn connection(offender: &Offender, node: SocketAddr) -> io::Res
 }
 
 /// Sends one request after another, until the connection takes no more.
-async fn keep_requesting(offender: &Offender, mut sender: SendRequest<Bytes>) -> io::Result<()> {
+///
+/// The first request of a connection `has_turn` already. Queued behind a crowd's other connections, it would come only
+/// after the node has evicted its own.
+async fn keep_requesting(
+    offender: &Offender,
+    mut sender: SendRequest<Bytes>,
+    mut has_turn: bool,
+) -> io::Result<()> {
     let request = &offender.kind.request;
     let has_body = request.method != "GET";
     loop {
-        offender.turn().await;
+        if !std::mem::take(&mut has_turn) {
+            offender.turn().await;
+        }
         sender = sender.ready().await.map_err(io::Error::other)?;
         let sent = sender.send_request(request.http2()?, !has_body);
         let (response, mut body) = sent.map_err(io::Error::other)?;

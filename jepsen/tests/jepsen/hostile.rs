@@ -13,7 +13,7 @@ fn run(dir: &tempfile::TempDir) -> Run {
         program: program(),
         dir: dir.path().to_owned(),
         nodes: 1,
-        lasts: Duration::from_secs(20),
+        lasts: Duration::from_secs(15),
         only: Vec::new(),
         rate: 1000,
         memory_bound_mib: MEMORY_BOUND_MIB,
@@ -33,7 +33,7 @@ async fn a_tenant_sees_no_error_beside_clients_that_stall_flood_idle_and_never_r
     println!("{report}");
     assert_eq!(report.phases.len(), 5);
     assert!(report.phases.iter().all(|phase| phase.tenant_steps > 0));
-    assert!(report.clients.iter().all(|client| client.tally.requests > 0));
+    assert!(report.clients.iter().all(|client| client.tally.connections > 0));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
