@@ -6,17 +6,29 @@ use super::report::Memory;
 use crate::live::cluster::Cluster;
 use crate::workload::Findings;
 
+/// The wordings of a log message: this release's, then that of earlier releases if it differs.
+type Wordings = &'static [&'static str];
+
 /// Every cluster logs these while it starts.
-const ELECTION: &str = "this node leads the metadata group";
-const TAKEOVER: &str = "took over the channel";
+const ELECTION: Wordings = &["this node leads the metadata group"];
+const TAKEOVER: Wordings = &["took over the channel", "took the channel over"];
 
 /// Log messages that must not appear after the start, and what they mean.
-const ALARMS: [(&str, &str); 5] = [
+const ALARMS: [(Wordings, &str); 5] = [
     (ELECTION, "won an election"),
     (TAKEOVER, "took over a channel"),
-    ("no leader has granted this node a lease", "lost its lease"),
-    ("its lease expired", "expired a node"),
-    ("panicked at", "panicked"),
+    (
+        &[
+            "no leader has granted this node a lease",
+            "no leader grants this node",
+        ],
+        "lost its lease",
+    ),
+    (
+        &["its lease expired", "what it was granted has run out"],
+        "expired a node",
+    ),
+    (&["panicked at"], "panicked"),
 ];
 
 pub(super) struct Watch {
@@ -61,7 +73,7 @@ impl Watch {
         }
         for message in [ELECTION, TAKEOVER] {
             ensure!(
-                logs.contains(message),
+                says(&logs, message),
                 "no node logged {message:?} at its start, so the logs cannot be judged; do not lower --log below info"
             );
         }
@@ -100,7 +112,7 @@ impl Watch {
             let log = std::fs::read(cluster.log(node))?;
             let log = String::from_utf8_lossy(&log[watched.logged..]);
             for (message, meaning) in ALARMS {
-                if let Some(line) = log.lines().find(|line| line.contains(message)) {
+                if let Some(line) = log.lines().find(|line| says(line, message)) {
                     self.findings.add(format!("node {} {meaning}: {line}", node + 1));
                 }
             }
@@ -111,6 +123,10 @@ impl Watch {
     pub fn memory(&self) -> Vec<Memory> {
         self.nodes.iter().map(|watched| watched.memory).collect()
     }
+}
+
+fn says(text: &str, message: Wordings) -> bool {
+    message.iter().any(|wording| text.contains(*wording))
 }
 
 fn status_mib(pid: u32, field: &str) -> Option<u64> {
