@@ -137,6 +137,13 @@ impl Request {
 
     /// Sends the request on a new HTTP/1.1 connection, and returns the JSON of a successful response.
     pub async fn call(&self, node: SocketAddr) -> anyhow::Result<serde_json::Value> {
+        let (status, body) = self.exchange(node).await?;
+        ensure!(status.starts_with('2'), "{}: {status} {body}", self.path);
+        Ok(serde_json::from_str(&body)?)
+    }
+
+    /// Sends the request on a new HTTP/1.1 connection, and returns the status and the body of the response.
+    pub async fn exchange(&self, node: SocketAddr) -> anyhow::Result<(String, String)> {
         let mut socket = edge::connect(node).await?;
         socket.write_all(&self.http1_last()).await?;
         let mut response = String::new();
@@ -144,8 +151,7 @@ impl Request {
         let parts = response.split_once("\r\n\r\n");
         let (head, body) = parts.context("the connection was closed without a response")?;
         let status = http1_status(head.as_bytes()).unwrap_or("no status");
-        ensure!(status.starts_with('2'), "{}: {status} {body}", self.path);
-        Ok(serde_json::from_str(body)?)
+        Ok((status.to_owned(), body.to_owned()))
     }
 }
 

@@ -14,6 +14,8 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
+use super::calls::{JSON, LARGE_LEN, records};
+use super::request::Request;
 use super::traffic::{Follower, Protocol, Target, Writer};
 use crate::live::{BASIN, edge};
 use crate::workload::{Findings, client_policy};
@@ -58,6 +60,9 @@ impl Tenant {
             }
             tenant.spawn(format!("new gRPC connections to node {number}"), move |steps| {
                 reconnect(steps, node, token)
+            });
+            tenant.spawn(format!("large uploads to node {number}"), move |steps| {
+                upload(steps, node, token, format!("uploads-{number}"))
             });
             for path in ["/health", "/livez", "/metrics"] {
                 tenant.spawn(format!("{path} of node {number}"), move |steps| {
@@ -188,6 +193,22 @@ async fn read_again(steps: &Steps, from: &Target, tail: u64) -> anyhow::Result<(
     for expected in 0..tail {
         let (seq_num, found) = steps.take(follower.next()).await?;
         check(expected, seq_num, &found)?;
+    }
+    Ok(())
+}
+
+/// Sends bodies larger than those of the other clients, which do not fit into what these leave of a budget. Their
+/// condition fails, so they fill no disk.
+async fn upload(steps: Steps, node: SocketAddr, token: &'static str, stream: String) -> anyhow::Result<()> {
+    let body = "x".repeat(LARGE_LEN + 32 * 1024);
+    let input = format!(r#"{{"match_seq_num":1,"records":[{{"body":"{body}"}}]}}"#);
+    let request = Request::post(records(&stream), JSON, input);
+    let request = request.header("s2-basin", BASIN).token(token);
+    let stream = basin_at(node, token, BASIN)?.stream(&stream)?;
+    stream.ensure(StreamConfig::default()).await?;
+    while steps.go_on().await {
+        let (status, text) = steps.take(request.exchange(node)).await?;
+        ensure!(status == "412", "expected 412, got {status} {text}");
     }
     Ok(())
 }
