@@ -9,6 +9,7 @@
 //! Everything that a connection may hold is limited: the number of connections, the time for a handshake, for the
 //! next request and for taking a response, the size of heads and windows.
 
+mod cut_log;
 mod eviction;
 mod gather;
 mod hangup;
@@ -34,6 +35,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::cut_log::CutLog;
 use self::peer::Peer;
 use self::places::Places;
 use self::routes::Routes;
@@ -78,6 +80,7 @@ impl Server {
         let acceptor = Acceptor {
             listener,
             places: Places::new(limits),
+            cut_log: CutLog::default(),
             connections: server.connections.clone(),
             shutdown: server.shutdown.clone(),
             cut: server.cut.clone(),
@@ -127,6 +130,7 @@ impl Drop for Server {
 struct Acceptor {
     listener: Box<dyn Listener>,
     places: Arc<Places>,
+    cut_log: CutLog,
     connections: TaskTracker,
     shutdown: CancellationToken,
     cut: CancellationToken,
@@ -161,7 +165,7 @@ impl Acceptor {
 
     fn spawn(&self, io: BoxedIo, addr: SocketAddr, permit: OwnedSemaphorePermit) {
         let connection = self.connection.clone();
-        let peer = Peer::new(addr, &self.shutdown, &self.cut);
+        let peer = Peer::new(addr, &self.shutdown, &self.cut, self.cut_log.clone());
         let place = self.places.take(permit, peer.clone());
         millrace_relay::spawn(self.connections.track_future(async move {
             let _place = place;
@@ -192,6 +196,9 @@ impl Connection {
     async fn serve(self, io: BoxedIo, peer: &Arc<Peer>) {
         if let Err(error) = self.try_serve(io, peer).await {
             tracing::debug!(peer = %peer.addr, error, "connection ended");
+        }
+        if peer.congestion.has_stalled() {
+            peer.log_cut("closed a connection: the client stopped reading its responses");
         }
     }
 

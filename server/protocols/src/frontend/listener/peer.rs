@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use super::cut_log::CutLog;
 use super::stall::Congestion;
 use crate::frontend::access::ConnectionUser;
 
@@ -21,6 +22,7 @@ pub(super) struct Peer {
     /// Once cancelled, the connection is dropped.
     pub(super) cut: CancellationToken,
     pub(super) congestion: Congestion,
+    cut_log: CutLog,
     activity: Mutex<Activity>,
 }
 
@@ -36,13 +38,19 @@ pub(super) struct Activity {
 pub(super) struct Busy(Arc<Peer>);
 
 impl Peer {
-    pub(super) fn new(addr: SocketAddr, shutdown: &CancellationToken, cut: &CancellationToken) -> Arc<Self> {
+    pub(super) fn new(
+        addr: SocketAddr,
+        shutdown: &CancellationToken,
+        cut: &CancellationToken,
+        cut_log: CutLog,
+    ) -> Arc<Self> {
         Arc::new(Self {
             addr,
             client: ConnectionUser::default(),
             closing: shutdown.child_token(),
             cut: cut.child_token(),
             congestion: Congestion::default(),
+            cut_log,
             activity: Mutex::new(Activity {
                 requests: 0,
                 since: Instant::now(),
@@ -54,7 +62,7 @@ impl Peer {
     #[cfg(test)]
     pub(super) fn alone() -> Arc<Self> {
         let never = CancellationToken::new();
-        Self::new(([192, 0, 2, 1], 1234).into(), &never, &never)
+        Self::new(([192, 0, 2, 1], 1234).into(), &never, &never, CutLog::default())
     }
 
     /// Counts a request, and adds what its handler may know of the connection.
@@ -65,6 +73,11 @@ impl Peer {
         activity.requests += 1;
         activity.since = Instant::now();
         Busy(self.clone())
+    }
+
+    /// Logs that this client was cut off, unless another such line was written a moment ago.
+    pub(super) fn log_cut(&self, what: &str) {
+        self.cut_log.note(self.addr, what);
     }
 
     pub(super) fn activity(&self) -> Activity {

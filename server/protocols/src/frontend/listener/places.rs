@@ -134,6 +134,7 @@ impl Places {
         };
         let now = Instant::now();
         let (mut candidates, mut newcomers, mut signals) = (Vec::new(), 0, Vec::new());
+        let mut evicted = Vec::new();
         for (number, entry) in &open.entries {
             match entry.evicted {
                 Some(at) if now - at >= patience.leaving => signals.push(entry.peer.cut.clone()),
@@ -146,6 +147,7 @@ impl Places {
         for chosen in &chosen {
             let entry = open.entries.get_mut(&chosen.number).expect("it is locked");
             entry.evicted = Some(now);
+            evicted.push(entry.peer.clone());
             let is_owed_nothing = chosen.client == User::Unknown && !chosen.is_busy;
             signals.push(if is_owed_nothing {
                 entry.peer.cut.clone()
@@ -157,6 +159,9 @@ impl Places {
         drop(open);
         for signal in signals {
             signal.cancel();
+        }
+        for peer in evicted {
+            peer.log_cut("evicted a connection: connections-max is reached");
         }
         Some(chosen.len())
     }

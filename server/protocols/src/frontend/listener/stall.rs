@@ -1,8 +1,10 @@
 //! The deadline for clients that do not take their responses.
 //!
 //! In each period of 30 seconds, a client must take 16 KiB, or all that waited when the period began. So it is cut 30 to
-//! 60 seconds after it stops. Time in which nothing waits for the client does not count. A full TCP socket reports
-//! progress only in steps of 128 KiB (see `UNSENT_BYTES_MAX` in `env`), so the docs state that as the minimum.
+//! 60 seconds after it stops. Time in which nothing waits for the client does not count.
+//!
+//! A full TCP socket shows progress only in steps of several hundred KiB, and some clients read in bursts. So a connection
+//! also earns credit for what it took, which pays for up to four periods without progress.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -16,6 +18,9 @@ use tokio::time::{Instant, Sleep, sleep};
 
 pub(super) const PERIOD: Duration = Duration::from_secs(30);
 pub(super) const PROGRESS_BYTES_MIN: u64 = 16 * 1024;
+/// Bytes of credit that pay for one period of a connection.
+const PERIOD_PRICE: u64 = 128 * 1024;
+const CREDIT_MAX: u64 = 4 * PERIOD_PRICE;
 
 /// Watches one flow of bytes. It sets at most one timer per period, however often bytes wait.
 #[derive(Default)]
@@ -68,12 +73,18 @@ struct Waits {
     past: Duration,
     /// Set while a write waits.
     since: Option<Instant>,
+    /// A write has failed because the client stalled.
+    has_stalled: bool,
 }
 
 impl Congestion {
     pub(super) fn total(&self) -> Duration {
         let waits = self.0.lock();
         waits.past + waits.since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    pub(super) fn has_stalled(&self) -> bool {
+        self.0.lock().has_stalled
     }
 
     fn set(&self, is_waiting: bool) {
@@ -89,6 +100,7 @@ impl Congestion {
 pub(super) struct Impatient<T> {
     io: T,
     written: u64,
+    credit: u64,
     is_waiting: bool,
     stall: Stall,
     congestion: Congestion,
@@ -99,6 +111,7 @@ impl<T> Impatient<T> {
         Self {
             io,
             written: 0,
+            credit: 0,
             is_waiting: false,
             stall: Stall::default(),
             congestion,
@@ -118,9 +131,18 @@ impl<T> Impatient<T> {
         }
         if let Poll::Ready(written) = polled? {
             self.written += written as u64;
+            self.credit = (self.credit + written as u64).min(CREDIT_MAX);
             return Poll::Ready(Ok(written));
         }
-        ready!(self.stall.poll(cx, self.written, len as u64, || Duration::ZERO));
+        loop {
+            ready!(self.stall.poll(cx, self.written, len as u64, || Duration::ZERO));
+            if self.credit < PERIOD_PRICE {
+                break;
+            }
+            self.credit -= PERIOD_PRICE;
+            self.stall = Stall::default();
+        }
+        self.congestion.0.lock().has_stalled = true;
         let why = "the client has stopped reading its responses";
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, why)))
     }
@@ -189,6 +211,31 @@ mod tests {
         let error = write_to_reader_of(1).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         assert!((PERIOD..=2 * PERIOD).contains(&start.elapsed()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn bursts_pay_for_pauses_but_not_for_more_than_three_minutes() {
+        let (mut client, server) = duplex(4096);
+        let congestion = Congestion::default();
+        let mut server = Impatient::new(server, congestion.clone());
+        let bytes = vec![0; 4 << 20];
+        let write = async {
+            server.write_all(&bytes).await.unwrap_err();
+            Instant::now()
+        };
+        let read = async {
+            let mut burst = vec![0; 1 << 20];
+            for _ in 0..2 {
+                client.read_exact(&mut burst).await.unwrap();
+                sleep(Duration::from_secs(140)).await;
+                assert!(!congestion.has_stalled());
+            }
+            client.read_exact(&mut burst).await.unwrap();
+            Instant::now()
+        };
+        let (cut, last_read) = tokio::join!(write, read);
+        assert!((150..=180).contains(&(cut - last_read).as_secs()));
+        assert!(congestion.has_stalled());
     }
 
     #[tokio::test(start_paused = true)]

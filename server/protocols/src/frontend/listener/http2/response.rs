@@ -114,6 +114,7 @@ impl Sending {
             return Poll::Ready(Ok(()));
         }
         ready!(self.backlog.poll_stalled(cx, &peer.congestion));
+        peer.log_cut("reset an HTTP/2 stream: the client stopped reading its response");
         self.stream.send_reset(if_stalled);
         Poll::Ready(Err(if_stalled.into()))
     }
