@@ -32,7 +32,7 @@ fn on_s3(place: &Place, endpoint: &str) -> Command {
 /// As in an image without the ca-certificates package.
 fn without_authorities(place: &Place, command: &mut Command) {
     command.env("SSL_CERT_FILE", place.path("absent.pem"));
-    command.env_remove("SSL_CERT_DIR");
+    command.env_remove("SSL_CERT_DIR").env_remove("AWS_CA_BUNDLE");
 }
 
 #[tokio::test]

@@ -5,9 +5,20 @@ use std::str::FromStr;
 
 use millrace_api::text;
 use object_store::ClientConfigKey;
+use object_store::aws::Checksum;
 use url::Url;
 
 use super::{StoreError, transport};
+
+/// Options of the stores' clients that are on or off, without their prefix.
+const SWITCHES: [&str; 6] = [
+    "disable_bulk_delete",
+    "disable_tagging",
+    "imdsv1_fallback",
+    "s3_express",
+    "unsigned_payload",
+    "virtual_hosted_style_request",
+];
 
 /// The settings of one store by their lower-case names. An empty value counts as none: Compose and systemd write one for
 /// a variable that should not be set.
@@ -78,22 +89,34 @@ impl Settings {
     }
 }
 
-/// Whether a variable has the name of an option of the HTTP client, but a value for another program: `AWS_TIMEOUT=30`.
-/// A proxy is never bypassed for this reason.
+/// Whether a variable has the name of an option, but a value for another program: `AWS_TIMEOUT=30`. Proxies, credentials
+/// and encryption are never bypassed for this reason.
 fn is_foreign(name: &str, prefix: &str, value: &str) -> bool {
-    let option = name
-        .strip_prefix(prefix)
-        .filter(|option| !option.starts_with("proxy_"));
-    let option = option.and_then(|option| option.parse::<ClientConfigKey>().ok());
-    let is_foreign = option.is_some_and(|option| !transport::accepts(option, value));
-    if is_foreign {
+    let option = name.strip_prefix(prefix).unwrap_or(name);
+    let is_switch = switch(name, value).is_ok();
+    let is_valid = match option {
+        "checksum_algorithm" => value.parse::<Checksum>().is_ok(),
+        "request_payer" => is_switch || value.eq_ignore_ascii_case("requester"),
+        _ if SWITCHES.contains(&option) => is_switch,
+        _ if option.starts_with("proxy_") => true,
+        _ => match option.parse::<ClientConfigKey>() {
+            Ok(option) => transport::accepts(option, value),
+            Err(_) => true,
+        },
+    };
+    if !is_valid {
+        let is_duration = option.ends_with("timeout") || option.ends_with("interval");
+        let hint = if is_duration {
+            "; a duration needs a unit, such as 30s"
+        } else {
+            ""
+        };
         tracing::warn!(
             variable = name.to_ascii_uppercase(),
-            "ignoring an environment variable whose value is invalid for the store's client; durations need \
-             a unit, such as 30s"
+            "ignoring an environment variable whose value the store's client does not support{hint}"
         );
     }
-    is_foreign
+    !is_valid
 }
 
 /// What a setting is among those that a store knows: the last value wins, as in the store's client.

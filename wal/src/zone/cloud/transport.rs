@@ -185,6 +185,10 @@ mod tests {
         let foreign = options(&[
             ("AWS_TIMEOUT", "30"),
             ("AWS_CONNECT_TIMEOUT", "5"),
+            ("AWS_CHECKSUM_ALGORITHM", "CRC32"),
+            ("AWS_REQUEST_PAYER", "owner"),
+            ("AWS_UNSIGNED_PAYLOAD", "auto"),
+            ("AWS_S3_EXPRESS", "auto"),
             ("AWS_CA_BUNDLE", "/absent.pem"),
         ]);
         assert!(open_url(&url, &foreign).is_ok());
