@@ -287,3 +287,26 @@ async fn a_voter_whose_start_fails_records_nothing() {
     assert_eq!(cell.meta(1).state().security().unwrap(), None);
     cell.stop_all().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_frontend_neither_shortens_the_audit_log_nor_creates_another() {
+    let cell = Cell::start_with(strict).await;
+    let stray = |settings: Settings| Settings {
+        audit: Some(BasinName::new("a-stray-audit").unwrap()),
+        audit_retention: Some(Duration::from_secs(3600)),
+        ..settings
+    };
+    assert_eq!(through_frontend(&cell, stray).await, 401);
+    let ask = |path: &str| {
+        let request = http_client::new().get(format!("http://{}/v1/{path}", cell.http(0)));
+        request.header("s2-basin", AUDIT).bearer_auth(ROOT).send()
+    };
+    let basins = ask("basins").await.unwrap().text().await.unwrap();
+    assert!(
+        basins.contains(AUDIT) && !basins.contains("a-stray-audit"),
+        "{basins}"
+    );
+    let config: serde_json::Value = ask("streams/events").await.unwrap().json().await.unwrap();
+    assert_eq!(config["retention_policy"]["age"], 400 * 24 * 3600);
+    cell.stop_all().await;
+}

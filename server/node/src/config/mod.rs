@@ -230,8 +230,8 @@ pub struct Settings {
 
     /// How long the audit log keeps events [default: unchanged; 400 days for a new audit log]
     ///
-    /// Applied when the node starts, also to existing events. Set the same value on every node. The API
-    /// cannot change it.
+    /// Applied when a voter or a standalone node starts, also to existing events. Set the same value on every
+    /// voter; other nodes ignore it. The API cannot change it.
     #[arg(long, value_name = "DURATION", env = "MILLRACE_AUDIT_RETENTION",
           value_parser = humantime::parse_duration, help_heading = "Authentication and limits",
           hide_short_help = true)]

@@ -83,11 +83,21 @@ pub async fn begin(
         let policy = Policy::learn(security::configured(config), cluster, meta, env).await?;
         let enforced = policy.enforced()?;
         tokens.require(enforced.tokens, enforced.metrics);
+        let mut audit_retention = config.audit_retention;
+        if audit_retention.is_some() && !policy.is_voter() {
+            tracing::warn!(
+                "ignoring audit-retention: only voters change the cluster's audit log; set it on the voters"
+            );
+            audit_retention = None;
+        }
         follower = Some(Follower {
             policy,
             tokens: tokens.clone(),
             env: env.clone(),
-            audit_retention: config.audit_retention,
+            audit: enforced
+                .audit
+                .filter(|basin| config.audit.as_ref() == Some(basin)),
+            audit_retention,
         });
     }
     tasks.spawn(tokens.clone().run(stop.clone()));

@@ -1,6 +1,7 @@
 //! The one place where a node is wired: metadata, store, channels, frontend, listener, background work.
 
 mod access;
+mod audit;
 pub(crate) mod certificates;
 mod channels;
 mod check;
@@ -249,8 +250,14 @@ impl Node {
         let mut tasks = JoinSet::new();
         tasks.spawn(space::monitor(monitor, channels.clone(), meta.clone()));
         upkeep::finalizing(&basis, &config).begin().await;
+        let root_before = audit::root_secret(meta)?;
         let (auth, security) = access::begin(&config, &data_dir, &basis, &mut tasks, &stop.serving).await?;
         warnings::log(&config, auth.requires_tokens());
+        let has_new_root = audit::root_secret(meta)?.is_some_and(|now| Some(now) != root_before);
+        let (audit_basin, audit_retention) = match &security {
+            Some(security) => (security.audit.clone(), security.audit_retention),
+            None => (config.audit.clone(), config.audit_retention),
+        };
         let log = zones::logs::settings(&config.flush, &config.trims, meta);
         tasks.spawn(zones::logs::follow_version(log.clone(), meta.clone()));
         let causes = || Vec::from_iter(space.shortage());
@@ -277,7 +284,7 @@ impl Node {
             Some(file) => Limits::begin(file, meta.clone()).map_err(NodeError::Limits)?,
             None => Limits::default(),
         };
-        let (audit, auditor) = match &config.audit {
+        let (audit, auditor) = match &audit_basin {
             Some(basin) => {
                 let (audit, writer) = Audit::new(basin.clone(), basis.node, env.clone());
                 (audit, Some(writer))
@@ -324,8 +331,12 @@ impl Node {
         };
         let taken_over = taking_over.start(&membership, &mut tasks, &stop);
         let (ownership, control) = waiting::logged("taking over channels", causes, taken_over).await?;
+        if let Some(basin) = &audit_basin {
+            let deletion = upkeep::deletion(&basis, &config, &stores, &storage, &channels);
+            audit::wait_for_deletion(meta, basin, deletion).await?;
+        }
         if let Some(auditor) = auditor {
-            auditor.prepare(&frontend, config.audit_retention).await?;
+            auditor.prepare(&frontend, audit_retention).await?;
             tasks.spawn(auditor.run(frontend.clone(), stop.tasks.clone()));
         }
         let policy = security.as_ref().map(|security| security.policy.clone());
@@ -333,6 +344,9 @@ impl Node {
             security
                 .start(&frontend, &lifecycle, &mut tasks, &stop.tasks)
                 .await?;
+        }
+        if has_new_root {
+            audit::note_root_secret(frontend.audit()).await;
         }
         if let Some(path) = &config.init_file {
             let converged = Declaration::read(path)?.apply(&frontend).await?;

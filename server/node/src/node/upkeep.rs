@@ -41,6 +41,34 @@ pub fn finalizing(basis: &Basis, config: &NodeConfig) -> Finalizing {
     }
 }
 
+/// Purges deleted streams and basins.
+pub fn deletion(
+    basis: &Basis,
+    config: &NodeConfig,
+    stores: &Stores,
+    storage: &Storage,
+    channels: &Channels,
+) -> Deletion {
+    Deletion {
+        node: basis.node,
+        env: basis.env.clone(),
+        meta: basis.meta.clone(),
+        chains: chains(basis, stores, storage),
+        channels: channels.clone(),
+        grace: config.deletion_grace,
+        untold: Mutex::default(),
+    }
+}
+
+fn chains(basis: &Basis, stores: &Stores, storage: &Storage) -> Chains {
+    Chains {
+        env: basis.env.clone(),
+        meta: basis.meta.clone(),
+        store: stores.segments.store.clone(),
+        cache: storage.cache.clone(),
+    }
+}
+
 pub struct Upkeep<'a> {
     pub basis: &'a Basis,
     pub config: &'a NodeConfig,
@@ -117,15 +145,7 @@ impl Upkeep<'_> {
     /// Streams that were deleted, objects that hold nothing any more, and what nobody names.
     fn delete(&self, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
         let (basis, config) = (self.basis, self.config);
-        let deletion = Deletion {
-            node: basis.node,
-            env: basis.env.clone(),
-            meta: basis.meta.clone(),
-            chains: self.chains(),
-            channels: self.channels.clone(),
-            grace: config.deletion_grace,
-            untold: Mutex::default(),
-        };
+        let deletion = deletion(basis, config, &self.stores, &self.storage, &self.channels);
         tasks.spawn(deletion.run(stop.clone()));
         let dead_objects = DeadObjects {
             node: basis.node,
@@ -183,11 +203,6 @@ impl Upkeep<'_> {
     }
 
     fn chains(&self) -> Chains {
-        Chains {
-            env: self.basis.env.clone(),
-            meta: self.basis.meta.clone(),
-            store: self.stores.segments.store.clone(),
-            cache: self.storage.cache.clone(),
-        }
+        chains(self.basis, &self.stores, &self.storage)
     }
 }

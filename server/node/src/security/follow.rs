@@ -27,6 +27,9 @@ pub struct Follower {
     pub policy: Policy,
     pub tokens: Arc<Tokens>,
     pub env: Env,
+    /// The node's own audit basin, unless the cluster has another one.
+    pub audit: Option<BasinName>,
+    /// `None` on a node that does not vote.
     pub audit_retention: Option<Duration>,
 }
 
@@ -44,10 +47,11 @@ impl Follower {
             policy,
             tokens,
             env,
+            audit,
             audit_retention,
         } = self;
         let mut auditing = Auditing {
-            basin: policy.own.audit.clone(),
+            basin: audit,
             policy: policy.clone(),
             frontend: frontend.clone(),
             env,

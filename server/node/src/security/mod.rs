@@ -105,7 +105,7 @@ impl Policy {
         retry(|| self.raise(&self.own)).await
     }
 
-    fn is_voter(&self) -> bool {
+    pub fn is_voter(&self) -> bool {
         let members = self.meta.members();
         members
             .iter()

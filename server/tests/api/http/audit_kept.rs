@@ -150,3 +150,31 @@ async fn refusals_have_address_and_operation_and_a_noisy_client_hides_no_other()
         assert!(address.starts_with("127.0.0.1:"), "{refused}");
     }
 }
+
+#[tokio::test]
+async fn a_start_that_installs_the_root_secret_records_that() {
+    let node = audited();
+    let root = operator_of(&node).await;
+    let installed = event(&root, "install-root-token", "done").await;
+    assert_eq!(installed["access_token"], "root");
+}
+
+#[tokio::test]
+async fn a_start_waits_until_a_deleted_audit_basin_is_gone() {
+    let dir = tempfile::tempdir().unwrap();
+    TestNode::start_in(dir.path(), audit).stop().await;
+    let node = TestNode::start_in(dir.path(), |settings| {
+        settings.deletion_grace = Some(Duration::from_secs(60));
+    });
+    let url = format!("http://{}/v1/basins/the-audit", node.addr);
+    let deleted = millrace_testkit::http_client::new().delete(url).send().await;
+    assert!(deleted.unwrap().status().is_success());
+    node.stop().await;
+
+    let node = TestNode::start_in(dir.path(), |settings| {
+        audit(settings);
+        settings.deletion_grace = Some(Duration::from_millis(10));
+    });
+    let api = Api::on(&node).await;
+    event(&api, "create-basin", "done").await;
+}

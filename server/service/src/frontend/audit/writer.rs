@@ -98,6 +98,17 @@ impl Writer {
     async fn configure(&self, frontend: &Frontend, retention: Option<Duration>) -> Result<(), ServiceError> {
         let stream = self.stream();
         let config = frontend.stream_config(&self.basin, &stream).await?.config;
+        if retention.is_none()
+            && let RetentionPolicy::Age(secs) = config.retention
+            && secs < KEPT.as_secs()
+        {
+            tracing::warn!(
+                basin = %self.basin,
+                retention_secs = secs,
+                "the audit log keeps events for less than the default of 400 days; to change that, set \
+                 audit-retention on a voter or standalone node"
+            );
+        }
         let mut change = StreamReconfiguration::default();
         let retention = retention.map(|age| RetentionPolicy::Age(age.as_secs()));
         if let Some(retention) = retention.filter(|it| *it != config.retention) {
