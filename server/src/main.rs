@@ -172,8 +172,9 @@ struct ServerArgs {
 
     /// Validate the settings and exit
     ///
-    /// Also checks the files that the settings refer to. Exits with status 0 if a node could start with them.
-    /// Starts nothing, writes nothing, and contacts no store or other node.
+    /// Also checks the files that the settings refer to. Exits with status 0 if all are valid.
+    /// Starts nothing, writes nothing, and contacts no store or other node. A start can still fail because of
+    /// stored state, such as a root token that was rolled back.
     #[arg(long)]
     check: bool,
 

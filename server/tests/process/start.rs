@@ -282,6 +282,6 @@ async fn a_node_that_others_reach_warns_that_it_asks_for_no_tokens() {
         url(&mut node).await;
         node.kill().await.unwrap();
         let log = std::fs::read_to_string(&log).unwrap();
-        assert_eq!(log.contains("auth = tokens"), warns, "{log}");
+        assert_eq!(log.contains("anyone who can reach"), warns, "{log}");
     }
 }

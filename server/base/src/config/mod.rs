@@ -14,6 +14,14 @@ pub use self::cluster::{Balance, BalanceConfig, ClusterConfig, LeaseTiming, TlsF
 pub use self::express::{EXPRESS_ZONES, ExpressConfig, ExpressZone, STANDARD_ZONE, zone_numbers};
 pub use self::finalize::FinalizeAfter;
 
+/// The text of a TOML error. For an invalid size it says what is expected, which `bytesize` does not.
+pub fn toml_error(error: &toml::de::Error) -> String {
+    error.to_string().replace(
+        "expected parsable string",
+        "expected a size such as \"512KiB\" or \"20MiB\" (rates are per second, without \"/s\")",
+    )
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TlsConfig {
     Off,

@@ -286,8 +286,13 @@ impl Shared {
         for named in names.values() {
             named.follow(&rules);
         }
+        let is_empty = rules == Rules::default();
         *self.rules.lock() = rules;
-        tracing::info!(file = %self.file.display(), "reloaded the limits file");
+        if is_empty {
+            tracing::warn!(file = %self.file.display(), "reloaded the limits file, which has no entries; no limits apply any more");
+        } else {
+            tracing::info!(file = %self.file.display(), "reloaded the limits file");
+        }
     }
 
     fn forget_idle(&self) {

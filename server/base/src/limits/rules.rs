@@ -95,7 +95,7 @@ impl Rules {
     ///
     /// What to write instead, for people.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let rules: Self = toml::from_str(text).map_err(|error| error.to_string())?;
+        let rules: Self = toml::from_str(text).map_err(|error| crate::config::toml_error(&error))?;
         for (table, _, limits) in rules.tables() {
             for (name, limit) in limits {
                 let refused = |why: &str| Err(format!("[{table}.{name:?}]: {why}"));
@@ -318,5 +318,11 @@ mod tests {
         ] {
             assert_ne!(first, digest(other), "{other}");
         }
+    }
+
+    #[test]
+    fn an_invalid_size_says_what_is_expected() {
+        let error = Rules::parse("[basins.'*']\nappend-bytes = '20MiB/s'").unwrap_err();
+        assert!(error.contains("expected a size such as"), "{error}");
     }
 }

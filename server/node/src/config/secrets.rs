@@ -8,7 +8,7 @@ use crate::zones::redacted;
 
 /// Parses a settings file. An error gives the position, but does not quote the line as the parser's own does.
 pub(super) fn parse_settings(path: &Path, text: &str) -> Result<Settings, ConfigError> {
-    toml::from_str(text).map_err(|mut cause| {
+    toml::from_str(text).map_err(|mut cause: toml::de::Error| {
         let before = cause.span().and_then(|span| text.get(..span.start));
         let position = before.map(|before| {
             let line = before.split('\n').count();
@@ -20,7 +20,7 @@ pub(super) fn parse_settings(path: &Path, text: &str) -> Result<Settings, Config
             "failed to parse {}{}: {}",
             path.display(),
             position.unwrap_or_default(),
-            cause.to_string().trim_end().replace('\n', " ")
+            super::toml_error(&cause).trim_end().replace('\n', " ")
         ))
     })
 }
@@ -89,5 +89,11 @@ mod tests {
                 setting.get_id()
             );
         }
+    }
+
+    #[test]
+    fn an_invalid_size_says_what_is_expected() {
+        let error = parse_settings(Path::new("a.toml"), "cache-bytes = 'much'").unwrap_err();
+        assert!(error.to_string().contains("expected a size such as"), "{error}");
     }
 }

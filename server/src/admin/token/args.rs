@@ -130,6 +130,35 @@ impl IssueArgs {
             ops,
         }
     }
+
+    /// Options that are valid, but probably not what was meant.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let scope = self.scope();
+        if scope.access_tokens.is_none() && TOKEN_OPERATIONS.iter().any(|operation| scope.grants(*operation))
+        {
+            warnings.push(
+                "the account group includes operations on tokens, but without --access-tokens this token \
+                 cannot issue, list or revoke any"
+                    .to_owned(),
+            );
+        }
+        for (flag, names) in [
+            ("--basins", &self.basins),
+            ("--streams", &self.streams),
+            ("--access-tokens", &self.access_tokens),
+        ] {
+            if let Some(Names::Prefix(prefix)) = names
+                && prefix.ends_with('*')
+            {
+                warnings.push(format!(
+                    "{flag} {prefix:?} is a prefix, so its '*' is taken literally; leave it out to match all \
+                     names that begin with the rest"
+                ));
+            }
+        }
+        warnings
+    }
 }
 
 fn names(text: &str) -> Result<Names, String> {
@@ -239,5 +268,23 @@ mod tests {
             );
         }
         assert!(refused(&["--auto-prefix-streams"]).contains("--streams"));
+    }
+
+    #[test]
+    fn unusable_token_operations_and_literal_stars_are_warned_of() {
+        let warnings = |args: &[&str]| {
+            let args = ["issue", "ci"].iter().chain(args);
+            Cli::try_parse_from(args).unwrap().issue.warnings().join("; ")
+        };
+        assert_eq!(warnings(&[]), "");
+        assert_eq!(warnings(&["--streams", "=a*", "--ops", "issue-access-token"]), "");
+        assert_eq!(
+            warnings(&["--op-group-perms", "account=rw", "--access-tokens", "a"]),
+            ""
+        );
+        assert!(warnings(&["--op-group-perms", "account=rw"]).contains("without --access-tokens"));
+        for flag in ["--basins", "--streams", "--access-tokens"] {
+            assert!(warnings(&[flag, "a*"]).starts_with(flag));
+        }
     }
 }

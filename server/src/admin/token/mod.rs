@@ -32,6 +32,9 @@ pub async fn run(args: TokenArgs, env: Env) -> anyhow::Result<()> {
     let api = Api::at_socket(&socket_in(&data_dir(&args)?))?;
     match args.command {
         TokenCommand::Issue(asked) => {
+            for warning in asked.warnings() {
+                output::note(&format!("millrace: warning: {warning}\n"));
+            }
             let request = request(&asked, &env)?;
             let answer = api.request(Method::POST, PATH, json::to_vec(&request)).await?;
             let line = if args.json {
