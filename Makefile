@@ -62,7 +62,7 @@ check: deps ## Check formatting, lint Rust, Python and shell, and type-check wha
 	@$(call timed,rustfmt) $(CARGO) fmt --all -- --check
 	@$(call timed,Python and shell) scripts/lint.sh
 	@$(call timed,clippy) $(CARGO) clippy --locked --workspace --all-targets -- -D warnings
-	@$(call timed,clippy with planted bugs) $(CARGO) clippy --locked --workspace --all-targets --features millrace-sim/bugs -- -D warnings
+	@$(call timed,clippy with planted bugs) $(CARGO) clippy --locked -p millrace-api -p millrace-sim --all-targets --features millrace-sim/bugs -- -D warnings
 # Not --workspace: the simulator depends on the server's default features and would turn them back on.
 	@$(call timed,the build of make run) $(CARGO) check --locked -p millrace-server --bin millrace --no-default-features
 
