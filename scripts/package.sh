@@ -14,9 +14,10 @@ crates() {
     cargo package --locked --workspace --exclude millrace-testkit --allow-dirty
 }
 
+# Likewise: in a used directory Cargo keeps the output of an earlier build script, and with it another commit's name.
 program() {
-  cargo install --locked --git "file://$PWD" --root "$work" millrace-server
-  "$work/bin/millrace" --version
+  CARGO_TARGET_DIR="$work/target" cargo install --locked --git "file://$PWD" --root "$work" millrace-server
+  "$work/bin/millrace" --version | grep -F "$(git rev-parse --short=7 HEAD)"
 }
 
 case "${1:-both}" in
