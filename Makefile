@@ -27,6 +27,8 @@ SECONDS_EACH ?= 60
 CARGO := scripts/env.sh cargo
 # What a program for others says it is: `millrace cluster upgrade` shows it.
 NAMED = MILLRACE_COMMIT="$$(git describe --always --dirty --abbrev=7 --exclude='*')"
+# The two programs of the live fault tests.
+BUILD_FAULTS = $(NAMED) $(CARGO) build --locked --profile faults -p millrace-server --bin millrace -p millrace-jepsen --bin millrace-jepsen
 # Put before a command: prints a heading, and the command's wall time when it ends.
 timed = printf '\n== %s\n' '$(1)'; TIMEFORMAT='-- $(1): %0R s'; time
 
@@ -89,18 +91,18 @@ stores: ## Run storage conformance and crash tests on Azurite, Moto and s3rver; 
 
 .PHONY: jepsen
 jepsen: deps ## Inject faults into a live cluster and check client histories: ROUNDS=100 or ARGS="--minutes 10" (docs/internals/contributing.md)
-	$(NAMED) $(CARGO) build --locked --profile faults -p millrace-server --bin millrace -p millrace-jepsen --bin millrace-jepsen
+	$(BUILD_FAULTS)
 	@scripts/env.sh bash -c '"$$CARGO_TARGET_DIR/faults/millrace-jepsen" live \
 	  --millrace "$$CARGO_TARGET_DIR/faults/millrace" $(if $(ROUNDS),--rounds $(ROUNDS)) $(ARGS)'
 
 .PHONY: hostile
 hostile: deps ## Run misbehaving clients beside a well-behaved tenant, under a memory cap: ARGS="--only stall" (jepsen/README.md)
-	$(NAMED) $(CARGO) build --locked --profile faults -p millrace-server --bin millrace -p millrace-jepsen --bin millrace-jepsen
+	$(BUILD_FAULTS)
 	@scripts/env.sh bash -c 'MILLRACE_BIN="$$CARGO_TARGET_DIR/faults/millrace" "$$CARGO_TARGET_DIR/faults/millrace-jepsen" hostile $(ARGS)'
 
 .PHONY: upgrade
 upgrade: deps ## Test rolling upgrades and rollbacks under load, from each earlier release or from RELEASE (docs/internals/contributing.md)
-	$(NAMED) $(CARGO) build --locked --profile faults -p millrace-server --bin millrace -p millrace-jepsen --bin millrace-jepsen
+	$(BUILD_FAULTS)
 	@set -e; built=$$(source scripts/env.sh; echo "$$CARGO_TARGET_DIR/faults"); \
 	  export MILLRACE_BIN="$$built/millrace"; \
 	  for release in $(RELEASE); do \
@@ -122,7 +124,7 @@ bugs: deps ## Enable each planted bug in turn and check that the simulator finds
 
 .PHONY: night
 night: deps ## Run new simulator seeds and live fault tests for HOURS=8, and save the failures
-	$(NAMED) $(CARGO) build --locked --profile faults -p millrace-server --bin millrace -p millrace-jepsen --bin millrace-jepsen
+	$(BUILD_FAULTS)
 	$(CARGO) build --locked --profile sim -p millrace-sim
 	@scripts/env.sh scripts/night.sh $(HOURS)
 

@@ -79,7 +79,7 @@ pub(super) enum Reading {
     Never,
 }
 
-/// What shows that a kind works, on a node that nobody else disturbs.
+/// The evidence that a kind of misbehavior took effect, on an otherwise idle node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Proof {
     Sent,

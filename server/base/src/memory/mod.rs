@@ -105,7 +105,7 @@ pub enum Client {
     Ipv4(u32),
     /// An IPv6 network without a token. A host can use any address of its /64.
     Ipv6(u64),
-    /// Whoever has neither token nor address, as on the socket in the data directory.
+    /// A client with neither token nor address, such as one on the socket in the data directory.
     Local,
     /// All followers together, for the replies that they share.
     Followers,

@@ -53,9 +53,9 @@ pub struct Sources {
     pub wals: Wals,
     /// `None` without Express.
     pub express: Option<ExpressZones>,
-    /// `None` on a node that is alone.
+    /// `None` on a standalone node.
     pub control: Option<Control>,
-    /// `None` on a node that is alone.
+    /// `None` on a standalone node.
     pub policy: Option<Policy>,
     pub space: Space,
     pub limits: Limits,

@@ -170,7 +170,7 @@ impl Intake {
         Ok(())
     }
 
-    /// The memory of the current message, for whoever keeps it.
+    /// Takes the memory lease of the current message, for a caller that keeps its bytes.
     pub fn take_lease(&mut self) -> Lease {
         self.lease.take()
     }

@@ -2,12 +2,17 @@ use std::time::Duration;
 
 use millrace_api::error::ErrorCode;
 use millrace_api::proto::AppendInput;
+use millrace_raft::command::SetVersion;
+use millrace_raft::group::MetaOptions;
+use millrace_raft::version::VERSION_MAX;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::time::{advance, sleep};
 
 use super::*;
+use crate::auth::{Auth, Tokens};
 use crate::channel::message::Refusal;
+use crate::clock::CellClock;
 
 fn basin() -> BasinName {
     BasinName::new("the-audit").unwrap()
@@ -142,4 +147,37 @@ async fn trims_that_wait_for_their_channel_take_no_place_and_are_all_noted_later
         sleep(Duration::from_secs(1)).await;
         assert_eq!(written(&mut writer).len(), count);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_that_waited_for_the_audit_is_not_made_if_its_caller_lost_access_meanwhile() {
+    let dir = tempfile::tempdir().unwrap();
+    let meta = Meta::open(MetaOptions::new(dir.path().join("meta"), NodeId::ALONE))
+        .await
+        .unwrap();
+    let env = Env::system();
+    let clock = CellClock::alone(env.ambient.clone());
+    let tokens = Arc::new(Tokens::new(meta.clone(), env, clock, Duration::from_secs(60)));
+    tokens.require(false, false);
+    let guest = Auth::Tokens(tokens.clone());
+    let guest = guest.caller(&http::HeaderMap::new()).await.unwrap();
+    let mut session_end = guest.ending();
+
+    let (audit, mut writer) = audit();
+    for _ in 0..CHANGES_MAX {
+        change(&audit).await;
+    }
+    let version = meta.version().unwrap();
+    assert_ne!(version, VERSION_MAX);
+    let proposed = audit.propose(&meta, SetVersion { version: VERSION_MAX }, |()| None);
+    let mut proposed = std::pin::pin!(Audit::asked_by((Actor::default(), guest), proposed));
+    assert!(futures::poll!(&mut proposed).is_pending());
+    assert!(futures::poll!(&mut session_end).is_pending());
+
+    tokens.require(true, false);
+    written(&mut writer);
+    assert!(matches!(proposed.await, Err(MetaError::Retry(_))));
+    assert_eq!(meta.version().unwrap(), version);
+    assert!(futures::poll!(session_end).is_ready());
+    meta.shutdown().await;
 }

@@ -4,7 +4,7 @@
 //! one connection buffers, and a handler that waits makes its client wait.
 //!
 //! A window cannot be taken back, so the bound over all connections works differently. Unread bytes count for the client
-//! that the handler [names](Inflow::charge_to). A connection with bytes beyond that client's share, or of nobody yet, stops
+//! that the handler [names](Inflow::charge_to). A connection with bytes beyond that client's share, or not yet charged, stops
 //! reading its socket until they are consumed or covered.
 
 use std::collections::VecDeque;

@@ -150,7 +150,7 @@ async fn connections_stop_reading_beyond_their_clients_share_and_lose_nothing() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn input_that_counts_for_nobody_is_not_buffered() {
+async fn input_not_charged_to_a_client_is_not_buffered() {
     let mut client = connect_within(None).await;
     let (response, mut stream) = client.post("/echo");
     let sent = fill(&mut stream, &[16_000]).await.len();
