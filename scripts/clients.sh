@@ -2,14 +2,15 @@
 # S2's SDKs for Python and TypeScript and its command, as their users have them, against a node that this starts on
 # loopback.
 #
-#   scripts/clients.sh PROGRAM     PROGRAM is `millrace`; `make clients` builds it
+#   scripts/clients.sh PROGRAM         PROGRAM is `millrace`; `make clients` builds it
+#   scripts/clients.sh PROGRAM lite    against `millrace lite` in memory, without the tests that start their own nodes
 #
 # The SDKs, and the Node.js that one of them needs, come from PyPI and npm in the versions that server/tests/clients
 # pins: once, into a folder of their own in the cache. The command is tried if scripts/s2.sh finds it. The last line counts
 # the tests.
 set -euo pipefail
 
-[ $# -eq 1 ] || { sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//p}' "$0"; exit 2; }
+[ $# -eq 1 ] || [ "${*:2}" = lite ] || { sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//p}' "$0"; exit 2; }
 MILLRACE_BIN=$(realpath "$1")
 export MILLRACE_BIN PYTHONDONTWRITEBYTECODE=1
 
@@ -60,7 +61,14 @@ touch "$work/node"
 MILLRACE_TOKEN=$(od -An -N 32 -t x1 /dev/urandom | tr -d ' \n')
 export MILLRACE_TOKEN
 (umask 077; echo "$MILLRACE_TOKEN" > "$work/root-token")
-"$MILLRACE_BIN" server --data-dir "$work/data" --http-addr 127.0.0.1:0 --auth tokens --root-token-file "$work/root-token" \
+if [ $# -eq 1 ]; then
+  command=(server --data-dir "$work/data")
+  python_tests=(-m unittest discover -v -s "$tests")
+else
+  command=(lite)
+  python_tests=(-m unittest -v test_accounts test_command test_sdk)
+fi
+"$MILLRACE_BIN" "${command[@]}" --http-addr 127.0.0.1:0 --auth tokens --root-token-file "$work/root-token" \
   --housekeeping-interval 1s > "$work/node" 2>&1 &
 node=$!
 MILLRACE_URL=
@@ -75,7 +83,7 @@ export MILLRACE_URL
 
 failed=0
 echo "Python:"
-timeout 300 "$sdks/bin/python" -m unittest discover -v -s "$tests" 2>&1 | tee "$work/python" || failed=1
+PYTHONPATH=$tests timeout 300 "$sdks/bin/python" "${python_tests[@]}" 2>&1 | tee "$work/python" || failed=1
 echo "TypeScript:"
 # A module is looked for beside the file that asks for it.
 cp "$tests/package.json" "$tests/sdk.test.js" "$work"

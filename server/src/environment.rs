@@ -5,12 +5,14 @@ use std::ffi::OsStr;
 use millrace_api::text;
 
 /// Prefixes of the variables that this program and the clients of object stores read.
-const OURS: [&str; 10] = [
+const OURS: [&str; 12] = [
     "MILLRACE_",
     "AWS_",
     "GOOGLE_",
     "AZURE_",
     "S2_",
+    "S2LITE_",
+    "SL8_",
     // Clients of object stores read these by themselves: where a cloud's metadata service is, and which authorities to
     // trust.
     "GCE_METADATA_",

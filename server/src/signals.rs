@@ -1,5 +1,6 @@
 //! SIGHUP, and the terminal that may be behind it.
 
+use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
@@ -11,9 +12,9 @@ const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Keeps SIGHUP from ending a node from its first moment: parsing the arguments may already wait for DNS. Other
 /// commands keep the default, and end with their terminal.
-pub fn survive_hangup() -> io::Result<()> {
-    let command = std::env::args_os().nth(1);
-    if command.is_some_and(|command| command == "server" || command == "dev") {
+pub fn survive_hangup(arguments: &[OsString]) -> io::Result<()> {
+    let command = arguments.get(1).and_then(|command| command.to_str());
+    if matches!(command, Some("server" | "dev" | "lite")) {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_io()
             .build()?;

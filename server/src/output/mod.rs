@@ -12,6 +12,7 @@ mod queue;
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, ErrorKind, Write};
 use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{LazyLock, OnceLock};
 use std::time::Duration;
 
@@ -28,6 +29,7 @@ const FULL_PAUSE: Duration = Duration::from_millis(10);
 
 static STDOUT: OnceLock<Queue> = OnceLock::new();
 static STDERR: OnceLock<Queue> = OnceLock::new();
+static LOG_ON_STDOUT: AtomicBool = AtomicBool::new(false);
 static LOG_LINES_DROPPED: LazyLock<Counter> = LazyLock::new(Counter::default);
 
 /// Writes a command's result. A reader that has left, such as `head`, has read enough.
@@ -61,12 +63,25 @@ pub fn note(text: &str) {
 
 /// Writes a line to standard output. Never waits.
 pub fn announce(line: &str) {
-    let start = || {
-        Queue::start(Direct(io::stdout()), Counter::default(), |dropped| {
+    stdout().push(format!("{line}\n").as_bytes());
+}
+
+/// Sends [`Log`] to standard output instead of standard error. Call it before anything is logged or announced.
+pub fn log_to_stdout() {
+    LOG_ON_STDOUT.store(true, Ordering::Relaxed);
+}
+
+fn stdout() -> &'static Queue {
+    STDOUT.get_or_init(|| {
+        let counter = if LOG_ON_STDOUT.load(Ordering::Relaxed) {
+            log_lines_dropped()
+        } else {
+            Counter::default()
+        };
+        Queue::start(Direct(io::stdout()), counter, |dropped| {
             tracing::warn!(dropped, "standard output is writable again; lines were dropped");
         })
-    };
-    STDOUT.get_or_init(start).push(format!("{line}\n").as_bytes());
+    })
 }
 
 fn stderr() -> &'static Queue {
@@ -110,7 +125,11 @@ pub struct Log;
 
 impl Write for Log {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        stderr().push(line);
+        if LOG_ON_STDOUT.load(Ordering::Relaxed) {
+            stdout().push(line);
+        } else {
+            stderr().push(line);
+        }
         Ok(line.len())
     }
 

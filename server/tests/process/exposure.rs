@@ -29,7 +29,9 @@ fn check(settings: &Path) -> Command {
 #[tokio::test]
 async fn help_and_errors_in_the_settings_show_no_secret() -> Result<()> {
     let store = "s3://bucket?secret_access_key=HIDDEN";
-    for name in ["server", "dev", "cluster", "storage", "token", "usage", "bench"] {
+    for name in [
+        "server", "lite", "dev", "cluster", "storage", "token", "usage", "bench",
+    ] {
         let mut help = Command::new(program());
         help.args([name, "--help"]).envs([
             ("MILLRACE_STORE", store),

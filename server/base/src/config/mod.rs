@@ -116,6 +116,8 @@ pub enum Cors {
     Off,
     /// Any, with nothing but what the script itself knows. Cookies, and whatever else the browser adds, stay behind.
     AnyOrigin,
+    /// Any origin, with credentials, as `s2 lite` allows. Only `millrace lite` uses it.
+    Mirror,
     /// These alone, also with what the browser knows of its user: a proxy in front may ask for that.
     Origins(Vec<HeaderValue>),
 }

@@ -21,7 +21,7 @@ fn warnings_for(config: &NodeConfig, requires_tokens: bool) -> Vec<String> {
     let mut warnings = open_ports(config, requires_tokens);
     if !requires_tokens {
         warnings.extend(unused_token_settings(config));
-        if config.cors == Cors::AnyOrigin {
+        if matches!(config.cors, Cors::AnyOrigin | Cors::Mirror) {
             warnings.push(format!(
                 "{} and CORS allows any origin: any web page in a browser that can reach this node can read, \
                  write and delete all data; set cors-origins, no-cors or auth = tokens",

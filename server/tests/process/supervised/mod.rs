@@ -1,5 +1,6 @@
 //! The program under a supervisor: signals, output that nobody takes, and a platform's variables.
 
+mod lite;
 mod output;
 mod reload;
 mod variables;

@@ -1,7 +1,7 @@
 //! The origins whose scripts browsers allow to call the API.
 
 use axum::http::{HeaderName, header};
-use tower_http::cors::{AllowHeaders, AllowMethods, Any, CorsLayer};
+use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, Any, CorsLayer};
 
 use super::headers;
 use crate::config::Cors;
@@ -22,6 +22,11 @@ pub(super) fn layer(cors: Cors) -> Option<CorsLayer> {
     match cors {
         Cors::Off => None,
         Cors::AnyOrigin => Some(layer.allow_origin(Any)),
+        Cors::Mirror => Some(
+            layer
+                .allow_origin(AllowOrigin::mirror_request())
+                .allow_credentials(true),
+        ),
         Cors::Origins(origins) => Some(layer.allow_origin(origins).allow_credentials(true)),
     }
 }

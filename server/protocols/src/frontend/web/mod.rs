@@ -65,6 +65,9 @@ pub fn router(routes: Router, frontend: Arc<Frontend>, options: HttpOptions) -> 
     };
     let operate: Router = Router::new()
         .route("/metrics", get(operate::metrics))
+        .route("/dashboard", get(operate::no_dashboard))
+        .route("/dashboard/", get(operate::no_dashboard))
+        .route("/dashboard/{*page}", get(operate::no_dashboard))
         .with_state(app);
     let router = routes
         .merge(operate)

@@ -60,6 +60,13 @@ async fn livez(State(lifecycle): State<Lifecycle>) -> Response {
     }
 }
 
+/// For people who open the address of `s2 lite`'s dashboard.
+pub(super) async fn no_dashboard() -> Response {
+    let text = "Millrace has no web dashboard. Use the s2 CLI to browse basins and streams, and /metrics for \
+                monitoring.\n";
+    reply::bytes(StatusCode::NOT_FOUND, TEXT, text.into())
+}
+
 pub(super) async fn metrics(
     State(app): State<App>,
     headers: HeaderMap,

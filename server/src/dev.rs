@@ -1,0 +1,207 @@
+//! `millrace dev`: a node or a local cluster with default settings, and examples of its use.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use clap::Args;
+use millrace_server::config::{DATA_DIR_DEFAULT, HTTP_ADDR_DEFAULT, Settings, TlsConfig, parse_addr};
+use millrace_server::output;
+
+use crate::dev_cluster;
+use crate::serve::{self, Mode};
+
+#[derive(Args)]
+pub struct DevArgs {
+    /// Directory for metadata and records [default: ./millrace-data]
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+
+    /// Listen address for the HTTP and gRPC APIs; port 0 picks a free port [default: 127.0.0.1:8080]
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_addr)]
+    http_addr: Option<SocketAddr>,
+
+    /// TOML or JSON file of basins and streams to create or update at startup
+    #[arg(long, value_name = "FILE")]
+    init_file: Option<PathBuf>,
+
+    /// Object store for records, as for `millrace server` [default: inside the data directory]
+    ///
+    /// With three or more nodes, the default is to store records on the nodes' disks as Express streams.
+    #[arg(long, value_name = "URL")]
+    store: Option<String>,
+
+    /// Number of nodes to run on this machine, as separate processes on consecutive HTTP ports
+    ///
+    /// From 1 to 9. A cluster of three nodes tolerates the loss of one.
+    #[arg(long, value_name = "N", default_value_t = 1, conflicts_with = "init_file")]
+    nodes: u16,
+
+    #[command(flatten)]
+    browsers: BrowserArgs,
+}
+
+/// What pages in a browser need, which cannot do as other clients do.
+#[derive(Args)]
+struct BrowserArgs {
+    /// Domain under which basins are also served as subdomains: {basin}.DOMAIN
+    ///
+    /// For clients that cannot send the s2-basin header, such as EventSource. Chrome and Firefox resolve
+    /// *.localhost without any setup.
+    #[arg(long, value_name = "DOMAIN")]
+    basin_domain: Option<String>,
+
+    /// Comma-separated origins that may call the API from a browser, with credentials [default: any origin,
+    /// without credentials]
+    ///
+    /// Example: https://app.example,http://localhost:3000. The listed origins may send cookies and other
+    /// credentials.
+    #[arg(long, value_name = "ORIGINS")]
+    cors_origins: Option<String>,
+
+    /// TLS certificate chain (PEM)
+    ///
+    /// Browsers use HTTP/2 only over TLS, and are limited to six connections without it.
+    #[arg(long, value_name = "FILE", requires = "tls_key", conflicts_with = "nodes")]
+    tls_cert: Option<PathBuf>,
+
+    /// TLS private key (PEM)
+    #[arg(long, value_name = "FILE", requires = "tls_cert", conflicts_with = "nodes")]
+    tls_key: Option<PathBuf>,
+
+    /// Serve TLS with a self-signed certificate for localhost, generated at startup
+    #[arg(long, conflicts_with_all = ["tls_cert", "tls_key", "nodes"])]
+    tls_self: bool,
+}
+
+impl BrowserArgs {
+    /// The same for `millrace server`.
+    fn for_server(&self) -> Vec<String> {
+        let basin_domain = self.basin_domain.iter().map(|value| ("--basin-domain", value));
+        let cors_origins = self.cors_origins.iter().map(|value| ("--cors-origins", value));
+        basin_domain
+            .chain(cors_origins)
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect()
+    }
+}
+
+impl From<DevArgs> for Settings {
+    fn from(args: DevArgs) -> Self {
+        Settings {
+            data_dir: args.data_dir,
+            store: args.store,
+            http_addr: args.http_addr,
+            init_file: args.init_file,
+            basin_domain: args.browsers.basin_domain,
+            cors_origins: args.browsers.cors_origins,
+            tls_cert: args.browsers.tls_cert,
+            tls_key: args.browsers.tls_key,
+            tls_self: Some(args.browsers.tls_self),
+            ..Settings::default()
+        }
+    }
+}
+
+pub fn run(args: DevArgs) -> anyhow::Result<()> {
+    if args.nodes > 1 {
+        run_cluster(args)
+    } else {
+        run_node(args.into())
+    }
+}
+
+fn run_node(settings: Settings) -> anyhow::Result<()> {
+    serve::init_logging(&settings, Mode::Dev)?;
+    let config = serve::resolve(settings, Mode::Dev)?;
+    let (scheme, unsigned) = (serve::scheme(&config.tls), config.tls == TlsConfig::SelfSigned);
+    let data_dir = config.data_dir.clone().unwrap_or_default().display().to_string();
+    let basin_domain = config.basin_domain.clone();
+    serve::run(config, Mode::Dev, async { Ok(()) }, |addr| {
+        print_examples(&format!("{scheme}://{addr}"), unsigned, &data_dir);
+        if let Some(domain) = basin_domain {
+            print_browser_example(scheme, &domain, addr.port());
+        }
+        output::announce("\nPress Ctrl-C to stop the node.");
+    })
+}
+
+fn run_cluster(args: DevArgs) -> anyhow::Result<()> {
+    serve::init_logging(&Settings::default(), Mode::Dev)?;
+    let data_dir = args.data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into());
+    let http_addr = args.http_addr.unwrap_or(HTTP_ADDR_DEFAULT);
+    let further = args.browsers.for_server();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    runtime.block_on(async {
+        let stop = serve::stop_signal(Mode::Dev)?;
+        let store = args.store.as_deref();
+        dev_cluster::run(args.nodes, &data_dir, store, &further, http_addr, stop).await
+    })
+}
+
+fn print_examples(url: &str, unsigned: bool, data_dir: &str) {
+    let (no_verify, curl) = if unsigned {
+        (" S2_SSL_NO_VERIFY=1", "curl -k")
+    } else {
+        ("", "curl")
+    };
+    output::announce(&format!(
+        r#"
+data in {data_dir}
+
+With the s2 CLI:
+  export S2_ACCOUNT_ENDPOINT={url} S2_BASIN_ENDPOINT={url} S2_ACCESS_TOKEN=local{no_verify}
+  s2 create-basin my-basin --create-stream-on-append
+  echo "hello" | s2 append s2://my-basin/my-stream
+  s2 read s2://my-basin/my-stream --seq-num 0
+
+With curl:
+  {curl} -X PUT {url}/v1/basins/my-basin -H 'content-type: application/json' \
+    -d '{{"config": {{"create_stream_on_append": true}}}}'
+  {curl} {url}/v1/streams/my-stream/records -H 's2-basin: my-basin' \
+    -H 'content-type: application/json' -d '{{"records": [{{"body": "hello"}}]}}'
+  {curl} '{url}/v1/streams/my-stream/records?seq_num=0' -H 's2-basin: my-basin'"#
+    ));
+}
+
+fn print_browser_example(scheme: &str, domain: &str, port: u16) {
+    output::announce(&format!(
+        r#"
+In a browser:
+  new EventSource("{scheme}://my-basin.{domain}:{port}/v1/streams/my-stream/records?seq_num=0")
+    .addEventListener("batch", (event) => console.log(JSON.parse(event.data).records))"#
+    ));
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::{Cli, Command};
+
+    fn parse(arguments: &[&str]) -> Command {
+        let program = ["millrace"].iter().chain(arguments);
+        Cli::try_parse_from(program).expect("valid arguments").command
+    }
+
+    #[test]
+    fn dev_has_what_browsers_need_on_one_node_and_on_several() {
+        let (domain, origins) = ("localhost", "https://a.example,https://b.example");
+        let asked = ["dev", "--basin-domain", domain, "--cors-origins", origins];
+        let Command::Dev(args) = parse(&asked) else {
+            panic!("not dev")
+        };
+        let passed_on = args.browsers.for_server();
+        let mut server = vec!["server"];
+        server.extend(passed_on.iter().map(String::as_str));
+        let Command::Server(node) = parse(&server) else {
+            panic!("not server")
+        };
+        for settings in [(*args).into(), node.settings] {
+            assert_eq!(settings.basin_domain.as_deref(), Some(domain));
+            assert_eq!(settings.cors_origins.as_deref(), Some(origins));
+        }
+    }
+}

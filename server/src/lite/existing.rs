@@ -1,0 +1,127 @@
+//! Finds data of `s2 lite`, which Millrace cannot read. Starting beside it unnoticed would show empty streams and give
+//! out their sequence numbers again.
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use anyhow::{Context, bail};
+use millrace_api::printable;
+use millrace_wal::zone::answered;
+use millrace_wal::{StoreEnvOptions, open_url};
+
+use super::location::Location;
+use super::{LiteArgs, Variables};
+
+/// SlateDB's directories, and the suffix of the numbered files in each. A separate WAL location has only the second.
+const SIGNS: [(&str, &str); 2] = [("manifest", ".manifest"), ("wal", ".sst")];
+const NUMBER_DIGITS: usize = 20;
+const PAGE_KEYS: usize = 1000;
+
+/// Fails if a location holds such data, or cannot be read. Waits for a bucket that does not answer. Writes nothing.
+pub async fn refuse(locations: &[Location], args: &LiteArgs) -> anyhow::Result<()> {
+    for location in locations {
+        for (directory, suffix) in SIGNS {
+            let found = match location {
+                Location::Bucket { url, variables } => in_bucket(url, variables, directory, suffix).await,
+                Location::Directory(root) => in_directory(&root.join(directory), suffix).map_err(Into::into),
+            };
+            let found = found.with_context(|| {
+                format!("failed to list {directory}/ in {location} to check for data of `s2 lite`")
+            })?;
+            if found {
+                bail!(instructions(location, args));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn is_numbered(name: &str, suffix: &str) -> bool {
+    name.strip_suffix(suffix).is_some_and(|number| {
+        number.len() == NUMBER_DIGITS && number.bytes().all(|byte| byte.is_ascii_digit())
+    })
+}
+
+fn in_directory(directory: &Path, suffix: &str) -> io::Result<bool> {
+    let entries = match std::fs::read_dir(directory) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            return Ok(false);
+        }
+        entries => entries?,
+    };
+    for entry in entries {
+        if is_numbered(&entry?.file_name().to_string_lossy(), suffix) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+async fn in_bucket(url: &str, variables: &Variables, directory: &str, suffix: &str) -> anyhow::Result<bool> {
+    let options = StoreEnvOptions {
+        env: variables.clone(),
+        ..StoreEnvOptions::default()
+    };
+    let store = open_url(url, &options)?;
+    let prefix = format!("{directory}/");
+    let mut after: Option<String> = None;
+    loop {
+        let mut keys = answered(url, || store.list(&prefix, after.as_deref(), PAGE_KEYS)).await?;
+        if keys.iter().any(|key| is_numbered(&key[prefix.len()..], suffix)) {
+            return Ok(true);
+        }
+        if keys.len() < PAGE_KEYS {
+            return Ok(false);
+        }
+        after = keys.pop();
+    }
+}
+
+fn instructions(location: &Location, args: &LiteArgs) -> String {
+    let location = printable::line(&location.to_string());
+    let path = |path: &Path| path.to_string_lossy().into_owned();
+    let store = flags([
+        ("--bucket", args.bucket.clone()),
+        ("--local-root", args.local_root.as_deref().map(path)),
+        ("--path", args.path.clone()),
+    ]);
+    let wal = flags([
+        ("--wal-bucket", args.wal_bucket.clone()),
+        ("--wal-local-root", args.wal_local_root.as_deref().map(path)),
+    ]);
+    format!(
+        "\
+{location} holds data of `s2 lite`, which Millrace cannot read. Nothing was changed.
+
+To copy the data, within the same bucket or directory:
+
+  1. Run `s2 lite` on a port that no client uses:
+       s2 lite{store}{wal} --port 8081
+  2. Run Millrace beside it, without an init file:
+       millrace lite{store} --port 8082 --ignore-s2-lite-data
+  3. Copy the streams, then verify and open them:
+       millrace copy http://127.0.0.1:8081 http://127.0.0.1:8082
+       millrace copy http://127.0.0.1:8081 http://127.0.0.1:8082 --finish
+  4. Stop both. Repeat the command that printed this message, with --ignore-s2-lite-data or
+     MILLRACE_IGNORE_S2_LITE_DATA=true.
+
+To start without that data, do only step 4. See also docs/start/from-s2-lite.md."
+    )
+}
+
+/// The flags that have a value, for a shell, each after a space.
+fn flags<const N: usize>(flags: [(&str, Option<String>); N]) -> String {
+    let given = flags
+        .into_iter()
+        .filter_map(|(name, value)| Some(format!(" {name} {}", quoted(&value?))));
+    given.collect()
+}
+
+fn quoted(word: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._=-".contains(&byte);
+    if !word.is_empty() && word.bytes().all(is_plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", printable::line(word).replace('\'', r"'\''"))
+    }
+}

@@ -1,0 +1,52 @@
+//! `millrace lite`: a standalone node with the command line, environment and defaults of `s2 lite` 0.43.
+//!
+//! [`translate`] turns them into Millrace's settings, without I/O. [`existing`] then looks for `s2 lite`'s data where
+//! these options would have put it. Millrace keeps everything below `millrace/` there, so the two can run side by side
+//! during a copy.
+
+mod args;
+mod aws;
+mod existing;
+mod location;
+mod log;
+#[cfg(test)]
+mod tests;
+mod translate;
+
+use std::collections::BTreeMap;
+
+use millrace_server::config::{Cors, TlsConfig};
+
+pub use self::args::LiteArgs;
+use crate::serve::{self, Mode};
+use crate::server;
+
+/// Environment variables by name, without the empty ones.
+type Variables = BTreeMap<String, String>;
+
+pub fn run(args: &LiteArgs) -> anyhow::Result<()> {
+    let variables: Variables = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .filter(|(_, value)| !value.is_empty())
+        .collect();
+    let own = server::with_file(&args.settings, args.config.as_deref())?;
+    let plan = translate::translate(args, own, &variables)?;
+    serve::init_logging(&plan.settings, Mode::Lite)?;
+    for warning in &plan.warnings {
+        tracing::warn!("{warning}");
+    }
+    let mut config = serve::resolve(plan.settings, Mode::Lite)?;
+    if config.cors == Cors::AnyOrigin {
+        config.cors = Cors::Mirror;
+    }
+    // Test harnesses wait for this line of `s2 lite` and then send requests, so it is logged only once the node serves.
+    let ready = match config.tls {
+        TlsConfig::Off => "starting plain http server",
+        TlsConfig::SelfSigned => "starting https server with self-signed certificate",
+        TlsConfig::Files { .. } => "starting https server with provided certificate",
+    };
+    let precondition = existing::refuse(&plan.search, args);
+    serve::run(config, Mode::Lite, precondition, |addr| {
+        tracing::info!(%addr, "{ready}");
+    })
+}

@@ -1,0 +1,114 @@
+//! Runs a node in this process, for `millrace dev`, `millrace server` and `millrace lite`.
+
+use std::net::SocketAddr;
+
+use anyhow::Context;
+use millrace_server::config::{
+    ConfigError, NodeConfig, Settings, TRACE_RATIO_DEFAULT, TlsConfig, TracesConfig,
+};
+use millrace_server::env::Env;
+use millrace_server::node::{Ended, Node};
+use millrace_server::{output, telemetry};
+
+use crate::{open_files, otel, signals};
+
+/// The command that runs the node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    Dev,
+    Server,
+    Lite,
+}
+
+pub fn init_logging(settings: &Settings, mode: Mode) -> anyhow::Result<()> {
+    let default = match mode {
+        Mode::Dev => "warn",
+        Mode::Server | Mode::Lite => "info,openraft=warn",
+    };
+    if mode == Mode::Lite {
+        output::log_to_stdout();
+    }
+    let filter = settings.log.as_deref().unwrap_or(default);
+    let format = settings.log_format.unwrap_or_default();
+    telemetry::init_logging(filter, format, || output::Log).map_err(anyhow::Error::msg)
+}
+
+/// Without a collector of its own, a node takes the one in OpenTelemetry's variables, except for `millrace dev`.
+pub fn resolve(settings: Settings, mode: Mode) -> Result<NodeConfig, ConfigError> {
+    let ratio = settings.trace_ratio.unwrap_or(TRACE_RATIO_DEFAULT);
+    let mut config = NodeConfig::resolve(settings)?;
+    if config.traces.is_none() && mode != Mode::Dev {
+        config.traces = otel::collector().map(|collector| TracesConfig { collector, ratio });
+    }
+    Ok(config)
+}
+
+/// Runs the node until it is stopped. It starts once `precondition` has succeeded; `serving` is called when it serves.
+pub fn run(
+    mut config: NodeConfig,
+    mode: Mode,
+    precondition: impl Future<Output = anyhow::Result<()>>,
+    serving: impl FnOnce(SocketAddr),
+) -> anyhow::Result<()> {
+    open_files::fit(&mut config);
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    runtime.block_on(async {
+        let stop = stop_signal(mode)?;
+        let env = surroundings();
+        signals::reload_on_hangup(env.process.clone())?;
+        let (scheme, express) = (scheme(&config.tls), config.express.is_some());
+        let start = async {
+            precondition.await?;
+            Node::start(config, env).await.context("failed to start the node")
+        };
+        tokio::pin!(stop);
+        let node = tokio::select! {
+            node = start => node?,
+            // Storage that is down can keep a start waiting; nothing was accepted yet.
+            () = &mut stop => return Ok(()),
+        };
+        announce(&format!("{scheme}://{}", node.http_addr()), express);
+        serving(node.http_addr());
+        match node.run(stop).await {
+            Ended::Stopped => Ok(()),
+            Ended::Failed(why) => Err(anyhow::anyhow!(why)),
+        }
+    })
+}
+
+pub fn scheme(tls: &TlsConfig) -> &'static str {
+    if *tls == TlsConfig::Off { "http" } else { "https" }
+}
+
+/// Those of a real process, which says what it runs if its build does.
+pub fn surroundings() -> Env {
+    let mut env = Env::system();
+    env.release.name = option_env!("MILLRACE_COMMIT").unwrap_or_default().to_owned();
+    env.process.log_lines_dropped = output::log_lines_dropped();
+    env
+}
+
+/// Resolves at SIGTERM or Ctrl-C, and when the terminal of `millrace dev` or `millrace lite` is closed.
+pub fn stop_signal(mode: Mode) -> anyhow::Result<impl Future<Output = ()>> {
+    use tokio::signal::unix::{SignalKind, signal};
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let terminal_closed = signals::terminal_closed()?;
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => (),
+            _ = interrupt.recv() => (),
+            () = terminal_closed, if mode != Mode::Server => (),
+        }
+    })
+}
+
+/// For people and for programs that wait for the node: it serves from now on.
+fn announce(url: &str, express: bool) {
+    // Whoever sees this line finds the warnings of the start in the log.
+    output::flush();
+    output::announce(&format!("listening {url}"));
+    if !express {
+        output::announce("Express is not configured; all streams are served as Standard");
+    }
+}

@@ -1,0 +1,65 @@
+//! `millrace server`: a node configured by flags, environment variables and a file.
+
+use std::path::{Path, PathBuf};
+
+use clap::error::ErrorKind;
+use clap::{Args, CommandFactory};
+use millrace_server::config::{ConfigError, Settings};
+use millrace_server::{node, output};
+
+use crate::serve::{self, Mode};
+use crate::{Cli, exit_with};
+
+pub const AFTER_HELP: &str = "These are the common settings. Run `millrace server --help` for all of them.";
+pub const AFTER_LONG_HELP: &str = "\
+Value formats:
+  SIZE      A number with a unit (512KiB, 4MiB, 1GiB), or bytes. Below 4 GiB unless noted
+  DURATION  Numbers with units (2ms, 10s, '1m 30s')
+  BOOL      true or false; a flag without a value means true";
+
+#[derive(Args)]
+pub struct ServerArgs {
+    /// TOML config file
+    ///
+    /// Keys are the flag names without the leading dashes. An unknown key fails startup.
+    #[arg(long, value_name = "FILE", env = "MILLRACE_CONFIG")]
+    config: Option<PathBuf>,
+
+    /// Validate the settings and exit
+    ///
+    /// Also checks the files that the settings refer to. Exits with status 0 if all are valid.
+    /// Starts nothing, writes nothing, and contacts no store or other node. A start can still fail because of
+    /// stored state, such as a root token that was rolled back.
+    #[arg(long)]
+    check: bool,
+
+    #[command(flatten)]
+    pub settings: Settings,
+}
+
+/// The settings from flags and variables, over those of the file. A setting that lacks another one is a usage error
+/// and ends the program.
+pub fn with_file(given: &Settings, file: Option<&Path>) -> Result<Settings, ConfigError> {
+    let all = match file {
+        None => given.clone(),
+        Some(path) => given.clone().over(Settings::from_file(path)?),
+    };
+    match given.lack(&all) {
+        None => Ok(all),
+        Some(why) => exit_with(&Cli::command().error(ErrorKind::MissingRequiredArgument, why)),
+    }
+}
+
+pub fn run(args: ServerArgs) -> anyhow::Result<()> {
+    let settings = with_file(&args.settings, args.config.as_deref())?;
+    serve::init_logging(&settings, Mode::Server)?;
+    let config = serve::resolve(settings, Mode::Server)?;
+    if !args.check {
+        return serve::run(config, Mode::Server, async { Ok(()) }, |_| ());
+    }
+    node::check(&config, &serve::surroundings())?;
+    for warning in node::warnings(&config) {
+        output::note(&format!("millrace: warning: {warning}\n"));
+    }
+    output::print("configuration is valid\n")
+}
