@@ -55,9 +55,10 @@ test: ## Run all tests, including saved simulator runs and short crash tests on 
 	@scripts/test.sh $(ARGS)
 
 .PHONY: clients
-clients: deps ## Test S2's CLI and its Python and TypeScript SDKs against a node
+clients: deps ## Test S2's CLI and its Python and TypeScript SDKs against `millrace server` and `millrace lite`
 	$(CARGO) build --locked -p millrace-server --bin millrace --example quickstart
 	@S2=$$(scripts/s2.sh) scripts/env.sh bash -c 'scripts/clients.sh "$$CARGO_TARGET_DIR/debug/millrace"'
+	@S2=$$(scripts/s2.sh) scripts/env.sh bash -c 'scripts/clients.sh "$$CARGO_TARGET_DIR/debug/millrace" lite'
 
 .PHONY: check
 check: deps ## Check formatting, lint Rust, Python and shell, and type-check what `make run` builds
