@@ -9,6 +9,7 @@ mod config;
 mod encoding;
 mod error;
 mod halves;
+mod import;
 mod name;
 mod read;
 mod resource;
@@ -30,6 +31,11 @@ pub use config::{
 };
 pub use encoding::Format;
 pub use error::{ConditionFailed, ErrorBody, TailResponse};
+pub use import::{
+    BasinImport, BeginImportRequest, EndImportRequest, IMPORT_HEADER, IMPORT_ORIGIN_LEN_MAX, ImportId,
+    ImportInfo, ImportSupport, InvalidImportId, ListImportsResponse, SkipImportRequest, StreamImport,
+    VerifiedImportRequest,
+};
 pub use read::{ReadBatch, SequencedRecord, write_read_batch};
 pub use resource::{
     BasinInfo, CreateBasinRequest, CreateStreamRequest, EnsureBasinRequest, ListBasinsResponse,
