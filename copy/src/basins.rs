@@ -1,0 +1,131 @@
+//! Basins: finding them at the source, creating them at the target, and holding them until the cut-over.
+
+use std::sync::Arc;
+
+use millrace_api::config::Cipher;
+use millrace_api::error::ErrorCode;
+use millrace_api::json::{BasinConfig, BasinImport, CreateBasinRequest, EnsureBasinRequest, Rfc3339};
+use millrace_api::name::BasinName;
+use reqwest::Method;
+
+use crate::copier::Copier;
+use crate::error::{Error, Result};
+use crate::listing::Listing;
+use crate::remote::{Endpoint, if_found, with_json};
+
+/// A basin of the source.
+pub struct Basin {
+    pub name: BasinName,
+    pub created_at: Rfc3339,
+    pub config: BasinConfig,
+}
+
+/// The selected basins of the source.
+pub async fn of_source(copier: &Copier) -> Result<Vec<Arc<Basin>>> {
+    let mut basins = Vec::new();
+    for info in copier.retry(|| copier.source.basins()).await? {
+        if !copier.selection.has_basin(&info.name) {
+            continue;
+        }
+        match copier.retry(|| config(&copier.source, &info.name)).await {
+            Err(error) if error.is_deleted_at_source() => {}
+            config => basins.push(Arc::new(Basin {
+                name: info.name.clone(),
+                created_at: info.created_at,
+                config: config?,
+            })),
+        }
+    }
+    Ok(basins)
+}
+
+async fn config(endpoint: &Endpoint, basin: &BasinName) -> Result<BasinConfig> {
+    endpoint.call(endpoint.account(Method::GET, &format!("basins/{basin}"))).await
+}
+
+/// The cipher that a stream gets if it is created in the target's basin through S2's API.
+pub async fn target_cipher(copier: &Copier, basin: &Basin) -> Result<Option<Cipher>> {
+    let existing = if_found(config(&copier.target, &basin.name).await)?;
+    Ok(existing.as_ref().unwrap_or(&basin.config).stream_cipher)
+}
+
+/// Creates the basin at the target, and keeps clients from creating streams in it: they would take the names of streams
+/// that the copy has not reached. A basin that was cut over before is left to its clients.
+pub async fn prepare(copier: &Copier, basin: &Basin) -> Result<()> {
+    let (target, name) = (&copier.target, &basin.name);
+    if if_found(config(target, name).await)?.is_none() {
+        let mut config = basin.config.clone();
+        config.create_stream_on_append = false;
+        config.create_stream_on_read = false;
+        let body = CreateBasinRequest {
+            basin: name.clone(),
+            config: Some(config),
+            location: None,
+        };
+        match target.fetch(with_json(target.account(Method::POST, "basins"), &body)).await {
+            Err(error) if !error.has_code(ErrorCode::ResourceAlreadyExists) => return Err(error),
+            _ => {}
+        }
+    }
+    if !copier.imports {
+        return Ok(());
+    }
+    // Read first: if a cut-over completes during the listing, the revision is stale and nothing changes.
+    let state = hold(copier, name).await?;
+    if !state.importing && !was_cut_over(copier, name, state).await? {
+        set_hold(copier, name, state, true).await?;
+    }
+    Ok(())
+}
+
+async fn was_cut_over(copier: &Copier, basin: &BasinName, state: BasinImport) -> Result<bool> {
+    let was_released = state.revision > 0;
+    let mut listing = Listing::of_target(copier, basin);
+    while let Some(pair) = listing.next_pair().await? {
+        let stream = pair.target.filter(|stream| !stream.deleting);
+        // After the cut-over of an empty basin, it has only its clients' streams.
+        if stream.is_some_and(|stream| stream.import.map_or(was_released, |import| import.ended_at.is_some())) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Gives the target's basin the source's configuration, unless an earlier cut-over has released it.
+pub async fn configure(copier: &Copier, basin: &Basin) -> Result<()> {
+    if copier.imports && !hold(copier, &basin.name).await?.importing {
+        return Ok(());
+    }
+    let body = EnsureBasinRequest {
+        config: Some(basin.config.clone()),
+        location: None,
+    };
+    let request = copier.target.account(Method::PUT, &format!("basins/{}", basin.name));
+    copier.target.fetch(with_json(request, &body)).await.map(drop)
+}
+
+/// Lets clients create streams in the basin.
+pub async fn release(copier: &Copier, basin: &BasinName) -> Result<()> {
+    if !copier.imports {
+        return Ok(());
+    }
+    let state = hold(copier, basin).await?;
+    if state.importing {
+        set_hold(copier, basin, state, false).await?;
+    }
+    Ok(())
+}
+
+pub async fn hold(copier: &Copier, basin: &BasinName) -> Result<BasinImport> {
+    let request = copier.target.account(Method::GET, &format!("basins/{basin}/import"));
+    copier.target.call(request).await
+}
+
+async fn set_hold(copier: &Copier, basin: &BasinName, seen: BasinImport, importing: bool) -> Result<()> {
+    let request = copier.target.account(Method::PUT, &format!("basins/{basin}/import"));
+    let request = with_json(request, &BasinImport { importing, ..seen });
+    if copier.target.call::<BasinImport>(request).await?.importing != importing {
+        return Err(Error::Temporary(format!("another copy is changing basin {basin} at the target")));
+    }
+    Ok(())
+}

@@ -1,0 +1,152 @@
+//! What all parts of one run share.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use millrace_api::json::{ImportId, ImportSupport};
+use millrace_api::name::{BasinName, FencingToken, StreamName};
+use millrace_api::position::SeqNum;
+use parking_lot::Mutex;
+use reqwest::Method;
+use tokio::time::Instant;
+
+use crate::Console;
+use crate::args::{CopyArgs, Mode};
+use crate::decide::Origin;
+use crate::error::{Error, Result};
+use crate::keys::Keys;
+use crate::progress::Progress;
+use crate::remote::{Endpoint, Shared};
+use crate::select::Selection;
+use crate::sweep::Tally;
+
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+
+pub struct Copier {
+    pub args: CopyArgs,
+    pub mode: Mode,
+    pub source: Shared,
+    pub target: Shared,
+    /// Whether streams are imported. Otherwise they are created and appended to through S2's API.
+    pub imports: bool,
+    pub selection: Selection,
+    pub keys: Keys,
+    pub console: Console,
+    pub progress: Progress,
+    /// The result of the last complete pass over all streams.
+    pub tally: Mutex<Tally>,
+    pub known: Mutex<HashMap<(BasinName, StreamName), Known>>,
+}
+
+/// What this run has established about the copy of one stream.
+#[derive(Clone)]
+pub struct Known {
+    pub origin: Origin,
+    pub import: Option<ImportId>,
+    /// By how much the records are renumbered.
+    pub offset: u64,
+    /// Everything before it is copied and verified.
+    pub verified: SeqNum,
+    /// The source's fencing token at `verified`, once the cut-over has asked for it.
+    pub token: Option<FencingToken>,
+}
+
+impl Copier {
+    /// Checks the arguments and that both endpoints answer. A mistake here is reported at once, without retries.
+    pub async fn connect(args: CopyArgs, console: Console) -> anyhow::Result<Self> {
+        let mode = args.mode();
+        let source = Arc::new(Endpoint::new(&args.source(), args.jobs.into())?);
+        let target = Arc::new(Endpoint::new(&args.target(), args.jobs.into())?);
+        ensure!(
+            source.url != target.url,
+            "FROM and TO are the same endpoint ({})",
+            source.url
+        );
+        let keys = args.keys.as_deref().map(Keys::load).transpose()?.unwrap_or_default();
+        if mode != Mode::Abandon {
+            greet(&source).await?;
+        }
+        greet(&target).await?;
+        let mut copier = Self {
+            mode,
+            source,
+            target,
+            imports: false,
+            selection: Selection {
+                basins: args.basins.clone(),
+                excluded: args.exclude.clone(),
+            },
+            keys,
+            console,
+            progress: Progress::new(console.note),
+            tally: Mutex::default(),
+            known: Mutex::default(),
+            args,
+        };
+        copier.imports = !copier.args.renumber && copier.target_imports().await?;
+        Ok(copier)
+    }
+
+    async fn target_imports(&self) -> anyhow::Result<bool> {
+        let target = &self.target;
+        let ask = || target.call::<ImportSupport>(target.account(Method::GET, "import"));
+        match self.retry(ask).await {
+            Ok(support) if support.imports_enabled => Ok(true),
+            Ok(_) => bail!(
+                "the target cannot import streams until its upgrade is finalized; see `millrace cluster upgrade`"
+            ),
+            Err(error) if matches!(error.status(), Some(404 | 405 | 501)) => {
+                self.progress.note(
+                    "the target cannot import streams, so ordinary appends are used; keep clients away from it \
+                     until --finish has succeeded",
+                );
+                Ok(false)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Repeats `attempt` after temporary errors, until the run has made no progress for `--retry-for`.
+    pub async fn retry<T, F>(&self, attempt: impl Fn() -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let mut stalled: Option<(Instant, u64)> = None;
+        let mut backoff = BACKOFF_MIN;
+        loop {
+            let error = match attempt().await {
+                Err(error) if error.is_temporary() => error,
+                done => return done,
+            };
+            let work = self.progress.work();
+            let (since, _) = match stalled {
+                Some((since, seen)) if seen == work => (since, seen),
+                _ => *stalled.insert((Instant::now(), work)),
+            };
+            if since.elapsed() >= self.args.retry_for {
+                let waited = humantime::format_duration(self.args.retry_for);
+                return Err(Error::Temporary(format!("{error} (retried for {waited})")));
+            }
+            self.progress.retrying(&error);
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 2).min(BACKOFF_MAX);
+        }
+    }
+}
+
+/// Fails if the endpoint cannot be reached or refuses us. One that is busy or still starting is there.
+async fn greet(endpoint: &Endpoint) -> anyhow::Result<()> {
+    match endpoint.fetch(endpoint.account(Method::GET, "basins?limit=1")).await {
+        Err(Error::Temporary(why)) if why.contains("certificate") => {
+            let flag = endpoint.side.flag();
+            bail!("{why}; to trust a private CA, pass {flag}-ca")
+        }
+        Err(Error::Temporary(why)) => bail!("{why}; check the URL and that the server is running"),
+        Err(error) if error.status() == Some(404) => bail!("{error}; {} is not an S2 endpoint", endpoint.url),
+        Err(error) if !error.is_temporary() => Err(error.into()),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,149 @@
+//! Errors, by what to do about them.
+
+use std::fmt;
+
+use bytes::Bytes;
+use millrace_api::error::ErrorCode;
+use millrace_api::json::{self, ErrorBody};
+
+pub type Result<T> = std::result::Result<T, Error>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Side {
+    Source,
+    Target,
+}
+
+impl Side {
+    /// What the names of its flags begin with.
+    pub fn flag(self) -> &'static str {
+        match self {
+            Self::Source => "--from",
+            Self::Target => "--to",
+        }
+    }
+}
+
+impl fmt::Display for Side {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Source => "source",
+            Self::Target => "target",
+        })
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// Another attempt may succeed.
+    #[error("{0}")]
+    Temporary(String),
+    /// An endpoint answered with an error.
+    #[error("{0}")]
+    Refused(Refusal),
+    /// The operator must act. The text says how.
+    #[error("{0}")]
+    Permanent(String),
+    #[error("the stream was deleted at the source")]
+    Deleted,
+}
+
+#[derive(Debug)]
+pub struct Refusal {
+    pub side: Side,
+    pub status: u16,
+    pub body: Bytes,
+    error: Option<ErrorBody>,
+}
+
+impl Error {
+    pub fn refused(side: Side, status: u16, body: Bytes) -> Self {
+        let error = json::parse(&body).ok();
+        Self::Refused(Refusal {
+            side,
+            status,
+            body,
+            error,
+        })
+    }
+
+    pub fn status(&self) -> Option<u16> {
+        match self {
+            Self::Refused(refusal) => Some(refusal.status),
+            _ => None,
+        }
+    }
+
+    pub fn has_code(&self, code: ErrorCode) -> bool {
+        matches!(self, Self::Refused(Refusal { error: Some(error), .. }) if error.code == code.as_str())
+    }
+
+    fn is_from(&self, side: Side) -> bool {
+        matches!(self, Self::Refused(refusal) if refusal.side == side)
+    }
+
+    fn is_being_deleted(&self) -> bool {
+        self.has_code(ErrorCode::StreamDeletionPending) || self.has_code(ErrorCode::BasinDeletionPending)
+    }
+
+    pub fn is_not_found(&self) -> bool {
+        self.has_code(ErrorCode::StreamNotFound) || self.has_code(ErrorCode::BasinNotFound)
+    }
+
+    pub fn is_deleted_at_source(&self) -> bool {
+        matches!(self, Self::Deleted)
+            || (self.is_from(Side::Source) && (self.is_not_found() || self.is_being_deleted()))
+    }
+
+    pub fn is_temporary(&self) -> bool {
+        matches!(self, Self::Temporary(_))
+            || matches!(self.status(), Some(408 | 429 | 499 | 500 | 502..=599))
+            || self.has_code(ErrorCode::TransactionConflict)
+            // The name becomes free again.
+            || (self.is_from(Side::Target) && self.is_being_deleted())
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { side, status, .. } = self;
+        match &self.error {
+            Some(error) => write!(f, "the {side} answered {}: {}", error.code, error.message)?,
+            None => write!(f, "the {side} answered HTTP {status}")?,
+        }
+        let code = self.error.as_ref().map(|error| &*error.code);
+        if *status == 401 {
+            let flag = side.flag();
+            let variable = flag.trim_start_matches('-').to_uppercase();
+            write!(f, "; give a valid token in MILLRACE_{variable}_TOKEN or {flag}-token-file")?;
+        } else if code == Some(ErrorCode::DecryptionFailed.as_str()) {
+            f.write_str("; its key in --keys is wrong")?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refused(side: Side, code: ErrorCode) -> Error {
+        Error::refused(side, code.status(), json::to_vec(&ErrorBody::new(code, "why")).into())
+    }
+
+    #[test]
+    fn every_retryable_code_is_temporary() {
+        for &code in ErrorCode::ALL {
+            let expected = code.retryable() || code == ErrorCode::ClientHangup;
+            assert_eq!(refused(Side::Source, code).is_temporary(), expected, "{code}");
+        }
+    }
+
+    #[test]
+    fn only_the_source_itself_can_report_a_deletion() {
+        assert!(refused(Side::Source, ErrorCode::StreamNotFound).is_deleted_at_source());
+        assert!(!refused(Side::Target, ErrorCode::StreamNotFound).is_deleted_at_source());
+        let from_a_proxy = Error::refused(Side::Source, 404, "<h1>Not Found</h1>".into());
+        assert!(!from_a_proxy.is_deleted_at_source());
+    }
+}

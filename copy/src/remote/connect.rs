@@ -1,0 +1,190 @@
+//! From the command line to an endpoint: URLs, tokens and certificates.
+
+use std::path::Path;
+use std::sync::atomic::AtomicUsize;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use millrace_api::{printable, text};
+use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
+use reqwest::{Certificate, Client, redirect};
+use url::Url;
+
+use super::{BASIN_PLACEHOLDER, Endpoint};
+use crate::error::Side;
+
+const S2_ACCOUNT_URL: &str = "https://a.s2.dev";
+const S2_BASIN_URL: &str = "https://{basin}.b.s2.dev";
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A connection that does not answer a ping within this time is replaced.
+const PING_INTERVAL: Duration = Duration::from_secs(20);
+/// Bytes that one response may receive before they are read. This is what limits memory.
+const STREAM_WINDOW: u32 = 2 << 20;
+/// Larger than the windows of all sessions on a connection, so that a waiting session blocks no other.
+const CONNECTION_WINDOW: u32 = 1 << 30;
+const FRAME_BYTES_MAX: u32 = 256 << 10;
+/// Keeps a connection well below the 100 concurrent requests that every endpoint allows.
+const JOBS_PER_CONNECTION: usize = 4;
+
+/// What the command line says about one endpoint.
+pub struct Settings<'a> {
+    pub side: Side,
+    pub url: &'a str,
+    pub basin_url: Option<&'a str>,
+    pub token: Option<&'a str>,
+    pub token_file: Option<&'a Path>,
+    pub ca: Option<&'a Path>,
+    pub insecure: bool,
+}
+
+impl Endpoint {
+    /// Reads the files and checks the settings. Sends nothing.
+    pub fn new(settings: &Settings<'_>, jobs: usize) -> Result<Self> {
+        let (side, flag) = (settings.side, settings.side.flag());
+        let url = base_url(settings.url).with_context(|| format!("invalid URL of the {side}"))?;
+        ensure!(
+            !url.contains(BASIN_PLACEHOLDER),
+            "the URL of the {side} must be its account endpoint; pass {url} as {flag}-basin-url"
+        );
+        let basin_url = match settings.basin_url {
+            Some(given) => base_url(given).with_context(|| format!("invalid {flag}-basin-url"))?,
+            None if url == S2_ACCOUNT_URL => S2_BASIN_URL.to_owned(),
+            None => url.clone(),
+        };
+        let headers = headers(settings)?;
+        let trusted = match settings.ca {
+            Some(path) => Some(
+                certificates(path).with_context(|| format!("failed to read {flag}-ca {}", path.display()))?,
+            ),
+            // Plain HTTP works on a machine without CA certificates.
+            None if url.starts_with("http:") && basin_url.starts_with("http:") => Some(Vec::new()),
+            None => None,
+        };
+        let clients = (0..jobs.div_ceil(JOBS_PER_CONNECTION))
+            .map(|_| client(headers.clone(), trusted.clone(), settings.insecure))
+            .collect::<reqwest::Result<_>>()
+            .with_context(|| {
+                format!("failed to set up TLS for the {side}; pass a valid {flag}-ca, or install ca-certificates")
+            })?;
+        Ok(Self {
+            side,
+            url,
+            basin_url,
+            clients,
+            turn: AtomicUsize::new(0),
+        })
+    }
+}
+
+fn client(headers: HeaderMap, trusted: Option<Vec<Certificate>>, insecure: bool) -> reqwest::Result<Client> {
+    // It fails only if a provider is installed already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let builder = Client::builder()
+        .default_headers(headers)
+        // A redirect would take encryption keys to another host.
+        .redirect(redirect::Policy::none())
+        .connect_timeout(CONNECT_TIMEOUT)
+        .tls_danger_accept_invalid_certs(insecure)
+        .http2_prior_knowledge()
+        .http2_initial_stream_window_size(STREAM_WINDOW)
+        .http2_initial_connection_window_size(CONNECTION_WINDOW)
+        .http2_max_frame_size(FRAME_BYTES_MAX)
+        .http2_keep_alive_interval(PING_INTERVAL)
+        .http2_keep_alive_timeout(PING_INTERVAL);
+    match trusted {
+        Some(certificates) => builder.tls_certs_only(certificates).build(),
+        None => builder.build(),
+    }
+}
+
+fn headers(settings: &Settings<'_>) -> Result<HeaderMap> {
+    let token = match settings.token_file {
+        None => settings.token.map(str::to_owned),
+        Some(path) => Some(token_in(path).with_context(|| {
+            format!("failed to read {}-token-file {}", settings.side.flag(), path.display())
+        })?),
+    };
+    let mut headers = HeaderMap::new();
+    if let Some(token) = token {
+        let mut value = HeaderValue::from_str(&format!("Bearer {}", text::trim(&token)))
+            .with_context(|| format!("the token for the {} must be one line of text", settings.side))?;
+        value.set_sensitive(true);
+        headers.insert(AUTHORIZATION, value);
+    }
+    Ok(headers)
+}
+
+fn token_in(path: &Path) -> Result<String> {
+    let token = text::decode(&std::fs::read(path)?)?;
+    ensure!(!text::trim(&token).is_empty(), "the file is empty");
+    Ok(token)
+}
+
+fn certificates(path: &Path) -> Result<Vec<Certificate>> {
+    let found = Certificate::from_pem_bundle(text::decode_pem(&std::fs::read(path)?).as_bytes())?;
+    ensure!(!found.is_empty(), "the file contains no PEM certificate");
+    Ok(found)
+}
+
+/// The URL in its normal form, without `/v1` and without a final slash.
+fn base_url(given: &str) -> Result<String> {
+    // Braces are not part of a host name.
+    const STAND_IN: &str = "basin-placeholder";
+    let shown = printable::without_userinfo(given);
+    let url = Url::parse(&given.replace(BASIN_PLACEHOLDER, STAND_IN)).ok();
+    let url = url
+        .filter(|url| matches!(url.scheme(), "http" | "https"))
+        .with_context(|| format!("expected http://HOST[:PORT] or https://HOST[:PORT] (got {shown:?})"))?;
+    ensure!(
+        url.username().is_empty() && url.password().is_none(),
+        "it must not contain a user or password; use an access token"
+    );
+    ensure!(
+        url.query().is_none() && url.fragment().is_none(),
+        "it must not have a query or fragment (got {shown:?})"
+    );
+    let base = url.as_str().trim_end_matches('/').trim_end_matches("/v1");
+    Ok(base.replace(STAND_IN, BASIN_PLACEHOLDER))
+}
+
+#[cfg(test)]
+mod tests {
+    use reqwest::Method;
+
+    use super::*;
+
+    #[test]
+    fn urls_are_normalized_or_refused_without_their_password() {
+        for same in ["http://Host", "http://host:80/", "http://host/v1", "http://host/v1/"] {
+            assert_eq!(base_url(same).unwrap(), "http://host");
+        }
+        for bad in ["localhost:8080", "s2://basin", "", "http://me:secret@host", "http://host?x"] {
+            let error = format!("{:#}", base_url(bad).unwrap_err());
+            assert!(!error.contains("secret"), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_basin_is_in_the_host_or_in_a_header() {
+        let request = |url, basin_url| {
+            let settings = Settings {
+                side: Side::Source,
+                url,
+                basin_url,
+                token: None,
+                token_file: None,
+                ca: None,
+                insecure: true,
+            };
+            let endpoint = Endpoint::new(&settings, 1).unwrap();
+            let request = endpoint.in_basin(&"my-basin".parse().unwrap(), Method::GET, "streams");
+            let request = request.build().unwrap();
+            (request.url().to_string(), request.headers().contains_key("s2-basin"))
+        };
+        let expected = |base: &str, header| (format!("{base}/v1/streams"), header);
+        assert_eq!(request("http://host:1", None), expected("http://host:1", true));
+        assert_eq!(request("http://a", Some("http://{basin}.b:2/")), expected("http://my-basin.b:2", false));
+        assert_eq!(request("https://a.s2.dev/", None), expected("https://my-basin.b.s2.dev", false));
+    }
+}

@@ -1,0 +1,145 @@
+//! The two endpoints, over HTTP/2. Nothing here retries.
+
+mod connect;
+mod list;
+mod session;
+mod stream;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use millrace_api::json;
+use millrace_api::name::BasinName;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Client, Method, RequestBuilder, Response};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+pub use self::connect::Settings;
+pub use self::session::Reader;
+pub use self::stream::StreamApi;
+use crate::error::{Error, Result, Side};
+
+/// Longest silence of an endpoint that owes an answer. Ending an import may take 30 seconds.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Largest response outside sessions. A page of the longest names, fully escaped, is less than half of it.
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
+/// Stands for the basin's name in a basin URL.
+const BASIN_PLACEHOLDER: &str = "{basin}";
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+
+/// The source or the target.
+pub struct Endpoint {
+    pub side: Side,
+    /// Without `/v1` and without a final slash, like `basin_url`.
+    pub url: String,
+    basin_url: String,
+    /// One connection per host each, used in turns.
+    clients: Vec<Client>,
+    turn: AtomicUsize,
+}
+
+impl Endpoint {
+    fn client(&self) -> &Client {
+        &self.clients[self.turn.fetch_add(1, Ordering::Relaxed) % self.clients.len()]
+    }
+
+    /// A request to the account's routes. `path` follows `/v1/`.
+    pub fn account(&self, method: Method, path: &str) -> RequestBuilder {
+        self.client().request(method, format!("{}/v1/{path}", self.url))
+    }
+
+    /// A request to the routes inside a basin.
+    fn in_basin(&self, basin: &BasinName, method: Method, path: &str) -> RequestBuilder {
+        let base = self.basin_url.replace(BASIN_PLACEHOLDER, basin);
+        let request = self.client().request(method, format!("{base}/v1/{path}"));
+        if self.basin_url.contains(BASIN_PLACEHOLDER) {
+            request
+        } else {
+            request.header("s2-basin", basin.as_str())
+        }
+    }
+
+    /// Sends the request and parses the JSON of its response.
+    pub async fn call<T: DeserializeOwned>(&self, request: RequestBuilder) -> Result<T> {
+        json::parse(&self.fetch(request).await?).map_err(|error| self.invalid(error))
+    }
+
+    /// Sends the request and returns the body of its response.
+    pub async fn fetch(&self, request: RequestBuilder) -> Result<Bytes> {
+        let response = self.send(request).await?;
+        self.body(response).await
+    }
+
+    /// Returns once the headers of a successful response have arrived.
+    async fn send(&self, request: RequestBuilder) -> Result<Response> {
+        let response = self.in_time(request.send()).await?;
+        if response.status().is_success() {
+            return Ok(response);
+        }
+        let status = response.status().as_u16();
+        Err(Error::refused(self.side, status, self.body(response).await?))
+    }
+
+    async fn body(&self, mut response: Response) -> Result<Bytes> {
+        let mut body = Vec::new();
+        while let Some(chunk) = self.in_time(response.chunk()).await? {
+            if body.len() + chunk.len() > RESPONSE_BYTES_MAX {
+                return Err(self.invalid("it is larger than 8 MiB"));
+            }
+            body.extend_from_slice(&chunk);
+        }
+        Ok(body.into())
+    }
+
+    async fn in_time<T>(&self, exchange: impl Future<Output = reqwest::Result<T>>) -> Result<T> {
+        let Self { side, url, .. } = self;
+        let error = match tokio::time::timeout(TIMEOUT, exchange).await {
+            Ok(Ok(done)) => return Ok(done),
+            Ok(Err(error)) => error,
+            Err(_) => {
+                return Err(Error::Temporary(format!(
+                    "the {side} at {url} did not respond within {TIMEOUT:?}"
+                )));
+            }
+        };
+        let what = if error.is_connect() {
+            "failed to connect to"
+        } else {
+            "lost the HTTP/2 connection to"
+        };
+        let error = anyhow::Error::new(error.without_url());
+        Err(Error::Temporary(format!(
+            "{what} the {side} at {url}: {}",
+            error.root_cause()
+        )))
+    }
+
+    fn invalid(&self, why: impl std::fmt::Display) -> Error {
+        Error::Permanent(format!(
+            "the {} at {} sent a response that is not valid in the S2 API: {why}",
+            self.side, self.url
+        ))
+    }
+}
+
+pub type Shared = Arc<Endpoint>;
+
+pub fn with_json(request: RequestBuilder, body: &impl Serialize) -> RequestBuilder {
+    request.header(CONTENT_TYPE, "application/json").body(json::to_vec(body))
+}
+
+/// `None` if the basin or stream does not exist.
+pub fn if_found<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.is_not_found() => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn escaped(name: &str) -> String {
+    utf8_percent_encode(name, ESCAPED).to_string()
+}

@@ -1,0 +1,164 @@
+//! Read and append sessions, in S2S frames.
+
+use std::convert::Infallible;
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::channel::mpsc;
+use millrace_api::json::TailResponse;
+use millrace_api::position::SeqNum;
+use millrace_api::proto::{AppendAck, SequencedRecord};
+use millrace_api::s2s::{Frame, FrameDecoder};
+use prost::Message;
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Body, Method, RequestBuilder, Response};
+
+use super::{Shared, StreamApi};
+use crate::error::{Error, Result};
+use crate::records;
+
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The messages of one session's response.
+pub struct Messages {
+    endpoint: Shared,
+    /// Sent by the first call of `next`.
+    request: Option<RequestBuilder>,
+    response: Option<Response>,
+    decoder: FrameDecoder,
+    received: Bytes,
+}
+
+impl Messages {
+    fn new(endpoint: &Shared, request: RequestBuilder) -> Self {
+        Self {
+            endpoint: endpoint.clone(),
+            request: Some(request.header(CONTENT_TYPE, "s2s/proto")),
+            response: None,
+            decoder: FrameDecoder::new(),
+            received: Bytes::new(),
+        }
+    }
+
+    /// `None` once the response has ended, which can be early and inside a frame.
+    async fn next(&mut self) -> Result<Option<Bytes>> {
+        if let Some(request) = self.request.take() {
+            self.response = Some(self.endpoint.send(request).await?);
+        }
+        while let Some(response) = &mut self.response {
+            let frame = self.decoder.decode(&mut self.received);
+            match frame.map_err(|error| self.endpoint.invalid(error))? {
+                Some(Frame::Message(message)) => return Ok(Some(message)),
+                Some(Frame::Terminal { status, body }) => {
+                    return Err(Error::refused(self.endpoint.side, status, body));
+                }
+                None => {}
+            }
+            let chunk = self.endpoint.in_time(response.chunk()).await?;
+            match chunk {
+                Some(chunk) => self.received = chunk,
+                None => self.response = None,
+            }
+        }
+        Ok(None)
+    }
+
+    /// Waits briefly for the end of a session that is complete. Dropping it earlier resets its HTTP/2 stream, and many
+    /// resets close a connection.
+    pub async fn close(mut self) {
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.next()).await;
+    }
+
+    /// Waits for the acknowledgement of an append session's next batch, which must end at `end`.
+    pub async fn acknowledged(&mut self, end: SeqNum) -> Result<()> {
+        let Some(message) = self.next().await? else {
+            return Err(Error::Temporary("the target ended an append session early".to_owned()));
+        };
+        let ack = AppendAck::decode(message).map_err(|error| self.endpoint.invalid(error))?;
+        if ack.end.is_none_or(|acknowledged| acknowledged.seq_num != end) {
+            return Err(self.endpoint.invalid("an append was acknowledged at another sequence number"));
+        }
+        Ok(())
+    }
+}
+
+/// Takes the frames of an append session. Dropping it ends the session's input.
+pub type Frames = mpsc::Sender<std::result::Result<Bytes, Infallible>>;
+
+impl StreamApi {
+    /// The session starts when its first acknowledgement is awaited.
+    pub async fn append_session(&self) -> Result<(Frames, Messages)> {
+        let (frames, body): (Frames, _) = mpsc::channel(0);
+        let request = self.records_request(Method::POST, "").await?;
+        Ok((frames, Messages::new(&self.endpoint, request.body(Body::wrap_stream(body)))))
+    }
+}
+
+/// Reads the records of a range that are still there. The range must end at or before the tail.
+pub struct Reader<'a> {
+    stream: &'a StreamApi,
+    rest: Range<SeqNum>,
+    session: Option<Messages>,
+}
+
+impl<'a> Reader<'a> {
+    pub fn new(stream: &'a StreamApi, range: Range<SeqNum>) -> Self {
+        Self {
+            stream,
+            rest: range,
+            session: None,
+        }
+    }
+
+    /// The next consecutive records, at least one. There may be a gap before them.
+    pub async fn next_batch(&mut self) -> Result<Option<Vec<SequencedRecord>>> {
+        if self.rest.is_empty() {
+            if let Some(session) = self.session.take() {
+                session.close().await;
+            }
+            return Ok(None);
+        }
+        let mut batch = match self.session_batch().await? {
+            Some(batch) => batch,
+            // The end of a session proves nothing: the server may be stopping.
+            None => {
+                self.session = None;
+                self.stream.read(self.rest.start, self.rest.end - self.rest.start).await?
+            }
+        };
+        if batch.first().is_some_and(|first| first.seq_num < self.rest.start) {
+            return Err(self.stream.endpoint.invalid("a read returned records before its start"));
+        }
+        let usable = records::consecutive(&batch, self.rest.end);
+        if usable < batch.len() {
+            batch.truncate(usable);
+            self.session = None;
+        }
+        self.rest.start = batch.last().map_or(self.rest.end, |last| last.seq_num + 1);
+        Ok((!batch.is_empty()).then_some(batch))
+    }
+
+    async fn session_batch(&mut self) -> Result<Option<Vec<SequencedRecord>>> {
+        let stream = self.stream;
+        let session = match self.session.take() {
+            Some(session) => session,
+            None => {
+                let request = stream.read_request(self.rest.start, self.rest.end - self.rest.start).await?;
+                Messages::new(&stream.endpoint, request)
+            }
+        };
+        let session = self.session.insert(session);
+        loop {
+            let message = match session.next().await {
+                Err(error) if error.status() == Some(TailResponse::UNREADABLE_STATUS) => None,
+                message => message?,
+            };
+            match message.map(|message| stream.decode_batch(message)).transpose()? {
+                // A heartbeat.
+                Some(batch) if batch.is_empty() => {}
+                batch => return Ok(batch),
+            }
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Requests about one stream, other than sessions.
+
+use millrace_api::error::ErrorCode;
+use millrace_api::json::{
+    self, ConditionFailed, CreateStreamRequest, IMPORT_HEADER, ImportId, StreamConfig, StreamImport, TailResponse,
+};
+use millrace_api::name::{BasinName, FencingToken, StreamName};
+use millrace_api::position::{SeqNum, StreamPosition};
+use millrace_api::proto::{AppendInput, AppendRecord, ReadBatch, SequencedRecord};
+use prost::Message;
+use reqwest::header::{ACCEPT, CONTENT_TYPE, HeaderValue};
+use reqwest::{Method, RequestBuilder};
+use serde::Serialize;
+
+use super::{Shared, escaped, if_found, with_json};
+use crate::error::{Error, Result};
+use crate::records;
+
+const PROTOBUF: &str = "application/protobuf";
+/// A fencing token that no stream is expected to have.
+const PROBE_TOKEN: &str = "millrace-copy-probe-5c1e7a90d3b24f68";
+
+/// A stream at one endpoint.
+#[derive(Clone)]
+pub struct StreamApi {
+    pub(super) endpoint: Shared,
+    basin: BasinName,
+    name: StreamName,
+    pub key: Option<HeaderValue>,
+    /// Lets requests through to a stream that is being imported.
+    pub import: Option<ImportId>,
+    /// Whether the basin would create the stream if a request found it deleted.
+    pub is_auto_created: bool,
+    /// Shows the stream renumbered: its record `offset` appears as number 0.
+    pub offset: u64,
+}
+
+impl StreamApi {
+    pub fn new(endpoint: &Shared, basin: &BasinName, name: &StreamName) -> Self {
+        Self {
+            endpoint: endpoint.clone(),
+            basin: basin.clone(),
+            name: name.clone(),
+            key: None,
+            import: None,
+            is_auto_created: false,
+            offset: 0,
+        }
+    }
+
+    /// `suffix` follows the stream's path.
+    fn request(&self, method: Method, suffix: &str) -> RequestBuilder {
+        let path = format!("streams/{}{suffix}", escaped(&self.name));
+        let request = self.endpoint.in_basin(&self.basin, method, &path);
+        match self.import {
+            Some(id) => request.header(IMPORT_HEADER, id.to_string()),
+            None => request,
+        }
+    }
+
+    /// A request to the record routes, which can create streams. S2's API has no way to forbid that, so the stream's
+    /// existence is checked immediately before.
+    pub(super) async fn records_request(&self, method: Method, suffix: &str) -> Result<RequestBuilder> {
+        if self.is_auto_created {
+            self.config().await?;
+        }
+        let request = self.request(method, &format!("/records{suffix}"));
+        Ok(match &self.key {
+            Some(key) => request.header("s2-encryption-key", key.clone()),
+            None => request,
+        })
+    }
+
+    pub(super) async fn read_request(&self, from: SeqNum, count: u64) -> Result<RequestBuilder> {
+        let query = format!("?seq_num={}&count={count}", from.saturating_add(self.offset));
+        self.records_request(Method::GET, &query).await
+    }
+
+    pub(super) fn decode_batch(&self, message: bytes::Bytes) -> Result<Vec<SequencedRecord>> {
+        let mut batch = ReadBatch::decode(message).map_err(|error| self.endpoint.invalid(error))?;
+        for record in &mut batch.records {
+            records::renumber(record, self.offset);
+        }
+        Ok(batch.records)
+    }
+
+    pub async fn config(&self) -> Result<StreamConfig> {
+        self.endpoint.call(self.request(Method::GET, "")).await
+    }
+
+    pub async fn tail(&self) -> Result<StreamPosition> {
+        let request = self.records_request(Method::GET, "/tail").await?;
+        let TailResponse { tail } = self.endpoint.call(request).await?;
+        Ok(StreamPosition::new(tail.seq_num.saturating_sub(self.offset), tail.timestamp))
+    }
+
+    /// One batch of the first records that can be read at or after `from`. Empty if there are none.
+    pub async fn read(&self, from: SeqNum, count: u64) -> Result<Vec<SequencedRecord>> {
+        let request = self.read_request(from, count).await?.header(ACCEPT, PROTOBUF);
+        match self.endpoint.fetch(request).await {
+            Err(error) if error.status() == Some(TailResponse::UNREADABLE_STATUS) => Ok(Vec::new()),
+            message => self.decode_batch(message?),
+        }
+    }
+
+    /// The position of the first readable record, or else `tail`, which must have been checked before this call.
+    pub async fn start(&self, tail: StreamPosition) -> Result<StreamPosition> {
+        if tail.seq_num == 0 {
+            return Ok(tail);
+        }
+        Ok(self.read(0, 1).await?.first().map_or(tail, SequencedRecord::position))
+    }
+
+    /// The token in force; its record may have been trimmed. Only a failed append reveals it. This one has a wrong
+    /// token and an impossible sequence number, so it is never applied.
+    pub async fn fencing_token(&self) -> Result<FencingToken> {
+        let probe = AppendInput {
+            records: vec![AppendRecord {
+                timestamp: Some(0),
+                ..AppendRecord::default()
+            }],
+            match_seq_num: Some(u64::MAX),
+            fencing_token: Some(PROBE_TOKEN.to_owned()),
+        };
+        let request = self.records_request(Method::POST, "").await?;
+        let request = request.header(CONTENT_TYPE, PROTOBUF).body(probe.encode_to_vec());
+        let side = self.endpoint.side;
+        match self.endpoint.fetch(request).await {
+            Err(Error::Refused(refusal)) if refusal.status == ConditionFailed::STATUS => {
+                match json::parse(&refusal.body) {
+                    Ok(ConditionFailed::FencingTokenMismatch(token)) => Ok(token),
+                    _ => Err(self.endpoint.invalid("a failed append does not name the fencing token")),
+                }
+            }
+            Err(error) if error.has_code(ErrorCode::PermissionDenied) => {
+                // Only nodes write to Millrace's audit log, and they do not fence it.
+                if error.to_string().contains("the audit basin is read-only") {
+                    return Ok(FencingToken::default());
+                }
+                Err(Error::Permanent(format!(
+                    "{error}; reading a fencing token requires the append permission at the {side}"
+                )))
+            }
+            Err(error) => Err(error),
+            Ok(_) => Err(self.endpoint.invalid("an append with impossible conditions succeeded")),
+        }
+    }
+
+    pub async fn create(&self, config: StreamConfig) -> Result<()> {
+        let body = CreateStreamRequest {
+            stream: self.name.clone(),
+            config: Some(config),
+        };
+        let request = self.endpoint.in_basin(&self.basin, Method::POST, "streams");
+        self.endpoint.fetch(with_json(request, &body)).await.map(drop)
+    }
+
+    pub async fn reconfigure(&self, config: &StreamConfig) -> Result<()> {
+        let request = with_json(self.request(Method::PATCH, ""), config);
+        self.endpoint.fetch(request).await.map(drop)
+    }
+
+    pub async fn import_state(&self) -> Result<Option<StreamImport>> {
+        if_found(self.endpoint.call(self.request(Method::GET, "/import")).await)
+    }
+
+    /// Sends `body` to the import route with this suffix.
+    pub async fn change_import(&self, method: Method, suffix: &str, body: &impl Serialize) -> Result<StreamImport> {
+        let request = with_json(self.request(method, &format!("/import{suffix}")), body);
+        self.endpoint.call(request).await
+    }
+
+    /// Deletes the stream, provided that this import is still under way.
+    pub async fn abandon(&self, id: ImportId) -> Result<()> {
+        let mut stream = self.clone();
+        stream.import = Some(id);
+        match self.endpoint.fetch(stream.request(Method::DELETE, "/import")).await {
+            Err(error) if error.is_not_found() || error.has_code(ErrorCode::StreamDeletionPending) => Ok(()),
+            done => done.map(drop),
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! What each step does with one stream. A step that fails is repeated from its start, and asks both sides again.
+
+mod cutover;
+mod import;
+mod plain;
+mod sync;
+mod transfer;
+mod verify;
+
+use futures::future::BoxFuture;
+use millrace_api::config::Cipher;
+use millrace_api::json::StreamInfo;
+use millrace_api::name::{BasinName, StreamName};
+use millrace_api::position::StreamPosition;
+
+use crate::basins::Basin;
+use crate::copier::{Copier, Known};
+use crate::decide::{self, Leftover, Origin};
+use crate::error::{Error, Result};
+use crate::remote::StreamApi;
+use crate::sweep::Job;
+
+/// Records that are read to test a key. Commands are not encrypted, so one may not be enough.
+const KEY_TEST_RECORDS: u64 = 16;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Step {
+    /// Finds what would stop the stream. Changes nothing.
+    Check,
+    /// Copies and verifies up to the source's tail.
+    Copy,
+    /// The same for a busy stream between passes, without recording at the target what was verified.
+    CatchUp,
+    /// Checks that the source is still where `Copy` left it. Changes nothing.
+    Confirm,
+    /// Opens the stream to clients, or removes it if the source has deleted it.
+    Open,
+    /// Deletes an unfinished copy.
+    Abandon,
+}
+
+pub enum Visited {
+    /// The source does not have it.
+    Absent,
+    /// Not open yet. The target lacked this many records when the step began.
+    Pending { behind: u64 },
+    Open,
+}
+
+pub fn visit<'a>(copier: &'a Copier, job: &'a Job, step: Step) -> BoxFuture<'a, Result<Visited>> {
+    Box::pin(async move {
+        match copier.retry(|| attempt(copier, job, step)).await {
+            // Its unfinished copy must be removed first, which the next cut-over does.
+            Err(error) if error.is_deleted_at_source() && step == Step::Open => Err(Error::Deleted),
+            Err(error) if error.is_deleted_at_source() => Ok(Visited::Absent),
+            visited => visited,
+        }
+    })
+}
+
+async fn attempt(copier: &Copier, job: &Job, step: Step) -> Result<Visited> {
+    let visited = take_step(copier, job, step).await;
+    if let Err(error) = &visited
+        && import::has_just_ended(copier, job, error).await?
+    {
+        return Err(Error::Temporary(error.to_string()));
+    }
+    visited
+}
+
+async fn take_step(copier: &Copier, job: &Job, step: Step) -> Result<Visited> {
+    let Some(info) = &job.pair.source else {
+        return only_at_target(copier, job, step).await;
+    };
+    let mut stream = Stream::new(copier, &job.basin, info);
+    let listed = job.pair.target.as_ref();
+    match step {
+        Step::Check => {
+            let tail = stream.source.tail().await?;
+            if copier.imports {
+                import::check(&mut stream, listed, tail).await
+            } else {
+                plain::check(&mut stream, tail).await
+            }
+        }
+        Step::Copy | Step::CatchUp => sync::run(stream, listed, step).await,
+        Step::Confirm => cutover::confirm(&mut stream, listed).await,
+        Step::Open => cutover::open(&mut stream).await,
+        Step::Abandon => Ok(Visited::Absent),
+    }
+}
+
+async fn only_at_target(copier: &Copier, job: &Job, step: Step) -> Result<Visited> {
+    let (basin, name) = (&job.basin, &job.pair.name);
+    copier.known.lock().remove(&(basin.name.clone(), name.clone()));
+    let Some(listed) = &job.pair.target else {
+        return Ok(Visited::Absent);
+    };
+    let obsolete = match (step, decide::leftover(basin.created_at, listed)) {
+        (Step::Abandon, _) => decide::unfinished(listed).map(|(id, _)| id),
+        (Step::Open, Leftover::Remove(id)) => {
+            let current = copier.source.stream_info(&basin.name, name).await?;
+            if current.is_some_and(|stream| stream.deleted_at.is_none()) {
+                return Err(cutover::still_written("it was created"));
+            }
+            Some(id)
+        }
+        (_, Leftover::Foreign(why)) => return Err(foreign(why)),
+        _ => None,
+    };
+    if let Some(id) = obsolete {
+        StreamApi::new(&copier.target, &basin.name, name).abandon(id).await?;
+        copier.progress.count(|counts| counts.removed += 1);
+    }
+    Ok(Visited::Absent)
+}
+
+fn foreign(why: &str) -> Error {
+    Error::Permanent(format!(
+        "the target already has a stream of this name {why}; remove it there, or leave it out with --exclude"
+    ))
+}
+
+/// A stream of the source, and its place at the target.
+struct Stream<'a> {
+    copier: &'a Copier,
+    basin: &'a Basin,
+    name: StreamName,
+    origin: Origin,
+    cipher: Option<Cipher>,
+    source: StreamApi,
+    target: StreamApi,
+}
+
+impl<'a> Stream<'a> {
+    fn new(copier: &'a Copier, basin: &'a Basin, info: &StreamInfo) -> Self {
+        let mut source = StreamApi::new(&copier.source, &basin.name, &info.name);
+        let mut target = StreamApi::new(&copier.target, &basin.name, &info.name);
+        source.is_auto_created = basin.config.create_stream_on_read;
+        if info.cipher.is_some() {
+            source.key = copier.keys.get(&basin.name, &info.name).cloned();
+            target.key.clone_from(&source.key);
+        }
+        Self {
+            copier,
+            basin,
+            name: info.name.clone(),
+            origin: Origin {
+                basin: basin.created_at,
+                stream: info.created_at,
+            },
+            cipher: info.cipher,
+            source,
+            target,
+        }
+    }
+
+    fn id(&self) -> (BasinName, StreamName) {
+        (self.basin.name.clone(), self.name.clone())
+    }
+
+    /// What this run knows about any stream of this name.
+    fn known(&self) -> Option<Known> {
+        self.copier.known.lock().get(&self.id()).cloned()
+    }
+
+    fn remember(&self, known: Known) {
+        self.copier.known.lock().insert(self.id(), known);
+    }
+
+    /// Remembers that everything before `verified` is copied and verified.
+    fn remember_verified(&self, verified: u64) {
+        self.remember(Known {
+            origin: self.origin,
+            import: self.target.import,
+            offset: self.source.offset,
+            verified,
+            token: None,
+        });
+    }
+
+    /// The stream that has this name at the source now.
+    async fn current(&self) -> Result<StreamInfo> {
+        let info = self.copier.source.stream_info(&self.basin.name, &self.name).await?;
+        info.filter(|info| info.deleted_at.is_none()).ok_or(Error::Deleted)
+    }
+
+    /// Proves that everything read from the source so far came from this stream, not from a later one of its name.
+    async fn ensure_same_origin(&self) -> Result<()> {
+        if self.current().await?.created_at != self.origin.stream {
+            return Err(self.recreated());
+        }
+        Ok(())
+    }
+
+    fn recreated(&self) -> Error {
+        let remedy = if self.copier.imports {
+            "pass --recopy to replace the copy"
+        } else {
+            "delete it at the target to copy it again"
+        };
+        Error::Permanent(format!(
+            "the stream was deleted and created again at the source after its copy began; {remedy}"
+        ))
+    }
+
+    /// Fails unless the stream is unencrypted, has never had a record, or its key decrypts its first records.
+    async fn test_key(&self, tail: StreamPosition) -> Result<()> {
+        if self.cipher.is_none() || tail.seq_num == 0 {
+            return Ok(());
+        }
+        if self.source.key.is_none() {
+            return Err(Error::Permanent(
+                "the stream is encrypted; give its key in the file of --keys".to_owned(),
+            ));
+        }
+        self.source.read(0, KEY_TEST_RECORDS).await.map(drop)
+    }
+}
