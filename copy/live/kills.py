@@ -109,8 +109,8 @@ def compare(source: Server, target: Server, stream: Stream) -> int:
     (originals, expected), (copies, found) = view(source, stream), view(target, stream)
     check(found == expected, f"{stream.name}: the source has {expected}, the target {found}")
     for number in originals.keys() | copies.keys():
-        # `s2 lite` removes trimmed records in the background.
-        is_trimmed = number < stream.trim_point and number not in copies
+        # Either side may serve trimmed records for a while.
+        is_trimmed = number < stream.trim_point and not (number in originals and number in copies)
         check(is_trimmed or originals.get(number) == copies.get(number), f"{stream.name}: record {number} differs")
     for number, (timestamp, content) in stream.acknowledged.items():
         if number in copies or number >= stream.trim_point:

@@ -149,7 +149,7 @@ impl Nodes {
 
 async fn start(scratch: &Scratch, name: &str) -> Api {
     let mut node = Node::local(scratch.path(), name);
-    node.args = vec!["--deletion-grace=100ms".into()];
+    node.args = vec!["--deletion-grace=100ms".into(), "--trim-grace=0s".into()];
     Api {
         server: node.start().await.unwrap(),
         client: http_client::new(),
