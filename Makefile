@@ -96,6 +96,11 @@ jepsen: deps ## Inject faults into a live cluster and check client histories: RO
 	@scripts/env.sh bash -c '"$$CARGO_TARGET_DIR/faults/millrace-jepsen" live \
 	  --millrace "$$CARGO_TARGET_DIR/faults/millrace" $(if $(ROUNDS),--rounds $(ROUNDS)) $(ARGS)'
 
+.PHONY: copy
+copy: deps ## Copy from `s2 lite` under writes and kills, then compare every record; ARGS="rate --mib 1024 --streams 8" measures
+	$(NAMED) $(CARGO) build --locked --profile faults -p millrace-server --bin millrace -p millrace-jepsen --bin millrace-jepsen
+	@S2=$$(scripts/s2.sh) scripts/env.sh bash -c 'python3 -B copy/live/run.py "$$CARGO_TARGET_DIR/faults/millrace" "$$S2" $(ARGS)'
+
 .PHONY: hostile
 hostile: deps ## Run misbehaving clients beside a well-behaved tenant, under a memory cap: ARGS="--only stall" (jepsen/README.md)
 	$(BUILD_FAULTS)

@@ -87,7 +87,13 @@ pub struct CopyArgs {
     pub(crate) json: bool,
 
     /// Access token for the source
-    #[arg(long, value_name = "TOKEN", env = "MILLRACE_FROM_TOKEN", hide_env_values = true, help_heading = "Source")]
+    #[arg(
+        long,
+        value_name = "TOKEN",
+        env = "MILLRACE_FROM_TOKEN",
+        hide_env_values = true,
+        help_heading = "Source"
+    )]
     from_token: Option<String>,
 
     /// File with the access token for the source; takes precedence over --from-token
@@ -108,7 +114,13 @@ pub struct CopyArgs {
     from_insecure: bool,
 
     /// Access token for the target
-    #[arg(long, value_name = "TOKEN", env = "MILLRACE_TO_TOKEN", hide_env_values = true, help_heading = "Target")]
+    #[arg(
+        long,
+        value_name = "TOKEN",
+        env = "MILLRACE_TO_TOKEN",
+        hide_env_values = true,
+        help_heading = "Target"
+    )]
     to_token: Option<String>,
 
     /// File with the access token for the target; takes precedence over --to-token

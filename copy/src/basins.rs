@@ -40,7 +40,9 @@ pub async fn of_source(copier: &Copier) -> Result<Vec<Arc<Basin>>> {
 }
 
 async fn config(endpoint: &Endpoint, basin: &BasinName) -> Result<BasinConfig> {
-    endpoint.call(endpoint.account(Method::GET, &format!("basins/{basin}"))).await
+    endpoint
+        .call(endpoint.account(Method::GET, &format!("basins/{basin}")))
+        .await
 }
 
 /// The cipher that a stream gets if it is created in the target's basin through S2's API.
@@ -62,7 +64,10 @@ pub async fn prepare(copier: &Copier, basin: &Basin) -> Result<()> {
             config: Some(config),
             location: None,
         };
-        match target.fetch(with_json(target.account(Method::POST, "basins"), &body)).await {
+        match target
+            .fetch(with_json(target.account(Method::POST, "basins"), &body))
+            .await
+        {
             Err(error) if !error.has_code(ErrorCode::ResourceAlreadyExists) => return Err(error),
             _ => {}
         }
@@ -84,7 +89,11 @@ async fn was_cut_over(copier: &Copier, basin: &BasinName, state: BasinImport) ->
     while let Some(pair) = listing.next_pair().await? {
         let stream = pair.target.filter(|stream| !stream.deleting);
         // After the cut-over of an empty basin, it has only its clients' streams.
-        if stream.is_some_and(|stream| stream.import.map_or(was_released, |import| import.ended_at.is_some())) {
+        if stream.is_some_and(|stream| {
+            stream
+                .import
+                .map_or(was_released, |import| import.ended_at.is_some())
+        }) {
             return Ok(true);
         }
     }
@@ -100,7 +109,9 @@ pub async fn configure(copier: &Copier, basin: &Basin) -> Result<()> {
         config: Some(basin.config.clone()),
         location: None,
     };
-    let request = copier.target.account(Method::PUT, &format!("basins/{}", basin.name));
+    let request = copier
+        .target
+        .account(Method::PUT, &format!("basins/{}", basin.name));
     copier.target.fetch(with_json(request, &body)).await.map(drop)
 }
 
@@ -117,15 +128,21 @@ pub async fn release(copier: &Copier, basin: &BasinName) -> Result<()> {
 }
 
 pub async fn hold(copier: &Copier, basin: &BasinName) -> Result<BasinImport> {
-    let request = copier.target.account(Method::GET, &format!("basins/{basin}/import"));
+    let request = copier
+        .target
+        .account(Method::GET, &format!("basins/{basin}/import"));
     copier.target.call(request).await
 }
 
 async fn set_hold(copier: &Copier, basin: &BasinName, seen: BasinImport, importing: bool) -> Result<()> {
-    let request = copier.target.account(Method::PUT, &format!("basins/{basin}/import"));
+    let request = copier
+        .target
+        .account(Method::PUT, &format!("basins/{basin}/import"));
     let request = with_json(request, &BasinImport { importing, ..seen });
     if copier.target.call::<BasinImport>(request).await?.importing != importing {
-        return Err(Error::Temporary(format!("another copy is changing basin {basin} at the target")));
+        return Err(Error::Temporary(format!(
+            "another copy is changing basin {basin} at the target"
+        )));
     }
     Ok(())
 }

@@ -65,7 +65,12 @@ impl Copier {
             "FROM and TO are the same endpoint ({})",
             source.url
         );
-        let keys = args.keys.as_deref().map(Keys::load).transpose()?.unwrap_or_default();
+        let keys = args
+            .keys
+            .as_deref()
+            .map(Keys::load)
+            .transpose()?
+            .unwrap_or_default();
         if mode != Mode::Abandon {
             greet(&source).await?;
         }
@@ -139,7 +144,10 @@ impl Copier {
 
 /// Fails if the endpoint cannot be reached or refuses us. One that is busy or still starting is there.
 async fn greet(endpoint: &Endpoint) -> anyhow::Result<()> {
-    match endpoint.fetch(endpoint.account(Method::GET, "basins?limit=1")).await {
+    match endpoint
+        .fetch(endpoint.account(Method::GET, "basins?limit=1"))
+        .await
+    {
         Err(Error::Temporary(why)) if why.contains("certificate") => {
             let flag = endpoint.side.flag();
             bail!("{why}; to trust a private CA, pass {flag}-ca")

@@ -30,9 +30,14 @@ fn basin_part(created_at: Rfc3339) -> String {
 pub enum Found {
     Nothing,
     /// An unfinished copy of this stream.
-    Importing { id: ImportId, verified: SeqNum },
+    Importing {
+        id: ImportId,
+        verified: SeqNum,
+    },
     /// A copy of this stream that was opened at this tail. It belongs to clients now.
-    Open { tail: SeqNum },
+    Open {
+        tail: SeqNum,
+    },
     /// An unfinished copy of an earlier stream of this name.
     Earlier(ImportId),
     /// Not ours to change.
@@ -169,10 +174,19 @@ mod tests {
 
     #[test]
     fn hashes_are_compared_only_over_the_same_records() {
-        let digest = |start, hash| Digest { range: start..9, hash };
+        let digest = |start, hash| Digest {
+            range: start..9,
+            hash,
+        };
         assert_eq!(compare(&digest(2, 1), &digest(2, 1)), Comparison::Equal);
         assert_eq!(compare(&digest(2, 1), &digest(2, 5)), Comparison::Different);
-        assert_eq!(compare(&digest(4, 1), &digest(2, 1)), Comparison::SourceStartsAt(4));
-        assert_eq!(compare(&digest(2, 1), &digest(9, 1)), Comparison::TargetStartsAt(9));
+        assert_eq!(
+            compare(&digest(4, 1), &digest(2, 1)),
+            Comparison::SourceStartsAt(4)
+        );
+        assert_eq!(
+            compare(&digest(2, 1), &digest(9, 1)),
+            Comparison::TargetStartsAt(9)
+        );
     }
 }

@@ -115,7 +115,10 @@ impl fmt::Display for Refusal {
         if *status == 401 {
             let flag = side.flag();
             let variable = flag.trim_start_matches('-').to_uppercase();
-            write!(f, "; give a valid token in MILLRACE_{variable}_TOKEN or {flag}-token-file")?;
+            write!(
+                f,
+                "; give a valid token in MILLRACE_{variable}_TOKEN or {flag}-token-file"
+            )?;
         } else if code == Some(ErrorCode::DecryptionFailed.as_str()) {
             f.write_str("; its key in --keys is wrong")?;
         }
@@ -128,7 +131,11 @@ mod tests {
     use super::*;
 
     fn refused(side: Side, code: ErrorCode) -> Error {
-        Error::refused(side, code.status(), json::to_vec(&ErrorBody::new(code, "why")).into())
+        Error::refused(
+            side,
+            code.status(),
+            json::to_vec(&ErrorBody::new(code, "why")).into(),
+        )
     }
 
     #[test]

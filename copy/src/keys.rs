@@ -21,7 +21,8 @@ pub struct Keys(HashMap<Name, HeaderValue>);
 
 impl Keys {
     pub fn load(path: &Path) -> Result<Self> {
-        let bytes = std::fs::read(path).with_context(|| format!("failed to read --keys {}", path.display()))?;
+        let bytes =
+            std::fs::read(path).with_context(|| format!("failed to read --keys {}", path.display()))?;
         Self::parse(&bytes).with_context(|| format!("invalid --keys {}", path.display()))
     }
 
@@ -38,7 +39,10 @@ impl Keys {
             let name = Name::parse(&name).map_err(|error| anyhow!("line {}: {error}", line_of(at)))?;
             let key = text::trim(key.get_ref());
             if !STANDARD.decode(key).is_ok_and(|key| key.len() == KEY_LEN) {
-                bail!("line {}: a key must be {KEY_LEN} bytes in padded base64", line_of(at));
+                bail!(
+                    "line {}: a key must be {KEY_LEN} bytes in padded base64",
+                    line_of(at)
+                );
             }
             let mut key = HeaderValue::from_str(key)?;
             key.set_sensitive(true);

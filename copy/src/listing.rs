@@ -53,9 +53,18 @@ impl<'a> Listing<'a> {
             let page = copier.retry(|| copier.target.imports(basin, after)).await?;
             self.target.accept(page)?;
         }
-        let next = self.source.front().into_iter().chain(self.target.front()).min().cloned();
+        let next = self
+            .source
+            .front()
+            .into_iter()
+            .chain(self.target.front())
+            .min()
+            .cloned();
         Ok(next.map(|name| Pair {
-            source: self.source.take(&name).filter(|stream| stream.deleted_at.is_none()),
+            source: self
+                .source
+                .take(&name)
+                .filter(|stream| stream.deleted_at.is_none()),
             target: self.target.take(&name),
             name,
         }))

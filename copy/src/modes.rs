@@ -112,7 +112,11 @@ async fn pass(
 /// Keeps the result of a pass, and reports the problems that the pass before it did not have.
 fn record(copier: &Copier, tally: Tally) {
     let mut last = copier.tally.lock();
-    for problem in tally.problems.iter().filter(|problem| !last.problems.contains(problem)) {
+    for problem in tally
+        .problems
+        .iter()
+        .filter(|problem| !last.problems.contains(problem))
+    {
         let line = format!("{}/{}: {}", problem.basin, problem.stream, problem.reason);
         copier.progress.note(&line);
     }
@@ -173,7 +177,11 @@ async fn follow(copier: &Arc<Copier>) -> Result<Outcome> {
         let (busy, stopped) = (tally.busy.clone(), tally.stopped);
         let is_cut_over = tally.open > 0 && tally.open + stopped >= tally.streams;
         let took = started.elapsed();
-        phase = format!("following (last pass: {} new records, {:.1} s", tally.behind, took.as_secs_f64());
+        phase = format!(
+            "following (last pass: {} new records, {:.1} s",
+            tally.behind,
+            took.as_secs_f64()
+        );
         if tally.stopped > 0 {
             phase += &format!(", {} streams stopped", tally.stopped);
         }
@@ -181,7 +189,10 @@ async fn follow(copier: &Arc<Copier>) -> Result<Outcome> {
         copier.progress.rename(&phase);
         record(copier, tally);
         if is_cut_over {
-            ensure!(stopped == 0, "the cut-over has happened, and {stopped} streams have problems");
+            ensure!(
+                stopped == 0,
+                "the cut-over has happened, and {stopped} streams have problems"
+            );
             return Ok(Outcome::Finished);
         }
         report::print(copier, Outcome::Following)?;
@@ -220,7 +231,14 @@ async fn abandon(copier: &Arc<Copier>) -> Result<Outcome> {
         })
     };
     let basins: Vec<_> = target_basins(copier).await?.into_iter().map(basin).collect();
-    pass(copier, &basins, Step::Abandon, "deleting", "the basins are not released").await?;
+    pass(
+        copier,
+        &basins,
+        Step::Abandon,
+        "deleting",
+        "the basins are not released",
+    )
+    .await?;
     for basin in &basins {
         copier.retry(|| basins::release(copier, &basin.name)).await?;
     }

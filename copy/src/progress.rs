@@ -91,7 +91,10 @@ impl Progress {
 
     pub fn retrying(&self, error: &Error) {
         let mut state = self.state.lock();
-        if state.last_retry_note.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+        if state
+            .last_retry_note
+            .is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
+        {
             state.last_retry_note = Some(Instant::now());
             self.note(&format!("{error}; retrying"));
         }
@@ -105,7 +108,11 @@ impl Progress {
 
     /// Shows the progress until it is dropped.
     pub async fn show(&self) {
-        let interval = if self.is_terminal { TERMINAL_INTERVAL } else { LOG_INTERVAL };
+        let interval = if self.is_terminal {
+            TERMINAL_INTERVAL
+        } else {
+            LOG_INTERVAL
+        };
         loop {
             let (since, before) = (Instant::now(), self.counts().bytes);
             tokio::time::sleep(interval).await;
@@ -154,7 +161,8 @@ impl<'a> Backlog<'a> {
     pub fn set(&mut self, records: u64) {
         // Sequence numbers can be large enough for the sum to wrap.
         let change = records.wrapping_sub(self.records);
-        self.progress.count(|counts| counts.backlog = counts.backlog.wrapping_add(change));
+        self.progress
+            .count(|counts| counts.backlog = counts.backlog.wrapping_add(change));
         self.records = records;
     }
 }
@@ -179,7 +187,10 @@ mod tests {
         backlog.set(40);
         let done = "copying: 3 of 12 streams, 2.0 MiB copied, 1.0 KiB/s";
         let shown = || line(&progress.state.lock(), 1024);
-        assert_eq!(shown(), format!("{done}, 40 records to go in the current streams"));
+        assert_eq!(
+            shown(),
+            format!("{done}, 40 records to go in the current streams")
+        );
         drop(backlog);
         assert_eq!(shown(), done);
     }

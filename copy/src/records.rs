@@ -14,12 +14,17 @@ use twox_hash::XxHash3_64;
 pub fn consecutive(records: &[SequencedRecord], end: SeqNum) -> usize {
     let first = records.first().map_or(0, |record| record.seq_num);
     let numbered = records.iter().zip(first..end);
-    numbered.take_while(|(record, number)| record.seq_num == *number).count()
+    numbered
+        .take_while(|(record, number)| record.seq_num == *number)
+        .count()
 }
 
 /// The point to which this record trims its stream, if it is a trim command.
 pub fn trim_point(record: &SequencedRecord) -> Option<SeqNum> {
-    let headers = record.headers.iter().map(|header| (&header.name[..], &header.value[..]));
+    let headers = record
+        .headers
+        .iter()
+        .map(|header| (&header.name[..], &header.value[..]));
     match Command::of(headers, &record.body) {
         Ok(Some(Command::Trim(point))) => Some(point.min(record.seq_num.saturating_add(1))),
         _ => None,
@@ -90,7 +95,10 @@ impl Digester {
             self.hasher.write_u64(record.seq_num);
             self.hasher.write_u64(record.timestamp);
             self.hasher.write_usize(record.headers.len());
-            let headers = record.headers.iter().flat_map(|header| [&header.name, &header.value]);
+            let headers = record
+                .headers
+                .iter()
+                .flat_map(|header| [&header.name, &header.value]);
             for part in headers.chain([&record.body]) {
                 self.hasher.write_usize(part.len());
                 self.hasher.write(part);
@@ -128,7 +136,10 @@ mod tests {
     }
 
     fn numbered(numbers: &[u64]) -> Vec<SequencedRecord> {
-        numbers.iter().map(|number| record(*number, ("a", "b"), "c")).collect()
+        numbers
+            .iter()
+            .map(|number| record(*number, ("a", "b"), "c"))
+            .collect()
     }
 
     fn trim(seq_num: u64, point: u64) -> SequencedRecord {
@@ -209,6 +220,9 @@ mod tests {
         };
         let batch = AppendBatch::decode(input).unwrap();
         assert_eq!(batch.metered_bytes(), BATCH_METERED_BYTES_MAX);
-        assert_eq!((batch.match_seq_num(), batch.record(0).timestamp), (Some(7), Some(0)));
+        assert_eq!(
+            (batch.match_seq_num(), batch.record(0).timestamp),
+            (Some(7), Some(0))
+        );
     }
 }

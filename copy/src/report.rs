@@ -84,14 +84,16 @@ fn text(report: &Report) -> Option<String> {
         Outcome::Checked => format!(
             "The source has {streams} streams; {open} are open at the target. {behind} records are left to copy."
         ),
-        Outcome::Copied if open == streams && *open > 0 => format!("{copied} All {open} streams are already open."),
+        Outcome::Copied if open == streams && *open > 0 => {
+            format!("{copied} All {open} streams are already open.")
+        }
         Outcome::Copied => format!(
             "{copied} {streams} streams are verified.\nTo cut over, stop all writes to the source and run this \
              command with --finish."
         ),
-        Outcome::Finished if *removed > 0 => format!(
-            "{copied} {open} streams are open at the target; {removed} obsolete copies were removed."
-        ),
+        Outcome::Finished if *removed > 0 => {
+            format!("{copied} {open} streams are open at the target; {removed} obsolete copies were removed.")
+        }
         Outcome::Finished => format!("{copied} {open} streams are open at the target."),
         Outcome::Abandoned => format!("Deleted {removed} unfinished copies."),
         Outcome::Interrupted => copied,

@@ -77,7 +77,9 @@ mod tests {
     fn excluding_a_stream_keeps_the_rest_of_its_basin() {
         let selection = Selection {
             basins: Vec::new(),
-            excluded: ["s2://my-basin/logs/eu", "old-basin"].map(|name| Name::parse(name).unwrap()).into(),
+            excluded: ["s2://my-basin/logs/eu", "old-basin"]
+                .map(|name| Name::parse(name).unwrap())
+                .into(),
         };
         let has = |stream| selection.has_stream(&basin("my-basin"), &StreamName::new(stream).unwrap());
         assert!(selection.has_basin(&basin("my-basin")) && has("logs") && !has("logs/eu"));

@@ -141,7 +141,10 @@ impl<'a> Sweep<'a> {
                 let gives_up = error.is_temporary() && self.copier.mode != Mode::Follow;
                 // Once streams are opening, a surprise must keep the others closed.
                 if gives_up || self.step == Step::Open {
-                    return Err(Error::Permanent(format!("{}/{}: {error}", job.basin.name, job.pair.name)));
+                    return Err(Error::Permanent(format!(
+                        "{}/{}: {error}",
+                        job.basin.name, job.pair.name
+                    )));
                 }
                 tally.streams += u64::from(job.pair.source.is_some());
                 tally.stopped += 1;

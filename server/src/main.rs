@@ -27,6 +27,7 @@ use anyhow::Context;
 use clap::{Parser, Subcommand};
 use millrace_bench::Console;
 use millrace_bench::args::BenchArgs;
+use millrace_copy::CopyArgs;
 use millrace_server::admin;
 use millrace_server::admin::args::ClusterArgs;
 use millrace_server::admin::storage::args::StorageArgs;
@@ -74,6 +75,7 @@ enum Command {
     #[command(after_help = server::AFTER_HELP, after_long_help = server::AFTER_LONG_HELP)]
     Server(Box<ServerArgs>),
     Lite(Box<LiteArgs>),
+    Copy(Box<CopyArgs>),
     Cluster(Box<ClusterArgs>),
     Storage(Box<StorageArgs>),
     Token(Box<TokenArgs>),
@@ -113,6 +115,7 @@ fn run(cli: Cli) -> ExitCode {
         Command::Dev(args) => dev::run(*args),
         Command::Server(args) => server::run(*args),
         Command::Lite(args) => lite::run(&args),
+        Command::Copy(args) => run_copy(*args),
         Command::Cluster(args) => match run_operator(admin::command::run(*args, Env::system())) {
             Ok(true) => Ok(()),
             Ok(false) => return ExitCode::FAILURE,
@@ -166,6 +169,15 @@ fn run_bench(args: BenchArgs) -> anyhow::Result<()> {
         note: output::note,
     };
     runtime.block_on(millrace_bench::run(plan, console))
+}
+
+fn run_copy(args: CopyArgs) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let console = millrace_copy::Console {
+        print: output::print,
+        note: output::note,
+    };
+    runtime.block_on(millrace_copy::run(args, console))
 }
 
 fn run_operator<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {

@@ -65,7 +65,9 @@ impl Endpoint {
             .map(|_| client(headers.clone(), trusted.clone(), settings.insecure))
             .collect::<reqwest::Result<_>>()
             .with_context(|| {
-                format!("failed to set up TLS for the {side}; pass a valid {flag}-ca, or install ca-certificates")
+                format!(
+                    "failed to set up TLS for the {side}; pass a valid {flag}-ca, or install ca-certificates"
+                )
             })?;
         Ok(Self {
             side,
@@ -102,7 +104,11 @@ fn headers(settings: &Settings<'_>) -> Result<HeaderMap> {
     let token = match settings.token_file {
         None => settings.token.map(str::to_owned),
         Some(path) => Some(token_in(path).with_context(|| {
-            format!("failed to read {}-token-file {}", settings.side.flag(), path.display())
+            format!(
+                "failed to read {}-token-file {}",
+                settings.side.flag(),
+                path.display()
+            )
         })?),
     };
     let mut headers = HeaderMap::new();
@@ -156,10 +162,21 @@ mod tests {
 
     #[test]
     fn urls_are_normalized_or_refused_without_their_password() {
-        for same in ["http://Host", "http://host:80/", "http://host/v1", "http://host/v1/"] {
+        for same in [
+            "http://Host",
+            "http://host:80/",
+            "http://host/v1",
+            "http://host/v1/",
+        ] {
             assert_eq!(base_url(same).unwrap(), "http://host");
         }
-        for bad in ["localhost:8080", "s2://basin", "", "http://me:secret@host", "http://host?x"] {
+        for bad in [
+            "localhost:8080",
+            "s2://basin",
+            "",
+            "http://me:secret@host",
+            "http://host?x",
+        ] {
             let error = format!("{:#}", base_url(bad).unwrap_err());
             assert!(!error.contains("secret"), "{error}");
         }
@@ -180,11 +197,20 @@ mod tests {
             let endpoint = Endpoint::new(&settings, 1).unwrap();
             let request = endpoint.in_basin(&"my-basin".parse().unwrap(), Method::GET, "streams");
             let request = request.build().unwrap();
-            (request.url().to_string(), request.headers().contains_key("s2-basin"))
+            (
+                request.url().to_string(),
+                request.headers().contains_key("s2-basin"),
+            )
         };
         let expected = |base: &str, header| (format!("{base}/v1/streams"), header);
         assert_eq!(request("http://host:1", None), expected("http://host:1", true));
-        assert_eq!(request("http://a", Some("http://{basin}.b:2/")), expected("http://my-basin.b:2", false));
-        assert_eq!(request("https://a.s2.dev/", None), expected("https://my-basin.b.s2.dev", false));
+        assert_eq!(
+            request("http://a", Some("http://{basin}.b:2/")),
+            expected("http://my-basin.b:2", false)
+        );
+        assert_eq!(
+            request("https://a.s2.dev/", None),
+            expected("https://my-basin.b.s2.dev", false)
+        );
     }
 }

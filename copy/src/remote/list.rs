@@ -39,14 +39,22 @@ impl Endpoint {
     }
 
     /// A page of streams, and whether there are more. A basin that does not exist has none.
-    pub async fn streams(&self, basin: &BasinName, after: Option<&StreamName>) -> Result<(Vec<StreamInfo>, bool)> {
+    pub async fn streams(
+        &self,
+        basin: &BasinName,
+        after: Option<&StreamName>,
+    ) -> Result<(Vec<StreamInfo>, bool)> {
         let request = self.in_basin(basin, Method::GET, &page_path("streams", after));
         let page = if_found(self.call::<ListStreamsResponse>(request).await)?;
         Ok(page.map(|page| (page.streams, page.has_more)).unwrap_or_default())
     }
 
     /// Like [`Self::streams`], with the state of their imports.
-    pub async fn imports(&self, basin: &BasinName, after: Option<&StreamName>) -> Result<(Vec<StreamImport>, bool)> {
+    pub async fn imports(
+        &self,
+        basin: &BasinName,
+        after: Option<&StreamName>,
+    ) -> Result<(Vec<StreamImport>, bool)> {
         let request = self.in_basin(basin, Method::GET, &page_path("imports", after));
         let page = if_found(self.call::<ListImportsResponse>(request).await)?;
         Ok(page.map(|page| (page.streams, page.has_more)).unwrap_or_default())

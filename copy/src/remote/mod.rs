@@ -129,7 +129,9 @@ impl Endpoint {
 pub type Shared = Arc<Endpoint>;
 
 pub fn with_json(request: RequestBuilder, body: &impl Serialize) -> RequestBuilder {
-    request.header(CONTENT_TYPE, "application/json").body(json::to_vec(body))
+    request
+        .header(CONTENT_TYPE, "application/json")
+        .body(json::to_vec(body))
 }
 
 /// `None` if the basin or stream does not exist.

@@ -73,11 +73,15 @@ impl Messages {
     /// Waits for the acknowledgement of an append session's next batch, which must end at `end`.
     pub async fn acknowledged(&mut self, end: SeqNum) -> Result<()> {
         let Some(message) = self.next().await? else {
-            return Err(Error::Temporary("the target ended an append session early".to_owned()));
+            return Err(Error::Temporary(
+                "the target ended an append session early".to_owned(),
+            ));
         };
         let ack = AppendAck::decode(message).map_err(|error| self.endpoint.invalid(error))?;
         if ack.end.is_none_or(|acknowledged| acknowledged.seq_num != end) {
-            return Err(self.endpoint.invalid("an append was acknowledged at another sequence number"));
+            return Err(self
+                .endpoint
+                .invalid("an append was acknowledged at another sequence number"));
         }
         Ok(())
     }
@@ -91,7 +95,10 @@ impl StreamApi {
     pub async fn append_session(&self) -> Result<(Frames, Messages)> {
         let (frames, body): (Frames, _) = mpsc::channel(0);
         let request = self.records_request(Method::POST, "").await?;
-        Ok((frames, Messages::new(&self.endpoint, request.body(Body::wrap_stream(body)))))
+        Ok((
+            frames,
+            Messages::new(&self.endpoint, request.body(Body::wrap_stream(body))),
+        ))
     }
 }
 
@@ -124,11 +131,16 @@ impl<'a> Reader<'a> {
             // The end of a session proves nothing: the server may be stopping.
             None => {
                 self.session = None;
-                self.stream.read(self.rest.start, self.rest.end - self.rest.start).await?
+                self.stream
+                    .read(self.rest.start, self.rest.end - self.rest.start)
+                    .await?
             }
         };
         if batch.first().is_some_and(|first| first.seq_num < self.rest.start) {
-            return Err(self.stream.endpoint.invalid("a read returned records before its start"));
+            return Err(self
+                .stream
+                .endpoint
+                .invalid("a read returned records before its start"));
         }
         let usable = records::consecutive(&batch, self.rest.end);
         if usable < batch.len() {
@@ -144,7 +156,9 @@ impl<'a> Reader<'a> {
         let session = match self.session.take() {
             Some(session) => session,
             None => {
-                let request = stream.read_request(self.rest.start, self.rest.end - self.rest.start).await?;
+                let request = stream
+                    .read_request(self.rest.start, self.rest.end - self.rest.start)
+                    .await?;
                 Messages::new(&stream.endpoint, request)
             }
         };

@@ -2,7 +2,8 @@
 
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{
-    self, ConditionFailed, CreateStreamRequest, IMPORT_HEADER, ImportId, StreamConfig, StreamImport, TailResponse,
+    self, ConditionFailed, CreateStreamRequest, IMPORT_HEADER, ImportId, StreamConfig, StreamImport,
+    TailResponse,
 };
 use millrace_api::name::{BasinName, FencingToken, StreamName};
 use millrace_api::position::{SeqNum, StreamPosition};
@@ -91,7 +92,10 @@ impl StreamApi {
     pub async fn tail(&self) -> Result<StreamPosition> {
         let request = self.records_request(Method::GET, "/tail").await?;
         let TailResponse { tail } = self.endpoint.call(request).await?;
-        Ok(StreamPosition::new(tail.seq_num.saturating_sub(self.offset), tail.timestamp))
+        Ok(StreamPosition::new(
+            tail.seq_num.saturating_sub(self.offset),
+            tail.timestamp,
+        ))
     }
 
     /// One batch of the first records that can be read at or after `from`. Empty if there are none.
@@ -108,7 +112,11 @@ impl StreamApi {
         if tail.seq_num == 0 {
             return Ok(tail);
         }
-        Ok(self.read(0, 1).await?.first().map_or(tail, SequencedRecord::position))
+        Ok(self
+            .read(0, 1)
+            .await?
+            .first()
+            .map_or(tail, SequencedRecord::position))
     }
 
     /// The token in force; its record may have been trimmed. Only a failed append reveals it. This one has a wrong
@@ -129,7 +137,9 @@ impl StreamApi {
             Err(Error::Refused(refusal)) if refusal.status == ConditionFailed::STATUS => {
                 match json::parse(&refusal.body) {
                     Ok(ConditionFailed::FencingTokenMismatch(token)) => Ok(token),
-                    _ => Err(self.endpoint.invalid("a failed append does not name the fencing token")),
+                    _ => Err(self
+                        .endpoint
+                        .invalid("a failed append does not name the fencing token")),
                 }
             }
             Err(error) if error.has_code(ErrorCode::PermissionDenied) => {
@@ -142,7 +152,9 @@ impl StreamApi {
                 )))
             }
             Err(error) => Err(error),
-            Ok(_) => Err(self.endpoint.invalid("an append with impossible conditions succeeded")),
+            Ok(_) => Err(self
+                .endpoint
+                .invalid("an append with impossible conditions succeeded")),
         }
     }
 
@@ -165,7 +177,12 @@ impl StreamApi {
     }
 
     /// Sends `body` to the import route with this suffix.
-    pub async fn change_import(&self, method: Method, suffix: &str, body: &impl Serialize) -> Result<StreamImport> {
+    pub async fn change_import(
+        &self,
+        method: Method,
+        suffix: &str,
+        body: &impl Serialize,
+    ) -> Result<StreamImport> {
         let request = with_json(self.request(method, &format!("/import{suffix}")), body);
         self.endpoint.call(request).await
     }
@@ -174,7 +191,11 @@ impl StreamApi {
     pub async fn abandon(&self, id: ImportId) -> Result<()> {
         let mut stream = self.clone();
         stream.import = Some(id);
-        match self.endpoint.fetch(stream.request(Method::DELETE, "/import")).await {
+        match self
+            .endpoint
+            .fetch(stream.request(Method::DELETE, "/import"))
+            .await
+        {
             Err(error) if error.is_not_found() || error.has_code(ErrorCode::StreamDeletionPending) => Ok(()),
             done => done.map(drop),
         }

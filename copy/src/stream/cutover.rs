@@ -71,7 +71,10 @@ pub async fn open(stream: &mut Stream<'_>) -> Result<Visited> {
             fencing_token,
             config,
         };
-        stream.target.change_import(Method::POST, "/end", &request).await?;
+        stream
+            .target
+            .change_import(Method::POST, "/end", &request)
+            .await?;
         return Ok(Visited::Open);
     }
     stream.ensure_same_origin().await?;

@@ -9,12 +9,16 @@ use super::sync::Attached;
 use super::{Stream, Visited, foreign};
 use crate::args::Mode;
 use crate::copier::Copier;
-use crate::remote::StreamApi;
-use crate::sweep::Job;
 use crate::decide::{self, Found};
 use crate::error::{Error, Result};
+use crate::remote::StreamApi;
+use crate::sweep::Job;
 
-pub async fn check(stream: &mut Stream<'_>, listed: Option<&StreamImport>, tail: StreamPosition) -> Result<Visited> {
+pub async fn check(
+    stream: &mut Stream<'_>,
+    listed: Option<&StreamImport>,
+    tail: StreamPosition,
+) -> Result<Visited> {
     let found = decide::find(stream.origin, listed);
     match found {
         Found::Open { tail: opened_at } => return already_open(opened_at, tail),
@@ -63,7 +67,8 @@ pub async fn attach(stream: &mut Stream<'_>) -> Result<Attached> {
     // A client may have deleted it after a cut-over, or the operator with `--abandon`.
     if found == Found::Nothing && stream.known().is_some_and(|known| known.origin == stream.origin) {
         return Err(Error::Permanent(
-            "its copy was deleted at the target during this run; start the command again to copy it anew".to_owned(),
+            "its copy was deleted at the target during this run; start the command again to copy it anew"
+                .to_owned(),
         ));
     }
     if let Found::Earlier(id) = found
@@ -95,7 +100,9 @@ pub async fn attach(stream: &mut Stream<'_>) -> Result<Attached> {
         Found::Open { tail } => Ok(Attached::Open { tail }),
         Found::Earlier(_) => Err(stream.recreated()),
         Found::Foreign(why) => Err(foreign(why)),
-        Found::Nothing => Err(Error::Temporary("the stream is being deleted at the target".to_owned())),
+        Found::Nothing => Err(Error::Temporary(
+            "the stream is being deleted at the target".to_owned(),
+        )),
     }
 }
 
@@ -112,7 +119,9 @@ async fn begin(stream: &Stream<'_>) -> Result<StreamImport> {
     stream.ensure_same_origin().await?;
     match stream.target.change_import(Method::PUT, "", &request).await {
         // The next attempt finds out whose it is.
-        Err(error) if error.has_code(ErrorCode::ResourceAlreadyExists) => Err(Error::Temporary(error.to_string())),
+        Err(error) if error.has_code(ErrorCode::ResourceAlreadyExists) => {
+            Err(Error::Temporary(error.to_string()))
+        }
         begun => begun,
     }
 }
@@ -120,14 +129,22 @@ async fn begin(stream: &Stream<'_>) -> Result<StreamImport> {
 /// Records at the target what was verified, so that a later run need not compare it again.
 pub async fn note_verified(stream: &Stream<'_>, verified: SeqNum) -> Result<()> {
     let request = VerifiedImportRequest { verified };
-    stream.target.change_import(Method::POST, "/verified", &request).await.map(drop)
+    stream
+        .target
+        .change_import(Method::POST, "/verified", &request)
+        .await
+        .map(drop)
 }
 
 /// Trims the target to `to`, the source's first readable position, and moves its tail there if it is behind.
 pub async fn skip(stream: &Stream<'_>, to: StreamPosition) -> Result<()> {
     stream.ensure_same_origin().await?;
     let request = SkipImportRequest { to };
-    stream.target.change_import(Method::POST, "/skip", &request).await.map(drop)
+    stream
+        .target
+        .change_import(Method::POST, "/skip", &request)
+        .await
+        .map(drop)
 }
 
 /// Drops the records that have expired at the source, because retention is suspended during an import. Both sides must
@@ -137,7 +154,9 @@ pub async fn drop_expired(stream: &Stream<'_>, tail: StreamPosition, lazily: boo
     if start.seq_num == 0 || start.seq_num > tail.seq_num {
         return Ok(());
     }
-    let expired = start.seq_num.saturating_sub(stream.target.start(tail).await?.seq_num);
+    let expired = start
+        .seq_num
+        .saturating_sub(stream.target.start(tail).await?.seq_num);
     if expired == 0 || (lazily && expired < tail.seq_num - start.seq_num) {
         return Ok(());
     }

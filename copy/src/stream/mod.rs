@@ -43,7 +43,9 @@ pub enum Visited {
     /// The source does not have it.
     Absent,
     /// Not open yet. The target lacked this many records when the step began.
-    Pending { behind: u64 },
+    Pending {
+        behind: u64,
+    },
     Open,
 }
 
@@ -109,7 +111,9 @@ async fn only_at_target(copier: &Copier, job: &Job, step: Step) -> Result<Visite
         _ => None,
     };
     if let Some(id) = obsolete {
-        StreamApi::new(&copier.target, &basin.name, name).abandon(id).await?;
+        StreamApi::new(&copier.target, &basin.name, name)
+            .abandon(id)
+            .await?;
         copier.progress.count(|counts| counts.removed += 1);
     }
     Ok(Visited::Absent)
@@ -181,8 +185,13 @@ impl<'a> Stream<'a> {
 
     /// The stream that has this name at the source now.
     async fn current(&self) -> Result<StreamInfo> {
-        let info = self.copier.source.stream_info(&self.basin.name, &self.name).await?;
-        info.filter(|info| info.deleted_at.is_none()).ok_or(Error::Deleted)
+        let info = self
+            .copier
+            .source
+            .stream_info(&self.basin.name, &self.name)
+            .await?;
+        info.filter(|info| info.deleted_at.is_none())
+            .ok_or(Error::Deleted)
     }
 
     /// Proves that everything read from the source so far came from this stream, not from a later one of its name.

@@ -42,7 +42,11 @@ pub async fn attach(stream: &mut Stream<'_>) -> Result<Attached> {
 
 /// The tail of the target's stream and how far it is verified, if there is one.
 async fn existing(stream: &mut Stream<'_>) -> Result<Option<(SeqNum, SeqNum)>> {
-    let info = stream.copier.target.stream_info(&stream.basin.name, &stream.name).await?;
+    let info = stream
+        .copier
+        .target
+        .stream_info(&stream.basin.name, &stream.name)
+        .await?;
     let Some(info) = info.filter(|info| info.deleted_at.is_none()) else {
         return Ok(None);
     };

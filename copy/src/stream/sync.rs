@@ -43,7 +43,11 @@ pub async fn run(listed_stream: Stream<'_>, listed: Option<&StreamImport>, step:
     // Asked after the target's, so that another copy cannot have taken the target beyond it.
     let tail = stream.source.tail().await?;
     let (mut at, verified, noted) = match attached {
-        Attached::Copying { tail, verified, noted } => (tail, verified, noted),
+        Attached::Copying {
+            tail,
+            verified,
+            noted,
+        } => (tail, verified, noted),
         Attached::Open { tail: opened_at } => return import::already_open(opened_at, tail),
     };
     if at > tail.seq_num {
@@ -102,7 +106,11 @@ async fn is_idle(stream: &Stream<'_>, listed: Option<&StreamImport>, step: Step)
 }
 
 /// Verifies a range of copied records, given the source's digest if it is known.
-async fn settle(stream: &Stream<'_>, (range, digest): (Range<SeqNum>, Option<Digest>), step: Step) -> Result<()> {
+async fn settle(
+    stream: &Stream<'_>,
+    (range, digest): (Range<SeqNum>, Option<Digest>),
+    step: Step,
+) -> Result<()> {
     if range.is_empty() {
         return Ok(());
     }

@@ -22,7 +22,11 @@ const IN_FLIGHT_BATCHES: usize = 32;
 
 /// Copies records from the start of `range`, which is the target's tail, up to its end, a gap or [`ROUND_BYTES`].
 /// Returns their digest, or `None` if the source does not have the first.
-pub async fn round(stream: &Stream<'_>, range: Range<SeqNum>, backlog: &mut Backlog<'_>) -> Result<Option<Digest>> {
+pub async fn round(
+    stream: &Stream<'_>,
+    range: Range<SeqNum>,
+    backlog: &mut Backlog<'_>,
+) -> Result<Option<Digest>> {
     let Range { start, end } = range;
     let mut reader = Reader::new(&stream.source, start..end);
     let Some(first) = batch_at(&mut reader, start).await? else {
@@ -41,7 +45,9 @@ pub async fn round(stream: &Stream<'_>, range: Range<SeqNum>, backlog: &mut Back
             let (count, bytes) = (batch.len() as u64, metered_bytes(&batch));
             let frame = records::append_frame(batch).map_err(|error| Error::Permanent(error.to_string()))?;
             // Either fails only if the session has ended, and then its response says why.
-            if sent.send((digester.end(), count, bytes)).await.is_err() || frames.send(Ok(frame)).await.is_err() {
+            if sent.send((digester.end(), count, bytes)).await.is_err()
+                || frames.send(Ok(frame)).await.is_err()
+            {
                 break;
             }
             total += bytes;

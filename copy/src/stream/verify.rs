@@ -13,7 +13,11 @@ use crate::remote::{Reader, StreamApi};
 
 /// Whether the target has every record of `range` that the source has, unchanged. `copied` is the source's digest of
 /// the range, which saves reading it again.
-pub async fn is_equal(stream: &Stream<'_>, mut range: Range<SeqNum>, mut copied: Option<Digest>) -> Result<bool> {
+pub async fn is_equal(
+    stream: &Stream<'_>,
+    mut range: Range<SeqNum>,
+    mut copied: Option<Digest>,
+) -> Result<bool> {
     while !range.is_empty() {
         let read_back = digest(&stream.target, range.clone());
         let (source, target) = match copied.take() {
@@ -56,7 +60,10 @@ async fn is_trimmed_to(source: &StreamApi, point: SeqNum) -> Result<bool> {
     }
     let mut reader = Reader::new(source, point - 1..tail.seq_num);
     while let Some(batch) = reader.next_batch().await? {
-        if batch.iter().any(|record| records::trim_point(record) >= Some(point)) {
+        if batch
+            .iter()
+            .any(|record| records::trim_point(record) >= Some(point))
+        {
             return Ok(true);
         }
     }

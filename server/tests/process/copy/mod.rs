@@ -13,14 +13,31 @@ async fn clients_see_the_same_streams_after_the_cut_over() {
     let nodes = Nodes::start().await;
     let (source, target) = (&nodes.source, &nodes.target);
     let odd = "a%2Fb%20%C3%BC%3F%26%25";
-    source.append(odd, &[with_header(b"\xff\0", b"", b"\x80"), data("")]).await;
+    source
+        .append(odd, &[with_header(b"\xff\0", b"", b"\x80"), data("")])
+        .await;
     source.append(odd, &[data(vec![7u8; (1 << 20) - 8])]).await;
-    source.append("fenced", &[fence("owner"), data("a"), data("b"), trim(2)]).await;
-    source.append("emptied", &[data("a"), fence("last"), trim(u64::MAX)]).await;
-    source.ok(Method::PUT, "streams/empty", json!({"delete_on_empty": {"min_age_secs": 3600}})).await;
+    source
+        .append("fenced", &[fence("owner"), data("a"), data("b"), trim(2)])
+        .await;
+    source
+        .append("emptied", &[data("a"), fence("last"), trim(u64::MAX)])
+        .await;
+    source
+        .ok(
+            Method::PUT,
+            "streams/empty",
+            json!({"delete_on_empty": {"min_age_secs": 3600}}),
+        )
+        .await;
     let uncapped = json!({"timestamping": {"uncapped": true}, "retention_policy": {"infinite": {}}});
     source.ok(Method::PUT, "streams/timed", uncapped).await;
-    source.append("timed", &[json!({"timestamp": 0}), json!({"timestamp": 1u64 << 60})]).await;
+    source
+        .append(
+            "timed",
+            &[json!({"timestamp": 0}), json!({"timestamp": 1u64 << 60})],
+        )
+        .await;
     let arrival = json!({"timestamping": {"mode": "arrival", "uncapped": false}});
     source.ok(Method::PATCH, "streams/timed", arrival).await;
     let defaults = json!({"retention_policy": {"age": 999}, "storage_class": "standard"});
@@ -53,12 +70,21 @@ async fn the_cut_over_catches_up_with_trims_and_deletions() {
         source.append(stream, &[data("a"), data("b")]).await;
     }
     nodes.copy(&[]).await;
-    source.append("overtaken", &[fence("owner"), data("c"), data("d"), trim(4)]).await;
+    source
+        .append("overtaken", &[fence("owner"), data("c"), data("d"), trim(4)])
+        .await;
     source.append("trimmed", &[trim(1), data("c")]).await;
     tokio::join!(source.delete("deleted"), source.delete("recreated"));
-    source.append("recreated", &[data("x"), data("y"), data("z")]).await;
+    source
+        .append("recreated", &[data("x"), data("y"), data("z")])
+        .await;
 
-    nodes.refused(&["--finish"], "recreated: the stream was deleted and created again").await;
+    nodes
+        .refused(
+            &["--finish"],
+            "recreated: the stream was deleted and created again",
+        )
+        .await;
     assert_eq!(nodes.target.import("trimmed").await["verified"], 2);
 
     assert_eq!(nodes.copy(&["--finish", "--recopy"]).await["removed"], 2);
@@ -107,7 +133,9 @@ async fn a_repeated_cut_over_leaves_open_streams_alone() {
         let tail = source.get(&format!("streams/{stream}/records/tail")).await["tail"].clone();
         let id = target.import(stream).await["id"].as_str().unwrap().to_owned();
         let end = target.request(Method::POST, &format!("streams/{stream}/import/end"));
-        let end = end.header("millrace-import", id).json(&json!({"tail": tail, "fencing_token": ""}));
+        let end = end
+            .header("millrace-import", id)
+            .json(&json!({"tail": tail, "fencing_token": ""}));
         end.send().await.unwrap().error_for_status().unwrap();
         target.append(stream, &[data("new")]).await;
     }
@@ -119,7 +147,12 @@ async fn a_repeated_cut_over_leaves_open_streams_alone() {
     nodes.copy(&[]).await;
     assert_eq!(nodes.copy(&["--abandon"]).await["removed"], 0);
     source.append("opened", &[data("too late")]).await;
-    nodes.refused(&["--finish"], "opened at the target with tail 1, but the source's tail is now 2").await;
+    nodes
+        .refused(
+            &["--finish"],
+            "opened at the target with tail 1, but the source's tail is now 2",
+        )
+        .await;
     assert_eq!([target.view("opened").await, target.view("gone").await], before);
 }
 
@@ -128,13 +161,19 @@ async fn listings_are_followed_through_their_pages() {
     let nodes = Nodes::start().await;
     let create = |number: u32| {
         let source = &nodes.source;
-        async move { source.ok(Method::PUT, &format!("streams/{number:04}"), json!({})).await }
+        async move {
+            source
+                .ok(Method::PUT, &format!("streams/{number:04}"), json!({}))
+                .await
+        }
     };
     for first in (0..1001).step_by(143) {
         futures::future::join_all((first..first + 143).map(create)).await;
     }
     // Only the last is visited, which is on the second page.
-    let excluded: Vec<String> = (0..1000).map(|number| format!("--exclude={BASIN}/{number:04}")).collect();
+    let excluded: Vec<String> = (0..1000)
+        .map(|number| format!("--exclude={BASIN}/{number:04}"))
+        .collect();
     let excluded: Vec<&str> = excluded.iter().map(String::as_str).collect();
     assert_eq!(nodes.copy(&excluded).await["streams"], 1);
     assert_eq!(nodes.target.streams().await, ["1000"]);
@@ -156,7 +195,9 @@ async fn abandoning_frees_the_basin_and_the_copy_can_start_again() {
 async fn renumbering_starts_a_trimmed_stream_at_zero_and_resumes() {
     let nodes = Nodes::start().await;
     let (source, target) = (&nodes.source, &nodes.target);
-    source.append("orders", &[data("a"), data("b"), data("c"), data("d"), trim(2)]).await;
+    source
+        .append("orders", &[data("a"), data("b"), data("c"), data("d"), trim(2)])
+        .await;
     nodes.copy(&["--renumber"]).await;
     source.append("orders", &[data("e"), fence("owner")]).await;
     assert_eq!(nodes.copy(&["--renumber", "--finish"]).await["records"], 2);

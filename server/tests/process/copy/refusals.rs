@@ -11,7 +11,9 @@ async fn bad_input_changes_nothing() {
     let (source, target) = (&nodes.source, &nodes.target);
     let (from, to) = (source.server.url(), target.server.url());
     source.append("orders", &[data("a")]).await;
-    source.put_basin(json!({"create_stream_on_append": true, "stream_cipher": "aes-256-gcm"})).await;
+    source
+        .put_basin(json!({"create_stream_on_append": true, "stream_cipher": "aes-256-gcm"}))
+        .await;
     source.append("secret", &[data("a")]).await;
 
     // Bound, so that nobody else has the port, but not listening.
@@ -20,12 +22,20 @@ async fn bad_input_changes_nothing() {
     let unreachable = format!("http://{}", socket.local_addr().unwrap());
     failed(spawn(&unreachable, to, &[]), "failed to connect to the source").await;
     failed(spawn(from, from, &[]), "the same endpoint").await;
-    failed(spawn(from, &from.replace("127.0.0.1", "localhost"), &[]), "the same service").await;
+    failed(
+        spawn(from, &from.replace("127.0.0.1", "localhost"), &[]),
+        "the same service",
+    )
+    .await;
     failed(spawn(to, from, &["--finish"]), "the source has no basins").await;
-    nodes.refused(&["--basin", "misspelled"], "the source has no basin misspelled").await;
+    nodes
+        .refused(&["--basin", "misspelled"], "the source has no basin misspelled")
+        .await;
     nodes.refused(&[], "secret: the stream is encrypted").await;
     let wrong = nodes.file("keys.toml", &format!("{BASIN} = \"{}=\"", "A".repeat(43)));
-    nodes.refused(&["--keys", &wrong], "its key in --keys is wrong").await;
+    nodes
+        .refused(&["--keys", &wrong], "its key in --keys is wrong")
+        .await;
     assert_eq!(target.get("basins").await["basins"], json!([]));
 
     target.put_basin(json!({"create_stream_on_append": true})).await;
@@ -33,11 +43,16 @@ async fn bad_input_changes_nothing() {
     let before = target.view("orders").await;
     for mode in ["--finish", "--renumber"] {
         let args = [mode, "--exclude", "my-basin/secret"];
-        nodes.refused(&args, "orders: the target already has a stream of this name").await;
+        nodes
+            .refused(&args, "orders: the target already has a stream of this name")
+            .await;
     }
     assert_eq!(target.view("orders").await, before);
     assert_eq!(target.streams().await, ["orders"]);
-    assert_eq!(target.get(&format!("basins/{BASIN}/import")).await["importing"], false);
+    assert_eq!(
+        target.get(&format!("basins/{BASIN}/import")).await["importing"],
+        false
+    );
 }
 
 #[tokio::test]
@@ -72,11 +87,15 @@ async fn a_record_that_differs_at_the_target_prevents_the_cut_over() {
     let mut record = data("B");
     record["timestamp"] = source.records("orders").await[1]["timestamp"].clone();
     let id = target.import("orders").await["id"].as_str().unwrap().to_owned();
-    let append = target.request(Method::POST, "streams/orders/records").header("millrace-import", id);
+    let append = target
+        .request(Method::POST, "streams/orders/records")
+        .header("millrace-import", id);
     let append = append.json(&json!({"records": [record], "match_seq_num": 1}));
     append.send().await.unwrap().error_for_status().unwrap();
 
-    nodes.refused(&["--finish"], "verification failed: records 1 to 1 differ").await;
+    nodes
+        .refused(&["--finish"], "verification failed: records 1 to 1 differ")
+        .await;
     assert!(target.is_closed("orders").await);
 }
 
@@ -89,6 +108,10 @@ async fn a_source_without_its_data_removes_no_copy() {
     let other = Nodes::start().await;
     let (from, to) = (other.source.server.url(), nodes.target.server.url());
     failed(spawn(from, to, &["--finish"]), "being copied from another source").await;
-    failed(spawn(other.target.server.url(), to, &["--finish"]), "which the source does not have").await;
+    failed(
+        spawn(other.target.server.url(), to, &["--finish"]),
+        "which the source does not have",
+    )
+    .await;
     assert_eq!(nodes.target.import("orders").await["verified"], 1);
 }

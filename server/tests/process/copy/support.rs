@@ -24,16 +24,28 @@ pub struct Api {
 impl Api {
     /// `path` follows `/v1/`. Records are in base64, and encrypted streams have [`KEY`].
     pub fn request(&self, method: Method, path: &str) -> reqwest::RequestBuilder {
-        let request = self.client.request(method, format!("{}/v1/{path}", self.server.url()));
-        request.header("s2-basin", BASIN).header("s2-format", "base64").header("s2-encryption-key", KEY)
+        let request = self
+            .client
+            .request(method, format!("{}/v1/{path}", self.server.url()));
+        request
+            .header("s2-basin", BASIN)
+            .header("s2-format", "base64")
+            .header("s2-encryption-key", KEY)
     }
 
     /// Sends no body if it is null.
     pub async fn send(&self, method: Method, path: &str, body: Value) -> (u16, Value) {
         let request = self.request(method, path);
-        let request = if body.is_null() { request } else { request.json(&body) };
+        let request = if body.is_null() {
+            request
+        } else {
+            request.json(&body)
+        };
         let response = request.send().await.unwrap();
-        (response.status().as_u16(), response.json().await.unwrap_or_default())
+        (
+            response.status().as_u16(),
+            response.json().await.unwrap_or_default(),
+        )
     }
 
     pub async fn ok(&self, method: Method, path: &str, body: Value) -> Value {
@@ -47,29 +59,40 @@ impl Api {
     }
 
     pub async fn put_basin(&self, config: Value) {
-        self.ok(Method::PUT, &format!("basins/{BASIN}"), json!({"config": config})).await;
+        self.ok(Method::PUT, &format!("basins/{BASIN}"), json!({"config": config}))
+            .await;
     }
 
     pub async fn append(&self, stream: &str, records: &[Value]) {
-        self.ok(Method::POST, &format!("streams/{stream}/records"), json!({"records": records})).await;
+        self.ok(
+            Method::POST,
+            &format!("streams/{stream}/records"),
+            json!({"records": records}),
+        )
+        .await;
     }
 
     /// Deletes the stream and waits until its name is free.
     pub async fn delete(&self, stream: &str) {
-        self.ok(Method::DELETE, &format!("streams/{stream}"), Value::Null).await;
+        self.ok(Method::DELETE, &format!("streams/{stream}"), Value::Null)
+            .await;
         until(async || !self.streams().await.iter().any(|name| name == stream)).await;
     }
 
     pub async fn streams(&self) -> Vec<String> {
         let listed = self.get("streams").await;
         let streams = listed["streams"].as_array().unwrap().iter();
-        streams.map(|stream| stream["name"].as_str().unwrap().to_owned()).collect()
+        streams
+            .map(|stream| stream["name"].as_str().unwrap().to_owned())
+            .collect()
     }
 
     pub async fn records(&self, stream: &str) -> Vec<Value> {
         let mut records: Vec<Value> = Vec::new();
         loop {
-            let next = records.last().map_or(0, |last| last["seq_num"].as_u64().unwrap() + 1);
+            let next = records
+                .last()
+                .map_or(0, |last| last["seq_num"].as_u64().unwrap() + 1);
             let path = format!("streams/{stream}/records?seq_num={next}");
             let (status, batch) = self.send(Method::GET, &path, Value::Null).await;
             assert!(matches!(status, 200 | 416), "{path}: {status} {batch}");
@@ -94,12 +117,20 @@ impl Api {
 
     /// Null if the stream has none.
     pub async fn import(&self, stream: &str) -> Value {
-        let (_, state) = self.send(Method::GET, &format!("streams/{stream}/import"), Value::Null).await;
+        let (_, state) = self
+            .send(Method::GET, &format!("streams/{stream}/import"), Value::Null)
+            .await;
         state["import"].clone()
     }
 
     pub async fn is_closed(&self, stream: &str) -> bool {
-        let (_, reply) = self.send(Method::GET, &format!("streams/{stream}/records/tail"), Value::Null).await;
+        let (_, reply) = self
+            .send(
+                Method::GET,
+                &format!("streams/{stream}/records/tail"),
+                Value::Null,
+            )
+            .await;
         reply["code"] == "hot_server"
     }
 }
@@ -115,8 +146,14 @@ impl Nodes {
     pub async fn start() -> Self {
         let scratch = Scratch::new("copy").unwrap();
         let (source, target) = tokio::join!(start(&scratch, "source"), start(&scratch, "target"));
-        source.put_basin(json!({"create_stream_on_append": true, "create_stream_on_read": true})).await;
-        Self { source, target, scratch }
+        source
+            .put_basin(json!({"create_stream_on_append": true, "create_stream_on_read": true}))
+            .await;
+        Self {
+            source,
+            target,
+            scratch,
+        }
     }
 
     /// The path of a new file with this text.
@@ -175,7 +212,11 @@ async fn ended(child: Child) -> (bool, String, String) {
     let output = tokio::time::timeout(READY_WITHIN, child.wait_with_output()).await;
     let output = output.expect("the copy ends").unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    (output.status.success(), text(&output.stdout), text(&output.stderr))
+    (
+        output.status.success(),
+        text(&output.stdout),
+        text(&output.stderr),
+    )
 }
 
 /// Its last report.
@@ -187,7 +228,10 @@ pub async fn succeeded(child: Child) -> Value {
 
 pub async fn failed(child: Child, expected: &str) {
     let (success, stdout, stderr) = ended(child).await;
-    assert!(!success && stderr.contains(expected), "expected {expected:?}:\n{stdout}{stderr}");
+    assert!(
+        !success && stderr.contains(expected),
+        "expected {expected:?}:\n{stdout}{stderr}"
+    );
 }
 
 pub async fn until(condition: impl AsyncFn() -> bool) {
