@@ -2,7 +2,7 @@
 //! order of every step can be looked at.
 //!
 //! [`seal`] is the end of an epoch over three zones, [`lease`] who may answer for a channel while its owner changes,
-//! [`moves`] how a stream gets from one channel to another.
+//! [`moves`] how a stream gets from one channel to another, [`bucket`] a standalone node's metadata log in a bucket.
 //! [`explore`] visits all states of a model, breadth first, so that a counterexample is as short as can be.
 //!
 //! The explorer is our own. `stateright` (MIT, last released in July 2025) was looked at: what would be used of it is
@@ -11,6 +11,7 @@
 //! one; and symmetry is reduced in its depth-first checker alone, which gives long counterexamples. What is needed here
 //! is some hundred lines over one ordered map.
 
+pub mod bucket;
 pub mod explore;
 pub mod lease;
 pub mod moves;

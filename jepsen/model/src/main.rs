@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use clap::builder::RangedI64ValueParser;
 use clap::{Args, Parser, Subcommand, value_parser};
+use millrace_model::bucket::{self, BucketModel, COMMANDS_MAX, SNAPSHOTS_MAX};
 use millrace_model::explore::{Explored, Model, Outcome, explore};
 use millrace_model::lease::{self, LeaseModel};
 use millrace_model::moves::{self, Bounds, MovesModel, RECORDS_MAX};
@@ -54,6 +55,14 @@ enum Command {
         #[command(flatten)]
         bounds: BoundsArgs,
     },
+    /// The metadata log of a standalone node in a bucket.
+    Bucket {
+        /// Leave a rule out; may be given more than once.
+        #[arg(long, value_name = "RULE")]
+        drop: Vec<bucket::Rule>,
+        #[command(flatten)]
+        bounds: BucketArgs,
+    },
     /// The rules that may be left out, and what is broken without each.
     Rules,
 }
@@ -73,6 +82,20 @@ struct BoundsArgs {
     /// Nobody deletes the stream.
     #[arg(long)]
     no_deletion: bool,
+}
+
+/// How much happens in the bucket.
+#[derive(Args)]
+struct BucketArgs {
+    /// Commands that are proposed.
+    #[arg(long, value_name = "N", default_value_t = bucket::Bounds::DEFAULT.commands, value_parser = at_most(COMMANDS_MAX))]
+    commands: u8,
+    /// States that are written.
+    #[arg(long, value_name = "N", default_value_t = bucket::Bounds::DEFAULT.states, value_parser = at_most(SNAPSHOTS_MAX))]
+    states: u8,
+    /// Processes that are asked to stop.
+    #[arg(long, value_name = "N", default_value_t = bucket::Bounds::DEFAULT.stops, value_parser = at_most(3))]
+    stops: u8,
 }
 
 fn at_most(max: u8) -> RangedI64ValueParser<u8> {
@@ -103,6 +126,10 @@ fn main() -> ExitCode {
         };
         tell("moves", &model, states_max)
     };
+    let bucket = |drop: &[bucket::Rule], bounds| {
+        let rules = bucket::Rules::without(drop);
+        tell("bucket", &BucketModel { rules, bounds }, states_max)
+    };
     let status = match command {
         None => {
             let mut status = seal(&[], true, true);
@@ -111,6 +138,9 @@ fn main() -> ExitCode {
             }
             if status == 0 {
                 status = moves(&[], true, Bounds::DEFAULT);
+            }
+            if status == 0 {
+                status = bucket(&[], bucket::Bounds::DEFAULT);
             }
             status
         }
@@ -133,6 +163,14 @@ fn main() -> ExitCode {
             };
             moves(&drop, !safety_only, bounds)
         }
+        Some(Command::Bucket { drop, bounds }) => {
+            let bounds = bucket::Bounds {
+                commands: bounds.commands,
+                states: bounds.states,
+                stops: bounds.stops,
+            };
+            bucket(&drop, bounds)
+        }
         Some(Command::Rules) => {
             for rule in seal::Rule::ALL {
                 list("seal", rule.name(), rule.says(), rule.promise(), rule.how());
@@ -142,6 +180,9 @@ fn main() -> ExitCode {
             }
             for rule in moves::Rule::ALL {
                 list("moves", rule.name(), rule.says(), rule.promise(), rule.how());
+            }
+            for rule in bucket::Rule::ALL {
+                list("bucket", rule.name(), rule.says(), rule.promise(), rule.how());
             }
             0
         }

@@ -1,5 +1,6 @@
 //! Explores each model with all its rules, and without each of them.
 
+mod bucket;
 mod lease;
 mod moves;
 mod seal;
