@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use millrace_api::bug::Bug;
+use millrace_server::config::MetadataMode;
 use parking_lot::Mutex;
 
 use crate::{RunArgs, jobs};
@@ -30,6 +31,8 @@ struct Setup {
     /// What runs: a cluster with this workload, or the log alone.
     workload: Option<&'static str>,
     class: &'static str,
+    /// Whether it is a standalone node with its metadata in the store.
+    standalone: bool,
     /// Whether nodes do in seconds what takes them hours.
     haste: bool,
     /// Whether others than those of the workload look at tokens, limits and usage.
@@ -155,7 +158,12 @@ impl Setup {
             tenants,
             ..
         } = self;
-        format!("--workload {workload} --class {class} --haste {haste} --tenants {tenants} {faults} {which}")
+        let place = if self.standalone {
+            "--metadata store".to_owned()
+        } else {
+            format!("--class {class}")
+        };
+        format!("--workload {workload} {place} --haste {haste} --tenants {tenants} {faults} {which}")
     }
 
     /// Settings of clients that may not be the usual ones.
@@ -191,6 +199,15 @@ fn try_seed(
     let mut command = Command::new(std::env::current_exe().context("cannot find this program")?);
     match place.workload {
         Some(_) if drawn => {
+            let metadata = Some(if place.standalone {
+                MetadataMode::Store
+            } else {
+                MetadataMode::Disk
+            });
+            let args = RunArgs {
+                metadata,
+                ..args.clone()
+            };
             command.arg("run").args(args.of(seed));
         }
         Some(workload) => {
@@ -315,6 +332,15 @@ fn place(bug: Bug) -> Setup {
         Bug::UsageTwice => ("plain", Drawn("membership,lag")),
         Bug::RateUnshared | Bug::IssuerUnchecked | Bug::SecurityOwn => ("plain", Drawn("none")),
         Bug::EmptyFrame => ("lagging", Planned("hold:follower:1-14")),
+        Bug::BucketAppliedBeforeStored => ("recreate", Series("late-create")),
+        Bug::BucketCreatesOverlap => ("recreate", Drawn("store-flaky,crash")),
+        Bug::BucketStatesNotListed => ("recreate", Series("slow-start")),
+        Bug::BucketExistsIsOwn => ("recreate", Series("late-create")),
+        Bug::BucketLeaseFromRetry | Bug::BucketProbeOneSlot => ("many", Series("lost-answer")),
+        Bug::BucketTakeoverDeleted
+        | Bug::BucketLeaseNotAwaited
+        | Bug::BucketStoppedEarly
+        | Bug::BucketReadsWithoutLease => ("watched", Series("succession")),
         Bug::SealIsStale
         | Bug::SealInOneZone
         | Bug::AdoptNothing
@@ -326,6 +352,7 @@ fn place(bug: Bug) -> Setup {
             return Setup {
                 workload: None,
                 class: "express",
+                standalone: false,
                 haste: false,
                 tenants: false,
                 goes_wrong: Drawn(""),
@@ -340,6 +367,7 @@ fn place(bug: Bug) -> Setup {
             Bug::DurableBelowQuorum => "express",
             _ => "standard",
         },
+        standalone: bug.name().starts_with("bucket-"),
         haste: matches!(
             bug,
             Bug::FlushBeyondDurable
@@ -447,9 +475,9 @@ const COMMITS_ARE_LATE: &str =
     "hold:follower:1-4.8,hold:follower:6-9.8,hold:follower:11-14.8,hold:follower:16-19.8";
 
 /// As findings begin that are about one.
-const INVARIANTS: [&str; 16] = [
-    "A1:", "A2:", "A3:", "A4:", "D1:", "I1:", "I2:", "I4:", "I5:", "I6:", "I7:", "I8:", "P1:", "P3:", "E1:",
-    "upgrade:",
+const INVARIANTS: [&str; 18] = [
+    "A1:", "A2:", "A3:", "A4:", "B1:", "B2:", "D1:", "I1:", "I2:", "I4:", "I5:", "I6:", "I7:", "I8:", "P1:",
+    "P3:", "E1:", "upgrade:",
 ];
 
 /// Who would have found it: the part of the simulator that says so.

@@ -29,6 +29,7 @@ use crate::haste::Haste;
 use crate::network::Wires;
 use crate::operator::Orders;
 use crate::releases::Releases;
+use crate::standalone::{self, Balancer, Standalone};
 use crate::store::{Store, StoresOf};
 use crate::tenants;
 use crate::tight::Tight;
@@ -56,6 +57,8 @@ pub struct World {
     pub findings: Findings,
     /// What machines have installed, if the cluster is being upgraded.
     pub releases: Option<Releases>,
+    /// Where machines without a process send clients.
+    pub balancer: Balancer,
 }
 
 impl World {
@@ -83,6 +86,8 @@ pub struct Shape {
     pub tight: Option<Tight>,
     /// See [`tenants`].
     pub tenants: bool,
+    /// `None`: the nodes form a cluster.
+    pub standalone: Option<Standalone>,
 }
 
 /// One node.
@@ -95,6 +100,9 @@ pub struct SimNode {
     shown: Rc<RefCell<Option<Shown>>>,
     /// The process has ended by itself.
     ended: Rc<Cell<bool>>,
+    /// The machine is to run no process until one is started: see [`standalone`].
+    idle: Rc<Cell<bool>>,
+    is_standalone: bool,
     /// Asks the process to stop.
     stop: Rc<Notify>,
     /// What else it is asked for.
@@ -157,6 +165,8 @@ impl SimNode {
         let (asked, ordered, disk) = (stop.clone(), orders.clone(), dir.clone());
         let express = Rc::new(RefCell::new(None));
         let started_with = express.clone();
+        let idle = Rc::new(Cell::new(false));
+        let is_idle = idle.clone();
         sim.host(host(number), move || {
             let urls = world.zones.urls();
             started_with.replace(urls.clone());
@@ -170,6 +180,7 @@ impl SimNode {
                     None => env.clone(),
                 },
                 shown: shows.clone(),
+                idle: is_idle.clone(),
                 stop: asked.clone(),
                 orders: ordered.clone(),
                 world: world.clone(),
@@ -178,6 +189,9 @@ impl SimNode {
             over.set(false);
             async move {
                 trace::begin_process(process.number);
+                if process.idle.get() {
+                    process.world.balancer.run(number, &process.world.wires).await?;
+                }
                 process.run().await;
                 over.set(true);
                 Ok(())
@@ -189,6 +203,8 @@ impl SimNode {
             lives: 1,
             shown,
             ended,
+            idle,
+            is_standalone: shape.standalone.is_some(),
             stop,
             orders,
             express,
@@ -215,6 +231,22 @@ impl SimNode {
     /// Whether the machine is on.
     pub fn is_on(&self) -> bool {
         self.state != State::Off
+    }
+
+    /// Whether its processes are those of a standalone node.
+    pub fn is_standalone(&self) -> bool {
+        self.is_standalone
+    }
+
+    /// Whether the machine is on, and only forwards connections.
+    pub fn is_idle(&self) -> bool {
+        self.is_on() && self.idle.get()
+    }
+
+    /// Ends the process, if there is one, and starts none.
+    pub fn idle(&mut self, sim: &mut Sim<'_>) {
+        self.idle.set(true);
+        sim.bounce(host(self.number));
     }
 
     /// The process ends at once, wherever it stands. What it had written is there.
@@ -262,6 +294,7 @@ impl SimNode {
     /// A process starts on the machine.
     pub fn start(&mut self, sim: &mut Sim<'_>) {
         self.shown.borrow_mut().take();
+        self.idle.set(false);
         sim.bounce(host(self.number));
         self.lives += 1;
         self.state = State::Up;
@@ -270,6 +303,7 @@ impl SimNode {
     /// Starts the process again after it ended by itself.
     pub fn supervise(&mut self, sim: &mut Sim<'_>, now: Duration) {
         match self.state {
+            State::Up if self.ended.get() && self.idle.get() => self.idle(sim),
             State::Up if self.ended.get() => {
                 self.state = State::Ended(now + STARTS_AGAIN_AFTER);
             }
@@ -286,6 +320,7 @@ struct Process {
     dir: PathBuf,
     env: Env,
     shown: Rc<RefCell<Option<Shown>>>,
+    idle: Rc<Cell<bool>>,
     stop: Rc<Notify>,
     orders: Orders,
     /// The URLs of its Express zones.
@@ -302,6 +337,7 @@ impl Process {
         let node = match Node::start(config, self.env.clone()).await {
             Ok(node) => node,
             Err(error) if self.has_no_way_back(&error.to_string()) => return,
+            Err(error) if self.gives_way(&error.to_string()) => return,
             Err(error) if passing(&error) => {
                 self.world
                     .trace
@@ -311,6 +347,7 @@ impl Process {
             Err(error) => return self.wrong(&format!("did not start: {error}")),
         };
         self.world.trace.line(&format!("node {} serves", self.number));
+        self.world.balancer.point_at(self.number);
         self.shown.replace(Some(Shown {
             meta: node.meta().clone(),
             channels: node.channels().clone(),
@@ -332,7 +369,7 @@ impl Process {
                 .world
                 .trace
                 .line(&format!("node {} has stopped", self.number)),
-            Ended::Failed(why) if self.has_no_way_back(&why) => {}
+            Ended::Failed(why) if self.has_no_way_back(&why) || self.gives_way(&why) => {}
             Ended::Failed(why) => self.wrong(&format!("ended by itself: {why}")),
         }
     }
@@ -349,6 +386,18 @@ impl Process {
             self.world.trace.line(&line);
         }
         refused
+    }
+
+    /// Whether it ended because a newer process of a standalone node has taken over. Then the machine stays idle.
+    fn gives_way(&self, why: &str) -> bool {
+        let is_superseded = self.shape.standalone.is_some() && standalone::is_superseded(why);
+        if is_superseded {
+            self.idle.set(true);
+            self.world
+                .trace
+                .line(&format!("node {} was superseded", self.number));
+        }
+        is_superseded
     }
 
     fn wrong(&self, what: &str) {
@@ -398,10 +447,18 @@ impl Process {
         } else {
             settings
         };
+        let settings = match self.shape.standalone {
+            Some(_) => Standalone::settings(settings),
+            None => settings,
+        };
         let config = NodeConfig {
             // Relative, so that no run has the name of its directory in what it does.
             data_dir: self.dir.clone(),
             ..NodeConfig::resolve(settings)?
+        };
+        let config = match self.shape.standalone {
+            Some(standalone) => standalone.configure(config, &self.dir),
+            None => config,
         };
         Ok(self
             .shape

@@ -27,6 +27,7 @@ mod run;
 mod schedule;
 mod shrink;
 mod speed;
+mod standalone;
 mod store;
 mod tenants;
 mod tight;
@@ -46,6 +47,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use millrace_api::bug::Bug;
 use millrace_api::config::StorageClass;
 use millrace_jepsen::workload::Workload;
+use millrace_server::config::MetadataMode;
 use rand_of_mad_turmoil::SeedableRng;
 
 use crate::faults::{Kind, Series};
@@ -195,6 +197,11 @@ struct RunArgs {
     #[arg(long, value_parser = parse_class)]
     class: Option<StorageClass>,
 
+    /// Where the metadata is: on the disks of a cluster, or in the store of a standalone node whose processes replace
+    /// each other [default: drawn from the seed, unless the class or the faults are given]
+    #[arg(long)]
+    metadata: Option<MetadataMode>,
+
     /// What goes wrong, of which kinds; `--faults none` for nothing [default: some, drawn from the seed]
     #[arg(long, value_delimiter = ',', value_name = "KIND")]
     faults: Option<Vec<String>>,
@@ -228,7 +235,7 @@ struct RunArgs {
     #[arg(long)]
     tight: Option<bool>,
 
-    /// Nodes of the cluster
+    /// Nodes of the cluster, or machines for the processes of a standalone node
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(2..=9))]
     nodes: u64,
 
@@ -318,6 +325,7 @@ fn run(seed: u64, args: RunArgs) -> anyhow::Result<bool> {
         disturbed: Duration::from_secs(args.seconds),
         workload: args.workload,
         class: args.class,
+        metadata: args.metadata,
         faults: args.faults.as_deref().map(kinds).transpose()?,
         series: args.series,
         schedule: args.schedule.as_deref().map(str::parse).transpose()?,
@@ -427,6 +435,9 @@ impl RunArgs {
         }
         if let Some(class) = self.class {
             add("--class", class_name(class).to_owned());
+        }
+        if let Some(name) = self.metadata.and_then(|metadata| metadata.to_possible_value()) {
+            add("--metadata", name.get_name().to_owned());
         }
         if let Some(haste) = self.haste {
             add("--haste", haste.to_string());

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, bail, ensure};
 use millrace_api::config::StorageClass;
 use millrace_jepsen::live::judge::judge;
 use millrace_jepsen::workload::Workload;
 use millrace_raft::group::Meta;
-use millrace_server::config::EXPRESS_ZONES;
+use millrace_server::config::{EXPRESS_ZONES, MetadataMode};
 use millrace_server::env::Ambient;
 use rand::rngs::{SmallRng, StdRng};
 use rand::{Rng, SeedableRng};
@@ -27,6 +27,7 @@ use crate::invariant::{Invariants, objects};
 use crate::network::Wires;
 use crate::releases::{self, Releases};
 use crate::schedule::Schedule;
+use crate::standalone::{self, Balancer, Standalone};
 use crate::store::Store;
 use crate::tenants::usage::Appends;
 use crate::tenants::{self, Door, Tenants};
@@ -64,6 +65,8 @@ pub struct Run {
     pub workload: Option<Workload>,
     /// Of all streams. `None`: drawn, or Express if the faults are about its zones.
     pub class: Option<StorageClass>,
+    /// `None`: drawn, unless the class or the faults are given.
+    pub metadata: Option<MetadataMode>,
     /// `None`: drawn.
     pub faults: Option<Vec<Kind>>,
     /// Besides them. `None`: drawn, unless somebody says what goes wrong.
@@ -111,9 +114,12 @@ impl Run {
     pub fn run(&self, trace: &Trace, findings: &Findings) -> anyhow::Result<Outcome> {
         let mut rng = StdRng::seed_from_u64(self.seed);
         let draws_faults = self.faults.is_none() && self.schedule.is_none();
+        let standalone = Standalone::draw(self.seed, self.wants_standalone()?);
+        let is_cluster = standalone.is_none();
         // One ordinary run in three has an operator at work. Most of those have the workload that resends the most.
         let mut of_handovers = SmallRng::seed_from_u64(self.seed ^ HANDOVER_SEED);
-        let hands_over = draws_faults && self.series.is_none() && of_handovers.random_ratio(1, 3);
+        let hands_over =
+            is_cluster && draws_faults && self.series.is_none() && of_handovers.random_ratio(1, 3);
         let handover = [Series::Handover, Series::LongHandover][of_handovers.random_range(0..2)];
         let series = hands_over.then_some(handover).or(self.series);
         let mixed = (hands_over && of_handovers.random_ratio(2, 3)).then_some(Workload::Mixed);
@@ -129,10 +135,18 @@ impl Run {
         let mut drawn = SmallRng::seed_from_u64(rng.random());
         // Drawn apart, so that a run over one store does not depend on there being zones.
         let mut of_zones = SmallRng::seed_from_u64(self.seed ^ ZONES_SEED);
-        let class = self.class.unwrap_or_else(|| self.draw_class(&mut of_zones));
-        let series = series.or_else(|| draws_faults.then(|| Series::draw(workload, &mut drawn))?);
+        let class = self.class.or(standalone.map(|_| StorageClass::Standard));
+        let class = class.unwrap_or_else(|| self.draw_class(&mut of_zones));
+        let series = series.or_else(|| match standalone {
+            _ if !draws_faults => None,
+            Some(_) => Series::draw_standalone(&mut drawn),
+            None => Series::draw(workload, &mut drawn),
+        });
         let kinds = self.faults.clone().unwrap_or_else(|| {
-            let mut kinds = draw_kinds(series, &mut drawn);
+            if !is_cluster {
+                return draw_kinds(Kind::STANDALONE.to_vec(), series, &mut drawn);
+            }
+            let mut kinds = draw_kinds(Kind::fair(), series, &mut drawn);
             if class == StorageClass::Express {
                 let zones = Kind::of_zones();
                 kinds.push(zones[of_zones.random_range(0..zones.len())]);
@@ -174,6 +188,7 @@ impl Run {
             haste,
             tight,
             tenants: has_tenants,
+            standalone,
         };
         trace.line(&format!(
             "seed {}, {workload:?}, {class:?}, {shape:?}, faults {kinds:?} and {series:?}",
@@ -194,6 +209,7 @@ impl Run {
             trace: trace.clone(),
             findings: findings.clone(),
             releases: is_upgraded.then(|| Releases::new(self.seed, self.nodes, findings.clone())),
+            balancer: Balancer::default(),
         };
         let mut nodes = (1..=self.nodes)
             .map(|number| {
@@ -202,6 +218,9 @@ impl Run {
                 SimNode::new(&mut sim, number, machine, shape, &world, disk)
             })
             .collect::<Vec<_>>();
+        if let Some(standalone) = standalone {
+            standalone.begin(&mut sim, &mut nodes);
+        }
         let ready = Rc::new(Cell::new(class == StorageClass::Standard));
         let (phase, mut phases) = watch::channel(Phase::Starting);
         let seen = Rc::new(RefCell::new(Seen::default()));
@@ -256,6 +275,10 @@ impl Run {
                     node.start_anew(&mut sim);
                 }
             }
+            if !is_cluster {
+                standalone::supervise(&mut sim, &mut nodes);
+                invariants.check_bucket(&serving(&nodes), &world);
+            }
             if phases.has_changed()? && *phases.borrow_and_update() == Phase::Working {
                 lives_before = lives(&nodes);
                 let (from, until) = (now + CALM, now + CALM + self.disturbed);
@@ -304,7 +327,9 @@ impl Run {
                 trace.line(&format!("mark {:016x}", trace.hash()));
             }
         }
-        if invariants.comparisons() == 0 {
+        if !is_cluster {
+            trace.line(&invariants.log_summary());
+        } else if invariants.comparisons() == 0 {
             findings.add("replicas were never compared".into());
         }
         if class == StorageClass::Express && !invariants.zones_were_used() {
@@ -338,6 +363,37 @@ impl Run {
             events: trace.events(),
             hash: trace.hash(),
         })
+    }
+
+    /// Whether the options ask for a standalone node or for a cluster; `None` if they leave that to the seed.
+    fn wants_standalone(&self) -> anyhow::Result<Option<bool>> {
+        let planned = self.schedule.iter().flat_map(|schedule| &schedule.0);
+        let kinds = self.faults.iter().flatten().copied();
+        let kinds: Vec<Kind> = kinds.chain(planned.map(|planned| planned.kind)).collect();
+        let is_needed = kinds.iter().any(|kind| kind.needs_standalone())
+            || self.series.is_some_and(Series::needs_standalone);
+        if !is_needed && self.metadata != Some(MetadataMode::Store) {
+            let has_faults = self.faults.is_some() || self.schedule.is_some() || self.series.is_some();
+            return Ok((has_faults || self.class.is_some() || self.metadata.is_some()).then_some(false));
+        }
+        ensure!(
+            self.metadata != Some(MetadataMode::Disk),
+            "these faults require --metadata store"
+        );
+        ensure!(
+            self.class != Some(StorageClass::Express),
+            "--class express requires --metadata disk"
+        );
+        if let Some(kind) = kinds.iter().find(|kind| !Kind::STANDALONE.contains(kind)) {
+            bail!("the fault {kind:?} requires --metadata disk");
+        }
+        if let Some(series) = self
+            .series
+            .filter(|it| !it.needs_standalone() && *it != Series::Loss)
+        {
+            bail!("the series {series:?} requires --metadata disk");
+        }
+        Ok(Some(true))
     }
 
     fn has_planned(&self, kind: Kind) -> bool {
@@ -422,8 +478,7 @@ fn draw_workload(rng: &mut StdRng) -> Workload {
 }
 
 /// A few kinds: with all of them at once hardly anything gets done, and a series comes to nothing.
-fn draw_kinds(series: Option<Series>, rng: &mut SmallRng) -> Vec<Kind> {
-    let mut kinds = Kind::fair();
+fn draw_kinds(mut kinds: Vec<Kind>, series: Option<Series>, rng: &mut SmallRng) -> Vec<Kind> {
     let keep = match series {
         // Names have to change hands within a moment.
         Some(Series::FarBehind) => 0,

@@ -17,6 +17,7 @@ use millrace_raft::query::{ChannelRecord, View};
 
 use crate::cluster::SimNode;
 use crate::faults::Kind;
+use crate::standalone;
 
 /// Basins, and streams of each, that are looked at.
 const LOOKED_AT_MAX: usize = 100;
@@ -53,6 +54,7 @@ impl Whom {
     /// The node's number now; the first one's if nobody knows.
     pub fn number(self, nodes: &[SimNode]) -> u64 {
         let number = match self {
+            _ if nodes.iter().any(SimNode::is_standalone) => standalone::machine(self, nodes),
             Self::Node(number) => Some(number),
             Self::Leader => leader(nodes),
             Self::Owner => owner(nodes, None),

@@ -21,6 +21,7 @@ use rand::{Rng, SeedableRng};
 use tokio::sync::oneshot;
 use twox_hash::XxHash3_64;
 
+use crate::standalone::LOG_PREFIX;
 use crate::trace::{self, Trace};
 use crate::zones::Zones;
 
@@ -74,6 +75,8 @@ impl Answer for Vec<String> {
 /// Something on its way between a node and the store.
 struct Coming {
     node: u64,
+    /// It belongs to a create in the metadata log.
+    is_log: bool,
     act: Act,
 }
 
@@ -101,6 +104,10 @@ struct Inner {
     /// Nodes with which nothing is exchanged for now, and what waits for that to end.
     held: Vec<u64>,
     waiting: Vec<Coming>,
+    /// Nodes of which only the creates in the metadata log are held.
+    log_held: Vec<u64>,
+    /// Nodes that are cut off as soon as they have sent a create in the metadata log.
+    log_cut: Vec<u64>,
     next: u64,
     rng: SmallRng,
     trouble: ExitReason,
@@ -133,6 +140,8 @@ impl Store {
             coming: BTreeMap::new(),
             held: Vec::new(),
             waiting: Vec::new(),
+            log_held: Vec::new(),
+            log_cut: Vec::new(),
             next: 0,
             rng: SmallRng::seed_from_u64(seed),
             trouble: ExitReason::default(),
@@ -159,9 +168,16 @@ impl Store {
     pub fn cut_off(&self, node: u64, cut: bool) {
         let mut inner = self.lock();
         inner.cut_off.retain(|other| *other != node);
+        inner.log_cut.retain(|other| *other != node);
         if cut {
             inner.cut_off.push(node);
         }
+    }
+
+    /// The node's next create in the metadata log takes effect without an answer, and from then on the node is
+    /// [cut off](Self::cut_off).
+    pub fn cut_off_after_log(&self, node: u64) {
+        self.lock().log_cut.push(node);
     }
 
     /// It is gone for good. What is under way may still take effect, which nobody will see.
@@ -178,14 +194,19 @@ impl Store {
     pub fn release(&self, node: u64, now: Duration) {
         let mut inner = self.lock();
         inner.held.retain(|other| *other != node);
-        let (over, still) = std::mem::take(&mut inner.waiting)
-            .into_iter()
-            .partition(|it: &Coming| it.node == node);
-        inner.waiting = still;
-        let over: Vec<Coming> = over;
-        for it in over {
-            inner.at(now, it);
-        }
+        inner.resend(node, now);
+    }
+
+    /// As [`hold`](Self::hold), for the node's creates in the metadata log alone.
+    pub fn hold_log(&self, node: u64) {
+        self.lock().log_held.push(node);
+    }
+
+    /// Ends [`hold_log`](Self::hold_log).
+    pub fn release_log(&self, node: u64, now: Duration) {
+        let mut inner = self.lock();
+        inner.log_held.retain(|other| *other != node);
+        inner.resend(node, now);
     }
 
     /// The first bytes of an object, at most so many.
@@ -221,7 +242,7 @@ impl Store {
                 return;
             }
             let coming = first.remove();
-            if inner.held.contains(&coming.node) {
+            if inner.held.contains(&coming.node) || (coming.is_log && inner.log_held.contains(&coming.node)) {
                 inner.waiting.push(coming);
                 continue;
             }
@@ -242,6 +263,18 @@ impl Inner {
             us *= SLOW_TIMES;
         }
         Duration::from_micros(us * self.trouble.slow.max(1))
+    }
+
+    /// Puts what waits for the node on its way again.
+    fn resend(&mut self, node: u64, now: Duration) {
+        let (over, still) = std::mem::take(&mut self.waiting)
+            .into_iter()
+            .partition(|it: &Coming| it.node == node);
+        self.waiting = still;
+        let over: Vec<Coming> = over;
+        for it in over {
+            self.at(now, it);
+        }
     }
 
     fn at(&mut self, time: Duration, coming: Coming) {
@@ -284,7 +317,14 @@ impl StoreOf {
             return answered;
         }
         let node = self.node;
-        let from = |act: Act| Coming { node, act };
+        let is_log = what
+            .strip_prefix("create ")
+            .is_some_and(|key| key.starts_with(LOG_PREFIX));
+        let is_last = is_log && inner.log_cut.contains(&node);
+        if is_last {
+            inner.cut_off.push(node);
+        }
+        let from = |act: Act| Coming { node, is_log, act };
         let (there, back) = (inner.way(), inner.way());
         let (arrives, answers) = (trace::now() + there, trace::now() + there + back);
         let draw: f64 = inner.rng.random();
@@ -311,7 +351,7 @@ impl StoreOf {
             *arrival.lock() = Some(result);
         };
         inner.at(arrives, from(Box::new(arrive)));
-        if draw >= fails + loses_answer {
+        if draw >= fails + loses_answer && !is_last {
             let answer = move |_: &mut Objects| {
                 let result = done.lock().take();
                 if let Some(result) = result {

@@ -62,6 +62,12 @@ pub enum Kind {
     Move,
     /// A node is drained, and takes channels again later. Drawn in the series `handover`.
     Drain,
+    /// With the metadata in the store: a process starts on another machine, whatever the running one does.
+    Takeover,
+    /// A process's creates in the metadata log are late, even if it ends. Its other requests are not.
+    LogHold,
+    /// A process's next create in the metadata log lands without an answer. Then it does not reach the store.
+    LogCut,
     /// The store says of a create that it was done, and throws away what stood there. No store may do that: whoever
     /// looks for faults must find this one. Never drawn.
     StoreLies,
@@ -72,9 +78,33 @@ impl Kind {
     pub fn fair() -> Vec<Self> {
         let all = <Self as clap::ValueEnum>::value_variants().iter().copied();
         all.filter(|kind| {
-            !matches!(kind, Self::StoreLies | Self::Release | Self::Move | Self::Drain) && !kind.is_of_zones()
+            !matches!(kind, Self::StoreLies | Self::Release | Self::Move | Self::Drain)
+                && !kind.is_of_zones()
+                && !kind.needs_standalone()
         })
         .collect()
+    }
+
+    /// Those that a standalone node with its metadata in the store has to stand.
+    pub const STANDALONE: [Self; 13] = [
+        Self::Crash,
+        Self::Restart,
+        Self::Pause,
+        Self::HoldClients,
+        Self::StoreFlaky,
+        Self::StoreSlow,
+        Self::StoreHold,
+        Self::StoreCut,
+        Self::StoreDown,
+        Self::ClockStep,
+        Self::Takeover,
+        Self::LogHold,
+        Self::LogCut,
+    ];
+
+    /// Whether it exists only with the metadata in the store.
+    pub fn needs_standalone(self) -> bool {
+        matches!(self, Self::Takeover | Self::LogHold | Self::LogCut)
     }
 
     /// Those of Express zones.
@@ -113,7 +143,7 @@ impl Kind {
             Self::Hold | Self::Partition | Self::OneWay => 1,
             Self::HoldClients => 2,
             Self::StoreFlaky | Self::StoreSlow | Self::StoreLies => 3,
-            Self::StoreCut | Self::StoreDown | Self::StoreHold => 4,
+            Self::StoreCut | Self::StoreDown | Self::StoreHold | Self::LogCut => 4,
             Self::ClockStep => 5,
             Self::Membership => 6,
             Self::Pause => 7,
@@ -129,6 +159,8 @@ impl Kind {
             Self::Lag => 10,
             Self::Move => 11,
             Self::Drain => 12,
+            Self::Takeover => 13,
+            Self::LogHold => 14,
         }
     }
 }

@@ -246,7 +246,11 @@ impl Fault {
             rng.random_range(1_500..10_000)
         };
         // Nothing lasts but a start.
-        let lasts = if kind == Kind::Release { lasts / 5 } else { lasts };
+        let lasts = if matches!(kind, Kind::Release | Kind::Takeover) {
+            lasts / 5
+        } else {
+            lasts
+        };
         let slow = match kind {
             Kind::StoreSlow | Kind::ZoneSlow => rng.random_range(5..60),
             _ => 0,
@@ -256,6 +260,7 @@ impl Fault {
             _ => 0.0,
         };
         let whom = match rng.random_range(0..4) {
+            _ if kind == Kind::Takeover => Some(Whom::Bystander),
             0 => Some(Whom::Leader),
             1 => Some(Whom::Owner),
             _ => None,
@@ -295,6 +300,13 @@ impl Fault {
     }
 
     fn choose(&mut self, nodes: &[SimNode], hit: &mut BTreeMap<usize, u64>) {
+        // There is nothing to disturb on a machine without a process.
+        if nodes
+            .iter()
+            .any(|node| node.number == self.node && node.is_idle())
+        {
+            self.whom.get_or_insert(Whom::Owner);
+        }
         if let Some(whom) = self.whom {
             self.node = whom.number(nodes);
             if let Some(series) = self.series {
@@ -368,6 +380,9 @@ impl Fault {
                     self.zone_name()
                 )
             }
+            Kind::Takeover => format!("a process starts on node {node}"),
+            Kind::LogHold => format!("creates of node {node} in the metadata log are late"),
+            Kind::LogCut => format!("node {node} loses the store after its next create in the metadata log"),
             Kind::ClockStep => format!("the clock of node {node} is set by {} ms", self.step_ms),
         }
     }
@@ -426,6 +441,9 @@ impl Fault {
                     .for_each(|zone| zone.set_trouble(self.trouble));
             }
             Kind::ZoneHold => self.zone(world).iter().for_each(|zone| zone.hold(self.node)),
+            Kind::Takeover => self.crashed(nodes).for_each(|node| node.start_anew(sim)),
+            Kind::LogHold => world.store.hold_log(self.node),
+            Kind::LogCut => world.store.cut_off_after_log(self.node),
             Kind::ClockStep => {
                 let stepped = nodes.iter().find(|node| node.number == self.node);
                 stepped
@@ -494,6 +512,10 @@ impl Fault {
                     .iter()
                     .for_each(|zone| zone.release(self.node, now));
             }
+            // The process stays.
+            Kind::Takeover => {}
+            Kind::LogHold => world.store.release_log(self.node, sim.elapsed()),
+            Kind::LogCut => world.store.cut_off(self.node, false),
             // Clocks stay as they are.
             Kind::ClockStep => {}
         }

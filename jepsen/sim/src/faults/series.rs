@@ -25,6 +25,11 @@ const HANDOVERS: (usize, Range<u64>) = (4, 2_000..4_500);
 /// The same for faults that last until a channel has given up on its store.
 const LONG_HANDOVERS: (usize, Range<u64>) = (2, 14_000..16_000);
 
+/// Takeovers of one run.
+const TAKEOVERS: usize = 2;
+/// From the start of a process until it has waited out the lease, served and cleaned up, in milliseconds.
+const SUCCEEDED_MS: Range<u64> = 5_000..8_000;
+
 /// What happens to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Series {
@@ -44,6 +49,14 @@ pub enum Series {
     Handover,
     /// The same with faults that last until a channel has given up on its store.
     LongHandover,
+    /// With the metadata in the store: one or two processes start while the owner runs, is cut off, or stops.
+    Succession,
+    /// A starter's takeover is late, until the owner has cleaned up that slot.
+    SlowStart,
+    /// The owner's create lands without an answer, and it is cut off until a successor has cleaned up that slot.
+    LostAnswer,
+    /// The owner's create is late, until a successor has taken that slot.
+    LateCreate,
 }
 
 impl Series {
@@ -66,12 +79,28 @@ impl Series {
         }
     }
 
+    /// The one for a run of a standalone node.
+    pub fn draw_standalone(rng: &mut SmallRng) -> Option<Self> {
+        use Series::{LateCreate, Loss, LostAnswer, SlowStart, Succession};
+        let all = [Succession, Succession, SlowStart, LostAnswer, LateCreate, Loss];
+        all.get(rng.random_range(0..=all.len())).copied()
+    }
+
+    /// Whether it exists only with the metadata in the store.
+    pub fn needs_standalone(self) -> bool {
+        matches!(
+            self,
+            Self::Succession | Self::SlowStart | Self::LostAnswer | Self::LateCreate
+        )
+    }
+
     /// How long leases last, if it takes longer ones than usual: heartbeats are given up after a third of that.
     pub fn lease_ttl(self) -> Option<Duration> {
         match self {
             Self::SlowGrant | Self::OtherLeader => Some(Duration::from_secs(6)),
             Self::Behind | Self::FarBehind => Some(Duration::from_secs(9)),
             Self::Loss | Self::Absence | Self::Handover | Self::LongHandover => None,
+            Self::Succession | Self::SlowStart | Self::LostAnswer | Self::LateCreate => None,
         }
     }
 
@@ -123,6 +152,9 @@ impl Series {
             }
             Self::Handover => series.handovers(HANDOVERS),
             Self::LongHandover => series.handovers(LONG_HANDOVERS),
+            Self::Succession | Self::SlowStart | Self::LostAnswer | Self::LateCreate => {
+                (0..TAKEOVERS).for_each(|number| series.takeover(self, number));
+            }
             Self::Absence => {
                 let (alone, gone) = (series.ms(800..2_500), series.ms(7_000..10_000));
                 let by = series.ms(500..1_500);
@@ -210,6 +242,47 @@ impl Drawing<'_> {
             }
         }
         let between = self.ms(1_500..3_000);
+        self.begins += lasts + between;
+    }
+
+    /// A process starts while another one serves, and one of the two has a fault.
+    fn takeover(&mut self, series: Series, number: usize) {
+        use Kind::{LogCut, LogHold, Pause, Restart, StoreCut, StoreHold, Takeover};
+        let moment = Duration::from_millis(10);
+        let (kind, starts) = match series {
+            Series::SlowStart => (Some(LogHold), Duration::ZERO),
+            // Long enough for the owner to have a command.
+            Series::LostAnswer => (Some(LogCut), self.ms(2_000..4_000)),
+            Series::LateCreate => (Some(LogHold), self.ms(2_000..5_000)),
+            _ => {
+                let kinds = [StoreHold, StoreCut, Pause, Restart];
+                let kind = kinds.get(self.rng.random_range(0..=kinds.len())).copied();
+                (kind, self.ms(0..400))
+            }
+        };
+        let lasts = starts + self.ms(SUCCEEDED_MS);
+        let (old, new, third) = (3 * number, 3 * number + 1, 3 * number + 2);
+        (self.number, self.whom) = match series {
+            Series::SlowStart => (new, Whom::Bystander),
+            _ => (old, Whom::Owner),
+        };
+        if let Some(kind) = kind {
+            self.add(kind, Duration::ZERO, lasts);
+        }
+        (self.number, self.whom) = (new, Whom::Bystander);
+        self.add(Takeover, starts, moment);
+        if series == Series::Succession && self.rng.random() {
+            // While the second one waits.
+            let later = starts + self.ms(100..2_500);
+            self.number = third;
+            self.add(Takeover, later, moment);
+        }
+        // A starter whose takeover was late still has to wait.
+        let between = self.ms(if series == Series::SlowStart {
+            4_000..5_000
+        } else {
+            500..1_500
+        });
         self.begins += lasts + between;
     }
 

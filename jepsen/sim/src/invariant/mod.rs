@@ -2,6 +2,7 @@
 //!
 //! They look at the metadata of nodes that serve. What only clients can see is judged by their histories.
 
+mod bucket;
 mod deletions;
 mod durable;
 mod epochs;
@@ -50,6 +51,7 @@ pub struct Invariants {
     objects: objects::Objects,
     durable: durable::Durable,
     usage: usage::Usage,
+    log: bucket::Log,
     /// Every channel, as of an applied index.
     channels: (u64, Vec<ChannelRecord>),
 }
@@ -114,6 +116,26 @@ impl Invariants {
         if let Err(wrong) = seen {
             findings.add(wrong.to_string());
         }
+    }
+
+    /// Looks at the processes of a standalone node, and at their log in the store.
+    pub fn check_bucket(&mut self, nodes: &[(u64, Meta)], world: &World) {
+        let leased = nodes
+            .iter()
+            .filter(|(_, meta)| meta.store_lease().is_some_and(|it| it.is_valid()));
+        let leases = bucket::check_leases(leased.map(|(number, _)| *number));
+        let seen = leases.and_then(|()| world.store.look(|objects| self.log.check(objects)));
+        // It would be said again after every step.
+        if let Some(wrong) = seen.err().map(|wrong| wrong.to_string())
+            && !world.findings.list().contains(&wrong)
+        {
+            world.findings.add(wrong);
+        }
+    }
+
+    /// How long the metadata log in the store has become, for the trace.
+    pub fn log_summary(&self) -> String {
+        self.log.to_string()
     }
 
     /// Looks at what Express zones hold, by the metadata of the node that has applied most.

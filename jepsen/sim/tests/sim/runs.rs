@@ -109,3 +109,24 @@ fn a_cluster_is_upgraded_and_its_nodes_cannot_go_back_afterwards() {
         "cannot go back to the earlier release"
     ]));
 }
+
+#[test]
+fn one_seed_is_one_run_with_the_metadata_in_the_store() {
+    let twice = simulator(&["meta", "--seed", "7", "--seconds", "6", "--metadata", "store"]);
+    assert!(twice.status.success(), "{}", printed(&twice));
+}
+
+#[test]
+fn faults_of_a_cluster_are_refused_for_a_standalone_node() {
+    let run = simulator(&[
+        "run",
+        "--seed",
+        "1",
+        "--metadata",
+        "store",
+        "--faults",
+        "membership",
+    ]);
+    assert_eq!(run.status.code(), Some(2), "{}", printed(&run));
+    assert!(printed(&run).contains("Membership"), "{}", printed(&run));
+}
