@@ -135,7 +135,7 @@ night: deps ## Run new simulator seeds and live fault tests for HOURS=8, and sav
 	@scripts/env.sh scripts/night.sh $(HOURS)
 
 .PHONY: model
-model: deps ## Model-check channel handover; ARGS="seal --drop RULE" disables one rule (docs/internals/contributing.md)
+model: deps ## Model-check the protocols; ARGS="seal --drop RULE" disables one rule (docs/internals/contributing.md)
 	$(CARGO) run --locked -p millrace-model -- $(ARGS)
 
 .PHONY: bench
