@@ -4,6 +4,7 @@
 use millrace_api::error::ErrorCode;
 use millrace_api::id::{ChannelId, ChunkSeq, Epoch, FlushSeq, Incarnation, NodeId, StreamletId, ZoneGen};
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
+use millrace_api::position::SeqNum;
 use millrace_api::segment::SegmentObjectId;
 
 use crate::record::Slot;
@@ -31,6 +32,11 @@ pub enum Refused {
     LimitReached(String),
     #[error("the basin's streams are still being counted for its stream limit; retry")]
     StreamsUncounted,
+    /// Only an importer may use the name.
+    #[error("the stream or its basin is being imported")]
+    Importing,
+    #[error("the import's tail is at sequence number {next}")]
+    TailMismatch { next: SeqNum },
     /// The id leads to nothing: the stream was purged, or never existed.
     #[error("the stream no longer exists")]
     StreamGone,
@@ -139,7 +145,7 @@ impl Refused {
             }
             Refused::StreamNotFound(_) | Refused::StreamGone => ErrorCode::StreamNotFound,
             Refused::StreamDeletionPending(_) => ErrorCode::StreamDeletionPending,
-            Refused::Invalid(_) => ErrorCode::Invalid,
+            Refused::Invalid(_) | Refused::TailMismatch { .. } => ErrorCode::Invalid,
             Refused::IdTaken => ErrorCode::TransactionConflict,
             Refused::IssuerGone => ErrorCode::Authn,
             Refused::LimitReached(_) => ErrorCode::QuotaExhausted,
@@ -162,6 +168,7 @@ impl Refused {
             | Refused::BasinNotEmpty(_)
             | Refused::NotDeleting
             | Refused::StreamsUncounted
+            | Refused::Importing
             | Refused::FlushOutOfOrder { .. }
             | Refused::MergeOutOfOrder { .. }
             | Refused::PackOutOfOrder { .. }

@@ -90,6 +90,7 @@ pub struct AppendBatch {
     fencing_token: Option<FencingToken>,
     /// The index of the last record that is encrypted with AES-256-GCM.
     last_with_gcm: Option<u16>,
+    by_importer: bool,
 }
 
 /// Where a record's parts are in the input. The header fields are adjacent and canonical.
@@ -140,6 +141,17 @@ impl AppendBatch {
     /// How its records are written.
     pub fn form(&self) -> Form {
         self.form
+    }
+
+    /// The same batch, from the importer of its stream or from anybody else. This is not part of its
+    /// [input](Self::input): a batch that was just decoded or encrypted is from anybody.
+    pub fn with_importer(self, by_importer: bool) -> Self {
+        Self { by_importer, ..self }
+    }
+
+    /// Whether it comes from the importer of its stream.
+    pub fn is_by_importer(&self) -> bool {
+        self.by_importer
     }
 
     /// The protobuf `AppendInput` that decodes to this batch, in its [form](Self::form).

@@ -189,6 +189,7 @@ impl Parser {
             last_with_gcm: self
                 .last_with_gcm
                 .map(|index| u16::try_from(index).expect("a batch has at most 1000 records")),
+            by_importer: false,
         })
     }
 }

@@ -50,6 +50,7 @@ fn new(txn: &mut Txn<'_>, c: &CreateBasin) -> Outcome<Response> {
         created_at_ms: c.now_ms,
         deleted_at_ms: None,
         request_key,
+        import_revision: 0,
     };
     txn.write::<Basins>(&c.name, &basin);
     txn.write::<BasinIds>(&c.id, &c.name);

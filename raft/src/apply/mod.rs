@@ -8,6 +8,7 @@
 //! | `cell` | the cell, its stores, its nodes and its version |
 //! | `channel`, `seal` | owners and epochs |
 //! | `basin`, `stream`, `purge` | names: creation, settings, deletion |
+//! | `import` | streams that are copied from another server |
 //! | `placement` | which channel a stream is open on: activation, deactivation, moves |
 //! | `flush`, `merge`, `chain` | segments: new ones, compacted ones, those in manifests |
 //! | `segments`, `objects`, `marks` | retention, and dead objects |
@@ -21,6 +22,7 @@ mod cell;
 mod chain;
 mod channel;
 mod flush;
+mod import;
 mod marks;
 mod merge;
 mod objects;
@@ -153,6 +155,12 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::CreateBasinBy(c) => quotas::create_basin(txn, c),
         Command::CreateStreamWithin(c) => quotas::create_stream(txn, c),
         Command::CountStreams(c) => quotas::count_streams(txn, c),
+        Command::BeginImport(c) => import::begin(txn, c),
+        Command::SkipImport(c) => import::skip(txn, c, index),
+        Command::NoteImportVerified(c) => import::note_verified(txn, c),
+        Command::EndImport(c) => import::end(txn, c),
+        Command::AbandonImport(c) => import::abandon(txn, c, index),
+        Command::SetBasinImport(c) => import::set_basin(txn, c),
         Command::InstallRootToken(c) => tokens::install_root(txn, c),
         Command::RecordUsage(c) => usage::record(txn, c),
         Command::FoldUsage(c) => usage::fold(txn, c),

@@ -102,12 +102,17 @@ pub fn create_stream(txn: &mut Txn<'_>, c: &CreateStreamWithin) -> Outcome<Respo
     let is_new = txn.row::<StreamNames>(&(basin, c.create.name.clone()))?.is_none();
     let response = stream::create(txn, &c.create)?;
     if is_new {
-        let count = txn.row::<StreamCounts>(&basin)?.filter(StreamCount::is_complete);
-        if count.ok_or(Refused::StreamsUncounted)?.streams > c.most {
-            return Err(Refused::stream_limit(c.most).into());
-        }
+        streams_must_be_within(txn, basin, c.most)?;
     }
     Ok(response)
+}
+
+pub fn streams_must_be_within(txn: &Txn<'_>, basin: BasinId, most: u64) -> Outcome<()> {
+    let count = txn.row::<StreamCounts>(&basin)?.filter(StreamCount::is_complete);
+    if count.ok_or(Refused::StreamsUncounted)?.streams > most {
+        return Err(Refused::stream_limit(most).into());
+    }
+    Ok(())
 }
 
 /// The stream has just been created (1) or marked as deleting (-1).

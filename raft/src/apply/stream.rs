@@ -23,6 +23,7 @@ pub fn create(txn: &mut Txn<'_>, c: &CreateStream) -> Outcome<Response> {
     must_be_valid(&c.config)?;
     let basin = basin::find(txn, &c.basin)?;
     let found = lookup(txn, &basin, &c.name)?;
+    must_not_be_reserved(&basin, found.as_ref())?;
     if let (CreateMode::Auto, Some(stream)) = (c.mode, &found)
         && stream.deletion.is_none()
     {
@@ -46,15 +47,28 @@ pub fn create(txn: &mut Txn<'_>, c: &CreateStream) -> Outcome<Response> {
 }
 
 fn new(txn: &mut Txn<'_>, c: &CreateStream, basin: &BasinRecord) -> Outcome<Response> {
-    if txn.row::<Streams>(&c.id)?.is_some() {
+    let stream = blank(c, basin);
+    insert(txn, &stream)?;
+    answer(Did::Created, stream)
+}
+
+/// Adds a stream whose name is free.
+pub fn insert(txn: &mut Txn<'_>, stream: &StreamRecord) -> Outcome<()> {
+    if txn.row::<Streams>(&stream.id)?.is_some() {
         return Err(Refused::IdTaken.into());
     }
+    write(txn, stream);
+    quotas::stream_changed(txn, stream, 1)
+}
+
+/// The record of a new stream.
+pub fn blank(c: &CreateStream, basin: &BasinRecord) -> StreamRecord {
     let request_key = match c.mode {
         CreateMode::CreateOnly { request_key } => request_key,
         CreateMode::Ensure | CreateMode::Auto => None,
     };
     let Named { config, class_name } = resolve(&c.config, c.class_name.clone(), basin);
-    let stream = StreamRecord {
+    StreamRecord {
         id: c.id,
         basin: basin.id,
         name: c.name.clone(),
@@ -73,10 +87,8 @@ fn new(txn: &mut Txn<'_>, c: &CreateStream, basin: &BasinRecord) -> Outcome<Resp
         empty_since_ms: Some(c.now_ms),
         segments: Some(0),
         unpacked_through: 0,
-    };
-    write(txn, &stream);
-    quotas::stream_changed(txn, &stream, 1)?;
-    answer(Did::Created, stream)
+        import: None,
+    }
 }
 
 fn existing(
@@ -106,7 +118,9 @@ fn existing(
 
 pub fn reconfigure(txn: &mut Txn<'_>, c: &ReconfigureStream) -> Outcome<Response> {
     let basin = basin::active(txn, &c.basin)?;
-    let stream = lookup(txn, &basin, &c.name)?.ok_or_else(|| Refused::StreamNotFound(c.name.clone()))?;
+    let found = lookup(txn, &basin, &c.name)?;
+    must_not_be_reserved(&basin, found.as_ref())?;
+    let stream = found.ok_or_else(|| Refused::StreamNotFound(c.name.clone()))?;
     if stream.deletion.is_some() {
         return Err(Refused::StreamDeletionPending(c.name.clone()).into());
     }
@@ -168,6 +182,7 @@ pub fn delete(txn: &mut Txn<'_>, c: &DeleteStream, index: u64) -> Outcome<Respon
     if stream.deletion.is_some() {
         return answer(Did::Noop, stream);
     }
+    must_not_be_reserved(&basin, Some(&stream))?;
     let stream = mark(txn, stream, c.now_ms, index)?;
     answer(Did::Updated, stream)
 }
@@ -216,7 +231,11 @@ pub fn mark(txn: &mut Txn<'_>, mut stream: StreamRecord, now_ms: u64, index: u64
 }
 
 /// The stream with this name, deleting or not.
-fn lookup(txn: &Txn<'_>, basin: &BasinRecord, name: &StreamName) -> Result<Option<StreamRecord>, StoreError> {
+pub fn lookup(
+    txn: &Txn<'_>,
+    basin: &BasinRecord,
+    name: &StreamName,
+) -> Result<Option<StreamRecord>, StoreError> {
     match txn.row::<StreamNames>(&(basin.id, name.clone()))? {
         Some(entry) => by_entry(txn, &entry).map(Some),
         None => Ok(None),
@@ -246,12 +265,20 @@ fn write(txn: &mut Txn<'_>, stream: &StreamRecord) {
     txn.write::<Streams>(&stream.id, stream);
 }
 
-fn must_be_valid(config: &StreamConfig) -> Outcome<()> {
+fn must_not_be_reserved(basin: &BasinRecord, found: Option<&StreamRecord>) -> Outcome<()> {
+    if basin.reserves_for_import(found) {
+        Err(Refused::Importing.into())
+    } else {
+        Ok(())
+    }
+}
+
+pub fn must_be_valid(config: &StreamConfig) -> Outcome<()> {
     Ok(config
         .validate()
         .map_err(|error| Refused::Invalid(error.to_string()))?)
 }
 
-fn answer(outcome: Did, stream: StreamRecord) -> Outcome<Response> {
+pub fn answer(outcome: Did, stream: StreamRecord) -> Outcome<Response> {
     Ok(Response::Stream(Box::new(StreamProvisioned { outcome, stream })))
 }

@@ -113,6 +113,40 @@ fn encode_kind(command: &Command) -> Kind {
         Command::CountStreams(c) => Kind::CountStreams(pb::CountStreams {
             basin: c.basin.to_string(),
         }),
+        Command::BeginImport(c) => Kind::BeginImport(pb::BeginImport {
+            create: Some(create_stream_message(&c.create)),
+            origin: c.origin.clone(),
+            start: position_message(c.start),
+            cipher: cipher_number(c.cipher),
+            most: c.most,
+        }),
+        Command::SkipImport(c) => Kind::SkipImport(pb::SkipImport {
+            stream: id_bytes(c.stream.0),
+            to: position_message(c.to),
+            now_ms: c.now_ms,
+        }),
+        Command::NoteImportVerified(c) => Kind::NoteImportVerified(pb::NoteImportVerified {
+            stream: id_bytes(c.stream.0),
+            verified: c.verified,
+        }),
+        Command::EndImport(c) => Kind::EndImport(pb::EndImport {
+            stream: id_bytes(c.stream.0),
+            tail: position_message(c.tail),
+            fencing_token: c.fencing_token.to_string(),
+            config: Some(stream_config_message(&c.config)),
+            class_name: class_name_text(&c.class_name),
+            now_ms: c.now_ms,
+        }),
+        Command::AbandonImport(c) => Kind::AbandonImport(pb::AbandonImport {
+            stream: id_bytes(c.stream.0),
+            now_ms: c.now_ms,
+        }),
+        Command::SetBasinImport(c) => Kind::SetBasinImport(pb::SetBasinImport {
+            name: c.name.to_string(),
+            id: id_bytes(c.id.0),
+            importing: c.importing,
+            revision: c.revision,
+        }),
         Command::ReconfigureStream(c) => Kind::ReconfigureStream(pb::ReconfigureStream {
             basin: c.basin.to_string(),
             name: c.name.to_string(),
@@ -339,6 +373,46 @@ pub fn decode(command: pb::Command) -> Result<Command, DecodeError> {
         .into(),
         Kind::CountStreams(c) => CountStreams {
             basin: basin_name(&c.basin)?,
+        }
+        .into(),
+        Kind::BeginImport(c) => BeginImport {
+            create: create_stream(required(c.create, "creation")?)?,
+            origin: c.origin,
+            start: position(c.start)?,
+            cipher: cipher(c.cipher)?,
+            most: c.most,
+        }
+        .into(),
+        Kind::SkipImport(c) => SkipImport {
+            stream: stream_id(&c.stream)?,
+            to: position(c.to)?,
+            now_ms: c.now_ms,
+        }
+        .into(),
+        Kind::NoteImportVerified(c) => NoteImportVerified {
+            stream: stream_id(&c.stream)?,
+            verified: c.verified,
+        }
+        .into(),
+        Kind::EndImport(c) => EndImport {
+            stream: stream_id(&c.stream)?,
+            tail: position(c.tail)?,
+            fencing_token: fencing_token(&c.fencing_token)?,
+            config: stream_config(required(c.config, "stream config")?)?,
+            class_name: class_name(c.class_name)?,
+            now_ms: c.now_ms,
+        }
+        .into(),
+        Kind::AbandonImport(c) => AbandonImport {
+            stream: stream_id(&c.stream)?,
+            now_ms: c.now_ms,
+        }
+        .into(),
+        Kind::SetBasinImport(c) => SetBasinImport {
+            name: basin_name(&c.name)?,
+            id: basin_id(&c.id)?,
+            importing: c.importing,
+            revision: c.revision,
         }
         .into(),
         Kind::ReconfigureStream(c) => ReconfigureStream {

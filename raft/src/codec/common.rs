@@ -193,10 +193,14 @@ pub fn position_message(position: StreamPosition) -> Option<pb::StreamPosition> 
     })
 }
 
+pub fn fencing_token(text: &str) -> Result<FencingToken, DecodeError> {
+    name(FencingToken::new(text), "fencing token")
+}
+
 pub fn fencing(message: Option<pb::Fencing>) -> Result<Fencing, DecodeError> {
     let message = required(message, "fencing")?;
     Ok(Fencing {
-        token: name(FencingToken::new(&message.token), "fencing token")?,
+        token: fencing_token(&message.token)?,
         seq_num: message.seq_num,
     })
 }

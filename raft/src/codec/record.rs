@@ -126,6 +126,7 @@ pub fn basin_message(basin: &BasinRecord) -> pb::Basin {
         deleted_at_ms: basin.deleted_at_ms,
         request_key: request_key_bytes(basin.request_key),
         class_name: class_name_text(&basin.class_name),
+        import_revision: basin.import_revision,
     }
 }
 
@@ -139,6 +140,7 @@ pub fn basin(name: BasinName, message: pb::Basin) -> Result<BasinRecord, DecodeE
         created_at_ms: message.created_at_ms,
         deleted_at_ms: message.deleted_at_ms,
         request_key: request_key(message.request_key)?,
+        import_revision: message.import_revision,
     })
 }
 
@@ -202,6 +204,11 @@ pub fn stream_message(stream: &StreamRecord) -> pb::Stream {
         segments: stream.segments,
         unpacked_through: stream.unpacked_through,
         class_name: class_name_text(&stream.class_name),
+        import: stream.import.as_ref().map(|import| pb::Import {
+            origin: import.origin.clone(),
+            verified: import.verified,
+            ended_at: import.ended_at,
+        }),
     }
 }
 
@@ -236,5 +243,12 @@ pub fn stream(key: StreamId, message: pb::Stream) -> Result<StreamRecord, Decode
         empty_since_ms: message.empty_since_ms,
         segments: message.segments,
         unpacked_through: message.unpacked_through,
+        import: message.import.map(|import| {
+            Box::new(Import {
+                origin: import.origin,
+                verified: import.verified,
+                ended_at: import.ended_at,
+            })
+        }),
     })
 }

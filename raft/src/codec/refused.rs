@@ -62,6 +62,11 @@ fn fill(refused: &Refused, m: &mut pb::Refusal) -> Reason {
             Reason::LimitReached
         }
         Refused::StreamsUncounted => Reason::StreamsUncounted,
+        Refused::Importing => Reason::Importing,
+        Refused::TailMismatch { next } => {
+            m.end = *next;
+            Reason::TailMismatch
+        }
         Refused::NotFlushed => Reason::NotFlushed,
         Refused::NotDeleting => Reason::NotDeleting,
         Refused::TermOver => Reason::TermOver,
@@ -205,6 +210,8 @@ pub fn decode(m: pb::Refusal) -> Result<Refused, DecodeError> {
         Reason::IssuerGone => Refused::IssuerGone,
         Reason::LimitReached => Refused::LimitReached(m.text),
         Reason::StreamsUncounted => Refused::StreamsUncounted,
+        Reason::Importing => Refused::Importing,
+        Reason::TailMismatch => Refused::TailMismatch { next: m.end },
         Reason::CellInitialized => Refused::CellInitialized {
             cell_id: id(&m.id, "cell id")?,
         },

@@ -6,6 +6,7 @@
 mod chain;
 pub(crate) mod change;
 mod fields;
+mod import;
 mod moves;
 pub(crate) mod outcome;
 #[cfg(any(test, feature = "probe"))]
@@ -30,6 +31,7 @@ use crate::record::{BasinRecord, Fencing, StreamRecord};
 use crate::version::Version;
 
 pub use self::chain::*;
+pub use self::import::*;
 pub use self::moves::*;
 #[cfg(any(test, feature = "probe"))]
 pub use self::probe::*;
@@ -182,6 +184,12 @@ commands! {
     CreateBasinBy since 3 => BasinProvisioned, Response::Basin(reply) => reply;
     CreateStreamWithin since 3 => StreamProvisioned, Response::Stream(reply) => *reply;
     CountStreams since 3 => (), Response::Done => ();
+    BeginImport since 3 => StreamProvisioned, Response::Stream(reply) => *reply;
+    SkipImport since 3 => StreamProvisioned, Response::Stream(reply) => *reply;
+    NoteImportVerified since 3 => StreamProvisioned, Response::Stream(reply) => *reply;
+    EndImport since 3 => StreamProvisioned, Response::Stream(reply) => *reply;
+    AbandonImport since 3 => StreamProvisioned, Response::Stream(reply) => *reply;
+    SetBasinImport since 3 => BasinProvisioned, Response::Basin(reply) => reply;
     #[cfg(any(test, feature = "probe"))]
     Probe since 2 and Probe::fields_need => (), Response::Done => ();
 }

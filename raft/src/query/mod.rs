@@ -169,6 +169,25 @@ impl<'a> View<'a> {
         self.page::<StreamNames, _>(&within(prefix), after.as_deref(), limit, |_, entry| entry)
     }
 
+    /// The same page as [`View::list_streams`], with the whole record of each stream.
+    pub fn list_stream_records(
+        &self,
+        basin: BasinId,
+        prefix: &str,
+        start_after: &str,
+        limit: usize,
+    ) -> Result<Page<StreamRecord>, StoreError> {
+        let page = self.list_streams(basin, prefix, start_after, limit)?;
+        let mut items = Vec::with_capacity(page.items.len());
+        for entry in &page.items {
+            items.extend(self.stream_by_id(entry.id)?);
+        }
+        Ok(Page {
+            items,
+            has_more: page.has_more,
+        })
+    }
+
     /// Whether [`crate::command::CountStreams`] has finished for the basin with this name.
     pub fn has_counted_streams(&self, basin: &BasinName) -> Result<bool, StoreError> {
         let Some(basin) = self.basin(basin)? else {
@@ -378,6 +397,7 @@ fn channel_record(
 
 fn channel_streamlet(row: StreamletRow, stream: StreamRecord) -> ChannelStreamlet {
     ChannelStreamlet {
+        importing: stream.is_importing(),
         stream: stream.id,
         basin: stream.basin,
         streamlet: row.streamlet,
@@ -466,6 +486,7 @@ at_one_moment! {
     list_basins(prefix: &str, start_after: &str, limit: usize) -> Page<BasinRecord>;
     stream(basin: BasinId, name: &StreamName) -> Option<StreamRecord>;
     list_streams(basin: BasinId, prefix: &str, start_after: &str, limit: usize) -> Page<StreamEntry>;
+    list_stream_records(basin: BasinId, prefix: &str, start_after: &str, limit: usize) -> Page<StreamRecord>;
     channel(channel: ChannelId) -> Option<ChannelRecord>;
     has_counted_streams(basin: &BasinName) -> bool;
     channels() -> Vec<ChannelRecord>;

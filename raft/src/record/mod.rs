@@ -1,5 +1,6 @@
 //! The records of the state, in the types of the rest of the program.
 
+mod import;
 mod quota;
 mod security;
 pub mod segment;
@@ -18,6 +19,7 @@ use millrace_api::position::{SeqNum, StreamPosition};
 
 use crate::identity::DirectoryId;
 
+pub use self::import::Import;
 pub use self::quota::{Holdings, StreamCount};
 pub use self::security::Security;
 pub use self::token::{AccessTokenRecord, Issuer, SecretKey, secret_key};
@@ -201,6 +203,8 @@ pub struct BasinRecord {
     /// When it was marked as deleting.
     pub deleted_at_ms: Option<u64>,
     pub request_key: Option<[u8; 32]>,
+    /// How often the basin has begun or ended importing, so it is odd while it imports.
+    pub import_revision: u64,
 }
 
 /// Progress of marking the streams of a deleting basin.
@@ -304,6 +308,8 @@ pub struct StreamRecord {
     pub segments: Option<u64>,
     /// Segments below this were unpacked from a manifest, and are about to be dropped.
     pub unpacked_through: SeqNum,
+    /// Set if an import created the stream, also after that has ended.
+    pub import: Option<Box<Import>>,
 }
 
 /// An open streamlet of a channel, with all that the owner of the channel must know about it.
@@ -328,4 +334,6 @@ pub struct ChannelStreamlet {
     pub config: ResolvedStreamConfig,
     pub cipher: Option<Cipher>,
     pub deleting: bool,
+    /// It changes only while the stream is dormant.
+    pub importing: bool,
 }

@@ -10,6 +10,7 @@ mod flush;
 mod forwarding;
 mod frontends;
 mod harness;
+mod import;
 mod keep;
 mod kept;
 mod marks;

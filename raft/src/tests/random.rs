@@ -217,7 +217,7 @@ pub fn command() -> BoxedStrategy<Command> {
     prop_oneof![
         10 => naming(), 8 => owning(), 8 => placing(), 3 => random_moves::moving(), 12 => random_segments::flushing(),
         1 => random_tokens::tokens(), 2 => random_usage::usage(), 2 => super::random_quotas::quotas(),
-        1 => super::security::commands()
+        1 => super::security::commands(), 3 => super::import::commands()
     ]
     .boxed()
 }
@@ -331,6 +331,12 @@ fn leave_out_later(version: Version, command: &mut Command) {
             *command = CompareState {}.into();
         }
         Command::RaiseSecurity(_) | Command::SetSecurity(_) => *command = CompareState {}.into(),
+        Command::BeginImport(_)
+        | Command::SkipImport(_)
+        | Command::NoteImportVerified(_)
+        | Command::EndImport(_)
+        | Command::AbandonImport(_)
+        | Command::SetBasinImport(_) => *command = CompareState {}.into(),
         other => panic!("{other} gets into the log all the same"),
     }
 }
@@ -348,6 +354,7 @@ fn assign_with(n: u32) -> AssignChannel {
 pub fn steer(model: &mut Model, mut command: Command) -> Command {
     let view = View::new(&model.state);
     leave_out_later(view.version().unwrap(), &mut command);
+    super::import::steer(view, &mut command);
     let open = |stream| view.stream_by_id(stream).unwrap().and_then(|stream| stream.open);
     let channel = |channel| view.channel(channel).unwrap();
     match &mut command {
@@ -553,6 +560,7 @@ fn check_step(before: &Seen, after: &Seen) {
                     (is.cipher, &is.name, is.basin),
                     (was.cipher, &was.name, was.basin)
                 );
+                assert!(was.is_importing() || !is.is_importing(), "no import begins again");
                 assert!(
                     was.deletion.is_none() || is.deletion == was.deletion,
                     "a mark stays"
@@ -616,7 +624,7 @@ fn random_commands_reach_deep_states() {
             }
         }
     }
-    assert_eq!(accepted.len(), 45, "every command was tried: {accepted:?}");
+    assert_eq!(accepted.len(), 51, "every command was tried: {accepted:?}");
     assert!(
         accepted.values().all(|count| *count > 0),
         "every command was accepted: {accepted:?}"

@@ -1,0 +1,321 @@
+//! Imports of streams, and the generator of their random commands.
+
+use millrace_api::config::{BasinConfig, Cipher, RetentionPolicy, StreamConfig};
+use millrace_api::id::{BasinId, StreamId};
+use millrace_api::name::{ClassName, FencingToken};
+use millrace_api::position::StreamPosition;
+use proptest::prelude::*;
+
+use super::harness::*;
+use super::random::basin;
+use crate::command::*;
+use crate::query::View;
+use crate::record::{Fencing, StreamRecord};
+use crate::refused::Refused;
+use crate::version::Version;
+
+const ID: StreamId = StreamId(1);
+const START: u64 = 1 << 62;
+
+fn begin(name: &str, id: u128, start: u64) -> BeginImport {
+    BeginImport {
+        create: create_stream(name, id),
+        origin: "source".into(),
+        start: StreamPosition::new(start, 7),
+        cipher: None,
+        most: None,
+    }
+}
+
+fn skip(to: u64) -> SkipImport {
+    SkipImport {
+        stream: ID,
+        to: StreamPosition::new(to, 0),
+        now_ms: 6000,
+    }
+}
+
+fn end(tail: StreamPosition) -> EndImport {
+    EndImport {
+        stream: ID,
+        tail,
+        fencing_token: FencingToken::default(),
+        config: StreamConfig::default(),
+        class_name: None,
+        now_ms: 9000,
+    }
+}
+
+fn set_basin(importing: bool, revision: u64) -> SetBasinImport {
+    SetBasinImport {
+        name: basin_name(),
+        id: BasinId(1),
+        importing,
+        revision,
+    }
+}
+
+fn activate(model: &mut Model) {
+    model.ok(ActivateStream {
+        stream: ID,
+        channel: CHANNEL,
+    });
+}
+
+/// An import that began at [`START`], with ten flushed records. The stream is active.
+fn with_records() -> Model {
+    let mut model = Model::with_channel();
+    model.ok(begin("s", 1, START));
+    activate(&mut model);
+    model.ok(model.flush_of(&[(1, 10)]));
+    model
+}
+
+#[test]
+fn an_import_is_resumed_only_with_its_origin_and_cipher() {
+    let mut model = Model::with_channel();
+    assert_eq!(Command::from(begin("s", 1, 0)).needs(), Version(3));
+    let made = model.ok(begin("s", 1, START)).stream;
+    assert_eq!((made.tail, made.trim), (StreamPosition::new(START, 7), START));
+    assert_eq!(model.ok(begin("s", 1, START)).outcome, Outcome::Created);
+    let resumed = model.ok(begin("s", 2, 5));
+    assert_eq!((resumed.outcome, resumed.stream), (Outcome::Noop, made));
+
+    model.ok(create_stream("plain", 3));
+    let other_origin = BeginImport {
+        origin: "other".into(),
+        ..begin("s", 2, 0)
+    };
+    let other_cipher = BeginImport {
+        cipher: Some(Cipher::Aegis256),
+        ..begin("s", 2, 0)
+    };
+    for command in [other_origin, other_cipher, begin("plain", 2, 0)] {
+        assert_eq!(model.code(command), "resource_already_exists");
+    }
+    assert_eq!(model.code(begin("far", 2, IMPORT_START_MAX + 1)), "invalid");
+    for origin in [String::new(), "x".repeat(257)] {
+        let command = BeginImport {
+            origin,
+            ..begin("new", 2, 0)
+        };
+        assert_eq!(model.code(command), "invalid");
+    }
+}
+
+#[test]
+fn an_import_ends_only_while_dormant_at_its_exact_tail() {
+    let mut model = with_records();
+    let tail = model.by_id(1).tail;
+    assert_eq!(model.refused(end(tail)), Refused::NotFlushed);
+    assert!(model.view().open_streamlets(CHANNEL).unwrap()[0].importing);
+    model.deactivate(1, START, 5500);
+    for seq_num in [START, tail.seq_num - 1, tail.seq_num + 1] {
+        let refused = model.refused(end(StreamPosition { seq_num, ..tail }));
+        assert_eq!(refused, Refused::TailMismatch { next: tail.seq_num });
+    }
+    for timestamp in [tail.timestamp - 1, tail.timestamp + 1] {
+        assert_eq!(model.code(end(StreamPosition { timestamp, ..tail })), "invalid");
+    }
+    assert_eq!(model.ok(end(tail)).outcome, Outcome::Updated);
+
+    activate(&mut model);
+    assert!(!model.view().open_streamlets(CHANNEL).unwrap()[0].importing);
+    model.ok(model.flush_of(&[(1, 1)]));
+    let after = model.by_id(1);
+    let late = EndImport {
+        fencing_token: FencingToken::new("late").unwrap(),
+        ..end(tail)
+    };
+    assert_eq!(model.ok(late).outcome, Outcome::Noop);
+    assert_eq!(
+        model.refused(end(after.tail)),
+        Refused::TailMismatch { next: tail.seq_num }
+    );
+    assert_eq!(model.code(skip(START + 99)), "invalid");
+    assert_eq!(
+        model.code(AbandonImport {
+            stream: ID,
+            now_ms: 1
+        }),
+        "invalid"
+    );
+    assert_eq!(model.ok(begin("s", 2, 0)).outcome, Outcome::Noop);
+    assert_eq!(model.by_id(1), after);
+}
+
+#[test]
+fn the_token_set_at_the_end_yields_to_the_next_fence() {
+    let mut model = Model::with_channel();
+    model.ok(begin("s", 1, START));
+    let token = |text| FencingToken::new(text).unwrap();
+    let ended = model.ok(EndImport {
+        fencing_token: token("held"),
+        ..end(StreamPosition::new(START, 99))
+    });
+    assert_eq!(ended.stream.tail, StreamPosition::new(START, 99));
+    activate(&mut model);
+    model.ok(model.flush_of(&[(1, 1)]));
+    assert_eq!(model.by_id(1).fencing.token, token("held"));
+    let mut flush = model.flush_of(&[(1, 1)]);
+    flush.streams[0].fencing = Fencing {
+        token: token("next"),
+        seq_num: Some(START),
+    };
+    model.ok(flush);
+    assert_eq!(model.by_id(1).fencing.token, token("next"));
+}
+
+#[test]
+fn retention_and_delete_on_empty_begin_with_the_end() {
+    let config = StreamConfig {
+        retention: Some(RetentionPolicy::Age(1)),
+        delete_on_empty_min_age_secs: Some(1),
+        ..StreamConfig::default()
+    };
+    let mut model = Model::default();
+    model.ok(create_basin(BasinConfig {
+        default_stream_config: config,
+        ..BasinConfig::default()
+    }));
+    let mut command = begin("s", 1, START);
+    command.create.config = config;
+    let tail = model.ok(command).stream.tail;
+    let delete = |now_ms| DeleteEmptyStream { stream: ID, now_ms };
+    let expire = ExpireSegments {
+        stream: ID,
+        appended_before_ms: 0,
+        limit: 0,
+        now_ms: 8000,
+    };
+    assert_eq!(model.refused(delete(8000)), Refused::NotEmpty);
+    assert_eq!(model.refused(expire.clone()), Refused::Retained);
+    model.ok(EndImport { config, ..end(tail) });
+    model.ok(expire);
+    assert_eq!(model.refused(delete(9999)), Refused::NotEmpty);
+    model.ok(delete(10_000));
+}
+
+#[test]
+fn a_skip_trims_and_moves_the_tail_only_when_no_segment_is_left() {
+    let mut model = with_records();
+    for _ in 0..DROP_LIMIT_MAX {
+        model.ok(model.flush_of(&[(1, 1)]));
+    }
+    let tail = model.by_id(1).tail;
+    let to = tail.seq_num + 100;
+    assert_eq!(model.refused(skip(to)), Refused::NotFlushed);
+    model.deactivate(1, START, 5500);
+    let trimmed = model.ok(skip(START + 3)).stream;
+    assert_eq!((trimmed.trim, trimmed.tail), (START + 3, tail));
+
+    let partly = model.ok(skip(to)).stream;
+    assert_eq!((partly.trim, partly.tail), (tail.seq_num, tail));
+    assert_eq!(model.segments(1).len(), 1);
+    let skipped = model.ok(skip(to)).stream;
+    assert_eq!(skipped.trim, to);
+    assert_eq!(skipped.tail, StreamPosition::new(to, tail.timestamp));
+
+    activate(&mut model);
+    model.ok(model.flush_of(&[(1, 2)]));
+    assert_eq!(model.ok(skip(to)).outcome, Outcome::Noop);
+    assert_eq!(model.segments(1), [(to, to + 2)]);
+}
+
+#[test]
+fn others_cannot_change_an_importing_stream_or_create_one_in_an_importing_basin() {
+    let mut model = Model::with_channel();
+    model.ok(create_stream("plain", 3));
+    model.ok(set_basin(true, 0));
+    model.ok(begin("s", 1, START));
+    let create = |name, mode| CreateStream {
+        mode,
+        ..create_stream(name, 2)
+    };
+    for name in ["s", "missing"] {
+        let only = CreateMode::CreateOnly { request_key: None };
+        for mode in [only, CreateMode::Ensure, CreateMode::Auto] {
+            assert_eq!(model.refused(create(name, mode)), Refused::Importing);
+        }
+        let reconfigure = ReconfigureStream {
+            basin: basin_name(),
+            name: stream_name(name),
+            change: Default::default(),
+            class_name: None,
+            now_ms: None,
+        };
+        assert_eq!(model.refused(reconfigure), Refused::Importing);
+    }
+    assert_eq!(model.refused(delete_stream("s")), Refused::Importing);
+    model.ok(create("plain", CreateMode::Ensure));
+
+    model.ok(set_basin(false, 1));
+    assert!(
+        !model.ok(set_basin(true, 0)).basin.is_importing(),
+        "a late duplicate"
+    );
+    model.ok(create("missing", CreateMode::Auto));
+    assert_eq!(model.refused(create("s", CreateMode::Auto)), Refused::Importing);
+}
+
+#[test]
+fn steps_of_an_abandoned_import_do_not_reach_the_next_one() {
+    let mut model = Model::with_channel();
+    let tail = model.ok(begin("s", 1, START)).stream.tail;
+    let abandon = AbandonImport {
+        stream: ID,
+        now_ms: 1,
+    };
+    assert_eq!(model.ok(abandon.clone()).outcome, Outcome::Updated);
+    assert_eq!(model.ok(abandon.clone()).outcome, Outcome::Noop);
+    assert_eq!(model.code(begin("s", 2, START)), "stream_deletion_pending");
+    assert_eq!(model.code(end(tail)), "stream_deletion_pending");
+    model.ok(PurgeStream { stream: ID });
+    model.ok(begin("s", 2, START));
+    for late in [Command::from(abandon), end(tail).into(), skip(START + 1).into()] {
+        assert_eq!(model.refused(late), Refused::StreamGone);
+    }
+}
+
+/// Random commands about imports.
+pub fn commands() -> BoxedStrategy<Command> {
+    let position = || (0u64..9, 0u64..3).prop_map(|(seq_num, at)| StreamPosition::new(seq_num, at));
+    let id = || (1u128..9).prop_map(StreamId);
+    prop_oneof![
+        3 => (3u8..6, 4u128..9, position(), any::<[bool; 2]>()).prop_map(|(s, id, start, flags)| {
+            let mut command = BeginImport { start, ..begin(&format!("s{s}"), id, 0) };
+            command.create.basin = basin(0);
+            command.cipher = flags[0].then_some(Cipher::Aes256Gcm);
+            command.most = (flags[0] && flags[1]).then_some(5);
+            command.into()
+        }),
+        1 => (id(), position()).prop_map(|(stream, to)| SkipImport { stream, to, now_ms: 5 }.into()),
+        1 => (id(), 0u64..9).prop_map(|(stream, verified)| NoteImportVerified { stream, verified }.into()),
+        2 => (id(), position(), "[a]?", proptest::option::of("[a-c]")).prop_map(|(stream, tail, token, class)| {
+            let fencing_token = FencingToken::new(token).unwrap();
+            let class_name = class.map(|class| ClassName::new(class).unwrap());
+            EndImport { stream, fencing_token, class_name, ..end(tail) }.into()
+        }),
+        1 => id().prop_map(|stream| AbandonImport { stream, now_ms: 5 }.into()),
+        1 => (any::<bool>(), 0u64..2).prop_map(|(importing, revision)| {
+            SetBasinImport { name: basin(0), ..set_basin(importing, revision) }.into()
+        }),
+    ]
+    .boxed()
+}
+
+/// Points a step at a stream that is importing, if there is one.
+pub fn steer(view: View<'_>, command: &mut Command) {
+    let streams = view.streams_after(None, 100).unwrap();
+    let is_importing = |stream: &StreamRecord| stream.is_importing() && stream.deletion.is_none();
+    let Some(stream) = streams.into_iter().find(is_importing) else {
+        return;
+    };
+    match command {
+        Command::SkipImport(c) => c.stream = stream.id,
+        Command::NoteImportVerified(c) => c.stream = stream.id,
+        Command::AbandonImport(c) => c.stream = stream.id,
+        Command::EndImport(c) => (c.stream, c.tail) = (stream.id, stream.tail),
+        _ => {}
+    }
+}
