@@ -8,6 +8,8 @@ use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::printable;
 use millrace_api::scan::ScanError;
 
+const IMPORTING: &str = "the stream or its basin is being imported; retry once `millrace copy` has finished or abandoned the import";
+
 /// The error of a request. Its [`ErrorCode`] says whether the request may have been applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ServiceError {
@@ -56,6 +58,20 @@ impl ServiceError {
     /// The error for sessions and late requests while the node stops.
     pub fn draining() -> Self {
         Self::new(ErrorCode::ServerDraining, "this node is stopping")
+    }
+
+    /// The error for everybody but the importer. Its code promises that nothing was applied, which `unavailable` does not.
+    pub fn importing() -> Self {
+        Self::Code {
+            code: ErrorCode::HotServer,
+            message: IMPORTING.into(),
+            retry_after: Some(Duration::from_secs(1)),
+        }
+    }
+
+    /// Whether this is [`ServiceError::importing`]. That can last for hours, so a node does not wait for it to pass.
+    pub fn is_importing(&self) -> bool {
+        matches!(self, Self::Code { message, .. } if message == IMPORTING)
     }
 
     /// One word for the kind of error, without anything that only its client may know.

@@ -24,8 +24,9 @@ impl MayPass for MetaError {
 
 impl MayPass for ServiceError {
     fn may_pass(&self) -> bool {
-        // What a disk says does not pass.
+        // What a disk says does not pass. An import ends only once the node serves.
         matches!(self, Self::Code { code, .. } if code.retryable() && *code != ErrorCode::Storage)
+            && !self.is_importing()
     }
 }
 

@@ -694,6 +694,7 @@ mod tests {
             config: ResolvedStreamConfig::default(),
             cipher: None,
             deleting,
+            importing: false,
         };
         let id = ChunkId::new(ChannelId(1), Epoch(1), ChunkSeq(3));
         let header = FrameHeader {

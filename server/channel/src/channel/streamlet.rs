@@ -78,6 +78,8 @@ pub struct Streamlet {
     pub load: Load,
     /// The stream is being deleted: nothing more is numbered.
     pub closing: bool,
+    /// Only the importer appends. An import ends while its stream is dormant, so this never changes.
+    importing: bool,
 }
 
 /// Every open streamlet. They are boxed because a table has room for up to twice its entries, and for both tables while
@@ -97,6 +99,7 @@ pub struct StreamletStart {
     pub trim: SeqNum,
     /// Nothing is known of writers that were opened below.
     pub forgotten: SeqNum,
+    pub importing: bool,
 }
 
 impl StreamletStart {
@@ -111,6 +114,7 @@ impl StreamletStart {
             fencing: open.fencing.clone(),
             trim: open.trim,
             forgotten: open.forgotten,
+            importing: open.importing,
         }
     }
 }
@@ -159,6 +163,7 @@ impl Streamlet {
             touched_at: now,
             load: Load::default(),
             closing: false,
+            importing: start.importing,
         }
     }
 
@@ -204,7 +209,12 @@ impl Streamlet {
     /// again.
     pub fn may_deactivate(&mut self, now: Instant, grace: TrimGrace) -> bool {
         let flushed = self.flushed == self.durable || planted(Bug::RestUnflushed);
-        self.is_durable() && flushed && !self.closing && self.trims.settle(now, grace)
+        // An importing stream has no readers to whom a trim owes a grace period.
+        self.is_durable() && flushed && !self.closing && (self.importing || self.trims.settle(now, grace))
+    }
+
+    pub fn is_importing(&self) -> bool {
+        self.importing
     }
 
     /// Behind the last record that is in segments.
@@ -289,6 +299,7 @@ impl Streamlet {
             } else {
                 self.durable.seq_num
             },
+            importing: self.importing,
         }
     }
 
@@ -336,6 +347,9 @@ impl Streamlet {
         if self.closing {
             return Err(Refusal::Deleting);
         }
+        if self.importing || batch.is_by_importer() {
+            self.judge_import(batch)?;
+        }
         let token = &self.fencing.token;
         if batch.fencing_token().is_some_and(|asked| asked != token) {
             return Err(Refusal::FencingTokenMismatch {
@@ -374,6 +388,26 @@ impl Streamlet {
                 "a stream encrypted with aes-256-gcm accepts no data after sequence number \
                  {AES_GCM_SEQ_NUM_MAX}; continue in a new stream"
             )));
+        }
+        Ok(())
+    }
+
+    /// Judges a batch that is for an importing stream, or from an importer.
+    fn judge_import(&self, batch: &AppendBatch) -> Result<(), Refusal> {
+        let invalid = |why: &str| Err(Refusal::Invalid(why.into()));
+        if !self.importing && !planted(Bug::ImporterAfterEnd) {
+            return invalid("the stream's import has ended, so it accepts no more appends from the importer");
+        }
+        if !batch.is_by_importer() {
+            // Its sender has seen the import end, so this owner has been replaced.
+            return if planted(Bug::ImportOpen) {
+                Ok(())
+            } else {
+                Err(Refusal::NotHere { applied: 0 })
+            };
+        }
+        if batch.match_seq_num().is_none() {
+            return invalid("an importer's append must set match_seq_num");
         }
         Ok(())
     }

@@ -368,6 +368,7 @@ impl ChannelTask {
                 match self.record(stream) {
                     Ok(Some(record)) if record.deletion.is_none() => {
                         self.state.refresh(stream, record.config, record.trim);
+                        self.rest_if_importing(stream, now);
                     }
                     Ok(_) if planted(Bug::DeletedStaysOpen) => {}
                     Ok(_) => self.state.close(stream),
@@ -597,16 +598,32 @@ impl ChannelTask {
             return;
         };
         for stream in self.state.idle_streams(now) {
-            if self.waiting.appends.holds(stream) || self.moving.is_of(stream) {
-                continue;
-            }
-            let Some(standing) = self.state.deactivate(stream, idle_since, now) else {
-                continue;
-            };
-            let command = deactivation(stream, standing, self.id, self.epoch, self.flushing.now_ms());
-            let meta = self.meta.clone();
-            let deactivated = async move { deactivate(&meta, command).await };
-            self.waiting.park(stream, Vec::new(), deactivated);
+            self.deactivate_if_idle(stream, idle_since, now);
+        }
+    }
+
+    fn deactivate_if_idle(&mut self, stream: StreamId, idle_since: Instant, now: Instant) {
+        if self.waiting.appends.holds(stream) || self.moving.is_of(stream) {
+            return;
+        }
+        let Some(standing) = self.state.deactivate(stream, idle_since, now) else {
+            return;
+        };
+        let command = deactivation(stream, standing, self.id, self.epoch, self.flushing.now_ms());
+        let meta = self.meta.clone();
+        let deactivated = async move { deactivate(&meta, command).await };
+        self.waiting.park(stream, Vec::new(), deactivated);
+    }
+
+    /// An import skips or ends only while its stream is dormant. Takes the next step towards that.
+    fn rest_if_importing(&mut self, stream: StreamId, now: Instant) {
+        let Some(streamlet) = self.state.streamlet(stream).filter(|it| it.is_importing()) else {
+            return;
+        };
+        if streamlet.flushed() == streamlet.assigned() {
+            self.deactivate_if_idle(stream, now, now);
+        } else {
+            self.state.flush_soon(stream);
         }
     }
 

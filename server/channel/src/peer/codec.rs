@@ -33,6 +33,7 @@ pub fn append(batch: &AppendBatch, source: &Source) -> pb::Append {
             acked_through: input.acked_through,
         }),
         encrypted: batch.form() == Form::Encrypted,
+        by_importer: batch.is_by_importer(),
     }
 }
 
@@ -42,7 +43,9 @@ pub fn batch(append: &pb::Append) -> Result<AppendBatch, Malformed> {
     } else {
         Form::Clear
     };
-    AppendBatch::decode_as(form, append.input.clone()).map_err(|_| Malformed("invalid append"))
+    let batch =
+        AppendBatch::decode_as(form, append.input.clone()).map_err(|_| Malformed("invalid append"))?;
+    Ok(batch.with_importer(append.by_importer))
 }
 
 pub fn writer_input(input: pb::WriterInput) -> WriterInput {

@@ -68,6 +68,7 @@ pub fn request_parts(mut request: pb::LinkRequest) -> Vec<Bytes> {
         input: Bytes::new(),
         writer: append.writer.take(),
         encrypted: append.encrypted,
+        by_importer: append.by_importer,
     };
     request.request = None;
     let append_len = append.encoded_len() + field_len(APPEND_INPUT, input.len());
@@ -163,6 +164,7 @@ mod tests {
                 input,
                 writer: numbered.then_some(writer),
                 encrypted: numbered,
+                by_importer: numbered,
             })),
         }
     }

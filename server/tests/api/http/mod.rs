@@ -16,6 +16,7 @@ mod crowding;
 mod encryption;
 mod faulty_store;
 mod idle;
+mod imports;
 mod issuers;
 mod lagging;
 mod lifecycle;

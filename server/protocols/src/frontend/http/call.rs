@@ -5,7 +5,7 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use serde::Serialize;
 
-use super::{App, operation};
+use super::{App, headers, operation};
 use crate::frontend::access::Access;
 use crate::frontend::intake::BodyBudget;
 use crate::frontend::web::failure::Failure;
@@ -26,7 +26,8 @@ impl FromRequestParts<App> for Call {
         let frontend = app
             .entrance
             .admit(&parts.headers, &parts.extensions, operation)
-            .await?;
+            .await?
+            .importing(headers::import(&parts.headers)?);
         let bodies = BodyBudget::new(frontend.memory(), frontend.payer(), &parts.extensions);
         Ok(Self { frontend, bodies })
     }

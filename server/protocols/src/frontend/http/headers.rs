@@ -2,7 +2,7 @@
 
 use axum::http::{HeaderMap, HeaderName};
 use millrace_api::config::{Named, StreamConfig};
-use millrace_api::json::{self, Format};
+use millrace_api::json::{self, Format, IMPORT_HEADER, ImportId};
 use millrace_api::name::RequestToken;
 use millrace_api::sse::LastEventId;
 
@@ -14,6 +14,13 @@ pub(super) const REQUEST_TOKEN: HeaderName = HeaderName::from_static("s2-request
 pub(super) const STREAM_CONFIG: HeaderName = HeaderName::from_static("s2-stream-config");
 pub(super) const FORMAT: HeaderName = HeaderName::from_static("s2-format");
 pub(super) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+const IMPORT: HeaderName = HeaderName::from_static(IMPORT_HEADER);
+
+/// The import in whose name the request is made.
+pub(super) fn import(headers: &HeaderMap) -> Result<Option<ImportId>, Failure> {
+    let id = text(headers, &IMPORT)?.map(str::parse::<ImportId>).transpose();
+    id.map_err(|error| Failure::bad_header(format!("invalid {IMPORT} header: {error}")))
+}
 
 /// The idempotency token of a create request.
 pub(super) fn request_token(headers: &HeaderMap) -> Result<Option<RequestToken>, Failure> {

@@ -19,6 +19,7 @@ mod basins;
 mod call;
 mod frames;
 mod headers;
+mod imports;
 mod locations;
 mod metrics;
 mod operation;
@@ -33,7 +34,7 @@ mod streams;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::routing::{delete, get};
+use axum::routing::{delete, get, post};
 
 use self::call::Call;
 use crate::frontend::access::Entrance;
@@ -79,6 +80,21 @@ fn api_routes() -> Router<App> {
             get(read::records).post(append::records),
         )
         .route("/streams/{stream}/records/tail", get(read::tail))
+        .route("/import", get(imports::support))
+        .route("/imports", get(imports::list))
+        .route(
+            "/basins/{basin}/import",
+            get(imports::of_basin).put(imports::set_basin),
+        )
+        .route(
+            "/streams/{stream}/import",
+            get(imports::of_stream)
+                .put(imports::begin)
+                .delete(imports::abandon),
+        )
+        .route("/streams/{stream}/import/skip", post(imports::skip))
+        .route("/streams/{stream}/import/verified", post(imports::verified))
+        .route("/streams/{stream}/import/end", post(imports::end))
         .route(
             "/access-tokens",
             get(access_tokens::list).post(access_tokens::issue),

@@ -87,12 +87,23 @@ async fn events(
         // Where the stream ends by now does not matter to it.
         return Ok(nothing_left());
     }
-    create(app, basin, stream, Intent::Read, headers, Some(&key)).await?;
-    let caller = app.frontend.caller(headers);
-    let session = app
-        .frontend
-        .read_session_for(caller, &key, basin, stream, request);
-    let mut session = Box::new(session.await?);
+    let opened = async {
+        create(app, basin, stream, Intent::Read, headers, Some(&key)).await?;
+        let caller = app.frontend.caller(headers);
+        let session = app
+            .frontend
+            .read_session_for(caller, &key, basin, stream, request);
+        Ok::<_, Failure>(Box::new(session.await?))
+    };
+    let mut session = match opened.await {
+        Ok(session) => session,
+        // A browser's EventSource gives up for good after an error status. It reconnects after an error event.
+        Err(failure) if failure.is_importing() => {
+            let event = sse::failed(&ServiceError::importing());
+            return Ok(reply::stream(media::EVENT_STREAM, event.into()));
+        }
+        Err(failure) => return Err(failure),
+    };
     session.reserve_in(app.frontend.read_memory(Rendering::Json));
     let mut first = None;
     if seen.is_some() && !request.limits.is_unlimited() {

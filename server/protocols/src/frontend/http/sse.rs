@@ -100,7 +100,7 @@ fn done() -> Bytes {
     out.into()
 }
 
-fn failed(error: &ServiceError) -> Bytes {
+pub(super) fn failed(error: &ServiceError) -> Bytes {
     let mut out = Vec::new();
     sse::write_error(&mut out, &error_body(error));
     out.into()

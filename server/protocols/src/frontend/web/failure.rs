@@ -37,6 +37,10 @@ impl Failure {
         Self::new(ErrorCode::BadQuery, message)
     }
 
+    pub fn is_importing(&self) -> bool {
+        self.error.is_importing()
+    }
+
     pub fn unknown_path() -> Self {
         let mut failure = Self::bad_path("no such route");
         failure.status = Some(StatusCode::NOT_FOUND);

@@ -10,6 +10,7 @@
 mod account;
 mod ahead;
 mod connection;
+mod import;
 mod records;
 mod streams;
 mod usage;
@@ -20,6 +21,7 @@ use std::sync::Arc;
 use http::{Extensions, HeaderMap};
 use millrace_api::access::{Names, Operation, Right};
 use millrace_api::error::ErrorCode;
+use millrace_api::id::StreamId;
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
 
 pub use self::connection::{ConnectionUser, User};
@@ -82,6 +84,7 @@ impl Entrance {
             frontend: self.frontend.clone(),
             caller: caller.at(request),
             address: address(request),
+            import: None,
         }
     }
 }
@@ -96,6 +99,8 @@ pub struct Access {
     frontend: Arc<Frontend>,
     caller: Caller,
     address: Option<SocketAddr>,
+    /// The import that the request names.
+    import: Option<StreamId>,
 }
 
 impl Access {

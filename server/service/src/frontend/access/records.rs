@@ -50,8 +50,10 @@ impl Access {
         let operation = match intent {
             Intent::Append => Operation::Append,
             Intent::Read => Operation::Read,
+            Intent::Import(_) => Operation::CreateStream,
         };
         let stream = self.enter(operation, basin, stream)?;
+        let intent = self.intent(intent, basin, &stream)?;
         let created = self
             .frontend
             .create_if_missing(basin, &stream, intent, config, key);
@@ -67,6 +69,7 @@ impl Access {
         batch: AppendBatch,
     ) -> Result<AppendAck, ServiceError> {
         let stream = self.enter(Operation::Append, basin, stream)?;
+        let intent = self.intent(Intent::Append, basin, &stream)?;
         if !batch.commands().is_empty() {
             let commands = self.caller.commands(basin, &stream);
             self.frontend
@@ -79,7 +82,7 @@ impl Access {
         };
         let ack = self
             .frontend
-            .append_as(&self.caller, from, key, basin, &stream, batch);
+            .append_as((&self.caller, intent), from, key, basin, &stream, batch);
         let ack = self.asked(ack).await;
         if let Some(charge) = charge {
             charge.settle(&ack);
@@ -94,8 +97,9 @@ impl Access {
         key: &RequestKey,
     ) -> Result<AppendSession, ServiceError> {
         let stream = self.enter(Operation::Append, basin, stream)?;
+        let intent = self.intent(Intent::Append, basin, &stream)?;
         let limited = self.session(basin, &stream)?;
-        let session = self.frontend.append_session(basin, &stream, key);
+        let session = self.frontend.append_session_as(intent, basin, &stream, key);
         let session = self.asked(session).await.map_err(|error| self.told(error))?;
         Ok(session.of_caller(self.caller.clone(), limited))
     }
@@ -137,9 +141,10 @@ impl Access {
         memory: &mut ReadMemory,
     ) -> Result<RecordBatch, ServiceError> {
         let stream = self.enter(Operation::Read, basin, stream)?;
+        let intent = self.intent(Intent::Read, basin, &stream)?;
         let limited = self.limited(basin, &stream);
         let batch = self.frontend.read_as(
-            (&self.caller, limited.as_ref(), memory),
+            (&self.caller, intent, limited.as_ref(), memory),
             from,
             key,
             basin,
@@ -164,7 +169,10 @@ impl Access {
         stream: &StreamName,
     ) -> Result<StreamPosition, ServiceError> {
         let stream = self.enter(Operation::CheckTail, basin, stream)?;
-        let tail = self.asked(self.frontend.check_tail(basin, &stream)).await;
+        let intent = self.intent(Intent::Read, basin, &stream)?;
+        let tail = self
+            .asked(self.frontend.check_tail_as(intent, basin, &stream))
+            .await;
         tail.map_err(|error| self.told(error))
     }
 
@@ -177,8 +185,11 @@ impl Access {
         request: ReadRequest,
     ) -> Result<ReadSession, ServiceError> {
         let stream = self.enter(Operation::Read, basin, stream)?;
+        let intent = self.intent(Intent::Read, basin, &stream)?;
         let limited = self.session(basin, &stream)?;
-        let session = self.frontend.read_session_for(from, key, basin, &stream, request);
+        let session = self
+            .frontend
+            .read_session_as(intent, from, key, basin, &stream, request);
         let session = self.asked(session).await.map_err(|error| self.told(error))?;
         Ok(session.within(limited))
     }

@@ -1,6 +1,6 @@
 //! Streams: list, create, configure, delete.
 
-use millrace_api::access::Operation;
+use millrace_api::access::{Names, Operation};
 use millrace_api::config::{Named, ResolvedStreamConfig, StreamConfig, StreamReconfiguration};
 use millrace_api::name::{BasinName, StreamName};
 
@@ -15,16 +15,8 @@ impl Access {
         basin: &BasinName,
         request: ListRequest,
     ) -> Result<Page<StreamInfo>, ServiceError> {
-        self.may(Operation::ListStreams, Some(basin), None, None)?;
-        let names = self.caller.listed(|scope| &scope.streams);
-        let prefix = self.caller.stream_prefix();
-        let whole = ListRequest {
-            prefix: format!("{prefix}{}", request.prefix),
-            // Also passes over a stream that is named like the prefix: without it, nothing is left of the name.
-            start_after: format!("{prefix}{}", request.start_after),
-            limit: request.limit,
-        };
-        let Some(whole) = narrowed(whole, &names) else {
+        let (names, whole) = self.listed_streams(basin, request)?;
+        let Some(whole) = whole else {
             self.frontend.require_basin(basin).await?;
             return Ok(Page::empty());
         };
@@ -38,6 +30,25 @@ impl Access {
             items: page.items.into_iter().filter_map(shown).collect(),
             has_more: page.has_more,
         })
+    }
+
+    /// The names that the caller may see, and the request for them with whole names; `None` if it has none of them.
+    pub(super) fn listed_streams(
+        &self,
+        basin: &BasinName,
+        request: ListRequest,
+    ) -> Result<(Names, Option<ListRequest>), ServiceError> {
+        self.may(Operation::ListStreams, Some(basin), None, None)?;
+        let names = self.caller.listed(|scope| &scope.streams);
+        let prefix = self.caller.stream_prefix();
+        let whole = ListRequest {
+            prefix: format!("{prefix}{}", request.prefix),
+            // Also passes over a stream that is named like the prefix: without it, nothing is left of the name.
+            start_after: format!("{prefix}{}", request.start_after),
+            limit: request.limit,
+        };
+        let whole = narrowed(whole, &names);
+        Ok((names, whole))
     }
 
     pub async fn create_stream(

@@ -59,6 +59,12 @@ pub enum Detail {
     Trim {
         trim_point: SeqNum,
     },
+    /// A step of an import, and the sequence number that it names.
+    Import {
+        import: &'static str,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        seq_num: Option<SeqNum>,
+    },
     /// Of an operator's command.
     Command {
         arguments: serde_json::Value,

@@ -42,13 +42,14 @@ impl Frontend {
         batch: AppendBatch,
     ) -> Result<AppendAck, ServiceError> {
         let anybody = auth::Caller::anybody();
-        self.append_as(&anybody, caller, key, basin, stream, batch).await
+        self.append_as((&anybody, Intent::Append), caller, key, basin, stream, batch)
+            .await
     }
 
     /// The same within the share of `who`, and only while their token is valid.
     pub(crate) async fn append_as(
         &self,
-        who: &auth::Caller,
+        (who, intent): (&auth::Caller, Intent),
         caller: Option<Caller>,
         key: &RequestKey,
         basin: &BasinName,
@@ -57,7 +58,7 @@ impl Frontend {
     ) -> Result<AppendAck, ServiceError> {
         let span = self.trace("append", caller, (basin, stream));
         let answer = self
-            .append_in(who, span.as_deref(), key, basin, stream, batch)
+            .append_in((who, intent), span.as_deref(), key, basin, stream, batch)
             .await;
         if let Some(span) = span {
             span.answered(answer.as_ref().err());
@@ -67,7 +68,7 @@ impl Frontend {
 
     async fn append_in(
         &self,
-        who: &auth::Caller,
+        (who, intent): (&auth::Caller, Intent),
         span: Option<&Span>,
         key: &RequestKey,
         basin: &BasinName,
@@ -78,7 +79,7 @@ impl Frontend {
         let input = batch.input().clone();
         let mut batch = Some(batch);
         let admission = self.admission();
-        let mut asking = self.asking(basin, stream, Intent::Append, key);
+        let mut asking = self.asking(basin, stream, intent, key);
         loop {
             let resolved = asking.owner().await?;
             let batch = match batch.take() {
@@ -119,10 +120,11 @@ impl Frontend {
             Some(key) => key.for_stream(resolved.stream, resolved.cipher)?,
             None => None,
         };
-        Ok(match key {
+        let batch = match key {
             Some(key) => key.encrypt(&batch, || self.env.random_u128()),
             None => batch,
-        })
+        };
+        Ok(batch.with_importer(resolved.by_importer))
     }
 
     /// The admission permits for appends, those that other nodes forward included.

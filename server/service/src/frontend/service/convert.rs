@@ -48,7 +48,7 @@ pub fn provisioned_stream(reply: &StreamProvisioned) -> Provisioned<StreamInfo> 
     }
 }
 
-fn outcome(outcome: Outcome) -> ProvisionOutcome {
+pub fn outcome(outcome: Outcome) -> ProvisionOutcome {
     match outcome {
         Outcome::Created => ProvisionOutcome::Created,
         Outcome::Updated => ProvisionOutcome::Updated,

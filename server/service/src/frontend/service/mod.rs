@@ -18,6 +18,7 @@ mod cascade;
 mod convert;
 mod cut;
 pub(crate) mod fan_out;
+mod import;
 mod locations;
 mod owner;
 mod quotas;
@@ -40,6 +41,7 @@ use millrace_api::name::{BasinName, LocationName, StreamName};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::StreamRecord;
+use millrace_raft::refused::Refused;
 use tokio::time::timeout;
 
 use self::fan_out::TailFanOut;
@@ -62,6 +64,7 @@ use crate::traces::{BASIN, Caller, STREAM, Span, Tracer};
 use crate::usage::Usage;
 
 pub use self::fan_out::encoded::Form;
+pub use self::import::ImportOf;
 pub use self::read::{ReadMemory, ReadSession, Rendering};
 pub use self::resolve::Intent;
 pub use self::session::{AppendSession, PendingAck, Writer};
@@ -246,6 +249,10 @@ fn read_error(error: &MetaError) -> ServiceError {
 /// The error of a failed metadata change.
 fn change_error(error: &MetaError) -> ServiceError {
     let code = match error {
+        MetaError::Refused(Refused::Importing) => return ServiceError::importing(),
+        MetaError::Refused(Refused::TailMismatch { next }) => {
+            return ServiceError::SeqNumMismatch { next: *next };
+        }
         MetaError::Refused(refused) => refused.code(),
         error if error.may_have_happened() => ErrorCode::Other,
         MetaError::Store(_) => ErrorCode::Storage,

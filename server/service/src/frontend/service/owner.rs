@@ -166,5 +166,5 @@ pub(super) fn is_unowned(error: &ServiceError) -> bool {
             code: ErrorCode::HotServer,
             ..
         }
-    )
+    ) && !error.is_importing()
 }

@@ -127,9 +127,13 @@ fn unprepared(error: &MetaError) -> ServiceError {
 }
 
 pub(super) fn too_early(what: &str) -> ServiceError {
-    ServiceError::invalid(format!(
+    ServiceError::invalid(needs_version_3(what))
+}
+
+pub(super) fn needs_version_3(what: &str) -> String {
+    format!(
         "{what} needs version {SINCE} of the cluster: once every node runs a release that supports it, finalize \
          the upgrade with `millrace cluster upgrade finalize`. For a standalone node, restart it with \
          --finalize-after 0s"
-    ))
+    )
 }

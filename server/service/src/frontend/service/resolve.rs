@@ -15,6 +15,7 @@ use millrace_api::read::Seek;
 use millrace_raft::command::CreateMode;
 use millrace_raft::query::StreamRecord;
 
+use super::import::import_not_found;
 use super::streams::stream_not_found;
 use super::{Frontend, read_error};
 use crate::channel::admission::Holder;
@@ -28,6 +29,8 @@ use crate::frontend::cipher::RequestKey;
 pub enum Intent {
     Append,
     Read,
+    /// Append or read as the importer of the stream with this ID. It never creates a stream.
+    Import(StreamId),
 }
 
 impl Intent {
@@ -35,7 +38,25 @@ impl Intent {
         match self {
             Intent::Append => basin.create_stream_on_append,
             Intent::Read => basin.create_stream_on_read,
+            Intent::Import(_) => false,
         }
+    }
+
+    /// Whether the request may use this stream. An import never begins again, so `true` also holds for newer metadata.
+    fn may_use(self, stream: &StreamRecord) -> bool {
+        match self {
+            Intent::Append | Intent::Read => !stream.is_importing(),
+            Intent::Import(id) => stream.is_import(id),
+        }
+    }
+
+    pub(super) fn is_import(self) -> bool {
+        matches!(self, Intent::Import(_))
+    }
+
+    /// This intent, or the importer's for the stream.
+    pub(super) fn or_import(self, by_importer: bool, stream: StreamId) -> Self {
+        if by_importer { Intent::Import(stream) } else { self }
     }
 }
 
@@ -49,6 +70,8 @@ pub(super) struct Resolved {
     pub channel: ChannelHandle,
     /// Set if the stream is dormant: then the metadata alone know its state.
     pub dormant: Option<Dormant>,
+    /// It was resolved for its importer.
+    pub by_importer: bool,
 }
 
 impl Resolved {
@@ -133,15 +156,22 @@ impl Frontend {
         let check = |cipher| key.map_or(Ok(()), |key| key.check(cipher));
         if let Ok(Some(record)) = self.look_up(basin_name, name)
             && record.deletion.is_none()
+            && intent.may_use(&record)
         {
             check(record.cipher)?;
-            return self.placed(&record);
+            return self.placed(&record, intent);
         }
         // The stream may exist already, without this node knowing it.
         if !planted(Bug::MissUnconfirmed) {
             self.linearize().await?;
         }
-        let record = match self.look_up(basin_name, name)? {
+        let found = self.look_up(basin_name, name)?;
+        if !intent.is_import() {
+            self.require_no_import(basin_name, found.as_deref())?;
+        } else if !found.as_ref().is_some_and(|record| intent.may_use(record)) {
+            return Err(import_not_found(name));
+        }
+        let record = match found {
             Some(record) => record,
             None => {
                 let basin = self.basin(basin_name)?.config;
@@ -157,7 +187,7 @@ impl Frontend {
         if record.deletion.is_some() {
             return Err(self.deleting(&record).await);
         }
-        self.placed(&record)
+        self.placed(&record, intent)
     }
 
     /// The stream with this name in this node's metadata. Fails if its basin is missing.
@@ -180,7 +210,7 @@ impl Frontend {
     }
 
     /// Adds the channel that serves the stream.
-    fn placed(&self, record: &StreamRecord) -> Result<Resolved, ServiceError> {
+    fn placed(&self, record: &StreamRecord, intent: Intent) -> Result<Resolved, ServiceError> {
         let channel = match &record.open {
             Some(open) => self.channels.get(open.channel),
             None => self.channels.pick(record.config.storage_class, record.id),
@@ -202,6 +232,7 @@ impl Frontend {
             cipher: record.cipher,
             channel,
             dormant,
+            by_importer: intent.is_import(),
         })
     }
 }

@@ -101,13 +101,7 @@ impl Frontend {
         config
             .validate()
             .map_err(|error| ServiceError::invalid(error.to_string()))?;
-        if let Ok(None) = self.look_up(basin, &name) {
-            // The init file and the audit pass, so that a full disk never keeps a node from starting.
-            if !self.space.has_room_for_metadata() && self.lifecycle.is_ready() {
-                let why = "disk full: cannot create streams until streams are deleted or disk space is freed";
-                return Err(ServiceError::new(ErrorCode::QuotaExhausted, why));
-            }
-        }
+        self.require_room_for(basin, &name)?;
         let limit = match self
             .limits
             .streams_max(basin)
@@ -152,9 +146,31 @@ impl Frontend {
                 Err(_) => turn.end(false),
             }
         }
+        self.created(basin, &name, created).await
+    }
+
+    /// Refuses a new stream on a full disk.
+    pub(super) fn require_room_for(&self, basin: &BasinName, name: &StreamName) -> Result<(), ServiceError> {
+        if let Ok(None) = self.look_up(basin, name) {
+            // The init file and the audit pass, so that a full disk never keeps a node from starting.
+            if !self.space.has_room_for_metadata() && self.lifecycle.is_ready() {
+                let why = "disk full: cannot create streams until streams are deleted or disk space is freed";
+                return Err(ServiceError::new(ErrorCode::QuotaExhausted, why));
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts the answer to a command that creates a stream, or turns it into the client's error.
+    pub(super) async fn created(
+        &self,
+        basin: &BasinName,
+        name: &StreamName,
+        created: Result<command::StreamProvisioned, MetaError>,
+    ) -> Result<command::StreamProvisioned, ServiceError> {
         if let Err(MetaError::Refused(Refused::StreamDeletionPending(_))) = &created {
             self.linearize().await?;
-            if let Some(stream) = self.look_up(basin, &name)?.filter(|it| it.deletion.is_some()) {
+            if let Some(stream) = self.look_up(basin, name)?.filter(|it| it.deletion.is_some()) {
                 return Err(self.deleting(&stream).await);
             }
         }
@@ -177,6 +193,7 @@ impl Frontend {
             .state()
             .stream(basin.id, name)
             .map_err(|error| read_error(&error.into()))?;
+        self.require_no_import(&basin.name, found.as_ref())?;
         let stream = found.ok_or_else(|| stream_not_found(name))?;
         if stream.deletion.is_some() {
             return Err(self.deleting(&stream).await);
@@ -242,7 +259,12 @@ impl Frontend {
     pub async fn delete_stream(&self, basin: &BasinName, name: &StreamName) -> Result<(), ServiceError> {
         self.admit()?;
         self.linearize().await?;
-        let meant = self.look_up(basin, name)?.ok_or_else(|| stream_not_found(name))?;
+        let found = self.look_up(basin, name)?;
+        // Deleting a stream again is no error.
+        if found.as_ref().is_none_or(|it| it.deletion.is_none()) {
+            self.require_no_import(basin, found.as_deref())?;
+        }
+        let meant = found.ok_or_else(|| stream_not_found(name))?;
         let command = DeleteStream {
             basin: basin.clone(),
             name: name.clone(),

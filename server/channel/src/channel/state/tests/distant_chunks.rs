@@ -28,6 +28,7 @@ fn forgetful() -> Channel {
         fencing: Fencing::default(),
         trim: 0,
         forgotten: 0,
+        importing: false,
     };
     channel.state.open(OTHER, start, Writers::default(), channel.now);
     channel

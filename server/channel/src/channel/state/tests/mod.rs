@@ -3,6 +3,7 @@
 mod brought;
 mod distant_chunks;
 mod flush;
+mod import;
 mod traced;
 
 use std::time::Duration;
@@ -103,6 +104,7 @@ impl Channel {
             fencing: Fencing::default(),
             trim: 0,
             forgotten: 0,
+            importing: false,
         };
         self.state.open(STREAM, start, Writers::default(), self.now);
     }

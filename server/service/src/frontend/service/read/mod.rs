@@ -70,14 +70,21 @@ impl Frontend {
     ) -> Result<RecordBatch, ServiceError> {
         let anybody = auth::Caller::anybody();
         let mut memory = self.read_memory(anybody.client(), Rendering::Protobuf);
-        self.read_as((&anybody, None, &mut memory), caller, key, basin, stream, request)
-            .await
+        self.read_as(
+            (&anybody, Intent::Read, None, &mut memory),
+            caller,
+            key,
+            basin,
+            stream,
+            request,
+        )
+        .await
     }
 
     /// The same within the limits of `who`, with the memory for a response of these records reserved.
     pub(crate) async fn read_as(
         self: &Arc<Self>,
-        (who, limited, memory): (&auth::Caller, Option<&Limited>, &mut ReadMemory),
+        (who, intent, limited, memory): (&auth::Caller, Intent, Option<&Limited>, &mut ReadMemory),
         caller: Option<Caller>,
         key: &RequestKey,
         basin: &BasinName,
@@ -88,7 +95,7 @@ impl Frontend {
         let span = self.trace("read", caller, (basin, stream));
         let answer = loop {
             let trace = span.as_deref().map(Span::below);
-            let first = match self.read_in(trace, key, basin, stream, request).await {
+            let first = match self.read_in(intent, trace, key, basin, stream, request).await {
                 Ok((batch, used)) if memory.try_reserve(batch.count, batch.metered_bytes) => {
                     if let Some(Err(error)) = limited.map(|limited| limited.reply(batch.metered_bytes)) {
                         break Err(error);
@@ -115,6 +122,7 @@ impl Frontend {
 
     async fn read_in(
         self: &Arc<Self>,
+        intent: Intent,
         trace: Option<Trace>,
         key: &RequestKey,
         basin: &BasinName,
@@ -134,7 +142,9 @@ impl Frontend {
         request.limits.count = Some(count);
         request.limits.bytes = Some(bytes);
         request.wait = request.wait.map(|wait| wait.min(UNARY_WAIT_MAX));
-        let mut session = self.read_session_in(trace, key, basin, stream, request).await?;
+        let mut session = self
+            .read_session_in(intent, trace, key, basin, stream, request)
+            .await?;
         session.extent = Extent::OneReply;
         let mut drained = pin!(self.drained());
         let mut all = RecordBatch::default();
@@ -171,7 +181,17 @@ impl Frontend {
         basin: &BasinName,
         stream: &StreamName,
     ) -> Result<StreamPosition, ServiceError> {
-        let (_resolved, tail) = self.owner_and_tail(basin, stream, Intent::Read, None).await?;
+        self.check_tail_as(Intent::Read, basin, stream).await
+    }
+
+    /// The same for a caller that may be the stream's importer.
+    pub(crate) async fn check_tail_as(
+        &self,
+        intent: Intent,
+        basin: &BasinName,
+        stream: &StreamName,
+    ) -> Result<StreamPosition, ServiceError> {
+        let (_resolved, tail) = self.owner_and_tail(basin, stream, intent, None).await?;
         self.usage.basin_did(basin, Counter::CheckTail);
         Ok(tail)
     }
@@ -219,9 +239,26 @@ impl Frontend {
         stream: &StreamName,
         request: ReadRequest,
     ) -> Result<ReadSession, ServiceError> {
+        self.read_session_as(Intent::Read, caller, key, basin, stream, request)
+            .await
+    }
+
+    /// The same for a caller that may be the stream's importer.
+    pub(crate) async fn read_session_as(
+        self: &Arc<Self>,
+        intent: Intent,
+        caller: Option<Caller>,
+        key: &RequestKey,
+        basin: &BasinName,
+        stream: &StreamName,
+        request: ReadRequest,
+    ) -> Result<ReadSession, ServiceError> {
         let span = self.trace("read", caller, (basin, stream));
         let trace = span.as_deref().map(Span::below);
-        match self.read_session_in(trace, key, basin, stream, request).await {
+        match self
+            .read_session_in(intent, trace, key, basin, stream, request)
+            .await
+        {
             Ok(mut session) => {
                 session.until_first = span;
                 Ok(session)
@@ -237,13 +274,14 @@ impl Frontend {
 
     async fn read_session_in(
         self: &Arc<Self>,
+        intent: Intent,
         trace: Option<Trace>,
         key: &RequestKey,
         basin: &BasinName,
         stream: &StreamName,
         request: ReadRequest,
     ) -> Result<ReadSession, ServiceError> {
-        let mut asking = self.asking(basin, stream, Intent::Read, Some(key));
+        let mut asking = self.asking(basin, stream, intent, Some(key));
         loop {
             let resolved = asking.owner().await?;
             let key = key.for_stream(resolved.stream, resolved.cipher)?;
@@ -639,10 +677,8 @@ impl ReadSession {
         let search = self.search.get_or_insert_with(|| Search::new(OWNER_TIMEOUT));
         search.again(&self.frontend, refused).await?;
         let (basin, stream) = &self.names;
-        let found = self
-            .frontend
-            .resolve_settled(basin, stream, Intent::Read, None)
-            .await;
+        let intent = Intent::Read.or_import(self.resolved.by_importer, self.resolved.stream);
+        let found = self.frontend.resolve_settled(basin, stream, intent, None).await;
         match found {
             Ok(resolved) if resolved.stream == self.resolved.stream => self.resolved = resolved,
             Ok(_) => return Err(refusal_error(Refusal::NotFound)),

@@ -48,11 +48,22 @@ impl Frontend {
         stream: &StreamName,
         key: &RequestKey,
     ) -> Result<AppendSession, ServiceError> {
+        self.append_session_as(Intent::Append, basin, stream, key).await
+    }
+
+    /// The same for a caller that may be the stream's importer.
+    pub(crate) async fn append_session_as(
+        self: &Arc<Self>,
+        intent: Intent,
+        basin: &BasinName,
+        stream: &StreamName,
+        key: &RequestKey,
+    ) -> Result<AppendSession, ServiceError> {
         if !self.in_cluster {
-            let resolved = self.resolve(basin, stream, Intent::Append, Some(key)).await?;
+            let resolved = self.resolve(basin, stream, intent, Some(key)).await?;
             return self.session(basin, stream, resolved, Numbering::None, key);
         }
-        let (resolved, writer) = self.new_writer(basin, stream, Some(key)).await?;
+        let (resolved, writer) = self.new_writer(basin, stream, intent, Some(key)).await?;
         let own = Numbering::Own {
             writer,
             opened: Instant::now(),
@@ -67,7 +78,7 @@ impl Frontend {
         stream: &StreamName,
         key: &RequestKey,
     ) -> Result<(AppendSession, Writer), ServiceError> {
-        let (resolved, writer) = self.new_writer(basin, stream, Some(key)).await?;
+        let (resolved, writer) = self.new_writer(basin, stream, Intent::Append, Some(key)).await?;
         let session = self.session(
             basin,
             stream,
@@ -99,9 +110,10 @@ impl Frontend {
         &self,
         basin: &BasinName,
         stream: &StreamName,
+        intent: Intent,
         key: Option<&RequestKey>,
     ) -> Result<(Resolved, Writer), ServiceError> {
-        let (resolved, tail) = self.owner_and_tail(basin, stream, Intent::Append, key).await?;
+        let (resolved, tail) = self.owner_and_tail(basin, stream, intent, key).await?;
         let writer = Writer {
             // 0 stands for none.
             id: WriterId((self.env.random_u128() as u64).max(1)),
@@ -131,6 +143,7 @@ impl Frontend {
                 basin: basin.clone(),
                 name: stream.clone(),
                 stream: resolved.stream,
+                by_importer: resolved.by_importer,
                 holder: resolved.holder(),
                 admission: self.admission(),
                 under_way: Mutex::new(UnderWay {
@@ -175,6 +188,7 @@ struct Shared {
     basin: BasinName,
     name: StreamName,
     stream: StreamId,
+    by_importer: bool,
     holder: Holder,
     /// Set if the stream is encrypted.
     key: Option<StreamKey>,
@@ -286,6 +300,7 @@ impl AppendSession {
                 Some(key) => key.encrypt(&batch, || shared.frontend.env.random_u128()),
                 None => batch,
             };
+            let batch = batch.with_importer(shared.by_importer);
             let span = self.trace();
             let room = span.as_ref().map(|span| span.part("room"));
             let entry = shared.audited(&batch).await;
@@ -351,6 +366,10 @@ impl PendingAck {
 }
 
 impl Shared {
+    fn intent(&self) -> Intent {
+        Intent::Append.or_import(self.by_importer, self.stream)
+    }
+
     /// The audit's entry for one attempt to append the batch.
     async fn audited(&self, batch: &AppendBatch) -> Entry {
         let (audit, names) = (&self.frontend.audit, (&self.basin, &self.name));
@@ -420,7 +439,10 @@ impl Shared {
 
     /// Another writer, for a session of which nothing under way can be applied under the present one.
     async fn renew(&self, under_way: &mut UnderWay, oldest: Option<NotApplied>) -> Result<(), ServiceError> {
-        let (resolved, writer) = self.frontend.new_writer(&self.basin, &self.name, None).await?;
+        let (resolved, writer) = self
+            .frontend
+            .new_writer(&self.basin, &self.name, self.intent(), None)
+            .await?;
         if resolved.stream != self.stream {
             return Err(refusal_error(Refusal::NotFound));
         }
@@ -435,7 +457,7 @@ impl Shared {
         let resolved = loop {
             match self
                 .frontend
-                .resolve(&self.basin, &self.name, Intent::Append, None)
+                .resolve(&self.basin, &self.name, self.intent(), None)
                 .await
             {
                 Ok(resolved) => break resolved,
@@ -457,6 +479,7 @@ impl Shared {
         for index in 0..under_way.inputs.len() {
             let input = &under_way.inputs[index];
             let batch = AppendBatch::decode_as(form, input.bytes.clone()).expect("it was decoded before");
+            let batch = batch.with_importer(self.by_importer);
             let source = under_way.source(input.number);
             let entry = self.audited(&batch).await;
             let permit = match self.admission.permit(self.holder, &batch).await {

@@ -1,0 +1,350 @@
+//! Imports: what the importer can do, and what everybody else gets meanwhile.
+
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use millrace_client::{Batch, Client, RetryPolicy};
+use millrace_server::config::{FinalizeAfter, Settings};
+use reqwest::Method;
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+
+use crate::http::access_tokens::{operator_of, user};
+use crate::http::audit::{audited, event};
+use crate::http::limits;
+use crate::http::support::{Api, PATIENCE, Reply, TestNode, input};
+
+const START: u64 = 1 << 62;
+/// In the year 2096, so an ordinary stream would cap it.
+const LATER: u64 = 4_000_000_000_000;
+const RECORDS: &str = "/streams/s/records";
+
+/// The importer of the stream `s`.
+struct Importer {
+    api: Api,
+    id: String,
+    key: String,
+}
+
+async fn begin(api: &Api, stream: &str, start: u64, cipher: Option<&str>) -> Reply {
+    let body = json!({"origin": "source", "start": at(start, 5), "cipher": cipher});
+    api.put(&format!("/streams/{stream}/import"), body).await
+}
+
+fn at(seq_num: u64, timestamp: u64) -> Value {
+    json!({"seq_num": seq_num, "timestamp": timestamp})
+}
+
+impl Importer {
+    async fn begin(api: &Api, start: u64, cipher: Option<&str>) -> Self {
+        Self::of(api, begin(api, "s", start, cipher).await.expect(201))
+    }
+
+    fn of(api: &Api, begun: Reply) -> Self {
+        Self {
+            api: api.clone(),
+            id: begun.json()["import"]["id"].as_str().expect("an ID").to_owned(),
+            key: STANDARD.encode([1; 32]),
+        }
+    }
+
+    async fn ask(&self, method: Method, path: &str, body: Option<Value>) -> Reply {
+        let request = self
+            .api
+            .request(method, &format!("/streams/s/{path}"))
+            .header("millrace-import", &self.id)
+            .header("s2-encryption-key", &self.key);
+        Reply::of(match body {
+            Some(body) => request.json(&body),
+            None => request,
+        })
+        .await
+    }
+
+    async fn post(&self, path: &str, body: Value) -> Reply {
+        self.ask(Method::POST, path, Some(body)).await
+    }
+
+    async fn append(&self, seq_num: u64, body: &str) -> Reply {
+        let records = json!([{"timestamp": LATER, "body": body}]);
+        let batch = json!({"records": records, "match_seq_num": seq_num});
+        self.post("records", batch).await
+    }
+
+    async fn end(&self, tail: Value) -> Reply {
+        let config = json!({"timestamping": {"mode": "arrival"}});
+        let body = json!({"tail": tail, "fencing_token": "held", "config": config});
+        self.post("import/end", body).await
+    }
+}
+
+#[track_caller]
+fn assert_shut_out(reply: Reply) {
+    let message = reply.expect_error(502, "hot_server").json()["message"].to_string();
+    assert!(message.contains("being imported"), "{message}");
+}
+
+#[tokio::test]
+async fn records_keep_their_numbers_and_timestamps_and_the_end_needs_the_exact_tail() {
+    for cipher in [None, Some("aegis-256")] {
+        let api = Api::new().await;
+        let importer = Importer::begin(&api, START, cipher).await;
+        let fence = json!({"timestamp": 6, "headers": [["", "fence"]], "body": "earlier"});
+        let batch = json!({"records": [fence], "match_seq_num": START});
+        importer.post("records", batch).await.expect(200);
+        importer.append(START + 1, "a").await.expect(200);
+        importer.append(START + 1, "a").await.expect(412);
+        let untimed = json!({"records": [{"body": "b"}], "match_seq_num": START + 2});
+        importer.post("records", untimed).await.expect(422);
+
+        // Nothing was flushed yet, so the metadata still have this tail.
+        let early = importer.end(at(START, 5)).await.expect(412);
+        assert_eq!(early.json(), json!({"seq_num_mismatch": START + 2}));
+        importer.append(START + 2, "b").await.expect(200);
+        let noted = importer.post("import/verified", json!({"verified": START})).await;
+        assert_eq!(noted.expect(200).json()["import"]["verified"], START);
+        for _ in 0..2 {
+            let ended = importer.end(at(START + 3, LATER)).await.expect(200);
+            assert_eq!(ended.json()["import"]["ended_at"], START + 3);
+        }
+        importer
+            .append(START + 3, "late")
+            .await
+            .expect_error(422, "invalid");
+
+        let read = importer.ask(Method::GET, "records?seq_num=0", None).await;
+        let read = read.expect(200).json();
+        let records = read["records"].as_array().expect("records");
+        let seen = records
+            .iter()
+            .map(|it| json!([it["seq_num"], it["timestamp"], it["body"]]));
+        let expected = json!([
+            [START, 6, "earlier"],
+            [START + 1, LATER, "a"],
+            [START + 2, LATER, "b"]
+        ]);
+        assert_eq!(Value::from_iter(seen), expected);
+        let config = api.get("/streams/s").await.expect(200).json();
+        assert_eq!(config["timestamping"]["mode"], "arrival");
+        let fence = |token: &str| {
+            let record = json!({"headers": [["", "fence"]], "body": "next"});
+            json!({"records": [record], "fencing_token": token})
+        };
+        api.post(RECORDS, fence("earlier")).await.expect(412);
+        let ack = api.post(RECORDS, fence("held")).await.expect(200).json();
+        assert_eq!(ack["start"], at(START + 3, LATER));
+    }
+}
+
+#[tokio::test]
+async fn everybody_else_is_told_to_retry_in_every_protocol() {
+    let api = Api::with_config(json!({"create_stream_on_append": true, "create_stream_on_read": true})).await;
+    let older = api.stream().await;
+    let of_basin = format!("/basins/{}/import", api.basin);
+    let closed = api
+        .put(&of_basin, json!({"importing": true, "revision": 0}))
+        .await;
+    assert_eq!(
+        closed.expect(200).json(),
+        json!({"importing": true, "revision": 1})
+    );
+    let importer = Importer::begin(&api, 0, None).await;
+    importer.append(0, "a").await.expect(200);
+
+    let once = RetryPolicy {
+        attempts_max: 1,
+        patience: Duration::ZERO,
+        ..RetryPolicy::default()
+    };
+    let endpoint = api.base.trim_end_matches("/v1");
+    let grpc = Client::builder()
+        .endpoints([endpoint])
+        .retry(once)
+        .build()
+        .unwrap();
+    for name in ["s", "not-copied-yet"] {
+        let stream = format!("/streams/{name}");
+        let records = format!("{stream}/records");
+        let from_start = format!("{records}?seq_num=0");
+        assert_shut_out(api.post(&records, json!({"records": [{"timestamp": 9}]})).await);
+        assert_shut_out(api.get(&from_start).await);
+        assert_shut_out(api.get(&format!("{records}/tail")).await);
+        assert_shut_out(api.get(&stream).await);
+        assert_shut_out(api.put(&stream, json!({})).await);
+        assert_shut_out(api.patch(&stream, json!({})).await);
+        assert_shut_out(api.delete(&stream).await);
+        assert_shut_out(api.post("/streams", json!({"stream": name})).await);
+        let h2 = api.h2();
+        assert_shut_out(h2.read_session(&from_start).await.err().expect("no session"));
+        assert_shut_out(
+            h2.try_append_session(&records, None)
+                .await
+                .err()
+                .expect("no session"),
+        );
+        let events = api
+            .request(Method::GET, &from_start)
+            .header("accept", "text/event-stream");
+        let events = Reply::of(events).await.expect(200);
+        let events = String::from_utf8_lossy(&events.body);
+        assert!(
+            events.contains("error") && events.contains("being imported"),
+            "{events}"
+        );
+
+        let stream = grpc.basin(&api.basin).unwrap().stream(name).unwrap();
+        let appended = stream.append(Batch::new(["x"]).unwrap()).await;
+        for error in [appended.unwrap_err(), stream.check_tail().await.unwrap_err()] {
+            assert!(error.retryable() && !error.may_have_happened(), "{error}");
+        }
+    }
+    api.append(&older, &["not affected"]).await;
+    let listed = api.get("/imports").await.expect(200).json();
+    let streams = listed["streams"].as_array().expect("streams");
+    let origins = streams.iter().map(|it| it["import"]["origin"].clone());
+    assert_eq!(Value::from_iter(origins), json!(["source", null]));
+
+    importer.end(at(1, LATER)).await.expect(200);
+    let mut session = api.h2().append_session(RECORDS).await;
+    session.submit(&input(&["b"])).await;
+    session.ack().await;
+    assert_eq!(api.bodies(&format!("{RECORDS}?seq_num=0")).await, ["a", "b"]);
+    api.put(&of_basin, json!({"importing": false, "revision": 1}))
+        .await
+        .expect(200);
+    api.append("/streams/not-copied-yet/records", &["x"]).await;
+}
+
+#[tokio::test]
+async fn a_skip_drops_what_was_copied_and_an_empty_stream_keeps_its_tail() {
+    let api = Api::new().await;
+    let importer = Importer::begin(&api, 10, None).await;
+    importer.append(10, "a").await.expect(200);
+    let skipped = importer.post("import/skip", json!({"to": at(500, 0)})).await;
+    assert_eq!(skipped.expect(200).json()["tail"], at(500, LATER));
+    importer.append(11, "b").await.expect(412);
+    importer.append(500, "c").await.expect(200);
+    let read = importer.ask(Method::GET, "records?seq_num=0", None).await;
+    assert_eq!(read.expect(200).json()["records"][0]["seq_num"], 500);
+    let beyond = json!({"to": at(START, LATER + 1)});
+    importer.post("import/skip", beyond).await.expect(200);
+    importer.end(at(START, LATER + 1)).await.expect(200);
+    let tail = api.get(&format!("{RECORDS}/tail")).await.expect(200).json();
+    assert_eq!(tail["tail"], at(START, LATER + 1));
+}
+
+#[tokio::test]
+async fn an_abandoned_importer_cannot_reach_the_next_import() {
+    let api = Api::new().await;
+    let first = Importer::begin(&api, 0, None).await;
+    first.append(0, "a").await.expect(200);
+    api.delete("/streams/s/import")
+        .await
+        .expect_error(400, "bad_header");
+    first.ask(Method::DELETE, "import", None).await.expect(202);
+    let again = async {
+        loop {
+            let reply = begin(&api, "s", 1, None).await;
+            if reply.status != 409 {
+                return reply.expect(201);
+            }
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let second = Importer::of(&api, timeout(PATIENCE, again).await.expect("the name is free"));
+    first
+        .append(1, "late")
+        .await
+        .expect_error(404, "stream_not_found");
+    first.end(at(1, 5)).await.expect_error(404, "stream_not_found");
+    first.ask(Method::DELETE, "import", None).await.expect(404);
+    second.append(1, "b").await.expect(200);
+}
+
+#[tokio::test]
+async fn an_import_survives_a_restart_with_an_init_file_that_names_its_stream() {
+    let dir = tempfile::tempdir().unwrap();
+    let (data, init) = (dir.path().join("data"), dir.path().join("init.toml"));
+    let node = TestNode::start_in(&data, |_| {});
+    let api = Api::on(&node).await;
+    let importer = Importer::begin(&api, START, None).await;
+    importer.append(START, "a").await.expect(200);
+    node.stop().await;
+
+    let declared = format!(
+        "[[basins]]\nname = '{}'\n[[basins.streams]]\nname = 's'",
+        api.basin
+    );
+    std::fs::write(&init, declared).unwrap();
+    let node = TestNode::start_in(&data, |settings: &mut Settings| settings.init_file = Some(init));
+    let api = Api {
+        basin: api.basin,
+        ..Api::at(node.addr)
+    };
+    assert_shut_out(api.get(&format!("{RECORDS}/tail")).await);
+    let importer = Importer::of(&api, begin(&api, "s", 0, None).await.expect(200));
+    importer.append(START + 1, "b").await.expect(200);
+    importer.end(at(START + 2, LATER)).await.expect(200);
+    assert_eq!(api.bodies(&format!("{RECORDS}?seq_num=0")).await, ["a", "b"]);
+}
+
+#[tokio::test]
+async fn an_importer_needs_the_right_to_create_the_stream_and_is_audited() {
+    let node = audited();
+    let operator = operator_of(&node).await;
+    let importer = Importer::begin(&operator, 3, None).await;
+    let begun = event(&operator, "create-stream", "done").await;
+    assert_eq!(
+        (&begun["import"], &begun["seq_num"]),
+        (&json!("begin"), &json!(3))
+    );
+
+    let writer = user(&operator, &["append", "read", "check-tail"], json!({})).await;
+    begin(&writer, "other", 0, None).await.expect(403);
+    let writer = Importer::of(&writer, operator.get("/streams/s/import").await.expect(200));
+    writer.append(3, "a").await.expect(403);
+    writer
+        .ask(Method::GET, "records?seq_num=0", None)
+        .await
+        .expect(403);
+    writer.ask(Method::GET, "records/tail", None).await.expect(403);
+    writer.end(at(3, 5)).await.expect(403);
+
+    // The right to create another stream does not reach this import through its ID.
+    let neighbor = user(&operator, &["create-stream"], json!({"streams": {"exact": "t"}})).await;
+    begin(&neighbor, "t", 3, None).await.expect(201);
+    let end = neighbor
+        .request(Method::POST, "/streams/t/import/end")
+        .header("millrace-import", &importer.id)
+        .json(&json!({"tail": at(3, 5), "fencing_token": ""}));
+    Reply::of(end).await.expect(404);
+
+    importer.end(at(3, 5)).await.expect(200);
+    assert_eq!(
+        event(&operator, "reconfigure-stream", "done").await["import"],
+        "end"
+    );
+}
+
+#[tokio::test]
+async fn imports_count_against_the_stream_limit() {
+    let (node, _file) = limits::node("[basins.'*']\nstreams = 1");
+    let api = Api::on(&node).await;
+    begin(&api, "s", 0, None).await.expect(201);
+    begin(&api, "s", 0, None).await.expect(200);
+    begin(&api, "t", 0, None)
+        .await
+        .expect_error(403, "quota_exhausted");
+}
+
+#[tokio::test]
+async fn below_version_3_an_import_is_refused_with_the_remedy() {
+    let node = TestNode::start(|settings| settings.finalize_after = Some(FinalizeAfter(None)));
+    let api = Api::on(&node).await;
+    assert_eq!(api.get("/import").await.json(), json!({"imports_enabled": false}));
+    let refused = begin(&api, "s", 0, None)
+        .await
+        .expect_error(501, "not_implemented");
+    assert!(refused.json().to_string().contains("upgrade finalize"));
+}
