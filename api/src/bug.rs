@@ -193,6 +193,16 @@ bugs! {
     RateUnshared => "rate-unshared",
     /// A token that is revoked while it issues another leaves none behind.
     IssuerUnchecked => "issuer-unchecked",
+    /// Only the importer uses a stream until its import ends.
+    ImportOpen => "import-open",
+    /// A missing stream of an importing basin is neither created nor reported as missing.
+    ImportBasinOpen => "import-basin-open",
+    /// An import ends only at the tail that the importer names.
+    ImportEndedAnywhere => "import-ended-anywhere",
+    /// An import ends only while its stream is dormant, when the metadata have the true tail.
+    ImportEndedActive => "import-ended-active",
+    /// The importer's appends are refused once the import has ended.
+    ImporterAfterEnd => "importer-after-end",
 }
 
 /// Whether the rule is broken in this process. Never, without the feature `bugs`.

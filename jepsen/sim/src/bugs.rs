@@ -329,6 +329,11 @@ fn place(bug: Bug) -> Setup {
         Bug::TokenUnasked => ("plain", Drawn("hold,partition")),
         // It knows a token that is revoked while it is cut off.
         Bug::TokensForEver => ("plain", Planned("hold:follower:1-9,hold:follower:11-19")),
+        Bug::ImportOpen
+        | Bug::ImportBasinOpen
+        | Bug::ImportEndedAnywhere
+        | Bug::ImportEndedActive
+        | Bug::ImporterAfterEnd => ("plain", Drawn("pause,crash")),
         Bug::UsageTwice => ("plain", Drawn("membership,lag")),
         Bug::RateUnshared | Bug::IssuerUnchecked | Bug::SecurityOwn => ("plain", Drawn("none")),
         Bug::EmptyFrame => ("lagging", Planned("hold:follower:1-14")),
@@ -388,6 +393,11 @@ fn place(bug: Bug) -> Setup {
                 | Bug::RateUnshared
                 | Bug::IssuerUnchecked
                 | Bug::SecurityOwn
+                | Bug::ImportOpen
+                | Bug::ImportBasinOpen
+                | Bug::ImportEndedAnywhere
+                | Bug::ImportEndedActive
+                | Bug::ImporterAfterEnd
         ),
         goes_wrong,
         pause_ms: match bug {

@@ -18,6 +18,7 @@ mod failover;
 mod forwarding;
 mod frontends;
 mod health;
+mod imports;
 mod limits;
 mod moves;
 mod not_applied;

@@ -29,14 +29,28 @@ impl Door {
     /// # Errors
     /// No answer, or none in time: what became of the request is not known.
     pub async fn ask(&self, token: &str, request: &str, body: &str) -> io::Result<Answer> {
-        timeout(PATIENCE, self.answer(token, request, body)).await?
+        self.ask_with(token, request, "", body).await
     }
 
-    async fn answer(&self, token: &str, request: &str, body: &str) -> io::Result<Answer> {
+    /// The same with more header lines, each ending in CRLF.
+    ///
+    /// # Errors
+    /// As for [`Door::ask`].
+    pub async fn ask_with(
+        &self,
+        token: &str,
+        request: &str,
+        headers: &str,
+        body: &str,
+    ) -> io::Result<Answer> {
+        timeout(PATIENCE, self.answer(token, request, headers, body)).await?
+    }
+
+    async fn answer(&self, token: &str, request: &str, headers: &str, body: &str) -> io::Result<Answer> {
         let mut connection = self.wires.connect(&self.address).await?;
         // The end of the connection is that of the answer.
         let asked = format!(
-            "{request} HTTP/1.0\r\nhost: node\r\nauthorization: Bearer {token}\r\n\
+            "{request} HTTP/1.0\r\nhost: node\r\nauthorization: Bearer {token}\r\n{headers}\
              content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
             body.len()
         );

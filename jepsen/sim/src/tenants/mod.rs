@@ -5,11 +5,13 @@
 //! |---|---|
 //! | `tokens` | a token is valid from when it was issued until it is revoked, and for the grace of a cut-off node at most; no node serves without one |
 //! | `cascade` | revoking with cascade leaves no token behind, also while those tokens issue more |
+//! | `imports` | only the importer uses a stream until its import ends, which it does at the exact tail |
 //! | `usage` | what is kept of appends is what was appended |
 //! | `limits` | nodes share a rate, whatever became of some of them |
 
 mod cascade;
 mod door;
+mod imports;
 mod limits;
 mod tokens;
 pub mod usage;
@@ -88,9 +90,10 @@ impl Tenants {
         let rng = |part| SmallRng::seed_from_u64(self.seed.wrapping_add(part));
         let tokens = tokens::run(&self.doors, rng(1), &self.findings, stop.clone());
         let cascade = cascade::run(&self.doors, rng(3), &self.findings, stop.clone());
+        let imports = imports::run(&self.doors, rng(4), &self.findings, stop.clone());
         let usage = usage::run(&counted, &self.appends, rng(2), stop.clone());
         let limits = limits::run(&limited, &self.findings, stop);
-        let ((), (), usage, limits) = tokio::join!(tokens, cascade, usage, limits);
+        let ((), (), (), usage, limits) = tokio::join!(tokens, cascade, imports, usage, limits);
         usage.and(limits).map_err(Into::into)
     }
 }

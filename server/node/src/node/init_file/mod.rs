@@ -93,6 +93,14 @@ impl Declaration {
             for (name, config) in basin.streams {
                 let ensured = || frontend.ensure_stream(&basin.name, name.clone(), config.clone());
                 let done = retry(ensured).await;
+                if done.as_ref().is_err_and(ServiceError::is_importing) {
+                    tracing::warn!(
+                        basin = %basin.name,
+                        stream = %name,
+                        "skipping the init file's entry for a stream during an import; it applies at the next start after that"
+                    );
+                    continue;
+                }
                 converged.count(done.map_err(|cause| refused(&name, cause))?.outcome);
             }
         }
