@@ -45,6 +45,11 @@ impl DataDir {
         self.path.join("meta")
     }
 
+    /// The directory of a disposable copy of metadata that is kept in the store.
+    pub fn metadata_cache(&self) -> PathBuf {
+        self.path.join("meta-cache")
+    }
+
     /// The directory of this node's replica store, if its disk is one.
     pub fn zone(&self) -> PathBuf {
         self.path.join("zone")

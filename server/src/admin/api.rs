@@ -69,7 +69,7 @@ impl Api {
         let unreachable = format!(
             "failed to connect to {}: no node with --auth tokens is running on this data directory, or \
              permission was denied. Pass the node's directory with --data-dir and run this command as the \
-             node's user",
+             node's user, or connect to its API with --url",
             path.display()
         );
         let (address, dir) = socket::address(path).context(unreachable.clone())?;

@@ -1,11 +1,12 @@
 //! Decodes a stored object for an operator: a chunk or seal of the WAL, a segment object, a manifest, a store's marker,
-//! or a node's claim.
+//! a node's claim, or a part of the metadata.
 //!
 //! A damaged object is decoded as far as possible: up to the damage, and behind it where the footer says what is there.
 
 use bytes::Bytes;
 use millrace_api::id::StreamId;
 use millrace_api::segment::RunPlace;
+use millrace_raft::bucket::describe;
 use millrace_wal::claim::CLAIM_MAGIC;
 use millrace_wal::format::{
     CHUNK_HEADER_LEN, ChunkKind, Footer, FooterSuffix, FrameKind, decode_chunk, decode_header,
@@ -25,7 +26,8 @@ const MARKER_MAGIC: &[u8] = b"MRZONE\0\0";
 /// The content of an object.
 #[derive(Debug, Serialize)]
 pub struct Inspection {
-    /// `chunk`, `adopted chunk`, `seal`, `segment object`, `chain index`, `zone marker`, `claim`, or `unknown`.
+    /// `chunk`, `adopted chunk`, `seal`, `segment object`, `chain index`, `zone marker`, `claim`, `metadata …`, or
+    /// `unknown`.
     pub kind: &'static str,
     pub bytes: u64,
     /// The fields of its header, or of its footer if the header cannot be read.
@@ -80,6 +82,12 @@ impl Inspection {
             marker(bytes)
         } else if bytes.starts_with(&CLAIM_MAGIC) {
             claim(bytes)
+        } else if let Some(described) = describe(bytes) {
+            let mut seen = Self::new(described.kind, bytes, described.fault);
+            for (what, value) in described.fields {
+                seen.say(what, value);
+            }
+            seen
         } else if let Ok(FooterSuffix::Whole(_)) = Footer::decode(bytes) {
             chunk(bytes)
         } else if let Ok(SegmentSuffix::Whole(_)) = SegmentFooter::decode(bytes) {

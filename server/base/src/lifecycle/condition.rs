@@ -61,7 +61,8 @@ pub static STOPPING: Rule = rule("stopping", Level::INFO, 0, Unready::Always, St
 pub static LEFT_BEHIND: Rule = rule("left_behind", Level::INFO, 0, Unready::Always, Status::Degraded);
 /// Threads do not get on with their work. How long that has lasted is part of what is seen.
 pub static STUCK: Rule = rule("stuck", Level::ERROR, 0, Unready::Always, Status::Degraded);
-/// No leader grants the right to answer: the majority is lost, or this node is cut off from it.
+/// No leader grants the right to answer: the majority is lost, or this node is cut off from it. With the metadata
+/// in the store: the store does not answer.
 pub static NO_LEASE: Rule = rule("no_lease", Level::ERROR, 10, Unready::Always, Status::Known);
 /// The node is no member of its cluster any more.
 pub static REMOVED: Rule = rule("removed", Level::ERROR, 10, Unready::Always, Status::Known);

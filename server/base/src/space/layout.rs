@@ -7,13 +7,14 @@ use url::Url;
 
 use crate::config::ExpressZone;
 
-/// The index of the data directory in [`Layout::directories`].
+/// The index of the directory with the metadata in [`Layout::directories`]: the data directory, or without one, the
+/// store if that is a directory.
 pub(super) const DATA: usize = 0;
 
 /// The settings that decide which disks a node watches.
 #[derive(Debug, Clone, Default)]
 pub struct SpaceOptions {
-    pub data_dir: PathBuf,
+    pub data_dir: Option<PathBuf>,
     /// The URL of the standard store.
     pub store: Option<String>,
     pub zones: Vec<ExpressZone>,
@@ -53,7 +54,9 @@ pub(super) struct Layout {
 impl Layout {
     pub fn of(config: &SpaceOptions) -> Self {
         let mut layout = Self::default();
-        layout.add("data".into(), config.data_dir.clone());
+        if let Some(data_dir) = &config.data_dir {
+            layout.add("data".into(), data_dir.clone());
+        }
         layout.store = config.store.as_ref().map(|url| layout.place("store".into(), url));
         for (number, zone) in (1..).zip(&config.zones) {
             let place = match zone {

@@ -8,7 +8,7 @@ const BUCKET: &str = "s3://bucket/prefix";
 
 fn options(store: &str) -> SpaceOptions {
     SpaceOptions {
-        data_dir: "/data".into(),
+        data_dir: Some("/data".into()),
         store: Some(store.into()),
         ..SpaceOptions::default()
     }

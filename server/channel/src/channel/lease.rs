@@ -9,19 +9,28 @@
 //! - It runs from the moment the heartbeat was sent, so it ends here before the leader believes that it has ended.
 //! - It is measured with the boot clock, which goes on while the machine sleeps. When that and the wall clock step
 //!   apart, one of them has hidden time, and the lease is dropped until the next grant.
+//! - A standalone node with its metadata in the store has the lease of that log instead.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
+use millrace_raft::group::StoreLease;
 use tokio::sync::Notify;
 
 use crate::env::Ambient;
 
-/// The lease of this process. Clones share it; `None` is always valid.
+/// The lease of this process. Clones share it.
 #[derive(Clone)]
-pub struct Lease(Option<Arc<Granted>>);
+pub struct Lease(Kind);
+
+#[derive(Clone)]
+enum Kind {
+    Always,
+    Leader(Arc<Granted>),
+    Store(StoreLease),
+}
 
 struct Granted {
     ambient: Arc<dyn Ambient>,
@@ -48,13 +57,18 @@ pub struct Asked {
 impl Lease {
     /// For a node that is alone: nobody else can answer for its channels.
     pub fn always() -> Self {
-        Self(None)
+        Self(Kind::Always)
+    }
+
+    /// For a standalone node that a newer process can supersede through the metadata log in the store.
+    pub fn of_store(lease: StoreLease) -> Self {
+        Self(Kind::Store(lease))
     }
 
     /// For a member of a cluster; not valid before the first grant.
     pub fn granted_by_leader(ambient: Arc<dyn Ambient>, margin: Duration) -> Self {
         let now = nanos(ambient.boot());
-        Self(Some(Arc::new(Granted {
+        Self(Kind::Leader(Arc::new(Granted {
             ambient,
             margin,
             until: AtomicU64::new(0),
@@ -67,15 +81,16 @@ impl Lease {
     /// Whether this node may answer now. The answer has to be given at once, without waiting.
     pub fn is_valid(&self) -> bool {
         match &self.0 {
-            None => true,
-            Some(_) if planted(Bug::AnswerWithoutLease) => true,
-            Some(granted) => granted.is_valid(),
+            Kind::Always => true,
+            Kind::Leader(_) if planted(Bug::AnswerWithoutLease) => true,
+            Kind::Leader(granted) => granted.is_valid(),
+            Kind::Store(lease) => lease.is_valid(),
         }
     }
 
     /// To be called right before a heartbeat is sent.
     pub fn ask(&self) -> Asked {
-        self.0.as_ref().map_or_else(Asked::default, |granted| Asked {
+        self.granted().map_or_else(Asked::default, |granted| Asked {
             at: granted.ambient.boot(),
             apart_ms: granted.apart_now(),
         })
@@ -84,7 +99,7 @@ impl Lease {
     /// The leader granted what a heartbeat asked for. There is no lease if a clock has hidden time while that was on
     /// its way.
     pub fn grant(&self, asked: Asked, ttl: Duration) {
-        let Some(granted) = &self.0 else { return };
+        let Some(granted) = self.granted() else { return };
         if !granted.agrees(asked.apart_ms) {
             return;
         }
@@ -102,7 +117,7 @@ impl Lease {
     /// Whether a lease was asked for within this time and granted. Also true if this process has not run for longer. A
     /// process that was suspended, and may have been replaced meanwhile, finds out here.
     pub fn heard_within(&self, horizon: Duration) -> bool {
-        match &self.0 {
+        match self.granted() {
             None => true,
             Some(granted) => {
                 let heard = Duration::from_nanos(granted.heard.load(Ordering::Acquire));
@@ -113,14 +128,18 @@ impl Lease {
 
     /// Gives the lease up until the next grant.
     pub fn give_up(&self) {
-        if let Some(granted) = &self.0 {
+        if let Some(granted) = self.granted() {
             granted.until.store(0, Ordering::Release);
         }
     }
 
     /// Resolves when the lease is valid. Cancel safe.
     pub async fn valid(&self) {
-        let Some(granted) = &self.0 else { return };
+        let granted = match &self.0 {
+            Kind::Always => return,
+            Kind::Leader(granted) => granted,
+            Kind::Store(lease) => return lease.valid().await,
+        };
         loop {
             let renewed = granted.renewed.notified();
             tokio::pin!(renewed);
@@ -129,6 +148,13 @@ impl Lease {
                 return;
             }
             renewed.await;
+        }
+    }
+
+    fn granted(&self) -> Option<&Granted> {
+        match &self.0 {
+            Kind::Leader(granted) => Some(granted),
+            Kind::Always | Kind::Store(_) => None,
         }
     }
 }

@@ -4,6 +4,8 @@
 //! metadata remember, the store is blank, restored or somebody else's. It is never used silently, because acknowledged
 //! records are not in it.
 //!
+//! The metadata is either on disks or in this store, and the store is refused to a node that expects the other.
+//!
 //! A cell may have no standard store. Then it has only Express streams, and their segments are in the replica stores.
 //! That is decided once, by what is registered as the generation of zone 0, and every node has to agree.
 
@@ -11,12 +13,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::id::ZoneGen;
+use millrace_raft::bucket::holds_log;
 use millrace_raft::command::{InitCell, RegisterZone};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::ZoneRecord;
 use millrace_raft::refused::Refused;
 use millrace_raft::version::Version;
+use millrace_server_base::patience::MayPass;
 use millrace_wal::zone::{PreflightError, answered};
 use millrace_wal::{
     LogSettings, Marker, Use, Zone, ZoneStore, check_whole, create_marker, preflight, read_marker,
@@ -60,10 +64,27 @@ pub enum StoreError {
          Express zones. Start without --store"
     )]
     NotWanted { url: String },
+    #[error(
+        "store {url} belongs to a standalone node that keeps its metadata in the store: start that node with \
+         --metadata store, or give this one its own store or prefix"
+    )]
+    HoldsMetadata { url: String },
+    #[error(
+        "store {url} is in use, but holds no metadata: it belongs to a node that keeps its metadata on disk. \
+         Start with --metadata disk and that node's --data-dir, or use an empty store or prefix and move the \
+         streams with `millrace copy`. If the objects under meta/ were deleted, restore them"
+    )]
+    LacksMetadata { url: String },
     #[error("--store is required: this cell keeps its Standard streams and all segments in a store")]
     Missing,
     #[error("metadata: {0}")]
     Meta(#[from] MetaError),
+}
+
+impl MayPass for StoreError {
+    fn may_pass(&self) -> bool {
+        matches!(self, Self::Meta(error) if error.retryable())
+    }
 }
 
 /// Whether the cell is known to have a standard store.
@@ -109,10 +130,6 @@ pub async fn open(
     env: &Env,
 ) -> Result<Zone, StoreError> {
     let name = redacted(url);
-    let unusable = |cause: &dyn std::fmt::Display| StoreError::Unusable {
-        url: redacted(url),
-        cause: cause.to_string(),
-    };
     // An earlier release would not look for chunks where a node that is alone may put them.
     let how = if !in_cluster && meta.version()? >= ALONE_SINCE {
         Use::Alone
@@ -122,16 +139,74 @@ pub async fn open(
     let store = open_for(url, how, log, env)
         .await
         .map_err(|error| not_whole(url, error.into()))?;
-    answered(&name, || preflight(store.as_ref(), env.random_u128()))
+    // Once a store is registered, its marker tells it from any other.
+    let is_known = is_registered(&meta.state().zones().map_err(MetaError::from)?);
+    if !is_known && has_metadata(url, store.as_ref()).await? {
+        return Err(StoreError::HoldsMetadata { url: name });
+    }
+    check(url, store.as_ref(), env).await?;
+    let zone = mark(url, store, meta, env).await?;
+    if in_cluster {
+        answered(&name, || zone.store.share())
+            .await
+            .map_err(|error| unusable(url, &error))?;
+    }
+    Ok(zone)
+}
+
+/// Opens and checks a store that holds the metadata too, or is unused. Call [`mark`] once the metadata is open. Waits
+/// for a store that does not answer.
+pub async fn open_with_metadata(url: &str, env: &Env) -> Result<Arc<dyn ZoneStore>, StoreError> {
+    let log = LogSettings::default();
+    // Opening a directory for writing would replay the local log of the node that it belongs to.
+    if url.starts_with("file:")
+        && let Ok(store) = env.stores.open_for(url, Use::ReadOnly, &log)
+    {
+        refuse_used_without_metadata(url, store.as_ref()).await?;
+    }
+    let store = open_for(url, Use::Any, &log, env)
         .await
-        .map_err(|error| unusable(&error))?;
-    answered(&name, || check_whole(store.as_ref()))
+        .map_err(|error| not_whole(url, error.into()))?;
+    refuse_used_without_metadata(url, store.as_ref()).await?;
+    check(url, store.as_ref(), env).await?;
+    Ok(store)
+}
+
+async fn refuse_used_without_metadata(url: &str, store: &dyn ZoneStore) -> Result<(), StoreError> {
+    let name = redacted(url);
+    // In this order, because a node that starts at the same time writes its log before its marker.
+    let marker = answered(&name, || read_marker(store))
         .await
-        .map_err(|error| not_whole(url, error))?;
+        .map_err(|error| unusable(url, &error))?;
+    if marker.is_some() && !has_metadata(url, store).await? {
+        return Err(StoreError::LacksMetadata { url: name });
+    }
+    Ok(())
+}
+
+async fn has_metadata(url: &str, store: &dyn ZoneStore) -> Result<bool, StoreError> {
+    answered(&redacted(url), || holds_log(store))
+        .await
+        .map_err(|error| unusable(url, &error))
+}
+
+async fn check(url: &str, store: &dyn ZoneStore, env: &Env) -> Result<(), StoreError> {
+    let name = redacted(url);
+    answered(&name, || preflight(store, env.random_u128()))
+        .await
+        .map_err(|error| unusable(url, &error))?;
+    answered(&name, || check_whole(store))
+        .await
+        .map_err(|error| not_whole(url, error))
+}
+
+/// Compares the store's marker with the metadata, or creates and registers it if both are new. May be repeated.
+pub async fn mark(url: &str, store: Arc<dyn ZoneStore>, meta: &Meta, env: &Env) -> Result<Zone, StoreError> {
+    let name = redacted(url);
     let cell = cell_id(meta, env).await?;
     let found = answered(&name, || read_marker(store.as_ref()))
         .await
-        .map_err(|error| unusable(&error))?;
+        .map_err(|error| unusable(url, &error))?;
     let known = meta
         .state()
         .zones()
@@ -158,7 +233,7 @@ pub async fn open(
             };
             let standing = answered(&name, || create_marker(store.as_ref(), &marker))
                 .await
-                .map_err(|error| unusable(&error))?;
+                .map_err(|error| unusable(url, &error))?;
             if standing.cell != cell {
                 return Err(StoreError::OtherCell {
                     url: redacted(url),
@@ -169,11 +244,6 @@ pub async fn open(
             register(url, meta, standing.zone_gen).await?
         }
     };
-    if in_cluster {
-        answered(&name, || store.share())
-            .await
-            .map_err(|error| unusable(&error))?;
-    }
     Ok(Zone { store, zone_gen })
 }
 
@@ -212,19 +282,15 @@ pub async fn attach(url: &str, writes: bool, meta: &Meta, env: &Env) -> Result<Z
 
 /// Makes sure that the store is the one that the metadata know. Writes nothing.
 pub async fn identify(url: &str, store: Arc<dyn ZoneStore>, meta: &Meta) -> Result<Zone, StoreError> {
-    let unusable = |cause: &dyn std::fmt::Display| StoreError::Unusable {
-        url: redacted(url),
-        cause: cause.to_string(),
-    };
     let found = read_marker(store.as_ref())
         .await
-        .map_err(|error| unusable(&error))?
-        .ok_or_else(|| unusable(&"it has no marker, so no node has used it"))?;
+        .map_err(|error| unusable(url, &error))?
+        .ok_or_else(|| unusable(url, &"it has no marker, so no node has used it"))?;
     let (cell, zones) = meta
         .state()
         .at_once(|view| Ok((view.cell_id()?, view.zones()?)))
         .map_err(|error: millrace_raft::error::StoreError| MetaError::from(error))?;
-    let cell = cell.ok_or_else(|| unusable(&"the metadata does not belong to a cell yet"))?;
+    let cell = cell.ok_or_else(|| unusable(url, &"the metadata does not belong to a cell yet"))?;
     if found.cell != cell {
         return Err(StoreError::OtherCell {
             url: redacted(url),
@@ -280,6 +346,13 @@ fn not_whole(url: &str, error: PreflightError) -> StoreError {
             url,
             cause: error.to_string(),
         },
+    }
+}
+
+fn unusable(url: &str, cause: &dyn std::fmt::Display) -> StoreError {
+    StoreError::Unusable {
+        url: redacted(url),
+        cause: cause.to_string(),
     }
 }
 

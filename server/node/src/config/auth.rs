@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use super::{ConfigError, Settings};
+use crate::auth::Secret;
 
 const GRACE_DEFAULT: Duration = Duration::from_secs(60);
 
@@ -53,6 +54,20 @@ pub(super) fn resolve(settings: &Settings) -> AuthConfig {
     }
 }
 
+pub(super) fn root_token(settings: &Settings) -> Result<Option<Secret>, ConfigError> {
+    let Some(text) = &settings.root_token else {
+        return Ok(None);
+    };
+    if settings.root_token_file.is_some() {
+        return Err(ConfigError::Invalid(
+            "root-token cannot be combined with root-token-file: remove one of them".into(),
+        ));
+    }
+    Secret::given(text)
+        .map(Some)
+        .map_err(|why| ConfigError::Invalid(format!("invalid root-token: {why}")))
+}
+
 pub(super) fn audit_retention(given: Option<Duration>) -> Result<Option<Duration>, ConfigError> {
     match given {
         Some(age) if age.as_secs() == 0 => Err(ConfigError::Invalid(format!(
@@ -66,6 +81,7 @@ pub(super) fn audit_retention(given: Option<Duration>) -> Result<Option<Duration
 pub(super) fn token_settings(settings: &Settings) -> Vec<&'static str> {
     let given = [
         settings.root_token_file.is_some().then_some("root-token-file"),
+        settings.root_token.is_some().then_some("root-token"),
         settings.auth_grace.is_some().then_some("auth-grace"),
         (settings.auth_metrics == Some(true)).then_some("auth-metrics"),
     ];
@@ -91,5 +107,18 @@ mod tests {
         assert_eq!(grace("").unwrap(), Duration::from_secs(60));
         assert!(grace("auth-grace = '1ms'").is_err());
         assert!(toml::from_str::<Settings>("auth = 'token'").is_err());
+    }
+
+    #[test]
+    fn a_root_token_in_a_setting_is_checked_and_never_shown() {
+        let given = |text: &str| root_token(&toml::from_str(text).unwrap());
+        let good = format!("root-token = '{}'", "HIDDEN".repeat(6));
+        let secret = given(&good).unwrap().unwrap();
+        assert_eq!(secret.reveal(), "HIDDEN".repeat(6));
+        let both = format!("{good}\nroot-token-file = 'root'");
+        for (bad, expected) in [("root-token = 'HIDDEN'", "(got 6)"), (both.as_str(), "root-token-file")] {
+            let why = given(bad).unwrap_err().to_string();
+            assert!(why.contains(expected) && !why.contains("HIDDEN"), "{why}");
+        }
     }
 }

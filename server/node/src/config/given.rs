@@ -50,6 +50,7 @@ impl Settings {
             ("express-replace", self.express_replace.is_some(), express),
             ("express-linger", self.express_linger.is_some(), express),
             ("root-token-file", self.root_token_file.is_some(), tokens),
+            ("root-token", self.root_token.is_some(), tokens),
             ("auth-grace", self.auth_grace.is_some(), tokens),
             ("auth-metrics", self.auth_metrics == Some(true), tokens),
             (

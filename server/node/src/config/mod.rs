@@ -9,9 +9,11 @@ use bytesize::ByteSize;
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use millrace_api::name::{BasinName, LocationName};
+use millrace_raft::group::Thresholds;
 use millrace_wal::segment::CHAIN_ENTRIES_MAX;
 use serde::Deserialize;
 
+use crate::auth::Secret;
 use crate::space::SpaceOptions;
 use crate::text_file;
 
@@ -20,6 +22,7 @@ mod cluster;
 mod cors;
 mod express;
 mod given;
+mod metadata;
 mod secrets;
 mod store;
 mod traces;
@@ -27,6 +30,7 @@ mod traces;
 pub use self::auth::{AuthConfig, AuthMode};
 pub use self::cluster::NAME_DEFAULT as CLUSTER_NAME_DEFAULT;
 pub use self::cluster::{Role, parse_peers, tls_files};
+pub use self::metadata::MetadataMode;
 pub use self::traces::{RATIO_DEFAULT as TRACE_RATIO_DEFAULT, collector as otlp_collector};
 pub use millrace_server_base::config::*;
 
@@ -64,7 +68,8 @@ pub struct Settings {
     ///
     /// Holds the metadata in meta/ and, if this node's disk is an Express zone, that zone's data in zone/.
     /// With the default --store it also holds the records. Only one process can use the directory at a time;
-    /// the lock on the file `lock` is released when the process exits.
+    /// the lock on the file `lock` is released when the process exits. With --metadata store there is no
+    /// default, and the directory holds only a disposable cache and the socket for `millrace token`.
     #[arg(long, value_name = "DIR", env = "MILLRACE_DATA_DIR", help_heading = "Storage")]
     pub data_dir: Option<PathBuf>,
 
@@ -79,6 +84,16 @@ pub struct Settings {
     #[arg(long, value_name = "URL", env = "MILLRACE_STORE", hide_env_values = true,
           help_heading = "Storage")]
     pub store: Option<String>,
+
+    /// Where the metadata is kept [default: disk]
+    ///
+    /// With `store`, a standalone node needs no persistent disk, and without --data-dir it writes no local
+    /// files. The process that started last takes the store over, and an earlier one exits. Requires a --store
+    /// with conditional writes; cannot be combined with --cluster-addr or --express. A store is permanently
+    /// tied to the mode that first used it.
+    #[arg(long, value_name = "MODE", env = "MILLRACE_METADATA", help_heading = "Storage",
+          hide_short_help = true)]
+    pub metadata: Option<MetadataMode>,
 
     /// Free space that appends must leave on each volume that holds records [default: 1/16 of the volume,
     /// from 32MiB to 1GiB]
@@ -193,10 +208,20 @@ pub struct Settings {
           help_heading = "Authentication and limits")]
     pub root_token_file: Option<PathBuf>,
 
+    /// The root access token itself, instead of --root-token-file
+    ///
+    /// At least 32 characters. Prefer the environment variable: other users of the machine can see flags. A
+    /// replaced or revoked token never becomes valid again, and the node starts with a warning. Requires --auth
+    /// tokens.
+    #[arg(long, value_name = "SECRET", env = "MILLRACE_ROOT_TOKEN", hide_env_values = true,
+          help_heading = "Authentication and limits", hide_short_help = true)]
+    pub root_token: Option<String>,
+
     /// How long a node that has lost contact with the leader keeps accepting the tokens it knows
     /// [default: 60s]
     ///
-    /// These include tokens that were revoked in the meantime. At least 1s. Requires --auth tokens.
+    /// These include tokens that were revoked in the meantime. At least 1s. Requires --auth tokens. Has no
+    /// effect with --metadata store.
     #[arg(long, value_name = "DURATION", env = "MILLRACE_AUTH_GRACE",
           value_parser = humantime::parse_duration, help_heading = "Authentication and limits",
           hide_short_help = true)]
@@ -695,13 +720,19 @@ pub fn parse_toml<T: for<'a> Deserialize<'a>>(path: &Path, text: &str) -> Result
 pub struct NodeConfig {
     /// `None`: the node is alone.
     pub cluster: Option<ClusterConfig>,
-    pub data_dir: PathBuf,
+    /// `None` only with [`MetadataMode::Store`].
+    pub data_dir: Option<PathBuf>,
+    pub metadata: MetadataMode,
+    /// When a metadata log in the store is replaced by a state. It has no setting.
+    pub metadata_log: Thresholds,
     /// `None`: the cell has Express streams alone, and its segments are in their zones.
     pub store: Option<String>,
     /// `None`: there are no Express channels.
     pub express: Option<ExpressConfig>,
     pub http_addr: SocketAddr,
     pub auth: AuthConfig,
+    /// Never set together with a root token file.
+    pub root_token: Option<Secret>,
     /// The given settings that only apply with `auth = tokens`, by name.
     pub token_settings: Vec<&'static str>,
     /// How long a node that does not hear the leader goes by the tokens that it knows. Also where only its cluster requires
@@ -757,6 +788,7 @@ pub const DATA_DIR_DEFAULT: &str = "./millrace-data";
 impl NodeConfig {
     pub fn resolve(settings: Settings) -> Result<Self, ConfigError> {
         const MIB: u64 = 1024 * 1024;
+        let metadata = metadata::resolve(&settings)?;
         let cluster = cluster::resolve(&settings)?;
         let express = express::resolve(&settings, cluster.as_ref())?;
         let cors = cors::resolve(&settings)?;
@@ -764,16 +796,18 @@ impl NodeConfig {
         let token_settings = auth::token_settings(&settings);
         let auth = auth::resolve(&settings);
         let auth_grace = auth::grace(&settings)?;
-        let data_dir = settings.data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into());
-        let data_dir = std::path::absolute(&data_dir).map_err(|cause| ConfigError::Unreadable {
-            path: data_dir.clone(),
-            cause,
-        })?;
+        let root_token = auth::root_token(&settings)?;
+        let data_dir_default = (metadata == MetadataMode::Disk).then(|| PathBuf::from(DATA_DIR_DEFAULT));
+        let data_dir = settings
+            .data_dir
+            .or(data_dir_default)
+            .map(|path| std::path::absolute(&path).map_err(|cause| ConfigError::unreadable(&path, cause)))
+            .transpose()?;
         let store = match settings.store {
             Some(none) if none == NO_STORE => None,
             Some(url) => Some(url),
             None if cluster.is_some() && express.is_some() => None,
-            None => Some(local_store_url(&data_dir)?),
+            None => data_dir.as_deref().map(local_store_url).transpose()?,
         };
         if store.is_none() && express.is_none() {
             return Err(ConfigError::Invalid(
@@ -805,6 +839,7 @@ impl NodeConfig {
             cluster,
             http_addr: settings.http_addr.unwrap_or(HTTP_ADDR_DEFAULT),
             auth,
+            root_token,
             token_settings,
             auth_grace,
             limits: settings.limits,
@@ -874,6 +909,8 @@ impl NodeConfig {
             stop_timeout: settings.stop_timeout.unwrap_or(Duration::from_secs(10)),
             traces,
             data_dir,
+            metadata,
+            metadata_log: Thresholds::default(),
             store,
             express,
         };

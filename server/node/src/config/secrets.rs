@@ -30,6 +30,7 @@ impl fmt::Debug for NodeConfig {
         f.debug_struct("NodeConfig")
             .field("cluster", &self.cluster)
             .field("data_dir", &self.data_dir)
+            .field("metadata", &self.metadata)
             .field("store", &self.store.as_deref().map(redacted))
             .field("express", &self.express)
             .field("http_addr", &self.http_addr)

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Basis, upkeep};
 use crate::auth::root::{self, RootTokenError};
 use crate::auth::{Auth, Tokens};
-use crate::config::{AuthConfig, NodeConfig};
+use crate::config::{AuthConfig, MetadataMode, NodeConfig};
 use crate::data_dir::DataDir;
 use crate::frontend::listener::Server;
 use crate::frontend::web::HttpOptions;
@@ -46,7 +46,7 @@ pub enum AccessError {
 /// In a cluster, start the follower before the node serves.
 pub async fn begin(
     config: &NodeConfig,
-    data_dir: &DataDir,
+    data_dir: Option<&DataDir>,
     basis: &Basis,
     tasks: &mut JoinSet<()>,
     stop: &CancellationToken,
@@ -55,18 +55,32 @@ pub async fn begin(
     match &config.auth {
         AuthConfig::Tokens { root_token_file, .. } => {
             settle_version(config, basis).await?;
-            match root_token_file {
-                Some(path) => root::take(meta, path, &data_dir.root_token_hash()).await?,
-                None => root::make(meta, env, &data_dir.root_token()).await?,
+            let is_durable = config.metadata == MetadataMode::Disk;
+            match (&config.root_token, root_token_file, data_dir) {
+                (Some(secret), _, _) => root::take_secret(meta, secret, "root-token").await?,
+                (None, Some(path), Some(dir)) if is_durable => {
+                    root::take(meta, path, &dir.root_token_hash()).await?;
+                }
+                (None, Some(path), _) => {
+                    let secret = root::read(path)?;
+                    root::take_secret(meta, &secret, "root-token-file").await?;
+                }
+                (None, None, Some(dir)) => root::make(meta, env, &dir.root_token()).await?,
+                // The settings refuse this.
+                (None, None, None) => {}
             }
         }
         AuthConfig::None if basis.in_cluster => {}
         AuthConfig::None => {
             if security::has_had_tokens(meta)? {
                 tracing::warn!(
-                    "authentication is off, but this data directory was used with auth = tokens before: \
+                    "authentication is off, but this {} was used with auth = tokens before: \
                      access tokens are ignored and every client has full access; set auth = tokens to \
-                     require them again"
+                     require them again",
+                    match config.metadata {
+                        MetadataMode::Disk => "data directory",
+                        MetadataMode::Store => "store",
+                    }
                 );
             }
             return Ok((Auth::Open, None));
@@ -108,7 +122,7 @@ pub async fn begin(
 /// metadata, too. `None` if tokens are not needed anyway, or if there can be no socket.
 pub async fn listen_for_owner(
     config: &NodeConfig,
-    data_dir: &DataDir,
+    data_dir: Option<&DataDir>,
     basis: &Basis,
     api: impl FnOnce(HttpOptions) -> axum::Router,
     options: HttpOptions,
@@ -116,7 +130,7 @@ pub async fn listen_for_owner(
     if !options.auth.requires_tokens() {
         return None;
     }
-    let path = data_dir.socket();
+    let path = data_dir?.socket();
     let router = api(HttpOptions {
         auth: Auth::Open,
         metrics_need_token: false,

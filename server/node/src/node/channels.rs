@@ -47,6 +47,7 @@ use crate::node::ZONES_PATIENCE;
 use crate::node::membership::Member;
 use crate::node::membership::Membership;
 use crate::node::storage::Storage;
+use crate::patience::retry;
 use crate::peer::channels::Channels;
 use crate::peer::serve::Heartbeats;
 use crate::peer::serve::PeerParts;
@@ -114,7 +115,7 @@ pub(super) fn parts(
         channels: channels.clone(),
         usage: usage.clone(),
         // In a cluster each registration brings its own.
-        lease: Lease::always(),
+        lease: basis.meta.store_lease().map_or_else(Lease::always, Lease::of_store),
         in_cluster: basis.in_cluster,
     }
 }
@@ -224,6 +225,7 @@ async fn own_all(
     };
     let express = express_channels(&meta, asked).await?;
     let channels = parts.channels.clone();
+    channels.set_lease(parts.lease.clone());
     let registration = Registration::new(NodeId::ALONE, incarnation);
     registration.assign(ids.union(&express).copied().collect());
     let ownership = Ownership::new(parts, registration.clone());
@@ -333,24 +335,25 @@ async fn create_channels(
     let mut ids: BTreeSet<_> = own.map(|channel| channel.channel).collect();
     let missing = asked.saturating_sub(ids.len() as u32);
     for channel in (1..=missing).map(|more| ChannelId(last + more)) {
-        meta.propose(CreateChannel { channel, class }).await?;
+        retry(|| meta.propose(CreateChannel { channel, class })).await?;
         ids.insert(channel);
     }
     Ok(ids)
 }
 
 /// Begins a registration of this node. That the metadata directory is open here proves that the former process has ended.
+/// With the metadata in the store, that process may still run, but it is fenced and its lease is over.
 async fn register(meta: &Meta, env: &Env) -> Result<Incarnation, MetaError> {
     let incarnation = Incarnation(env.random_u128());
-    meta.propose(RegisterNode {
+    let command = RegisterNode {
         node: NodeId::ALONE,
         incarnation,
         zone: String::new(),
         address: String::new(),
         proves_old_dead: true,
         now_ms: env.now_ms(),
-        replaces: Some(incarnation_before(meta, NodeId::ALONE).await?),
-    })
-    .await?;
+        replaces: Some(retry(|| incarnation_before(meta, NodeId::ALONE)).await?),
+    };
+    retry(|| meta.propose(command.clone())).await?;
     Ok(incarnation)
 }

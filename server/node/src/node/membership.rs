@@ -1,12 +1,13 @@
 //! Whether a node is one of several. Nothing else looks at the configuration for that.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use millrace_api::id::NodeId;
 use millrace_raft::group::{MemberSlot, Meta, MetaOptions};
 use millrace_raft::grpc;
 use millrace_raft::record::Security;
-use millrace_wal::LogSettings;
+use millrace_wal::{LogSettings, ZoneStore};
 use tokio_util::sync::CancellationToken;
 
 use crate::admin::pb::admin_server::AdminServer;
@@ -26,6 +27,8 @@ use crate::zones::source::Disks;
 
 pub enum Membership {
     Alone,
+    /// Standalone, with the metadata in this store.
+    InStore(Arc<dyn ZoneStore>),
     Member(Box<Member>),
 }
 
@@ -63,7 +66,7 @@ impl Membership {
 
     pub fn member(&self) -> Option<&Member> {
         match self {
-            Self::Alone => None,
+            Self::Alone | Self::InStore(_) => None,
             Self::Member(member) => Some(member),
         }
     }
@@ -83,10 +86,11 @@ impl Membership {
         member.map_or(NodeId::ALONE, |member| member.cluster.config().node)
     }
 
-    pub fn clock(&self, env: &Env, data_dir: &DataDir) -> CellClock {
-        match self {
-            Self::Alone => CellClock::alone_with(env.ambient.clone(), data_dir.clock()),
-            Self::Member(_) => CellClock::among_others(env.ambient.clone()),
+    pub fn clock(&self, env: &Env, data_dir: Option<&DataDir>) -> CellClock {
+        match (self, data_dir) {
+            (Self::Alone, Some(data_dir)) => CellClock::alone_with(env.ambient.clone(), data_dir.clock()),
+            (Self::Alone | Self::InStore(_), _) => CellClock::alone(env.ambient.clone()),
+            (Self::Member(_), _) => CellClock::among_others(env.ambient.clone()),
         }
     }
 
@@ -101,12 +105,12 @@ impl Membership {
     /// The disks of the cluster's nodes, as Express zones.
     pub fn disks(
         &self,
-        data_dir: &DataDir,
+        data_dir: Option<&DataDir>,
         log: &LogSettings,
         space: &Space,
         stop: &CancellationToken,
     ) -> Option<Disks> {
-        self.member().map(|member| Disks {
+        self.member().zip(data_dir).map(|(member, data_dir)| Disks {
             node: member.cluster.config().node,
             directory: data_dir.zone(),
             log: log.clone(),

@@ -6,6 +6,7 @@ pub(crate) mod certificates;
 mod channels;
 mod check;
 mod frontend;
+pub mod in_store;
 pub mod init_file;
 mod membership;
 mod port;
@@ -43,7 +44,7 @@ use crate::channel::recovery::RecoveryError;
 use crate::clock::CellClock;
 use crate::cluster::ClusterError;
 use crate::cluster::ownership::ExitReason;
-use crate::config::{AuthConfig, ClusterConfig, ConfigError, NodeConfig};
+use crate::config::{AuthConfig, ClusterConfig, ConfigError, MetadataMode, NodeConfig};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::env::Env;
 use crate::frontend::access::Entrance;
@@ -64,6 +65,7 @@ use crate::node::membership::Membership;
 use crate::node::port::Port;
 use crate::node::storage::Storage;
 use crate::node::upkeep::Upkeep;
+use crate::patience::retry;
 use crate::peer::channels::Channels;
 use crate::space::{Monitor, Space};
 use crate::tasks::cell::Cell;
@@ -129,6 +131,11 @@ pub enum NodeError {
     Frontend(String),
     #[error("--express-replace: {0}")]
     Replace(#[from] ReplaceError),
+    #[error(
+        "superseded: a newer process has taken over this store; only one process can use it at a time, and \
+         the newer one has everything that this one acknowledged"
+    )]
+    Superseded,
 }
 
 /// How a node ended.
@@ -142,7 +149,7 @@ pub enum Ended {
 
 /// A node that serves.
 pub struct Node {
-    _data_dir: DataDir,
+    _data_dir: Option<DataDir>,
     config: NodeConfig,
     meta: Meta,
     channels: Channels,
@@ -194,35 +201,53 @@ impl Node {
     async fn start_parts(config: NodeConfig, env: Env) -> Result<Self, NodeError> {
         check::check_files(&config, &env)?;
         let certificates = Certificates::load(&config, &env)?;
-        let data_dir = lock_with_retry(&config.data_dir).await?;
+        let data_dir = match &config.data_dir {
+            Some(path) => Some(lock_with_retry(path).await?),
+            None => None,
+        };
         let port = Port::open(&config, certificates.clients.clone(), &env).await?;
         let space = Space::new(&config.space());
         let monitor = Monitor::start(space.clone(), env.clone()).await;
-        let metadata_dir = match &config.cluster {
-            Some(cluster) if cluster.is_frontend() => data_dir.metadata_of_a_frontend()?,
-            _ if config.is_in_memory() => data_dir.metadata_in_memory()?,
-            _ => data_dir.metadata(),
-        };
         let stop = Stops::default();
-        let tls = certificates.cluster.clone();
-        let (meta, membership) = Membership::open(&config, tls, &env, metadata_dir, &stop.serving).await?;
+        let (meta, membership) = match (config.metadata, &data_dir, &config.store) {
+            (MetadataMode::Disk, Some(data_dir), _) => {
+                let metadata_dir = match &config.cluster {
+                    Some(cluster) if cluster.is_frontend() => data_dir.metadata_of_a_frontend()?,
+                    _ if config.is_in_memory() => data_dir.metadata_in_memory()?,
+                    _ => data_dir.metadata(),
+                };
+                let tls = certificates.cluster.clone();
+                Membership::open(&config, tls, &env, metadata_dir, &stop.serving).await?
+            }
+            (MetadataMode::Store, _, Some(url)) => {
+                let cache = data_dir.as_ref().map(DataDir::metadata_cache);
+                in_store::open(url, cache, &config, &env).await?
+            }
+            _ => {
+                let why = "the metadata has no place: set data-dir, or store with metadata = store";
+                return Err(ConfigError::Invalid(why.into()).into());
+            }
+        };
         let basis = Basis {
             node: membership.node(),
             in_cluster: membership.in_cluster(),
-            clock: membership.clock(&env, &data_dir),
+            clock: membership.clock(&env, data_dir.as_ref()),
             env,
             meta: meta.clone(),
             space,
             certificates,
         };
         let frontend = membership.is_frontend().then_some(basis.node);
-        let started = tokio::select! {
+        let mut started = tokio::select! {
             biased;
             started = Self::start_on(config, data_dir, basis, membership, monitor, stop, port) => started,
             // Nobody waits for a group that will not answer any more.
             why = meta.failed() => Err(MetaError::Closed(why).into()),
         };
         if started.is_err() {
+            if in_store::is_superseded(&meta).await {
+                started = Err(NodeError::Superseded);
+            }
             if let Some(node) = frontend {
                 frontend::leave(&meta, node).await;
             }
@@ -233,7 +258,7 @@ impl Node {
 
     async fn start_on(
         config: NodeConfig,
-        data_dir: DataDir,
+        data_dir: Option<DataDir>,
         basis: Basis,
         membership: Membership,
         monitor: Monitor,
@@ -251,7 +276,7 @@ impl Node {
         tasks.spawn(space::monitor(monitor, channels.clone(), meta.clone()));
         upkeep::finalizing(&basis, &config).begin().await;
         let root_before = audit::root_secret(meta)?;
-        let (auth, security) = access::begin(&config, &data_dir, &basis, &mut tasks, &stop.serving).await?;
+        let (auth, security) = access::begin(&config, data_dir.as_ref(), &basis, &mut tasks, &stop.serving).await?;
         warnings::log(&config, auth.requires_tokens());
         let has_new_root = audit::root_secret(meta)?.is_some_and(|now| Some(now) != root_before);
         let (audit_basin, audit_retention) = match &security {
@@ -261,9 +286,9 @@ impl Node {
         let log = zones::logs::settings(&config.flush, &config.trims, meta);
         tasks.spawn(zones::logs::follow_version(log.clone(), meta.clone()));
         let causes = || Vec::from_iter(space.shortage());
-        let standard = standard_store(&config, &log, &basis);
+        let standard = standard_store(&config, &log, &basis, &membership);
         let standard = waiting::logged("opening the store", causes, standard).await?;
-        let disks = membership.disks(&data_dir, &log, space, &stop.serving);
+        let disks = membership.disks(data_dir.as_ref(), &log, space, &stop.serving);
         let mut stores = Stores::new(
             standard,
             disks,
@@ -402,7 +427,7 @@ impl Node {
             let routes = http::router(entrance, config.basin_domain.as_deref());
             web::router(routes, frontend.clone(), options).merge(grpc)
         };
-        let socket = access::listen_for_owner(&config, &data_dir, &basis, api, options.clone()).await;
+        let socket = access::listen_for_owner(&config, data_dir.as_ref(), &basis, api, options.clone()).await;
         http.switch_to(api(options));
         let (express, claims) = (stores.express.clone(), storage.claims.clone());
         tasks.spawn(collector.run(stop.tasks.clone()));
@@ -500,7 +525,10 @@ impl Node {
                 tracing::info!("stopped");
                 Ended::Stopped
             }
-            Some(why) => {
+            Some(mut why) => {
+                if in_store::is_superseded(&self.meta).await {
+                    why = NodeError::Superseded.to_string();
+                }
                 tracing::error!(why, "fatal error; stopping the node");
                 self.end(Duration::from_secs(1)).await;
                 Ended::Failed(why)
@@ -595,13 +623,18 @@ async fn standard_store(
     config: &NodeConfig,
     log: &LogSettings,
     basis: &Basis,
+    membership: &Membership,
 ) -> Result<Option<Zone>, StoreError> {
-    match &config.store {
-        Some(url) => {
+    match (&config.store, membership) {
+        (Some(url), Membership::InStore(store)) => {
+            let marked = retry(|| standard::mark(url, store.clone(), &basis.meta, &basis.env));
+            marked.await.map(Some)
+        }
+        (Some(url), _) => {
             let opened = standard::open(url, basis.in_cluster, log, &basis.meta, &basis.env);
             opened.await.map(Some)
         }
-        None => {
+        (None, _) => {
             standard::none(&basis.meta).await?;
             Ok(None)
         }
@@ -622,6 +655,8 @@ async fn refuse_losses(
     };
     // An old copy of the data directory misses chunks too, and has another remedy.
     claims.renew(Duration::MAX).await?;
+    // The survey does not wait for a store that holds the metadata and is unavailable.
+    retry(|| basis.meta.linearize()).await?;
     let options = wal.options();
     let survey = Survey {
         store: &*wal.stores()[0],

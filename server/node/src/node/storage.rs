@@ -6,7 +6,7 @@ use crate::channel::chunk_reader::ChunkReader;
 use crate::channel::claims::Claims;
 use crate::channel::flusher::Flusher;
 use crate::channel::gc::{Garbage, GarbageCollector};
-use crate::config::NodeConfig;
+use crate::config::{MetadataMode, NodeConfig};
 use crate::node::Basis;
 use crate::segments::cache::zone::ZonePeers;
 use crate::segments::cache::{PageCache, PageCacheOptions};
@@ -42,12 +42,12 @@ impl Storage {
             None => PageCache::new(to.store.clone(), &options),
         };
         let (clock, meta) = (basis.clock.clone(), basis.meta.clone());
-        let claims = Claims::new(
-            basis.node,
-            config.data_dir.clone(),
-            basis.env.clone(),
-            wals.clone(),
-        );
+        let claims = match (config.metadata, &config.data_dir) {
+            (MetadataMode::Disk, Some(data_dir)) => {
+                Claims::new(basis.node, data_dir.clone(), basis.env.clone(), wals.clone())
+            }
+            _ => Claims::not_needed(),
+        };
         let (garbage, collector) = Garbage::new(wals.clone(), claims.clone(), config.trims.readers);
         let (footers, pieces) = (config.footer_cache_bytes, config.chunk_cache_bytes);
         let ahead = config.read_ahead_bytes;

@@ -1,7 +1,7 @@
 //! The token of the operator, from which all others come.
 //!
-//! It is in a file: one that the operator names, or else one that the first node of a cell makes. A secret that was
-//! revoked or replaced stays invalid, whatever files say: it may have leaked.
+//! It is in a setting or in a file that the operator names, or else in a file that the first node of a cell makes.
+//! A secret that was revoked or replaced stays invalid, whatever files say: it may have leaked.
 //!
 //! A node whose file went back to such a secret does not start, since it would obey a secret that its operator may have
 //! lost. One whose file is only behind those of other nodes does, as in a rolling restart.
@@ -93,6 +93,19 @@ pub async fn take(meta: &Meta, path: &Path, last: &Path) -> Result<(), RootToken
             file = %last.display(),
             %error,
             "failed to record the root token's hash; the next start may not detect a rollback of root-token-file"
+        );
+    }
+    Ok(())
+}
+
+/// Like [`take`], where nothing records the secret of the last start. So one that is no longer valid only gets a
+/// warning. `setting` names where it came from.
+pub async fn take_secret(meta: &Meta, secret: &Secret, setting: &str) -> Result<(), RootTokenError> {
+    if retry(|| install(meta, secret, false)).await? {
+        tracing::info!("using the root token from {setting}");
+    } else {
+        tracing::warn!(
+            "the root token in {setting} was replaced or revoked and is invalid; set the current token or a new one"
         );
     }
     Ok(())

@@ -3,6 +3,7 @@
 //! - Every [`LOOK_INTERVAL`] the node asks the leader how far the group is, and waits until its own metadata have that.
 //!   So it knows of a revocation within a second. It looks at the tokens of open sessions then, too.
 //! - A node that is cut off goes on with the tokens that it knows for `grace`. Then it cannot say who is who.
+//!   With the metadata in the store, it does so only while its lease lasts: a successor may have revoked them.
 //! - A token that is not known may have been issued through another node a moment ago. So the leader is asked before it
 //!   is refused, and once for all who wait. If the leader does not answer, nobody can say whether the token is valid.
 //! - A cluster turns authentication on and off while its nodes run. While it is off, every caller is a [`Guest`], and the
@@ -21,7 +22,7 @@ use http::HeaderMap;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::error::ErrorCode;
 use millrace_raft::error::MetaError;
-use millrace_raft::group::Meta;
+use millrace_raft::group::{Meta, StoreLease};
 use millrace_raft::query::AccessTokenRecord;
 use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
@@ -47,6 +48,8 @@ pub struct Tokens {
     env: Env,
     clock: CellClock,
     grace: Duration,
+    /// Set if the metadata is in the store.
+    lease: Option<StoreLease>,
     /// This node's metadata have everything that was committed by then. On the boot clock, in nanoseconds; 0 before the
     /// leader was heard.
     current_at: AtomicU64,
@@ -87,6 +90,7 @@ impl Guest {
 impl Tokens {
     pub fn new(meta: Meta, env: Env, clock: CellClock, grace: Duration) -> Self {
         Self {
+            lease: meta.store_lease(),
             meta,
             env,
             clock,
@@ -133,11 +137,11 @@ impl Tokens {
         }
         let is_up_to_date = planted(Bug::TokenUnasked) || self.catch_up().await;
         if !self.is_current() {
-            return Err(cut_off());
+            return Err(self.cut_off());
         }
         let token = self
             .find(&hash)?
-            .ok_or_else(|| if is_up_to_date { unknown() } else { cut_off() })?;
+            .ok_or_else(|| if is_up_to_date { unknown() } else { self.cut_off() })?;
         Ok(Caller::with(token, self.clone()))
     }
 
@@ -152,7 +156,7 @@ impl Tokens {
             return Ok(());
         }
         if !self.is_current() {
-            return Err(cut_off());
+            return Err(self.cut_off());
         }
         self.find(hash)?.map(drop).ok_or_else(unknown)
     }
@@ -169,7 +173,20 @@ impl Tokens {
     fn is_current(&self) -> bool {
         let at = self.current_at.load(Ordering::Acquire);
         let passed = nanos(self.env.boot()).saturating_sub(at);
-        at > 0 && (passed <= nanos(self.grace) || planted(Bug::TokensForEver))
+        match &self.lease {
+            Some(lease) => lease.is_valid(),
+            None => at > 0 && (passed <= nanos(self.grace) || planted(Bug::TokensForEver)),
+        }
+    }
+
+    fn cut_off(&self) -> ServiceError {
+        match self.lease {
+            Some(_) => ServiceError::new(
+                ErrorCode::Unavailable,
+                "cannot validate access tokens: this node holds no valid lease on its store; retry",
+            ),
+            None => cut_off(),
+        }
     }
 
     /// Waits until this node's metadata have all that was committed before the call, but not for long. Whether they have.
@@ -215,7 +232,7 @@ impl Tokens {
                 return false;
             };
             let over = match self.find(hash) {
-                _ if !is_current => Some(cut_off()),
+                _ if !is_current => Some(self.cut_off()),
                 Ok(None) => Some(unknown()),
                 // An error of the disk ends the node, not the session.
                 Ok(Some(_)) | Err(_) => None,

@@ -11,6 +11,7 @@ use crate::admin::args::ReachArgs;
 /// `verify` and `sweep` scan everything that a cluster or a standalone node has stored. In a cluster, one
 /// node does the work and reports progress; select it and connect to it with the same options as for
 /// `millrace cluster`. For a standalone node, stop the node first and pass its directory with --data-dir.
+/// For a node with --metadata store, pass only --store; this does not take the store over from a running node.
 ///
 /// Exits with status 0 if no problems were found, and 1 otherwise.
 #[derive(Debug, Args)]
@@ -23,9 +24,9 @@ pub struct StorageArgs {
 pub enum StorageCommand {
     /// Print an object's header and its runs or frames, and validate its checksums
     ///
-    /// Supports chunks and seals (`wal/…`), segment objects (`segments/…`), store markers (`zone`) and claims
-    /// (`claims/…`). A damaged object is printed as far as it is readable, and the command exits with
-    /// status 1.
+    /// Supports chunks and seals (`wal/…`), segment objects (`segments/…`), store markers (`zone`), claims
+    /// (`claims/…`) and metadata (`meta/…`). A damaged object is printed as far as it is readable, and the
+    /// command exits with status 1.
     Inspect {
         /// Path of a file, or an object key if --store is given
         object: String,
@@ -71,7 +72,8 @@ pub enum StorageCommand {
     /// deleted. Objects that cannot be classified (an unrecognized key, or a channel or epoch missing from
     /// the metadata) are reported as `unknown` and kept; inspect them before deleting them manually.
     ///
-    /// In a cluster, deletion starts after readers have had time to finish (the node's --reader-grace).
+    /// In a cluster, deletion starts after readers have had time to finish (the node's --reader-grace). With the
+    /// metadata in the store, it starts after 60 seconds.
     Sweep {
         /// Print what would be deleted and why, without deleting anything
         #[arg(long)]
@@ -92,6 +94,9 @@ pub enum StorageCommand {
 #[derive(Debug, Args)]
 pub struct RepairArgs {
     /// Data directory of the stopped node
+    ///
+    /// For a node with --metadata store, any directory in which the damaged objects can be set aside. The repair
+    /// then takes the store over, which ends a running node.
     #[arg(long, value_name = "DIR")]
     pub data_dir: PathBuf,
     /// Store URL of the node [default: file://DATA_DIR/store]
@@ -113,7 +118,9 @@ pub struct Source {
     pub data_dir: Option<PathBuf>,
 
     /// Store URL of the standalone node [default: file://DATA_DIR/store]
-    #[arg(long, value_name = "URL", requires = "data_dir")]
+    ///
+    /// Without --data-dir, the metadata is read from the store.
+    #[arg(long, value_name = "URL", conflicts_with = "nodes")]
     pub store: Option<String>,
 
     /// Express zones of the standalone node, if it has any

@@ -103,6 +103,12 @@ async fn verify(worker: &Worker, source: &Source, repair: bool) -> anyhow::Resul
                     "repaired": checked.repaired,
                 });
                 printer.print(&json, &print::checked(&checked))?;
+                if checked.broken > 0 && worker.node_may_run() {
+                    printer.note(
+                        "if the node is running, it may have deleted objects since the metadata was read; stop \
+                         it and verify again",
+                    );
+                }
                 return Ok(checked.broken == checked.repaired);
             }
             // Of a later release.

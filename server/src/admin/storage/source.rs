@@ -1,4 +1,4 @@
-//! Where a check or a sweep runs: on a node of a cluster, or in this process on the directory of a stopped node.
+//! Where a check or a sweep runs: on a node of a cluster, or in this process on the metadata of a standalone node.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,7 +7,9 @@ use anyhow::{Context, bail};
 use futures::stream::StreamExt;
 use millrace_api::config::StorageClass;
 use millrace_api::id::NodeId;
-use millrace_raft::group::{Meta, MetaOptions};
+use millrace_raft::bucket::holds_log;
+use millrace_raft::group::{Log, Meta, MetaOptions};
+use millrace_wal::{LogSettings, Use};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -17,12 +19,13 @@ use super::args::Source;
 use crate::admin::client::Client;
 use crate::admin::maintenance::{Maintenance, SweepEvents, VerifyEvents};
 use crate::admin::pb;
-use crate::config::{NodeConfig, Settings};
+use crate::config::{MetadataMode, NodeConfig, Settings};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::env::Env;
+use crate::node::in_store;
 use crate::tasks::cell::Cell;
 use crate::zones::stores::Stores;
-use crate::zones::{class_is_there, standard};
+use crate::zones::{class_is_there, redacted, standard};
 
 /// These commands have no time limit.
 const NO_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -42,27 +45,27 @@ pub struct Here {
     node: Stopped,
 }
 
-/// The locked data directory of a stopped standalone node. Shut its metadata down when done.
+/// The metadata of a standalone node: in its locked data directory, or in its store. Shut it down when done.
 pub struct Stopped {
     pub config: NodeConfig,
     pub meta: Meta,
-    _data_dir: DataDir,
+    _data_dir: Option<DataDir>,
 }
 
 impl Worker {
     /// `writes` says whether the work changes the standard store.
     pub async fn new(source: &Source, writes: bool, env: Env) -> anyhow::Result<Self> {
-        match &source.data_dir {
-            Some(dir) => Here::open(dir, source, writes, env)
+        match (&source.data_dir, &source.store) {
+            (Some(_), _) | (_, Some(_)) => Here::open(source, writes, env)
                 .await
                 .map(Box::new)
                 .map(Self::Here),
-            None => {
+            (None, None) => {
                 let timeout = source.reach.timeout.unwrap_or(NO_TIMEOUT);
                 let client = Client::new(source.reach.resolve()?, env, timeout)?;
                 let address = client.first().await.context(
                     "no node is available. For a standalone node, stop it and pass its data directory with \
-                     --data-dir",
+                     --data-dir, or pass --store if it keeps its metadata there",
                 )?;
                 Ok(Self::Node {
                     client: Box::new(client),
@@ -70,6 +73,11 @@ impl Worker {
                 })
             }
         }
+    }
+
+    /// Whether a node may go on while this process keeps the metadata that it read at the start.
+    pub fn node_may_run(&self) -> bool {
+        matches!(self, Self::Here(here) if here.node.config.metadata == MetadataMode::Store)
     }
 
     /// The latest end of the command.
@@ -137,30 +145,71 @@ fn refused(client: &Client, address: &str, status: &Status) -> anyhow::Error {
 }
 
 impl Stopped {
+    /// Metadata in the store is only read, unless the caller `takes_over`, which ends a running node.
     pub async fn open(
-        dir: &Path,
+        dir: Option<&Path>,
         store: Option<String>,
         express: Option<String>,
+        takes_over: bool,
         env: &Env,
     ) -> anyhow::Result<Self> {
         let settings = Settings {
-            data_dir: Some(dir.to_owned()),
+            data_dir: dir.map(Path::to_owned),
             store,
             express,
             ..Settings::default()
         };
-        let config = NodeConfig::resolve(settings)?;
+        let config = NodeConfig::resolve(settings.clone())?;
         if config.is_in_memory() {
             bail!("an in-memory store is discarded when its node stops, so there is nothing to check");
         }
+        let Some(dir) = dir else {
+            return Self::in_store(settings, takes_over, env).await;
+        };
+        let dir = std::path::absolute(dir)?;
         // Checked first, because locking would create the directory.
-        if !config.data_dir.join("meta").is_dir() {
+        if dir.join("meta").is_dir() {
+            return Self::on_disk(&dir, config, env).await;
+        }
+        let missing = format!("no node metadata found in {}; check --data-dir", dir.display());
+        if settings.store.is_none() {
+            bail!(missing);
+        }
+        Self::in_store(settings, takes_over, env).await.context(missing)
+    }
+
+    async fn in_store(settings: Settings, takes_over: bool, env: &Env) -> anyhow::Result<Self> {
+        let url = settings.store.clone().context("--store is required")?;
+        let name = redacted(&url);
+        let store = env.stores.open_for(&url, Use::ReadOnly, &LogSettings::default());
+        let store = store.context(name.clone())?;
+        if !holds_log(&*store).await.context(name.clone())? {
             bail!(
-                "no node metadata found in {}; check --data-dir",
-                config.data_dir.display()
+                "store {name} holds no metadata. If its node keeps the metadata on disk, stop the node and pass \
+                 its --data-dir"
             );
         }
-        let data_dir = match DataDir::lock(&config.data_dir) {
+        let config = NodeConfig::resolve(Settings {
+            metadata: Some(MetadataMode::Store),
+            ..settings
+        })?;
+        let (log, data_dir) = if takes_over {
+            let data_dir = config.data_dir.as_deref().map(DataDir::lock).transpose()?;
+            let store = standard::open_with_metadata(&url, env).await?;
+            (in_store::log(store, &config, env), data_dir)
+        } else {
+            (Log::ReadOnly(store), None)
+        };
+        let meta = Meta::open_standalone(in_store::options(log, env)).await;
+        Ok(Self {
+            config,
+            meta: meta.with_context(|| format!("failed to open the metadata in {name}"))?,
+            _data_dir: data_dir,
+        })
+    }
+
+    async fn on_disk(dir: &Path, config: NodeConfig, env: &Env) -> anyhow::Result<Self> {
+        let data_dir = match DataDir::lock(dir) {
             Err(error @ DataDirError::InUse { .. }) => {
                 return Err(error).context(
                     "a node is running on this data directory; stop it first. In a cluster, `verify` \
@@ -179,20 +228,22 @@ impl Stopped {
             bail!(
                 "{} belongs to a cluster node, whose local metadata may be out of date; start the node and \
                  connect to it with --node",
-                config.data_dir.display()
+                dir.display()
             );
         }
         Ok(Self {
             config,
             meta,
-            _data_dir: data_dir,
+            _data_dir: Some(data_dir),
         })
     }
 }
 
 impl Here {
-    async fn open(dir: &Path, source: &Source, writes: bool, env: Env) -> anyhow::Result<Self> {
-        let node = Stopped::open(dir, source.store.clone(), source.express.clone(), &env).await?;
+    async fn open(source: &Source, writes: bool, env: Env) -> anyhow::Result<Self> {
+        let dir = source.data_dir.as_deref();
+        // A sweep needs no takeover: what any state of the metadata proves to be an orphan stays one.
+        let node = Stopped::open(dir, source.store.clone(), source.express.clone(), false, &env).await?;
         match Self::maintenance(&node.config, writes, &node.meta, &env).await {
             Ok((maintenance, looking)) => Ok(Self {
                 maintenance,
@@ -237,7 +288,11 @@ impl Here {
             zones.looked(ZONES_PATIENCE).await;
         }
         let cell = Cell::new(meta, &stores);
-        // Nobody reads what a stopped node has stored.
-        Ok((Maintenance::new(cell, Duration::ZERO), looking))
+        let grace = match config.metadata {
+            // Nobody reads what a stopped node has stored.
+            MetadataMode::Disk => Duration::ZERO,
+            MetadataMode::Store => config.trims.readers,
+        };
+        Ok((Maintenance::new(cell, grace), looking))
     }
 }

@@ -1,4 +1,4 @@
-//! `millrace token`: asks the API of the node on this machine, where its owner needs no token.
+//! `millrace token`: asks the API of the node on this machine, where its owner needs no token, or that at a URL.
 
 pub mod args;
 
@@ -29,7 +29,10 @@ const PATH: &str = "access-tokens";
 ///
 /// If it did not do what was asked. The text is for the operator.
 pub async fn run(args: TokenArgs, env: Env) -> anyhow::Result<()> {
-    let api = Api::at_socket(&socket_in(&data_dir(&args)?))?;
+    let api = match &args.url {
+        Some(url) => Api::at_url(url, args.token.as_deref(), args.insecure)?,
+        None => Api::at_socket(&socket_in(&data_dir(&args)?))?,
+    };
     match args.command {
         TokenCommand::Issue(asked) => {
             for warning in asked.warnings() {

@@ -78,7 +78,8 @@ impl From<DirectoryError> for ClaimError {
 /// The claims of this process. Clones share them.
 #[derive(Clone)]
 pub struct Claims {
-    shared: Arc<Shared>,
+    /// `None` if no claims are needed.
+    shared: Option<Arc<Shared>>,
 }
 
 struct Shared {
@@ -105,7 +106,7 @@ impl Claims {
     /// For the node whose data directory this is, which this process has locked. Claims nothing yet.
     pub fn new(node: NodeId, directory: PathBuf, env: Env, wals: Wals) -> Self {
         Self {
-            shared: Arc::new(Shared {
+            shared: Some(Arc::new(Shared {
                 node,
                 directory,
                 env,
@@ -113,8 +114,14 @@ impl Claims {
                 begun: watch::Sender::default(),
                 making: Mutex::default(),
                 lost: watch::Sender::default(),
-            }),
+            })),
         }
+    }
+
+    /// For a node whose metadata is in the store, so that no copy of it can be old. A superseded process deletes only
+    /// what a stored entry has released, and its successor has that entry too.
+    pub fn not_needed() -> Self {
+        Self { shared: None }
     }
 
     /// `Ok` if a claim counts that was begun less than `age` ago: copies that were made before it are refused from now
@@ -124,28 +131,29 @@ impl Claims {
     ///
     /// [`ClaimError::OldCopy`] is for good: this process must write and delete nothing more.
     pub async fn renew(&self, age: Duration) -> Result<(), ClaimError> {
+        let Some(shared) = &self.shared else { return Ok(()) };
         let asked = Instant::now();
         let is_enough = || {
-            let begun = *self.shared.begun.borrow();
+            let begun = *shared.begun.borrow();
             begun.is_some_and(|begun| begun > asked || asked - begun < age)
         };
         // An earlier claim may be enough. Then there is no wait for a store that takes no new one.
         if is_enough() {
             return Ok(());
         }
-        let _making = self.shared.making.lock().await;
+        let _making = shared.making.lock().await;
         if is_enough() {
             return Ok(());
         }
         let now = Instant::now();
-        match self.shared.claim().await {
+        match shared.claim().await {
             Ok(()) => {
-                self.shared.begun.send_replace(Some(now));
+                shared.begun.send_replace(Some(now));
                 Ok(())
             }
             Err(error) => {
                 if let ClaimError::OldCopy(_) = error {
-                    self.shared.lost.send_replace(Some(error.clone()));
+                    shared.lost.send_replace(Some(error.clone()));
                 }
                 Err(error)
             }
@@ -154,7 +162,8 @@ impl Claims {
 
     /// Resolves when the directory has turned out to be an old copy.
     pub async fn lost(&self) -> ClaimError {
-        let mut lost = self.shared.lost.subscribe();
+        let Some(shared) = &self.shared else { return std::future::pending().await };
+        let mut lost = shared.lost.subscribe();
         loop {
             if let Some(error) = lost.borrow_and_update().clone() {
                 return error;

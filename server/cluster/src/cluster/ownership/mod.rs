@@ -198,6 +198,12 @@ impl Ownership {
                 self.release(vec![released(channel, epoch, sealed_end)]).await;
             }
             Exit::Fenced(_, by) if alone => return Err(ExitReason::Fenced { channel, by }),
+            Exit::Failed(RecoveryError::Meta(error))
+                if error.retryable() && self.parts.meta.store_lease().is_some() =>
+            {
+                tracing::warn!(%channel, %error, "failed to take over the channel; waiting for the store");
+                self.exclude(channel, RETRY_PAUSE);
+            }
             // Standard streams do not suffer for what the Express zones lack.
             Exit::Failed(cause) if alone && !self.is_express(channel) => {
                 return Err(ExitReason::Recovery { channel, cause });

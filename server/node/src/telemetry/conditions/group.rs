@@ -21,6 +21,11 @@ impl Watch {
             seen.push(Sighting::new(&STUCK, why));
         }
         let Some(control) = &self.of.control else {
+            if !self.of.channels.may_answer() {
+                let why = "the store has not renewed this node's lease; reads, tail checks and metadata \
+                           changes are blocked until the store answers again";
+                seen.push(Sighting::new(&NO_LEASE, why));
+            }
             return seen;
         };
         if let Some(policy) = &self.of.policy

@@ -28,21 +28,24 @@ use super::source::Stopped;
 use crate::channel::claims::Claims;
 use crate::channel::losses::{Content, Survey};
 use crate::channel::wals::Wals;
+use crate::config::MetadataMode;
 use crate::data_dir::create_private;
 use crate::env::Env;
 use crate::zones::{redacted, standard};
 
 /// `false` if there is damage that was not repaired.
 pub async fn run(args: RepairArgs, env: Env) -> anyhow::Result<bool> {
-    let node = Stopped::open(&args.data_dir, args.store.clone(), None, &env).await?;
-    let done = repair(&node, args.accept_data_loss, &env).await;
+    let is_accepted = args.accept_data_loss;
+    let node = Stopped::open(Some(&args.data_dir), args.store.clone(), None, is_accepted, &env).await?;
+    let data_dir = node.config.data_dir.as_deref().unwrap_or(&args.data_dir);
+    let done = repair(&node, data_dir, is_accepted, &env).await;
     node.meta.shutdown().await;
     let report = done?;
     Printer::new(args.json).print(&report, &report.text())?;
     Ok(report.damaged == report.repaired)
 }
 
-async fn repair(node: &Stopped, is_accepted: bool, env: &Env) -> anyhow::Result<Report> {
+async fn repair(node: &Stopped, data_dir: &Path, is_accepted: bool, env: &Env) -> anyhow::Result<Report> {
     let Some(url) = &node.config.store else {
         bail!("the node has no store to repair; replace a damaged replica store with --express-replace");
     };
@@ -52,7 +55,7 @@ async fn repair(node: &Stopped, is_accepted: bool, env: &Env) -> anyhow::Result<
         Some(salvage) => standard::identify(url, salvage.clone(), &node.meta).await?,
         None => standard::attach(url, is_accepted, &node.meta, env).await?,
     };
-    let swap = Swap::new(&*zone.store, &node.config.data_dir);
+    let swap = Swap::new(&*zone.store, data_dir);
     if is_accepted {
         swap.finish_interrupted().await?;
     }
@@ -71,12 +74,18 @@ async fn repair(node: &Stopped, is_accepted: bool, env: &Env) -> anyhow::Result<
     if !report.damaged || !is_accepted {
         return Ok(report);
     }
-    // To an old copy of the data directory, chunks that were flushed since look lost.
-    let wal = Wal::new(vec![zone.clone()], 1, WalOptions::default())?;
-    let wals = Wals::new(node.meta.clone(), Some(wal));
-    let data_dir = &node.config.data_dir;
-    let claims = Claims::new(NodeId::ALONE, data_dir.clone(), env.clone(), wals);
-    claims.renew(Duration::ZERO).await?;
+    // To an old copy of the metadata, or after a newer process has started, chunks that were flushed since look lost.
+    match node.config.metadata {
+        MetadataMode::Disk => {
+            let wal = Wal::new(vec![zone.clone()], 1, WalOptions::default())?;
+            let wals = Wals::new(node.meta.clone(), Some(wal));
+            let claims = Claims::new(NodeId::ALONE, data_dir.to_owned(), env.clone(), wals);
+            claims.renew(Duration::ZERO).await?;
+        }
+        MetadataMode::Store => {
+            node.meta.linearize().await?;
+        }
+    }
     let aside = data_dir.join(format!("damaged-chunks-{}", env.now_ms()));
     for (id, change) in changes.iter().rev() {
         keep_original(&survey, *id, &aside).await?;
