@@ -13,6 +13,7 @@ use clap::{Args, Parser, Subcommand};
 use millrace_jepsen::check::{self, Verdict, timeline};
 use millrace_jepsen::history;
 use millrace_jepsen::hostile;
+use millrace_jepsen::live::bucket;
 use millrace_jepsen::live::cluster::Plan;
 use millrace_jepsen::live::run::{Run, Until, run_dir};
 use millrace_jepsen::live::zones;
@@ -20,6 +21,7 @@ use millrace_jepsen::measure::balance::balance;
 use millrace_jepsen::measure::creations::creations;
 use millrace_jepsen::measure::forwarding::forwarding;
 use millrace_jepsen::measure::moves::moves;
+use millrace_jepsen::measure::restart::restart;
 use millrace_jepsen::measure::resume::{Way, Who, resume};
 use millrace_jepsen::measure::upgrade::upgrades;
 use millrace_jepsen::nemesis::Nemesis;
@@ -48,6 +50,8 @@ struct Cli {
 enum Command {
     /// Run a cluster of real processes, do things to it, and judge what its clients saw
     Live(Live),
+    /// Kill and supersede a standalone node that has its metadata in the store, and judge what its clients saw
+    Bucket(Bucket),
     /// Run misbehaving clients beside a well-behaved tenant, on nodes under a memory cap
     Hostile(Hostile),
     /// Judge the history of one stream
@@ -142,6 +146,41 @@ struct Live {
     further: Vec<String>,
 }
 
+/// Under load, a node with --metadata store is killed and started without any local state, or a second process takes over
+/// while the first is suspended or still runs, with clients at both. The first has to exit with an error. In the end
+/// every stream is read again, every acknowledged creation is looked up, and `millrace storage verify` runs.
+#[derive(Args)]
+struct Bucket {
+    /// The program to test [default: the `millrace` beside this one]
+    #[arg(long, value_name = "PATH", env = "MILLRACE_BIN")]
+    millrace: Option<PathBuf>,
+    /// An S3 server to store on, s3://BUCKET?endpoint=http://HOST:PORT…; credentials come from the environment
+    /// [default: a directory]
+    #[arg(long, value_name = "URL", env = "MILLRACE_JEPSEN_STORE")]
+    store: Option<String>,
+    /// Kills of a serving process. Some of the following starts are killed as well
+    #[arg(long, default_value_t = 200, value_name = "N")]
+    kills: u64,
+    /// Takeovers from a suspended process [default: a tenth of --kills]
+    #[arg(long, value_name = "N")]
+    suspensions: Option<u64>,
+    /// Takeovers from a running process [default: a twentieth of --kills]
+    #[arg(long, value_name = "N")]
+    overlaps: Option<u64>,
+    /// Independent nodes that share the work, since each mostly waits for a lease to end
+    #[arg(long, default_value_t = 3, value_name = "N")]
+    jobs: usize,
+    /// Decides all choices, though not their timing [default: random, and printed]
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Directory for logs and histories, which is kept after a finding [default: a new temporary one]
+    #[arg(long)]
+    dir: Option<PathBuf>,
+    /// Print the report as JSON
+    #[arg(long)]
+    json: bool,
+}
+
 /// Clients stall, flood, idle and never read, in every protocol: without a token, with a read-only token, and with one that
 /// may append to their own basin. They connect only to the nodes that this command starts on loopback. Needs Linux.
 ///
@@ -229,6 +268,14 @@ enum What {
         #[arg(long, default_value_t = 100_000, value_name = "N")]
         streams: usize,
     },
+    /// How long a standalone node with its metadata in the store takes to serve again, after a stop and after a kill
+    Restart {
+        #[arg(long, default_value_t = 100_000, value_name = "N")]
+        streams: usize,
+        /// An S3 server to store on, s3://BUCKET?endpoint=http://HOST:PORT… [default: a directory, see --shape]
+        #[arg(long, value_name = "URL", env = "MILLRACE_JEPSEN_STORE")]
+        store: Option<String>,
+    },
     /// How the load of a cluster is evened out, when all streams are on one node and one has a quarter of all appends
     Balance {
         /// How long it is watched; a new leader looks on for a minute before it has streams move
@@ -279,6 +326,7 @@ struct Check {
 fn main() -> ExitCode {
     let said = match Cli::parse().command {
         Command::Live(live) => live.run(),
+        Command::Bucket(bucket) => bucket.run(),
         Command::Hostile(hostile) => hostile.run(),
         Command::Check(check) => check.run(),
         Command::Measure(measure) => measure.run(),
@@ -401,6 +449,38 @@ impl Live {
     }
 }
 
+impl Bucket {
+    fn run(self) -> anyhow::Result<u8> {
+        let seed = self.seed.unwrap_or_else(drawn);
+        // Below --dir, because it is removed afterwards.
+        let dir = self.dir.map(|dir| dir.join(format!("bucket-{seed:016x}")));
+        let run = bucket::Run {
+            program: millrace(self.millrace)?,
+            dir: run_dir(dir, seed),
+            store: self.store,
+            kills: self.kills,
+            suspensions: self.suspensions.unwrap_or(self.kills.div_ceil(10)),
+            overlaps: self.overlaps.unwrap_or(self.kills.div_ceil(20)),
+            jobs: self.jobs,
+            seed,
+        };
+        eprintln!("seed {seed}, files in {}", run.dir.display());
+        let report = until_signal(run.run(|round| eprintln!("{round}")))?;
+        let good = report.is_good();
+        let (text, json) = figures(report)?;
+        println!("{}", if self.json { json } else { text });
+        if !good {
+            return Ok(BROKEN);
+        }
+        eprintln!(
+            "{} kills, {} suspensions and {} overlaps without a finding",
+            run.kills, run.suspensions, run.overlaps
+        );
+        std::fs::remove_dir_all(&run.dir).with_context(|| format!("cannot remove {}", run.dir.display()))?;
+        Ok(GOOD)
+    }
+}
+
 impl Hostile {
     fn run(self) -> anyhow::Result<u8> {
         let seed = self.seed.unwrap_or_else(drawn);
@@ -489,6 +569,10 @@ impl Measure {
                     figures(found)
                 }
                 What::Creations { streams } => figures(creations(plan, streams).await?),
+                What::Restart { streams, store } => {
+                    let store = plan.store.clone().or(store);
+                    figures(restart(Plan { store, ..plan }, streams).await?)
+                }
                 What::Upgrade { rolls, pause_max, .. } => {
                     let found = upgrades(plan, rolls, |pass| eprintln!("{pass}")).await?;
                     good = found.is_good(pause_max);

@@ -49,6 +49,8 @@ pub struct Plan {
 #[derive(Debug)]
 pub struct Cluster {
     plan: Plan,
+    /// See [`Cluster::standalone`].
+    is_standalone: bool,
     /// Where they stand.
     pub network: Network,
     /// What they store on.
@@ -87,6 +89,23 @@ pub struct Fallen {
 impl Cluster {
     /// Starts all nodes and waits until each serves.
     pub async fn start(plan: Plan, network: Network, within: Duration) -> anyhow::Result<Self> {
+        let mut cluster = Self::new(plan, network, false).await?;
+        for node in 0..cluster.len() {
+            cluster.start_node(node)?;
+        }
+        for node in 0..cluster.len() {
+            cluster.serves(node, within).await?;
+        }
+        Ok(cluster)
+    }
+
+    /// Places for processes of one standalone node with its metadata in the store. None is started. The first place has
+    /// no data directory, and the others get an empty one at every start.
+    pub async fn standalone(plan: Plan) -> anyhow::Result<Self> {
+        Self::new(plan, Network::loopback("a standalone node has no peers"), true).await
+    }
+
+    async fn new(plan: Plan, network: Network, is_standalone: bool) -> anyhow::Result<Self> {
         std::fs::create_dir_all(&plan.dir).with_context(|| format!("cannot make {}", plan.dir.display()))?;
         let ports = Ports::reserve(2 * plan.nodes + 1).context("no ports for the nodes")?;
         let nodes = (0..plan.nodes).map(|node| Node {
@@ -97,7 +116,8 @@ impl Cluster {
         });
         let store = Store::new(plan.store.as_deref(), &plan.dir, &network, plan.nodes).await?;
         let zones = Zones::new(plan.zones, plan.store.as_deref(), &plan.dir, &network, plan.nodes).await?;
-        let mut cluster = Self {
+        Ok(Self {
+            is_standalone,
             clocks: Clocks::new(plan.clocks, &plan.dir)?,
             programs: Programs::new(plan.program.clone(), plan.also.clone(), plan.nodes),
             store,
@@ -109,14 +129,7 @@ impl Cluster {
             _ports: ports,
             network,
             plan,
-        };
-        for node in 0..cluster.len() {
-            cluster.start_node(node)?;
-        }
-        for node in 0..cluster.len() {
-            cluster.serves(node, within).await?;
-        }
-        Ok(cluster)
+        })
     }
 
     /// How many nodes.
@@ -178,9 +191,11 @@ impl Cluster {
             .map(|(id, node)| format!("{id}={}", node.cluster))
             .collect();
         let it = &self.nodes[node];
-        let process = self
-            .command(release, node, node, it.cluster)?
-            .args(["--peers", &peers.join(",")])
+        let mut command = self.command(release, node, node, it.cluster)?;
+        if !self.is_standalone {
+            command.args(["--peers", &peers.join(",")]);
+        }
+        let process = command
             .args(["--http-addr", &it.http.to_string()])
             .spawn()
             .with_context(|| format!("cannot start the {release:?} release"))?;
@@ -201,17 +216,27 @@ impl Cluster {
         let output = append_to(&self.log(node))?;
         let timeout = humantime::format_duration(self.plan.election_timeout);
         let mut command = self.network.command(place, self.programs.path(release)?);
+        command.arg("server");
+        let data_dir = self.data_dir(node);
+        if self.is_standalone {
+            command.args(["--metadata", "store"]);
+            if data_dir.exists() {
+                std::fs::remove_dir_all(&data_dir)?;
+            }
+        } else {
+            command
+                .args(["--node-id", &(node + 1).to_string()])
+                .args(["--cluster-addr", &cluster.to_string()])
+                .arg("--cluster-plain")
+                .args(["--zone", &format!("zone-{}", node + 1)])
+                .args(["--election-timeout", &timeout.to_string()]);
+        }
+        if !self.is_standalone || node > 0 {
+            command.arg("--data-dir").arg(data_dir);
+        }
         command
-            .arg("server")
-            .args(["--node-id", &(node + 1).to_string()])
-            .args(["--cluster-addr", &cluster.to_string()])
-            .arg("--cluster-plain")
-            .args(["--zone", &format!("zone-{}", node + 1)])
-            .args(["--election-timeout", &timeout.to_string()])
             .args(["--channels", &self.plan.channels.to_string()])
             .args(["--store", &self.store.url(node)])
-            .arg("--data-dir")
-            .arg(self.data_dir(node))
             // Names are used again soon.
             .args(["--deletion-grace", "1s"])
             .args(["--log", "info,openraft=warn", "--log-format", "json"])

@@ -1,6 +1,7 @@
 //! Runs real processes on this machine, causes real faults, and judges what the clients saw.
 
 pub mod admin;
+pub mod bucket;
 pub mod clocks;
 pub mod cluster;
 pub mod edge;

@@ -1,7 +1,7 @@
 //! Runs rounds: clients work, a fault comes and goes, the cluster must serve again, and what the clients saw is judged.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -31,7 +31,7 @@ const HEALS_WITHIN: Duration = Duration::from_secs(60);
 /// Clients work undisturbed for so long before a fault and after it.
 const CALM: Duration = Duration::from_millis(1500);
 /// From the stop until the last client has ended its last operation.
-const CLIENTS_END_WITHIN: Duration = Duration::from_secs(120);
+pub(super) const CLIENTS_END_WITHIN: Duration = Duration::from_secs(120);
 
 /// What to run.
 #[derive(Debug, Clone)]
@@ -218,7 +218,8 @@ impl Run {
             }
         };
         findings.extend(ended_by_themselves(cluster));
-        let judged = self.judged(round, cluster, &tracks, &basins).await?;
+        let dir = cluster.plan().dir.join(format!("round-{round:03}"));
+        let judged = judge_all(&dir, &tracks, &basins, self.keep).await?;
         findings.extend(
             judged
                 .iter()
@@ -280,35 +281,34 @@ impl Run {
             findings,
         ))
     }
+}
 
-    async fn judged(
-        &self,
-        round: u64,
-        cluster: &Cluster,
-        tracks: &[Track],
-        basins: &[Basin],
-    ) -> anyhow::Result<Vec<Judgement>> {
-        let dir = cluster.plan().dir.join(format!("round-{round:03}"));
-        std::fs::create_dir_all(&dir)?;
-        let mut judged = Vec::new();
-        for (number, track) in tracks.iter().enumerate() {
-            let reads = if track.deleted {
-                Vec::new()
-            } else {
-                last_reads(track, basins, HEALS_WITHIN).await
-            };
-            let name = match tracks.len() {
-                1 => "history".to_owned(),
-                _ => format!("history-{number}"),
-            };
-            let (track, path) = (track.clone(), dir.join(name));
-            judged.push(tokio::task::spawn_blocking(move || judge(&track, &reads, &path)).await??);
-        }
-        if !self.keep && judged.iter().all(|it| it.findings.is_empty()) {
-            std::fs::remove_dir_all(&dir)?;
-        }
-        Ok(judged)
+/// Reads and judges the streams of a round. Their histories stay in `dir` if something is wrong, or to `keep` them.
+pub(super) async fn judge_all(
+    dir: &Path,
+    tracks: &[Track],
+    basins: &[Basin],
+    keep: bool,
+) -> anyhow::Result<Vec<Judgement>> {
+    std::fs::create_dir_all(dir)?;
+    let mut judged = Vec::new();
+    for (number, track) in tracks.iter().enumerate() {
+        let reads = if track.deleted {
+            Vec::new()
+        } else {
+            last_reads(track, basins, HEALS_WITHIN).await
+        };
+        let name = match tracks.len() {
+            1 => "history".to_owned(),
+            _ => format!("history-{number}"),
+        };
+        let (track, path) = (track.clone(), dir.join(name));
+        judged.push(tokio::task::spawn_blocking(move || judge(&track, &reads, &path)).await??);
     }
+    if !keep && judged.iter().all(|it| it.findings.is_empty()) {
+        std::fs::remove_dir_all(dir)?;
+    }
+    Ok(judged)
 }
 
 /// Every node serves, and through each of them an append and a read of it succeed; every channel is served by somebody,
@@ -335,7 +335,7 @@ async fn whole(cluster: &mut Cluster, seed: u64) -> anyhow::Result<()> {
     zones::whole(cluster, HEALS_WITHIN).await
 }
 
-fn ended_by_themselves(cluster: &mut Cluster) -> Vec<String> {
+pub(super) fn ended_by_themselves(cluster: &mut Cluster) -> Vec<String> {
     cluster
         .fallen()
         .into_iter()
@@ -343,12 +343,12 @@ fn ended_by_themselves(cluster: &mut Cluster) -> Vec<String> {
         .collect()
 }
 
-fn basin_of(cluster: &Cluster, node: usize, seed: u64) -> anyhow::Result<Basin> {
+pub(super) fn basin_of(cluster: &Cluster, node: usize, seed: u64) -> anyhow::Result<Basin> {
     let client: Client = client_of(cluster, node, seed)?;
     Ok(client.basin(BASIN)?)
 }
 
-fn outcomes(tracks: &[Track]) -> BTreeMap<&'static str, u64> {
+pub(super) fn outcomes(tracks: &[Track]) -> BTreeMap<&'static str, u64> {
     let mut outcomes = BTreeMap::new();
     for event in tracks.iter().flat_map(|track| track.recorder.events()) {
         if let Phase::Finish(finish) = event.event {

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::{basin, start};
 use crate::live::cluster::Plan;
 
-const CLIENTS: usize = 64;
+pub(super) const CLIENTS: usize = 64;
 const STOPS_WITHIN: Duration = Duration::from_secs(60);
 
 /// Streams of one basin.
@@ -70,7 +70,7 @@ pub async fn creations(plan: Plan, streams: usize) -> anyhow::Result<Creations> 
     })
 }
 
-async fn create(basin: Basin, next: Arc<AtomicUsize>, streams: usize) -> anyhow::Result<()> {
+pub(super) async fn create(basin: Basin, next: Arc<AtomicUsize>, streams: usize) -> anyhow::Result<()> {
     loop {
         let number = next.fetch_add(1, Ordering::Relaxed);
         if number >= streams {
@@ -82,7 +82,7 @@ async fn create(basin: Basin, next: Arc<AtomicUsize>, streams: usize) -> anyhow:
 }
 
 /// Seconds until all were listed.
-async fn list(basin: &Basin, streams: usize) -> anyhow::Result<f64> {
+pub(super) async fn list(basin: &Basin, streams: usize) -> anyhow::Result<f64> {
     let began = Instant::now();
     let mut listed = 0;
     let mut names = std::pin::pin!(basin.streams(ListOptions::default()));

@@ -6,6 +6,7 @@ pub mod balance;
 pub mod creations;
 pub mod forwarding;
 pub mod moves;
+pub mod restart;
 pub mod resume;
 pub mod steady;
 pub mod upgrade;

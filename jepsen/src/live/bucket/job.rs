@@ -1,0 +1,219 @@
+//! One node over many rounds, and all that it has acknowledged in them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use futures::StreamExt;
+use millrace_client::{Basin, BasinConfig, ListOptions, StreamConfig};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::Round;
+use super::fault::{Fault, PATIENCE};
+use crate::live::cluster::{Cluster, Plan};
+use crate::live::judge::last_reads;
+use crate::live::report::{FaultReport, RoundReport};
+use crate::live::run::{CLIENTS_END_WITHIN, basin_of, ended_by_themselves, judge_all, outcomes};
+use crate::live::{BASIN, builder_of, way_to};
+use crate::workload::{Pulse, Setting, Track};
+
+/// The mean pause of a client between two operations.
+const PAUSE: Duration = Duration::from_millis(10);
+
+pub(super) struct Job {
+    cluster: Cluster,
+    /// The place of the process that serves.
+    serving: usize,
+    /// Of the rounds so far.
+    tracks: Vec<Track>,
+    /// Streams whose creation was acknowledged.
+    created: BTreeSet<String>,
+    seed: u64,
+}
+
+impl Job {
+    pub async fn start(plan: Plan, seed: u64) -> anyhow::Result<Self> {
+        let mut cluster = Cluster::standalone(plan).await?;
+        cluster.start_node(0)?;
+        cluster.serves(0, PATIENCE).await?;
+        let basin = builder_of(&cluster, 0).build()?.basin(BASIN)?;
+        basin.ensure(BasinConfig::default()).await?;
+        Ok(Self {
+            cluster,
+            serving: 0,
+            tracks: Vec::new(),
+            created: BTreeSet::new(),
+            seed,
+        })
+    }
+
+    pub async fn round(&mut self, round: Round) -> anyhow::Result<RoundReport> {
+        let places = match round.fault {
+            Fault::Kill => vec![self.serving],
+            Fault::Suspend | Fault::Overlap => vec![self.serving, 1 - self.serving],
+        };
+        let basins = places.iter().map(|at| basin_of(&self.cluster, *at, round.seed));
+        let basins = basins.collect::<anyhow::Result<Vec<_>>>()?;
+        let pulse = Pulse::default();
+        let (stop, stopped) = watch::channel(false);
+        let setting = Setting {
+            basins,
+            ways: places.iter().map(|at| way_to(&self.cluster, *at)).collect(),
+            prefix: format!("r{}-", round.number),
+            seed: round.seed,
+            pause: PAUSE,
+            stop: stopped,
+            pulse: pulse.clone(),
+            clocks_agree: true,
+        };
+        let (disturbed, tracks, created) = {
+            let disturbance = async {
+                let disturbed = self.disturb(round, &pulse).await;
+                stop.send_replace(true);
+                disturbed
+            };
+            let mut stopping = setting.stop.clone();
+            let clients = async {
+                let over = async {
+                    let _ = stopping.wait_for(|stop| *stop).await;
+                    sleep(CLIENTS_END_WITHIN).await;
+                };
+                tokio::select! {
+                    tracks = round.workload.run(setting.clone()) => Some(tracks),
+                    () = over => None,
+                }
+            };
+            tokio::join!(disturbance, clients, create_streams(&setting))
+        };
+        let silence = pulse.longest_silence();
+        self.created.extend(created?);
+        let mut findings = Vec::from_iter(disturbed.err().map(|error| format!("{error:#}")));
+        let tracks = tracks.context("clients did not end")?.unwrap_or_else(|error| {
+            findings.push(format!("the workload could not go on: {error}"));
+            Vec::new()
+        });
+        findings.extend(ended_by_themselves(&mut self.cluster));
+        let mut operations = 0;
+        // Otherwise no process may be there to read from.
+        if findings.is_empty() {
+            let dir = self.cluster.plan().dir.join(format!("round-{:03}", round.number));
+            for judged in judge_all(&dir, &tracks, &[self.basin()?], false).await? {
+                operations += judged.operations;
+                let stream = &judged.stream;
+                findings.extend(judged.findings.iter().map(|text| format!("{stream}: {text}")));
+            }
+        }
+        let report = RoundReport {
+            round: round.number,
+            workload: format!("{:?}", round.workload).to_lowercase(),
+            fault: FaultReport {
+                name: format!("{:?}", round.fault).to_lowercase(),
+                state: "installed",
+                target: format!("{} times", round.times),
+                detail: String::new(),
+                silence,
+            },
+            operations,
+            outcomes: outcomes(&tracks),
+            moves: 0,
+            findings,
+        };
+        let stays = |track: &Track| !track.deleted && !track.may_vanish;
+        self.tracks.extend(tracks.into_iter().filter(stays));
+        Ok(report)
+    }
+
+    /// Injects the faults of the round, each after the serving process has acknowledged something.
+    async fn disturb(&mut self, round: Round, pulse: &Pulse) -> anyhow::Result<()> {
+        let mut rng = SmallRng::seed_from_u64(round.seed);
+        for _ in 0..round.times {
+            acknowledges(pulse).await?;
+            sleep(Duration::from_millis(rng.random_range(0..1500))).await;
+            ensure!(
+                self.cluster.fallen().is_empty(),
+                "the serving process ended by itself"
+            );
+            self.serving = round
+                .fault
+                .inject(&mut self.cluster, self.serving, &mut rng)
+                .await?;
+        }
+        acknowledges(pulse).await
+    }
+
+    /// Checks that later processes have lost nothing of earlier rounds, stops the node, and verifies the store. Returns
+    /// what is wrong.
+    pub async fn finish(&mut self) -> anyhow::Result<Vec<String>> {
+        let (basin, mut findings) = (self.basin()?, Vec::new());
+        for track in &self.tracks {
+            // It compares what it reads with what the clients were shown.
+            last_reads(track, std::slice::from_ref(&basin), PATIENCE).await;
+            let found = track.findings.list().into_iter();
+            findings.extend(found.map(|text| format!("{} at the end: {text}", track.stream)));
+        }
+        ensure!(
+            !self.created.is_empty(),
+            "no creation of a stream was acknowledged"
+        );
+        let patient = builder_of(&self.cluster, self.serving).build()?.basin(BASIN)?;
+        let mut listed = std::pin::pin!(patient.streams(ListOptions::default()));
+        while let Some(stream) = listed.next().await {
+            self.created.remove(&stream?.name);
+        }
+        if let Some(first) = self.created.first() {
+            let lost = self.created.len();
+            findings.push(format!(
+                "lost: {lost} streams whose creation was acknowledged, such as {first}"
+            ));
+        }
+        self.cluster.stop(self.serving, PATIENCE).await?;
+        let verified = tokio::process::Command::new(&self.cluster.plan().program)
+            .args(["storage", "verify", "--store", &self.cluster.store.url(0)])
+            .kill_on_drop(true)
+            .output()
+            .await?;
+        if !verified.status.success() {
+            let said = [verified.stdout, verified.stderr].concat();
+            findings.push(format!(
+                "storage verify failed: {}",
+                String::from_utf8_lossy(&said)
+            ));
+        }
+        Ok(findings)
+    }
+
+    fn basin(&self) -> anyhow::Result<Basin> {
+        basin_of(&self.cluster, self.serving, self.seed)
+    }
+}
+
+async fn acknowledges(pulse: &Pulse) -> anyhow::Result<()> {
+    let began = Instant::now();
+    pulse.beats_again(PATIENCE).await;
+    ensure!(
+        began.elapsed() < PATIENCE,
+        "no append was acknowledged for {PATIENCE:?}"
+    );
+    Ok(())
+}
+
+/// Creates streams through each place until the round is over, so that the metadata log grows and is compacted. Returns
+/// those that were acknowledged.
+async fn create_streams(setting: &Setting) -> anyhow::Result<Vec<String>> {
+    let creators = setting.basins.iter().enumerate().map(async |(place, basin)| {
+        let (mut created, mut number) = (Vec::new(), 0_u64);
+        while !setting.is_over() {
+            number += 1;
+            let name = format!("{}created-{place}-{number}", setting.prefix);
+            if basin.stream(&name)?.create(StreamConfig::default()).await.is_ok() {
+                created.push(name);
+            }
+            sleep(2 * PAUSE).await;
+        }
+        anyhow::Ok(created)
+    });
+    Ok(futures::future::try_join_all(creators).await?.concat())
+}
