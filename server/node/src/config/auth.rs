@@ -116,7 +116,10 @@ mod tests {
         let secret = given(&good).unwrap().unwrap();
         assert_eq!(secret.reveal(), "HIDDEN".repeat(6));
         let both = format!("{good}\nroot-token-file = 'root'");
-        for (bad, expected) in [("root-token = 'HIDDEN'", "(got 6)"), (both.as_str(), "root-token-file")] {
+        for (bad, expected) in [
+            ("root-token = 'HIDDEN'", "(got 6)"),
+            (both.as_str(), "root-token-file"),
+        ] {
             let why = given(bad).unwrap_err().to_string();
             assert!(why.contains(expected) && !why.contains("HIDDEN"), "{why}");
         }

@@ -18,7 +18,9 @@ pub enum MetadataMode {
 pub(super) fn resolve(settings: &Settings) -> Result<MetadataMode, ConfigError> {
     let mode = settings.metadata.unwrap_or_default();
     match conflict(settings) {
-        Some(why) if mode == MetadataMode::Store => Err(ConfigError::Invalid(format!("metadata = store {why}"))),
+        Some(why) if mode == MetadataMode::Store => {
+            Err(ConfigError::Invalid(format!("metadata = store {why}")))
+        }
         _ => Ok(mode),
     }
 }
@@ -79,13 +81,25 @@ mod tests {
             (String::new(), "--store"),
             ("data-dir = '/cache'".to_owned(), "--store"),
             ("store = 'none'".to_owned(), "--store"),
-            ("store = 's3://bucket?exclusive=true'".to_owned(), "exclusive=true"),
-            (format!("{STORE}\ncluster-addr = '127.0.0.1:9080'"), "cluster-addr"),
-            (format!("{STORE}\nexpress = 'memory://,memory://,memory://'"), "express"),
+            (
+                "store = 's3://bucket?exclusive=true'".to_owned(),
+                "exclusive=true",
+            ),
+            (
+                format!("{STORE}\ncluster-addr = '127.0.0.1:9080'"),
+                "cluster-addr",
+            ),
+            (
+                format!("{STORE}\nexpress = 'memory://,memory://,memory://'"),
+                "express",
+            ),
             (format!("{STORE}\nauth = 'tokens'"), "MILLRACE_ROOT_TOKEN"),
         ] {
             let why = in_store(&settings).unwrap_err();
-            assert!(why.starts_with("metadata = store") && why.contains(expected), "{why}");
+            assert!(
+                why.starts_with("metadata = store") && why.contains(expected),
+                "{why}"
+            );
         }
     }
 

@@ -115,7 +115,10 @@ pub(super) fn parts(
         channels: channels.clone(),
         usage: usage.clone(),
         // In a cluster each registration brings its own.
-        lease: basis.meta.store_lease().map_or_else(Lease::always, Lease::of_store),
+        lease: basis
+            .meta
+            .store_lease()
+            .map_or_else(Lease::always, Lease::of_store),
         in_cluster: basis.in_cluster,
     }
 }

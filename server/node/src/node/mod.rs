@@ -276,7 +276,8 @@ impl Node {
         tasks.spawn(space::monitor(monitor, channels.clone(), meta.clone()));
         upkeep::finalizing(&basis, &config).begin().await;
         let root_before = audit::root_secret(meta)?;
-        let (auth, security) = access::begin(&config, data_dir.as_ref(), &basis, &mut tasks, &stop.serving).await?;
+        let (auth, security) =
+            access::begin(&config, data_dir.as_ref(), &basis, &mut tasks, &stop.serving).await?;
         warnings::log(&config, auth.requires_tokens());
         let has_new_root = audit::root_secret(meta)?.is_some_and(|now| Some(now) != root_before);
         let (audit_basin, audit_retention) = match &security {

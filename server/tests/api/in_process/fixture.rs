@@ -77,6 +77,11 @@ impl Running {
         assert!(matches!(ended, Ended::Stopped), "{ended:?}");
     }
 
+    /// Waits until the node ends by itself.
+    pub async fn ended(self) -> Ended {
+        self.ended.await.expect("the node does not panic")
+    }
+
     pub async fn create(&self, stream: &StreamName) -> Result<(), ServiceError> {
         let created = self
             .frontend

@@ -162,7 +162,9 @@ impl Claims {
 
     /// Resolves when the directory has turned out to be an old copy.
     pub async fn lost(&self) -> ClaimError {
-        let Some(shared) = &self.shared else { return std::future::pending().await };
+        let Some(shared) = &self.shared else {
+            return std::future::pending().await;
+        };
         let mut lost = shared.lost.subscribe();
         loop {
             if let Some(error) = lost.borrow_and_update().clone() {

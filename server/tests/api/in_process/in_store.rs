@@ -1,0 +1,222 @@
+//! A standalone node with its metadata in the store: restarts without a directory, takeovers, outages, and stores of the
+//! other mode.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use millrace_api::batch::AppendBatch;
+use millrace_api::proto;
+use millrace_raft::bucket::describe;
+use millrace_server::config::{MetadataMode, NodeConfig, Settings};
+use millrace_server::env::Env;
+use millrace_server::error::ServiceError;
+use millrace_server::node::{Ended, Node};
+use millrace_wal::fault::{Cut, Fault, FaultStore, Faults, Op, Rule};
+use millrace_wal::{MemoryStore, ReadRange, ZoneStore};
+use tokio::time::timeout;
+
+use crate::in_process::fixture::{Running, stream};
+use crate::in_process::segments::{eventually, hasty, read_all, tail};
+use crate::node::OneStore;
+
+/// How long a request that must not be answered is watched.
+const WATCHED: Duration = Duration::from_secs(1);
+
+/// A store that outlives its nodes.
+struct Bucket(Arc<MemoryStore>);
+
+impl Bucket {
+    fn new() -> Self {
+        Self(Arc::new(MemoryStore::new()))
+    }
+
+    fn env(&self, faults: &Faults) -> Env {
+        let store = FaultStore::new(self.0.clone(), faults.clone());
+        Env {
+            stores: Arc::new(OneStore(Arc::new(store))),
+            ..Env::system()
+        }
+    }
+
+    /// A process without a directory, and the faults of its own way to the store.
+    async fn start(&self, change: impl FnOnce(&mut Settings)) -> (Running, Faults) {
+        let faults = Faults::new(1);
+        let node = Running::start_in(Path::new(""), self.env(&faults), |settings| {
+            in_store(settings);
+            change(settings);
+        });
+        (node.await, faults)
+    }
+
+    /// The error of a start that must not write to the store.
+    async fn refusal(&self, dir: &Path, change: impl FnOnce(&mut Settings)) -> String {
+        let faults = Faults::new(1);
+        let writes = faults.stall(Rule::new(Fault::None).op(Op::Create), false);
+        let config = NodeConfig::resolve(crate::node::settings(dir, change)).unwrap();
+        tokio::select! {
+            started = Node::start(config, self.env(&faults)) => started.err().expect("a refusal").to_string(),
+            () = writes.reached(1) => panic!("the start writes to the store"),
+        }
+    }
+
+    async fn keys(&self, prefix: &str) -> Vec<String> {
+        self.0.list(prefix, None, usize::MAX).await.unwrap()
+    }
+}
+
+fn on_disk(settings: &mut Settings) {
+    // The URL is not used.
+    settings.store = Some("s3://bucket".into());
+    settings.linger = Some(Duration::from_millis(2));
+}
+
+fn in_store(settings: &mut Settings) {
+    on_disk(settings);
+    settings.metadata = Some(MetadataMode::Store);
+    settings.data_dir = None;
+}
+
+fn first_record() -> AppendBatch {
+    let input = proto::AppendInput {
+        records: vec![proto::AppendRecord::default()],
+        match_seq_num: Some(0),
+        fencing_token: None,
+    };
+    AppendBatch::from_proto(input).unwrap()
+}
+
+/// The request waits, or is refused as unavailable.
+async fn assert_unanswered<T>(what: &str, request: impl Future<Output = Result<T, ServiceError>>) {
+    match timeout(WATCHED, request).await {
+        Err(_) => {}
+        Ok(Err(error)) => assert_eq!(error.kind(), "unavailable", "{what}: {error}"),
+        Ok(Ok(_)) => panic!("{what} was answered"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn flushed_and_unflushed_records_outlive_a_process_without_a_directory() {
+    let (bucket, name) = (Bucket::new(), stream("kept"));
+    let (node, _) = bucket.start(hasty).await;
+    node.create(&name).await.unwrap();
+    node.append(&name, &[b"flushed"]).await.unwrap();
+    eventually("a flush", async || node.flushed_records(&name) == 1).await;
+    node.stop().await;
+    let last = bucket.keys("meta/log/").await.pop().unwrap();
+    let last = bucket.0.get(&last, ReadRange::Full).await.unwrap().unwrap();
+    let kind = describe(&last).unwrap().kind;
+    assert!(kind.contains("stop"), "the next start would wait: {kind}");
+
+    let (node, _) = bucket.start(|_| {}).await;
+    node.append(&name, &[b"unflushed"]).await.unwrap();
+    node.stop().await;
+    let (node, _) = bucket.start(|_| {}).await;
+    let expected = [(0, b"flushed".to_vec()), (1, b"unflushed".to_vec())];
+    assert_eq!(read_all(&node, &name).await, expected);
+    node.stop().await;
+    assert_eq!(bucket.keys("claims/").await, Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_process_that_does_not_know_of_its_successor_answers_nothing_and_then_ends() {
+    let bucket = Bucket::new();
+    let (open, dormant, later) = (stream("open"), stream("dormant"), stream("later"));
+    let (old, faults) = bucket.start(|_| {}).await;
+    old.create(&open).await.unwrap();
+    old.create(&dormant).await.unwrap();
+    old.append(&open, &[b"old"]).await.unwrap();
+    let mut follower = old.session(&open, None).await.unwrap();
+    faults.add(Rule::new(Fault::FailBefore).key(|key| key.starts_with("meta/")));
+
+    let (new, _) = bucket.start(|_| {}).await;
+    new.create(&later).await.unwrap();
+    for name in [&open, &dormant] {
+        new.append(name, &[b"new"]).await.unwrap();
+    }
+    let (frontend, basin) = (&old.frontend, &old.basin);
+    tokio::join!(
+        assert_unanswered("a tail", frontend.check_tail(basin, &open)),
+        assert_unanswered("a dormant tail", frontend.check_tail(basin, &dormant)),
+        assert_unanswered("a missing stream", frontend.check_tail(basin, &later)),
+        assert_unanswered("a read", old.session(&open, None)),
+        assert_unanswered("a failed condition", frontend.append(basin, &open, first_record())),
+        assert_unanswered("a configuration", frontend.stream_config(basin, &open)),
+        assert_unanswered("a listing", frontend.list_streams(basin, Default::default())),
+    );
+
+    faults.heal();
+    let ended = old.ended().await;
+    assert!(matches!(&ended, Ended::Failed(why) if why.starts_with("superseded")), "{ended:?}");
+    let error = loop {
+        if let Err(error) = follower.next().await.expect("the session ends with an error") {
+            break error;
+        }
+    };
+    assert_eq!(error.kind(), "server_draining");
+    assert_eq!(read_all(&new, &open).await, [(0, b"old".to_vec()), (1, b"new".to_vec())]);
+    new.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_superseded_process_acknowledges_no_append_even_if_the_chunks_around_its_slot_are_gone() {
+    let (bucket, name) = (Bucket::new(), stream("shared"));
+    let (old, faults) = bucket.start(|_| {}).await;
+    old.create(&name).await.unwrap();
+    old.append(&name, &[b"old"]).await.unwrap();
+    let chunks = bucket.keys("wal/").await;
+    faults.add(Rule::new(Fault::FailBefore).key(|key| key.starts_with("meta/")));
+
+    let sweeps = |settings: &mut Settings| {
+        hasty(settings);
+        settings.sweep_interval = Some(Duration::from_secs(1));
+    };
+    let (new, _) = bucket.start(sweeps).await;
+    new.append(&name, &[b"new"]).await.unwrap();
+    eventually("the old chunks are deleted", async || {
+        !bucket.keys("wal/").await.iter().any(|key| chunks.contains(key))
+    })
+    .await;
+    old.append(&name, &[b"late"]).await.unwrap_err();
+    faults.heal();
+    assert!(matches!(old.ended().await, Ended::Failed(_)));
+    assert_eq!(read_all(&new, &name).await, [(0, b"old".to_vec()), (1, b"new".to_vec())]);
+    new.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_reports_an_outage_of_its_store_and_recovers() {
+    let (bucket, name) = (Bucket::new(), stream("patient"));
+    let (node, faults) = bucket.start(|_| {}).await;
+    node.create(&name).await.unwrap();
+    node.append(&name, &[b"before"]).await.unwrap();
+    let lacks_lease = || {
+        let conditions = node.frontend.lifecycle().conditions();
+        conditions.iter().any(|condition| condition.rule.name == "no_lease")
+    };
+    faults.cut(Cut::Refusing);
+    eventually("the lease ends", async || lacks_lease()).await;
+    assert_unanswered("a tail", node.frontend.check_tail(&node.basin, &name)).await;
+    faults.heal();
+    eventually("the lease is renewed", async || !lacks_lease()).await;
+    node.append(&name, &[b"after"]).await.unwrap();
+    node.create(&stream("another")).await.unwrap();
+    assert_eq!(tail(&node, &name).await, 2);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_of_the_other_mode_is_refused_before_anything_is_written() {
+    let (bucket, dir) = (Bucket::new(), tempfile::tempdir().unwrap());
+    let (node, _) = bucket.start(|_| {}).await;
+    let why = bucket.refusal(&dir.path().join("new"), on_disk).await;
+    assert!(why.contains("--metadata store"), "{why}");
+    node.create(&stream("undisturbed")).await.unwrap();
+    node.stop().await;
+
+    let (bucket, data) = (Bucket::new(), dir.path().join("disk"));
+    let node = Running::start_in(&data, bucket.env(&Faults::new(1)), on_disk).await;
+    node.stop().await;
+    let why = bucket.refusal(&data, in_store).await;
+    assert!(why.contains("--metadata disk"), "{why}");
+}
