@@ -8,7 +8,7 @@ SHELL := /bin/bash
 PROFILE ?= quick
 # Further arguments: make run ARGS="--http-addr 127.0.0.1:9000", make test ARGS="-p millrace-wal"
 ARGS ?=
-# Kills per store of `make crash`.
+# Kills per store of `make crash`, and of `make bucket`.
 ROUNDS ?= 200
 # Rounds of `make jepsen`; empty for five minutes.
 jepsen: ROUNDS :=
@@ -85,6 +85,10 @@ package: deps ## Build each crate from its package, and install the program with
 .PHONY: crash
 crash: ## Kill a node under load (kill -9), ROUNDS times each on a local directory and an S3 server
 	@scripts/crash.sh $(ROUNDS)
+
+.PHONY: bucket
+bucket: ## Kill a node with --metadata store ROUNDS times on an S3 server, supersede it, and check client histories (jepsen/README.md)
+	@scripts/bucket.sh $(or $(ARGS),bucket --kills $(ROUNDS))
 
 .PHONY: stores
 stores: ## Run storage conformance and crash tests on Azurite, Moto and s3rver; ARGS=azurite selects one

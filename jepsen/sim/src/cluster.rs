@@ -453,7 +453,7 @@ impl Process {
         };
         let config = NodeConfig {
             // Relative, so that no run has the name of its directory in what it does.
-            data_dir: self.dir.clone(),
+            data_dir: Some(self.dir.clone()),
             ..NodeConfig::resolve(settings)?
         };
         let config = match self.shape.standalone {

@@ -33,8 +33,12 @@ async fn append(url: &str, token: &str) -> Result<Value> {
     let basin = client.put(format!("{url}/v1/basins/{BASIN}")).bearer_auth(token);
     let config = json!({"config": {"create_stream_on_append": true}});
     basin.json(&config).send().await?.error_for_status()?;
-    let request = client.post(format!("{url}/v1/streams/s/records")).bearer_auth(token);
-    let request = request.header("s2-basin", BASIN).json(&json!({"records": [{"body": "x"}]}));
+    let request = client
+        .post(format!("{url}/v1/streams/s/records"))
+        .bearer_auth(token);
+    let request = request
+        .header("s2-basin", BASIN)
+        .json(&json!({"records": [{"body": "x"}]}));
     let ack: Value = request.send().await?.error_for_status()?.json().await?;
     Ok(ack["start"]["seq_num"].clone())
 }
@@ -47,17 +51,30 @@ fn is_empty(dir: &Path) -> Result<bool> {
 async fn a_node_with_tokens_serves_without_writing_a_file() -> Result<()> {
     let scratch = Scratch::new("in-store")?;
     let server = |metadata: &str| {
-        let mut command = millrace(&["server", "--store=memory://", "--http-addr=127.0.0.1:0", "--auth=tokens"]);
-        command.env("MILLRACE_METADATA", metadata).env("MILLRACE_ROOT_TOKEN", ROOT_TOKEN);
+        let mut command = millrace(&[
+            "server",
+            "--store=memory://",
+            "--http-addr=127.0.0.1:0",
+            "--auth=tokens",
+        ]);
+        command
+            .env("MILLRACE_METADATA", metadata)
+            .env("MILLRACE_ROOT_TOKEN", ROOT_TOKEN);
         command.env("HOME", scratch.path()).env("TMPDIR", scratch.path());
         command
     };
     let refused = timeout(READY_WITHIN, server("disk").output()).await??;
-    assert!(said(&refused).contains("cannot use data directory"), "{}", said(&refused));
+    assert!(
+        said(&refused).contains("cannot use data directory"),
+        "{}",
+        said(&refused)
+    );
 
     let mut node = server("store").stdout(Stdio::piped()).spawn()?;
     let mut lines = BufReader::new(node.stdout.take().context("no output")?).lines();
-    let line = timeout(READY_WITHIN, lines.next_line()).await??.context("the node ended")?;
+    let line = timeout(READY_WITHIN, lines.next_line())
+        .await??
+        .context("the node ended")?;
     let url = line.strip_prefix("listening ").context("another first line")?;
 
     let issue = || millrace(&["token", "issue", "writer", "--url", url]);
@@ -80,7 +97,13 @@ async fn storage_commands_leave_a_running_node_alone_and_find_damaged_metadata()
     node.args.push("--metadata=store".into());
     let server = node.start().await?;
     assert_eq!(append(server.url(), "none").await?, 0);
-    let storage = async |args: &[&str]| millrace(&["storage"]).args(args).args(["--store", &node.store]).output().await;
+    let storage = async |args: &[&str]| {
+        millrace(&["storage"])
+            .args(args)
+            .args(["--store", &node.store])
+            .output()
+            .await
+    };
 
     let takeover = "meta/log/00000000000000000001";
     for (args, expected) in [
@@ -89,7 +112,11 @@ async fn storage_commands_leave_a_running_node_alone_and_find_damaged_metadata()
         (&["inspect", takeover][..], "takeover"),
     ] {
         let output = storage(args).await?;
-        assert!(output.status.success() && said(&output).contains(expected), "{}", said(&output));
+        assert!(
+            output.status.success() && said(&output).contains(expected),
+            "{}",
+            said(&output)
+        );
     }
     let looked = node.storage(&["repair"]).await?;
     assert!(looked.status.success(), "{}", said(&looked));
@@ -108,6 +135,10 @@ async fn storage_commands_leave_a_running_node_alone_and_find_damaged_metadata()
     *bytes.last_mut().context("an empty object")? ^= 1;
     std::fs::write(&path, bytes)?;
     let output = storage(&["verify"]).await?;
-    assert!(!output.status.success() && said(&output).contains(entries), "{}", said(&output));
+    assert!(
+        !output.status.success() && said(&output).contains(entries),
+        "{}",
+        said(&output)
+    );
     Ok(())
 }

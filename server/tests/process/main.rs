@@ -3,6 +3,7 @@
 mod copy;
 mod crash;
 mod exposure;
+mod in_store;
 mod port;
 mod start;
 mod storage;

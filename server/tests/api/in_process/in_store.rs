@@ -140,21 +140,30 @@ async fn a_process_that_does_not_know_of_its_successor_answers_nothing_and_then_
         assert_unanswered("a dormant tail", frontend.check_tail(basin, &dormant)),
         assert_unanswered("a missing stream", frontend.check_tail(basin, &later)),
         assert_unanswered("a read", old.session(&open, None)),
-        assert_unanswered("a failed condition", frontend.append(basin, &open, first_record())),
+        assert_unanswered(
+            "a failed condition",
+            frontend.append(basin, &open, first_record())
+        ),
         assert_unanswered("a configuration", frontend.stream_config(basin, &open)),
         assert_unanswered("a listing", frontend.list_streams(basin, Default::default())),
     );
 
     faults.heal();
     let ended = old.ended().await;
-    assert!(matches!(&ended, Ended::Failed(why) if why.starts_with("superseded")), "{ended:?}");
+    assert!(
+        matches!(&ended, Ended::Failed(why) if why.starts_with("superseded")),
+        "{ended:?}"
+    );
     let error = loop {
         if let Err(error) = follower.next().await.expect("the session ends with an error") {
             break error;
         }
     };
     assert_eq!(error.kind(), "server_draining");
-    assert_eq!(read_all(&new, &open).await, [(0, b"old".to_vec()), (1, b"new".to_vec())]);
+    assert_eq!(
+        read_all(&new, &open).await,
+        [(0, b"old".to_vec()), (1, b"new".to_vec())]
+    );
     new.stop().await;
 }
 
@@ -180,7 +189,10 @@ async fn a_superseded_process_acknowledges_no_append_even_if_the_chunks_around_i
     old.append(&name, &[b"late"]).await.unwrap_err();
     faults.heal();
     assert!(matches!(old.ended().await, Ended::Failed(_)));
-    assert_eq!(read_all(&new, &name).await, [(0, b"old".to_vec()), (1, b"new".to_vec())]);
+    assert_eq!(
+        read_all(&new, &name).await,
+        [(0, b"old".to_vec()), (1, b"new".to_vec())]
+    );
     new.stop().await;
 }
 
@@ -192,7 +204,9 @@ async fn a_node_reports_an_outage_of_its_store_and_recovers() {
     node.append(&name, &[b"before"]).await.unwrap();
     let lacks_lease = || {
         let conditions = node.frontend.lifecycle().conditions();
-        conditions.iter().any(|condition| condition.rule.name == "no_lease")
+        conditions
+            .iter()
+            .any(|condition| condition.rule.name == "no_lease")
     };
     faults.cut(Cut::Refusing);
     eventually("the lease ends", async || lacks_lease()).await;

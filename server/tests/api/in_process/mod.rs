@@ -13,6 +13,7 @@ mod express;
 mod fairness;
 mod fixture;
 mod flood;
+mod in_store;
 mod live_read;
 mod logged;
 mod recoveries;
