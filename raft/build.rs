@@ -1,6 +1,7 @@
 //! Compiles the crate's protobuf messages. No `protoc` is needed.
 
-const FILES: [&str; 6] = [
+const FILES: [&str; 7] = [
+    "millrace/raft/v1/bucket.proto",
     "millrace/raft/v1/common.proto",
     "millrace/raft/v1/command.proto",
     "millrace/raft/v1/forward.proto",

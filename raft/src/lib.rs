@@ -24,9 +24,11 @@
 //!   a command does at one version it does at that version for ever.
 //!
 //! The modules say more: [`group`] about proposals, reads and members, [`store`] about what is on disk, [`grpc`] about
-//! how members reach each other. RocksDB is used in [`store`] and nowhere else.
+//! how members reach each other, [`bucket`] about a standalone node that keeps its log in the object store. RocksDB is
+//! used in [`store`] and nowhere else.
 
 pub mod apply;
+pub mod bucket;
 mod codec;
 pub mod command;
 pub mod error;

@@ -57,7 +57,8 @@ impl Fate {
         self.decide(WAITING, GIVEN_UP)
     }
 
-    fn take_up(&self) -> bool {
+    /// `true` if the command may be proposed: its caller has not given it up, and no longer can.
+    pub fn take_up(&self) -> bool {
         self.decide(WAITING, TAKEN_UP)
     }
 
@@ -136,7 +137,7 @@ fn again(batch: Vec<Proposed>, leader: Option<u64>) -> Vec<Proposed> {
 }
 
 /// Splits a batch into parts of at most [`COMMAND_BYTES_MAX`] bytes.
-fn parts(batch: Vec<Proposed>) -> Vec<Vec<Proposed>> {
+pub fn parts(batch: Vec<Proposed>) -> Vec<Vec<Proposed>> {
     let mut parts: Vec<Vec<Proposed>> = Vec::new();
     let mut bytes = usize::MAX;
     for one in batch {

@@ -14,7 +14,7 @@ use openraft::{ChangeMembers, Instant as _, Membership};
 use tokio::time::Instant;
 
 use super::Meta;
-use super::router::Leader;
+use super::router::{Leader, Router};
 use crate::codec::forward;
 use crate::command::change::Change;
 use crate::command::outcome::Undone;
@@ -88,7 +88,7 @@ impl Meta {
     /// Has another voter lead before this member stops: of those that answer, the one that lacks the fewest entries.
     /// Does nothing on a member that does not lead, or if no other voter answers.
     pub async fn hand_over(&self) -> Result<(), MetaError> {
-        if !matches!(self.shared.router.leader(), Leader::Here) {
+        if !matches!(self.router().map(Router::leader), Ok(Leader::Here)) {
             return Ok(());
         }
         match self.successor(|_| false) {
@@ -99,27 +99,35 @@ impl Meta {
 
     /// Voters and learners of the newest membership that this node has seen.
     pub fn members(&self) -> Vec<Member> {
-        let metrics = self.shared.core.raft().metrics().borrow_watched().clone();
+        let Ok(raft) = self.raft() else {
+            return vec![Member {
+                node: self.node(),
+                address: String::new(),
+                voter: true,
+                directory: None,
+            }];
+        };
+        let metrics = raft.metrics().borrow_watched().clone();
         members_of(metrics.membership_config.membership())
     }
 
     /// Number of entries that a node lacks. `None` if this node does not lead, or does not know.
     pub fn lag(&self, node: NodeId) -> Option<u64> {
-        super::metrics::lag(self.shared.core.raft(), node.0)
+        super::metrics::lag(self.raft().ok()?, node.0)
     }
 
     /// Has the leader make the change, and looks for a new leader until the time is up.
     pub(super) async fn change(&self, change: Change) -> Result<(), MetaError> {
         let deadline = Instant::now() + self.shared.timing.propose_timeout;
         loop {
-            let undone = match self.shared.router.leader() {
+            let undone = match self.router()?.leader() {
                 Leader::Here => self.change_here(&change, deadline).await,
                 Leader::At(leader) => self.ask_change(&leader, &change, deadline).await,
                 Leader::Nobody => Err(Undone::NotLeading(None)),
                 Leader::Stopped(why) => Err(Undone::closed(why)),
             };
             match undone {
-                Err(Undone::NotLeading(_)) if Instant::now() < deadline => self.shared.router.news().await,
+                Err(Undone::NotLeading(_)) if Instant::now() < deadline => self.router()?.news().await,
                 other => return other.map_err(MetaError::from),
             }
         }
@@ -133,7 +141,7 @@ impl Meta {
     ) -> Result<(), Undone> {
         let budget = deadline.saturating_duration_since(Instant::now());
         let request = forward::encode_change(change, budget);
-        match self.shared.router.ask(to, Call::Change, request, budget).await {
+        match self.router()?.ask(to, Call::Change, request, budget).await {
             Ok(bytes) => match forward::decode_changed(&bytes) {
                 Ok(changed) => changed.map_err(Undone::told_by_leader),
                 Err(error) => Err(Undone::unknown(error)),
@@ -170,7 +178,7 @@ impl Meta {
 
     /// Finishes a change that an earlier leader began.
     async fn finish_joint(&self) -> Result<(), Undone> {
-        let metrics = self.shared.core.raft().metrics().borrow_watched().clone();
+        let metrics = self.raft()?.metrics().borrow_watched().clone();
         match metrics.membership_config.membership().get_joint_config().len() {
             0 | 1 => Ok(()),
             _ => {
@@ -181,7 +189,7 @@ impl Meta {
     }
 
     async fn write(&self, change: ChangeMembers<u64, MemberNode>, retain: bool) -> Result<(), Undone> {
-        let changed = self.shared.core.raft().change_membership(change, retain).await;
+        let changed = self.raft()?.change_membership(change, retain).await;
         changed.map(drop).map_err(not_changed)
     }
 
@@ -229,7 +237,7 @@ impl Meta {
             address: address.to_owned(),
             directory: found.identity.directory,
         };
-        let added = self.shared.core.raft().add_learner(node.0, member, false).await;
+        let added = self.raft()?.add_learner(node.0, member, false).await;
         added.map(drop).map_err(not_changed)
     }
 
@@ -346,12 +354,12 @@ impl Meta {
                 "node {to} is not responding to the leader"
             )));
         }
-        let raft = self.shared.core.raft();
+        let raft = self.raft()?;
         raft.trigger()
             .transfer_leader(to.0)
             .await
             .map_err(Undone::closed)?;
-        let mut seen = self.shared.router.leadership();
+        let mut seen = self.leadership();
         let timeout = self.shared.timing.election_timeout_max * 2;
         let deadline = deadline.min(Instant::now() + timeout);
         let leads = seen.wait_for(|seen| seen.leader == Some(to));
@@ -414,14 +422,14 @@ impl Meta {
 
     /// How long ago a member last answered this leader.
     fn heard(&self, node: NodeId) -> Option<Duration> {
-        let metrics = self.shared.core.raft().metrics().borrow_watched().clone();
+        let metrics = self.raft().ok()?.metrics().borrow_watched().clone();
         let heard = metrics.heartbeat.as_ref().and_then(|heard| *heard.get(&node.0)?);
         heard.map(|at| at.elapsed())
     }
 
     /// Asks a node who it is.
     pub(super) async fn identify(&self, peer: &Peer) -> Result<Introduction, String> {
-        let transport = &self.shared.router.transport;
+        let transport = &self.router().map_err(|error| error.to_string())?.transport;
         let answer = transport
             .call(peer, Call::Identify, Vec::new(), IDENTIFY_TIMEOUT)
             .await;
@@ -468,10 +476,10 @@ impl Meta {
     /// does not hear who leads.
     async fn set_self(&self, change: Change) -> Result<(), MetaError> {
         let deadline = Instant::now() + IDENTIFY_TIMEOUT;
-        if !matches!(self.shared.router.leader(), Leader::Nobody) {
+        if !matches!(self.router()?.leader(), Leader::Nobody) {
             return self.change(change).await;
         }
-        for peer in self.shared.router.others() {
+        for peer in self.router()?.others() {
             match self.ask_change(&peer, &change, deadline).await {
                 Err(Undone::NotLeading(_)) => {}
                 other => return other.map_err(MetaError::from),

@@ -17,6 +17,7 @@
 //!   Later members are added.
 //! - **Versions.** What a member of an earlier release may not know does not get into the log before the version of the
 //!   cluster allows for it (`upgrade`). Both the member that is asked and the leader see to that.
+//! - **Standalone.** A node without a persistent disk has the same handle but no consensus (`standalone`).
 //! - **Threads.** Consensus has its own (`runtime`), so that the load of requests cannot starve heartbeats. Every
 //!   method may be called from any runtime.
 
@@ -30,8 +31,10 @@ mod metrics;
 mod options;
 mod router;
 mod runtime;
+mod sequencer;
 mod serve;
 mod slot;
+mod standalone;
 mod upgrade;
 
 use std::future::Future;
@@ -47,6 +50,7 @@ use tokio::time::Instant;
 use self::batcher::{Fate, Proposed};
 use self::linearizer::Reader;
 use self::router::Router;
+use self::standalone::Standalone;
 use crate::codec::command::encoded_len;
 use crate::command::outcome::Decided;
 use crate::command::outcome::Undone;
@@ -57,7 +61,7 @@ use crate::network::Followed;
 use crate::query::StateReader;
 use crate::refused::Refused;
 use crate::store::incarnations::Incarnations;
-use crate::store::machine::Machine;
+use crate::store::machine::{Machine, Raft};
 use crate::types::LeaderId;
 use crate::version::{Knowledge, Release};
 
@@ -67,7 +71,9 @@ pub use self::options::{Fresh, MetaOptions, Timing};
 pub use self::router::Leadership;
 pub use self::runtime::GroupRuntime;
 pub use self::slot::MemberSlot;
+pub use self::standalone::{Log, StandaloneOptions};
 pub use self::upgrade::{Asked, Upgrade};
+pub use crate::bucket::{Clock, StoreLease, StoreLog, Thresholds};
 pub use crate::store::blocking::Blocking;
 
 /// A node's handle on the metadata group. Clones share one member; it stops with [`Meta::shutdown`], or when the last
@@ -78,25 +84,36 @@ pub struct Meta {
 }
 
 struct Shared {
-    core: core::Core,
+    engine: Engine,
     machine: Arc<Machine>,
     identity: Identity,
-    incarnations: Arc<Incarnations>,
     /// Of this start.
     incarnation: Mutex<Option<Incarnation>>,
-    /// The peer list with which this member started; empty if it was to form no group.
-    peers: Vec<PeerAddress>,
-    router: Router,
-    followed: Followed,
     proposals: mpsc::Sender<Proposed>,
-    readers: mpsc::Sender<Reader>,
-    /// Reads that only the leader answers. Leases depend on them, so they do not queue behind those of clients.
-    confirmers: mpsc::Sender<Reader>,
     timing: Timing,
     blocking: Blocking,
     release: Release,
     knowledge: Option<Arc<dyn Knowledge>>,
     failed: watch::Receiver<Option<Arc<str>>>,
+}
+
+/// What puts commands in order.
+enum Engine {
+    Consensus(Box<Consensus>),
+    Standalone(Box<Standalone>),
+}
+
+/// A member with a log on its own disk.
+struct Consensus {
+    core: core::Core,
+    incarnations: Arc<Incarnations>,
+    /// The peer list with which this member started; empty if it was to form no group.
+    peers: Vec<PeerAddress>,
+    router: Router,
+    followed: Followed,
+    readers: mpsc::Sender<Reader>,
+    /// Reads that only the leader answers. Leases depend on them, so they do not queue behind those of clients.
+    confirmers: mpsc::Sender<Reader>,
 }
 
 impl Meta {
@@ -159,18 +176,21 @@ impl Meta {
             confirming,
         ));
         let failed = core.watch_failure();
-        let shared = Arc::new(Shared {
+        let consensus = Consensus {
             core,
-            machine: started.machine,
-            identity,
             incarnations: started.incarnations,
-            incarnation: Mutex::default(),
             peers,
             router,
             followed: started.followed,
-            proposals,
             readers,
             confirmers,
+        };
+        let shared = Arc::new(Shared {
+            engine: Engine::Consensus(Box::new(consensus)),
+            machine: started.machine,
+            identity,
+            incarnation: Mutex::default(),
+            proposals,
             timing,
             blocking,
             release,
@@ -190,7 +210,7 @@ impl Meta {
     /// Corrects the address of this member in the membership, in the background. The task holds the member only while
     /// it asks.
     fn spawn_correction(&self, slot: MemberSlot, address: String) {
-        self.shared.core.spawn(async move {
+        self.spawn(async move {
             while let Some(meta) = slot.member() {
                 if meta.correct_self(&address).await {
                     return;
@@ -206,7 +226,12 @@ impl Meta {
     /// A directory that does not know an incarnation that the group knows is an old copy. It is refused at its start,
     /// if other members answer then.
     pub async fn remember_incarnation(&self, incarnation: Incarnation) -> Result<(), MetaError> {
-        let incarnations = self.shared.incarnations.clone();
+        let Engine::Consensus(consensus) = &self.shared.engine else {
+            // No directory, so no old copy of one.
+            *self.shared.incarnation.lock() = Some(incarnation);
+            return Ok(());
+        };
+        let incarnations = consensus.incarnations.clone();
         // A directory that begins to remember held the registered incarnation too.
         let registered = self.state().node(self.node())?.map(|record| record.incarnation);
         let remembered = self.shared.blocking.run(move || match registered {
@@ -312,8 +337,9 @@ impl Meta {
             term,
             node_id: self.node().0,
         };
-        let voters = metrics::voters_before(self.shared.core.raft(), leader)?;
-        self.shared.followed.others_until(leader, &voters, drift)
+        let consensus = self.consensus().ok()?;
+        let voters = metrics::voters_before(consensus.core.raft(), leader)?;
+        consensus.followed.others_until(leader, &voters, drift)
     }
 
     /// `here`: only if this member leads.
@@ -325,20 +351,28 @@ impl Meta {
         };
         match tokio::time::timeout(self.shared.timing.propose_timeout, round).await {
             Ok(index) => index,
-            Err(_) => Err(MetaError::Retry(
-                "timed out waiting for a confirmed leader".into(),
-            )),
+            Err(_) => Err(MetaError::Retry(match self.shared.engine {
+                Engine::Consensus(_) => "timed out waiting for a confirmed leader".into(),
+                Engine::Standalone(_) => "timed out waiting for the store to renew this node's lease".into(),
+            })),
         }
     }
 
     async fn read_index(&self, here: bool) -> Result<u64, Undone> {
-        let (answer, answered) = oneshot::channel();
         let closed = || Undone::Error(self.closed());
+        let consensus = match &self.shared.engine {
+            Engine::Consensus(consensus) => consensus,
+            Engine::Standalone(standalone) => {
+                let is_current = standalone.confirm().await;
+                return is_current.then(|| self.applied_index()).ok_or_else(closed);
+            }
+        };
+        let (answer, answered) = oneshot::channel();
         let reader = Reader { answer, here };
         let queue = if here {
-            &self.shared.confirmers
+            &consensus.confirmers
         } else {
-            &self.shared.readers
+            &consensus.readers
         };
         queue.send(reader).await.map_err(|_| closed())?;
         answered.await.map_err(|_| closed())?
@@ -346,7 +380,10 @@ impl Meta {
 
     /// The current leader, as far as this member knows.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
-        self.shared.router.leadership()
+        match &self.shared.engine {
+            Engine::Consensus(consensus) => consensus.router.leadership(),
+            Engine::Standalone(standalone) => standalone.leadership(),
+        }
     }
 
     /// Has every replica compare its state with the leader's at one index, and answers the leader's checksum. A replica
@@ -386,14 +423,17 @@ impl Meta {
     }
 
     pub fn metrics(&self) -> GroupMetrics {
-        metrics::read(self.shared.core.raft(), self.applied_index())
+        match &self.shared.engine {
+            Engine::Consensus(consensus) => metrics::read(consensus.core.raft(), self.applied_index()),
+            Engine::Standalone(standalone) => standalone.metrics(self.node(), self.applied_index()),
+        }
     }
 
     /// Resolves when the threads of this member have run another task, or the member has stopped. If that takes long, they
     /// are stuck.
     pub async fn turn(&self) {
         let (done, ran) = oneshot::channel::<()>();
-        self.shared.core.spawn(async move { drop(done) });
+        self.spawn(async move { drop(done) });
         // An error either way: nothing is sent.
         let _ = ran.await;
     }
@@ -418,7 +458,37 @@ impl Meta {
     /// Stops this member. Everything that was acknowledged is on disk; the outcome of commands on their way is unknown.
     /// The directory is free once this has returned and no clone and no [`StateReader`] is left.
     pub async fn shutdown(&self) {
-        self.shared.core.stop().await;
+        match &self.shared.engine {
+            Engine::Consensus(consensus) => consensus.core.stop().await,
+            Engine::Standalone(standalone) => standalone.stop().await,
+        }
+    }
+
+    /// Runs a task on this member's threads.
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        match &self.shared.engine {
+            Engine::Consensus(consensus) => consensus.core.spawn(task),
+            Engine::Standalone(standalone) => standalone.spawn(task),
+        }
+    }
+
+    /// For everything that involves other members, which a node without consensus refuses.
+    fn consensus(&self) -> Result<&Consensus, MetaError> {
+        match &self.shared.engine {
+            Engine::Consensus(consensus) => Ok(&**consensus),
+            Engine::Standalone(_) => {
+                let why = "a node that keeps no metadata on disk cannot be part of a cluster";
+                Err(Refused::Invalid(why.into()).into())
+            }
+        }
+    }
+
+    fn raft(&self) -> Result<&Raft, MetaError> {
+        Ok(self.consensus()?.core.raft())
+    }
+
+    fn router(&self) -> Result<&Router, MetaError> {
+        Ok(&self.consensus()?.router)
     }
 
     fn closed(&self) -> MetaError {

@@ -15,6 +15,9 @@ use crate::network::{NoNetwork, Transport};
 use crate::store::blocking::Blocking;
 use crate::version::{Knowledge, Release};
 
+/// The default of [`MetaOptions::queue`].
+pub(super) const QUEUE: usize = 4096;
+
 #[derive(Debug, Clone)]
 pub struct MetaOptions {
     /// The group's own directory; created if it does not exist.
@@ -64,7 +67,7 @@ impl MetaOptions {
             runtime: None,
             slot: MemberSlot::default(),
             timing: Timing::default(),
-            queue: 4096,
+            queue: QUEUE,
             snapshot_entries: 20_000,
             release: Release::default(),
             knowledge: None,

@@ -27,11 +27,11 @@ impl Meta {
         let request = &*self.known_of(call, request);
         match call {
             Call::Append | Call::Vote | Call::PreVote | Call::TransferLeader => {
-                let shared = &*self.shared;
+                let consensus = self.consensus()?;
                 network::serve_raft(
-                    shared.core.raft(),
-                    &shared.machine,
-                    &shared.followed,
+                    consensus.core.raft(),
+                    &self.shared.machine,
+                    &consensus.followed,
                     call,
                     request,
                 )
@@ -62,7 +62,7 @@ impl Meta {
             Call::Change => {
                 let (change, budget) = forward::decode_change(request).map_err(bad)?;
                 let deadline = Instant::now() + budget.min(self.shared.timing.propose_timeout);
-                let leadership = *self.shared.router.leadership().borrow();
+                let leadership = *self.leadership().borrow();
                 let changed = if leadership.leads {
                     self.change_here(&change, deadline).await
                 } else {
@@ -187,7 +187,9 @@ impl Meta {
             identity: self.shared.identity,
             initialized: !members.is_empty(),
             members,
-            peers: self.shared.peers.clone(),
+            peers: self
+                .consensus()
+                .map_or(Vec::new(), |consensus| consensus.peers.clone()),
             known: self.known(),
             release: self.shared.release.clone(),
             incarnation: *self.shared.incarnation.lock(),
@@ -210,7 +212,10 @@ impl Meta {
                 .iter()
                 .find(|record| record.node == node)
                 .map(|record| record.incarnation),
-            reached: super::metrics::reached(self.shared.core.raft(), node.0),
+            reached: self
+                .raft()
+                .ok()
+                .and_then(|raft| super::metrics::reached(raft, node.0)),
         };
         nodes.into_iter().map(known).collect()
     }
@@ -218,8 +223,8 @@ impl Meta {
     /// Begins to receive a snapshot from the leader.
     pub async fn receive_snapshot(&self, opening: &[u8]) -> Result<IncomingSnapshot, MetaError> {
         let shared = &*self.shared;
-        let raft = shared.core.raft().clone();
-        let (machine, followed) = (shared.machine.clone(), shared.followed.clone());
+        let raft = self.raft()?.clone();
+        let (machine, followed) = (shared.machine.clone(), self.consensus()?.followed.clone());
         network::receive_snapshot(raft, machine, followed, shared.blocking, opening).await
     }
 

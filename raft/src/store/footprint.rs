@@ -20,6 +20,12 @@ pub struct Footprint {
 }
 
 impl Footprint {
+    /// For a database whose files are in memory, where they take less room than the write buffer's rows.
+    pub const IN_MEMORY: Self = Self {
+        write_buffer_bytes: 16 << 20,
+        wal_bytes_max: 16 * MIB,
+    };
+
     /// For a database in this directory, which need not exist yet.
     pub fn at(database: &Path) -> Self {
         let volume = database

@@ -44,7 +44,9 @@ pub type OfferedSnapshot = openraft::storage::Snapshot<
 
 /// The state of this node, shared by the consensus core and the readers.
 pub struct Machine {
-    dir: MetaDir,
+    /// `None` for a state that is only a cache. It has no snapshots.
+    dir: Option<MetaDir>,
+    knows: Version,
     blocking: Blocking,
     current: RwLock<Arc<StateDb>>,
     snapshot: Mutex<Option<Arc<Snapshot>>>,
@@ -67,20 +69,57 @@ impl Machine {
         knowledge: Option<Arc<dyn Knowledge>>,
     ) -> Result<Arc<Self>, StoreError> {
         let state = StateDb::open(&dir.current_state()?)?;
-        let applied = state.applied()?.last.map_or(0, |last| last.index);
         let snapshot = Snapshot::newest(&dir.snapshots(), dir.knows())?;
+        let machine = Self::over(state, dir.knows(), knowledge)?;
         Ok(Arc::new(Self {
-            dir,
+            dir: Some(dir),
             blocking,
-            current: RwLock::new(Arc::new(state)),
             snapshot: Mutex::new(snapshot),
+            ..machine
+        }))
+    }
+
+    /// A machine that only applies entries: it neither builds nor installs snapshots.
+    pub fn without_directory(
+        state: StateDb,
+        knows: Version,
+        knowledge: Option<Arc<dyn Knowledge>>,
+    ) -> Result<Arc<Self>, StoreError> {
+        Self::over(state, knows, knowledge).map(Arc::new)
+    }
+
+    fn over(
+        state: StateDb,
+        knows: Version,
+        knowledge: Option<Arc<dyn Knowledge>>,
+    ) -> Result<Self, StoreError> {
+        let applied = state.applied()?.last.map_or(0, |last| last.index);
+        Ok(Self {
+            dir: None,
+            knows,
+            blocking: Blocking::default(),
+            current: RwLock::new(Arc::new(state)),
+            snapshot: Mutex::new(None),
             applied: watch::Sender::new(applied),
             channels: watch::Sender::new(applied),
             begun: AtomicU64::new(0),
             checksums: Mutex::default(),
             left_behind: watch::Sender::new(None),
             knowledge,
-        }))
+        })
+    }
+
+    /// Call this after writing rows directly to the state. Returns the index of the last entry that they contain.
+    pub fn loaded(&self) -> Result<u64, StoreError> {
+        let index = self.state().applied()?.last.map_or(0, |last| last.index);
+        self.applied.send_replace(index);
+        self.channels.send_replace(index);
+        Ok(index)
+    }
+
+    fn dir(&self) -> Result<&MetaDir, StoreError> {
+        let none = || StoreError::io("use a snapshot", "this node keeps no metadata on disk");
+        self.dir.as_ref().ok_or_else(none)
     }
 
     pub fn state(&self) -> Arc<StateDb> {
@@ -100,7 +139,7 @@ impl Machine {
 
     /// The newest version of a cluster that this program knows.
     pub fn knows(&self) -> Version {
-        self.dir.knows()
+        self.knows
     }
 
     /// Follows whether the group has gone on to a version that this program does not know. It takes nothing more then.
@@ -120,8 +159,8 @@ impl Machine {
 
     /// Begins to receive a snapshot from another node. Blocks.
     pub fn receive(&self, manifest: &[u8]) -> Result<Receiver, StoreError> {
-        let part = self.incoming("received");
-        let begun = Receiver::begin(manifest, part, self.dir.snapshots(), self.knows());
+        let part = self.incoming("received")?;
+        let begun = Receiver::begin(manifest, part, self.dir()?.snapshots(), self.knows());
         if let Err(StoreError::TooNew { why, .. }) = &begun {
             self.leave_behind(*why);
         }
@@ -129,9 +168,9 @@ impl Machine {
     }
 
     /// A path for the files of a snapshot that is not complete.
-    fn incoming(&self, what: &str) -> PathBuf {
+    fn incoming(&self, what: &str) -> Result<PathBuf, StoreError> {
         let number = self.begun.fetch_add(1, Ordering::Relaxed);
-        self.dir.incoming().join(format!("{what}-{number}"))
+        Ok(self.dir()?.incoming().join(format!("{what}-{number}")))
     }
 
     pub fn newest(&self) -> Option<Arc<Snapshot>> {
@@ -157,7 +196,7 @@ impl Machine {
     }
 
     fn view(&self) -> Result<View, StoreError> {
-        View::take(self.state(), self.incoming("built"))
+        View::take(self.state(), self.incoming("built")?)
     }
 
     #[cfg(test)]
@@ -166,7 +205,7 @@ impl Machine {
     }
 
     fn build_of(&self, view: &View) -> Result<OfferedSnapshot, StoreError> {
-        let snapshot = view.complete(&self.dir.snapshots())?;
+        let snapshot = view.complete(&self.dir()?.snapshots())?;
         self.keep(&snapshot);
         offer(snapshot)
     }
@@ -178,11 +217,11 @@ impl Machine {
                 "it does not match the announced snapshot",
             ));
         }
-        let path = self.dir.next_state()?;
+        let path = self.dir()?.next_state()?;
         snapshot.unpack(&path)?;
         let state = Arc::new(StateDb::open(&path)?);
-        self.dir.raise(snapshot.version())?;
-        self.dir.make_current(&path)?;
+        self.dir()?.raise(snapshot.version())?;
+        self.dir()?.make_current(&path)?;
         self.keep(snapshot);
         let mut current = self.current.write();
         std::mem::replace(&mut *current, state).retire();
@@ -190,6 +229,15 @@ impl Machine {
         self.applied.send_replace(snapshot.index());
         self.channels.send_replace(snapshot.index());
         Ok(())
+    }
+
+    /// Applies any number of entries, in batches. The answers are in the order of the entries.
+    pub fn apply_all(&self, entries: &[Entry]) -> Result<Vec<EntryOutcome>, StoreError> {
+        let mut answers = Vec::with_capacity(entries.len());
+        for batch in entries.chunks(BATCH_ENTRIES_MAX) {
+            answers.extend(self.apply_batch(batch)?);
+        }
+        Ok(answers)
     }
 
     /// Applies a batch and writes it. The answers are in the order of the entries.
@@ -206,9 +254,10 @@ impl Machine {
                 EntryPayload::Blank => (None, None),
                 EntryPayload::Normal(command) => {
                     if let Command::SetVersion(c) = command
+                        && let Some(dir) = &self.dir
                         && !planted(Bug::WayBackOpen)
                     {
-                        self.dir.raise(c.version)?;
+                        dir.raise(c.version)?;
                     }
                     (Some(apply(&mut txn, command, at)?), None)
                 }

@@ -13,8 +13,10 @@
 //! - `snapshot` is a checkpoint of the state, as a directory of files that can travel.
 //! - `dir` says where all of this is, `identity_file` whose it is and which releases can use it; `incarnations` tells an
 //!   old copy of a directory from the directory in use.
+//! - `cache` is a state without any of this, for a standalone node whose log is in the object store.
 
 pub mod blocking;
+pub(crate) mod cache;
 pub(crate) mod dir;
 mod flusher;
 mod footprint;

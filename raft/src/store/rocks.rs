@@ -4,7 +4,7 @@ use std::path::Path;
 
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode,
-    LogLevel, Options, ReadOptions,
+    Env, LogLevel, Options, ReadOptions,
 };
 
 use crate::error::StoreError;
@@ -61,6 +61,18 @@ pub fn open(path: &Path, names: &[&'static str], recovery: DBRecoveryMode) -> Re
     let footprint = Footprint::at(path);
     DB::open_cf_descriptors(&options(recovery, footprint), path, families(names, footprint))
         .map_err(|error| StoreError::io("open database", error))
+}
+
+/// Creates a database whose files exist only in this process's memory.
+pub fn open_in_memory(names: &[&'static str]) -> Result<DB, StoreError> {
+    // The bindings create the directory on the real file system, so it has to exist everywhere. RocksDB's memory
+    // environment cannot list "/", but takes this for an ordinary name.
+    const PATH: &str = "/.";
+    let failed = |error: rocksdb::Error| StoreError::io("open database in memory", error);
+    let footprint = Footprint::IN_MEMORY;
+    let mut options = options(DBRecoveryMode::PointInTime, footprint);
+    options.set_env(&Env::mem_env().map_err(failed)?);
+    DB::open_cf_descriptors(&options, PATH, families(names, footprint)).map_err(failed)
 }
 
 /// Opens a database without writing to it, except for an information log. Families that an earlier release did not

@@ -1,5 +1,6 @@
 //! The database of the state.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -24,6 +25,10 @@ pub struct StateDb {
     path: PathBuf,
     /// A snapshot has replaced this state: its directory is deleted when this is dropped.
     obsolete: AtomicBool,
+    /// `false` for a state that is never opened again, and so needs no write-ahead log.
+    durable: bool,
+    /// The lock of a cache directory, released after the database is gone.
+    _lock: Option<File>,
 }
 
 impl StateDb {
@@ -40,11 +45,31 @@ impl StateDb {
         Ok(Self::over(rocks::open_read_only(path, &family_names())?, path))
     }
 
+    /// Creates an empty state that touches no file.
+    pub fn in_memory() -> Result<Self, StoreError> {
+        let mut state = Self::over(rocks::open_in_memory(&family_names())?, Path::new(""));
+        state.durable = false;
+        Ok(state)
+    }
+
+    /// Creates an empty state in `path`, which must not exist and is deleted when the state is dropped.
+    pub fn disposable(path: &Path, lock: File) -> Result<Self, StoreError> {
+        Ok(Self {
+            db: Some(rocks::open(path, &family_names(), DBRecoveryMode::PointInTime)?),
+            path: path.to_owned(),
+            obsolete: AtomicBool::new(true),
+            durable: false,
+            _lock: Some(lock),
+        })
+    }
+
     fn over(db: DB, path: &Path) -> Self {
         Self {
             db: Some(db),
             path: path.to_owned(),
             obsolete: AtomicBool::new(false),
+            durable: true,
+            _lock: None,
         }
     }
 
@@ -58,9 +83,12 @@ impl StateDb {
                 None => batch.delete_cf(family, key),
             }
         }
-        self.db()
-            .write(batch)
-            .map_err(|error| StoreError::io("write state", error))
+        let written = if self.durable {
+            self.db().write(batch)
+        } else {
+            self.db().write_without_wal(batch)
+        };
+        written.map_err(|error| StoreError::io("write state", error))
     }
 
     /// Returns when everything committed so far is on disk.
@@ -83,11 +111,15 @@ impl StateDb {
 
     /// Runs reads over one moment of the state.
     pub fn at_once<T>(&self, reads: impl FnOnce(&dyn Read) -> T) -> T {
-        let moment = Moment {
+        reads(&self.moment())
+    }
+
+    /// The state as it is now, unaffected by later commits.
+    pub fn moment(&self) -> Moment<'_> {
+        Moment {
             db: self.db(),
             snapshot: self.db().snapshot(),
-        };
-        reads(&moment)
+        }
     }
 
     /// Another state has replaced this one. Its directory is deleted with its last reader.
@@ -138,7 +170,7 @@ impl Read for StateDb {
 }
 
 /// The state at one moment.
-struct Moment<'a> {
+pub struct Moment<'a> {
     db: &'a DB,
     snapshot: rocksdb::Snapshot<'a>,
 }

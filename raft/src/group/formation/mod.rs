@@ -94,15 +94,13 @@ pub async fn begin(meta: &Meta, fresh: &Fresh, address: &str) -> Result<(), Meta
 /// Asks the core itself: the published metrics may be behind.
 async fn has_group(meta: &Meta) -> Result<bool, MetaError> {
     let members = meta
-        .shared
-        .core
-        .raft()
+        .raft()?
         .with_raft_state(|state| state.membership_state.effective().nodes().count());
     Ok(members.await.map_err(|fatal| failed("start", fatal))? > 0)
 }
 
 async fn found(meta: &Meta, members: BTreeMap<u64, MemberNode>) -> Result<(), MetaError> {
-    let founded = meta.shared.core.raft().initialize(members).await;
+    let founded = meta.raft()?.initialize(members).await;
     founded.map_err(|error| failed("initialize", error))
 }
 
@@ -230,7 +228,7 @@ fn verdict(
 
 /// Waits until a member without others leads.
 async fn lead_alone(meta: &Meta, was_fresh: bool) -> Result<(), MetaError> {
-    let (raft, node) = (meta.shared.core.raft(), meta.node().0);
+    let (raft, node) = (meta.raft()?, meta.node().0);
     let alone = raft
         .with_raft_state(move |state| state.membership_state.effective().voter_ids().eq([node]))
         .await
