@@ -193,6 +193,26 @@ bugs! {
     RateUnshared => "rate-unshared",
     /// A token that is revoked while it issues another leaves none behind.
     IssuerUnchecked => "issuer-unchecked",
+    /// A metadata log in the store applies an entry only after its object exists.
+    BucketAppliedBeforeStored => "bucket-applied-before-stored",
+    /// A metadata log in the store takes its next slot only when the outcome of the previous create is known.
+    BucketCreatesOverlap => "bucket-creates-overlap",
+    /// A takeover of a metadata log in the store is never deleted.
+    BucketTakeoverDeleted => "bucket-takeover-deleted",
+    /// After its takeover a process lists the states, and starts over if there is a later one.
+    BucketStatesNotListed => "bucket-states-not-listed",
+    /// After its takeover a process waits until its predecessor's lease has expired.
+    BucketLeaseNotAwaited => "bucket-lease-not-awaited",
+    /// A process records a clean stop only after its own wait for the lease.
+    BucketStoppedEarly => "bucket-stopped-early",
+    /// A node whose metadata log is in the store answers reads only while its lease is valid.
+    BucketReadsWithoutLease => "bucket-reads-without-lease",
+    /// A slot of the metadata log that is taken counts as one's own only if it has the same bytes.
+    BucketExistsIsOwn => "bucket-exists-is-own",
+    /// A create in the metadata log renews the lease from its first attempt.
+    BucketLeaseFromRetry => "bucket-lease-from-retry",
+    /// While a create in the metadata log is in doubt, a lease probe also checks the following slot.
+    BucketProbeOneSlot => "bucket-probe-one-slot",
     /// Only the importer uses a stream until its import ends.
     ImportOpen => "import-open",
     /// A missing stream of an importing basin is neither created nor reported as missing.
