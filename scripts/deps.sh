@@ -2,13 +2,15 @@
 # What the machine must have besides Rust. Installs what is missing on Debian and its relatives; elsewhere says what
 # to install and fails.
 #
-#   scripts/deps.sh [build|s3|openssl|make|lint]…      default: build
+#   scripts/deps.sh [build|s3|openssl|make|lint|python|dist-PART|check-PART]…      default: build
 #
 #   build   a C++ compiler and libclang with its headers: RocksDB is C++, its Rust bindings are generated
 #   s3      Python with venv, and curl: the S3 server that tests start (scripts/s3-server.sh)
 #   openssl the command of that name: tests have it make a cluster's certificates (deploy/cluster-certificates.sh)
 #   lint    Python with venv, git and ShellCheck: scripts/lint.sh
 #   make    make itself, for those who came without it
+#   python  Python with venv
+#   dist-PART, check-PART   the tools for one part of scripts/dist/build.sh and scripts/dist/check.sh
 #
 # It looks for the thing itself rather than for a package, so whatever already works is left alone.
 set -euo pipefail
@@ -41,6 +43,14 @@ libclang_version() {
 missing=()   # what is not there, in words
 packages=()  # what brings it on Debian; LIBCLANG stands for two packages whose version is not known before `update`
 
+# need COMMAND[:PACKAGE]…
+need() {
+  local tool
+  for tool in "$@"; do
+    has "${tool%:*}" || { missing+=("${tool%:*}"); packages+=("${tool#*:}"); }
+  done
+}
+
 want() {
   case "$1" in
     build)
@@ -71,6 +81,15 @@ want() {
       has shellcheck || { missing+=(shellcheck); packages+=(shellcheck); }
       ;;
     make) has make || { missing+=(make); packages+=(make); } ;;
+    python) python3 -c 'import venv, ensurepip' 2>/dev/null || { missing+=("python3 with venv"); packages+=(python3-venv); } ;;
+    dist-tarball | dist-wheel) want python ;;
+    dist-deb) want python; need dh:debhelper ;;
+    dist-image) want python; need buildah jq ;;
+    check-tarball | check-cargo) need curl jq ;;
+    check-wheel) want python; need curl jq ;;
+    check-deb) need curl jq runc debootstrap lintian ;;
+    check-image) need curl jq runc skopeo umoci ;;
+    check-compose) need curl jq runc podman iptables ip:iproute2 /usr/lib/podman/{netavark:netavark,aardvark-dns:aardvark-dns} ;;
     *) sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//p}' "$0"; exit 2 ;;
   esac
 }

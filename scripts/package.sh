@@ -2,6 +2,8 @@
 # Builds Millrace as those do who have no checkout: each crate from its package, and the program by `cargo install --git`.
 #
 #   scripts/env.sh scripts/package.sh [crates|program]     default: both. `program` takes what is committed
+#
+# With INSTALL_ROOT, the program is installed under that directory and kept.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -16,8 +18,9 @@ crates() {
 
 # Likewise: in a used directory Cargo keeps the output of an earlier build script, and with it another commit's name.
 program() {
-  CARGO_TARGET_DIR="$work/target" cargo install --locked --git "file://$PWD" --root "$work" millrace-server
-  "$work/bin/millrace" --version | grep -F "$(git rev-parse --short=7 HEAD)"
+  local root=${INSTALL_ROOT:-$work}
+  CARGO_TARGET_DIR="$work/target" cargo install --locked --git "file://$PWD" --root "$root" millrace-server
+  "$root/bin/millrace" --version | grep -F "$(git rev-parse --short=7 HEAD)"
 }
 
 case "${1:-both}" in

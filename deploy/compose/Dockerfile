@@ -1,23 +1,33 @@
-# An image with the `millrace` program. Built from the repository's root:
-#   docker build -f deploy/compose/Dockerfile -t millrace:local .
-FROM rust:1.95-bookworm AS build
+# The Millrace image. To compile it from source, run this in the repository's root:
+#   docker build -f deploy/compose/Dockerfile -t millrace:local --build-arg MILLRACE_COMMIT=$(git rev-parse --short=7 HEAD) .
+# `make dist` compiles nothing here: it replaces the stage `root` with a directory.
+
+FROM docker.io/library/rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
 ENV MILLRACE_CACHE=/cache CARGO_TARGET_DIR=/cache/target
-RUN scripts/deps.sh build \
- && export MILLRACE_COMMIT="$(git rev-parse --short=7 HEAD)" \
+# The commit that `millrace --version` reports.
+ARG MILLRACE_COMMIT
+RUN scripts/deps.sh build python \
  && scripts/env.sh cargo build --locked --release -p millrace-server \
- && install -s -m 755 /cache/target/release/millrace /millrace
+ && scripts/env.sh scripts/strip.sh release \
+ && scripts/dist/root.sh /cache/target/release/stripped/millrace /image
 
-FROM debian:bookworm-slim
-RUN apt-get update \
- && apt-get install -y --no-install-recommends ca-certificates \
- && rm -rf /var/lib/apt/lists/* \
- && useradd --system --uid 10001 --home-dir /data millrace \
- && install -d -o millrace -g millrace -m 700 /data /streams
-COPY --from=build /millrace /usr/local/bin/millrace
-USER millrace
-VOLUME /data
-EXPOSE 8080 9080 9081
+FROM scratch AS root
+COPY --from=build /image /
+
+FROM scratch
+LABEL org.opencontainers.image.title="Millrace" \
+      org.opencontainers.image.description="Durable streams on object storage, compatible with S2" \
+      org.opencontainers.image.licenses="MIT OR Apache-2.0"
+COPY --from=root --chown=0:0 / /
+# A new volume takes its owner from the directory that it is mounted on.
+COPY --from=root --chown=65532:65532 /var/empty /data
+COPY --from=root --chown=65532:65532 /var/empty /streams
+ENV PATH=/usr/local/bin
+# The user and working directory of the `s2 lite` image.
+USER 65532:65532
+WORKDIR /app
+EXPOSE 80 8080 9080 9081
 ENTRYPOINT ["/usr/local/bin/millrace"]
 CMD ["server"]

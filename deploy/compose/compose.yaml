@@ -1,36 +1,31 @@
-# Three nodes of one cluster on one machine, for trying out what a cluster does. Needs the image to be built first, which
-# takes half an hour the first time (RocksDB is compiled):
+# Three nodes on one machine, for trying out a cluster. Their APIs are on 127.0.0.1:8081, 8082 and 8083. Clients need
+# an access token, which the last command prints:
 #
-#   docker compose -f deploy/compose/compose.yaml build
-#   docker compose -f deploy/compose/compose.yaml up -d
+#   docker compose -f deploy/compose/compose.yaml up -d --wait
 #   docker compose -f deploy/compose/compose.yaml exec node-1 millrace cluster status
-#
-# The HTTP APIs are on 127.0.0.1:8081, 8082 and 8083. Clients need an access token, which any node issues:
-#
 #   docker compose -f deploy/compose/compose.yaml exec node-1 millrace token issue admin
 #
-# Streams are on a volume that the three share; with an object store,
-# set MILLRACE_STORE (s3://bucket/prefix?region=…) and AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY in the environment.
+# The image is compiled from source unless MILLRACE_IMAGE names one that is loaded already. Volumes created by release
+# 1a52e65 or earlier belong to another user: see docs/operate/upgrade.md.
 #
-# Nodes talk in clear here, on the network of this Compose project. Where anybody else can reach it, give them
-# certificates: deploy/cluster-certificates.sh makes them, and MILLRACE_CLUSTER_TLS_CA, _CERT and _KEY name them.
+# Records are kept on a volume that the nodes share. To keep them in a bucket, set MILLRACE_STORE
+# (s3://bucket/prefix?region=...), AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY before the first start.
+#
+# Nodes connect to each other without TLS, on this project's network. If anything else can reach that network, create
+# certificates with deploy/cluster-certificates.sh and set MILLRACE_CLUSTER_TLS_CA, _CERT and _KEY.
 
 x-node: &node
-  image: millrace:local
-  build:
-    context: ../..
-    dockerfile: deploy/compose/Dockerfile
+  image: ${MILLRACE_IMAGE:-millrace:local}
   restart: unless-stopped
-  # A stop finishes what was accepted and gives channels away first.
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+  # A stopping node first finishes the requests that it has accepted, and hands off its channels.
   stop_grace_period: 60s
   healthcheck:
-    test:
-      - CMD
-      - bash
-      - -c
-      - exec 3<>/dev/tcp/127.0.0.1/8080 && printf 'GET /health HTTP/1.0\r\n\r\n' >&3 && head -n 1 <&3 | grep -q ' 200 '
+    test: [CMD, millrace, health]
     interval: 5s
-    timeout: 3s
+    timeout: 6s
     start_period: 60s
     retries: 3
 
@@ -50,6 +45,10 @@ x-environment: &environment
 services:
   node-1:
     <<: *node
+    # Builds the image for all three.
+    build:
+      context: ../..
+      dockerfile: deploy/compose/Dockerfile
     environment:
       <<: *environment
       MILLRACE_NODE_ID: "1"
