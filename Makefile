@@ -8,6 +8,8 @@ SHELL := /bin/bash
 PROFILE ?= quick
 # Further arguments: make run ARGS="--http-addr 127.0.0.1:9000", make test ARGS="-p millrace-wal"
 ARGS ?=
+# The binary that `make dist` packages; empty to build it.
+PROGRAM ?=
 # Kills per store of `make crash`, and of `make bucket`.
 ROUNDS ?= 200
 # Rounds of `make jepsen`; empty for five minutes.
@@ -49,6 +51,15 @@ run: deps ## Build and start a node, with data in ./millrace-data and HTTP on 12
 build: deps ## Build the release binary and its debug symbols, and print the path
 	$(NAMED) $(CARGO) build --locked --release -p millrace-server
 	@scripts/env.sh scripts/strip.sh release
+
+.PHONY: dist
+dist: $(if $(PROGRAM),,build) ## Package the release binary, or PROGRAM, in ./dist; ARGS selects from tarball, deb, image, wheel
+	@rm -f dist/millrace[-_]* dist/SHA256SUMS
+	@source scripts/env.sh; scripts/dist/build.sh "$(or $(PROGRAM),$$CARGO_TARGET_DIR/release/stripped/millrace)" dist $(ARGS)
+
+.PHONY: dist-check
+dist-check: ## Install and use everything in ./dist, as root; ARGS selects from tarball, wheel, deb, image, compose, cargo
+	@scripts/dist/check.sh dist $(ARGS)
 
 .PHONY: test
 test: ## Run all tests, including saved simulator runs and short crash tests on a local directory and an S3 server

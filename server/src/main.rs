@@ -5,9 +5,11 @@
 
 #[cfg(feature = "jemalloc")]
 mod allocator;
+mod completions;
 mod dev;
 mod dev_cluster;
 mod environment;
+mod health;
 mod lite;
 mod once;
 mod open_files;
@@ -24,7 +26,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use millrace_bench::Console;
 use millrace_bench::args::BenchArgs;
 use millrace_copy::CopyArgs;
@@ -81,6 +83,8 @@ enum Command {
     Token(Box<TokenArgs>),
     Usage(Box<UsageArgs>),
     Bench(Box<BenchArgs>),
+    Health(health::HealthArgs),
+    Completions(completions::CompletionsArgs),
 }
 
 fn main() -> ExitCode {
@@ -128,6 +132,8 @@ fn run(cli: Cli) -> ExitCode {
         },
         Command::Token(args) => run_operator(admin::token::run(*args, Env::system())),
         Command::Usage(args) => run_operator(admin::usage::run(*args, Env::system())),
+        Command::Health(args) => run_operator(health::run(args)),
+        Command::Completions(args) => completions::run(args, Cli::command()),
         Command::Bench(args) => run_bench(*args),
     };
     match done {
@@ -189,7 +195,7 @@ fn run_operator<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::
 
 #[cfg(test)]
 mod tests {
-    use clap::{Args, CommandFactory};
+    use clap::Args;
     use millrace_server::config::Settings;
 
     use super::*;
