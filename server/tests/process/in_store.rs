@@ -142,3 +142,35 @@ async fn storage_commands_leave_a_running_node_alone_and_find_damaged_metadata()
     );
     Ok(())
 }
+
+#[tokio::test]
+async fn a_node_whose_store_lost_a_chunk_starts_only_after_a_repair() -> Result<()> {
+    let scratch = Scratch::new("in-store")?;
+    let mut node = Node::local(scratch.path(), "node");
+    node.args.push("--metadata=store".into());
+    node.args.push("--flush-interval=1h".into());
+    let server = node.start().await?;
+    for seq_num in 0..2 {
+        assert_eq!(append(server.url(), "none").await?, seq_num);
+    }
+    assert!(server.terminate().await?.success(), "{}", node.log_tail());
+
+    // The last chunk of the only epoch of the only channel holds the second record.
+    let mut last = scratch.path().join("node-store/wal");
+    while last.is_dir() {
+        let entries = std::fs::read_dir(&last)?.flatten().map(|entry| entry.path());
+        last = entries.max().context("no chunk")?;
+    }
+    std::fs::remove_file(last)?;
+    let refused = node.start().await.expect_err("a chunk is missing").to_string();
+    assert!(refused.contains("storage repair"), "{refused}");
+
+    let looked = node.storage(&["repair"]).await?;
+    assert!(!looked.status.success(), "{}", said(&looked));
+    let repaired = node.storage(&["repair", "--accept-data-loss"]).await?;
+    assert!(repaired.status.success(), "{}", said(&repaired));
+    let server = node.start().await?;
+    assert_eq!(append(server.url(), "none").await?, 1);
+    assert!(server.terminate().await?.success(), "{}", node.log_tail());
+    Ok(())
+}

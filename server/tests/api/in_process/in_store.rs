@@ -8,10 +8,11 @@ use std::time::Duration;
 use millrace_api::batch::AppendBatch;
 use millrace_api::proto;
 use millrace_raft::bucket::describe;
-use millrace_server::config::{MetadataMode, NodeConfig, Settings};
+use millrace_server::config::{AuthMode, MetadataMode, NodeConfig, Settings};
 use millrace_server::env::Env;
 use millrace_server::error::ServiceError;
 use millrace_server::node::{Ended, Node};
+use millrace_testkit::http_client;
 use millrace_wal::fault::{Cut, Fault, FaultStore, Faults, Op, Rule};
 use millrace_wal::{MemoryStore, ReadRange, ZoneStore};
 use tokio::time::timeout;
@@ -217,6 +218,32 @@ async fn a_node_reports_an_outage_of_its_store_and_recovers() {
     node.create(&stream("another")).await.unwrap();
     assert_eq!(tail(&node, &name).await, 2);
     node.stop().await;
+}
+
+/// A successor may have revoked the token. `/metrics` needs no lease apart from that of the token check.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_token_is_accepted_without_the_lease() {
+    let (faults, token) = (Faults::new(1), "x".repeat(32));
+    let settings = crate::node::settings(Path::new(""), |settings| {
+        in_store(settings);
+        settings.auth = Some(AuthMode::Tokens);
+        settings.auth_metrics = Some(true);
+        settings.auth_grace = Some(Duration::from_secs(3600));
+        settings.root_token = Some(token.clone());
+    });
+    let config = NodeConfig::resolve(settings).unwrap();
+    let node = Node::start(config, Bucket::new().env(&faults)).await.unwrap();
+    let url = format!("http://{}/metrics", node.http_addr());
+    let status = async || {
+        let request = http_client::new().get(&url).bearer_auth(&token);
+        request.send().await.unwrap().status().as_u16()
+    };
+    eventually("the token is accepted", async || status().await == 200).await;
+    faults.cut(Cut::Refusing);
+    eventually("the token cannot be checked", async || status().await == 503).await;
+    faults.heal();
+    eventually("the token is accepted again", async || status().await == 200).await;
+    assert!(matches!(node.run(async {}).await, Ended::Stopped));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
