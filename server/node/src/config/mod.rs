@@ -220,8 +220,8 @@ pub struct Settings {
     /// How long a node that has lost contact with the leader keeps accepting the tokens it knows
     /// [default: 60s]
     ///
-    /// These include tokens that were revoked in the meantime. At least 1s. Requires --auth tokens. Has no
-    /// effect with --metadata store.
+    /// These include tokens that were revoked in the meantime. At least 1s. Requires --auth tokens. With
+    /// --metadata store, it counts from the end of the node's lease on the store.
     #[arg(long, value_name = "DURATION", env = "MILLRACE_AUTH_GRACE",
           value_parser = humantime::parse_duration, help_heading = "Authentication and limits",
           hide_short_help = true)]

@@ -3,7 +3,7 @@
 //! - Every [`LOOK_INTERVAL`] the node asks the leader how far the group is, and waits until its own metadata have that.
 //!   So it knows of a revocation within a second. It looks at the tokens of open sessions then, too.
 //! - A node that is cut off goes on with the tokens that it knows for `grace`. Then it cannot say who is who.
-//!   With the metadata in the store, it does so only while its lease lasts: a successor may have revoked them.
+//!   With the metadata in the store, `grace` counts from the end of its lease.
 //! - A token that is not known may have been issued through another node a moment ago. So the leader is asked before it
 //!   is refused, and once for all who wait. If the leader does not answer, nobody can say whether the token is valid.
 //! - A cluster turns authentication on and off while its nodes run. While it is off, every caller is a [`Guest`], and the
@@ -22,7 +22,7 @@ use http::HeaderMap;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::error::ErrorCode;
 use millrace_raft::error::MetaError;
-use millrace_raft::group::{Meta, StoreLease};
+use millrace_raft::group::Meta;
 use millrace_raft::query::AccessTokenRecord;
 use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
@@ -48,8 +48,6 @@ pub struct Tokens {
     env: Env,
     clock: CellClock,
     grace: Duration,
-    /// Set if the metadata is in the store.
-    lease: Option<StoreLease>,
     /// This node's metadata have everything that was committed by then. On the boot clock, in nanoseconds; 0 before the
     /// leader was heard.
     current_at: AtomicU64,
@@ -90,7 +88,6 @@ impl Guest {
 impl Tokens {
     pub fn new(meta: Meta, env: Env, clock: CellClock, grace: Duration) -> Self {
         Self {
-            lease: meta.store_lease(),
             meta,
             env,
             clock,
@@ -173,14 +170,11 @@ impl Tokens {
     fn is_current(&self) -> bool {
         let at = self.current_at.load(Ordering::Acquire);
         let passed = nanos(self.env.boot()).saturating_sub(at);
-        match &self.lease {
-            Some(lease) => lease.is_valid(),
-            None => at > 0 && (passed <= nanos(self.grace) || planted(Bug::TokensForEver)),
-        }
+        at > 0 && (passed <= nanos(self.grace) || planted(Bug::TokensForEver))
     }
 
     fn cut_off(&self) -> ServiceError {
-        match self.lease {
+        match self.meta.store_lease() {
             Some(_) => ServiceError::new(
                 ErrorCode::Unavailable,
                 "cannot validate access tokens: this node holds no valid lease on its store; retry",

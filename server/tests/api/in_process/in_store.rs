@@ -220,15 +220,22 @@ async fn a_node_reports_an_outage_of_its_store_and_recovers() {
     node.stop().await;
 }
 
-/// A successor may have revoked the token. `/metrics` needs no lease apart from that of the token check.
+/// `/metrics` needs nothing but the token check.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_token_is_accepted_without_the_lease() {
+async fn without_the_lease_a_token_is_accepted_only_within_the_grace() {
+    tokio::join!(
+        assert_status_without_lease(Duration::from_secs(1), 503),
+        assert_status_without_lease(Duration::from_secs(3600), 200),
+    );
+}
+
+async fn assert_status_without_lease(grace: Duration, expected: u16) {
     let (faults, token) = (Faults::new(1), "x".repeat(32));
     let settings = crate::node::settings(Path::new(""), |settings| {
         in_store(settings);
         settings.auth = Some(AuthMode::Tokens);
         settings.auth_metrics = Some(true);
-        settings.auth_grace = Some(Duration::from_secs(3600));
+        settings.auth_grace = Some(grace);
         settings.root_token = Some(token.clone());
     });
     let config = NodeConfig::resolve(settings).unwrap();
@@ -240,7 +247,8 @@ async fn no_token_is_accepted_without_the_lease() {
     };
     eventually("the token is accepted", async || status().await == 200).await;
     faults.cut(Cut::Refusing);
-    eventually("the token cannot be checked", async || status().await == 503).await;
+    eventually("the lease ends", async || !node.channels().may_answer()).await;
+    eventually("the expected status", async || status().await == expected).await;
     faults.heal();
     eventually("the token is accepted again", async || status().await == 200).await;
     assert!(matches!(node.run(async {}).await, Ended::Stopped));
