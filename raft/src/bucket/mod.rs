@@ -91,7 +91,11 @@ impl Default for Thresholds {
 
 /// Whether a process has ever kept its metadata in this store. Sends one request and does not retry it.
 pub async fn holds_log(store: &dyn ZoneStore) -> Result<bool, millrace_wal::StoreError> {
-    Ok(!store.list(PREFIX, None, 1).await?.is_empty())
+    // Other files may be under the prefix, such as those of a data directory that is also the store.
+    let first = store.list(format::LOG, Some(&format::log_key(0)), 1).await?;
+    Ok(first
+        .iter()
+        .any(|key| format::slot_of(format::LOG, key).is_some()))
 }
 
 #[cfg(test)]

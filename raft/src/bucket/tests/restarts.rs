@@ -177,3 +177,21 @@ async fn the_lease_ends_when_only_the_wall_clock_has_advanced() {
     assert!(!has_lease(&meta));
     meta.linearize().await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn other_files_under_the_prefix_are_no_log() {
+    let world = World::new();
+    for key in [
+        "meta/identity",
+        "meta/log/0",
+        "meta/log/000004.log",
+        "meta/state/x",
+    ] {
+        world.store.overwrite(key, bytes::Bytes::new());
+    }
+    assert!(!holds_log(&*world.store).await.unwrap());
+    let (meta, _) = world.found(OFTEN).await;
+    create_all(&meta, 0..5).await;
+    assert!(holds_log(&*world.store).await.unwrap());
+    assert_eq!(checksum(&world.read_only().await.unwrap()), checksum(&meta));
+}
