@@ -52,6 +52,8 @@ pub(super) struct History {
     pub slot: u64,
     /// The slot of the newest state; 0 without one.
     pub state: u64,
+    /// Size of the parts of that state.
+    pub state_size: u64,
     /// Size of the log objects after that state.
     pub bytes: u64,
     /// Up to and including this slot, the log has been cleaned.
@@ -100,8 +102,10 @@ impl Replica {
             .map(|number| objects.read(format::part_key(slot, number)))
             .buffered(PARTS_AT_ONCE)
             .enumerate();
+        let mut state_size = 0;
         while let Some((number, bytes)) = parts.next().await {
             let (bytes, checksum, state) = (bytes?, manifest.parts[number], self.machine.state());
+            state_size += bytes.len() as u64;
             let key = format::part_key(slot, number);
             let insert = move || state.commit(format::decode_part(&key, &bytes, checksum, knows)?);
             self.blocking.run(insert).await?;
@@ -111,6 +115,7 @@ impl Replica {
         self.history = History {
             slot,
             state: slot,
+            state_size,
             bytes: 0,
             cleaned: manifest.cleaned,
             takeovers: manifest.takeovers,

@@ -69,6 +69,8 @@ impl std::fmt::Debug for StoreLog {
 }
 
 /// When a state is written, and in what parts. Processes that share a log may use different values.
+///
+/// The first two are multiplied by the number of times that the last state holds twice `state_bytes`, if it does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Thresholds {
     /// A state is written after this many log objects.

@@ -9,7 +9,7 @@ use futures::StreamExt;
 use futures::future::try_join_all;
 use futures::stream::FuturesUnordered;
 use millrace_api::bug::{Bug, planted};
-use millrace_wal::ReadRange;
+use millrace_wal::{ReadRange, StoreError as RequestError};
 use openraft::EntryPayload;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -174,21 +174,19 @@ impl Owner {
         // Rounds overlap, so that one slow request does not cost the lease.
         let mut rounds = FuturesUnordered::new();
         let mut slot_before = self.term + 1;
-        let mut was_valid = false;
+        // Whether the lease has been lost and that was logged, and why the last probe failed.
+        let mut is_lost = false;
+        let mut failure: Option<RequestError> = None;
         loop {
             tokio::select! {
                 biased;
-                Some(round) = rounds.next() => {
-                    if let Err(error) = round {
-                        return error;
-                    }
-                }
+                Some(round) = rounds.next() => match round {
+                    Ok(probed) => failure = probed,
+                    Err(error) => return error,
+                },
                 _ = ticks.tick() => {
                     let is_valid = self.lease.is_valid();
-                    if was_valid && !is_valid {
-                        tracing::warn!("the metadata lease has expired; reads wait until the store renews it");
-                    }
-                    was_valid = is_valid;
+                    report(is_valid, failure.as_ref(), &mut is_lost);
                     let slot = self.tail.lock().next;
                     rounds.push(self.round(slot != slot_before));
                     slot_before = slot;
@@ -197,25 +195,26 @@ impl Owner {
         }
     }
 
-    async fn round(&self, is_busy: bool) -> Result<(), MetaError> {
-        timeout(LEASE, self.probe()).await.unwrap_or(Ok(()))?;
+    /// Returns why the probe failed, if it did.
+    async fn round(&self, is_busy: bool) -> Result<Option<RequestError>, MetaError> {
+        let failure = match timeout(LEASE, self.probe()).await {
+            Ok(probed) => probed?,
+            Err(_) => Some(RequestError::Retry(format!("no response within {LEASE:?}"))),
+        };
         if is_busy && !matches!(timeout(LEASE, self.pause_if_asked()).await, Ok(Ok(()))) {
             tracing::debug!("failed to check for a starting process");
         }
-        Ok(())
+        Ok(failure)
     }
 
-    /// Looks at every slot that a successor's takeover can be in.
-    async fn probe(&self) -> Result<(), MetaError> {
+    /// Looks at every slot that a successor's takeover can be in. Returns the error of a request that failed.
+    async fn probe(&self) -> Result<Option<RequestError>, MetaError> {
         let sent = self.lease.now();
         let Tail { next, creating } = *self.tail.lock();
         let last = next + u64::from(creating && !planted(Bug::BucketProbeOneSlot));
         let found = match try_join_all((next..=last).map(|slot| self.held_by_another(slot))).await {
             Ok(found) => found,
-            Err(error) => {
-                tracing::debug!(%error, "failed to renew the metadata lease");
-                return Ok(());
-            }
+            Err(error) => return Ok(Some(error)),
         };
         let next = self.tail.lock().next;
         match found.into_iter().flatten().max() {
@@ -224,11 +223,11 @@ impl Owner {
             // A late response, about a slot that this process has written and deleted since.
             Some(_) => {}
         }
-        Ok(())
+        Ok(None)
     }
 
     /// The slot, if it holds an object of another process.
-    async fn held_by_another(&self, slot: u64) -> Result<Option<u64>, millrace_wal::StoreError> {
+    async fn held_by_another(&self, slot: u64) -> Result<Option<u64>, RequestError> {
         let (key, range) = (
             format::log_key(slot),
             ReadRange::Range(0..format::HEAD_LEN as u64),
@@ -238,7 +237,7 @@ impl Owner {
         Ok(is_foreign.then_some(slot))
     }
 
-    async fn pause_if_asked(&self) -> Result<(), millrace_wal::StoreError> {
+    async fn pause_if_asked(&self) -> Result<(), RequestError> {
         let store = self.objects.store();
         if store.get(format::WAITING, ReadRange::Full).await?.is_some() {
             store.delete(format::WAITING).await?;
@@ -253,5 +252,20 @@ impl Owner {
         self.superseded.store(true, Ordering::Release);
         let why = "a newer process has taken over the metadata in this store; only one can run at a time";
         MetaError::Unusable(why.into())
+    }
+}
+
+/// Logs once that the lease is lost, as soon as the cause is known, and once that it is back.
+fn report(is_valid: bool, failure: Option<&RequestError>, is_lost: &mut bool) {
+    match failure {
+        Some(error) if !is_valid && !*is_lost => {
+            tracing::warn!(%error, "failed to renew the metadata lease; reads wait until the store answers");
+            *is_lost = true;
+        }
+        _ if is_valid && *is_lost => {
+            tracing::info!("renewed the metadata lease");
+            *is_lost = false;
+        }
+        _ => {}
     }
 }

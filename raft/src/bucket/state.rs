@@ -40,8 +40,11 @@ impl Owner {
     fn is_state_due(&self) -> bool {
         let history = self.history.lock();
         let objects = history.slot - history.state;
+        // Otherwise a busy node would upload a large state without a break.
+        let scale = (history.state_size / 2 / self.thresholds.state_bytes.max(1)).max(1);
         objects > 0
-            && (objects >= self.thresholds.state_objects || history.bytes >= self.thresholds.state_bytes)
+            && (objects / scale >= self.thresholds.state_objects
+                || history.bytes / scale >= self.thresholds.state_bytes)
     }
 
     async fn write_state(&self) -> Result<Manifest, MetaError> {
@@ -60,7 +63,7 @@ impl Owner {
             (state.moment(), manifest)
         };
         let version = moment.version()?;
-        let mut cursor = Cursor::default();
+        let (mut cursor, mut size) = (Cursor::default(), 0);
         let mut uploads = FuturesUnordered::new();
         loop {
             let sections = cursor.next_part(&moment, self.thresholds.part_bytes)?;
@@ -70,12 +73,14 @@ impl Owner {
             let part = format::encode_part(self.writer, version, sections);
             let key = format::part_key(manifest.slot, manifest.parts.len());
             manifest.parts.push(format::checksum_of(&part));
+            size += part.len() as u64;
             uploads.push(self.objects.upload(key, part));
             if uploads.len() >= UPLOADS_AT_ONCE {
                 uploads.try_next().await?;
             }
         }
         drop(moment);
+        self.history.lock().state_size = size;
         while uploads.try_next().await?.is_some() {}
         let bytes = format::encode_manifest(&manifest, version);
         self.objects

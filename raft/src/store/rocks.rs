@@ -71,6 +71,8 @@ pub fn open_in_memory(names: &[&'static str]) -> Result<DB, StoreError> {
     let failed = |error: rocksdb::Error| StoreError::io("open database in memory", error);
     let footprint = Footprint::IN_MEMORY;
     let mut options = options(DBRecoveryMode::PointInTime, footprint);
+    // The manifest grows with every flush until it is rewritten, by default only at 1 GiB.
+    options.set_max_manifest_file_size(4 << 20);
     options.set_env(&Env::mem_env().map_err(failed)?);
     DB::open_cf_descriptors(&options, PATH, families(names, footprint)).map_err(failed)
 }

@@ -195,3 +195,26 @@ async fn other_files_under_the_prefix_are_no_log() {
     assert!(holds_log(&*world.store).await.unwrap());
     assert_eq!(checksum(&world.read_only().await.unwrap()), checksum(&meta));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_large_state_is_written_less_often() {
+    let world = World::new();
+    let thresholds = Thresholds {
+        state_bytes: 1_000,
+        ..OFTEN
+    };
+    let (mut meta, _) = world.found(thresholds).await;
+    create_all(&meta, 0..150).await;
+    for first in [150, 170] {
+        let mut states = Vec::new();
+        for number in first..first + 20 {
+            create_all(&meta, number..number + 1).await;
+            states.extend(world.slots(format::STATES).await);
+        }
+        states.dedup();
+        // Five more would be due after every four objects.
+        assert!(states.len() <= 3, "{states:?}");
+        meta.shutdown().await;
+        meta = world.start(thresholds).await.0;
+    }
+}
