@@ -54,7 +54,6 @@ build: deps ## Build the release binary and its debug symbols, and print the pat
 
 .PHONY: dist
 dist: $(if $(PROGRAM),,build) ## Package the release binary, or PROGRAM, in ./dist; ARGS selects from tarball, deb, image, wheel
-	@rm -f dist/millrace[-_]* dist/SHA256SUMS
 	@source scripts/env.sh; scripts/dist/build.sh "$(or $(PROGRAM),$$CARGO_TARGET_DIR/release/stripped/millrace)" dist $(ARGS)
 
 .PHONY: dist-check

@@ -2,6 +2,8 @@
 # Packages one `millrace` binary, which must be built from this checkout and run on this machine. `make dist` runs it.
 #
 #   scripts/dist/build.sh PROGRAM OUT_DIR [tarball|deb|image|wheel]...      default: all four
+#
+# The results replace those of earlier runs in OUT_DIR.
 set -euo pipefail
 # shellcheck source=scripts/dist/common.sh
 source "$(dirname "${BASH_SOURCE[0]}")/common.sh"
@@ -103,6 +105,8 @@ for part in "${parts[@]}"; do
 done
 
 mkdir -p "$out"
+# Earlier results go too, so that all files contain the same binary.
+rm -f "$out"/millrace{-*-linux-*.tar.gz,-*-image-*.tar,_*.deb,_server-*.whl}
 mv "$work"/out/* "$out"
 cd "$out"
 sha256sum millrace[-_]* > SHA256SUMS

@@ -56,9 +56,9 @@ boot
 url=http://127.0.0.1:8080
 
 # A machine that is meant for a cluster must not start as a standalone node (docs/operate/deploy.md).
-inside systemctl mask --quiet millrace
+inside systemctl mask millrace 2>> log
 apt_get install /root/current.deb
-inside systemctl unmask --quiet millrace
+inside systemctl unmask millrace 2>> log
 expect "$(unit ActiveState) $(ls -A $root/var/lib/millrace)" 'inactive '
 apt_get purge millrace
 
