@@ -1,5 +1,7 @@
 //! Where `s2 lite`'s AWS configuration differs from that of Millrace's stores.
 
+use std::path::Path;
+
 use anyhow::ensure;
 
 use super::Variables;
@@ -41,6 +43,20 @@ pub fn check(variables: &Variables, warnings: &mut Vec<String>) -> anyhow::Resul
         );
     }
     Ok(())
+}
+
+/// A warning if `s2 lite` may have used the default profile. Not an error: such files often hold only a region.
+pub fn unread_default_profile(variables: &Variables) -> Option<String> {
+    if CREDENTIALS.into_iter().any(|name| variables.contains_key(name)) {
+        return None;
+    }
+    let directory = Path::new(variables.get("HOME")?).join(".aws");
+    let files = ["credentials", "config"].map(|name| directory.join(name));
+    let file = files.into_iter().find(|file| file.exists())?;
+    Some(format!(
+        "ignoring {file:?}: Millrace does not read AWS profiles, and will use the machine's role. For other \
+         credentials, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+    ))
 }
 
 /// The variables for `--wal-bucket`: each `S2LITE_WAL_AWS_*` variable replaces its `AWS_*` counterpart.

@@ -18,7 +18,7 @@ const NUMBER_DIGITS: usize = 20;
 const PAGE_KEYS: usize = 1000;
 
 /// Fails if a location holds such data, or cannot be read. Waits for a bucket that does not answer. Writes nothing.
-pub async fn refuse(locations: &[Location], args: &LiteArgs) -> anyhow::Result<()> {
+pub async fn refuse(locations: &[Location], args: &LiteArgs, variables: &Variables) -> anyhow::Result<()> {
     for location in locations {
         for (directory, suffix) in SIGNS {
             let found = match location {
@@ -29,7 +29,7 @@ pub async fn refuse(locations: &[Location], args: &LiteArgs) -> anyhow::Result<(
                 format!("failed to list {directory}/ in {location} to check for data of `s2 lite`")
             })?;
             if found {
-                bail!(instructions(location, args));
+                bail!(instructions(location, args, variables));
             }
         }
     }
@@ -77,7 +77,7 @@ async fn in_bucket(url: &str, variables: &Variables, directory: &str, suffix: &s
     }
 }
 
-fn instructions(location: &Location, args: &LiteArgs) -> String {
+fn instructions(location: &Location, args: &LiteArgs, variables: &Variables) -> String {
     let location = printable::line(&location.to_string());
     let path = |path: &Path| path.to_string_lossy().into_owned();
     let store = flags([
@@ -89,6 +89,12 @@ fn instructions(location: &Location, args: &LiteArgs) -> String {
         ("--wal-bucket", args.wal_bucket.clone()),
         ("--wal-local-root", args.wal_local_root.as_deref().map(path)),
     ]);
+    // The steps may run in this environment. An empty variable counts as unset.
+    let unset: String = ["S2LITE_INIT_FILE", "MILLRACE_INIT_FILE"]
+        .into_iter()
+        .filter(|name| variables.contains_key(*name))
+        .flat_map(|name| [name, "= "])
+        .collect();
     format!(
         "\
 {location} holds data of `s2 lite`, which Millrace cannot read. Nothing was changed.
@@ -98,14 +104,15 @@ To copy the data, within the same bucket or directory:
   1. Run `s2 lite` on a port that no client uses:
        s2 lite{store}{wal} --port 8081
   2. Run Millrace beside it, without an init file:
-       millrace lite{store} --port 8082 --ignore-s2-lite-data
+       {unset}millrace lite{store} --port 8082 --ignore-s2-lite-data
   3. Copy the streams, then verify and open them:
        millrace copy http://127.0.0.1:8081 http://127.0.0.1:8082
        millrace copy http://127.0.0.1:8081 http://127.0.0.1:8082 --finish
   4. Stop both. Repeat the command that printed this message, with --ignore-s2-lite-data or
      MILLRACE_IGNORE_S2_LITE_DATA=true.
 
-To start without that data, do only step 4. See also docs/start/from-s2-lite.md."
+To start without that data, do only step 4. Streams then begin again at sequence number 0, and old
+streams of the same name cannot be copied later. See also docs/start/from-s2-lite.md."
     )
 }
 

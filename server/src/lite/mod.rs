@@ -30,7 +30,10 @@ pub fn run(args: &LiteArgs) -> anyhow::Result<()> {
         .filter(|(_, value)| !value.is_empty())
         .collect();
     let own = server::with_file(&args.settings, args.config.as_deref())?;
-    let plan = translate::translate(args, own, &variables)?;
+    let mut plan = translate::translate(args, own, &variables)?;
+    if args.bucket.is_some() {
+        plan.warnings.extend(aws::unread_default_profile(&variables));
+    }
     serve::init_logging(&plan.settings, Mode::Lite)?;
     for warning in &plan.warnings {
         tracing::warn!("{warning}");
@@ -45,7 +48,7 @@ pub fn run(args: &LiteArgs) -> anyhow::Result<()> {
         TlsConfig::SelfSigned => "starting https server with self-signed certificate",
         TlsConfig::Files { .. } => "starting https server with provided certificate",
     };
-    let precondition = existing::refuse(&plan.search, args);
+    let precondition = existing::refuse(&plan.search, args, &variables);
     serve::run(config, Mode::Lite, precondition, |addr| {
         tracing::info!(%addr, "{ready}");
     })

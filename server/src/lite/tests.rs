@@ -182,6 +182,19 @@ fn an_unread_profile_and_a_missing_region_are_warned_of() {
 }
 
 #[test]
+fn a_default_profile_is_warned_of_unless_there_are_other_credentials() {
+    let home = tempfile::tempdir().unwrap();
+    let mut variables = Variables::from([("HOME".to_owned(), home.path().display().to_string())]);
+    assert_eq!(aws::unread_default_profile(&variables), None);
+    std::fs::create_dir(home.path().join(".aws")).unwrap();
+    std::fs::write(home.path().join(".aws/credentials"), "[default]").unwrap();
+    let warning = aws::unread_default_profile(&variables).unwrap();
+    assert!(warning.contains(".aws/credentials"), "{warning}");
+    variables.insert("AWS_ACCESS_KEY_ID".into(), "a".into());
+    assert_eq!(aws::unread_default_profile(&variables), None);
+}
+
+#[test]
 fn the_wal_bucket_has_its_own_keys_without_the_other_session_token() {
     let main = "AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=b AWS_SESSION_TOKEN=c AWS_REGION=r";
     let wal = "S2LITE_WAL_AWS_ACCESS_KEY_ID=x S2LITE_WAL_AWS_SECRET_ACCESS_KEY=y";
@@ -235,7 +248,9 @@ fn the_help_lists_the_options_of_s2_lite_but_not_every_setting() {
 
 async fn refusal(line: &str, environment: &str) -> Option<String> {
     let (args, plan) = (parse(line).unwrap(), plan(line, environment));
-    let error = existing::refuse(&plan.search, &args).await.err()?;
+    let error = existing::refuse(&plan.search, &args, &variables(environment))
+        .await
+        .err()?;
     Some(format!("{error:#}"))
 }
 
@@ -284,9 +299,11 @@ async fn data_in_a_bucket_or_a_wal_bucket_is_found_under_its_path() {
 async fn a_directory_that_cannot_be_listed_is_not_taken_for_empty() {
     let dir = tempfile::tempdir().unwrap();
     let (args, search) = (parse("").unwrap(), [Location::Directory(dir.path().into())]);
-    existing::refuse(&search, &args).await.unwrap();
+    existing::refuse(&search, &args, &Variables::new()).await.unwrap();
     // A loop of links fails even for root.
     std::os::unix::fs::symlink("wal", dir.path().join("wal")).unwrap();
-    let error = existing::refuse(&search, &args).await.unwrap_err();
+    let error = existing::refuse(&search, &args, &Variables::new())
+        .await
+        .unwrap_err();
     assert!(error.to_string().contains("failed to list wal/"), "{error}");
 }

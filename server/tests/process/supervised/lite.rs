@@ -132,7 +132,10 @@ async fn through_a_link_it_refuses_data_of_s2_lite_until_told_to_ignore_it() {
     let errors = fs::File::create(place.path("errors")).unwrap();
     assert_eq!(exit(lite().stderr(errors).spawn().unwrap()).await, Some(1));
     let errors = fs::read_to_string(place.path("errors")).unwrap();
-    let beside = format!("millrace lite --local-root '{}' --port 8082", data.display());
+    let beside = format!(
+        "S2LITE_INIT_FILE= millrace lite --local-root '{}' --port 8082",
+        data.display()
+    );
     assert!(
         errors.contains(&beside) && errors.contains("millrace copy http://"),
         "{errors}"
