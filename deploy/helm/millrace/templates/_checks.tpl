@@ -1,0 +1,73 @@
+{{/* What values.schema.json cannot check, or could not explain. */}}
+{{- define "millrace.checkValues" -}}
+{{- $cluster := include "millrace.isCluster" . -}}
+{{- with .Values -}}
+{{- if not .image.repository -}}
+{{- fail "image.repository is required: build the image with `make dist`, push it to your registry, and name it here" -}}
+{{- end -}}
+{{- if and .store (not (regexMatch "^(s3|gs|az)://[^/?]" .store)) -}}
+{{- fail (printf "store must be an s3://, gs:// or az:// URL, or empty to use the nodes' volumes (got %q)" (regexReplaceAll "\\?.*" .store "")) -}}
+{{- end -}}
+{{- if and (eq .metadata "store") (not .store) -}}
+{{- fail "metadata=store requires store: set it to a bucket, such as s3://BUCKET/PREFIX?region=NAME" -}}
+{{- end -}}
+{{- if and (eq .metadata "store") $cluster -}}
+{{- fail (printf "metadata=store requires nodes=1 (got %v): the nodes of a cluster keep metadata on their volumes" .nodes) -}}
+{{- end -}}
+{{- if and .frontends.enabled (not $cluster) -}}
+{{- fail "frontends require a cluster: set nodes to 3 or 5" -}}
+{{- end -}}
+{{- if gt (int .frontends.minReplicas) (int .frontends.maxReplicas) -}}
+{{- fail (printf "frontends.minReplicas (%v) must not exceed frontends.maxReplicas (%v)" .frontends.minReplicas .frontends.maxReplicas) -}}
+{{- end -}}
+{{- if and .cluster.nodeIds (ne (len .cluster.nodeIds) (int .nodes)) -}}
+{{- fail (printf "cluster.nodeIds must list one ID for each of the %v nodes (got %d)" .nodes (len .cluster.nodeIds)) -}}
+{{- end -}}
+{{- if and .auth.existingSecret (not .auth.enabled) -}}
+{{- fail "auth.existingSecret requires auth.enabled=true" -}}
+{{- end -}}
+{{- if and .cluster.tls.existingSecret (not .cluster.tls.enabled) -}}
+{{- fail "cluster.tls.existingSecret requires cluster.tls.enabled=true" -}}
+{{- end -}}
+{{- if and $cluster (not .store) (hasKey .settings "express") -}}
+{{- fail "settings.express requires store: without one, the chart uses the disks of the first three nodes" -}}
+{{- end -}}
+{{- $names := keys .settings -}}
+{{- range .env -}}
+{{- if hasPrefix "MILLRACE_" .name }}{{ $names = append $names (trimPrefix "MILLRACE_" .name | lower | replace "_" "-") }}{{ end -}}
+{{- end -}}
+{{- range $names -}}
+{{- if regexMatch "^(config|check|data-dir|store|metadata|http-addr|auth|root-token-file|tls-.*|node-id|peers|role|zone|cluster|cluster-.*|forward-.*)$" . -}}
+{{- fail (printf "the chart manages the setting %s: remove it from settings and env, and see values.yaml for the value that controls it" .) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+A StatefulSet with parallel pods replaces its last pod even while another one is down. Refuses an upgrade in which that
+would cost the quorum. Takes a list: the root context, and the checksum of the new pod template.
+*/}}
+{{- define "millrace.checkQuorum" -}}
+{{- $checksum := index . 1 -}}
+{{- with index . 0 -}}
+{{- $namespace := .Release.Namespace -}}
+{{- $name := include "millrace.name" . -}}
+{{- $set := and (include "millrace.isCluster" .) (not .Values.cluster.allowQuorumLoss) (lookup "apps/v1" "StatefulSet" $namespace $name) -}}
+{{- if and $set (ne (dig "metadata" "annotations" "millrace/pod-checksum" "" $set) $checksum) -}}
+{{- $count := int $set.spec.replicas -}}
+{{- $down := list -}}
+{{- range until $count -}}
+{{- $podName := printf "%s-%d" $name . -}}
+{{- $pod := lookup "v1" "Pod" $namespace $podName -}}
+{{- $ready := false -}}
+{{- range dig "status" "conditions" list $pod }}{{ if and (eq .type "Ready") (eq .status "True") }}{{ $ready = true }}{{ end }}{{ end -}}
+{{- if or (not $ready) (dig "metadata" "deletionTimestamp" "" $pod) }}{{ $down = append $down $podName }}{{ end -}}
+{{- end -}}
+{{- $last := printf "%s-%d" $name (sub $count 1) -}}
+{{- if and $down (eq (len $down) (int (div $count 2))) (not (has $last $down)) -}}
+{{- fail (printf "this upgrade restarts %s, which would interrupt the quorum while these pods are not ready: %s. Wait for them, or set cluster.allowQuorumLoss=true for this upgrade" $last (join ", " $down)) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}

@@ -1,0 +1,169 @@
+{{/* The pod template. Takes a list: the root context, and "node" or "frontend". */}}
+{{- define "millrace.pod" -}}
+{{- $role := index . 1 -}}
+{{- with index . 0 -}}
+{{- $name := include "millrace.name" . -}}
+{{- $cluster := include "millrace.isCluster" . -}}
+{{- $clusterTls := and $cluster .Values.cluster.tls.enabled -}}
+{{- $any := ternary "[::]" "0.0.0.0" .Values.ipv6 -}}
+{{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.tls.existingSecret) -}}
+{{- $selector := set (include "millrace.selector" . | fromYaml) "app.kubernetes.io/component" $role -}}
+metadata:
+  labels: {{- merge (dict) $selector .Values.podLabels | toYaml | nindent 4 }}
+  {{- with .Values.podAnnotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  serviceAccountName: {{ $name }}
+  automountServiceAccountToken: false
+  enableServiceLinks: false
+  terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
+  securityContext: {{- toYaml .Values.podSecurityContext | nindent 4 }}
+  {{- range $key, $value := set (pick .Values "nodeSelector" "tolerations" "priorityClassName") "imagePullSecrets" .Values.image.pullSecrets }}
+  {{- if $value }}
+  {{ $key }}: {{- toYaml $value | nindent 4 }}
+  {{- end }}
+  {{- end }}
+  {{- if $cluster }}
+  {{- $hosts := and (eq $role "node") (eq .Values.cluster.spreadHosts "required") }}
+  {{- $zones := and (eq $role "node") (eq .Values.cluster.spreadZones "required") }}
+  {{- if $hosts }}
+  affinity:
+    podAntiAffinity:
+      requiredDuringSchedulingIgnoredDuringExecution:
+        - topologyKey: kubernetes.io/hostname
+          labelSelector:
+            matchLabels: {{- toYaml $selector | nindent 14 }}
+  {{- else }}
+  affinity:
+    podAntiAffinity:
+      preferredDuringSchedulingIgnoredDuringExecution:
+        - weight: 100
+          podAffinityTerm:
+            topologyKey: kubernetes.io/hostname
+            labelSelector:
+              matchLabels: {{- toYaml $selector | nindent 16 }}
+  {{- end }}
+  topologySpreadConstraints:
+    - topologyKey: topology.kubernetes.io/zone
+      maxSkew: 1
+      whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" $zones }}
+      labelSelector:
+        matchLabels: {{- toYaml $selector | nindent 10 }}
+  {{- end }}
+  containers:
+    - name: millrace
+      image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+      imagePullPolicy: {{ .Values.image.pullPolicy }}
+      {{- /* Flags, because a misspelled flag fails the start and a misspelled variable is ignored. */}}
+      args:
+        - server
+        {{- range $key, $value := .Values.settings }}
+        - {{ printf "--%s=%s" $key (ternary $value (toJson $value) (kindIs "string" $value)) | replace "$" "$$" | quote }}
+        {{- end }}
+      {{- /* Variables, because the commands of `kubectl exec` read them too. */}}
+      env:
+        - {name: MILLRACE_DATA_DIR, value: /data/millrace}
+        - {name: MILLRACE_HTTP_ADDR, value: "{{ $any }}:8080"}
+        {{- with .Values.store }}
+        - {name: MILLRACE_STORE, value: {{ replace "$" "$$" . | quote }}}
+        {{- end }}
+        {{- if eq .Values.metadata "store" }}
+        - {name: MILLRACE_METADATA, value: store}
+        {{- end }}
+        {{- if .Values.auth.enabled }}
+        - {name: MILLRACE_AUTH, value: tokens}
+        - {name: MILLRACE_ROOT_TOKEN_FILE, value: /etc/millrace/auth/root-token}
+        {{- end }}
+        {{- if .Values.tls.existingSecret }}
+        - {name: MILLRACE_TLS_CERT, value: /etc/millrace/tls/tls.crt}
+        - {name: MILLRACE_TLS_KEY, value: /etc/millrace/tls/tls.key}
+        {{- end }}
+        {{- if $cluster }}
+        - name: POD_NAME
+          valueFrom:
+            fieldRef: {fieldPath: metadata.name}
+        - name: MILLRACE_ZONE
+          valueFrom:
+            fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
+        - {name: MILLRACE_CONFIG, value: "/etc/millrace/members/{{ ternary "$(POD_NAME)" "frontend" (eq $role "node") }}.toml"}
+        - {name: MILLRACE_CLUSTER, value: {{ printf "%s.%s" $name .Release.Namespace | quote }}}
+        - {name: MILLRACE_CLUSTER_ADDR, value: "{{ $any }}:9080"}
+        - {name: MILLRACE_FORWARD_ADDR, value: "{{ $any }}:9081"}
+        - {name: MILLRACE_CLUSTER_ADVERTISE, value: "$(POD_NAME).{{ include "millrace.domain" . }}:9080"}
+        {{- if $clusterTls }}
+        - {name: MILLRACE_CLUSTER_TLS_CA, value: /etc/millrace/cluster-tls/ca.crt}
+        - {name: MILLRACE_CLUSTER_TLS_CERT, value: /etc/millrace/cluster-tls/tls.crt}
+        - {name: MILLRACE_CLUSTER_TLS_KEY, value: /etc/millrace/cluster-tls/tls.key}
+        {{- else }}
+        - {name: MILLRACE_CLUSTER_PLAIN, value: "true"}
+        {{- end }}
+        {{- end }}
+        {{- with .Values.env }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      {{- with .Values.envFrom }}
+      envFrom: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      ports:
+        - {name: http, containerPort: 8080}
+        {{- if $cluster }}
+        - {name: cluster, containerPort: 9080}
+        - {name: forward, containerPort: 9081}
+        {{- end }}
+      {{- /* /livez succeeds while a node recovers or waits for a quorum or its store, so no startup probe is needed. */}}
+      livenessProbe:
+        httpGet: {path: /livez, port: http, scheme: {{ $scheme }}}
+        periodSeconds: 10
+        timeoutSeconds: 5
+        failureThreshold: 6
+      {{- /* /readyz fails when another node would serve better. A standalone node has no other. */}}
+      readinessProbe:
+        httpGet: {path: {{ ternary "/health" "/readyz" (empty $cluster) }}, port: http, scheme: {{ $scheme }}}
+        periodSeconds: 2
+        timeoutSeconds: 2
+        failureThreshold: 3
+      {{- if $cluster }}
+      {{- /* Keep serving until the Service has stopped sending new connections. */}}
+      lifecycle:
+        preStop:
+          sleep: {seconds: 5}
+      {{- end }}
+      terminationMessagePolicy: FallbackToLogsOnError
+      resources: {{- ternary .Values.resources .Values.frontends.resources (eq $role "node") | toYaml | nindent 8 }}
+      securityContext:
+        allowPrivilegeEscalation: false
+        readOnlyRootFilesystem: true
+        capabilities: {drop: [ALL]}
+      {{- $secrets := dict }}
+      {{- if .Values.auth.enabled }}{{ $_ := set $secrets "auth" (include "millrace.tokenSecret" .) }}{{ end }}
+      {{- if $clusterTls }}{{ $_ := set $secrets "cluster-tls" (include "millrace.clusterSecret" .) }}{{ end }}
+      {{- with .Values.tls.existingSecret }}{{ $_ := set $secrets "tls" . }}{{ end }}
+      volumeMounts:
+        - {name: data, mountPath: /data}
+        {{- if $cluster }}
+        - {name: members, mountPath: /etc/millrace/members, readOnly: true}
+        {{- end }}
+        {{- range $volume, $_ := $secrets }}
+        - {name: {{ $volume }}, mountPath: /etc/millrace/{{ $volume }}, readOnly: true}
+        {{- end }}
+        {{- with .Values.volumeMounts }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+  volumes:
+    {{- if or (eq $role "frontend") (eq .Values.metadata "store") }}
+    - {name: data, emptyDir: {}}
+    {{- end }}
+    {{- if $cluster }}
+    - name: members
+      configMap: {name: {{ $name }}-members}
+    {{- end }}
+    {{- range $volume, $secret := $secrets }}
+    - name: {{ $volume }}
+      secret: {secretName: {{ quote $secret }}, defaultMode: 288} # 0440
+    {{- end }}
+    {{- with .Values.volumes }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+{{- end -}}
+{{- end -}}

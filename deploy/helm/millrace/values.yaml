@@ -1,0 +1,113 @@
+# See docs/operate/kubernetes.md.
+
+image:
+  # Required: the repository that holds your Millrace image.
+  repository: ""
+  # Default: the chart's appVersion. To pin a digest, write TAG@sha256:DIGEST.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Example: [{name: registry-login}]
+  pullSecrets: []
+
+# 1 for a standalone node; 3 or 5 for a cluster.
+nodes: 1
+# Bucket for records, such as s3://BUCKET/PREFIX?region=NAME. If empty, records are stored on the nodes' volumes.
+store: ""
+# disk, or store for a standalone node that keeps everything in the bucket and has no volume.
+metadata: disk
+
+# Further settings of `millrace server`, for nodes and frontends. Example: {audit: millrace-audit, cache-bytes: 1GiB}
+settings: {}
+# Environment of nodes and frontends, such as the store's credentials. Example: envFrom: [{secretRef: {name: bucket}}]
+env: []
+envFrom: []
+# For files that settings refer to, such as limits and init-file.
+volumes: []
+volumeMounts: []
+
+persistence:
+  size: 20Gi
+  # Default: the default storage class.
+  storageClass: ""
+
+auth:
+  # Require access tokens.
+  enabled: true
+  # Secret with the root token under the key root-token. If empty, the chart generates one.
+  existingSecret: ""
+
+tls:
+  # Secret with tls.crt and tls.key, which enables TLS for clients.
+  existingSecret: ""
+
+cluster:
+  tls:
+    # Mutual TLS between nodes. Without it, anyone who can reach the pods is an operator.
+    enabled: true
+    # Secret with ca.crt, tls.crt and tls.key. If empty, the chart generates a CA and a certificate.
+    existingSecret: ""
+    # Increase it to renew the generated certificate.
+    serial: 1
+  # Node ID of each pod, in order. Default: 1, 2, 3 and so on. Set it to replace a node whose volume was lost.
+  nodeIds: []
+  # required or preferred: one node per machine, and even spread across zones.
+  spreadHosts: required
+  spreadZones: preferred
+  # How long a restarted node must be ready before the next one is stopped.
+  minReadySeconds: 15
+  # Upgrade even if the rolling restart would interrupt the quorum because a node is down.
+  allowQuorumLoss: false
+  # DNS domain of the Kubernetes cluster.
+  domain: cluster.local
+
+frontends:
+  enabled: false
+  minReplicas: 2
+  maxReplicas: 6
+  # Targets of the HorizontalPodAutoscaler.
+  metrics:
+    - type: Resource
+      resource:
+        name: cpu
+        target: {type: Utilization, averageUtilization: 70}
+  resources:
+    requests: {cpu: "1", memory: 1Gi}
+
+# Of each node. See "Memory" in docs/reference/configuration.md before you set a memory limit.
+resources:
+  requests: {cpu: 500m, memory: 1Gi}
+
+# Listen on IPv6 as well as IPv4. Required if pods have IPv6 addresses.
+ipv6: false
+
+service:
+  type: ClusterIP
+  port: 8080
+  annotations: {}
+
+serviceAccount:
+  # For example, the cloud role that may use the bucket.
+  annotations: {}
+
+serviceMonitor:
+  # Requires the Prometheus Operator.
+  enabled: false
+  labels: {}
+  # Further fields of the endpoint, such as interval, authorization and tlsConfig.
+  endpoint: {}
+
+# Of nodes and frontends.
+podAnnotations: {}
+podLabels: {}
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+# Must cover 5 s for load balancers, stop-timeout (10 s), append-timeout (30 s) and leaving the cluster (12 s).
+terminationGracePeriodSeconds: 60
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}

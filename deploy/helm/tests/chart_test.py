@@ -1,0 +1,245 @@
+"""Tests of the Helm chart. Run them with `make chart`.
+
+The API server, controllers and scheduler are real, and enforce restricted Pod Security. kubelet.py runs the pods.
+"""
+
+import json
+import time
+import unittest
+from pathlib import Path
+from typing import Any
+
+import kube
+from kube import api, run, until
+from kubelet import Kubelet, secret
+from release import CHART, Release
+
+kubelet: Kubelet
+
+
+def setUpModule() -> None:
+    global kubelet
+    kube.start()
+    kubelet = Kubelet()
+
+
+def bucket(prefix: str) -> str:
+    return f"s3://test/{prefix}?endpoint=http://127.0.0.1:8333&region=us-east-1"
+
+
+class Case(unittest.TestCase):
+    def tearDown(self) -> None:
+        self.assertEqual(kubelet.faults, [])
+
+    def install(self, release: Release, pods: int, token: str = "millrace-root-token") -> None:
+        release.apply()
+        release.wait(pods)
+        release.log_in(token)
+        release.check()
+
+    def upgrade(self, release: Release, **changes: Any) -> None:
+        """Replaces every pod under writes."""
+        before, nodes = release.pods(), release.values.get("nodes", 1)
+        with release.writing() as ready:
+            release.apply(settings={"cache-bytes": 16 << 20}, **changes)
+            release.wait(len(before))
+        self.assertEqual(min(ready), nodes - 1)
+        self.assertFalse(set(before.values()) & set(release.pods().values()))
+        release.check()
+
+    def refused(self, release: Release, message: str, **changes: Any) -> None:
+        with self.assertRaisesRegex(RuntimeError, message):
+            release.apply(**changes)
+
+    def healthy(self, release: Release) -> None:
+        until("a healthy cluster", lambda: release.operate("cluster status"))
+        release.operate("cluster check")
+
+
+class Values(Case):
+    def test_bad_values_are_refused(self) -> None:
+        for values, message in {
+            "image.repository=": "image.repository is required",
+            "nodes=2": "/nodes",
+            "replicas=3": "replicas",
+            "store=file:///data": "store must be",
+            "metadata=store": "requires store",
+            "metadata=store,store=s3://b,nodes=3": "requires nodes=1",
+            "frontends.enabled=true": "require a cluster",
+            "frontends.minReplicas=7": "must not exceed",
+            "nodes=3,cluster.nodeIds={1,2}": "one ID for each",
+            "auth.enabled=false,auth.existingSecret=s": "requires auth.enabled",
+            "cluster.tls.enabled=false,cluster.tls.existingSecret=s": "requires cluster.tls.enabled",
+            "nodes=3,settings.express=x": "settings.express requires store",
+            "settings.data-dir=/tmp": "manages the setting data-dir",
+            "env[0].name=MILLRACE_NODE_ID": "manages the setting node-id",
+        }.items():
+            with self.subTest(values), self.assertRaisesRegex(RuntimeError, message):
+                run("helm", "template", CHART, "--set", f"image.repository=millrace,{values}")
+
+
+class Standalone(Case):
+    def test_on_a_volume(self) -> None:
+        release = Release(kubelet, "volume")
+        self.install(release, 1)
+        self.upgrade(release)
+        release.token = release.operate("token issue app --basins =chart-test").strip()
+        release.check()
+        release.uninstall()
+        self.refused(release, 'nodes from "standalone" to "cluster"', nodes=3)
+        self.refused(release, 'store from "none" to "bucket"', store=bucket("volume"))
+        self.install(release, 1)
+        release.uninstall()
+
+    def test_on_a_bucket_alone(self) -> None:
+        release = Release(kubelet, "alone", store=bucket("alone"), metadata="store")
+        self.install(release, 1)
+        self.assertEqual(release.kubectl("get", "pvc", "-o", "name"), "")
+        self.upgrade(release)
+        release.token = release.operate("token issue app --basins =chart-test").strip()
+        (pod,) = release.pods().values()
+        pod.kill()
+        release.kubectl("delete", "pod", pod.name)
+        release.wait(1)
+        release.check()
+        self.refused(release, 'metadata from "store" to "disk"', metadata="disk")
+        release.uninstall()
+
+    def test_on_a_volume_and_a_bucket_with_client_tls_and_a_monitor(self) -> None:
+        # The Prometheus Operator's definition, without its schema.
+        schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+        spec = {
+            "group": "monitoring.coreos.com",
+            "scope": "Namespaced",
+            "names": {"plural": "servicemonitors", "kind": "ServiceMonitor"},
+            "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
+        }
+        definition = {"metadata": {"name": "servicemonitors.monitoring.coreos.com"}, "spec": spec}
+        api("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", "POST", definition)
+        values: dict[str, Any] = {"tls": {"existingSecret": "tls"}, "serviceMonitor": {"enabled": True}, "ipv6": True}
+        release = Release(kubelet, "tls", store=bucket("tls"), **values)
+        release.add_secret("tls", **certificate("millrace.tls.svc"))
+        self.install(release, 1)
+        self.upgrade(release)
+        monitor = json.loads(release.kubectl("get", "servicemonitor/millrace", "-o", "json"))["spec"]
+        labels = ",".join(f"{key}={value}" for key, value in monitor["selector"]["matchLabels"].items())
+        ports = release.kubectl("get", "services", "-l", labels, "-o", "jsonpath={..ports[*].name}")
+        self.assertEqual(ports, monitor["endpoints"][0]["port"])
+        release.uninstall()
+
+
+class Cluster(Case):
+    def test_on_own_disks(self) -> None:
+        release = Release(kubelet, "disks", nodes=3, frontends={"enabled": True, "minReplicas": 1})
+        self.install(release, 4)
+        self.healthy(release)
+        nodes = json.loads(release.operate("cluster nodes --json"))
+        self.assertEqual(sorted(node["zone"] for node in nodes if node["voter"]), ["a", "b", "c"])
+
+        # The upgrade also renews the certificate, so old and new ones meet.
+        old = secret("disks", "millrace-cluster-tls-1")
+        self.upgrade(release, cluster={"tls": {"serial": 2}})
+        new = secret("disks", "millrace-cluster-tls-2")
+        self.assertEqual((old["ca.crt"] == new["ca.crt"], old["tls.key"] == new["tls.key"]), (True, False))
+        self.healthy(release)
+        release.operate("cluster upgrade finalize")
+        self.refused(release, "cluster.tls.enabled from", cluster={"tls": {"enabled": False}})
+        self.refused(release, "more than one of cluster.nodeIds", cluster={"nodeIds": [4, 5, 3]})
+
+        # A tool that renders without `lookup` cannot replace the secrets.
+        rendered = run("helm", "template", "millrace", CHART, "-f", "values.json", "-s", "templates/secrets.yaml")
+        Path("secrets.yaml").write_text(rendered)
+        with self.assertRaisesRegex(RuntimeError, "immutable"):
+            release.kubectl("replace", "-f", "secrets.yaml")
+
+        # After a reinstall, the first node waits for a quorum: live, but not ready.
+        release.uninstall()
+        kubelet.held = {"millrace-1", "millrace-2"}
+        release.apply()
+        until("the first node", lambda: release.pods()["millrace-0"].live)
+        time.sleep(15)
+        self.assertEqual(release.addresses(), [])
+        kubelet.held = set()
+        release.wait(4)
+        release.check()
+        release.uninstall()
+
+    def test_on_a_bucket_with_existing_secrets(self) -> None:
+        values: dict[str, Any] = {"auth": {"existingSecret": "token"}, "cluster": {"tls": {"existingSecret": "nodes"}}}
+        frontends = {"enabled": True, "minReplicas": 1}
+        release = Release(kubelet, "bucket", nodes=3, store=bucket("bucket"), frontends=frontends, **values)
+        release.add_secret("token", **{"root-token": "a-root-token-of-at-least-32-characters"})
+        release.add_secret("nodes", **certificate("*.millrace-peers.bucket.svc.cluster.local"))
+        self.install(release, 4, "token")
+        template = ["helm", "template", CHART, "-f", "values.json"]
+        self.assertEqual(run(*template), run(*template))
+        self.upgrade(release)
+
+        # The autoscaler adds a frontend, and a killed one comes back under its name.
+        release.apply(frontends=frontends | {"minReplicas": 2})
+        release.wait(5)
+        release.pods()["millrace-frontend-0"].kill()
+        release.kubectl("delete", "pod", "millrace-frontend-0")
+        release.wait(5)
+        release.check()
+        self.healthy(release)
+
+        # While one node is down, neither an eviction nor an upgrade stops another.
+        def evict(pod: str) -> Any:
+            eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
+            return api(f"/api/v1/namespaces/bucket/pods/{pod}/eviction", "POST", eviction)
+
+        kubelet.held = {"millrace-0"}
+        evict("millrace-0")
+        until("the node to stop", lambda: "millrace-0" not in release.pods())
+        with self.assertRaisesRegex(RuntimeError, "disruption budget"):
+            evict("millrace-1")
+        self.refused(release, "would interrupt the quorum", settings={})
+        release.check()
+        kubelet.held = set()
+        release.uninstall()
+
+    def test_replacing_a_lost_volume_and_growing(self) -> None:
+        """The procedures of docs/operate/kubernetes.md, without TLS between nodes."""
+
+        def address(pod: int) -> str:
+            return f"millrace-{pod}.millrace-peers.lost.svc.cluster.local:9080"
+
+        cluster = {"tls": {"enabled": False}}
+        release = Release(kubelet, "lost", nodes=3, cluster=cluster)
+        self.install(release, 3)
+        self.healthy(release)
+        kubelet.held = {"millrace-1"}
+        release.pods()["millrace-1"].kill()
+        until("the removal", lambda: release.operate("cluster remove 2"))
+        release.apply(cluster=cluster | {"nodeIds": [1, 4, 3]})
+        release.kubectl("delete", "pvc/data-millrace-1", "pod/millrace-1")
+        kubelet.held = set()
+        until("the new node", lambda: release.pods()["millrace-1"].live)
+        release.operate(f"cluster add 4 {address(1)} --promote")
+        release.kubectl("rollout", "restart", "statefulset")
+        release.wait(3)
+        release.operate("cluster zones replace 2")
+        self.healthy(release)
+        release.check()
+
+        release.apply(nodes=5, cluster=cluster | {"nodeIds": [1, 4, 3, 5, 6]})
+        until("the new nodes", lambda: release.pods()["millrace-3"].live and release.pods()["millrace-4"].live)
+        for pod, node in [(3, 5), (4, 6)]:
+            release.operate(f"cluster add {node} {address(pod)} --promote")
+        release.wait(5)
+        self.healthy(release)
+        release.check()
+        self.refused(release, "nodes from 5 to 3", nodes=3, cluster=cluster | {"nodeIds": [1, 4, 3]})
+        release.uninstall()
+
+
+def certificate(host: str) -> dict[str, str]:
+    Path("certs/node.pem").unlink(missing_ok=True)
+    run(f"{CHART}/../../cluster-certificates.sh", "certs", f"node={host}")
+    files = {"ca.crt": "ca.pem", "tls.crt": "node.pem", "tls.key": "node.key"}
+    return {key: Path("certs", file).read_text() for key, file in files.items()}
+
+
+if __name__ == "__main__":
+    unittest.main(warnings="ignore")
