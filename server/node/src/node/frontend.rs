@@ -82,8 +82,12 @@ impl Joining {
     }
 }
 
-/// The cluster has to know of frontends, and to have what they serve from.
-pub fn must_have_a_place(meta: &Meta) -> Result<(), NodeError> {
+/// Waits until a node has registered the store, then checks that the cluster supports frontends. A frontend that starts
+/// together with a new cluster can join before its nodes have done either.
+pub async fn must_have_a_place(meta: &Meta) -> Result<(), NodeError> {
+    while meta.state().zones().map_err(MetaError::from)?.is_empty() {
+        sleep(PAUSE).await;
+    }
     let version = meta.version()?;
     if version < RegisterFrontend::SINCE {
         return Err(NodeError::Frontend(format!(
@@ -92,13 +96,7 @@ pub fn must_have_a_place(meta: &Meta) -> Result<(), NodeError> {
             RegisterFrontend::SINCE
         )));
     }
-    if meta.state().zones().map_err(MetaError::from)?.is_empty() {
-        Err(NodeError::Frontend(
-            "the cluster has no store yet: start its nodes first".into(),
-        ))
-    } else {
-        Ok(())
-    }
+    Ok(())
 }
 
 /// Takes this frontend out of the group. Others may leave at the same time, and only one can at a time.
@@ -118,5 +116,28 @@ pub async fn leave(meta: &Meta, node: NodeId) {
             tracing::info!(%error, "frontend failed to leave the cluster; the leader will remove it later");
         }
         Err(_) => tracing::info!("frontend timed out leaving the cluster; the leader will remove it later"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use millrace_raft::group::MetaOptions;
+
+    use super::*;
+    use crate::zones::standard;
+
+    #[tokio::test]
+    async fn a_frontend_waits_until_a_new_cluster_has_a_store() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = MetaOptions::new(dir.path().join("meta"), NodeId::ALONE);
+        let meta = Meta::open(options).await.unwrap();
+        let mut waiting = pin!(must_have_a_place(&meta));
+        assert!(timeout(PAUSE, &mut waiting).await.is_err());
+        meta.finalize().await.unwrap();
+        standard::none(&meta).await.unwrap();
+        waiting.await.unwrap();
+        meta.shutdown().await;
     }
 }

@@ -268,7 +268,8 @@ impl Node {
         let Port { http, lifecycle } = port;
         let Basis { env, meta, space, .. } = &basis;
         if membership.is_frontend() {
-            frontend::must_have_a_place(meta)?;
+            let place = frontend::must_have_a_place(meta);
+            waiting::logged("waiting for a node to open the store", Vec::new, place).await?;
         }
         let peers = membership.member().map(|member| member.peers.clone());
         let channels = Channels::new(basis.node, meta.clone(), peers);
