@@ -1,7 +1,7 @@
 # See docs/operate/kubernetes.md.
 
 image:
-  # Required: the repository that holds your Millrace image.
+  # The repository that holds your Millrace image.
   repository: ""
   # Default: the chart's appVersion. To pin a digest, write TAG@sha256:DIGEST.
   tag: ""
