@@ -84,20 +84,22 @@ pub async fn prepare(copier: &Copier, basin: &Basin) -> Result<()> {
 }
 
 async fn was_cut_over(copier: &Copier, basin: &BasinName, state: BasinImport) -> Result<bool> {
-    let was_released = state.revision > 0;
-    let mut listing = Listing::of_target(copier, basin);
+    let (mut has_source_streams, mut has_client_streams) = (false, false);
+    let mut listing = Listing::of_both(copier, basin);
     while let Some(pair) = listing.next_pair().await? {
-        let stream = pair.target.filter(|stream| !stream.deleting);
-        // After the cut-over of an empty basin, it has only its clients' streams.
-        if stream.is_some_and(|stream| {
-            stream
-                .import
-                .map_or(was_released, |import| import.ended_at.is_some())
-        }) {
-            return Ok(true);
+        has_source_streams |= pair.source.is_some() && copier.selection.has_stream(basin, &pair.name);
+        match pair
+            .target
+            .filter(|stream| !stream.deleting)
+            .map(|stream| stream.import)
+        {
+            Some(Some(import)) if import.ended_at.is_some() => return Ok(true),
+            Some(None) => has_client_streams = true,
+            _ => {}
         }
     }
-    Ok(false)
+    // The cut-over of an empty basin leaves no ended import.
+    Ok(state.revision > 0 && has_client_streams && !has_source_streams)
 }
 
 /// Gives the target's basin the source's configuration, unless an earlier cut-over has released it.

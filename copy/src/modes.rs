@@ -149,6 +149,19 @@ async fn finish(copier: &Arc<Copier>, basins: &[Arc<Basin>]) -> Result<Outcome> 
     let late = "the streams are open, but the source changed during the cut-over";
     let confirmed = pass(copier, &current, Step::Confirm, "comparing tails again", late).await;
     confirmed.context("the last comparison after the cut-over failed")?;
+    for basin in basins::of_source(copier).await? {
+        ensure!(
+            current.iter().any(|known| identity(known) == identity(&basin)),
+            "{late}: basin {} was created and is not copied; stop all writes to the source, then run --finish again",
+            basin.name
+        );
+    }
+    for info in copier.retry(|| copier.target.basins()).await? {
+        let is_excluded = copier.imports && copier.selection.excludes(&info.name, None);
+        if is_excluded && copier.retry(|| basins::hold(copier, &info.name)).await?.importing {
+            copier.progress.left_closed(&info.name);
+        }
+    }
     let mut tally = copier.tally.lock();
     tally.open = tally.streams;
     Ok(Outcome::Finished)

@@ -25,6 +25,8 @@ pub struct Counts {
     pub verified: u64,
     /// Unfinished copies that were deleted.
     pub removed: u64,
+    /// Excluded streams and basins whose unfinished copies the cut-over left closed.
+    pub closed: u64,
     /// Records still to copy in the streams that are being copied now.
     pub backlog: u64,
     /// Streams visited in the current phase.
@@ -87,6 +89,15 @@ impl Progress {
     pub fn note(&self, text: &str) {
         self.clear();
         (self.write)(&format!("{}\n", printable::line(text)));
+    }
+
+    /// Reports an excluded stream or basin that keeps turning clients away.
+    pub fn left_closed(&self, name: &str) {
+        self.count(|counts| counts.closed += 1);
+        self.note(&format!(
+            "warning: {name} is excluded, so its unfinished copy stays closed to clients; finish it later, or delete \
+             it by running --abandon without this --exclude"
+        ));
     }
 
     pub fn retrying(&self, error: &Error) {

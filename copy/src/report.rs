@@ -34,6 +34,8 @@ struct Report {
     records: u64,
     bytes: u64,
     removed: u64,
+    /// Excluded streams and basins that were left closed.
+    closed: u64,
     seconds: f64,
     stopped: u64,
     /// The first of the stopped streams.
@@ -50,6 +52,7 @@ pub fn print(copier: &Copier, outcome: Outcome) -> anyhow::Result<()> {
         records: counts.records,
         bytes: counts.bytes,
         removed: counts.removed,
+        closed: counts.closed,
         seconds: copier.progress.started.elapsed().as_millis() as f64 / 1000.0,
         stopped: tally.stopped,
         problems: tally.problems,

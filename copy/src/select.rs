@@ -47,7 +47,8 @@ impl Selection {
         !self.excludes(basin, Some(stream))
     }
 
-    fn excludes(&self, basin: &BasinName, stream: Option<&StreamName>) -> bool {
+    /// Whether `--exclude` names this stream, or with `None` this whole basin.
+    pub fn excludes(&self, basin: &BasinName, stream: Option<&StreamName>) -> bool {
         self.excluded
             .iter()
             .any(|name| name.basin == *basin && name.stream.as_ref() == stream)

@@ -9,6 +9,7 @@ use tokio::task::JoinSet;
 use crate::args::Mode;
 use crate::basins::Basin;
 use crate::copier::Copier;
+use crate::decide;
 use crate::error::{Error, Result};
 use crate::listing::{Listing, Pair};
 use crate::stream::{self, Step, Visited};
@@ -48,6 +49,14 @@ pub struct Tally {
 
 /// Visits every selected stream that either side has in these basins.
 pub async fn all(copier: &Arc<Copier>, basins: &[Arc<Basin>], step: Step) -> Result<Tally> {
+    if step == Step::Copy && copier.args.recopy {
+        // The names stay reserved for a while, and should do so together. The copy reports any problem.
+        listed(copier, basins, Step::Discard).await?;
+    }
+    listed(copier, basins, step).await
+}
+
+async fn listed(copier: &Arc<Copier>, basins: &[Arc<Basin>], step: Step) -> Result<Tally> {
     let mut sweep = Sweep::new(copier, step);
     for basin in basins {
         let mut listing = match step {
@@ -58,6 +67,10 @@ pub async fn all(copier: &Arc<Copier>, basins: &[Arc<Basin>], step: Step) -> Res
             if copier.selection.has_stream(&basin.name, &pair.name) {
                 let basin = basin.clone();
                 sweep.start(Job { basin, pair }).await?;
+            } else if step == Step::Open && pair.target.as_ref().and_then(decide::unfinished).is_some() {
+                copier
+                    .progress
+                    .left_closed(&format!("{}/{}", basin.name, pair.name));
             }
         }
     }
@@ -93,7 +106,7 @@ impl<'a> Sweep<'a> {
     async fn start(&mut self, job: Job) -> Result<()> {
         let factor = match self.step {
             Step::Check | Step::Copy | Step::CatchUp => 1,
-            Step::Confirm | Step::Open | Step::Abandon => LIGHT_STEP_FACTOR,
+            Step::Discard | Step::Confirm | Step::Open | Step::Abandon => LIGHT_STEP_FACTOR,
         };
         if self.running.len() >= usize::from(self.copier.args.jobs) * factor {
             self.collect().await?;
@@ -101,7 +114,7 @@ impl<'a> Sweep<'a> {
         let (copier, step) = (self.copier.clone(), self.step);
         self.running.spawn(async move {
             let visited = stream::visit(&copier, &job, step).await;
-            if job.pair.source.is_some() && step != Step::CatchUp {
+            if job.pair.source.is_some() && !matches!(step, Step::CatchUp | Step::Discard) {
                 copier.progress.count(|counts| counts.visited += 1);
             }
             (job, visited)

@@ -1,7 +1,9 @@
 //! A stream's import at a Millrace target.
 
 use millrace_api::error::ErrorCode;
-use millrace_api::json::{BeginImportRequest, SkipImportRequest, StreamImport, VerifiedImportRequest};
+use millrace_api::json::{
+    BeginImportRequest, ImportId, SkipImportRequest, StreamImport, VerifiedImportRequest,
+};
 use millrace_api::position::{SeqNum, StreamPosition};
 use reqwest::Method;
 
@@ -74,13 +76,14 @@ pub async fn attach(stream: &mut Stream<'_>) -> Result<Attached> {
     if let Found::Earlier(id) = found
         && stream.copier.args.recopy
     {
-        stream.ensure_same_origin().await?;
-        stream.target.abandon(id).await?;
-        stream.copier.progress.count(|counts| counts.removed += 1);
+        discard(stream, id).await?;
         found = Found::Nothing;
     }
+    // The source has no records before it, so there is nothing to compare.
+    let mut start = 0;
     if found == Found::Nothing {
-        state = Some(begin(stream).await?);
+        let (begun, first) = begin(stream).await?;
+        (state, start) = (Some(begun), first);
         found = decide::find(stream.origin, state.as_ref());
     }
     match found {
@@ -93,7 +96,7 @@ pub async fn attach(stream: &mut Stream<'_>) -> Result<Attached> {
             let known = stream.known().filter(|known| known.import == Some(id));
             Ok(Attached::Copying {
                 tail: tail.seq_num,
-                verified: verified.max(known.map_or(0, |known| known.verified)),
+                verified: verified.max(known.map_or(start, |known| known.verified)),
                 noted: verified,
             })
         }
@@ -106,7 +109,16 @@ pub async fn attach(stream: &mut Stream<'_>) -> Result<Attached> {
     }
 }
 
-async fn begin(stream: &Stream<'_>) -> Result<StreamImport> {
+/// Deletes the unfinished copy of an earlier stream of this name.
+pub async fn discard(stream: &Stream<'_>, id: ImportId) -> Result<()> {
+    stream.ensure_same_origin().await?;
+    stream.target.abandon(id).await?;
+    stream.copier.progress.count(|counts| counts.removed += 1);
+    Ok(())
+}
+
+/// Also returns the number at which the source starts.
+async fn begin(stream: &Stream<'_>) -> Result<(StreamImport, SeqNum)> {
     let config = stream.source.config().await?;
     let tail = stream.source.tail().await?;
     stream.test_key(tail).await?;
@@ -122,7 +134,7 @@ async fn begin(stream: &Stream<'_>) -> Result<StreamImport> {
         Err(error) if error.has_code(ErrorCode::ResourceAlreadyExists) => {
             Err(Error::Temporary(error.to_string()))
         }
-        begun => begun,
+        begun => Ok((begun?, request.start.seq_num)),
     }
 }
 

@@ -15,7 +15,7 @@ use millrace_api::position::StreamPosition;
 
 use crate::basins::Basin;
 use crate::copier::{Copier, Known};
-use crate::decide::{self, Leftover, Origin};
+use crate::decide::{self, Found, Leftover, Origin};
 use crate::error::{Error, Result};
 use crate::remote::StreamApi;
 use crate::sweep::Job;
@@ -27,6 +27,8 @@ const KEY_TEST_RECORDS: u64 = 16;
 pub enum Step {
     /// Finds what would stop the stream. Changes nothing.
     Check,
+    /// For `--recopy`: deletes the copy of an earlier stream of this name.
+    Discard,
     /// Copies and verifies up to the source's tail.
     Copy,
     /// The same for a busy stream between passes, without recording at the target what was verified.
@@ -52,8 +54,6 @@ pub enum Visited {
 pub fn visit<'a>(copier: &'a Copier, job: &'a Job, step: Step) -> BoxFuture<'a, Result<Visited>> {
     Box::pin(async move {
         match copier.retry(|| attempt(copier, job, step)).await {
-            // Its unfinished copy must be removed first, which the next cut-over does.
-            Err(error) if error.is_deleted_at_source() && step == Step::Open => Err(Error::Deleted),
             Err(error) if error.is_deleted_at_source() => Ok(Visited::Absent),
             visited => visited,
         }
@@ -62,10 +62,14 @@ pub fn visit<'a>(copier: &'a Copier, job: &'a Job, step: Step) -> BoxFuture<'a, 
 
 async fn attempt(copier: &Copier, job: &Job, step: Step) -> Result<Visited> {
     let visited = take_step(copier, job, step).await;
-    if let Err(error) = &visited
-        && import::has_just_ended(copier, job, error).await?
-    {
-        return Err(Error::Temporary(error.to_string()));
+    if let Err(error) = &visited {
+        // Delete-on-empty goes on at a source without writers.
+        if step == Step::Open && error.is_deleted_at_source() {
+            return only_at_target(copier, job, step).await;
+        }
+        if import::has_just_ended(copier, job, error).await? {
+            return Err(Error::Temporary(error.to_string()));
+        }
     }
     visited
 }
@@ -85,6 +89,12 @@ async fn take_step(copier: &Copier, job: &Job, step: Step) -> Result<Visited> {
                 plain::check(&mut stream, tail).await
             }
         }
+        Step::Discard => {
+            if let Found::Earlier(id) = decide::find(stream.origin, listed) {
+                import::discard(&stream, id).await?;
+            }
+            Ok(Visited::Pending { behind: 0 })
+        }
         Step::Copy | Step::CatchUp => sync::run(stream, listed, step).await,
         Step::Confirm => cutover::confirm(&mut stream, listed).await,
         Step::Open => cutover::open(&mut stream).await,
@@ -102,10 +112,15 @@ async fn only_at_target(copier: &Copier, job: &Job, step: Step) -> Result<Visite
         (Step::Abandon, _) => decide::unfinished(listed).map(|(id, _)| id),
         (Step::Open, Leftover::Remove(id)) => {
             let current = copier.source.stream_info(&basin.name, name).await?;
-            if current.is_some_and(|stream| stream.deleted_at.is_none()) {
-                return Err(cutover::still_written("it was created"));
+            match current.filter(|stream| stream.deleted_at.is_none()) {
+                None => Some(id),
+                current if current == job.pair.source => {
+                    return Err(Error::Temporary(
+                        "the source is still deleting the stream".to_owned(),
+                    ));
+                }
+                Some(_) => return Err(cutover::still_written("it was created")),
             }
-            Some(id)
         }
         (_, Leftover::Foreign(why)) => return Err(foreign(why)),
         _ => None,
@@ -121,7 +136,8 @@ async fn only_at_target(copier: &Copier, job: &Job, step: Step) -> Result<Visite
 
 fn foreign(why: &str) -> Error {
     Error::Permanent(format!(
-        "the target already has a stream of this name {why}; remove it there, or leave it out with --exclude"
+        "the target already has a stream of this name {why}; remove it there (an unfinished copy with --abandon), \
+         or leave it out with --exclude"
     ))
 }
 

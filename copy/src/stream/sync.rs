@@ -153,10 +153,18 @@ async fn skip_gap(stream: &Stream<'_>, missing: SeqNum) -> Result<SeqNum> {
                 .to_owned(),
         ),
         // At `s2 lite`, a shorter retention applies only to later records. Skipping would drop the earlier ones.
-        Ordering::Less => Error::Permanent(format!(
-            "the source has records from {first}, but not record {missing}, and a stream cannot have a gap; trim the \
-             source past the gap, or leave the stream out with --exclude"
-        )),
+        Ordering::Less => {
+            let after = stream.source.read(missing, 1).await?;
+            let end = after.first().map_or(tail.seq_num, |record| record.seq_num);
+            let [first, missing, end] = [first, missing, end].map(|number| number + stream.source.offset);
+            let name = format!("{}/{}", stream.basin.name, stream.name);
+            Error::Permanent(format!(
+                "the source has a gap from record {missing} to before {end}, and a stream cannot have one. To copy \
+                 the later records, save records {first} to {} if you need them, run `s2 trim s2://{name} {end}` at \
+                 the source, and copy again. Or pass --exclude {name}",
+                missing - 1
+            ))
+        }
         Ordering::Equal => Error::Temporary(format!("the source did not return record {missing}")),
     })
 }

@@ -19,7 +19,7 @@ pub const READY_WITHIN: Duration = Duration::from_secs(90);
 /// What a process may take to end by itself once it was asked to.
 pub const EXIT_WITHIN: Duration = Duration::from_secs(60);
 
-const READY_LINE: &str = "listening http://";
+const READY_LINE: &str = "listening http";
 const LOG_TAIL_BYTES: u64 = 6 * 1024;
 
 /// How one node is started; the same value starts it again on the same data.

@@ -1,5 +1,7 @@
 //! `millrace copy` between two nodes. `make copy` runs it from `s2 lite`, under writes and kills.
 
+mod cluster;
+mod others;
 mod refusals;
 mod support;
 
@@ -209,4 +211,34 @@ async fn renumbering_starts_a_trimmed_stream_at_zero_and_resumes() {
     expected["records"][2]["body"] = trim(0)["body"].clone();
     expected["tail"]["tail"]["seq_num"] = json!(5);
     assert_eq!(target.view("orders").await, expected);
+}
+
+#[tokio::test]
+async fn a_basin_with_streams_of_its_own_is_held_again_after_an_abandoned_copy() {
+    let nodes = Nodes::start().await;
+    let (source, target) = (&nodes.source, &nodes.target);
+    source.append("orders", &[data("a")]).await;
+    nodes.copy(&[]).await;
+    nodes.copy(&["--abandon"]).await;
+    target.ok(Method::PUT, "streams/own", json!({})).await;
+    nodes.copy(&[]).await;
+    assert!(target.is_closed("missing").await);
+    nodes.copy(&["--finish"]).await;
+    let basin = format!("basins/{BASIN}");
+    assert_eq!(source.get(&basin).await, target.get(&basin).await);
+}
+
+#[tokio::test]
+async fn an_excluded_copy_is_reported_and_can_be_abandoned_after_the_cut_over() {
+    let nodes = Nodes::start().await;
+    for stream in ["excluded", "orders"] {
+        nodes.source.append(stream, &[data("a")]).await;
+    }
+    nodes.copy(&[]).await;
+    assert_eq!(
+        nodes.copy(&["--finish", "--exclude", "my-basin/excluded"]).await["closed"],
+        1
+    );
+    assert_eq!(nodes.copy(&["--abandon"]).await["removed"], 1);
+    nodes.assert_same("orders").await;
 }

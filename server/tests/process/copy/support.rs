@@ -18,7 +18,7 @@ pub const KEY: &str = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=";
 
 pub struct Api {
     pub server: Server,
-    client: reqwest::Client,
+    pub client: reqwest::Client,
 }
 
 impl Api {
@@ -138,7 +138,7 @@ impl Api {
 pub struct Nodes {
     pub source: Api,
     pub target: Api,
-    scratch: Scratch,
+    pub scratch: Scratch,
 }
 
 impl Nodes {
@@ -194,17 +194,21 @@ async fn start(scratch: &Scratch, name: &str) -> Api {
 }
 
 pub fn spawn(from: &str, to: &str, args: &[&str]) -> Child {
+    command(from, to, args).spawn().unwrap()
+}
+
+pub fn command(from: &str, to: &str, args: &[&str]) -> Command {
     let is_given = args.iter().any(|arg| arg.starts_with("--quiet-for"));
-    Command::new(program())
+    let mut command = Command::new(program());
+    command
         .args(["copy", from, to, "--json"])
         .args((!is_given).then_some("--quiet-for=0s"))
         .args(args)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()
-        .unwrap()
+        .kill_on_drop(true);
+    command
 }
 
 /// Whether it succeeded, its standard output and its standard error.
