@@ -311,6 +311,15 @@ async fn an_importer_needs_the_right_to_create_the_stream_and_is_audited() {
     writer.ask(Method::GET, "records/tail", None).await.expect(403);
     writer.end(at(3, 5)).await.expect(403);
 
+    // A skip trims, and an end with a token fences.
+    let creator = user(&operator, &["create-stream"], json!({})).await;
+    let creator = Importer::of(&creator, begin(&creator, "s", 3, None).await.expect(200));
+    creator
+        .post("import/skip", json!({"to": at(9, 5)}))
+        .await
+        .expect(403);
+    creator.end(at(3, 5)).await.expect(403);
+
     // The right to create another stream does not reach this import through its ID.
     let neighbor = user(&operator, &["create-stream"], json!({"streams": {"exact": "t"}})).await;
     begin(&neighbor, "t", 3, None).await.expect(201);

@@ -134,6 +134,7 @@ impl Access {
         to: StreamPosition,
     ) -> Result<StreamImport, ServiceError> {
         let (ref stream, id) = self.enter_import(basin, &name)?;
+        self.may(Operation::Trim, Some(basin), Some(stream), None)?;
         let step = self.frontend.skip_import(ImportOf { basin, stream, id }, to);
         self.import_shown_as(name, self.asked(step).await)
     }
@@ -156,6 +157,9 @@ impl Access {
         request: EndImportRequest,
     ) -> Result<StreamImport, ServiceError> {
         let (ref stream, id) = self.enter_import(basin, &name)?;
+        if !request.fencing_token.is_empty() {
+            self.may(Operation::Fence, Some(basin), Some(stream), None)?;
+        }
         let step = self.frontend.end_import(ImportOf { basin, stream, id }, request);
         self.import_shown_as(name, self.asked(step).await)
     }

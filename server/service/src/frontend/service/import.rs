@@ -286,24 +286,31 @@ impl Frontend {
             let is_active = stream.open.is_some() && !planted(Bug::ImportEndedActive);
             is_active && stream.is_importing() && stream.deletion.is_none() && !is_done(stream)
         };
+        // The stream as the command left it unchanged: a skip waits for the retention task to unpack a manifest.
+        let mut stalled: Option<StreamRecord> = None;
         loop {
-            if let Some(stream) = found.filter(must_rest) {
+            stalled = stalled.filter(|stream| found.as_ref() == Some(stream));
+            if let Some(stream) = found.as_ref().filter(|stream| must_rest(stream)) {
                 // Whatever the owner says, the metadata show whether it has worked.
-                let _ = timeout_at(deadline, self.refresh(&stream)).await;
-            } else {
+                let _ = timeout_at(deadline, self.refresh(stream)).await;
+            } else if stalled.is_none() {
                 match self
                     .import_step(command.clone(), operation, subject.clone())
                     .await
                 {
                     Ok(reply) if is_done(&reply.stream) => return Ok(stream_import(&reply.stream)),
-                    Ok(_) | Err(MetaError::Refused(Refused::NotFlushed)) => {}
+                    Ok(reply) => stalled = found.filter(|before| *before == reply.stream),
+                    Err(MetaError::Refused(Refused::NotFlushed)) => {}
                     Err(error) => return Err(change_error(&error)),
                 }
             }
             // Part of a skip may be applied, so the error must not promise otherwise.
             search.again(self, Refusal::Stopped).await.map_err(|_| {
-                let why = "the stream is still in use or being flushed; stop appending to it and following it, \
-                           then retry";
+                let why = if stalled.is_some() {
+                    "the stream's older records are still being dropped; retry"
+                } else {
+                    "the stream is still in use or being flushed; stop appending to it and following it, then retry"
+                };
                 ServiceError::new(ErrorCode::Unavailable, why)
             })?;
             let latest = self.meta.state().stream_by_id(import.id);
