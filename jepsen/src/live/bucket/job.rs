@@ -23,6 +23,9 @@ use crate::workload::{Pulse, Setting, Track};
 /// The mean pause of a client between two operations.
 const PAUSE: Duration = Duration::from_millis(10);
 
+/// The log line of a start. Its field `state` is the slot of the state that was loaded.
+const TOOK_OVER: &str = "took over the metadata log in the store";
+
 pub(super) struct Job {
     cluster: Cluster,
     /// The place of the process that serves.
@@ -185,6 +188,16 @@ impl Job {
         Ok(findings)
     }
 
+    /// How many processes have loaded a state, and not just the log. A short run writes none.
+    pub fn starts_from_a_state(&self) -> usize {
+        let has_state = |line: &&str| line.contains(TOOK_OVER) && !line.contains("\"state\":0");
+        let count = |place| {
+            let log = std::fs::read_to_string(self.cluster.log(place)).unwrap_or_default();
+            log.lines().filter(has_state).count()
+        };
+        (0..self.cluster.len()).map(count).sum()
+    }
+
     fn basin(&self) -> anyhow::Result<Basin> {
         basin_of(&self.cluster, self.serving, self.seed)
     }
@@ -208,10 +221,11 @@ async fn create_streams(setting: &Setting) -> anyhow::Result<Vec<String>> {
         while !setting.is_over() {
             number += 1;
             let name = format!("{}created-{place}-{number}", setting.prefix);
-            if basin.stream(&name)?.create(StreamConfig::default()).await.is_ok() {
-                created.push(name);
+            let stream = basin.stream(&name)?;
+            match stream.create(StreamConfig::default()).await {
+                Ok(_) => created.push(name),
+                Err(_) => sleep(5 * PAUSE).await,
             }
-            sleep(2 * PAUSE).await;
         }
         anyhow::Ok(created)
     });

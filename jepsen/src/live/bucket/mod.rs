@@ -106,6 +106,8 @@ impl Run {
             let mut report = job.round(*round).await?;
             if report.findings.is_empty() && at + 1 == rounds.len() {
                 report.findings = job.finish().await?;
+                let starts = job.starts_from_a_state();
+                report.fault.detail = format!("{starts} starts of this node loaded a state");
             }
             told(&report);
             let is_wrong = !report.findings.is_empty();
