@@ -338,7 +338,7 @@ fn place(bug: Bug) -> Setup {
         Bug::RateUnshared | Bug::IssuerUnchecked | Bug::SecurityOwn => ("plain", Drawn("none")),
         Bug::EmptyFrame => ("lagging", Planned("hold:follower:1-14")),
         Bug::BucketAppliedBeforeStored => ("recreate", Series("late-create")),
-        Bug::BucketCreatesOverlap => ("recreate", Drawn("store-flaky,crash")),
+        Bug::BucketCreatesOverlap => ("recreate", Drawn("store-flaky")),
         Bug::BucketStatesNotListed => ("recreate", Series("slow-start")),
         Bug::BucketExistsIsOwn => ("recreate", Series("late-create")),
         Bug::BucketLeaseFromRetry | Bug::BucketProbeOneSlot => ("many", Series("lost-answer")),

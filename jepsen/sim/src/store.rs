@@ -106,8 +106,8 @@ struct Inner {
     waiting: Vec<Coming>,
     /// Nodes of which only the creates in the metadata log are held.
     log_held: Vec<u64>,
-    /// Nodes that are cut off as soon as they have sent a create in the metadata log.
-    log_cut: Vec<u64>,
+    /// Nodes that are cut off as soon as they have sent a create in the metadata log, and whether its retries are held.
+    log_cut: BTreeMap<u64, bool>,
     next: u64,
     rng: SmallRng,
     trouble: ExitReason,
@@ -141,7 +141,7 @@ impl Store {
             held: Vec::new(),
             waiting: Vec::new(),
             log_held: Vec::new(),
-            log_cut: Vec::new(),
+            log_cut: BTreeMap::new(),
             next: 0,
             rng: SmallRng::seed_from_u64(seed),
             trouble: ExitReason::default(),
@@ -168,16 +168,16 @@ impl Store {
     pub fn cut_off(&self, node: u64, cut: bool) {
         let mut inner = self.lock();
         inner.cut_off.retain(|other| *other != node);
-        inner.log_cut.retain(|other| *other != node);
+        inner.log_cut.remove(&node);
         if cut {
             inner.cut_off.push(node);
         }
     }
 
     /// The node's next create in the metadata log takes effect without an answer, and from then on the node is
-    /// [cut off](Self::cut_off).
-    pub fn cut_off_after_log(&self, node: u64) {
-        self.lock().log_cut.push(node);
+    /// [cut off](Self::cut_off). With `holds_retries`, its later creates in the log are [held](Self::hold_log) and not lost.
+    pub fn cut_off_after_log(&self, node: u64, holds_retries: bool) {
+        self.lock().log_cut.insert(node, holds_retries);
     }
 
     /// It is gone for good. What is under way may still take effect, which nobody will see.
@@ -313,17 +313,23 @@ impl StoreOf {
         let mut inner = self.store.lock();
         let trace = inner.trace.clone();
         trace.absorb(ASKED, format!("{} {what}", self.node).as_bytes());
-        if inner.is_lost || inner.cut_off.contains(&self.node) {
-            return answered;
-        }
         let node = self.node;
         let is_log = what
             .strip_prefix("create ")
             .is_some_and(|key| key.starts_with(LOG_PREFIX));
-        let is_last = is_log && inner.log_cut.contains(&node);
+        let is_held = is_log && inner.log_held.contains(&node);
+        if inner.is_lost || (inner.cut_off.contains(&node) && !is_held) {
+            return answered;
+        }
+        let is_last = is_log && inner.log_cut.contains_key(&node);
         if is_last {
             inner.cut_off.push(node);
+            if inner.log_cut.remove(&node) == Some(true) {
+                inner.log_held.push(node);
+            }
         }
+        // The last one lands at once.
+        let is_log = is_log && !is_last;
         let from = |act: Act| Coming { node, is_log, act };
         let (there, back) = (inner.way(), inner.way());
         let (arrives, answers) = (trace::now() + there, trace::now() + there + back);

@@ -443,7 +443,10 @@ impl Fault {
             Kind::ZoneHold => self.zone(world).iter().for_each(|zone| zone.hold(self.node)),
             Kind::Takeover => self.crashed(nodes).for_each(|node| node.start_anew(sim)),
             Kind::LogHold => world.store.hold_log(self.node),
-            Kind::LogCut => world.store.cut_off_after_log(self.node),
+            // Afterwards either a held retry is answered first, or most likely a probe.
+            Kind::LogCut => world
+                .store
+                .cut_off_after_log(self.node, self.draw.is_multiple_of(2)),
             Kind::ClockStep => {
                 let stepped = nodes.iter().find(|node| node.number == self.node);
                 stepped
@@ -515,7 +518,10 @@ impl Fault {
             // The process stays.
             Kind::Takeover => {}
             Kind::LogHold => world.store.release_log(self.node, sim.elapsed()),
-            Kind::LogCut => world.store.cut_off(self.node, false),
+            Kind::LogCut => {
+                world.store.cut_off(self.node, false);
+                world.store.release_log(self.node, sim.elapsed());
+            }
             // Clocks stay as they are.
             Kind::ClockStep => {}
         }

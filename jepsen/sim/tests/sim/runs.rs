@@ -41,7 +41,7 @@ fn two_seeds_are_two_runs() {
 
 #[test]
 fn a_few_seeds_find_nothing_wrong() {
-    let bank = simulator(&["bank", "--seeds", "1..7", "--seconds", "8"]);
+    let bank = simulator(&["bank", "--seeds", "1..7", "--seconds", "8", "--metadata", "disk"]);
     assert!(bank.status.success(), "{}", printed(&bank));
 }
 
