@@ -88,7 +88,7 @@ want() {
     check-tarball | check-cargo) need curl jq ;;
     check-wheel) want python; need curl jq ;;
     check-deb) need curl jq runc debootstrap lintian ;;
-    check-image) need curl jq runc skopeo umoci ;;
+    check-image) want python; need curl jq runc skopeo umoci ip:iproute2 dnsmasq:dnsmasq-base ;;
     check-compose) need curl jq runc podman iptables ip:iproute2 /usr/lib/podman/{netavark:netavark,aardvark-dns:aardvark-dns} ;;
     *) sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//p}' "$0"; exit 2 ;;
   esac

@@ -53,7 +53,7 @@ mod tests {
     fn every_shell_completes_nested_commands_and_settings() {
         for shell in Shell::value_variants() {
             let script = script(*shell, Cli::command());
-            for word in ["finalize", "data-dir"] {
+            for word in ["revoke", "data-dir"] {
                 assert!(script.contains(word), "{shell} lacks {word}");
             }
         }

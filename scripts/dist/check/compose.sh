@@ -27,7 +27,7 @@ network_config_dir = "$work/networks"
 CONF
 export CONTAINERS_CONF=$work/containers.conf DOCKER_HOST=unix://$work/podman.sock
 podman=(podman --root "$work/storage" --runroot "$work/run" --storage-driver vfs)
-trap '(status=$?; "${podman[@]}" rm --all --force --time 0 > /dev/null; exit $status) && finish || finish' EXIT
+clean_up() { "${podman[@]}" rm --all --force --time 0 > /dev/null; }
 
 archive=$(artifact 'millrace-*-image-*.tar')
 "${podman[@]}" load --quiet --input "$archive" > /dev/null

@@ -1,5 +1,12 @@
 # shellcheck shell=bash
 # The container image, with a read-only root and no capabilities.
+
+# The S3 and DNS servers get a network of their own. The first is downloaded beforehand.
+if [ "${2:-}" != isolated ]; then
+  "$(dirname "$0")/../../s3-server.sh" path > /dev/null || exit
+  exec unshare --net bash "$0" "$1" isolated
+fi
+
 # shellcheck source=scripts/dist/check/support.sh
 source "$(dirname "${BASH_SOURCE[0]}")/support.sh"
 
@@ -57,4 +64,31 @@ rm -r volume
 mkdir volume
 run 'volume | .process.user = {uid: 0, gid: 0}' lite --local-root /data
 exercise lite-as-root-by-its-link
+stop_container TERM
+
+# As S2's chart runs it: on a bucket that is found through DNS, with nothing writable.
+ip link set lo up
+dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --listen-address=127.0.0.1 --bind-interfaces \
+  --host-record=s3.test,127.0.0.1 --local=/test/ 2> dns.log &
+node=$!
+echo 'nameserver 127.0.0.1' > bundle/rootfs/etc/resolv.conf
+clean_up() { "$repo/scripts/s3-server.sh" down s3 -9; }
+# The server names sockets in /tmp after its ports, so avoid the ports of other tests even in this network.
+port=$((24000 + $$ % 1000 * 4))
+"$repo/scripts/s3-server.sh" up s3 "$port"
+"$repo/scripts/s3-server.sh" wait s3
+on_bucket() {
+  run 'del(.linux.sysctl) | .linux.namespaces -= [{type: "network"}] | .process.env += [
+    "AWS_ENDPOINT_URL_S3=http://s3.test:'"$port"'", "AWS_REGION=us-east-1",
+    "AWS_ACCESS_KEY_ID=ak", "AWS_SECRET_ACCESS_KEY=sk"
+  ]' /usr/local/bin/millrace lite --port 8080 --bucket test --path streams
+}
+url=http://127.0.0.1:8080
+on_bucket
+exercise lite-on-a-bucket
+stop_container KILL
+on_bucket
+eventually inside millrace health
+has lite-on-a-bucket
+echo "ok: killed, and restarted from the bucket"
 stop_container TERM

@@ -11,14 +11,18 @@ cd "$work"
 unset "${!MILLRACE_@}" "${!AWS_@}" "${!S2LITE_@}" "${!OTEL_@}"
 export MILLRACE_CACHE=$cache
 
-node=          # the process ID of a node on this machine
+node=          # the process ID of a server that the part started
 container=     # the name of a running runc container
 network=()     # the command prefix that enters the node's network
 url=''
 token=
 
+# A part redefines this if it starts anything else.
+clean_up() { :; }
+
 finish() {
   local status=$?
+  clean_up || true
   [ -z "$node" ] || { kill -KILL "$node" && wait "$node"; } 2> /dev/null || true
   [ -z "$container" ] || runc --root "$work/runc" delete --force "$container" || true
   [[ $status = 0 || ! -f $work/log ]] || tail -n 40 "$work/log" >&2
@@ -87,7 +91,7 @@ exercise_program() {
   node=
 }
 
-# start_container BUNDLE: runs the bundle, whose network has only a loopback interface.
+# start_container BUNDLE: runs the bundle, and sends further requests to its network.
 start_container() {
   container=millrace-check-$$
   runc --root "$work/runc" run --detach --pid-file "$work/pid" --bundle "$1" "$container" < /dev/null > log 2>&1
