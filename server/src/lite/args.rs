@@ -33,11 +33,11 @@ pub struct LiteArgs {
     ///
     /// The endpoint, region and credentials come from AWS_* variables or the machine's role. AWS profiles
     /// are not read.
-    #[arg(long, value_name = "NAME", group = "location")]
+    #[arg(long, value_name = "NAME", group = "bucket_or_directory")]
     pub(super) bucket: Option<String>,
 
     /// Directory for records and metadata
-    #[arg(long, value_name = "DIR", group = "location")]
+    #[arg(long, value_name = "DIR", group = "bucket_or_directory")]
     pub(super) local_root: Option<PathBuf>,
 
     /// Prefix within the bucket or directory; data is stored below PATH/millrace/
@@ -59,7 +59,7 @@ pub struct LiteArgs {
         long,
         value_name = "NAME",
         env = "S2LITE_WAL_BUCKET",
-        requires = "location",
+        requires = "bucket_or_directory",
         conflicts_with = "wal_local_root"
     )]
     pub(super) wal_bucket: Option<String>,
@@ -69,7 +69,7 @@ pub struct LiteArgs {
         long,
         value_name = "DIR",
         env = "S2LITE_WAL_LOCAL_ROOT",
-        requires = "location"
+        requires = "bucket_or_directory"
     )]
     pub(super) wal_local_root: Option<PathBuf>,
 
