@@ -20,10 +20,13 @@ if [ "${1:-}" = --inside ]; then
   ip link set lo up
   mkdir -p /run/netns
   mount -t tmpfs tmpfs /run/netns
-  "$root/scripts/s3-server.sh" up "$work/s3"
+  # The server also has sockets in /tmp that are named after its port, which other runs share.
+  port=$((23000 + RANDOM % 500 * 5))
+  "$root/scripts/s3-server.sh" up "$work/s3" "$port"
+  trap '"$root/scripts/s3-server.sh" down "$work/s3"' EXIT
   "$root/scripts/s3-server.sh" wait "$work/s3"
   # Each pod relays its own 127.0.0.1:8333 to this socket.
-  socat "UNIX-LISTEN:$work/s3.sock,fork,backlog=128" TCP:127.0.0.1:8333,nodelay 2> /dev/null &
+  socat "UNIX-LISTEN:$work/s3.sock,fork,backlog=128" "TCP:127.0.0.1:$port,nodelay" 2> /dev/null &
   cd "$work"
   PATH="$tools/bin:$PATH" python3 -B "$root/deploy/helm/tests/chart_test.py" --verbose --failfast "$@"
   exit

@@ -53,8 +53,8 @@ cluster:
   # required or preferred: one node per machine, and even spread across zones.
   spreadHosts: required
   spreadZones: preferred
-  # How long a restarted node must be ready before the next one is stopped.
-  minReadySeconds: 15
+  # Minimum time from a node's start until it counts as ready, and an update or a drain may stop the next one.
+  readyDelaySeconds: 15
   # Upgrade even if the rolling restart would interrupt the quorum because a node is down.
   allowQuorumLoss: false
   # DNS domain of the Kubernetes cluster.

@@ -157,7 +157,7 @@ class Cluster(Case):
         kubelet.held = {"millrace-1", "millrace-2"}
         release.apply()
         until("the first node", lambda: release.pods()["millrace-0"].live)
-        time.sleep(15)
+        time.sleep(20)
         self.assertEqual(release.addresses(), [])
         kubelet.held = set()
         release.wait(4)

@@ -136,11 +136,12 @@ class Pod:
         relay = spawn("relays", "ip", "netns", "exec", self.link, "socat", *s3)
         process = spawn(self.log, *RUNC, "run", f"--bundle={self.dir}", self.id)
         self.report(False)
+        first_readiness = time.monotonic() + self.container["readinessProbe"].get("initialDelaySeconds", 0)
         while not self.deleted.wait(1):
             was_live, self.live = self.live, self.probe("livenessProbe")
             assert self.killed or process.poll() is None, f"{self.log} exited with status {process.returncode}"
             assert self.killed or self.live or not was_live, f"{self.log} failed its liveness probe"
-            if self.probe("readinessProbe") != self.ready:
+            if time.monotonic() > first_readiness and self.probe("readinessProbe") != self.ready:
                 self.report(not self.ready)
         self.ready = False
         if not self.killed:

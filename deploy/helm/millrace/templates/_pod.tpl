@@ -120,6 +120,10 @@ spec:
       {{- /* /readyz fails when another node would serve better. A standalone node has no other. */}}
       readinessProbe:
         httpGet: {path: {{ ternary "/health" "/readyz" (empty $cluster) }}, port: http, scheme: {{ $scheme }}}
+        {{- if and $cluster (eq $role "node") }}
+        {{- /* Not minReadySeconds: evictions ignore it, and so do some versions' updates of parallel pods. */}}
+        initialDelaySeconds: {{ .Values.cluster.readyDelaySeconds }}
+        {{- end }}
         periodSeconds: 2
         timeoutSeconds: 2
         failureThreshold: 3

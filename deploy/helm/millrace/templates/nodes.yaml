@@ -25,9 +25,6 @@ spec:
   {{- /* No node is ready before the others run. Updates still replace one pod at a time. */}}
   podManagementPolicy: Parallel
   updateStrategy: {type: RollingUpdate}
-  {{- if include "millrace.isCluster" . }}
-  minReadySeconds: {{ .Values.cluster.minReadySeconds }}
-  {{- end }}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
