@@ -136,6 +136,7 @@ fn conflicts_and_bad_values_are_named() {
     for (line, environment, expected) in [
         ("--port 1 --http-addr 127.0.0.1:2", "", "MILLRACE_HTTP_ADDR"),
         ("--local-root /a --data-dir /b", "", "MILLRACE_DATA_DIR"),
+        ("--data-dir /b", "", "use --local-root instead"),
         ("--store file:///a", "", "remove the setting store"),
         ("--cluster-addr 127.0.0.1:1", "", "standalone"),
         (

@@ -116,6 +116,11 @@ fn storage(location: Option<&Location>, own: &Settings) -> anyhow::Result<Settin
             (MetadataMode::Store, "--bucket")
         }
         None => {
+            ensure!(
+                own.data_dir.is_none(),
+                "the setting data-dir does not make `millrace lite` keep its data: use --local-root instead, \
+                 or remove data-dir to run in memory"
+            );
             settings.store = Some("memory://".into());
             (MetadataMode::Store, "running in memory")
         }
