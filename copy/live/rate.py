@@ -72,10 +72,10 @@ def run(program: str, source: Server, target: Server, directory: Path, mib: int,
     load(source, streams, records)
     # The first read may compete with the source's compaction.
     reading = min(read(source, streams, records) for _ in range(2))
-    print(f"plain read: {reading:.1f} s, {total / reading:.0f} MiB/s", flush=True)
+    print(f"plain read: {reading:.1f} s, {total / reading:.1f} MiB/s", flush=True)
     command = [program, "copy", source.url, target.url]
     seconds, peak = measure(Process("copy", directory, command))
     share = f"{100 * reading / seconds:.0f} % of the read rate"
-    print(f"copy and verify: {seconds:.1f} s, {total / seconds:.0f} MiB/s, {share}, peak {peak:.0f} MiB", flush=True)
+    print(f"copy and verify: {seconds:.1f} s, {total / seconds:.1f} MiB/s, {share}, peak {peak:.0f} MiB", flush=True)
     seconds, peak = measure(Process("finish", directory, [*command, "--finish"]))
     print(f"cut-over: {seconds:.1f} s, peak {peak:.0f} MiB")

@@ -42,6 +42,8 @@ pub struct CopyArgs {
     status: bool,
 
     /// Delete the target's unfinished copies and release its basins, without contacting the source
+    ///
+    /// Point clients away from the target first: they could create streams under the freed names.
     #[arg(long, group = "mode")]
     abandon: bool,
 
@@ -57,9 +59,9 @@ pub struct CopyArgs {
     #[arg(long, value_name = "FILE")]
     pub(crate) keys: Option<PathBuf>,
 
-    /// Copy a stream from the start if it was deleted and created again at the source
+    /// Copy a stream from the start if it was deleted and created again at the source, or failed verification
     ///
-    /// This deletes the unfinished copy of the earlier stream. Without the flag, such a stream is an error.
+    /// This deletes its unfinished copy. Without the flag, such a stream is an error.
     #[arg(long, conflicts_with = "renumber")]
     pub(crate) recopy: bool,
 

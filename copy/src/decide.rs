@@ -1,9 +1,10 @@
 //! What to do with a stream, given what both sides say about it.
 
 use std::cmp::Ordering;
+use std::time::Duration;
 
-use millrace_api::json::{ImportId, Rfc3339, StreamImport};
-use millrace_api::position::SeqNum;
+use millrace_api::json::{ImportId, RetentionPolicy, Rfc3339, StreamImport};
+use millrace_api::position::{SeqNum, Timestamp};
 
 use crate::records::Digest;
 
@@ -89,6 +90,12 @@ pub fn unfinished(target: &StreamImport) -> Option<(ImportId, &str)> {
     (import.ended_at.is_none() && !target.deleting).then_some((import.id, import.origin.as_str()))
 }
 
+/// Whether a record with this timestamp is past the retention at `now`, the time since the Unix epoch.
+pub fn is_expired(retention: Option<RetentionPolicy>, timestamp: Timestamp, now: Duration) -> bool {
+    let age = now.saturating_sub(Duration::from_millis(timestamp));
+    matches!(retention, Some(RetentionPolicy::Age(secs)) if age > Duration::from_secs(secs))
+}
+
 /// How two digests with the same end relate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Comparison {
@@ -170,6 +177,14 @@ mod tests {
         assert_eq!(left(Some(OURS), Some(9)), Leftover::Keep);
         assert_eq!(left(None, None), Leftover::Keep);
         assert!(matches!(left(Some(ELSEWHERE), None), Leftover::Foreign(_)));
+    }
+
+    #[test]
+    fn only_an_age_that_has_passed_expires_a_record() {
+        let (now, minute) = (Duration::from_secs(100), Some(RetentionPolicy::Age(60)));
+        assert!(is_expired(minute, 39_999, now));
+        assert!(!is_expired(minute, 40_000, now) && !is_expired(minute, u64::MAX, now));
+        assert!(!is_expired(Some(RetentionPolicy::Infinite {}), 0, now) && !is_expired(None, 0, now));
     }
 
     #[test]

@@ -13,6 +13,7 @@ use crate::args::Mode;
 use crate::basins::{self, Basin};
 use crate::copier::Copier;
 use crate::error;
+use crate::remote::if_found;
 use crate::report::{self, Outcome};
 use crate::stream::Step;
 use crate::sweep::{self, Tally};
@@ -201,7 +202,7 @@ async fn follow(copier: &Arc<Copier>) -> Result<Outcome> {
         phase += ")";
         copier.progress.rename(&phase);
         record(copier, tally);
-        if is_cut_over {
+        if is_cut_over && are_released(copier, &prepared).await? {
             ensure!(
                 stopped == 0,
                 "the cut-over has happened, and {stopped} streams have problems"
@@ -217,6 +218,19 @@ async fn follow(copier: &Arc<Copier>) -> Result<Outcome> {
             sweep::some(copier, &busy, Step::CatchUp).await?;
         }
     }
+}
+
+/// Whether the cut-over has also done its last change. It may have been killed before that.
+async fn are_released(copier: &Copier, basins: &HashSet<BasinName>) -> error::Result<bool> {
+    for basin in basins {
+        match if_found(basins::hold(copier, basin).await) {
+            Err(error) if error.is_temporary() => return Ok(false),
+            Err(error) => return Err(error),
+            Ok(Some(state)) if state.importing => return Ok(false),
+            Ok(_) => {}
+        }
+    }
+    Ok(true)
 }
 
 async fn follow_pass(copier: &Arc<Copier>, prepared: &mut HashSet<BasinName>) -> error::Result<Tally> {
@@ -253,7 +267,18 @@ async fn abandon(copier: &Arc<Copier>) -> Result<Outcome> {
     )
     .await?;
     for basin in &basins {
-        copier.retry(|| basins::release(copier, &basin.name)).await?;
+        let name = &basin.name;
+        if copier
+            .selection
+            .excluded
+            .iter()
+            .any(|excluded| excluded.basin == *name)
+        {
+            let line = format!("basin {name} is left as it is, because some of its streams are excluded");
+            copier.progress.note(&line);
+        } else {
+            copier.retry(|| basins::release(copier, name)).await?;
+        }
     }
     Ok(Outcome::Abandoned)
 }

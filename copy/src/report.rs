@@ -69,36 +69,33 @@ pub fn print(copier: &Copier, outcome: Outcome) -> anyhow::Result<()> {
 }
 
 fn text(report: &Report) -> Option<String> {
-    let Report {
-        streams,
-        open,
-        behind,
-        removed,
-        ..
-    } = report;
+    let (streams, open) = (counted(report.streams, "stream"), counted(report.open, "stream"));
     let copied = format!(
-        "Copied {} records ({}) in {:.1} s.",
-        report.records,
+        "Copied {} ({}) in {:.1} s.",
+        counted(report.records, "record"),
         ByteSize(report.bytes),
         report.seconds
     );
     Some(match report.outcome {
         Outcome::Following | Outcome::Failed => return None,
         Outcome::Checked => format!(
-            "The source has {streams} streams; {open} are open at the target. {behind} records are left to copy."
+            "The source has {streams}, {} of them open at the target, and {} left to copy.",
+            report.open,
+            counted(report.behind, "record")
         ),
-        Outcome::Copied if open == streams && *open > 0 => {
-            format!("{copied} All {open} streams are already open.")
-        }
-        Outcome::Copied => format!(
-            "{copied} {streams} streams are verified.\nTo cut over, stop all writes to the source and run this \
-             command with --finish."
+        Outcome::Copied if report.open == 0 || report.open < report.streams => format!(
+            "{copied} Verified {streams}.\nTo cut over, stop all writes to the source and run this command with \
+             --finish."
         ),
-        Outcome::Finished if *removed > 0 => {
-            format!("{copied} {open} streams are open at the target; {removed} obsolete copies were removed.")
-        }
-        Outcome::Finished => format!("{copied} {open} streams are open at the target."),
-        Outcome::Abandoned => format!("Deleted {removed} unfinished copies."),
+        Outcome::Copied | Outcome::Finished => format!("{copied} The target has {open} open to clients."),
+        Outcome::Abandoned => format!(
+            "Deleted the unfinished copies of {}.",
+            counted(report.removed, "stream")
+        ),
         Outcome::Interrupted => copied,
     })
+}
+
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

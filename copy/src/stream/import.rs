@@ -109,9 +109,10 @@ pub async fn attach(stream: &mut Stream<'_>) -> Result<Attached> {
     }
 }
 
-/// Deletes the unfinished copy of an earlier stream of this name.
+/// Deletes an unfinished copy, so that the stream is copied again. Its basin stays held.
 pub async fn discard(stream: &Stream<'_>, id: ImportId) -> Result<()> {
     stream.ensure_same_origin().await?;
+    stream.copier.known.lock().remove(&stream.id());
     stream.target.abandon(id).await?;
     stream.copier.progress.count(|counts| counts.removed += 1);
     Ok(())

@@ -9,10 +9,12 @@ mod verify;
 
 use futures::future::BoxFuture;
 use millrace_api::config::Cipher;
+use millrace_api::error::ErrorCode;
 use millrace_api::json::StreamInfo;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_api::position::StreamPosition;
 
+use crate::args::Mode;
 use crate::basins::Basin;
 use crate::copier::{Copier, Known};
 use crate::decide::{self, Found, Leftover, Origin};
@@ -110,17 +112,9 @@ async fn only_at_target(copier: &Copier, job: &Job, step: Step) -> Result<Visite
     };
     let obsolete = match (step, decide::leftover(basin.created_at, listed)) {
         (Step::Abandon, _) => decide::unfinished(listed).map(|(id, _)| id),
-        (Step::Open, Leftover::Remove(id)) => {
-            let current = copier.source.stream_info(&basin.name, name).await?;
-            match current.filter(|stream| stream.deleted_at.is_none()) {
-                None => Some(id),
-                current if current == job.pair.source => {
-                    return Err(Error::Temporary(
-                        "the source is still deleting the stream".to_owned(),
-                    ));
-                }
-                Some(_) => return Err(cutover::still_written("it was created")),
-            }
+        (Step::Check | Step::Confirm | Step::Open, Leftover::Remove(id)) if copier.mode == Mode::Finish => {
+            ensure_deleted(copier, job).await?;
+            (step == Step::Open).then_some(id)
         }
         (_, Leftover::Foreign(why)) => return Err(foreign(why)),
         _ => None,
@@ -130,14 +124,36 @@ async fn only_at_target(copier: &Copier, job: &Job, step: Step) -> Result<Visite
             .abandon(id)
             .await?;
         copier.progress.count(|counts| counts.removed += 1);
+        if step == Step::Open {
+            let line = format!(
+                "{}/{name}: deleted at the source, so its copy is removed",
+                basin.name
+            );
+            copier.progress.note(&line);
+        }
     }
     Ok(Visited::Absent)
 }
 
+/// A listing does not prove a deletion, because it leaves out the streams that the token may not see.
+async fn ensure_deleted(copier: &Copier, job: &Job) -> Result<()> {
+    let source = StreamApi::new(&copier.source, &job.basin.name, &job.pair.name);
+    match source.config().await {
+        Err(error) if error.is_deleted_at_source() => Ok(()),
+        Err(error) if error.has_code(ErrorCode::PermissionDenied) => Err(Error::Permanent(format!(
+            "{error}; the stream has an unfinished copy, so use a token that can read it, or pass --exclude"
+        ))),
+        Err(error) => Err(error),
+        Ok(_) if job.pair.source.is_some() => Err(Error::Temporary(
+            "the source is still deleting the stream".to_owned(),
+        )),
+        Ok(_) => Err(cutover::still_written("it was created")),
+    }
+}
+
 fn foreign(why: &str) -> Error {
     Error::Permanent(format!(
-        "the target already has a stream of this name {why}; remove it there (an unfinished copy with --abandon), \
-         or leave it out with --exclude"
+        "the target already has a stream of this name {why}; remove it there, or leave it out with --exclude"
     ))
 }
 

@@ -1,11 +1,12 @@
 //! Brings one stream up to the source's tail, in rounds. Each round is verified while the next is copied.
 
-use std::cmp::Ordering;
 use std::ops::Range;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures::future::try_join;
 use millrace_api::json::StreamImport;
 use millrace_api::position::SeqNum;
+use millrace_api::proto::SequencedRecord;
 
 use super::{Step, Stream, Visited, import, plain, transfer, verify};
 use crate::args::Mode;
@@ -120,12 +121,22 @@ async fn settle(
         stream.ensure_same_origin().await?;
     }
     if !is_equal {
-        return Err(Error::Permanent(format!(
-            "verification failed: records {} to {} differ between source and target; delete the copy (--abandon) \
-             and copy again",
+        let failed = format!(
+            "verification failed: records {} to {} differ between source and target",
             range.start,
             range.end - 1
-        )));
+        );
+        return Err(match stream.target.import {
+            // Records that were copied just now would probably differ again.
+            Some(id) if stream.copier.args.recopy && was_read_again => {
+                import::discard(stream, id).await?;
+                Error::Temporary(failed)
+            }
+            Some(_) => Error::Permanent(format!("{failed}; run again with --recopy to replace the copy")),
+            None => Error::Permanent(format!(
+                "{failed}; delete the stream at the target to copy it again"
+            )),
+        });
     }
     stream.remember_verified(range.end);
     stream.copier.progress.count(|counts| counts.verified += 1);
@@ -135,36 +146,58 @@ async fn settle(
     Ok(())
 }
 
-/// Record `missing` cannot be read at the source. If it was trimmed or has expired, moves the target to where the
-/// source starts now, and returns that number.
+/// Record `missing`, the target's next, cannot be read at the source. If it was trimmed or has expired, moves the
+/// target to the source's next record, and returns that number.
 async fn skip_gap(stream: &Stream<'_>, missing: SeqNum) -> Result<SeqNum> {
     let tail = stream.source.tail().await?;
-    let start = stream.source.start(tail).await?;
-    let first = start.seq_num;
-    if first > missing && stream.copier.imports {
-        import::skip(stream, start).await?;
-        return Ok(first);
-    }
+    let after = stream.source.read(missing, 1).await?;
+    let next = after.first().map_or(tail, SequencedRecord::position);
+    // Asked last, so that a trim between the two reads does not look like a hole.
+    let first = stream.source.start(tail).await?.seq_num;
     stream.ensure_same_origin().await?;
-    Err(match first.cmp(&missing) {
-        Ordering::Greater => Error::Permanent(
+    if next.seq_num <= missing {
+        return Err(Error::Temporary(format!(
+            "the source did not return record {missing}"
+        )));
+    }
+    let name = format!("{}/{}", stream.basin.name, stream.name);
+    // `s2 lite` drops expired records only when it compacts their file, which can be before it compacts older ones.
+    let is_hole = first < missing;
+    if stream.copier.imports && (!is_hole || is_copy_expired(stream).await?) {
+        import::skip(stream, next).await?;
+        if is_hole {
+            stream.copier.progress.note(&format!(
+                "{name}: the source has a gap before record {0}, and the records before it are past their retention; \
+                 the copy starts at {0}",
+                next.seq_num
+            ));
+        }
+        return Ok(next.seq_num);
+    }
+    if !is_hole {
+        return Err(Error::Permanent(
             "the source dropped records before they were copied, and ordinary appends cannot skip them; delete the \
              stream at the target and copy it with --renumber"
                 .to_owned(),
-        ),
-        // At `s2 lite`, a shorter retention applies only to later records. Skipping would drop the earlier ones.
-        Ordering::Less => {
-            let after = stream.source.read(missing, 1).await?;
-            let end = after.first().map_or(tail.seq_num, |record| record.seq_num);
-            let [first, missing, end] = [first, missing, end].map(|number| number + stream.source.offset);
-            let name = format!("{}/{}", stream.basin.name, stream.name);
-            Error::Permanent(format!(
-                "the source has a gap from record {missing} to before {end}, and a stream cannot have one. To copy \
-                 the later records, save records {first} to {} if you need them, run `s2 trim s2://{name} {end}` at \
-                 the source, and copy again. Or pass --exclude {name}",
-                missing - 1
-            ))
-        }
-        Ordering::Equal => Error::Temporary(format!("the source did not return record {missing}")),
-    })
+        ));
+    }
+    let [first, missing, end] = [first, missing, next.seq_num].map(|number| number + stream.source.offset);
+    Err(Error::Permanent(format!(
+        "the source has a gap from record {missing} to before {end}, and a stream cannot have one. To copy the later \
+         records, save records {first} to {} if you need them, run `s2 trim s2://{name} {end}` at the source, and \
+         copy again. Or pass --exclude {name}",
+        missing - 1
+    )))
+}
+
+/// Whether all that the target has so far is older than the source's retention.
+#[allow(
+    clippy::disallowed_methods,
+    reason = "this command is a client and is not simulated"
+)]
+async fn is_copy_expired(stream: &Stream<'_>) -> Result<bool> {
+    let retention = stream.source.config().await?.retention_policy;
+    let last = stream.target.tail().await?.timestamp;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Ok(decide::is_expired(retention, last, now))
 }

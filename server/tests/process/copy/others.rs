@@ -26,6 +26,8 @@ enum Quirk {
     Gap,
     /// Deletes the stream `expiring` when the cut-over asks for its configuration, after it was listed.
     DeletesLate,
+    /// Answers as if the token could see only streams that begin with `o`.
+    Scoped,
 }
 
 /// Returns its URL. It serves until the test ends, and buffers whole bodies, which short sessions allow.
@@ -80,6 +82,13 @@ async fn answer(
                 .send()
                 .await
                 .unwrap();
+        }
+        Quirk::Scoped if path == "/v1/streams" => url.push_str("?prefix=o"),
+        Quirk::Scoped if path == "/v1/streams/hidden" => {
+            return (
+                403,
+                r#"{"code": "permission_denied", "message": "out of scope"}"#.into(),
+            );
         }
         _ => {}
     }
@@ -149,4 +158,33 @@ async fn a_stream_that_expires_while_streams_are_opening_is_removed() {
     assert_eq!(finished["removed"], 1);
     nodes.assert_same("orders").await;
     until(async || nodes.target.streams().await == ["orders"]).await;
+}
+
+#[tokio::test]
+async fn a_gap_after_expired_records_is_skipped() {
+    let nodes = Nodes::start().await;
+    let old = [1, 2, 3].map(|timestamp: u64| json!({"timestamp": timestamp}));
+    nodes.source.append("orders", &old).await;
+    nodes.source.append("orders", &[data("d")]).await;
+    let from = proxy(&nodes.source, Quirk::Gap);
+    succeeded(spawn(&from, nodes.target.server.url(), &["--finish"])).await;
+    let originals = nodes.source.records("orders").await;
+    assert_eq!(nodes.target.records("orders").await, originals[3..]);
+}
+
+#[tokio::test]
+async fn a_stream_that_the_token_cannot_see_is_not_taken_for_deleted() {
+    let nodes = Nodes::start().await;
+    for stream in ["hidden", "orders"] {
+        nodes.source.append(stream, &[data("a")]).await;
+    }
+    nodes.copy(&[]).await;
+    let from = proxy(&nodes.source, Quirk::Scoped);
+    failed(
+        spawn(&from, nodes.target.server.url(), &["--finish"]),
+        "use a token that can read it",
+    )
+    .await;
+    assert_eq!(nodes.target.import("hidden").await["verified"], 1);
+    assert!(nodes.target.is_closed("orders").await);
 }

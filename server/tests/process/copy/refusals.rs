@@ -97,6 +97,9 @@ async fn a_record_that_differs_at_the_target_prevents_the_cut_over() {
         .refused(&["--finish"], "verification failed: records 1 to 1 differ")
         .await;
     assert!(target.is_closed("orders").await);
+
+    assert_eq!(nodes.copy(&["--finish", "--recopy"]).await["removed"], 1);
+    nodes.assert_same("orders").await;
 }
 
 #[tokio::test]
