@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # A real S3 server for tests: SeaweedFS on loopback, with conditional creates.
 #
-#   scripts/s3-server.sh up DIR [PORT]    start it with its data under DIR; PORT to PORT+3 are used (default 8333)
+#   scripts/s3-server.sh up DIR [PORT]    start it with its data under DIR; PORT to PORT+3 are used (default 8333),
+#                                         and the ports 10000 above them
 #   scripts/s3-server.sh wait DIR         return when it accepts writes (at most 60 s)
 #   scripts/s3-server.sh down DIR [-9]    stop it and wait until it is gone
 #   scripts/s3-server.sh env DIR          print the variables that point a client, or `millrace`, at it

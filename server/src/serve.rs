@@ -10,7 +10,7 @@ use millrace_server::env::Env;
 use millrace_server::node::{Ended, Node};
 use millrace_server::{output, telemetry};
 
-use crate::{open_files, otel, signals};
+use crate::{misplaced, open_files, otel, signals};
 
 /// The command that runs the node.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub enum Mode {
 pub fn init_logging(settings: &Settings, mode: Mode) -> anyhow::Result<()> {
     let default = match mode {
         Mode::Dev => "warn",
-        Mode::Server | Mode::Lite => "info,openraft=warn",
+        Mode::Server | Mode::Lite => "info,openraft=warn,object_store=warn",
     };
     if mode == Mode::Lite {
         output::log_to_stdout();
@@ -50,6 +50,9 @@ pub fn run(
     precondition: impl Future<Output = anyhow::Result<()>>,
     serving: impl FnOnce(SocketAddr),
 ) -> anyhow::Result<()> {
+    if let Some(data_dir) = &config.data_dir {
+        misplaced::check_data_dir(data_dir)?;
+    }
     open_files::fit(&mut config);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {

@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use bytes::Bytes;
 use millrace_api::json::{self, ErrorBody};
 use millrace_api::printable;
-use reqwest::{Client, ClientBuilder, Method, header};
+use reqwest::{Client, ClientBuilder, Method, StatusCode, header};
 use url::Url;
 
 use crate::socket;
@@ -122,6 +122,11 @@ impl Api {
         let (status, body) = exchanged?;
         match (status.is_success(), json::parse::<ErrorBody>(&body)) {
             (true, _) => Ok(body),
+            (false, Ok(error)) if status == StatusCode::UNAUTHORIZED => bail!(
+                "{}: {} (pass a valid access token with --token or S2_ACCESS_TOKEN)",
+                error.code,
+                printable::line(&error.message)
+            ),
             (false, Ok(error)) => bail!("{}: {}", error.code, printable::line(&error.message)),
             (false, Err(_)) => bail!("{} returned HTTP {status}", self.target),
         }

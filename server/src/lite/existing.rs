@@ -36,6 +36,13 @@ pub async fn refuse(locations: &[Location], args: &LiteArgs, variables: &Variabl
     Ok(())
 }
 
+/// Whether such data can be seen in this directory.
+pub fn has_s2_lite_data(root: &Path) -> bool {
+    SIGNS
+        .into_iter()
+        .any(|(directory, suffix)| matches!(in_directory(&root.join(directory), suffix), Ok(true)))
+}
+
 fn is_numbered(name: &str, suffix: &str) -> bool {
     name.strip_suffix(suffix).is_some_and(|number| {
         number.len() == NUMBER_DIGITS && number.bytes().all(|byte| byte.is_ascii_digit())

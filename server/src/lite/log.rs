@@ -15,12 +15,12 @@ pub fn filter(rust_log: &str) -> Option<String> {
             directives.push(directive.replacen(target, "millrace", 1));
             continue;
         }
-        // The consensus library is very verbose below this level. It goes first, so that the user can override it.
+        // These libraries are very verbose below this level. They go first, so that the user can override them.
         if directive
             .parse::<LevelFilter>()
             .is_ok_and(|level| level > LevelFilter::WARN)
         {
-            directives.insert(0, "openraft=warn".to_owned());
+            directives.insert(0, "openraft=warn,object_store=warn".to_owned());
         }
         directives.push(directive.to_owned());
     }

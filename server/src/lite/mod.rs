@@ -18,8 +18,10 @@ use std::collections::BTreeMap;
 use millrace_server::config::{Cors, TlsConfig};
 
 pub use self::args::LiteArgs;
+pub use self::existing::has_s2_lite_data;
+pub use self::translate::OWN_DIRECTORY;
 use crate::serve::{self, Mode};
-use crate::server;
+use crate::{misplaced, server};
 
 /// Environment variables by name, without the empty ones.
 type Variables = BTreeMap<String, String>;
@@ -39,6 +41,9 @@ pub fn run(args: &LiteArgs) -> anyhow::Result<()> {
         tracing::warn!("{warning}");
     }
     let mut config = serve::resolve(plan.settings, Mode::Lite)?;
+    if let (Some(_), Some(data_dir)) = (&args.local_root, &config.data_dir) {
+        misplaced::check_local_root(data_dir)?;
+    }
     if config.cors == Cors::AnyOrigin {
         config.cors = Cors::Mirror;
     }

@@ -211,7 +211,7 @@ fn the_wal_bucket_has_its_own_keys_without_the_other_session_token() {
 #[test]
 fn rust_log_applies_to_millrace_and_yields_to_its_own_setting() {
     for (given, filter) in [
-        ("info", "openraft=warn,info"),
+        ("info", "openraft=warn,object_store=warn,info"),
         ("error", "error"),
         (
             "warn, s2_lite=debug,slatedb=off",

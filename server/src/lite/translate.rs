@@ -12,7 +12,7 @@ use super::location::Location;
 use super::{LiteArgs, Variables, aws, log};
 
 /// Everything goes below this name, because `s2 lite` and Millrace both have a `wal/`.
-const OWN_DIRECTORY: &str = "millrace";
+pub const OWN_DIRECTORY: &str = "millrace";
 const FLUSH_INTERVAL: &str = "SL8_FLUSH_INTERVAL";
 const INFLIGHT_DEFAULT: ByteSize = ByteSize::mib(128);
 /// The range of `append-bytes-in-flight`. `s2 lite` takes any size.

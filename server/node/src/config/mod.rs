@@ -202,8 +202,9 @@ pub struct Settings {
     /// File containing the root access token [default: generated in DATA_DIR/root-token]
     ///
     /// The token `root` has all permissions and must be at least 32 characters long. Without this setting,
-    /// one is generated when a new deployment first starts. A replaced or revoked token never becomes valid
-    /// again: rolling the file back stops the start. Requires --auth tokens.
+    /// one is generated when a new deployment first starts; a node without a data directory needs this
+    /// setting or MILLRACE_ROOT_TOKEN. A replaced or revoked token never becomes valid again, even if the
+    /// file is rolled back. Requires --auth tokens.
     #[arg(long, value_name = "FILE", env = "MILLRACE_ROOT_TOKEN_FILE",
           help_heading = "Authentication and limits")]
     pub root_token_file: Option<PathBuf>,
@@ -622,7 +623,7 @@ pub struct Settings {
     #[serde(default, with = "humantime_serde::option")]
     pub stop_timeout: Option<Duration>,
 
-    /// Log level or filter [default: info,openraft=warn]
+    /// Log level or filter [default: info,openraft=warn,object_store=warn]
     ///
     /// A level (error, warn, info, debug or trace) or a per-module filter. For example,
     /// info,millrace_wal=debug logs every failed store request. An unknown level fails startup. `millrace
