@@ -64,7 +64,8 @@ pub fn find(origin: Origin, target: Option<&StreamImport>) -> Found {
     }
 }
 
-const OTHER_SOURCE: &str = "that is being copied from another source, or from an earlier basin of this name";
+pub const OTHER_SOURCE: &str =
+    "that is being copied from another source, or from an earlier basin of this name";
 
 /// What to do with a stream that only the target has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -46,6 +46,12 @@ pub enum Error {
     Permanent(String),
     #[error("the stream was deleted at the source")]
     Deleted,
+    /// Concerns the whole basin, so it ends the run.
+    #[error(
+        "its streams at the target are being copied from another source, or from an earlier basin of this name. \
+         Check that FROM is right and has its data; only then delete that basin at the target, or exclude it"
+    )]
+    OtherSource,
 }
 
 #[derive(Debug)]

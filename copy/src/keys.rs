@@ -1,6 +1,6 @@
 //! The file with the keys of encrypted streams. Errors never quote it, because any part of it may be a key.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, bail};
@@ -51,6 +51,10 @@ impl Keys {
             }
         }
         Ok(Self(keys))
+    }
+
+    pub fn basins(&self) -> BTreeSet<&BasinName> {
+        self.0.keys().map(|name| &name.basin).collect()
     }
 
     /// The stream's own key, or else its basin's.

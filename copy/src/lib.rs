@@ -32,7 +32,7 @@ mod sweep;
 
 use std::sync::Arc;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow, bail};
 use futures::future::LocalBoxFuture;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -62,9 +62,19 @@ pub fn run(args: CopyArgs, console: Console) -> LocalBoxFuture<'static, Result<(
             }
         };
         tokio::pin!(stop);
-        let copier = tokio::select! {
-            copier = Copier::connect(args, console) => Arc::new(copier?),
-            () = &mut stop => bail!("interrupted; nothing was changed"),
+        let json = args.json;
+        let connected = tokio::select! {
+            copier = Copier::connect(args, console) => copier,
+            () = &mut stop => Err(anyhow!("interrupted; nothing was changed")),
+        };
+        let copier = match connected {
+            Ok(copier) => Arc::new(copier),
+            Err(error) => {
+                if json {
+                    report::print_failed_start(console, &error)?;
+                }
+                return Err(error);
+            }
         };
         // Cancelling is as safe as a kill, so a stop has nothing to wait for.
         let done = tokio::select! {
@@ -73,7 +83,8 @@ pub fn run(args: CopyArgs, console: Console) -> LocalBoxFuture<'static, Result<(
             () = &mut stop => Ok(Outcome::Interrupted),
         };
         copier.progress.clear();
-        let printed = report::print(&copier, done.as_ref().map_or(Outcome::Failed, |outcome| *outcome));
+        let outcome = done.as_ref().map_or(Outcome::Failed, |outcome| *outcome);
+        let printed = report::print(&copier, outcome, done.as_ref().err());
         if done? == Outcome::Interrupted && copier.mode != Mode::Follow {
             bail!("interrupted; run the same command again to continue");
         }

@@ -15,6 +15,7 @@ use crate::copier::Copier;
 use crate::error;
 use crate::remote::if_found;
 use crate::report::{self, Outcome};
+use crate::select::Name;
 use crate::stream::Step;
 use crate::sweep::{self, Tally};
 
@@ -25,6 +26,7 @@ const PASS_PAUSE_MIN: Duration = Duration::from_secs(2);
 const PASS_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 pub async fn run(copier: &Arc<Copier>) -> Result<Outcome> {
+    check_names(copier).await?;
     if copier.mode == Mode::Abandon {
         return abandon(copier).await;
     }
@@ -39,6 +41,44 @@ pub async fn run(copier: &Arc<Copier>) -> Result<Outcome> {
         }
         Mode::Status | Mode::Abandon => Ok(Outcome::Checked),
     }
+}
+
+/// Looks for misspelled names in `--exclude` and `--keys`.
+async fn check_names(copier: &Copier) -> Result<()> {
+    let sides = match copier.mode {
+        Mode::Abandon => vec![&copier.target],
+        _ => vec![&copier.source, &copier.target],
+    };
+    let mut existing = HashSet::new();
+    for side in &sides {
+        let listed = copier.retry(|| side.basins()).await?;
+        existing.extend(listed.into_iter().map(|basin| basin.name));
+    }
+    for Name { basin, stream } in &copier.selection.excluded {
+        let mut shown = basin.to_string();
+        let mut is_found = existing.contains(basin);
+        if let Some(stream) = stream {
+            shown = format!("{basin}/{stream}");
+            is_found = false;
+            for side in &sides {
+                is_found = is_found || copier.retry(|| side.stream_info(basin, stream)).await?.is_some();
+            }
+        }
+        if !is_found {
+            let problem = format!("--exclude {shown} matches no basin or stream");
+            // A follower may be started before the name exists.
+            ensure!(copier.mode == Mode::Follow, "{problem}; correct or remove it");
+            copier.progress.note(&format!("warning: {problem}"));
+        }
+    }
+    for basin in copier.keys.basins() {
+        if !existing.contains(basin) {
+            copier.progress.note(&format!(
+                "warning: --keys names basin {basin}, which does not exist"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Looks for mistakes before anything is changed. Returns the basins to copy.
@@ -209,7 +249,7 @@ async fn follow(copier: &Arc<Copier>) -> Result<Outcome> {
             );
             return Ok(Outcome::Finished);
         }
-        report::print(copier, Outcome::Following)?;
+        report::print(copier, Outcome::Following, None)?;
 
         let next_pass = Instant::now() + took.clamp(PASS_PAUSE_MIN, PASS_PAUSE_MAX);
         while Instant::now() < next_pass {

@@ -4,10 +4,12 @@ use bytesize::ByteSize;
 use millrace_api::printable;
 use serde::Serialize;
 
+use crate::Console;
+use crate::args::Mode;
 use crate::copier::Copier;
 use crate::sweep::Problem;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
     /// `--status`.
@@ -19,12 +21,14 @@ pub enum Outcome {
     Finished,
     Abandoned,
     Interrupted,
+    #[default]
     Failed,
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Report {
     outcome: Outcome,
+    error: Option<String>,
     /// Of the source, in the last complete pass.
     streams: u64,
     open: u64,
@@ -42,10 +46,23 @@ struct Report {
     problems: Vec<Problem>,
 }
 
-pub fn print(copier: &Copier, outcome: Outcome) -> anyhow::Result<()> {
+/// The JSON for a run that failed before it reached both endpoints.
+pub fn print_failed_start(console: Console, error: &anyhow::Error) -> anyhow::Result<()> {
+    let report = Report {
+        error: Some(format!("{error:#}")),
+        ..Report::default()
+    };
+    (console.print)(&format!(
+        "{}\n",
+        printable::json(&serde_json::to_string(&report)?)
+    ))
+}
+
+pub fn print(copier: &Copier, outcome: Outcome, error: Option<&anyhow::Error>) -> anyhow::Result<()> {
     let (tally, counts) = (copier.tally.lock().clone(), copier.progress.counts());
     let report = Report {
         outcome,
+        error: error.map(|error| format!("{error:#}")),
         streams: tally.streams,
         open: tally.open,
         behind: tally.behind,
@@ -59,7 +76,7 @@ pub fn print(copier: &Copier, outcome: Outcome) -> anyhow::Result<()> {
     };
     let line = if copier.args.json {
         printable::json(&serde_json::to_string(&report)?)
-    } else if let Some(text) = text(&report) {
+    } else if let Some(text) = text(&report, copier.mode) {
         text
     } else {
         return Ok(());
@@ -68,7 +85,7 @@ pub fn print(copier: &Copier, outcome: Outcome) -> anyhow::Result<()> {
     (copier.console.print)(&format!("{line}\n"))
 }
 
-fn text(report: &Report) -> Option<String> {
+fn text(report: &Report, mode: Mode) -> Option<String> {
     let (streams, open) = (counted(report.streams, "stream"), counted(report.open, "stream"));
     let copied = format!(
         "Copied {} ({}) in {:.1} s.",
@@ -77,6 +94,11 @@ fn text(report: &Report) -> Option<String> {
         report.seconds
     );
     Some(match report.outcome {
+        Outcome::Failed if mode == Mode::Status && report.stopped > 0 => format!(
+            "The source has {streams}, {} of them open at the target. Those without problems have {} left to copy.",
+            report.open,
+            counted(report.behind, "record")
+        ),
         Outcome::Following | Outcome::Failed => return None,
         Outcome::Checked => format!(
             "The source has {streams}, {} of them open at the target, and {} left to copy.",
@@ -92,7 +114,9 @@ fn text(report: &Report) -> Option<String> {
             "Deleted the unfinished copies of {}.",
             counted(report.removed, "stream")
         ),
-        Outcome::Interrupted => copied,
+        Outcome::Interrupted => {
+            format!("Interrupted. {copied} Run the command again to continue, or with --finish to cut over.")
+        }
     })
 }
 

@@ -149,6 +149,9 @@ impl<'a> Sweep<'a> {
                     tally.busy.push(job);
                 }
             }
+            Err(error @ Error::OtherSource) => {
+                return Err(Error::Permanent(format!("basin {}: {error}", job.basin.name)));
+            }
             Err(error) if error.status() == Some(401) => return Err(error),
             Err(error) => {
                 let gives_up = error.is_temporary() && self.copier.mode != Mode::Follow;

@@ -23,7 +23,12 @@ pub async fn check(
 ) -> Result<Visited> {
     let found = decide::find(stream.origin, listed);
     match found {
-        Found::Open { tail: opened_at } => return already_open(opened_at, tail),
+        Found::Open { tail: opened_at } => {
+            if stream.copier.mode == Mode::Finish {
+                warn_of_other_config(stream).await?;
+            }
+            return already_open(opened_at, tail);
+        }
         Found::Foreign(why) => return Err(foreign(why)),
         Found::Earlier(_) if !stream.copier.args.recopy => return Err(stream.recreated()),
         _ => stream.test_key(tail).await?,
@@ -38,6 +43,24 @@ pub async fn check(
     }
     let behind = tail.seq_num.saturating_sub(copied);
     Ok(Visited::Pending { behind })
+}
+
+/// Either side may have been reconfigured since the stream was opened, and a shorter retention loses records.
+async fn warn_of_other_config(stream: &Stream<'_>) -> Result<()> {
+    let source = stream.source.config().await?;
+    let Ok(mut target) = stream.target.config().await else {
+        // A client is deleting it, or the next step reports the target's trouble.
+        return Ok(());
+    };
+    // Not every source names one.
+    target.storage_class.clone_from(&source.storage_class);
+    if source != target {
+        stream.copier.progress.note(&format!(
+            "warning: {}/{} is already open and has another configuration than at the source; it is left as it is",
+            stream.basin.name, stream.name
+        ));
+    }
+    Ok(())
 }
 
 /// An open stream is never touched again. Records that the source took later cannot be copied, and must be reported.

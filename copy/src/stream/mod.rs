@@ -110,6 +110,17 @@ async fn only_at_target(copier: &Copier, job: &Job, step: Step) -> Result<Visite
     let Some(listed) = &job.pair.target else {
         return Ok(Visited::Absent);
     };
+    let is_open = !listed.deleting
+        && listed
+            .import
+            .as_ref()
+            .is_some_and(|import| import.ended_at.is_some());
+    if is_open && step == Step::Check && copier.mode == Mode::Finish {
+        copier.progress.note(&format!(
+            "warning: {}/{name} is gone at the source, but was already open at the target and stays",
+            basin.name
+        ));
+    }
     let obsolete = match (step, decide::leftover(basin.created_at, listed)) {
         (Step::Abandon, _) => decide::unfinished(listed).map(|(id, _)| id),
         (Step::Check | Step::Confirm | Step::Open, Leftover::Remove(id)) if copier.mode == Mode::Finish => {
@@ -152,6 +163,9 @@ async fn ensure_deleted(copier: &Copier, job: &Job) -> Result<()> {
 }
 
 fn foreign(why: &str) -> Error {
+    if why == decide::OTHER_SOURCE {
+        return Error::OtherSource;
+    }
     Error::Permanent(format!(
         "the target already has a stream of this name {why}; remove it there, or leave it out with --exclude"
     ))

@@ -31,6 +31,12 @@ async fn bad_input_changes_nothing() {
     nodes
         .refused(&["--basin", "misspelled"], "the source has no basin misspelled")
         .await;
+    nodes
+        .refused(
+            &["--finish", "--exclude=my-basin/secert"],
+            "matches no basin or stream",
+        )
+        .await;
     nodes.refused(&[], "secret: the stream is encrypted").await;
     let wrong = nodes.file("keys.toml", &format!("{BASIN} = \"{}=\"", "A".repeat(43)));
     nodes
