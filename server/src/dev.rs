@@ -178,7 +178,6 @@ In a browser:
 mod tests {
     use clap::Parser;
 
-    use super::*;
     use crate::{Cli, Command};
 
     fn parse(arguments: &[&str]) -> Command {
