@@ -330,7 +330,7 @@ impl Reporter {
             lease.end();
         }
         if let Some(why) = failure {
-            tracing::error!(why, "the metadata log has stopped");
+            tracing::error!(why, "this node accepts no further metadata commands");
             self.failed.send_replace(Some(why.into()));
         }
         self.ended.send_replace(true);
