@@ -215,6 +215,6 @@ fn a_process_that_wakes_after_its_successor_has_cleaned_up_ends_as_superseded() 
     let schedule = "store-hold:owner:1-12,takeover:bystander:1.2-1.3";
     let trace = trace_with(&["--metadata", "store"], 1, "many", schedule);
     assert_eq!(disturbed(&trace, " was superseded"), 1, "{}", tail(&trace));
-    assert_eq!(count(&trace, "the metadata log has "), 1, "{}", tail(&trace));
+    assert_eq!(count(&trace, " slots, "), 1, "{}", tail(&trace));
     assert_eq!(count(&trace, " slots, 0 deleted"), 0, "nothing was cleaned up");
 }
