@@ -142,7 +142,7 @@ impl Copier {
     }
 }
 
-/// Fails if the endpoint cannot be reached or refuses us. One that is busy or still starting is there.
+/// Fails if the endpoint is unreachable or rejects the request. One that is busy or still starting passes.
 async fn greet(endpoint: &Endpoint) -> anyhow::Result<()> {
     match endpoint
         .fetch(endpoint.account(Method::GET, "basins?limit=1"))

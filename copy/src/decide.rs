@@ -41,7 +41,7 @@ pub enum Found {
     },
     /// An unfinished copy of an earlier stream of this name.
     Earlier(ImportId),
-    /// Not ours to change.
+    /// Neither a copy of this stream nor of an earlier one, so it is left unchanged.
     Foreign(&'static str),
 }
 

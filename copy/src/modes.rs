@@ -164,7 +164,7 @@ fn record(copier: &Copier, tally: Tally) {
     *last = tally;
 }
 
-/// The cut-over. Nothing opens unless every stream is copied and verified, and the source has stood still.
+/// The cut-over. Nothing opens unless every stream is copied and verified, and the source has stopped changing.
 async fn finish(copier: &Arc<Copier>, basins: &[Arc<Basin>]) -> Result<Outcome> {
     const REFUSED: &str = "the cut-over is refused and opened no stream";
     prepare(copier, basins).await?;
@@ -260,7 +260,7 @@ async fn follow(copier: &Arc<Copier>) -> Result<Outcome> {
     }
 }
 
-/// Whether the cut-over has also done its last change. It may have been killed before that.
+/// Whether all these basins are released. A cut-over may have been killed after opening the streams.
 async fn are_released(copier: &Copier, basins: &HashSet<BasinName>) -> error::Result<bool> {
     for basin in basins {
         match if_found(basins::hold(copier, basin).await) {

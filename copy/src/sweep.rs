@@ -18,7 +18,7 @@ use crate::stream::{self, Step, Visited};
 const PROBLEMS_MAX: usize = 100;
 /// Busy streams that `--follow` visits between passes.
 const BUSY_MAX: usize = 1000;
-/// Steps that move no records run this many times as many streams at once. Imports that end together share a flush.
+/// Multiplies `--jobs` for steps that move no records. Imports that end together share a flush.
 const LIGHT_STEP_FACTOR: usize = 8;
 
 /// Why a stream is stopped.
@@ -50,7 +50,7 @@ pub struct Tally {
 /// Visits every selected stream that either side has in these basins.
 pub async fn all(copier: &Arc<Copier>, basins: &[Arc<Basin>], step: Step) -> Result<Tally> {
     if step == Step::Copy && copier.args.recopy {
-        // The names stay reserved for a while, and should do so together. The copy reports any problem.
+        // A deleted name stays reserved for a while; deleting all first overlaps these waits. The copy reports any problem.
         listed(copier, basins, Step::Discard).await?;
     }
     listed(copier, basins, step).await
@@ -155,7 +155,7 @@ impl<'a> Sweep<'a> {
             Err(error) if error.status() == Some(401) => return Err(error),
             Err(error) => {
                 let gives_up = error.is_temporary() && self.copier.mode != Mode::Follow;
-                // Once streams are opening, a surprise must keep the others closed.
+                // While streams are being opened, any error must keep the remaining ones closed.
                 if gives_up || self.step == Step::Open {
                     return Err(Error::Permanent(format!(
                         "{}/{}: {error}",

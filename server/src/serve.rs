@@ -83,7 +83,7 @@ pub fn scheme(tls: &TlsConfig) -> &'static str {
     if *tls == TlsConfig::Off { "http" } else { "https" }
 }
 
-/// Those of a real process, which says what it runs if its build does.
+/// The environment of a real process. Its release is named after the build's commit, if that is known.
 pub fn surroundings() -> Env {
     let mut env = Env::system();
     env.release.name = option_env!("MILLRACE_COMMIT").unwrap_or_default().to_owned();
@@ -106,7 +106,7 @@ pub fn stop_signal(mode: Mode) -> anyhow::Result<impl Future<Output = ()>> {
     })
 }
 
-/// For people and for programs that wait for the node: it serves from now on.
+/// Prints that the node serves. Scripts wait for this line.
 fn announce(url: &str, express: bool) {
     // Whoever sees this line finds the warnings of the start in the log.
     output::flush();

@@ -37,7 +37,7 @@ pub struct Endpoint {
     /// Without `/v1` and without a final slash, like `basin_url`.
     pub url: String,
     basin_url: String,
-    /// One connection per host each, used in turns.
+    /// One connection per host each, used in turn.
     clients: Vec<Client>,
     turn: AtomicUsize,
 }

@@ -52,7 +52,7 @@ async fn warn_of_other_config(stream: &Stream<'_>) -> Result<()> {
         // A client is deleting it, or the next step reports the target's trouble.
         return Ok(());
     };
-    // Not every source names one.
+    // Not every source reports a storage class.
     target.storage_class.clone_from(&source.storage_class);
     if source != target {
         stream.copier.progress.note(&format!(
@@ -102,7 +102,7 @@ pub async fn attach(stream: &mut Stream<'_>) -> Result<Attached> {
         discard(stream, id).await?;
         found = Found::Nothing;
     }
-    // The source has no records before it, so there is nothing to compare.
+    // The source has no records before `start`, so they need no verification.
     let mut start = 0;
     if found == Found::Nothing {
         let (begun, first) = begin(stream).await?;

@@ -41,7 +41,7 @@ pub async fn run(listed_stream: Stream<'_>, listed: Option<&StreamImport>, step:
         plain::attach(&mut stream).await?
     };
     let stream = &stream;
-    // Asked after the target's, so that another copy cannot have taken the target beyond it.
+    // Read after the target's tail, so that another copy cannot have moved the target beyond it.
     let tail = stream.source.tail().await?;
     let (mut at, verified, noted) = match attached {
         Attached::Copying {
