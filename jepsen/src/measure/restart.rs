@@ -34,7 +34,7 @@ impl fmt::Display for Restarts {
     }
 }
 
-/// Creates so many streams, restarts the node again and again, and checks that it still has them.
+/// Creates the streams, restarts the node repeatedly, and checks that it still has them.
 pub async fn restart(plan: Plan, streams: usize) -> anyhow::Result<Restarts> {
     let mut cluster = Cluster::standalone(Plan { nodes: 1, ..plan }).await?;
     start(&mut cluster).await?;

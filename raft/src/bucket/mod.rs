@@ -70,7 +70,8 @@ impl std::fmt::Debug for StoreLog {
 
 /// When a state is written, and in what parts. Processes that share a log may use different values.
 ///
-/// The first two are multiplied by the number of times that the last state holds twice `state_bytes`, if it does.
+/// Large states are written less often: `state_objects` and `state_bytes` are multiplied by the size of the last state
+/// divided by twice `state_bytes`, rounded down, and at least by 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Thresholds {
     /// A state is written after this many log objects.

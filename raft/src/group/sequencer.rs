@@ -59,7 +59,7 @@ impl Sequencer {
                 count = received => count,
             };
             if count == 0 {
-                // The handle was dropped without a stop, which is to look like a crash.
+                // The handle was dropped without a stop, which must look like a crash.
                 return Ok(());
             }
             for part in parts(batch) {

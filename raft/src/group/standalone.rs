@@ -78,8 +78,8 @@ impl StandaloneOptions {
 }
 
 impl Meta {
-    /// Opens the metadata of a standalone node without a data directory. With [`Log::Store`] it fences the process that owns
-    /// the log, and returns once that one's lease has expired and this one holds its own. It waits for a store that is
+    /// Opens the metadata of a standalone node that keeps no log on disk. With [`Log::Store`] it fences the process that
+    /// owns the log, and returns once that one's lease has expired and this one holds its own. It waits for a store that is
     /// unavailable.
     ///
     /// Cancel safe: once dropped, it sends no further request.

@@ -85,7 +85,7 @@ impl Kind {
         .collect()
     }
 
-    /// Those that a standalone node with its metadata in the store has to stand.
+    /// The faults that apply to a standalone node with its metadata in the store.
     pub const STANDALONE: [Self; 13] = [
         Self::Crash,
         Self::Restart,

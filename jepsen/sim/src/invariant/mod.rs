@@ -125,7 +125,7 @@ impl Invariants {
             .filter(|(_, meta)| meta.store_lease().is_some_and(|it| it.is_valid()));
         let leases = bucket::check_leases(leased.map(|(number, _)| *number));
         let seen = leases.and_then(|()| world.store.look(|objects| self.log.check(objects)));
-        // It would be said again after every step.
+        // Report it once, not after every step.
         if let Some(wrong) = seen.err().map(|wrong| wrong.to_string())
             && !world.findings.list().contains(&wrong)
         {

@@ -20,7 +20,7 @@ use crate::schedule::Whom;
 
 /// Mixed into the seed, so that these draws change no others.
 const SEED: u64 = 0x4255_434b_4554;
-/// One ordinary run in so many is standalone.
+/// One in this many ordinary runs is standalone.
 const ONE_IN: u32 = 6;
 /// Where the objects of the metadata log are.
 pub const LOG_PREFIX: &str = "meta/log/";

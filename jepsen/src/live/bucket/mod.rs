@@ -63,7 +63,7 @@ struct Round {
 }
 
 impl Run {
-    /// Runs all rounds. `told` hears of each when it is over. A node's rounds end with its first finding.
+    /// Runs all rounds. `told` is called after each. A node's rounds end with its first finding.
     ///
     /// # Errors
     /// What kept the harness from going on.

@@ -97,7 +97,7 @@ impl Declaration {
                     tracing::warn!(
                         basin = %basin.name,
                         stream = %name,
-                        "skipping the init file's entry for a stream during an import; it applies at the next start after that"
+                        "skipping this stream of the init file because of an import; restart after the import to apply it"
                     );
                     continue;
                 }
