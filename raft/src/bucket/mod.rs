@@ -42,9 +42,6 @@ use millrace_wal::ZoneStore;
 pub use self::describe::{Described, describe};
 pub use self::lease::{Clock, StoreLease};
 
-/// The prefix of all objects of the log.
-pub const PREFIX: &str = "meta/";
-
 /// How long a lease lasts. A successor relies on its predecessor's value, so this is part of the format.
 pub const LEASE: Duration = Duration::from_secs(3);
 
