@@ -6,7 +6,7 @@
 #   tarball   unpacked under a prefix
 #   wheel     installed by pip in a new venv, and run by uvx
 #   deb       installed, upgraded, removed and purged in a Debian root that runs systemd; lintian. Needs root
-#   image     run by runc without privileges, as `server` and as `lite`. Needs root
+#   image     run by runc without privileges, as `server` and as `lite`, also on an S3 server. Needs root
 #   compose   both Compose files, run by Podman. Needs root, and Compose 2 or later
 #   cargo     `cargo install --git` of the current commit. Set INSTALL_ROOT to keep the result, or to use a kept one
 set -euo pipefail

@@ -60,6 +60,14 @@ class Values(Case):
     def test_bad_values_are_refused(self) -> None:
         for values, message in {
             "image.repository=": "image.repository is required",
+            "image.repository=millrace:1": "put it in image.tag",
+            "nodes=3,cluster.tls.enabled=null": "missing property 'enabled'",
+            "metadata=null": "missing property 'metadata'",
+            "persistence.size=1.2.3Gi": "/persistence/size",
+            "env[0].name=A,env[0].value=1": "/env/0/value",
+            "env[0].name=MILLRACE_LEASE_TTL": "from env to settings",
+            "settings.root-token=x": "manages the setting root-token",
+            "store=http://key:secret@b": 'got "http://b"',
             "nodes=2": "/nodes",
             "replicas=3": "replicas",
             "store=file:///data": "store must be",

@@ -1,12 +1,18 @@
 {{/* What values.schema.json cannot check, or could not explain. */}}
 {{- define "millrace.checkValues" -}}
 {{- $cluster := include "millrace.isCluster" . -}}
+{{- if not (regexMatch "^[a-z][-a-z0-9]*$" .Release.Name) -}}
+{{- fail (printf "the release name must start with a letter and contain no dots, because Services are named after it (got %q)" .Release.Name) -}}
+{{- end -}}
 {{- with .Values -}}
 {{- if not .image.repository -}}
 {{- fail "image.repository is required: build the image with `make dist`, push it to your registry, and name it here" -}}
 {{- end -}}
+{{- if regexMatch "@|:[^/]*$" .image.repository -}}
+{{- fail (printf "image.repository must not include a tag or digest (got %q): put it in image.tag" .image.repository) -}}
+{{- end -}}
 {{- if and .store (not (regexMatch "^(s3|gs|az)://[^/?]" .store)) -}}
-{{- fail (printf "store must be an s3://, gs:// or az:// URL, or empty to use the nodes' volumes (got %q)" (regexReplaceAll "\\?.*" .store "")) -}}
+{{- fail (printf "store must be an s3://, gs:// or az:// URL, or empty to use the nodes' volumes (got %q)" (regexReplaceAll "\\?.*|[^/]*@" .store "")) -}}
 {{- end -}}
 {{- if and (eq .metadata "store") (not .store) -}}
 {{- fail "metadata=store requires store: set it to a bucket, such as s3://BUCKET/PREFIX?region=NAME" -}}
@@ -34,10 +40,13 @@
 {{- end -}}
 {{- $names := keys .settings -}}
 {{- range .env -}}
+{{- if has .name (list "MILLRACE_ELECTION_TIMEOUT" "MILLRACE_LEASE_TTL") -}}
+{{- fail (printf "move %s from env to settings, where the chart checks that an upgrade does not change it" .name) -}}
+{{- end -}}
 {{- if hasPrefix "MILLRACE_" .name }}{{ $names = append $names (trimPrefix "MILLRACE_" .name | lower | replace "_" "-") }}{{ end -}}
 {{- end -}}
 {{- range $names -}}
-{{- if regexMatch "^(config|check|data-dir|store|metadata|http-addr|auth|root-token-file|tls-.*|node-id|peers|role|zone|cluster|cluster-.*|forward-.*)$" . -}}
+{{- if regexMatch "^(config|check|data-dir|store|metadata|http-addr|auth|root-token(-file)?|tls-.*|node-id|peers|role|zone|cluster|cluster-.*|forward-.*)$" . -}}
 {{- fail (printf "the chart manages the setting %s: remove it from settings and env, and see values.yaml for the value that controls it" .) -}}
 {{- end -}}
 {{- end -}}
