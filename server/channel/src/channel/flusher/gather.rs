@@ -233,7 +233,10 @@ async fn read(wals: &Wals, chunk: ChunkId) -> Option<Vec<Frame>> {
     match read {
         Ok(Some(decoded)) => return Some(decoded.frames),
         Ok(None) => {
-            tracing::error!(chunk = %chunk.key(), "an acknowledged chunk is missing and cannot be flushed");
+            tracing::error!(
+                chunk = %chunk.key(),
+                "an acknowledged chunk is missing and cannot be flushed; this is harmless only if another process has taken the channel over"
+            );
         }
         Err(error) => {
             tracing::warn!(chunk = %chunk.key(), %error, "failed to read a chunk for a flush; will retry");
