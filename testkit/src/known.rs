@@ -16,8 +16,9 @@ use prost_reflect::{
 
 /// What earlier releases are told all the same, though they do not know it: fields that they may ignore, as
 /// `MESSAGE.NUMBER`, and calls that they may refuse, as `/SERVICE/METHOD`.
-const HINTS: [&str; 12] = [
+const HINTS: [&str; 13] = [
     "millrace.admin.v1.DescribeResponse.30",
+    "millrace.admin.v1.Node.13",
     "millrace.peer.v1.ChannelLoad.4",
     "millrace.peer.v1.ChannelLoad.5",
     "millrace.peer.v1.Ended.1",
