@@ -173,6 +173,8 @@ mod tests {
         let base = record(0, ("ab", "c"), "d");
         let others = [
             record(1, ("ab", "c"), "d"),
+            record(0, ("ax", "c"), "d"),
+            record(0, ("ab", "x"), "d"),
             record(0, ("a", "bc"), "d"),
             record(0, ("ab", ""), "cd"),
             record(0, ("ab", "c"), "e"),
