@@ -13,6 +13,9 @@ import kills
 import rate
 import servers
 
+# Disk space per byte of records: `s2 lite` takes about five while it is loaded, the target up to two, and one is spare.
+DISK_FACTOR = 8
+
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
@@ -24,6 +27,12 @@ def main() -> None:
     parser.add_argument("--mib", type=int, default=1024, help="rate: the volume (default 1024)")
     parser.add_argument("--streams", type=int, default=8, help="rate: the number of streams (default 8)")
     args = parser.parse_args()
+    free_mib = shutil.disk_usage(tempfile.gettempdir()).free >> 20
+    if args.mode == "rate" and free_mib < args.mib * DISK_FACTOR:
+        parser.error(
+            f"--mib {args.mib} needs {args.mib * DISK_FACTOR} MiB in {tempfile.gettempdir()}, which has {free_mib} "
+            "free; lower it or set TMPDIR"
+        )
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
 
     directory = Path(tempfile.mkdtemp(prefix="millrace-copy-"))
