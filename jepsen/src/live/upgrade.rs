@@ -99,8 +99,10 @@ fn contents(dir: &Path) -> anyhow::Result<Contents> {
             let hash = if path.is_dir() {
                 dirs.push(path.clone());
                 None
-            } else {
+            } else if path.is_file() {
                 Some(record_hash(&fs::read(&path)?))
+            } else {
+                None
             };
             found.insert(path, hash);
         }

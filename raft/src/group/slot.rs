@@ -27,6 +27,13 @@ impl std::fmt::Debug for MemberSlot {
 }
 
 impl MemberSlot {
+    /// The slot of a member that has started.
+    pub fn of(meta: &Meta) -> Self {
+        let slot = Self::default();
+        slot.set(meta.shared.identity, &meta.shared);
+        slot
+    }
+
     /// Who this member is; `None` until its directory is open.
     pub fn identity(&self) -> Option<Identity> {
         self.inner.read().identity

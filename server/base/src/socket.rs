@@ -5,6 +5,7 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use tokio::net::{UnixListener, UnixSocket};
 
@@ -15,6 +16,10 @@ const BACKLOG: u32 = 64;
 /// The address of the client, in the extensions of each request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerAddr(pub std::net::SocketAddr);
+
+/// The fingerprint of an operator's certificate, in the extensions of a request that came through the cluster port.
+#[derive(Debug, Clone)]
+pub struct PeerCertificate(pub Arc<str>);
 
 /// Listens there, in the place of an earlier process.
 pub fn listen(path: &Path) -> io::Result<UnixListener> {
@@ -28,6 +33,11 @@ pub fn listen(path: &Path) -> io::Result<UnixListener> {
     // Nobody can connect before it listens.
     fs::set_permissions(path, Permissions::from_mode(0o600))?;
     socket.listen(BACKLOG)
+}
+
+/// Whether a process listens there, and this one may connect.
+pub fn is_served(path: &Path) -> bool {
+    address(path).is_ok_and(|(address, _dir)| std::os::unix::net::UnixStream::connect(address).is_ok())
 }
 
 /// The path, or a shorter one that leads there while the directory is open.
@@ -61,10 +71,12 @@ mod tests {
         for path in [dir.path().join("api.sock"), deep.join("api.sock")] {
             drop(listen(&path).unwrap());
             assert!(connect(&path).await.is_err(), "nobody listens any more");
+            assert!(!is_served(&path));
             let listener = listen(&path).unwrap();
             assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
             let (accepted, connected) = tokio::join!(listener.accept(), connect(&path));
             assert!(accepted.is_ok() && connected.is_ok());
+            assert!(is_served(&path));
         }
     }
 }

@@ -70,7 +70,7 @@ impl DataDir {
         self.path.join("root-token-hash")
     }
 
-    /// The socket at which the API asks for no token.
+    /// The socket for operator commands, at which the API asks for no token.
     pub fn socket(&self) -> PathBuf {
         socket_in(&self.path)
     }

@@ -1,4 +1,4 @@
-//! The HTTP client of the operator commands, for a node's URL or its local socket.
+//! The HTTP client of the operator commands, for a node's URL, its local socket or its cluster port.
 
 use std::fs::File;
 use std::path::Path;
@@ -8,31 +8,55 @@ use anyhow::{Context, bail};
 use bytes::Bytes;
 use millrace_api::json::{self, ErrorBody};
 use millrace_api::printable;
-use reqwest::{Client, ClientBuilder, Method, StatusCode, header};
+use millrace_server_base::text_file;
+use reqwest::{Certificate, Client, ClientBuilder, Method, StatusCode, header};
+use tonic::Code;
 use url::Url;
 
+use super::{client, pb};
 use crate::socket;
 
 /// Time to connect, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time for one request, from connecting to the end of the response.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The HTTP API of one node.
 pub struct Api {
-    client: Client,
-    url: Url,
-    /// The URL or the socket path, for error messages.
+    transport: Transport,
+    /// The URL, the socket path or the cluster address.
     target: String,
+    /// Time for one request, from connecting to the end of the response.
     timeout: Duration,
-    /// What to tell the operator when a request gets no response.
-    unreachable: String,
-    /// Keeps the address of a socket with a long path valid.
-    _socket_dir: Option<File>,
+}
+
+enum Transport {
+    Http {
+        client: Client,
+        /// The URL before `/v1/`.
+        base: String,
+        /// What to tell the operator when a request gets no response.
+        unreachable: String,
+        /// Keeps the address of a socket with a long path valid.
+        _socket_dir: Option<File>,
+    },
+    Cluster(Box<client::Client>),
+}
+
+/// Which server certificates are accepted.
+#[derive(Clone, Copy)]
+pub enum Trust<'a> {
+    System,
+    /// Those signed by a CA in this PEM file.
+    Authority(&'a Path),
+    Anybody,
 }
 
 impl Api {
-    pub fn at_url(url: &Url, token: Option<&str>, insecure: bool) -> anyhow::Result<Self> {
+    pub fn at_url(
+        url: &Url,
+        token: Option<&str>,
+        trust: Trust<'_>,
+        timeout: Duration,
+    ) -> anyhow::Result<Self> {
         let mut headers = header::HeaderMap::new();
         if let Some(token) = token {
             let mut value = header::HeaderValue::from_str(&format!("Bearer {token}")).context(
@@ -41,12 +65,21 @@ impl Api {
             value.set_sensitive(true);
             headers.insert(header::AUTHORIZATION, value);
         }
-        let client = || {
-            builder()
-                .default_headers(headers.clone())
-                .tls_danger_accept_invalid_certs(insecure)
+        let client = || builder().default_headers(headers.clone());
+        let built = match trust {
+            Trust::System => client().build(),
+            Trust::Anybody => client().tls_danger_accept_invalid_certs(true).build(),
+            Trust::Authority(file) => {
+                let trusting = || {
+                    let pem = text_file::read_certificates(file)?;
+                    let certificates = Certificate::from_pem_bundle(pem.as_bytes())?;
+                    anyhow::ensure!(!certificates.is_empty(), "the file contains no certificate");
+                    anyhow::Ok(client().tls_certs_only(certificates).build()?)
+                };
+                Ok(trusting().with_context(|| format!("--tls-ca {}", file.display()))?)
+            }
         };
-        let client = match client().build() {
+        let client = match built {
             // Plain HTTP works on a machine without CA certificates.
             Err(_) if url.scheme() == "http" => client().tls_certs_only([]).build()?,
             built => built.context(
@@ -54,64 +87,59 @@ impl Api {
             )?,
         };
         let target = printable::without_userinfo(url.as_str());
+        let base = url[..url::Position::AfterPath].trim_end_matches('/');
         Ok(Self {
-            client,
-            url: url.clone(),
-            unreachable: format!("request to {target} failed"),
+            transport: Transport::Http {
+                client,
+                base: base.trim_end_matches("/v1").to_owned(),
+                unreachable: format!("request to {target} failed"),
+                _socket_dir: None,
+            },
             target,
-            timeout: REQUEST_TIMEOUT,
-            _socket_dir: None,
+            timeout,
         })
     }
 
     /// Requests through the socket in a node's data directory need no token.
-    pub fn at_socket(path: &Path) -> anyhow::Result<Self> {
+    pub fn at_socket(path: &Path, timeout: Duration) -> anyhow::Result<Self> {
         let unreachable = format!(
-            "failed to connect to {}: no node with --auth tokens is running on this data directory, or \
-             permission was denied. Pass the node's directory with --data-dir and run this command as the \
-             node's user, or connect to its API with --url",
+            "failed to connect to {}: no node is running on this data directory, or permission was denied. \
+             Pass the node's --config or --data-dir and run this command as the node's user, or connect to \
+             a cluster with --node or to the API with --url",
             path.display()
         );
         let (address, dir) = socket::address(path).context(unreachable.clone())?;
         // Without root certificates, so that it works on a machine that has none.
         let client = builder().unix_socket(address).no_proxy().tls_certs_only([]);
         Ok(Self {
-            client: client.build()?,
-            url: "http://localhost".parse()?,
+            transport: Transport::Http {
+                client: client.build()?,
+                base: "http://localhost".into(),
+                unreachable,
+                _socket_dir: dir,
+            },
             target: path.display().to_string(),
-            timeout: REQUEST_TIMEOUT,
-            unreachable,
-            _socket_dir: dir,
+            timeout,
+        })
+    }
+
+    /// Requests through a cluster port need no token, but a certificate.
+    pub async fn in_cluster(client: client::Client, timeout: Duration) -> anyhow::Result<Self> {
+        Ok(Self {
+            target: client.first().await?,
+            transport: Transport::Cluster(Box::new(client)),
+            timeout,
         })
     }
 
     /// Sends a request for `path`, which follows `/v1/` and is percent-encoded. Returns the body of a success.
     pub async fn request(&self, method: Method, path: &str, body: Vec<u8>) -> anyhow::Result<Bytes> {
-        let base = self.url[..url::Position::AfterPath].trim_end_matches('/');
-        let url = format!("{}/v1/{path}", base.trim_end_matches("/v1"));
         let outcome = if method == Method::GET {
             ""
         } else {
             "; the request may have been applied"
         };
-        let request = self.client.request(method, url);
-        let request = request
-            .header(header::CONTENT_TYPE, "application/json")
-            .body(body);
-        let exchange = async {
-            let response = request.send().await.map_err(|error| {
-                let why = if error.is_connect() && error.is_timeout() {
-                    format!(
-                        "timed out connecting to {} after {CONNECT_TIMEOUT:?}",
-                        self.target
-                    )
-                } else {
-                    self.unreachable.clone()
-                };
-                anyhow::Error::new(error).context(why)
-            })?;
-            anyhow::Ok((response.status(), response.bytes().await?))
-        };
+        let exchange = self.exchange(method, format!("/v1/{path}"), body, outcome);
         let Ok(exchanged) = tokio::time::timeout(self.timeout, exchange).await else {
             bail!(
                 "{} did not respond within {:?}{outcome}",
@@ -129,6 +157,56 @@ impl Api {
             ),
             (false, Ok(error)) => bail!("{}: {}", error.code, printable::line(&error.message)),
             (false, Err(_)) => bail!("{} returned HTTP {status}", self.target),
+        }
+    }
+
+    /// `outcome` ends the error for a request that may have arrived.
+    async fn exchange(
+        &self,
+        method: Method,
+        path: String,
+        body: Vec<u8>,
+        outcome: &str,
+    ) -> anyhow::Result<(StatusCode, Bytes)> {
+        let target = &self.target;
+        match &self.transport {
+            Transport::Http {
+                client,
+                base,
+                unreachable,
+                ..
+            } => {
+                let request = client.request(method, format!("{base}{path}"));
+                let request = request.header(header::CONTENT_TYPE, "application/json");
+                let response = request.body(body).send().await.map_err(|error| {
+                    let why = if error.is_connect() && error.is_timeout() {
+                        format!("timed out connecting to {target} after {CONNECT_TIMEOUT:?}")
+                    } else {
+                        unreachable.clone()
+                    };
+                    anyhow::Error::new(error).context(why)
+                })?;
+                Ok((response.status(), response.bytes().await?))
+            }
+            Transport::Cluster(client) => {
+                let request = pb::CallApiRequest {
+                    method: method.to_string(),
+                    path,
+                    body: body.into(),
+                };
+                match client.admin(target).call_api(request).await {
+                    Ok(response) => {
+                        let pb::CallApiResponse { status, body } = response.into_inner();
+                        Ok((StatusCode::from_u16(status.try_into()?)?, body))
+                    }
+                    Err(status)
+                        if matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented) =>
+                    {
+                        bail!("{target}: {}", client.why(&status))
+                    }
+                    Err(status) => bail!("{target}: {}{outcome}", client.why(&status)),
+                }
+            }
         }
     }
 }
@@ -150,8 +228,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("s");
         let _silent = UnixListener::bind(&path).unwrap();
-        let mut api = Api::at_socket(&path).unwrap();
-        api.timeout = Duration::from_millis(50);
+        let api = Api::at_socket(&path, Duration::from_millis(50)).unwrap();
         for (method, outcome) in [
             (Method::GET, ""),
             (Method::POST, "; the request may have been applied"),

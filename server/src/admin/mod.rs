@@ -3,21 +3,23 @@
 //! ```text
 //!  millrace cluster ─► command ─┐                                ┌─► view, metadata, leader
 //!                               ├─► client ═══► service ─────────┤
-//!  millrace storage ─► storage ─┘    (any node's cluster port)   └─► maintenance ─► tasks::verify, tasks::sweep
+//!  millrace storage ─► storage ─┘    (cluster port or socket)    └─► maintenance ─► tasks::verify, tasks::sweep
 //!                         └─► a stopped node's directory: the same checks in this process
-//!  millrace token ─► token ═══► the API at a socket in the node's data directory
+//!  millrace token, usage ─► endpoint ─► api ═══► the HTTP API: at a URL, a node's socket, or through the service
 //! ```
 //!
 //! - [`client`] finds a node that answers, and through it the leader. `verdict` says what the answers mean for the
 //!   cluster.
 //! - [`service`] answers on every node, from the moment at which the node knows who it is.
 //! - [`inspect`] prints stored objects.
-//! - [`usage`] is a client of the HTTP API, and needs no cluster port.
+//! - [`args::ReachArgs`] has the connection options of all commands. [`endpoint`] adds those for the HTTP API.
 //!
-//! An operator must name the cluster and, with TLS, have a certificate of its authority.
+//! An operator must name the cluster and, with TLS, have a certificate of its authority. At the socket in a data
+//! directory, the permissions of the file decide.
 
 mod api;
 pub mod command;
+pub mod endpoint;
 pub mod inspect;
 pub(crate) mod progress;
 mod render;

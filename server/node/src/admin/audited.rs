@@ -5,6 +5,7 @@ use serde_json::Value;
 use tonic::{Code, Request, Status};
 
 use crate::frontend::audit::{Actor, Audit, Detail, Subject};
+use crate::socket::PeerAddr;
 
 /// A command, and who sent it.
 pub(super) struct Audited {
@@ -15,9 +16,11 @@ pub(super) struct Audited {
 impl Audited {
     pub fn new<R>(audit: Audit, request: &Request<R>) -> Self {
         let remote = request.extensions().get::<Remote>();
+        // Calls at the socket in the data directory come through the listener of the API.
+        let local = request.extensions().get::<PeerAddr>().map(|peer| peer.0);
         let by = Actor {
             token: None,
-            address: remote.map(|remote| remote.address),
+            address: remote.map(|remote| remote.address).or(local),
             certificate: remote.and_then(|remote| remote.certificate).map(fingerprint),
         };
         Self { audit, by }
@@ -39,7 +42,7 @@ impl Audited {
 }
 
 /// As `openssl x509 -fingerprint -sha256` prints it.
-fn fingerprint(hash: [u8; 32]) -> Box<str> {
+pub(super) fn fingerprint(hash: [u8; 32]) -> Box<str> {
     hash.map(|byte| format!("{byte:02X}")).join(":").into()
 }
 

@@ -2,16 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
+use std::io;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context;
+use async_trait::async_trait;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use millrace_api::printable;
 use millrace_raft::group::{Blocking, GroupRuntime};
-use millrace_raft::grpc::{Channel, OperatorTransport};
+use millrace_raft::grpc::{Channel, Connect, Io, OperatorTransport};
 use millrace_raft::identity::ClusterId;
 use parking_lot::{Mutex, MutexGuard};
+use tokio::net::UnixStream;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Response, Status};
 
@@ -19,12 +23,16 @@ use super::args::Reach;
 use super::pb::{self, admin_client::AdminClient};
 use crate::cluster::{Connector, read_tls};
 use crate::env::Env;
+use crate::socket;
+
+/// The timeout of commands that have no time limit.
+pub const NO_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Time for a node to describe the cluster.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Encoded bytes of an answer. A page of streams with the longest names is shorter.
-const MESSAGE_BYTES_MAX: usize = 4 << 20;
+pub(super) const MESSAGE_BYTES_MAX: usize = 4 << 20;
 
 pub struct Client {
     transport: OperatorTransport,
@@ -92,13 +100,22 @@ impl Client {
         let tls = reach.tls.as_ref().map(read_tls).transpose()?;
         let runtime = GroupRuntime::start(Blocking::Inline)?;
         let cluster = ClusterId::of_name(&reach.cluster);
+        let transport = match reach.socket() {
+            Some(path) => OperatorTransport::new(Socket(path.to_owned()), None, cluster, runtime),
+            None => OperatorTransport::new(Connector(env), tls, cluster, runtime),
+        };
         Ok(Self {
-            transport: OperatorTransport::new(Connector(env), tls, cluster, runtime),
+            transport,
             channels: Mutex::default(),
             reach,
             learned: Mutex::default(),
             deadline: Instant::now() + timeout,
         })
+    }
+
+    /// Whether the node is reached through the socket in its data directory, where only a standalone node answers.
+    pub fn is_standalone(&self) -> bool {
+        self.reach.socket().is_some()
     }
 
     fn channel(&self, address: &str) -> Channel {
@@ -154,10 +171,17 @@ impl Client {
 
     /// The cluster as one node sees it.
     pub async fn describe(&self, address: &str) -> Result<pb::DescribeResponse, Status> {
-        self.look_at(address, async |mut admin| {
+        let asked = self.look_at(address, async |mut admin| {
             admin.describe(pb::DescribeRequest {}).await
-        })
-        .await
+        });
+        let mut answer = asked.await?;
+        if self.is_standalone() {
+            // So that commands reach it as they reach a member of a cluster.
+            for node in &mut answer.nodes {
+                address.clone_into(&mut node.cluster_address);
+            }
+        }
+        Ok(answer)
     }
 
     /// The first of the given nodes that serves.
@@ -174,7 +198,7 @@ impl Client {
                 Err(status) => silent.insert(address.clone(), self.why(&status)),
             };
         }
-        anyhow::bail!(no_answer(&silent))
+        anyhow::bail!(self.no_answer(&silent))
     }
 
     /// Whether a node has answered since the command began.
@@ -226,7 +250,7 @@ impl Client {
             }
         }
         let said = silent.clone();
-        Seen::new(answers, silent).with_context(|| no_answer(&said))
+        Seen::new(answers, silent).with_context(|| self.no_answer(&said))
     }
 
     /// Why a node gave no answer, and what the operator can do about it.
@@ -236,8 +260,14 @@ impl Client {
             Code::PermissionDenied if said.contains("cluster") => {
                 format!(" (--cluster is {:?})", self.reach.cluster)
             }
+            Code::Unimplemented if self.is_standalone() => {
+                " (the node is a member of a cluster, or its release does not support this command)".into()
+            }
+            _ if self.is_standalone() => String::new(),
             Code::Unimplemented => {
-                " (check that this is the node's cluster address, not its HTTP API address)".into()
+                " (check that this is the node's cluster address, not its HTTP API address, and that its \
+                 release supports this command)"
+                    .into()
             }
             _ if said.contains("TLS:") => {
                 " (use --cluster-plain if the node runs without TLS; otherwise check that the certificates \
@@ -253,6 +283,33 @@ impl Client {
         };
         said + &hint
     }
+
+    fn no_answer(&self, silent: &BTreeMap<String, String>) -> String {
+        let each: Vec<String> = silent
+            .iter()
+            .map(|(address, why)| format!("\n  {address}: {why}"))
+            .collect();
+        let remedy = if self.is_standalone() {
+            "For a standalone node, pass its --config or --data-dir and run this command as the node's user; \
+             the node must be running and have a data directory. For a cluster, pass a node's --config, or \
+             its cluster address with --node."
+        } else {
+            "Pass the cluster address of a running node with --node (for `millrace dev --nodes N`, the HTTP \
+             port + 1000). For a standalone node (no --cluster-addr), pass its --data-dir."
+        };
+        format!("failed to reach any node:{}\n{remedy}", each.concat())
+    }
+}
+
+/// Connects to the socket in a data directory, whatever the address.
+struct Socket(PathBuf);
+
+#[async_trait]
+impl Connect for Socket {
+    async fn connect(&self, _: &str) -> io::Result<Box<dyn Io>> {
+        let (address, _dir) = socket::address(&self.0)?;
+        Ok(Box::new(UnixStream::connect(address).await?))
+    }
 }
 
 /// The message of the status, or that of its cause.
@@ -262,17 +319,4 @@ fn said(status: &Status) -> String {
         (None, "") => format!("{:?}", status.code()),
         (None, message) => printable::line(message),
     }
-}
-
-fn no_answer(silent: &BTreeMap<String, String>) -> String {
-    let each: Vec<String> = silent
-        .iter()
-        .map(|(address, why)| format!("\n  {address}: {why}"))
-        .collect();
-    format!(
-        "failed to reach any node:{}\nPass the cluster address of a running node with --node (for \
-         `millrace dev --nodes N`, the HTTP port + 1000). A standalone node (no --cluster-addr) has no \
-         cluster address.",
-        each.concat()
-    )
 }

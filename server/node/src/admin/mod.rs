@@ -1,10 +1,13 @@
-//! The admin service that every node of a cluster offers on its cluster port, and its client.
+//! The admin service that every node of a cluster offers on its cluster port and a standalone node at the socket in its
+//! data directory, and its client.
 
 pub mod args;
 mod audited;
 pub mod client;
 pub mod maintenance;
 mod moves;
+mod reach;
+pub mod relay;
 mod security;
 pub mod service;
 mod view;

@@ -4,7 +4,7 @@
 //! that need the complete node are refused until it has started.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -25,6 +25,7 @@ use tonic::{Request, Response, Status};
 use super::audited::Audited;
 use super::moves;
 use super::pb::{self, admin_server};
+use super::relay::Relay;
 use super::view::{self, Led, View};
 use crate::admin::maintenance::{Maintenance, SweepEvents, VerifyEvents};
 use crate::cluster::heartbeat::told;
@@ -44,7 +45,10 @@ const ADDRESS_LEN_MAX: usize = 260;
 
 /// The parts of a started node that answer more than the metadata can.
 pub struct AdminParts {
-    pub control: Control,
+    /// `None` on a standalone node.
+    pub control: Option<Control>,
+    /// Set in a cluster, once the API serves.
+    pub relay: OnceLock<Relay>,
     pub lifecycle: Lifecycle,
     pub storage: Maintenance,
     pub express: Option<ExpressZones>,
@@ -69,6 +73,13 @@ impl AdminSlot {
             slot.parts.store(None);
         });
     }
+
+    /// Lets operators reach the API through the cluster port.
+    pub fn relay_to(&self, relay: Relay) {
+        if let Some(parts) = self.parts.load_full() {
+            parts.relay.get_or_init(|| relay);
+        }
+    }
 }
 
 /// The service for operators.
@@ -84,18 +95,45 @@ pub struct AdminService {
 type RpcResult<T> = Result<Response<T>, Status>;
 
 impl AdminService {
-    fn meta(&self) -> Result<Meta, Status> {
+    /// The service of a standalone node that has started. It keeps `parts` alive.
+    pub fn standalone(meta: &Meta, security: Security, parts: AdminParts) -> Self {
+        let node = AdminSlot::default();
+        node.parts.store(Some(Arc::new(parts)));
+        Self {
+            cluster: String::new(),
+            security,
+            member: MemberSlot::of(meta),
+            node,
+        }
+    }
+
+    fn is_standalone(&self) -> bool {
+        let parts = self.node.parts.load_full();
+        parts.is_some_and(|parts| parts.control.is_none())
+    }
+
+    /// Refuses a call that only makes sense in a cluster.
+    fn needs_cluster(&self) -> Result<(), Status> {
+        if self.is_standalone() {
+            return Err(Status::failed_precondition(
+                "this command needs a cluster, but the node is standalone (it has no --cluster-addr)",
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) fn meta(&self) -> Result<Meta, Status> {
         let member = self.member.member();
         member.ok_or_else(|| Status::unavailable("the node is starting or stopping"))
     }
 
-    fn node(&self) -> Result<Arc<AdminParts>, Status> {
+    pub(super) fn node(&self) -> Result<Arc<AdminParts>, Status> {
         let parts = self.node.parts.load_full();
         parts.ok_or_else(|| Status::unavailable("the node is starting or stopping"))
     }
 
     /// A node that is still starting has no audit.
-    fn audited<R>(&self, request: &Request<R>) -> Audited {
+    pub(super) fn audited<R>(&self, request: &Request<R>) -> Audited {
         let audit = self.node.parts.load_full().map(|parts| parts.audit.clone());
         Audited::new(audit.unwrap_or_default(), request)
     }
@@ -109,7 +147,7 @@ impl AdminService {
     /// What this node knows as the leader. Call it after its leadership was confirmed.
     fn led(&self, meta: &Meta, own: NodeId, view: &View) -> Led {
         let parts = self.node.parts.load_full();
-        let observed = parts.and_then(|parts| parts.control.observed_nodes(&view.records));
+        let observed = parts.and_then(|parts| parts.control.as_ref()?.observed_nodes(&view.records));
         let members = || view.members.iter().map(|member| member.node);
         Led {
             observed: observed.unwrap_or_default(),
@@ -156,12 +194,20 @@ impl AdminService {
             led: None,
         };
         if let Some(parts) = self.node.parts.load_full() {
-            let heard = parts.control.observed_conditions().filter(|_| leads);
+            let control = parts.control.as_ref().filter(|_| leads);
+            let heard = control.and_then(Control::observed_conditions);
             view.conditions = heard.unwrap_or_default();
             view.conditions.insert(own, told(&parts.lifecycle.conditions()));
         }
         if leads {
             view.led = Some(self.led(&meta, own, &view));
+        }
+        let mut nodes = view.nodes();
+        if self.is_standalone() {
+            // It sends no heartbeats.
+            for node in &mut nodes {
+                node.set_state(pb::State::Alive);
+            }
         }
         let recorded = state.security().map_err(|error| status(error.into()))?;
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
@@ -174,7 +220,7 @@ impl AdminService {
             leader: metrics.leader.filter(|leader| leads || *leader != own.0),
             leads,
             applied_index: meta.applied_index(),
-            nodes: view.nodes(),
+            nodes,
             channels: count(view.owners.len()),
             channels_owned: count(view.owners.iter().flatten().count()),
             channels_active: count(active),
@@ -207,7 +253,7 @@ impl AdminService {
         }
         let parts = self.node.parts.load_full();
         let records = meta.state().nodes().map_err(|error| status(error.into()))?;
-        let observed = parts.and_then(|parts| parts.control.observed_nodes(&records));
+        let observed = parts.and_then(|parts| parts.control.as_ref()?.observed_nodes(&records));
         let draining = |node: NodeId| {
             let observed = observed.as_ref().and_then(|observed| observed.get(&node));
             observed.is_some_and(|observed| observed.draining)
@@ -229,7 +275,7 @@ impl admin_server::Admin for AdminService {
     ) -> RpcResult<pb::ListChannelsResponse> {
         let meta = self.meta()?;
         let parts = self.node.parts.load_full();
-        let loads = parts.and_then(|parts| parts.control.observed_loads());
+        let loads = parts.and_then(|parts| parts.control.as_ref()?.observed_loads());
         let state = meta.state();
         let listed = blocking(move || {
             state.at_once(|state| {
@@ -265,6 +311,7 @@ impl admin_server::Admin for AdminService {
         &self,
         request: Request<pb::MoveStreamRequest>,
     ) -> RpcResult<pb::MoveStreamResponse> {
+        self.needs_cluster()?;
         let (meta, node) = (self.meta()?, self.node()?);
         let audited = self.audited(&request);
         let request = request.into_inner();
@@ -311,6 +358,7 @@ impl admin_server::Admin for AdminService {
     }
 
     async fn add(&self, request: Request<pb::AddRequest>) -> RpcResult<pb::AddResponse> {
+        self.needs_cluster()?;
         let audited = self.audited(&request);
         let pb::AddRequest { node, address } = request.into_inner();
         let meta = self.meta()?;
@@ -322,6 +370,7 @@ impl admin_server::Admin for AdminService {
     }
 
     async fn promote(&self, request: Request<pb::PromoteRequest>) -> RpcResult<pb::PromoteResponse> {
+        self.needs_cluster()?;
         let audited = self.audited(&request);
         let pb::PromoteRequest { node } = request.into_inner();
         let meta = self.meta()?;
@@ -344,6 +393,7 @@ impl admin_server::Admin for AdminService {
     }
 
     async fn remove(&self, request: Request<pb::RemoveRequest>) -> RpcResult<pb::RemoveResponse> {
+        self.needs_cluster()?;
         let audited = self.audited(&request);
         let pb::RemoveRequest { node } = request.into_inner();
         let (meta, own) = (self.meta()?, self.own()?);
@@ -373,6 +423,7 @@ impl admin_server::Admin for AdminService {
         &self,
         request: Request<pb::TransferLeaderRequest>,
     ) -> RpcResult<pb::TransferLeaderResponse> {
+        self.needs_cluster()?;
         let meta = self.meta()?;
         let audited = self.audited(&request);
         let to = match request.into_inner().to {
@@ -388,6 +439,7 @@ impl admin_server::Admin for AdminService {
     }
 
     async fn set_aside(&self, request: Request<pb::SetAsideRequest>) -> RpcResult<pb::SetAsideResponse> {
+        self.needs_cluster()?;
         let audited = self.audited(&request);
         let pb::SetAsideRequest { node, aside } = request.into_inner();
         let own = self.own()?;
@@ -492,6 +544,7 @@ impl admin_server::Admin for AdminService {
         &self,
         request: Request<pb::SetSecurityRequest>,
     ) -> RpcResult<pb::SetSecurityResponse> {
+        self.needs_cluster()?;
         let audited = self.audited(&request);
         let security = request.into_inner().security;
         let security =
@@ -505,6 +558,14 @@ impl admin_server::Admin for AdminService {
         audited.change("cluster-security-apply", arguments, set).await?;
         tracing::warn!(%security, "the cluster's security settings were replaced by an operator");
         Ok(Response::new(pb::SetSecurityResponse {}))
+    }
+
+    async fn call_api(&self, request: Request<pb::CallApiRequest>) -> RpcResult<pb::CallApiResponse> {
+        self.needs_cluster()?;
+        let node = self.node()?;
+        let relay = node.relay.get();
+        let relay = relay.ok_or_else(|| Status::unavailable("the node is starting"))?;
+        relay.call(request).await.map(Response::new)
     }
 
     async fn describe_upgrade(

@@ -1,5 +1,6 @@
 //! Who may use the node, as it starts.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,12 +11,13 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{Basis, upkeep};
+use crate::admin::pb::admin_server::{AdminServer, SERVICE_NAME};
+use crate::admin::service::{AdminParts, AdminService};
 use crate::auth::root::{self, RootTokenError};
 use crate::auth::{Auth, Tokens};
 use crate::config::{AuthConfig, MetadataMode, NodeConfig};
 use crate::data_dir::DataDir;
 use crate::frontend::listener::Server;
-use crate::frontend::web::HttpOptions;
 use crate::patience::retry;
 use crate::security::{self, Follower, Policy, SecurityError};
 
@@ -118,32 +120,33 @@ pub async fn begin(
     Ok((Auth::Tokens(tokens), follower))
 }
 
-/// The whole API at a socket in the data directory, where it asks for no token: whoever can open the socket could read the
-/// metadata, too. `None` if tokens are not needed anyway, or if there can be no socket.
+/// Serves `api`, which asks for no token, at a socket in the data directory: whoever can open the socket could read the
+/// metadata, too. A standalone node serves its admin service there as well. `None` if there can be no socket.
 pub async fn listen_for_owner(
     config: &NodeConfig,
     data_dir: Option<&DataDir>,
     basis: &Basis,
-    api: impl FnOnce(HttpOptions) -> axum::Router,
-    options: HttpOptions,
+    api: axum::Router,
+    standalone: Option<AdminParts>,
 ) -> Option<Server> {
-    if !options.auth.requires_tokens() {
-        return None;
-    }
     let path = data_dir?.socket();
-    let router = api(HttpOptions {
-        auth: Auth::Open,
-        metrics_need_token: false,
-        ..options
-    });
+    let router = match standalone {
+        Some(parts) => {
+            let service = AdminService::standalone(&basis.meta, security::configured(config), parts);
+            api.route_service(&format!("/{SERVICE_NAME}/{{*rpc}}"), AdminServer::new(service))
+        }
+        None => api,
+    };
     let server = match basis.env.network.listen_in(&path).await {
         Ok(listener) => Server::start(listener, None, router, config.connections),
         Err(error) => Err(error),
     };
     match server {
         Ok(server) => Some(server),
+        // A simulated network has no such sockets.
+        Err(error) if error.kind() == ErrorKind::Unsupported && error.raw_os_error().is_none() => None,
         Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "failed to open the local socket; `millrace token` is unavailable");
+            tracing::warn!(path = %path.display(), %error, "failed to open the local socket; operator commands cannot use this data directory");
             None
         }
     }

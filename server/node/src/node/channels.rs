@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use millrace_api::config::StorageClass;
@@ -147,6 +147,21 @@ impl TakingOver<'_> {
         Ok((ownership, Some(control)))
     }
 
+    /// What the admin service answers with, in a cluster and on a standalone node.
+    pub fn admin_parts(&self, control: Option<Control>, moves: MoveLog) -> AdminParts {
+        let cell = Cell::new(&self.basis.meta, self.stores);
+        AdminParts {
+            control,
+            relay: OnceLock::new(),
+            lifecycle: self.lifecycle.clone(),
+            storage: Maintenance::new(cell, self.config.trims.readers),
+            express: self.stores.express.clone(),
+            channels: self.parts.channels.clone(),
+            moves,
+            audit: self.frontend.audit().clone(),
+        }
+    }
+
     /// Opens the ways from and to other nodes, until `stop`.
     async fn among_others(
         self,
@@ -179,16 +194,7 @@ impl TakingOver<'_> {
             log: MoveLog::new(self.basis.env.clone()),
             looks_every: looks_every(self.config.idle_timeout),
         };
-        let cell = Cell::new(&self.basis.meta, self.stores);
-        let for_operators = AdminParts {
-            control: control.clone(),
-            lifecycle: self.lifecycle.clone(),
-            storage: Maintenance::new(cell, self.config.trims.readers),
-            express: self.stores.express.clone(),
-            channels: self.parts.channels.clone(),
-            moves: balancer.log.clone(),
-            audit: self.frontend.audit().clone(),
-        };
+        let for_operators = self.admin_parts(Some(control.clone()), balancer.log.clone());
         member.operators.fill(for_operators, stop.clone());
         let address = cluster.serve(services, stop).await?;
         let registrations = Registrations {

@@ -38,14 +38,17 @@ use self::certificates::Certificates;
 use self::channels::{channel_failure, parts};
 pub use self::check::check;
 pub use self::warnings::warnings;
+use crate::admin::relay::Relay;
+use crate::auth::Auth;
 use crate::channel::claims::{ClaimError, Claims};
 use crate::channel::losses::{LossError, Survey};
 use crate::channel::recovery::RecoveryError;
 use crate::clock::CellClock;
 use crate::cluster::ClusterError;
+use crate::cluster::leader::balance::MoveLog;
 use crate::cluster::ownership::ExitReason;
 use crate::config::{AuthConfig, ClusterConfig, ConfigError, MetadataMode, NodeConfig};
-use crate::data_dir::{DataDir, DataDirError};
+use crate::data_dir::{DataDir, DataDirError, socket_in};
 use crate::env::Env;
 use crate::frontend::access::Entrance;
 use crate::frontend::audit::{Audit, AuditError};
@@ -356,6 +359,8 @@ impl Node {
             tracer: &tracer,
             parts: parts(&config, &basis, &stores, &storage, &channels, &usage),
         };
+        let standalone =
+            (!basis.in_cluster).then(|| taking_over.admin_parts(None, MoveLog::new(env.clone())));
         let taken_over = taking_over.start(&membership, &mut tasks, &stop);
         let (ownership, control) = waiting::logged("taking over channels", causes, taken_over).await?;
         if let Some(basin) = &audit_basin {
@@ -429,7 +434,16 @@ impl Node {
             let routes = http::router(entrance, config.basin_domain.as_deref());
             web::router(routes, frontend.clone(), options).merge(grpc)
         };
-        let socket = access::listen_for_owner(&config, data_dir.as_ref(), &basis, api, options.clone()).await;
+        let for_owner = api(HttpOptions {
+            auth: Auth::Open,
+            metrics_need_token: false,
+            ..options.clone()
+        });
+        if let Some(member) = membership.member() {
+            member.operators.relay_to(Relay::new(for_owner.clone()));
+        }
+        let socket =
+            access::listen_for_owner(&config, data_dir.as_ref(), &basis, for_owner, standalone).await;
         http.switch_to(api(options));
         let (express, claims) = (stores.express.clone(), storage.claims.clone());
         tasks.spawn(collector.run(stop.tasks.clone()));
@@ -555,6 +569,10 @@ impl Node {
         }
         if let Some(socket) = self.socket {
             socket.stop(Duration::ZERO).await;
+            if let Some(dir) = &self.config.data_dir {
+                // Some tools fail to copy a directory that contains a socket. The next start replaces one that is left.
+                let _ = std::fs::remove_file(socket_in(dir));
+            }
         }
         self.http.stop(clients_timeout).await;
         self.stop.channels.cancel();

@@ -46,11 +46,9 @@ pub async fn run(args: ClusterArgs, env: Env) -> anyhow::Result<bool> {
             | ClusterCommand::Drain { .. }
             | ClusterCommand::Zones { command: Some(_) }
     );
-    let timeout = args
+    let client = args
         .reach
-        .timeout
-        .unwrap_or(if waits { WAITING_TIMEOUT } else { TIMEOUT });
-    let client = Client::new(args.reach.resolve()?, env, timeout)?;
+        .client(env, if waits { WAITING_TIMEOUT } else { TIMEOUT })?;
     let mut session = Session {
         client,
         json: args.reach.json,

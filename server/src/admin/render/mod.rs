@@ -89,6 +89,10 @@ impl StatusJson {
     }
 
     pub fn text(&self, verdict: &Verdict) -> String {
+        if self.cluster_id.is_empty() {
+            let (active, all) = (self.channels_active, self.channels);
+            return format!("{verdict}\n\nstandalone node, {active} of {all} channels active\n");
+        }
         let leader = match self.leader {
             Some(leader) => format!("node {leader}, term {}", self.term),
             None => format!("none, term {}", self.term),

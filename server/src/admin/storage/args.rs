@@ -8,10 +8,10 @@ use crate::admin::args::ReachArgs;
 
 /// Inspect, verify, clean up and repair stored data
 ///
-/// `verify` and `sweep` scan everything that a cluster or a standalone node has stored. In a cluster, one
-/// node does the work and reports progress; select it and connect to it with the same options as for
-/// `millrace cluster`. For a standalone node, stop the node first and pass its directory with --data-dir.
-/// For a node with --metadata store, pass only --store; this does not take the store over from a running node.
+/// `verify` and `sweep` scan everything that a cluster or a standalone node has stored. A running node does
+/// the work and reports progress; select it and connect to it with the same options as for
+/// `millrace cluster`. For a stopped standalone node, pass its --data-dir, --store and --express.
+/// For a node with --metadata store, --store alone works too; this does not take the store over from a running node.
 ///
 /// Exits with status 0 if no problems were found, and 1 otherwise.
 #[derive(Debug, Args)]
@@ -113,17 +113,13 @@ pub struct RepairArgs {
 /// Whose storage it is.
 #[derive(Debug, Args)]
 pub struct Source {
-    /// Data directory of a stopped standalone node, from which the metadata is read
-    #[arg(long, value_name = "DIR", conflicts_with = "nodes")]
-    pub data_dir: Option<PathBuf>,
-
-    /// Store URL of the standalone node [default: file://DATA_DIR/store]
+    /// Store URL of a stopped standalone node [default: file://DATA_DIR/store]
     ///
     /// Without --data-dir, the metadata is read from the store.
     #[arg(long, value_name = "URL", conflicts_with = "nodes")]
     pub store: Option<String>,
 
-    /// Express zones of the standalone node, if it has any
+    /// Express zones of a stopped standalone node, if it has any
     #[arg(long, value_name = "URLS", requires = "data_dir")]
     pub express: Option<String>,
 

@@ -1,4 +1,4 @@
-//! Where a check or a sweep runs: on a node of a cluster, or in this process on the metadata of a standalone node.
+//! Where a check or a sweep runs: on a running node, or in this process on the metadata of a stopped standalone node.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,19 +16,18 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::args::Source;
-use crate::admin::client::Client;
+use crate::admin::client::{Client, NO_TIMEOUT};
 use crate::admin::maintenance::{Maintenance, SweepEvents, VerifyEvents};
 use crate::admin::pb;
 use crate::config::{MetadataMode, NodeConfig, Settings};
-use crate::data_dir::{DataDir, DataDirError};
+use crate::data_dir::{DataDir, DataDirError, socket_in};
 use crate::env::Env;
 use crate::node::in_store;
+use crate::socket;
 use crate::tasks::cell::Cell;
 use crate::zones::stores::Stores;
 use crate::zones::{class_is_there, redacted, standard};
 
-/// These commands have no time limit.
-const NO_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Time for the replica stores to show their markers.
 const ZONES_PATIENCE: Duration = Duration::from_secs(5);
 
@@ -55,24 +54,23 @@ pub struct Stopped {
 impl Worker {
     /// `writes` says whether the work changes the standard store.
     pub async fn new(source: &Source, writes: bool, env: Env) -> anyhow::Result<Self> {
-        match (&source.data_dir, &source.store) {
-            (Some(_), _) | (_, Some(_)) => Here::open(source, writes, env)
-                .await
-                .map(Box::new)
-                .map(Self::Here),
-            (None, None) => {
-                let timeout = source.reach.timeout.unwrap_or(NO_TIMEOUT);
-                let client = Client::new(source.reach.resolve()?, env, timeout)?;
-                let address = client.first().await.context(
-                    "no node is available. For a standalone node, stop it and pass its data directory with \
-                     --data-dir, or pass --store if it keeps its metadata there",
-                )?;
-                Ok(Self::Node {
-                    client: Box::new(client),
-                    address,
-                })
-            }
+        let is_here = match (&source.reach.data_dir, &source.store, &source.express) {
+            (None, None, _) => false,
+            (Some(dir), None, None) => !socket::is_served(&socket_in(dir)),
+            _ => true,
+        };
+        if is_here {
+            return Ok(Self::Here(Box::new(Here::open(source, writes, env).await?)));
         }
+        let client = source.reach.client(env, NO_TIMEOUT)?;
+        let address = client.first().await.context(
+            "no node is available. For a stopped standalone node, pass its --data-dir and --store, or only \
+             --store if it keeps its metadata there",
+        )?;
+        Ok(Self::Node {
+            client: Box::new(client),
+            address,
+        })
     }
 
     /// Whether a node may go on while this process keeps the metadata that it read at the start.
@@ -212,8 +210,8 @@ impl Stopped {
         let data_dir = match DataDir::lock(dir) {
             Err(error @ DataDirError::InUse { .. }) => {
                 return Err(error).context(
-                    "a node is running on this data directory; stop it first. In a cluster, `verify` \
-                         and `sweep` can use a running node with --node",
+                    "a node is running on this data directory; stop it first. `verify` and `sweep` can also use \
+                     the running node: pass only --data-dir or --config",
                 );
             }
             locked => locked?,
@@ -241,7 +239,7 @@ impl Stopped {
 
 impl Here {
     async fn open(source: &Source, writes: bool, env: Env) -> anyhow::Result<Self> {
-        let dir = source.data_dir.as_deref();
+        let dir = source.reach.data_dir.as_deref();
         // A sweep needs no takeover: what any state of the metadata proves to be an orphan stays one.
         let node = Stopped::open(dir, source.store.clone(), source.express.clone(), false, &env).await?;
         match Self::maintenance(&node.config, writes, &node.meta, &env).await {

@@ -1,46 +1,25 @@
 //! The arguments of `millrace token`.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use millrace_api::access::{Groups, Names, Operation, Rights, Scope};
 use millrace_api::name::AccessTokenId;
-use url::Url;
+
+use crate::admin::endpoint::EndpointArgs;
 
 /// Issue, list and revoke access tokens, even if all tokens are lost
 ///
-/// Connects to the local node through a Unix socket in its data directory. No token is needed: anyone who can
-/// open the socket is treated as an operator. The node must run with --auth tokens. In a cluster, any one
-/// node manages the tokens of all nodes.
+/// On a node's machine, connects through the socket in its data directory (--config or --data-dir). From
+/// elsewhere, connects to a cluster address (--node) with a certificate of the cluster's CA. Neither needs a
+/// token. In a cluster, any one node manages the tokens of all nodes.
 ///
 /// With --url, connects to any node's API instead, such as one without a data directory. That needs a token
 /// that may manage other tokens, and a new token cannot have more permissions than that one.
 #[derive(Debug, Args)]
 pub struct TokenArgs {
-    /// Data directory of the node [default: from the node's settings, or ./millrace-data]
-    #[arg(long, value_name = "DIR", env = "MILLRACE_DATA_DIR", global = true)]
-    pub data_dir: Option<PathBuf>,
-
-    /// TOML config file of the node
-    #[arg(long, value_name = "FILE", env = "MILLRACE_CONFIG", global = true)]
-    pub config: Option<PathBuf>,
-
-    /// HTTP address of a node, to use instead of the socket in its data directory
-    #[arg(long, value_name = "URL", global = true)]
-    pub url: Option<Url>,
-
-    /// Access token for --url
-    #[arg(long, env = "S2_ACCESS_TOKEN", hide_env_values = true, global = true)]
-    pub token: Option<String>,
-
-    /// Skip TLS certificate verification for --url
-    #[arg(long, global = true)]
-    pub insecure: bool,
-
-    /// Print the API's JSON response
-    #[arg(long, global = true)]
-    pub json: bool,
+    #[command(flatten)]
+    pub endpoint: EndpointArgs,
 
     #[command(subcommand)]
     pub command: TokenCommand,

@@ -1,8 +1,6 @@
-//! `millrace token`: asks the API of the node on this machine, where its owner needs no token, or that at a URL.
+//! `millrace token`: issues, lists and revokes tokens through a node's HTTP API.
 
 pub mod args;
-
-use std::path::PathBuf;
 
 use anyhow::Context;
 use http::Method;
@@ -15,9 +13,8 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use self::args::{IssueArgs, TokenArgs, TokenCommand};
 use super::api::Api;
+use super::endpoint::Fallback;
 use super::table::table;
-use crate::config::{DATA_DIR_DEFAULT, Settings};
-use crate::data_dir::socket_in;
 use crate::env::Env;
 use crate::output;
 
@@ -29,10 +26,8 @@ const PATH: &str = "access-tokens";
 ///
 /// If it did not do what was asked. The text is for the operator.
 pub async fn run(args: TokenArgs, env: Env) -> anyhow::Result<()> {
-    let api = match &args.url {
-        Some(url) => Api::at_url(url, args.token.as_deref(), args.insecure)?,
-        None => Api::at_socket(&socket_in(&data_dir(&args)?))?,
-    };
+    let api = args.endpoint.connect(Fallback::Socket, &env).await?;
+    let as_json = args.endpoint.reach.json;
     match args.command {
         TokenCommand::Issue(asked) => {
             for warning in asked.warnings() {
@@ -40,7 +35,7 @@ pub async fn run(args: TokenArgs, env: Env) -> anyhow::Result<()> {
             }
             let request = request(&asked, &env)?;
             let answer = api.request(Method::POST, PATH, json::to_vec(&request)).await?;
-            let line = if args.json {
+            let line = if as_json {
                 format!("{}\n", String::from_utf8_lossy(&answer))
             } else {
                 format!(
@@ -53,7 +48,7 @@ pub async fn run(args: TokenArgs, env: Env) -> anyhow::Result<()> {
         }
         TokenCommand::List { prefix } => {
             let tokens = list(&api, &prefix).await?;
-            if args.json {
+            if as_json {
                 print_json(&json::to_vec(&ListAccessTokensResponse {
                     access_tokens: tokens,
                     has_more: false,
@@ -69,7 +64,7 @@ pub async fn run(args: TokenArgs, env: Env) -> anyhow::Result<()> {
                 !answer.is_empty(),
                 "revoked only {id:?}: the node runs an earlier release, which does not support --cascade"
             );
-            if args.json {
+            if as_json {
                 print_json(&answer)?;
             } else {
                 let revoked = json::parse::<RevokeAccessTokensResponse>(&answer)?.revoked;
@@ -79,24 +74,12 @@ pub async fn run(args: TokenArgs, env: Env) -> anyhow::Result<()> {
         TokenCommand::Revoke { id, cascade: false } => {
             let path = format!("{PATH}/{}", escaped(&id));
             api.request(Method::DELETE, &path, Vec::new()).await?;
-            if args.json {
+            if as_json {
                 output::print("{}\n")?;
             }
         }
     }
     Ok(())
-}
-
-fn data_dir(args: &TokenArgs) -> anyhow::Result<PathBuf> {
-    let from_file = || match &args.config {
-        Some(path) => Ok::<_, anyhow::Error>(Settings::from_file(path)?.data_dir),
-        None => Ok(None),
-    };
-    let given = match &args.data_dir {
-        Some(dir) => Some(dir.clone()),
-        None => from_file()?,
-    };
-    Ok(given.unwrap_or_else(|| DATA_DIR_DEFAULT.into()))
 }
 
 fn request(asked: &IssueArgs, env: &Env) -> anyhow::Result<IssueAccessTokenRequest> {

@@ -6,26 +6,18 @@ use clap::Args;
 use millrace_api::name::BasinName;
 use time::macros::format_description;
 use time::{Date, Month, OffsetDateTime, Time};
-use url::Url;
+
+use crate::admin::endpoint::EndpointArgs;
 
 /// Show usage per basin, for billing
 ///
 /// Sizes are in metered bytes: 8 bytes per record, plus its body and headers. Counts lag by up to a minute.
 /// Usage is attributed by basin name, so it includes deleted basins of the same name.
+///
+/// Connects to a node as `millrace token` does. Without --config, --data-dir, --node or --url, connects to
+/// http://127.0.0.1:8080.
 #[derive(Debug, Args)]
 pub struct UsageArgs {
-    /// HTTP address of any node
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8080")]
-    pub url: Url,
-
-    /// Access token
-    #[arg(long, env = "S2_ACCESS_TOKEN", hide_env_values = true)]
-    pub token: Option<String>,
-
-    /// Skip TLS certificate verification
-    #[arg(long)]
-    pub insecure: bool,
-
     /// Calendar month to report, in UTC [default: the current month to date]
     #[arg(long, value_name = "YYYY-MM", value_parser = month, conflicts_with = "from")]
     month: Option<Date>,
@@ -42,9 +34,8 @@ pub struct UsageArgs {
     #[arg(long = "basin", value_name = "NAME", value_delimiter = ',')]
     pub basins: Vec<BasinName>,
 
-    /// Print JSON output
-    #[arg(long)]
-    pub json: bool,
+    #[command(flatten)]
+    pub endpoint: EndpointArgs,
 }
 
 impl UsageArgs {

@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use self::args::UsageArgs;
 use super::api::Api;
+use super::endpoint::Fallback;
 use super::table::table;
 use crate::env::Env;
 use crate::output;
@@ -53,7 +54,7 @@ struct Bill {
 pub async fn run(args: UsageArgs, env: Env) -> anyhow::Result<()> {
     let now = u32::try_from(env.now_ms() / 1000)?;
     let period = args.period(now)?;
-    let endpoint = Endpoint(Api::at_url(&args.url, args.token.as_deref(), args.insecure)?);
+    let endpoint = Endpoint(args.endpoint.connect(Fallback::Url, &env).await?);
     let basins = if args.basins.is_empty() {
         endpoint.active_basins(&period).await?
     } else {
@@ -68,7 +69,7 @@ pub async fn run(args: UsageArgs, env: Env) -> anyhow::Result<()> {
         account_operations: endpoint.sum("", "account-ops", &period).await?,
         basins: basins.try_collect().await?,
     };
-    if args.json {
+    if args.endpoint.reach.json {
         output::print(&(serde_json::to_string(&bill)? + "\n"))?;
     } else {
         output::print(&rendered(&bill))?;

@@ -30,7 +30,7 @@ use crate::error::ServiceError;
 use crate::frontend::audit::{Actor, Audit, Subject};
 use crate::frontend::service::Frontend;
 use crate::frontend::service::types::ListRequest;
-use crate::socket::PeerAddr;
+use crate::socket::{PeerAddr, PeerCertificate};
 
 /// Where callers come in.
 #[derive(Clone)]
@@ -84,6 +84,7 @@ impl Entrance {
             frontend: self.frontend.clone(),
             caller: caller.at(request),
             address: address(request),
+            certificate: request.get::<PeerCertificate>().cloned(),
             import: None,
         }
     }
@@ -99,6 +100,7 @@ pub struct Access {
     frontend: Arc<Frontend>,
     caller: Caller,
     address: Option<SocketAddr>,
+    certificate: Option<PeerCertificate>,
     /// The import that the request names.
     import: Option<StreamId>,
 }
@@ -188,7 +190,7 @@ impl Access {
         Actor {
             token: self.caller.token_id().cloned(),
             address: self.address,
-            certificate: None,
+            certificate: self.certificate.as_ref().map(|it| Box::from(&*it.0)),
         }
     }
 }

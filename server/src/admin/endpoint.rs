@@ -1,0 +1,170 @@
+//! Where `millrace token` and `millrace usage` find the HTTP API.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use url::Url;
+
+use super::api::{Api, Trust};
+use super::args::ReachArgs;
+use super::client::NO_TIMEOUT;
+use crate::config::{HTTP_ADDR_DEFAULT, Settings};
+use crate::data_dir::socket_in;
+use crate::env::Env;
+use crate::socket;
+
+/// Time for one request, from connecting to the end of the response.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+// No doc comment: it could replace a command's description.
+#[derive(Debug, Default, Args)]
+pub struct EndpointArgs {
+    #[command(flatten)]
+    pub reach: ReachArgs,
+
+    /// HTTP address of a node, to connect to its API with an access token
+    #[arg(long, value_name = "URL", global = true)]
+    url: Option<Url>,
+
+    /// Access token for the HTTP address
+    #[arg(long, env = "S2_ACCESS_TOKEN", hide_env_values = true, global = true)]
+    token: Option<String>,
+
+    /// CA certificate to verify the HTTP address with (PEM) [default: the system's CAs]
+    #[arg(long, value_name = "FILE", global = true, conflicts_with = "insecure")]
+    tls_ca: Option<PathBuf>,
+
+    /// Skip TLS certificate verification for the HTTP address
+    #[arg(long, global = true)]
+    insecure: bool,
+}
+
+/// What a command does if no option names a node that it can use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fallback {
+    /// It tries the socket in the data directory of the settings.
+    Socket,
+    /// It tries the HTTP address of the settings.
+    Url,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Route {
+    Url(Url),
+    Socket(PathBuf),
+    Cluster,
+}
+
+impl EndpointArgs {
+    pub(super) async fn connect(&self, fallback: Fallback, env: &Env) -> anyhow::Result<Api> {
+        let timeout = self.reach.timeout.unwrap_or(REQUEST_TIMEOUT);
+        match self.route(fallback, socket::is_served)? {
+            Route::Url(url) => {
+                let trust = match &self.tls_ca {
+                    Some(file) => Trust::Authority(file),
+                    None if self.insecure => Trust::Anybody,
+                    None => Trust::System,
+                };
+                Api::at_url(&url, self.token.as_deref(), trust, timeout)
+            }
+            Route::Socket(path) => Api::at_socket(&path, timeout),
+            Route::Cluster => Api::in_cluster(self.reach.client(env.clone(), NO_TIMEOUT)?, timeout).await,
+        }
+    }
+
+    fn route(&self, fallback: Fallback, is_served: impl Fn(&Path) -> bool) -> anyhow::Result<Route> {
+        let reach = &self.reach;
+        if let Some(url) = &self.url {
+            return Ok(Route::Url(url.clone()));
+        }
+        if let Some(dir) = &reach.data_dir {
+            return Ok(Route::Socket(socket_in(dir)));
+        }
+        if !reach.nodes.is_empty() {
+            return Ok(Route::Cluster);
+        }
+        let file = reach.file()?;
+        // A token limits what `usage` reports, so a socket that nobody named must not take its place.
+        let is_named = reach.config.is_some() || (reach.own_data_dir.is_some() && self.token.is_none());
+        if fallback == Fallback::Url && !is_named {
+            return own_url(&file).map(Route::Url);
+        }
+        match reach.own_socket(&file) {
+            Some(path) if is_served(&path) => Ok(Route::Socket(path)),
+            _ if reach.has_certificate(&file) => Ok(Route::Cluster),
+            Some(path) if fallback == Fallback::Socket => Ok(Route::Socket(path)),
+            _ => own_url(&file).map(Route::Url),
+        }
+    }
+}
+
+/// The API of a node on this machine that has these settings.
+fn own_url(file: &Settings) -> anyhow::Result<Url> {
+    let mut addr = file.http_addr.unwrap_or(HTTP_ADDR_DEFAULT);
+    if addr.ip().is_unspecified() {
+        addr.set_ip(match addr {
+            SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
+            SocketAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
+        });
+    }
+    let has_tls = file.tls_cert.is_some() || file.tls_self == Some(true);
+    let scheme = if has_tls { "https" } else { "http" };
+    Ok(format!("{scheme}://{addr}").parse()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn url(text: &str) -> Route {
+        Route::Url(text.parse().unwrap())
+    }
+
+    /// The routes of `token` and of `usage`, while a node runs on the directory `/up`.
+    fn routes(args: &EndpointArgs) -> [Route; 2] {
+        let is_served = |path: &Path| path.starts_with("/up");
+        [Fallback::Socket, Fallback::Url].map(|fallback| args.route(fallback, is_served).unwrap())
+    }
+
+    #[test]
+    fn a_config_file_leads_both_commands_to_its_node() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let with = |settings: &str| {
+            std::fs::write(file.path(), settings).unwrap();
+            let mut args = EndpointArgs::default();
+            args.reach.config = Some(file.path().to_owned());
+            routes(&args)
+        };
+        let local = || Route::Socket("/up/api.sock".into());
+        assert_eq!(
+            with("data-dir = '/up'\ncluster-tls-cert = 'a.pem'"),
+            [local(), local()]
+        );
+        assert_eq!(
+            with("data-dir = '/down'\ncluster-tls-cert = 'a.pem'"),
+            [Route::Cluster, Route::Cluster]
+        );
+        let own = || url("https://127.0.0.1:81");
+        assert_eq!(
+            with("metadata = 'store'\nhttp-addr = '0.0.0.0:81'\ntls-self = true"),
+            [own(), own()]
+        );
+    }
+
+    #[test]
+    fn without_options_each_command_keeps_its_default() {
+        let default = || url("http://127.0.0.1:8080");
+        let mut args = EndpointArgs::default();
+        assert_eq!(
+            routes(&args),
+            [Route::Socket("./millrace-data/api.sock".into()), default()]
+        );
+        let local = || Route::Socket("/up/api.sock".into());
+        args.reach.own_data_dir = Some("/up".into());
+        assert_eq!(routes(&args), [local(), local()]);
+        args.token = Some("secret".into());
+        assert_eq!(routes(&args), [local(), default()]);
+    }
+}
