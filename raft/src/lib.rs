@@ -36,6 +36,7 @@ pub mod group;
 pub mod grpc;
 pub mod identity;
 pub mod network;
+pub mod offline;
 mod pb;
 pub mod query;
 pub mod record;

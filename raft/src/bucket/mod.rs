@@ -27,6 +27,7 @@
 
 mod describe;
 mod format;
+mod found;
 mod lease;
 pub(crate) mod load;
 mod objects;
@@ -40,7 +41,10 @@ use std::time::Duration;
 use millrace_wal::ZoneStore;
 
 pub use self::describe::{Described, describe};
+pub use self::format::Section;
+pub(crate) use self::found::found;
 pub use self::lease::{Clock, StoreLease};
+pub use self::state::Cursor;
 
 /// How long a lease lasts. A successor relies on its predecessor's value, so this is part of the format.
 pub const LEASE: Duration = Duration::from_secs(3);

@@ -122,7 +122,7 @@ impl Owner {
 
 /// The next row of a state that is being cut into parts.
 #[derive(Default)]
-pub(super) struct Cursor {
+pub struct Cursor {
     /// Index into [`Family::ALL`].
     family: usize,
     from: Vec<u8>,

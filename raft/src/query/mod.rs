@@ -24,7 +24,7 @@ use crate::record::*;
 use crate::state::checksum::checksum;
 use crate::state::kv::Read;
 use crate::state::table::*;
-use crate::store::state::StateDb;
+use crate::store::state::{Moment, StateDb};
 use crate::version::Version;
 
 pub use self::chain::{ChainLink, ManifestNames};
@@ -435,6 +435,11 @@ macro_rules! at_one_moment {
 impl StateReader {
     pub(crate) fn new(db: Arc<StateDb>) -> Self {
         Self { db }
+    }
+
+    /// All rows as they are now, unaffected by later entries for as long as the result is kept.
+    pub fn moment(&self) -> Moment<'_> {
+        self.db.moment()
     }
 
     /// Runs several queries over the same moment.

@@ -180,6 +180,12 @@ pub fn sync_dir(path: &Path) -> Result<(), StoreError> {
         .map_err(|error| StoreError::io("sync directory", error))
 }
 
+/// Makes the name of a file or directory durable.
+pub fn sync_parent(path: &Path) -> Result<(), StoreError> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    sync_dir(parent.unwrap_or(Path::new(".")))
+}
+
 /// Names in a directory, in order.
 pub fn names_in(path: &Path) -> Result<Vec<String>, StoreError> {
     let read = || -> std::io::Result<Vec<String>> {

@@ -147,6 +147,18 @@ impl LogStore {
         self.inner.db.write(batch)
     }
 
+    /// Makes a new log begin after an entry of this node that the state already has. Durable on `Ok`.
+    pub(crate) fn begin_after(&self, last: LogId) -> Result<(), StoreError> {
+        let vote = Vote::new(last.leader_id.term, last.leader_id.node_id);
+        let system = self.family(SYSTEM)?;
+        let mut batch = WriteBatch::default();
+        batch.put_cf(system, VOTE, encode_vote(&vote));
+        batch.put_cf(system, COMMITTED, encode_log_id(&last));
+        batch.put_cf(system, PURGED, encode_log_id(&last));
+        self.inner.db.write(batch)?;
+        self.inner.db.sync_with_proof()
+    }
+
     fn delete_after(&self, last: Option<LogId>) -> Result<(), StoreError> {
         let from = last.map_or(0, |last| last.index + 1);
         let mut batch = WriteBatch::default();

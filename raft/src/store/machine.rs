@@ -199,7 +199,7 @@ impl Machine {
         View::take(self.state(), self.incoming("built")?)
     }
 
-    #[cfg(test)]
+    /// Makes a snapshot of the state as it is now. Blocks.
     pub fn build(&self) -> Result<OfferedSnapshot, StoreError> {
         self.build_of(&self.view()?)
     }

@@ -1,0 +1,15 @@
+//! Metadata outside a running group: all rows of one moment, and a new group of one made from them.
+//!
+//! ```text
+//!  running member ─► Moment ─► backup ─┐                ┌─► metadata directory
+//!                                      ├─► Draft, edits ┤
+//!  stopped member ─────────► Survivor ─┘                └─► metadata log in a store
+//! ```
+
+mod directory;
+mod draft;
+
+pub use self::directory::Founder;
+pub use self::draft::Draft;
+pub use crate::bucket::{Cursor, Section};
+pub use crate::store::state::Moment;
