@@ -18,6 +18,11 @@ pub fn collector() -> Option<Url> {
     collector
 }
 
+/// Whether [`collector`] finds one. It logs nothing, so it can be asked before logging is set up.
+pub fn names_a_collector() -> bool {
+    collector_by(|name| std::env::var(name).ok(), &mut Vec::new()).is_some()
+}
+
 fn collector_by(variable: impl Fn(&str) -> Option<String>, warnings: &mut Vec<String>) -> Option<Url> {
     let first = |names: &[&'static str]| names.iter().find_map(|name| Some((*name, variable(name)?)));
     let lists = |name: &str, wanted: &str| {

@@ -63,17 +63,25 @@ async fn metrics() {
     let dir = tempfile::tempdir().unwrap();
     let zone = |number: u8| format!("file://{}/zone-{number}", dir.path().display());
     let collector = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    // Some metrics exist only with Express or with tracing.
+    let made = rcgen::generate_simple_self_signed(vec!["127.0.0.1".into()]).unwrap();
+    let (cert, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
+    std::fs::write(&cert, made.cert.pem()).unwrap();
+    std::fs::write(&key, made.signing_key.serialize_pem()).unwrap();
+    let trusted = reqwest::Certificate::from_der(made.cert.der()).unwrap();
+    let client = http_client::builder().tls_certs_only([trusted]).build().unwrap();
+    // Some metrics exist only with Express, TLS or tracing.
     let settings = Settings {
         data_dir: Some(dir.path().join("node")),
         http_addr: Some(([127, 0, 0, 1], 0).into()),
         express: Some([1, 2, 3].map(zone).join(",")),
         otlp: Some(format!("http://{}", collector.local_addr().unwrap())),
+        tls_cert: Some(cert),
+        tls_key: Some(key),
         ..Settings::default()
     };
     let node = Node::start(NodeConfig::resolve(settings).unwrap(), Env::system());
     let node = node.await.unwrap();
-    let scraped = http_client::get(format!("http://{}/metrics", node.http_addr()));
+    let scraped = client.get(format!("https://{}/metrics", node.http_addr())).send();
     let scraped = scraped.await.unwrap().text().await.unwrap();
     node.run(async {}).await;
 

@@ -30,7 +30,8 @@ pub fn init_logging(settings: &Settings, mode: Mode) -> anyhow::Result<()> {
     }
     let filter = settings.log.as_deref().unwrap_or(default);
     let format = settings.log_format.unwrap_or_default();
-    telemetry::init_logging(filter, format, || output::Log).map_err(anyhow::Error::msg)
+    let traces = settings.otlp.is_some() || (mode != Mode::Dev && otel::names_a_collector());
+    telemetry::init_logging(filter, format, traces, || output::Log).map_err(anyhow::Error::msg)
 }
 
 /// Without a collector of its own, a node takes the one in OpenTelemetry's variables, except for `millrace dev`.

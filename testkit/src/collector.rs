@@ -16,6 +16,7 @@ use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue};
 use opentelemetry_proto::tonic::trace::v1::Span;
+use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::task::JoinHandle;
@@ -68,6 +69,20 @@ impl Collector {
         let taken = self.taken.lock();
         let ours = taken.iter().filter(|made| made.span.trace_id == id.to_be_bytes());
         Trace(ours.cloned().collect())
+    }
+
+    /// The traces whose root span has this name, in the order in which they ended.
+    pub fn traces(&self, name: &str) -> Vec<Trace> {
+        let is_root = |made: &&Made| made.span.name == name && made.span.parent_span_id.is_empty();
+        let id = |made: &Made| u128::from_be_bytes(made.span.trace_id.as_slice().try_into().unwrap());
+        let ids: Vec<_> = self.taken.lock().iter().filter(is_root).map(id).collect();
+        ids.into_iter().map(|id| self.trace(id)).collect()
+    }
+
+    /// The names of all spans that were taken so far.
+    pub fn names(&self) -> BTreeSet<String> {
+        let taken = self.taken.lock();
+        taken.iter().map(|made| made.span.name.clone()).collect()
     }
 }
 
@@ -148,6 +163,30 @@ impl Trace {
         spans
             .filter_map(|made| text(&made.span.attributes, key))
             .collect()
+    }
+
+    /// An integer attribute of the first span of a name.
+    pub fn number(&self, name: &str, key: &str) -> Option<i64> {
+        let made = self.0.iter().find(|made| made.span.name == name)?;
+        let found = made
+            .span
+            .attributes
+            .iter()
+            .find(|attribute| attribute.key == key)?;
+        match found.value.as_ref()?.value {
+            Some(Value::IntValue(number)) => Some(number),
+            _ => None,
+        }
+    }
+
+    /// The messages of the spans with an error status, by their names.
+    pub fn errors(&self) -> HashMap<String, String> {
+        let error = |made: &Made| {
+            let status = made.span.status.as_ref()?;
+            let is_error = status.code == StatusCode::Error as i32;
+            is_error.then(|| (made.span.name.clone(), status.message.clone()))
+        };
+        self.0.iter().filter_map(error).collect()
     }
 
     /// The spans that no span of the trace is above, by the span of others that they are a part of.

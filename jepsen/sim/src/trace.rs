@@ -8,6 +8,7 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
+use millrace_server::traces::WORK;
 use parking_lot::{Mutex, MutexGuard};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
@@ -71,7 +72,7 @@ impl Trace {
     /// Takes everything that the program logs, as `filter` says, for lines.
     pub fn collect_logs(&self, filter: &str) -> anyhow::Result<()> {
         let collector = tracing_subscriber::fmt()
-            .with_env_filter(EnvFilter::try_new(format!("{NETWORK_LOG},{filter}"))?)
+            .with_env_filter(EnvFilter::try_new(format!("{NETWORK_LOG},{WORK}=off,{filter}"))?)
             .with_ansi(false)
             .with_timer(SimTime)
             .with_writer(self.clone())

@@ -72,6 +72,26 @@ impl<S: Send + Sync + 'static> Computed<'_, S> {
         });
     }
 
+    /// A counter of time. Its name should end in `_seconds`.
+    pub fn seconds(&mut self, name: &'static str, help: &'static str, read: fn(&S) -> Duration) {
+        self.add(name, help, MetricType::Counter, move |state, mut encoder| {
+            encoder.encode_counter::<NoLabelSet, _, u64>(&read(state).as_secs_f64(), None)
+        });
+    }
+
+    /// A gauge that has no sample while its value is `None`.
+    pub fn gauge_if_known(&mut self, name: &'static str, help: &'static str, read: fn(&S) -> Option<u64>) {
+        self.add(
+            name,
+            help,
+            MetricType::Gauge,
+            move |state, mut encoder| match read(state) {
+                Some(value) => encoder.encode_gauge(&value),
+                None => Ok(()),
+            },
+        );
+    }
+
     pub fn counters(&mut self, name: &'static str, help: &'static str, read: fn(&S) -> Samples<u64>) {
         self.add(name, help, MetricType::Counter, move |state, mut encoder| {
             for (labels, value) in read(state) {

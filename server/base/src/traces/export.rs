@@ -115,7 +115,9 @@ pub fn start(
         failure,
         fails: false,
     };
-    Ok(spawn(export, config.ratio, env))
+    let (tracer, exports) = spawn(export, config.ratio, env);
+    super::work::export_with(&tracer);
+    Ok((tracer, exports))
 }
 
 /// Whether [`start`] would fail.
@@ -278,10 +280,14 @@ pub struct Made(mpsc::Receiver<SpanData>);
 impl Made {
     /// By a tracer that traces everything.
     pub fn by_all() -> (Tracer, Self) {
+        Self::with_ratio(1.0)
+    }
+
+    pub fn with_ratio(ratio: f64) -> (Tracer, Self) {
         let (spans, queued) = mpsc::channel(QUEUED_MAX);
         let stats = Arc::default();
         (
-            Tracer::new(Env::system(), 1.0, Queue { spans, stats }),
+            Tracer::new(Env::system(), ratio, Queue { spans, stats }),
             Self(queued),
         )
     }

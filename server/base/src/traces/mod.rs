@@ -1,4 +1,4 @@
-//! Traces of appends and reads, for a collector of OpenTelemetry.
+//! Traces of appends and reads, for a collector of OpenTelemetry. Background work is traced in `work`.
 //!
 //! ```text
 //!  frontend: Tracer::begin ─► Span ─► goes with the request ─► parts of it, each made when it ends ─► export
@@ -17,6 +17,7 @@ mod client;
 mod export;
 mod sampler;
 mod span;
+mod work;
 
 #[cfg(test)]
 mod tests;
@@ -34,6 +35,7 @@ pub use self::export::{Exports, TraceStats, check, start};
 use self::sampler::Sampler;
 use self::span::OnThisNode;
 pub use self::span::{Span, Trace};
+pub use self::work::{InSpan, Traced, WORK, fail, is_work, work_layer};
 use crate::env::Env;
 
 /// What spans say, beside their names and times. `docs/operate/monitoring.md` lists it.
@@ -54,13 +56,19 @@ pub struct Tracer {
 struct Shared {
     env: Env,
     sampler: Sampler,
+    /// Background work is rare, so all of it is traced unless the ratio is 0.
+    work_sampler: Sampler,
     queue: Queue,
 }
 
 impl Tracer {
     fn new(env: Env, ratio: f64, queue: Queue) -> Self {
-        let sampler = Sampler::new(ratio);
-        let shared = Shared { env, sampler, queue };
+        let shared = Shared {
+            env,
+            sampler: Sampler::new(ratio),
+            work_sampler: Sampler::new(ratio.ceil()),
+            queue,
+        };
         Self {
             shared: Some(Arc::new(shared)),
         }

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use super::task::{ChannelTask, Ended};
 use crate::channel::flusher::{Done, FlushError, Flusher};
 use crate::channel::gc::Garbage;
+use crate::traces::{Traced, WORK};
 
 /// The flusher, the garbage collector, and the flush under way.
 pub struct Flushing {
@@ -66,9 +67,11 @@ impl ChannelTask {
             self.flushing.garbage.release(chunks);
         }
         let (flusher, channel, epoch) = (self.flushing.flusher.clone(), self.id, self.epoch);
+        let span = tracing::info_span!(target: WORK, parent: None, "flush", millrace.channel = i64::from(channel.0),
+            millrace.epoch = epoch.0 as i64, millrace.streams = plan.streams.len() as i64);
         self.flushing
             .under_way
-            .spawn(async move { flusher.flush(channel, epoch, plan).await });
+            .spawn(async move { flusher.flush(channel, epoch, plan).traced(span).await });
     }
 
     /// A flush has ended. The channel ends too if it cannot flush any more.

@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::admission::Permit;
 use super::message::{Append, Read, ReadReply, Refusal, Request, Source};
+use super::move_trace::MoveTrace;
 use super::moving::{Moved, Order};
 use crate::channel::message::AppendAck;
 use crate::traces::{Span, Trace};
@@ -157,6 +158,7 @@ impl ChannelHandle {
             to,
             known_at: self.known_at,
             reply,
+            trace: MoveTrace::default(),
         };
         self.send(Request::Move(order)).await;
         // If the channel has stopped, its next owner knows where the stream is.

@@ -34,6 +34,7 @@ pub mod loads;
 pub mod log;
 pub mod losses;
 pub mod message;
+pub mod move_trace;
 pub mod moving;
 mod pipeline;
 mod recent;

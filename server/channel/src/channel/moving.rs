@@ -30,6 +30,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::message::{Append, Refusal, Request};
+use super::move_trace::MoveTrace;
 use super::task::{ChannelTask, Ended, JobDone, RETRY_PAUSE};
 
 /// How long a flush may take before appends wait.
@@ -50,6 +51,15 @@ pub struct Order {
     /// As for an [`Append`].
     pub known_at: u64,
     pub reply: oneshot::Sender<Result<Moved, Refusal>>,
+    /// Begun by the channel that carries the order out.
+    pub trace: MoveTrace,
+}
+
+impl Order {
+    fn answer(self, outcome: Result<Moved, Refusal>) {
+        self.trace.end(&outcome);
+        drop(self.reply.send(outcome));
+    }
 }
 
 /// The move under way, if there is one.
@@ -129,7 +139,8 @@ impl Moving {
 
 impl ChannelTask {
     /// Takes an order for a stream that is open here.
-    pub(super) fn begin_move(&mut self, order: Order, now: Instant) {
+    pub(super) fn begin_move(&mut self, mut order: Order, now: Instant) {
+        order.trace = MoveTrace::begin(order.stream, self.id, order.to);
         let why = match (self.state.streamlet(order.stream), self.refuses(order.to)) {
             (None, _) => Refusal::NotHere { applied: 0 },
             (Some(_), Some(why)) => not_moved(&why),
@@ -143,7 +154,7 @@ impl ChannelTask {
                 return;
             }
         };
-        drop(order.reply.send(Err(why)));
+        order.answer(Err(why));
     }
 
     /// Why no stream of this channel may go to the other one now. What is refused for good is refused here: afterwards it
@@ -198,6 +209,7 @@ impl ChannelTask {
                 );
             }
             Step::Prepare { flushed, .. } if may_leave || streamlet.flushed().seq_num >= *flushed => {
+                order.trace.freeze();
                 *step = Step::Freeze {
                     since: now,
                     held: self.waiting.take_appends(stream),
@@ -232,7 +244,7 @@ impl ChannelTask {
     fn ask_to_move(&mut self, now: Instant) {
         // Before anybody else can answer for the stream.
         self.carry_out();
-        let Some(UnderWay { order, step }) = self.moving.0.take() else {
+        let Some(UnderWay { mut order, step }) = self.moving.0.take() else {
             return;
         };
         let target = self.meta.state().channel(order.to);
@@ -268,6 +280,7 @@ impl ChannelTask {
             .collect();
         self.waiting
             .park(order.stream, waiting, propose(self.meta.clone(), command));
+        order.trace.commit();
         let step = Step::Ask {
             since,
             streamlet: left.id,
@@ -317,7 +330,7 @@ impl ChannelTask {
                 })
             }
         };
-        drop(order.reply.send(answer));
+        order.answer(answer);
         self.go_on_with(stream, now);
         None
     }
@@ -333,7 +346,7 @@ impl ChannelTask {
             }
             self.go_on(now);
         }
-        drop(order.reply.send(Err(why)));
+        order.answer(Err(why));
     }
 }
 

@@ -44,6 +44,7 @@ use millrace_wal::{
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+use tracing::{Instrument, Span, info_span};
 
 use super::brought::Brought;
 use super::flush::FlushStart;
@@ -56,6 +57,7 @@ use super::writers::{Sequenced, Writers};
 use crate::channel::claims::ClaimError;
 use crate::channel::wals::NoWal;
 use crate::env::Env;
+use crate::traces::{Traced, WORK};
 
 /// Chunks whose commands or writer tables are read at a time.
 const COMMAND_READS: usize = 32;
@@ -136,17 +138,27 @@ pub async fn take_over(
                 incarnation,
                 gens: gens.clone(),
             })
+            .traced(info_span!(target: WORK, "assign"))
             .await?;
         let nonce = Nonce(env.random_u128());
-        let (fold, first_slot) = replay(channel, epoch, nonce, meta, wal).await?;
-        meta.propose(ActivateChannel { channel, epoch }).await?;
+        let (fold, first_slot) = replay(channel, epoch, nonce, meta, wal)
+            .traced(info_span!(target: WORK, "replay"))
+            .await?;
+        meta.propose(ActivateChannel { channel, epoch })
+            .traced(info_span!(target: WORK, "activate"))
+            .await?;
         let (mut writer, mut written) = wal.writer(channel, epoch, nonce, first_slot);
-        if let Some(by) = claim(&mut writer, &mut written).await {
+        let claimed = claim(&mut writer, &mut written).instrument(info_span!(target: WORK, "claim"));
+        if let Some(by) = claimed.await {
             tracing::warn!(%channel, %epoch, ?by, "another process wrote in this epoch; starting a new epoch");
             continue;
         }
         tracing::info!(%channel, %epoch, streams = fold.streams.len(), took = ?started.elapsed(),
             "took over the channel");
+        Span::current()
+            .record("millrace.epoch", epoch.0 as i64)
+            .record("millrace.streams", fold.streams.len() as i64)
+            .record("millrace.bytes", fold.bytes as i64);
         let log_index = meta.applied_index();
         let record = channel_record(channel, meta)?;
         let log = ChunkLog::new(channel, extents(&record), epoch);

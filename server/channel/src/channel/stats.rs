@@ -61,6 +61,10 @@ impl ChannelStats {
         of_kind.inc();
     }
 
+    pub fn unflushed(&self) -> u64 {
+        self.unflushed_bytes.load(Relaxed)
+    }
+
     pub fn set_unflushed(&self, bytes: u64) {
         self.unflushed_bytes.store(bytes, Relaxed);
     }

@@ -132,6 +132,11 @@ impl Channels {
         let mut metrics = registry.computed(self.clone());
         let help = "Channels owned by this node";
         metrics.gauge("channels_owned", help, |channels| channels.owned().len());
+        let help = "Bytes of durable records in this node's channels that are not yet flushed to segments";
+        metrics.gauge("unflushed_bytes", help, |channels| {
+            let owned = channels.owned();
+            owned.values().map(|owned| owned.stats.unflushed()).sum::<u64>()
+        });
         let help = "1 if this node holds a valid lease from a quorum-confirmed leader of the metadata group, otherwise 0";
         metrics.gauge("raft_has_leader", help, |channels| {
             u64::from(channels.shared.meta.metrics().leader.is_some() && channels.may_answer())

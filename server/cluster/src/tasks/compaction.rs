@@ -18,11 +18,13 @@ use millrace_raft::error::StoreError;
 use millrace_raft::query::SegmentObjectRecord;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tracing::field::Empty;
 
 use crate::peer::channels::Channels;
 use crate::segments::compactor::interleaved::{self, Interleaved, Span};
 use crate::segments::compactor::trimmed::MostlyTrimmed;
-use crate::segments::compactor::{Compactor, MergeError, MergeName, choose};
+use crate::segments::compactor::{Compactor, MergeError, MergeName, Written, choose};
+use crate::traces::{Traced, WORK};
 
 /// Objects that are read at a time.
 const PAGE: usize = 1000;
@@ -120,7 +122,9 @@ impl Compaction {
                 let Some(name) = self.next_name(channel, epoch)? else {
                     return Ok(());
                 };
-                let written = self.compactor.merge(name, &chosen).await?;
+                let span = trace("merge", channel, chosen.len());
+                let written = self.compactor.merge(name, &chosen).traced(span.clone()).await?;
+                record(span, written);
                 if written.replaced == 0 {
                     return Ok(());
                 }
@@ -133,7 +137,11 @@ impl Compaction {
             }
             let interleaved = self.interleaved(channel, &objects).await?;
             match interleaved::choose(&interleaved) {
-                Some(chosen) => self.sort(channel, epoch, &chosen).await?,
+                Some(chosen) => {
+                    let span = trace("sort", channel, chosen.len());
+                    let written = self.sort(channel, epoch, &chosen).traced(span.clone()).await?;
+                    record(span, written);
+                }
                 None => return Ok(()),
             }
         }
@@ -156,8 +164,17 @@ impl Compaction {
             };
             tried += 1;
             self.shortened.insert(stream, Instant::now());
-            match self.compactor.shorten(name, stream, trim).await {
-                Ok(written) => tokio::time::sleep(pause_after(written.bytes)).await,
+            let span = trace("shorten", name.channel, 1);
+            match self
+                .compactor
+                .shorten(name, stream, trim)
+                .traced(span.clone())
+                .await
+            {
+                Ok(written) => {
+                    record(span, written);
+                    tokio::time::sleep(pause_after(written.bytes)).await;
+                }
                 Err(error @ MergeError::Meta(_)) => return Err(error),
                 // It is tried again when the next walk over the streams notes it.
                 Err(error @ MergeError::NoRoom(_)) => {
@@ -233,20 +250,20 @@ impl Compaction {
         channel: ChannelId,
         epoch: Epoch,
         chosen: &[SegmentObjectId],
-    ) -> Result<(), MergeError> {
+    ) -> Result<Written, MergeError> {
         let mut walk = self.compactor.walk(chosen).await?;
-        let (mut bytes, mut replaced) = (0, 0);
+        let (mut bytes, mut replaced) = (0, 0u32);
         while let Some(name) = self.next_name(channel, epoch)?
             && let Some(sorted) = self.compactor.sort(name, &mut walk).await?
         {
             bytes += sorted.bytes;
-            replaced += u64::from(sorted.replaced);
+            replaced = replaced.saturating_add(sorted.replaced);
             tokio::time::sleep(pause_after(sorted.bytes)).await;
         }
         tracing::debug!(%channel, objects = chosen.len(), bytes, replaced, "sorted objects by stream");
         let known = self.interleaved.entry(channel).or_default();
         known.extend(chosen.iter().map(|object| (*object, Known::Sorted)));
-        Ok(())
+        Ok(Written { bytes, replaced })
     }
 
     /// All objects of the channel, without those that could not be read.
@@ -267,6 +284,18 @@ impl Compaction {
             }
         }
     }
+}
+
+/// Begins the trace of one compaction, which reads from this many objects.
+fn trace(kind: &'static str, channel: ChannelId, objects: usize) -> tracing::Span {
+    tracing::info_span!(target: WORK, parent: None, "compaction", millrace.kind = kind,
+        millrace.channel = i64::from(channel.0), millrace.objects = objects as i64, millrace.bytes = Empty,
+        millrace.segments = Empty)
+}
+
+fn record(span: tracing::Span, written: Written) {
+    span.record("millrace.bytes", written.bytes as i64);
+    span.record("millrace.segments", i64::from(written.replaced));
 }
 
 fn pause_after(bytes: u64) -> Duration {

@@ -13,9 +13,11 @@ use millrace_raft::command::FoldUsage;
 use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::group::{Meta, Role};
 use millrace_raft::query::Holder;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
+use crate::metrics::Registry;
 use crate::usage::SINCE;
 use crate::usage::reports::Reports;
 
@@ -31,8 +33,43 @@ const STREAMS_MAX: usize = 1000;
 /// Minutes between two looks for what can be folded.
 const FOLD_EVERY: u32 = 60;
 
+/// What all streams stored at the last measurement in this node's term as leader. Clones share it.
+#[derive(Clone)]
+pub struct StoredBytes {
+    meta: Meta,
+    /// The term and the bytes.
+    measured: Arc<Mutex<Option<(u64, u64)>>>,
+}
+
+impl StoredBytes {
+    pub fn new(meta: Meta) -> Self {
+        Self {
+            meta,
+            measured: Arc::default(),
+        }
+    }
+
+    pub fn register(&self, registry: &mut Registry) {
+        let help = "Metered bytes of flushed, untrimmed records in all streams. Only the leader reports it";
+        registry
+            .computed(self.clone())
+            .gauge_if_known("stored_bytes", help, Self::get);
+    }
+
+    fn get(&self) -> Option<u64> {
+        let (term, bytes) = (*self.measured.lock())?;
+        let now = self.meta.metrics();
+        (now.role == Role::Leader && now.term == term).then_some(bytes)
+    }
+
+    fn set(&self, bytes: u64) {
+        *self.measured.lock() = Some((self.meta.metrics().term, bytes));
+    }
+}
+
 pub struct StorageUsage {
     meta: Meta,
+    total: StoredBytes,
     reports: Arc<Reports>,
     interval: Duration,
     /// Streams before this one had their turn.
@@ -41,9 +78,10 @@ pub struct StorageUsage {
 }
 
 impl StorageUsage {
-    pub fn new(meta: Meta, reports: Arc<Reports>, interval: Duration) -> Self {
+    pub fn new(meta: Meta, reports: Arc<Reports>, total: StoredBytes, interval: Duration) -> Self {
         Self {
             meta,
+            total,
             reports,
             interval,
             turn: StreamId(0),
@@ -98,6 +136,8 @@ impl StorageUsage {
             sleep(STEP_PAUSE).await;
         }
         self.turn = next_turn;
+        self.total
+            .set(basins.values().copied().fold(0, u64::saturating_add));
         let mut named: BTreeMap<BasinName, u64> = BTreeMap::new();
         for (basin, bytes) in basins {
             if let Some(basin) = self.meta.state().basin_by_id(basin)? {

@@ -639,8 +639,8 @@ pub struct Settings {
     /// URL of the OpenTelemetry collector that receives traces [default: OTEL_EXPORTER_OTLP_TRACES_ENDPOINT,
     /// otherwise OTEL_EXPORTER_OTLP_ENDPOINT]
     ///
-    /// Example: http://localhost:4318. Sampled appends and reads are exported with OTLP over HTTP (protobuf).
-    /// /v1/traces is appended to this setting if missing. Without a collector, tracing is off.
+    /// Example: http://localhost:4318. Background work and sampled appends and reads are exported with OTLP
+    /// over HTTP (protobuf). /v1/traces is appended to this setting if missing. Without a collector, tracing is off.
     #[arg(long, value_name = "URL", env = "MILLRACE_OTLP", hide_env_values = true,
           help_heading = "Logging and tracing", hide_short_help = true)]
     pub otlp: Option<String>,
@@ -648,7 +648,8 @@ pub struct Settings {
     /// Fraction of appends and reads to trace when the client makes no sampling decision, from 0 to 1
     /// [default: 0.001]
     ///
-    /// At most 100 requests per second are traced, including those sampled by clients.
+    /// At most 100 requests per second are traced, including those sampled by clients. Background work, such as
+    /// flushes, is always traced unless this is 0.
     #[arg(long, value_name = "RATIO", env = "MILLRACE_TRACE_RATIO", help_heading = "Logging and tracing",
           hide_short_help = true)]
     pub trace_ratio: Option<f64>,

@@ -73,6 +73,7 @@ use crate::peer::channels::Channels;
 use crate::space::{Monitor, Space};
 use crate::tasks::cell::Cell;
 use crate::tasks::replace_alone::Replacement;
+use crate::tasks::usage::StoredBytes;
 use crate::telemetry::conditions::{self, Watch};
 use crate::telemetry::metrics;
 use crate::tls::{Tls, TlsError};
@@ -308,7 +309,7 @@ impl Node {
         let causes = || waiting::store_troubles(&stores.wals, space);
         let checked = refuse_losses(&stores, &storage.claims, &config, &basis);
         waiting::logged("checking the store", causes, checked).await?;
-        let (tracer, traces) = trace(&config, &basis)?;
+        let (tracer, mut traces) = trace(&config, &basis)?;
         let usage = Usage::new(meta.clone());
         let limits = match &config.limits {
             Some(file) => Limits::begin(file, meta.clone()).map_err(NodeError::Limits)?,
@@ -362,7 +363,11 @@ impl Node {
         let standalone =
             (!basis.in_cluster).then(|| taking_over.admin_parts(None, MoveLog::new(env.clone())));
         let taken_over = taking_over.start(&membership, &mut tasks, &stop);
-        let (ownership, control) = waiting::logged("taking over channels", causes, taken_over).await?;
+        let taken_over = waiting::logged("taking over channels", causes, taken_over).await;
+        if let Some(traces) = traces.take_if(|_| taken_over.is_err()) {
+            traces.finish().await;
+        }
+        let (ownership, control) = taken_over?;
         if let Some(basin) = &audit_basin {
             let deletion = upkeep::deletion(&basis, &config, &stores, &storage, &channels);
             audit::wait_for_deletion(meta, basin, deletion).await?;
@@ -388,7 +393,9 @@ impl Node {
             policy.record().await?;
         }
         let mut registry = Registry::default();
-        metrics::register(meta, &mut registry);
+        metrics::register(&basis, &config, &mut registry);
+        let stored = StoredBytes::new(meta.clone());
+        stored.register(&mut registry);
         channels.register(&mut registry);
         stores.wals.register(&mut registry);
         storage.cache.register(&mut registry);
@@ -455,7 +462,7 @@ impl Node {
             channels: channels.clone(),
         };
         upkeep.spawn(&mut tasks, &stop.tasks);
-        let usage = upkeep.report_usage(usage, &mut tasks, &stop.tasks);
+        let usage = upkeep.report_usage(usage, stored, &mut tasks, &stop.tasks);
         lifecycle.set_ready();
         let store = config.store.as_deref().map_or("none".to_owned(), zones::redacted);
         tracing::info!(http = %http.local_addr(), store, "serving");

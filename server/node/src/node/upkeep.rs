@@ -24,7 +24,7 @@ use crate::tasks::retention::Retention;
 use crate::tasks::segment_repair::SegmentRepair;
 use crate::tasks::sweeps::Sweeps;
 use crate::tasks::upgrade::Finalizing;
-use crate::tasks::usage::StorageUsage;
+use crate::tasks::usage::{StorageUsage, StoredBytes};
 use crate::usage::Usage;
 use crate::usage::reports::{INTERVAL_MAX, Reports};
 use crate::zones::stores::Stores;
@@ -91,6 +91,7 @@ impl Upkeep<'_> {
     pub fn report_usage(
         &self,
         usage: Usage,
+        total: StoredBytes,
         tasks: &mut JoinSet<()>,
         stop: &CancellationToken,
     ) -> Arc<Reports> {
@@ -103,7 +104,7 @@ impl Upkeep<'_> {
         } = self.basis;
         let interval = self.config.housekeeping_interval.min(INTERVAL_MAX);
         let reports = Arc::new(Reports::new(*node, env, meta.clone(), clock.clone(), usage));
-        let stored = StorageUsage::new(meta.clone(), reports.clone(), interval);
+        let stored = StorageUsage::new(meta.clone(), reports.clone(), total, interval);
         tasks.spawn(stored.run(stop.clone()));
         let (reporting, stop) = (reports.clone(), stop.clone());
         tasks.spawn(async move { reporting.run(interval, stop).await });

@@ -48,7 +48,7 @@ impl Busy {
 }
 
 /// Processor time of this process.
-fn used() -> Duration {
+pub fn used() -> Duration {
     let used = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(used.tv_sec.unsigned_abs(), used.tv_nsec as u32)
 }

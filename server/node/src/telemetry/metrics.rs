@@ -1,17 +1,38 @@
-//! The metrics of the process and of the metadata group, and the response to a scrape.
+//! The metrics of the machine and of the metadata group, and the response to a scrape.
+
+use std::path::PathBuf;
 
 use millrace_raft::group::{Meta, Role};
 
-use super::busy::Busy;
-use super::exposition;
+use super::{exposition, process};
+use crate::config::{NodeConfig, TlsConfig};
 use crate::frontend::web::Exposition;
-use crate::metrics::Registry;
+use crate::metrics::{Registry, Samples};
+use crate::node::Basis;
+use crate::node::certificates::Certificates;
 
-pub fn register(meta: &Meta, registry: &mut Registry) {
-    let help = "Recent CPU utilization of this process as a fraction of the available CPUs, from 0 to 1";
-    registry
-        .computed(Busy::new())
-        .gauge("busy_ratio", help, Busy::share);
+pub(crate) fn register(basis: &Basis, config: &NodeConfig, registry: &mut Registry) {
+    process::register(&basis.env, registry);
+    register_group(&basis.meta, registry);
+    let help = "Size of the volume that holds the directory, in bytes";
+    let mut space = registry.computed(basis.space.clone());
+    space.gauges("disk_size_bytes", help, |space| {
+        let disks = space.disks().into_iter();
+        disks
+            .map(|(directory, disk)| (vec![("directory", directory.name)], disk.bytes))
+            .collect()
+    });
+    let help =
+        "Unix time at which the first certificate expires that was loaded from the file of this setting";
+    let mut certificates = registry.computed((basis.certificates.clone(), certificate_files(config)));
+    certificates.gauges(
+        "certificate_expiry_time_seconds",
+        help,
+        |(certificates, files)| expiries(certificates, files),
+    );
+}
+
+fn register_group(meta: &Meta, registry: &mut Registry) {
     let mut group = registry.computed(meta.clone());
     let help = "Index of the last Raft log entry applied to this node's metadata";
     group.gauge("raft_applied_index", help, |meta| meta.metrics().applied_index);
@@ -23,6 +44,39 @@ pub fn register(meta: &Meta, registry: &mut Registry) {
     group.gauge("raft_leads", help, |meta| {
         u64::from(meta.metrics().role == Role::Leader)
     });
+    let help = "Cluster version in effect; it rises when an upgrade is finalized";
+    group.gauge_if_known("cluster_version", help, |meta| {
+        meta.version().ok().map(|version| u64::from(version.0))
+    });
+    let help = "Newest cluster version that this node's release supports";
+    group.gauge("cluster_version_supported", help, |meta| {
+        u64::from(meta.release().version_max.0)
+    });
+}
+
+/// Each setting that names a file of certificates, with that file.
+fn certificate_files(config: &NodeConfig) -> Vec<(&'static str, PathBuf)> {
+    let mut files = Vec::new();
+    if let TlsConfig::Files { cert, .. } = &config.tls {
+        files.push(("tls-cert", cert.clone()));
+    }
+    if let Some(tls) = config.cluster.as_ref().and_then(|cluster| cluster.tls.as_ref()) {
+        files.push(("cluster-tls-ca", tls.authority.clone()));
+        files.push(("cluster-tls-cert", tls.certificate.clone()));
+    }
+    files
+}
+
+fn expiries(certificates: &Certificates, files: &[(&'static str, PathBuf)]) -> Samples<u64> {
+    let in_use = certificates.in_use();
+    let mut samples = Vec::new();
+    for (setting, path) in files {
+        let loaded = in_use.iter().filter(|certificate| certificate.path == *path);
+        if let Some(ends_ms) = loaded.map(|certificate| certificate.ends_ms).min() {
+            samples.push((vec![("setting", (*setting).to_owned())], ends_ms / 1000));
+        }
+    }
+    samples
 }
 
 pub fn render(registry: &Registry, exposition: Exposition) -> String {

@@ -27,6 +27,20 @@ fn certificate(place: &Place, name: &str, days: i64) -> reqwest::Client {
     client.http1_only().pool_max_idle_per_host(0).build().unwrap()
 }
 
+/// Of the certificate in use, by its metric.
+async fn days_left(place: &Place, client: &reqwest::Client) -> Option<u64> {
+    let response = client.get(format!("https://{}/metrics", place.address())).send();
+    let metrics = response.await.ok()?.text().await.ok()?;
+    let name = "millrace_certificate_expiry_time_seconds{setting=\"tls-cert\"} ";
+    let ends: u64 = metrics
+        .lines()
+        .find_map(|line| line.strip_prefix(name))?
+        .parse()
+        .ok()?;
+    let now = millrace_server::env::Env::system().now().as_secs();
+    Some(ends.checked_sub(now)?.div_ceil(24 * 3600))
+}
+
 #[tokio::test]
 async fn a_replaced_certificate_is_served_and_a_mismatched_one_is_not() {
     let place = Place::new();
@@ -46,6 +60,9 @@ async fn a_replaced_certificate_is_served_and_a_mismatched_one_is_not() {
     let node = server.env("MILLRACE_TLS_SELF", "False").spawn().unwrap();
     place.logged("expires in").await;
     place.until("the old one", async || trusts(&old).await).await;
+    place
+        .until("its expiry", async || days_left(&place, &old).await == Some(20))
+        .await;
 
     fs::copy(place.path("new/cert.pem"), place.path("old/cert.pem")).unwrap();
     send(&node, Signal::HUP);
@@ -56,6 +73,9 @@ async fn a_replaced_certificate_is_served_and_a_mismatched_one_is_not() {
     swap("new");
     place.until("the new one", async || trusts(&new).await).await;
     assert!(!trusts(&old).await);
+    place
+        .until("its expiry", async || days_left(&place, &new).await == Some(90))
+        .await;
     place.logged("resolved: a certificate").await;
     stop(node).await;
 }

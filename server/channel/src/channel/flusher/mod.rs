@@ -31,6 +31,7 @@ use millrace_raft::query::Slot;
 use millrace_raft::refused::Refused;
 use millrace_wal::segment::SegmentObject;
 use tokio::sync::{Semaphore, SemaphorePermit};
+use tracing::{Instrument, Span, info_span};
 
 use self::build::Built;
 use self::gather::{Gathering, Records};
@@ -40,6 +41,7 @@ use crate::channel::wals::Wals;
 use crate::clock::CellClock;
 use crate::segments::SegmentTarget;
 use crate::segments::cache::PageCache;
+use crate::traces::{Traced, WORK, fail};
 
 /// Flushes that a node works on at a time. Each holds a portion of its records in memory.
 const AT_A_TIME: usize = 2;
@@ -110,9 +112,12 @@ impl Flusher {
         };
         let mut gathering = Gathering::new(channel, &mut plan);
         loop {
-            let turn = self.turns.acquire().await.expect("it is never closed");
-            match gathering.next(&self.wals).await {
+            let turn = self.turns.acquire().instrument(info_span!(target: WORK, "wait"));
+            let turn = turn.await.expect("it is never closed");
+            let span = info_span!(target: WORK, "gather");
+            match gathering.next(&self.wals).instrument(span.clone()).await {
                 Ok(records) => {
+                    drop(span);
                     let is_last = records.is_last;
                     self.write((channel, epoch), &plan, records, &mut done, turn)
                         .await?;
@@ -123,7 +128,8 @@ impl Flusher {
                 // The chunk may be damaged for good: other channels flush meanwhile.
                 Err(unread) => {
                     drop(turn);
-                    gather::readable(&self.wals, unread).await;
+                    fail(&span, &format!("failed to read chunk {unread}"));
+                    gather::readable(&self.wals, unread).instrument(span).await;
                 }
             }
         }
@@ -147,7 +153,9 @@ impl Flusher {
                 None => {
                     // The flush of another channel may be what frees the space.
                     drop(turn.take());
-                    room::wait(&self.to.space, &self.meta, channel, &mut share).await
+                    room::wait(&self.to.space, &self.meta, channel, &mut share)
+                        .instrument(info_span!(target: WORK, "wait"))
+                        .await
                 }
             };
             let id = |part| SegmentObjectId {
@@ -157,9 +165,14 @@ impl Flusher {
                 seq: done.seq,
                 part,
             };
-            let Built { objects, streams } = build::objects(share, self.to.object_bytes, id);
+            let Built { objects, streams } = info_span!(target: WORK, "build")
+                .in_scope(|| build::objects(share, self.to.object_bytes, id));
+            let bytes: u64 = objects.iter().map(|object| object.payload.len()).sum();
+            let span = info_span!(target: WORK, "upload", millrace.objects = objects.len() as i64,
+                millrace.bytes = bytes as i64);
             stream::iter(&objects)
                 .for_each_concurrent(UPLOADS, |object| self.upload(object))
+                .instrument(span)
                 .await;
             drop(room);
             let objects = objects.iter().map(|object| FlushedObject {
@@ -178,7 +191,10 @@ impl Flusher {
                 streams,
                 now_ms: self.clock.later_ms(),
             };
-            done.log_index = self.propose(command).await?;
+            done.log_index = self
+                .propose(command)
+                .traced(info_span!(target: WORK, "commit"))
+                .await?;
             if !is_last {
                 done.seq.0 += 1;
             }
@@ -192,6 +208,7 @@ impl Flusher {
         let mut pause = PAUSE_MIN;
         while let Err(error) = self.to.store.upload(&key, &object.payload).await {
             tracing::warn!(key, %error, "failed to write a segment object; will retry");
+            fail(&Span::current(), &error);
             tokio::time::sleep(pause).await;
             pause = (2 * pause).min(PAUSE_MAX);
         }
@@ -208,6 +225,7 @@ impl Flusher {
                 Err(MetaError::Closed(_)) => return Err(FlushError::Closed),
                 Err(error) => {
                     tracing::info!(channel = %command.channel, %error, "failed to commit a flush to metadata; will retry");
+                    fail(&Span::current(), &error);
                     tokio::time::sleep(pause).await;
                     pause = (2 * pause).min(PAUSE_MAX);
                 }

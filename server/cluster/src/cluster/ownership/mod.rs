@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
+use tracing::field::Empty;
 
 use crate::channel::claims::Claims;
 use crate::channel::flusher::Flusher;
@@ -36,6 +37,7 @@ use crate::cluster::registration::Registration;
 use crate::deadline::sleep_until;
 use crate::env::Env;
 use crate::peer::channels::{Channels, Owned};
+use crate::traces::{Traced, WORK};
 use crate::usage::Usage;
 use crate::zones::express::ExpressZones;
 
@@ -334,8 +336,10 @@ fn released(channel: ChannelId, epoch: Epoch, sealed_end: Option<ChunkSeq>) -> R
 
 /// Takes the channel over and serves it until it is told to stop or cannot go on.
 async fn serve(parts: Parts, owner: Owner, channel: ChannelId, stop: CancellationToken) -> Exit {
+    let span = tracing::info_span!(target: WORK, parent: None, "takeover", millrace.channel = i64::from(channel.0),
+        millrace.epoch = Empty, millrace.streams = Empty, millrace.bytes = Empty);
     let taken = tokio::select! {
-        taken = take_over(&parts, owner, channel) => match taken {
+        taken = take_over(&parts, owner, channel).traced(span) => match taken {
             Ok(taken) => taken,
             Err(error) => return Exit::Failed(error),
         },

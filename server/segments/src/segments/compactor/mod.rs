@@ -29,12 +29,14 @@ use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_wal::segment::{Run, SegmentObject, SegmentObjectBuilder};
 use millrace_wal::{FormatError, StoreError};
+use tracing::info_span;
 
 use self::by_stream::Walk;
 use self::live::Group;
 use crate::env::Env;
 use crate::segments::SegmentTarget;
 use crate::segments::cache::PageCache;
+use crate::traces::{Traced, WORK};
 
 /// Objects that one attempt may name.
 const PARTS_MAX: u32 = 4096;
@@ -117,7 +119,10 @@ impl Compactor {
     ///
     /// `Ok` also if some segments were replaced or dropped before the commit.
     pub async fn merge(&self, name: MergeName, objects: &[SegmentObjectId]) -> Result<Written, MergeError> {
-        let groups = self.live(objects).await?;
+        let groups = self
+            .live(objects)
+            .traced(info_span!(target: WORK, "gather"))
+            .await?;
         let built = self.put(name, &groups).await?;
         for object in &built.0 {
             self.cache.insert_fresh(object.id, &object.payload).await;
@@ -128,7 +133,8 @@ impl Compactor {
     /// Joins the runs of the next streams of a walk; `None`, with nothing done, at its end. Only one batch is in
     /// memory, and none of it is put into the cache, because readers are not expected soon.
     pub async fn sort(&self, name: MergeName, walk: &mut Walk) -> Result<Option<Written>, MergeError> {
-        let Some(groups) = self.next_batch(walk).await? else {
+        let batch = self.next_batch(walk).traced(info_span!(target: WORK, "gather"));
+        let Some(groups) = batch.await? else {
             return Ok(None);
         };
         let built = self.put(name, &groups).await?;
@@ -146,14 +152,21 @@ impl Compactor {
             part: name.attempt.wrapping_mul(PARTS_MAX).wrapping_add(part),
         };
         let built = build(groups, self.to.object_bytes, self.small_bytes, id);
-        let bytes = built.0.iter().map(|object| object.payload.len()).sum();
+        let bytes: u64 = built.0.iter().map(|object| object.payload.len()).sum();
         let room = self.to.space.reserve_for_compaction(bytes);
         let _room = room.ok_or(MergeError::NoRoom(bytes))?;
-        for object in &built.0 {
+        let span = info_span!(target: WORK, "upload", millrace.objects = built.0.len() as i64,
+            millrace.bytes = bytes as i64);
+        self.upload(&built.0).traced(span).await?;
+        Ok(built)
+    }
+
+    async fn upload(&self, objects: &[SegmentObject]) -> Result<(), MergeError> {
+        for object in objects {
             let key = object.id.to_string();
             self.to.store.upload(&key, &object.payload).await?;
         }
-        Ok(built)
+        Ok(())
     }
 
     /// Has the new objects take the place of the segments that were copied.
@@ -177,7 +190,11 @@ impl Compactor {
             now_ms: self.env.now_ms(),
             marks: true,
         };
-        let merged = self.meta.propose(command).await?;
+        let merged = self
+            .meta
+            .propose(command)
+            .traced(info_span!(target: WORK, "commit"))
+            .await?;
         tracing::debug!(%channel, objects = built.len(), replaced = merged.replaced, "merged segments");
         Ok(Written {
             bytes: built.iter().map(|object| object.payload.len()).sum(),

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use super::choose::is_mostly_dead;
 use super::{Compactor, MergeError, MergeName, Written};
 use crate::segments::checked::read_checked;
+use crate::traces::{Traced, WORK};
 
 /// Streams that are remembered. The next walk over all streams finds the others.
 const NOTED_MAX: usize = 10_000;
@@ -124,7 +125,8 @@ impl Compactor {
         if !is_mostly_dead(len, left.row.place.frames_len, self.small_bytes) {
             return Ok(Written::default());
         }
-        let groups = self.fetch(vec![vec![left]]).await?;
+        let span = tracing::info_span!(target: WORK, "gather");
+        let groups = self.fetch(vec![vec![left]]).traced(span).await?;
         let built = self.put(name, &groups).await?;
         self.commit(name, built).await
     }

@@ -1,0 +1,176 @@
+//! Traces of background work, as a collector gets them from the program.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Result;
+use millrace_jepsen::live::ports::Ports;
+use millrace_testkit::collector::{Collector, Trace};
+use millrace_testkit::http_client;
+use serde_json::json;
+use tokio::process::Command;
+use tokio::time::{Instant, sleep};
+
+use crate::support::{Node, READY_WITHIN, Scratch, Server, program};
+
+const BASIN: &str = "traced-basin";
+
+/// A node that flushes and compacts at once, and samples requests at the default ratio.
+fn traced(scratch: &Scratch, collector: &Collector, args: &[&str]) -> Node {
+    let mut node = Node::local(scratch.path(), "node");
+    let url = collector.url();
+    let own = [
+        "--otlp",
+        url.as_str(),
+        "--flush-interval=20ms",
+        "--housekeeping-interval=200ms",
+    ];
+    node.args.extend(own.iter().chain(args).map(Into::into));
+    node
+}
+
+async fn append(server: &Server) -> Result<()> {
+    let (client, url) = (http_client::new(), server.url());
+    let config = json!({"config": {"create_stream_on_append": true}});
+    let basin = client.put(format!("{url}/v1/basins/{BASIN}")).json(&config);
+    basin.send().await?.error_for_status()?;
+    let records = json!({"records": [{"body": "x"}]});
+    let append = client.post(format!("{url}/v1/streams/s/records"));
+    let append = append.header("s2-basin", BASIN).json(&records);
+    append.send().await?.error_for_status()?;
+    Ok(())
+}
+
+/// Repeats `step` until the collector has a trace of this name that is `wanted`.
+async fn collect(
+    collector: &Collector,
+    name: &str,
+    wanted: fn(&Trace) -> bool,
+    step: impl AsyncFn() -> Result<()>,
+) -> Result<Trace> {
+    let deadline = Instant::now() + READY_WITHIN;
+    loop {
+        if let Some(trace) = collector.traces(name).into_iter().find(wanted) {
+            return Ok(trace);
+        }
+        assert!(
+            Instant::now() < deadline,
+            "no such {name}: {:#?}",
+            collector.traces(name)
+        );
+        step().await?;
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// The trace has these children of its root and no other span, and none failed.
+fn assert_phases(trace: &Trace, root: &str, phases: &[&str]) {
+    let paths = trace.paths();
+    let found: BTreeSet<_> = paths.iter().map(|path| path.replace("@millrace/1", "")).collect();
+    let phases = phases.iter().map(|phase| format!("{root}/{phase}"));
+    assert_eq!(found, phases.chain([root.to_owned()]).collect::<BTreeSet<_>>());
+    assert_eq!(trace.tops(), [(0, root.to_owned())].into());
+    assert!(trace.errors().is_empty(), "{trace:#?}");
+}
+
+#[tokio::test]
+async fn takeovers_flushes_compactions_and_moves_are_traced_with_the_log_off() -> Result<()> {
+    let (scratch, collector) = (Scratch::new("traces")?, Collector::start());
+    let ports = Ports::reserve(1).unwrap();
+    let address = format!("127.0.0.1:{}", ports[0]);
+    let (addr, peers) = (
+        format!("--cluster-addr={address}"),
+        format!("--peers=1={address}"),
+    );
+    let args = [
+        addr.as_str(),
+        peers.as_str(),
+        "--node-id=1",
+        "--cluster-plain",
+        "--channels=2",
+        "--log=off",
+    ];
+    let server = traced(&scratch, &collector, &args).start().await?;
+
+    let compaction = collect(&collector, "compaction", |_| true, async || append(&server).await).await?;
+    assert_phases(&compaction, "compaction", &["gather", "upload", "commit"]);
+    assert_eq!(compaction.said("compaction", "millrace.kind"), ["merge"]);
+    assert!(compaction.number("compaction", "millrace.segments") > Some(1));
+
+    let flush = collector
+        .traces("flush")
+        .into_iter()
+        .find(|it| it.number("flush", "millrace.streams") == Some(1));
+    let flush = flush.expect("a flush of the stream");
+    assert_phases(&flush, "flush", &["wait", "gather", "build", "upload", "commit"]);
+    assert!(flush.number("upload", "millrace.bytes") > Some(0));
+
+    let takeover = &collector.traces("takeover")[0];
+    assert_phases(takeover, "takeover", &["assign", "replay", "activate", "claim"]);
+    assert_eq!(takeover.number("takeover", "millrace.epoch"), Some(1));
+
+    // The stream is on one of the two.
+    for channel in ["1", "2"] {
+        let mut command = Command::new(program());
+        command.args([
+            "cluster",
+            "move",
+            BASIN,
+            "s",
+            channel,
+            "--cluster-plain",
+            "--node",
+            address.as_str(),
+        ]);
+        let output = command.env_remove("MILLRACE_CONFIG").output().await?;
+        assert!(output.status.success(), "{output:?}");
+    }
+    // The stop sends the last spans.
+    assert!(server.terminate().await?.success());
+    let moved = collector.traces("move").pop().expect("a move");
+    assert_phases(&moved, "move", &["prepare", "freeze", "commit"]);
+    assert_eq!(moved.number("move", "millrace.channel"), Some(1));
+    assert_eq!(moved.number("move", "millrace.to_channel"), Some(2));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_failed_compaction_has_its_error_and_libraries_add_no_spans() -> Result<()> {
+    let (scratch, collector) = (Scratch::new("traces")?, Collector::start());
+    let server = traced(&scratch, &collector, &["--log=debug"]).start().await?;
+    let lose_segments = async || -> Result<()> {
+        append(&server).await?;
+        remove_files(&scratch.path().join("node-store/segments"));
+        Ok(())
+    };
+    let has_failed = |trace: &Trace| trace.errors().contains_key("compaction");
+    let failed = collect(&collector, "compaction", has_failed, lose_segments).await?;
+    assert!(
+        failed.errors()["compaction"].contains("is missing"),
+        "{failed:#?}"
+    );
+    assert!(
+        failed.errors().contains_key("gather") && !failed.has("commit"),
+        "{failed:#?}"
+    );
+
+    let log = server.log_text();
+    assert!(log.contains("took over the channel") && !log.contains("millrace.channel"));
+    assert!(server.terminate().await?.success());
+    let work = "takeover assign replay activate claim flush wait gather build upload commit compaction";
+    let sampled = "append room queue chunk put acknowledgement";
+    let known: Vec<_> = work.split(' ').chain(sampled.split(' ')).collect();
+    for name in collector.names() {
+        assert!(known.contains(&name.as_str()), "{name}");
+    }
+    Ok(())
+}
+
+/// Leaves the directories, in which the node is writing.
+fn remove_files(dir: &std::path::Path) {
+    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
+        if std::fs::remove_file(entry.path()).is_err() {
+            remove_files(&entry.path());
+        }
+    }
+}
