@@ -8,7 +8,7 @@ SHELL := /bin/bash
 PROFILE ?= quick
 # Further arguments: make run ARGS="--http-addr 127.0.0.1:9000", make test ARGS="-p millrace-wal"
 ARGS ?=
-# The binary that `make dist` packages and `make chart` runs; empty to build it.
+# The binary that `make dist` packages, and `make chart` and `make monitoring` run; empty to build it.
 PROGRAM ?=
 # Kills per store of `make crash`, and of `make bucket`.
 ROUNDS ?= 200
@@ -63,6 +63,10 @@ dist-check: ## Install and use everything in ./dist, as root; ARGS selects from 
 .PHONY: chart
 chart: $(if $(PROGRAM),,build) ## Test the Helm chart on a Kubernetes control plane, as root; ARGS selects from Values, Standalone, Cluster
 	@source scripts/env.sh; scripts/chart.sh "$(or $(PROGRAM),$$CARGO_TARGET_DIR/release/stripped/millrace)" $(ARGS)
+
+.PHONY: monitoring
+monitoring: $(if $(PROGRAM),,build) ## Test the alerts with promtool, and the alerts and the dashboard on a Prometheus that scrapes a cluster
+	@source scripts/env.sh; scripts/monitoring.sh "$(or $(PROGRAM),$$CARGO_TARGET_DIR/release/stripped/millrace)"
 
 .PHONY: test
 test: ## Run all tests, including saved simulator runs and short crash tests on a local directory and an S3 server

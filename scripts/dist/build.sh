@@ -38,6 +38,8 @@ prefix() {
   licenses "$1/share/doc/millrace"
   install -D -m 644 -t "$1/share/doc/millrace/examples" deploy/systemd/*
   install -m 755 -t "$1/share/doc/millrace/examples" deploy/cluster-certificates.sh
+  install -D -m 644 -t "$1/share/millrace/prometheus" deploy/prometheus/millrace.rules.yaml
+  install -D -m 644 -t "$1/share/millrace/grafana" deploy/grafana/millrace.json
 }
 
 archive() { tar --create --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" "$@"; }

@@ -96,6 +96,19 @@ serviceMonitor:
   # Further fields of the endpoint, such as interval, authorization and tlsConfig.
   endpoint: {}
 
+prometheusRule:
+  # Alerts for this release. Requires serviceMonitor.enabled.
+  enabled: false
+  labels: {}
+
+grafanaDashboard:
+  # A ConfigMap for Grafana's dashboard sidecar. The dashboard covers all releases, so enable it in one.
+  enabled: false
+  # The labels that the sidecar looks for. Default: grafana_dashboard: "1".
+  labels: {}
+  # For example, the folder.
+  annotations: {}
+
 # Of nodes and frontends.
 podAnnotations: {}
 podLabels: {}

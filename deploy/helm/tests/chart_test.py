@@ -81,6 +81,8 @@ class Values(Case):
             "nodes=3,settings.express=x": "settings.express requires store",
             "settings.data-dir=/tmp": "manages the setting data-dir",
             "env[0].name=MILLRACE_NODE_ID": "manages the setting node-id",
+            "prometheusRule.enabled=true": "requires serviceMonitor.enabled",
+            "grafanaDashboard.labels.a=1": "/grafanaDashboard/labels/a",
         }.items():
             with self.subTest(values), self.assertRaisesRegex(RuntimeError, message):
                 run("helm", "template", CHART, "--set", f"image.repository=millrace,{values}")
@@ -114,17 +116,20 @@ class Standalone(Case):
         release.uninstall()
 
     def test_on_a_volume_and_a_bucket_with_client_tls_and_a_monitor(self) -> None:
-        # The Prometheus Operator's definition, without its schema.
+        # The Prometheus Operator's definitions, without their schemas.
         schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
-        spec = {
-            "group": "monitoring.coreos.com",
-            "scope": "Namespaced",
-            "names": {"plural": "servicemonitors", "kind": "ServiceMonitor"},
-            "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
-        }
-        definition = {"metadata": {"name": "servicemonitors.monitoring.coreos.com"}, "spec": spec}
-        api("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", "POST", definition)
-        values: dict[str, Any] = {"tls": {"existingSecret": "tls"}, "serviceMonitor": {"enabled": True}, "ipv6": True}
+        for kind in ("ServiceMonitor", "PrometheusRule"):
+            plural = f"{kind.lower()}s"
+            spec = {
+                "group": "monitoring.coreos.com",
+                "scope": "Namespaced",
+                "names": {"plural": plural, "kind": kind},
+                "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
+            }
+            definition = {"metadata": {"name": f"{plural}.monitoring.coreos.com"}, "spec": spec}
+            api("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", "POST", definition)
+        values: dict[str, Any] = {"tls": {"existingSecret": "tls"}, "ipv6": True}
+        values |= {name: {"enabled": True} for name in ("serviceMonitor", "prometheusRule", "grafanaDashboard")}
         release = Release(kubelet, "tls", store=bucket("tls"), **values)
         release.add_secret("tls", **certificate("millrace.tls.svc"))
         self.install(release, 1)
@@ -133,6 +138,15 @@ class Standalone(Case):
         labels = ",".join(f"{key}={value}" for key, value in monitor["selector"]["matchLabels"].items())
         ports = release.kubectl("get", "services", "-l", labels, "-o", "jsonpath={..ports[*].name}")
         self.assertEqual(ports, monitor["endpoints"][0]["port"])
+
+        # Every alert selects this release alone. The operator names the job after the Service.
+        groups = json.loads(release.kubectl("get", "prometheusrule/millrace", "-o", "json"))["spec"]["groups"]
+        rules = [rule for group in groups for rule in group["rules"]]
+        self.assertEqual(len(rules), Path(CHART, "files/millrace.rules.yaml").read_text().count("- alert:"))
+        for rule in rules:
+            self.assertEqual(rule["expr"].count("{"), rule["expr"].count('{namespace="tls",job="millrace"'), rule)
+        (dashboard,) = json.loads(release.kubectl("get", "configmap", "-l", "grafana_dashboard", "-o", "json"))["items"]
+        self.assertEqual(dashboard["data"], {"millrace.json": Path(CHART, "files/millrace.json").read_text()})
         release.uninstall()
 
 
