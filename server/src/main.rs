@@ -35,6 +35,7 @@ use millrace_server::admin;
 use millrace_server::admin::args::ClusterArgs;
 use millrace_server::admin::storage::args::StorageArgs;
 use millrace_server::admin::token::args::TokenArgs;
+use millrace_server::admin::top::TopArgs;
 use millrace_server::admin::usage::args::UsageArgs;
 use millrace_server::env::Env;
 use millrace_server::output;
@@ -83,6 +84,7 @@ enum Command {
     Storage(Box<StorageArgs>),
     Token(Box<TokenArgs>),
     Usage(Box<UsageArgs>),
+    Top(Box<TopArgs>),
     Bench(Box<BenchArgs>),
     Health(health::HealthArgs),
     Completions(completions::CompletionsArgs),
@@ -133,6 +135,11 @@ fn run(cli: Cli) -> ExitCode {
         },
         Command::Token(args) => run_operator(admin::token::run(*args, Env::system())),
         Command::Usage(args) => run_operator(admin::usage::run(*args, Env::system())),
+        Command::Top(args) => match run_operator(admin::top::run(*args, Env::system())) {
+            Ok(true) => Ok(()),
+            Ok(false) => return ExitCode::FAILURE,
+            Err(error) => Err(error),
+        },
         Command::Health(args) => run_operator(health::run(args)),
         Command::Completions(args) => completions::run(args, Cli::command()),
         Command::Bench(args) => run_bench(*args),

@@ -9,7 +9,7 @@ pub mod telemetry;
 
 use millrace_server_base::{
     clock, env, error, lifecycle, limits, memory, metrics, patience, process, socket, space, text_file, tls,
-    traces, usage,
+    top, traces, usage,
 };
 use millrace_server_channel::{channel, peer};
 use millrace_server_cluster::{cluster, tasks, zones};

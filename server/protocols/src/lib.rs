@@ -2,6 +2,6 @@
 
 pub mod frontend;
 
-use millrace_server_base::{config, env, error, memory, rpc, tls, traces};
+use millrace_server_base::{config, env, error, memory, metrics, rpc, tls, traces};
 use millrace_server_channel::channel;
 use millrace_server_service::auth;

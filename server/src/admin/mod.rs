@@ -26,6 +26,7 @@ mod render;
 pub mod storage;
 pub(crate) mod table;
 pub mod token;
+pub mod top;
 pub mod usage;
 mod verdict;
 

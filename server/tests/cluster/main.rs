@@ -32,6 +32,7 @@ mod security;
 mod status;
 #[path = "../support/stored.rs"]
 mod stored;
+mod top;
 mod traces;
 mod upgrade;
 mod usage;

@@ -10,9 +10,9 @@ use millrace_api::limits::BATCH_METERED_BYTES_MAX;
 use millrace_api::name::{BasinName, StreamName};
 use tokio::time::Instant;
 
-use super::Shared;
 use super::meter::{Each, Exceeded};
 use super::named::Named;
+use super::{LimitKey, Shared};
 use crate::error::ServiceError;
 
 /// A session has nothing to say to a reader for at most so long: clients give silent ones up after twenty seconds.
@@ -77,14 +77,6 @@ fn reads(bytes: usize) -> Each<u64> {
     [0, 0, bytes as u64]
 }
 
-fn too_much(Exceeded { after, why }: Exceeded) -> ServiceError {
-    ServiceError::Code {
-        code: ErrorCode::RateLimited,
-        message: why,
-        retry_after: Some(after),
-    }
-}
-
 impl Limited {
     pub(super) fn new(
         limits: Arc<Shared>,
@@ -104,7 +96,7 @@ impl Limited {
     /// Refuses the batch if the limits do not allow for it now.
     pub fn append(&self, batch: &AppendBatch) -> Result<Charge, ServiceError> {
         self.check_storage(batch)?;
-        self.charge(batch).map_err(too_much)
+        self.charge(batch).map_err(|exceeded| self.too_much(exceeded))
     }
 
     /// Refuses a read before it begins, if too much was read before. Takes nothing: the read may wait, or find nothing.
@@ -113,12 +105,14 @@ impl Limited {
         let rates = self.names().filter_map(|it| it.meter.limit().read_bytes);
         let wanted = rates.map(|rate| rate.0).min().unwrap_or(0);
         let wanted = wanted.min(BATCH_METERED_BYTES_MAX as u64);
-        self.ask(&[0, 0, wanted]).map_err(too_much)
+        self.ask(&[0, 0, wanted])
+            .map_err(|exceeded| self.too_much(exceeded))
     }
 
     /// Takes the bytes of a reply, or refuses it if concurrent reads have used the rate up meanwhile.
     pub fn reply(&self, bytes: usize) -> Result<(), ServiceError> {
-        self.ask_and_take(&reads(bytes)).map_err(too_much)
+        self.ask_and_take(&reads(bytes))
+            .map_err(|exceeded| self.too_much(exceeded))
     }
 
     /// Begins a session, if there are not too many.
@@ -126,14 +120,24 @@ impl Limited {
         let charging = self.0.limits.charging.lock();
         for named in self.names() {
             let checked = named.meter.check_sessions(named.sessions.load(Relaxed));
-            let after = SESSION_PAUSE;
-            checked.map_err(|why| too_much(Exceeded { after, why }))?;
+            let (key, after) = (LimitKey::Sessions, SESSION_PAUSE);
+            checked.map_err(|why| self.too_much(Exceeded { key, after, why }))?;
         }
         for named in &self.0.names {
             named.sessions.fetch_add(1, Relaxed);
         }
         drop(charging);
         Ok(LimitedSession(self))
+    }
+
+    /// Counts a refusal, and returns its error.
+    fn too_much(&self, Exceeded { key, after, why }: Exceeded) -> ServiceError {
+        self.0.limits.refused(key);
+        ServiceError::Code {
+            code: ErrorCode::RateLimited,
+            message: why,
+            retry_after: Some(after),
+        }
     }
 
     /// Those that have limits now.
@@ -188,7 +192,7 @@ impl LimitedSession {
                 Err(exceeded) => exceeded,
             };
             if Instant::now() + exceeded.after > deadline {
-                return Err(too_much(exceeded));
+                return Err(self.0.too_much(exceeded));
             }
             tokio::time::sleep(exceeded.after).await;
         }

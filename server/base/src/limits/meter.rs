@@ -6,6 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::LimitKey;
 use super::rules::{Kind, Limit};
 
 /// What is limited by the second.
@@ -82,6 +83,7 @@ struct State {
 /// What has to be waited for.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Exceeded {
+    pub key: LimitKey,
     pub after: Duration,
     pub why: String,
 }
@@ -121,6 +123,7 @@ impl Meter {
                 state.note(amounts);
                 let allowed = rate.text(state.limit.of(rate).unwrap_or_default());
                 Err(Exceeded {
+                    key: rate.into(),
                     after: paid - now,
                     why: format!(
                         "rate limit exceeded: the {} is limited to {allowed}",

@@ -19,6 +19,7 @@
 mod limited;
 pub mod meter;
 mod named;
+mod refusals;
 pub mod rules;
 mod storage;
 mod streams;
@@ -43,9 +44,11 @@ use tokio_util::sync::CancellationToken;
 pub use self::limited::{Charge, Limited, LimitedSession};
 use self::meter::Demand;
 use self::named::{Name, Named};
+pub use self::refusals::LimitKey;
 use self::rules::{Kind, Limit, Rules};
 pub use self::streams::StreamTurn;
 use crate::error::ServiceError;
+use crate::metrics::Counter;
 use crate::text_file;
 
 /// Time between two looks at the file.
@@ -69,6 +72,8 @@ struct Shared {
     wrong: Mutex<Option<String>>,
     /// Held from checking the names of a request until they are charged.
     charging: Mutex<()>,
+    /// By [`LimitKey`].
+    refusals: [Counter; refusals::KEYS.len()],
 }
 
 impl Limits {
@@ -89,6 +94,7 @@ impl Limits {
             others: Mutex::default(),
             wrong: Mutex::default(),
             charging: Mutex::default(),
+            refusals: Default::default(),
         }))))
     }
 

@@ -7,7 +7,7 @@ use millrace_raft::error::StoreError;
 use millrace_raft::query::{Holder, StreamRecord};
 
 use super::named::{Name, Named, ReadOff};
-use super::{Shared, unread, used_up};
+use super::{LimitKey, Shared, unread, used_up};
 use crate::error::ServiceError;
 
 impl Shared {
@@ -42,6 +42,7 @@ impl Shared {
             }
             None => "delete streams, or send a trim in a batch of its own",
         };
+        self.refused(LimitKey::Storage);
         let kind = named.name.kind().as_str();
         Err(used_up(format!(
             "storage limit reached: the {kind} is limited to {most}; {remedy}"

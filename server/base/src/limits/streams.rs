@@ -11,7 +11,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 
 use super::named::{Name, Named, ReadOff};
-use super::{Limits, Shared, unread, used_up};
+use super::{LimitKey, Limits, Shared, unread, used_up};
 use crate::error::ServiceError;
 
 /// Streams that are counted at a time.
@@ -65,6 +65,7 @@ impl StreamTurn {
         self.count = Some(count);
         if count.value >= most {
             *self.kept = self.count;
+            self.shared.refused(LimitKey::Streams);
             return Err(used_up(Refused::stream_limit(most).to_string()));
         }
         Ok(())

@@ -10,6 +10,7 @@ mod reach;
 pub mod relay;
 mod security;
 pub mod service;
+pub mod top;
 mod view;
 
 /// The generated messages and services.

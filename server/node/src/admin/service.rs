@@ -32,6 +32,7 @@ use crate::cluster::heartbeat::told;
 use crate::cluster::leader::Control;
 use crate::cluster::leader::balance::{Change, MoveLog, Outcome};
 use crate::frontend::audit::Audit;
+use crate::frontend::traffic::Traffic;
 use crate::lifecycle::Lifecycle;
 use crate::peer::channels::Channels;
 use crate::zones::express::{ExpressZones, ZoneView};
@@ -55,6 +56,7 @@ pub struct AdminParts {
     pub channels: Channels,
     pub moves: MoveLog,
     pub audit: Audit,
+    pub traffic: Traffic,
 }
 
 /// How the service finds the node. Empty while the node starts, and after it has stopped.
@@ -343,6 +345,10 @@ impl admin_server::Admin for AdminService {
             from: from.0,
             stood_still_us: u64::try_from(stood_still.as_micros()).unwrap_or(u64::MAX),
         }))
+    }
+
+    async fn top(&self, request: Request<pb::TopRequest>) -> RpcResult<pb::TopResponse> {
+        super::top::answer(&self.node()?.traffic, request.into_inner()).map(Response::new)
     }
 
     async fn list_moves(&self, _: Request<pb::ListMovesRequest>) -> RpcResult<pb::ListMovesResponse> {

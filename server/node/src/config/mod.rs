@@ -636,6 +636,13 @@ pub struct Settings {
           hide_short_help = true)]
     pub log_format: Option<LogFormat>,
 
+    /// Append one JSON line per request or session to this file; - for stdout
+    ///
+    /// The file is reopened when it is renamed or removed. Lines are dropped if it cannot keep up.
+    #[arg(long, value_name = "FILE", env = "MILLRACE_ACCESS_LOG", help_heading = "Logging and tracing",
+          hide_short_help = true)]
+    pub access_log: Option<PathBuf>,
+
     /// URL of the OpenTelemetry collector that receives traces [default: OTEL_EXPORTER_OTLP_TRACES_ENDPOINT,
     /// otherwise OTEL_EXPORTER_OTLP_ENDPOINT]
     ///
@@ -742,6 +749,8 @@ pub struct NodeConfig {
     pub auth_grace: Duration,
     /// `None`: nothing is limited.
     pub limits: Option<PathBuf>,
+    /// `None`: requests are not logged.
+    pub access_log: Option<PathBuf>,
     /// `None`: there is no audit.
     pub audit: Option<BasinName>,
     /// `None`: it stays as it is.
@@ -845,6 +854,7 @@ impl NodeConfig {
             token_settings,
             auth_grace,
             limits: settings.limits,
+            access_log: settings.access_log,
             audit: settings.audit,
             audit_retention: auth::audit_retention(settings.audit_retention)?,
             basin_domain: settings.basin_domain,

@@ -39,6 +39,7 @@ use crate::cluster::registration::incarnation_before;
 use crate::config::NodeConfig;
 use crate::env::Env;
 use crate::frontend::service::Frontend;
+use crate::frontend::traffic::Traffic;
 use crate::lifecycle::Lifecycle;
 use crate::node::Basis;
 use crate::node::NodeError;
@@ -69,6 +70,7 @@ pub(super) struct TakingOver<'a> {
     pub storage: &'a Storage,
     pub frontend: &'a Arc<Frontend>,
     pub lifecycle: &'a Lifecycle,
+    pub traffic: &'a Traffic,
     pub tracer: &'a Tracer,
     pub parts: Parts,
 }
@@ -159,6 +161,7 @@ impl TakingOver<'_> {
             channels: self.parts.channels.clone(),
             moves,
             audit: self.frontend.audit().clone(),
+            traffic: self.traffic.clone(),
         }
     }
 

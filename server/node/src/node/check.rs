@@ -6,6 +6,7 @@ use crate::auth::root;
 use crate::cluster::identity;
 use crate::config::{AuthConfig, ExpressZone, NodeConfig};
 use crate::env::Env;
+use crate::frontend::traffic::access_log;
 use crate::limits;
 use crate::node::init_file::Declaration;
 use crate::tls;
@@ -22,6 +23,9 @@ pub fn check(config: &NodeConfig, env: &Env) -> Result<(), NodeError> {
     check_files(config, env)?;
     if let Some(path) = &config.limits {
         limits::check(path).map_err(NodeError::Limits)?;
+    }
+    if let Some(path) = &config.access_log {
+        access_log::check(path, config.data_dir.as_deref()).map_err(NodeError::AccessLog)?;
     }
     if let Some(config) = &config.traces {
         traces::check(config).map_err(|error| NodeError::Traces(error.to_string()))?;

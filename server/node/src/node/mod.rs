@@ -57,6 +57,7 @@ use crate::frontend::http;
 use crate::frontend::listener::Server;
 use crate::frontend::service::Frontend;
 use crate::frontend::service::ServiceParts;
+use crate::frontend::traffic::Traffic;
 use crate::frontend::web::{self, HttpOptions};
 use crate::lifecycle::Lifecycle;
 use crate::limits::Limits;
@@ -129,6 +130,8 @@ pub enum NodeError {
     Access(#[from] AccessError),
     #[error("--audit: {0}")]
     Audit(#[from] AuditError),
+    #[error("--access-log: {0}")]
+    AccessLog(String),
     #[error("--limits: {0}")]
     Limits(String),
     #[error("{0}")]
@@ -163,6 +166,7 @@ pub struct Node {
     claims: Claims,
     lifecycle: Lifecycle,
     http: Server,
+    traffic: Traffic,
     /// For the owner of the data directory.
     socket: Option<Server>,
     ownership: JoinHandle<Result<(), ExitReason>>,
@@ -269,7 +273,11 @@ impl Node {
         stop: Stops,
         port: Port,
     ) -> Result<Self, NodeError> {
-        let Port { http, lifecycle } = port;
+        let Port {
+            http,
+            lifecycle,
+            traffic,
+        } = port;
         let Basis { env, meta, space, .. } = &basis;
         if membership.is_frontend() {
             let place = frontend::must_have_a_place(meta);
@@ -327,6 +335,7 @@ impl Node {
             clock: basis.clock.clone(),
             meta: meta.clone(),
             channels: channels.clone(),
+            wals: stores.wals.clone(),
             in_cluster: basis.in_cluster,
             location: config.location.clone(),
             chunks: storage.chunks.clone(),
@@ -357,6 +366,7 @@ impl Node {
             storage: &storage,
             frontend: &frontend,
             lifecycle: &lifecycle,
+            traffic: &traffic,
             tracer: &tracer,
             parts: parts(&config, &basis, &stores, &storage, &channels, &usage),
         };
@@ -402,6 +412,9 @@ impl Node {
         storage.chunks.stats().register(&mut registry);
         frontend.admission().register(&mut registry);
         frontend.memory().register(&mut registry);
+        frontend.limits().register(&mut registry);
+        traffic.register(&mut registry);
+        http.register(&mut registry);
         lifecycle.register(&mut registry);
         space.register(&mut registry);
         env.process.register(&mut registry);
@@ -477,6 +490,7 @@ impl Node {
             claims,
             lifecycle,
             http,
+            traffic,
             socket,
             ownership,
             stop,
@@ -600,6 +614,7 @@ impl Node {
         self.stop.serving.cancel();
         self.tasks.shutdown().await;
         self.meta.shutdown().await;
+        self.traffic.finish().await;
         if let Some(traces) = self.traces {
             traces.finish().await;
         }
@@ -718,12 +733,19 @@ async fn start_zones(
     Ok(())
 }
 
-async fn listen(config: &NodeConfig, tls: Option<Tls>, env: &Env, api: Router) -> Result<Server, NodeError> {
+async fn listen(
+    config: &NodeConfig,
+    tls: Option<Tls>,
+    env: &Env,
+    api: Router,
+    traffic: Traffic,
+) -> Result<Server, NodeError> {
     let addr = config.http_addr;
     let listener = env
         .network
         .listen(addr)
         .await
         .map_err(|cause| NodeError::Listen { addr, cause })?;
-    Server::start(listener, tls, api, config.connections).map_err(|cause| NodeError::Listen { addr, cause })
+    Server::start_counting(listener, tls, api, config.connections, Some(traffic))
+        .map_err(|cause| NodeError::Listen { addr, cause })
 }

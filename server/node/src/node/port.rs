@@ -9,6 +9,8 @@ use super::{NodeError, listen};
 use crate::config::NodeConfig;
 use crate::env::Env;
 use crate::frontend::listener::Server;
+use crate::frontend::traffic::Traffic;
+use crate::frontend::traffic::access_log::AccessLog;
 use crate::frontend::web;
 use crate::lifecycle::Lifecycle;
 use crate::tls::Tls;
@@ -23,15 +25,22 @@ pub(super) struct Port {
     pub http: Server,
     /// What its health checks report.
     pub lifecycle: Lifecycle,
+    /// Counts its requests, also those that it refuses during the start.
+    pub traffic: Traffic,
 }
 
 impl Port {
     pub async fn open(config: &NodeConfig, tls: Option<Tls>, env: &Env) -> Result<Self, NodeError> {
         let lifecycle = Lifecycle::default();
         let router = web::starting(lifecycle.clone(), config.cors.clone());
+        let log = config
+            .access_log
+            .as_deref()
+            .map(|path| AccessLog::open(path, env.clone()));
+        let traffic = Traffic::new(log.transpose().map_err(NodeError::AccessLog)?);
         let deadline = Instant::now() + PATIENCE;
         let http = loop {
-            match listen(config, tls.clone(), env, router.clone()).await {
+            match listen(config, tls.clone(), env, router.clone(), traffic.clone()).await {
                 Err(NodeError::Listen { cause, .. })
                     if cause.kind() == ErrorKind::AddrInUse && Instant::now() < deadline => {}
                 opened => break opened?,
@@ -39,6 +48,10 @@ impl Port {
             sleep(PAUSE).await;
         };
         tracing::info!(http = %http.local_addr(), "starting; answering only health checks");
-        Ok(Self { http, lifecycle })
+        Ok(Self {
+            http,
+            lifecycle,
+            traffic,
+        })
     }
 }

@@ -6,6 +6,7 @@
 //!                                └─ session ────────────┘ (append and read sessions, the same for all protocols)
 //! ```
 //! [`audit`] notes what callers change. [`cipher`] encrypts and decrypts what clients give a key for.
+//! [`traffic`] counts requests and writes the access log.
 //!
 //! [`service`] has the operations, in domain types, and [`access`] lets each caller do what they may. `http` and `grpc`, in `millrace-server-protocols`, only translate requests and answers. Nothing
 //! here knows whether the owner of a stream is this node or another one.
@@ -15,3 +16,4 @@ pub mod audit;
 pub mod cipher;
 pub mod service;
 pub mod session;
+pub mod traffic;

@@ -13,4 +13,5 @@ mod read;
 mod session;
 mod stream;
 mod support;
+mod traffic;
 mod usage;

@@ -32,6 +32,7 @@ mod sse;
 mod storage;
 mod streams;
 mod support;
+pub mod traffic;
 mod transport;
 mod trims;
 mod usage;

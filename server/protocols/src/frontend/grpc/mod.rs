@@ -21,7 +21,7 @@ pub(crate) mod codec;
 mod gate;
 mod health;
 mod names;
-mod operation;
+pub(crate) mod operation;
 mod read_session;
 mod stream;
 

@@ -3,7 +3,7 @@
 use millrace_api::access::Operation;
 
 /// Ensuring counts as creating, and every command record as appending.
-pub(super) fn of(path: &str) -> Option<Operation> {
+pub(crate) fn of(path: &str) -> Option<Operation> {
     Some(match path.rsplit_once('/')?.1 {
         "Append" | "AppendSession" => Operation::Append,
         "Read" | "ReadSession" => Operation::Read,

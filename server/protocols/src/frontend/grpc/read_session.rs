@@ -15,7 +15,7 @@ use crate::rpc::reply::{self, read_chunks};
 /// The events of the session. Ends with `OK` if the session ended as requested.
 pub(super) fn reply(frontend: Access, session: Box<ReadSession>) -> Response {
     reply::stream(|output| async move {
-        let failed = read::run(frontend, session, &output, Messages).await?;
+        let failed = read::run(&frontend, session, &output, Messages).await?;
         Ok(failed.map_or(Ok(()), |error| Err(status(&error))))
     })
 }

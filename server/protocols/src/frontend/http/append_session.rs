@@ -14,6 +14,7 @@ use crate::frontend::access::Access;
 use crate::frontend::intake::{Framing, Intake, Messages, Unreceived};
 use crate::frontend::service::{AppendSession, PendingAck};
 use crate::frontend::session::append::{self, Protocol};
+use crate::frontend::traffic::Code;
 use crate::rpc::output::{Broken, Output};
 
 /// Runs the session over the body of `intake` until either side ends it.
@@ -27,8 +28,14 @@ pub(super) fn run(
     async move {
         match append::run(&frontend, &session, &mut inputs, &output).await? {
             None => Ok(()),
-            Some(Failure::Terminal(error)) => output.send(terminal(&error)).await,
-            Some(Failure::Broken) => Err(Broken),
+            Some(Failure::Terminal(error)) => {
+                frontend.session_failed((&error).into());
+                output.send(terminal(&error)).await
+            }
+            Some(Failure::Broken) => {
+                frontend.session_failed(Code::HANGUP);
+                Err(Broken)
+            }
         }
     }
 }

@@ -99,7 +99,9 @@ async fn events(
         Ok(session) => session,
         // A browser's EventSource gives up for good after an error status. It reconnects after an error event.
         Err(failure) if failure.is_importing() => {
-            let event = sse::failed(&ServiceError::importing());
+            let error = ServiceError::importing();
+            app.frontend.session_failed((&error).into());
+            let event = sse::failed(&error);
             return Ok(reply::stream(media::EVENT_STREAM, event.into()));
         }
         Err(failure) => return Err(failure),

@@ -36,8 +36,11 @@ pub(super) async fn run(
     compression: Compression,
     output: Output,
 ) -> Result<(), Broken> {
-    match read::run(frontend, session, &output, Frames(compression)).await? {
+    match read::run(&frontend, session, &output, Frames(compression)).await? {
         None => Ok(()),
-        Some(error) => output.send(terminal(&error)).await,
+        Some(error) => {
+            frontend.session_failed((&error).into());
+            output.send(terminal(&error)).await
+        }
     }
 }

@@ -85,12 +85,18 @@ pub(super) async fn run(
                     output.send(chunk).await?;
                 }
             }
-            Err(error) => return output.send(failed(&error)).await,
+            Err(error) => {
+                frontend.session_failed((&error).into());
+                return output.send(failed(&error)).await;
+            }
         }
     }
-    match read::run(frontend, session, &output, events).await? {
+    match read::run(&frontend, session, &output, events).await? {
         None => output.send(done()).await,
-        Some(error) => output.send(failed(&error)).await,
+        Some(error) => {
+            frontend.session_failed((&error).into());
+            output.send(failed(&error)).await
+        }
     }
 }
 

@@ -25,7 +25,7 @@ use tower::ServiceExt;
 use super::peer::{Busy, Peer};
 use super::probe::Probe;
 use super::routes::Routes;
-use super::{hangup, last_call};
+use super::{hangup, last_call, observe};
 use crate::frontend::web::media::{self, Protocol};
 
 /// All headers of a request together. An escaped stream name of 512 bytes takes 1.5 KiB.
@@ -61,7 +61,7 @@ where
         service_fn(move |mut request: hyper::Request<Incoming>| {
             let is_read = is_read_session(&request);
             in_read_session.store(is_read, Ordering::Relaxed);
-            let busy = peer.begin(request.extensions_mut());
+            let busy = peer.begin(&mut request);
             answer(
                 &routes,
                 persistence.clone(),
@@ -101,6 +101,9 @@ where
         Poll::Pending
     })
     .await;
+    if ended.as_ref().is_err_and(hyper::Error::is_parse) {
+        peer.refused_head();
+    }
     // A statement of its own, so that the response is dropped before the wait.
     let io = connection.into_parts().io.into_inner();
     linger(io).await;
@@ -171,6 +174,7 @@ fn answer(
             })
         });
         let mut response = router.oneshot(request).await?;
+        observe::response(busy.exchange(), &response);
         if !response.status().is_success() && !read.load(Ordering::Relaxed) {
             response.headers_mut().insert(header::CONNECTION, CLOSE);
         }

@@ -16,6 +16,7 @@ mod hangup;
 mod http1;
 mod http2;
 mod joined;
+mod observe;
 mod peer;
 mod places;
 mod probe;
@@ -42,6 +43,8 @@ use self::routes::Routes;
 use self::stall::Impatient;
 use crate::config::ConnectionLimits;
 use crate::env::{BoxedIo, Listener};
+use crate::frontend::traffic::Traffic;
+use crate::metrics::Registry;
 use crate::tls::Tls;
 
 /// Time for a TLS handshake.
@@ -57,6 +60,7 @@ const LAST_CALL: Duration = Duration::from_millis(500);
 pub struct Server {
     addr: SocketAddr,
     routes: Routes,
+    places: Arc<Places>,
     connections: TaskTracker,
     shutdown: CancellationToken,
     cut: CancellationToken,
@@ -70,16 +74,29 @@ impl Server {
         router: Router,
         limits: ConnectionLimits,
     ) -> io::Result<Self> {
+        Self::start_counting(listener, tls, router, limits, None)
+    }
+
+    /// The same, with every request of the API counted in `traffic`.
+    pub fn start_counting(
+        listener: Box<dyn Listener>,
+        tls: Option<Tls>,
+        router: Router,
+        limits: ConnectionLimits,
+        traffic: Option<Traffic>,
+    ) -> io::Result<Self> {
         let server = Self {
             addr: listener.local_addr()?,
             routes: Routes::new(router),
+            places: Places::new(limits),
             connections: TaskTracker::new(),
             shutdown: CancellationToken::new(),
             cut: CancellationToken::new(),
         };
         let acceptor = Acceptor {
             listener,
-            places: Places::new(limits),
+            places: server.places.clone(),
+            traffic,
             cut_log: CutLog::default(),
             connections: server.connections.clone(),
             shutdown: server.shutdown.clone(),
@@ -97,6 +114,11 @@ impl Server {
     /// Serves all further requests with `router`, also on open connections. Panics if it is called twice.
     pub fn switch_to(&self, router: Router) {
         self.routes.replace(router);
+    }
+
+    /// Adds the metrics of its connections.
+    pub fn register(&self, registry: &mut Registry) {
+        self.places.register(registry);
     }
 
     /// The address with the actual port.
@@ -130,6 +152,7 @@ impl Drop for Server {
 struct Acceptor {
     listener: Box<dyn Listener>,
     places: Arc<Places>,
+    traffic: Option<Traffic>,
     cut_log: CutLog,
     connections: TaskTracker,
     shutdown: CancellationToken,
@@ -165,7 +188,13 @@ impl Acceptor {
 
     fn spawn(&self, io: BoxedIo, addr: SocketAddr, permit: OwnedSemaphorePermit) {
         let connection = self.connection.clone();
-        let peer = Peer::new(addr, &self.shutdown, &self.cut, self.cut_log.clone());
+        let peer = Peer::new(
+            addr,
+            &self.shutdown,
+            &self.cut,
+            self.cut_log.clone(),
+            self.traffic.clone(),
+        );
         let place = self.places.take(permit, peer.clone());
         millrace_relay::spawn(self.connections.track_future(async move {
             let _place = place;

@@ -4,15 +4,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::Extensions;
+use http::Request;
+use millrace_api::error::ErrorCode;
 use millrace_server_base::socket::PeerAddr;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::cut_log::CutLog;
+use super::observe;
 use super::stall::Congestion;
 use crate::frontend::access::ConnectionUser;
+use crate::frontend::traffic::{Action, Code, Exchange, Protocol, Traffic};
 
 pub(super) struct Peer {
     pub(super) addr: SocketAddr,
@@ -23,6 +26,8 @@ pub(super) struct Peer {
     pub(super) cut: CancellationToken,
     pub(super) congestion: Congestion,
     cut_log: CutLog,
+    /// `None` if its requests are not counted.
+    traffic: Option<Traffic>,
     activity: Mutex<Activity>,
 }
 
@@ -35,7 +40,7 @@ pub(super) struct Activity {
 }
 
 /// A request counts until this is dropped.
-pub(super) struct Busy(Arc<Peer>);
+pub(super) struct Busy(Arc<Peer>, Exchange);
 
 impl Peer {
     pub(super) fn new(
@@ -43,6 +48,7 @@ impl Peer {
         shutdown: &CancellationToken,
         cut: &CancellationToken,
         cut_log: CutLog,
+        traffic: Option<Traffic>,
     ) -> Arc<Self> {
         Arc::new(Self {
             addr,
@@ -51,6 +57,7 @@ impl Peer {
             cut: cut.child_token(),
             congestion: Congestion::default(),
             cut_log,
+            traffic,
             activity: Mutex::new(Activity {
                 requests: 0,
                 since: Instant::now(),
@@ -62,17 +69,39 @@ impl Peer {
     #[cfg(test)]
     pub(super) fn alone() -> Arc<Self> {
         let never = CancellationToken::new();
-        Self::new(([192, 0, 2, 1], 1234).into(), &never, &never, CutLog::default())
+        Self::new(
+            ([192, 0, 2, 1], 1234).into(),
+            &never,
+            &never,
+            CutLog::default(),
+            None,
+        )
     }
 
     /// Counts a request, and adds what its handler may know of the connection.
-    pub(super) fn begin(self: &Arc<Self>, request: &mut Extensions) -> Busy {
-        request.insert(PeerAddr(self.addr));
-        request.insert(self.client.clone());
+    pub(super) fn begin<B>(self: &Arc<Self>, request: &mut Request<B>) -> Busy {
+        let exchange = match (&self.traffic, observe::classify(request)) {
+            (Some(traffic), Some((action, protocol))) => {
+                Exchange::begin(traffic, self.addr.ip(), action, protocol)
+            }
+            _ => Exchange::default(),
+        };
+        let extensions = request.extensions_mut();
+        extensions.insert(PeerAddr(self.addr));
+        extensions.insert(self.client.clone());
+        extensions.insert(exchange.clone());
         let mut activity = self.activity.lock();
         activity.requests += 1;
         activity.since = Instant::now();
-        Busy(self.clone())
+        Busy(self.clone(), exchange)
+    }
+
+    /// Counts an HTTP/1 request whose head was malformed or too large.
+    pub(super) fn refused_head(&self) {
+        if let Some(traffic) = &self.traffic {
+            let exchange = Exchange::begin(traffic, self.addr.ip(), Action::Other, Protocol::Http1);
+            exchange.answered(Code::Api(ErrorCode::BadHeader));
+        }
     }
 
     /// Logs that this client was cut off, unless another such line was written a moment ago.
@@ -102,10 +131,17 @@ impl Busy {
     pub(super) fn peer(&self) -> &Peer {
         &self.0
     }
+
+    pub(super) fn exchange(&self) -> &Exchange {
+        &self.1
+    }
 }
 
 impl Drop for Busy {
     fn drop(&mut self) {
+        if self.0.congestion.has_stalled() {
+            self.1.failed(Code::HANGUP);
+        }
         let mut activity = self.0.activity.lock();
         activity.requests -= 1;
         activity.since = Instant::now();

@@ -19,6 +19,7 @@ use super::eviction::{Candidate, choose};
 use super::peer::Peer;
 use crate::config::ConnectionLimits;
 use crate::frontend::access::User;
+use crate::metrics::Registry;
 
 /// Time between two rounds of evictions. Each round sorts all connections.
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
@@ -52,6 +53,7 @@ pub(super) struct Places {
 #[derive(Default)]
 struct Open {
     next_number: u64,
+    evictions: u64,
     entries: BTreeMap<u64, Entry>,
 }
 
@@ -77,6 +79,20 @@ impl Places {
             open: Mutex::default(),
             over_limit: Notify::new(),
         })
+    }
+
+    pub(super) fn register(self: &Arc<Self>, registry: &mut Registry) {
+        let mut metrics = registry.computed(self.clone());
+        metrics.gauge("connections", "Open client connections", |places| {
+            places.open.lock().entries.len() as u64
+        });
+        let help = "Client connections beyond which some are evicted: the setting connections-max";
+        metrics.gauge("connections_limit", help, |places| places.limits.count as u64);
+        metrics.counter("connections_accepted", "Client connections accepted", |places| {
+            places.open.lock().next_number
+        });
+        let help = "Client connections closed because connections-max was reached";
+        metrics.counter("connections_evicted", help, |places| places.open.lock().evictions);
     }
 
     /// Waits until one more connection may be accepted. Cancel safe.
@@ -155,6 +171,7 @@ impl Places {
                 entry.peer.closing.clone()
             });
         }
+        open.evictions += chosen.len() as u64;
         // The connections need the lock to end.
         drop(open);
         for signal in signals {
@@ -249,5 +266,14 @@ mod tests {
         assert_eq!(told.elapsed().as_secs(), CALM.leaving.as_secs());
         sleep(Duration::from_secs(60)).await;
         assert!(!new.closing.is_cancelled());
+        let mut registry = Registry::default();
+        places.register(&mut registry);
+        let scraped = registry.encode();
+        for sample in ["s 1", "s_limit 1", "s_accepted_total 2", "s_evicted_total 1"] {
+            assert!(
+                scraped.contains(&format!("\nmillrace_connection{sample}\n")),
+                "{scraped}"
+            );
+        }
     }
 }

@@ -7,6 +7,7 @@ use millrace_api::json::{self, ConditionFailed, ErrorBody, TailResponse};
 
 use super::{headers, media, reply};
 use crate::error::ServiceError;
+use crate::frontend::traffic::Code;
 
 /// The error of a request. The response has the API's error body, and the status of its code.
 #[derive(Debug)]
@@ -64,6 +65,12 @@ impl IntoResponse for Failure {
     fn into_response(self) -> Response {
         let status = self.status.unwrap_or_else(|| status(&self.error));
         let mut response = reply::bytes(status, media::JSON, error_body(&self.error).into());
+        // For the metrics and the access log.
+        response.extensions_mut().insert(match self.status {
+            Some(StatusCode::NOT_FOUND) => Code::UnknownPath,
+            Some(StatusCode::METHOD_NOT_ALLOWED) => Code::UnknownMethod,
+            _ => Code::from(&self.error),
+        });
         if status == StatusCode::UNAUTHORIZED {
             let wanted = HeaderValue::from_static("Bearer");
             response.headers_mut().insert(header::WWW_AUTHENTICATE, wanted);

@@ -16,6 +16,7 @@ use super::{cors, operate, reply};
 use crate::config::Cors;
 use crate::error::ServiceError;
 use crate::frontend::grpc;
+use crate::frontend::traffic::Code;
 use crate::rpc::error::not_applied;
 use crate::rpc::reply::Refusal;
 
@@ -45,7 +46,9 @@ async fn refuse(method: Method, headers: HeaderMap) -> Response {
         // A browser's EventSource gives up for good after an error status. It reconnects after an error event.
         let mut event = Vec::new();
         sse::write_error(&mut event, &error_body(&error));
-        reply::stream(media::EVENT_STREAM, Body::from(event))
+        let mut response = reply::stream(media::EVENT_STREAM, Body::from(event));
+        response.extensions_mut().insert(Code::from(&error));
+        response
     } else {
         Failure::from(error).into_response()
     }

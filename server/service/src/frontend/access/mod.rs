@@ -30,6 +30,7 @@ use crate::error::ServiceError;
 use crate::frontend::audit::{Actor, Audit, Subject};
 use crate::frontend::service::Frontend;
 use crate::frontend::service::types::ListRequest;
+use crate::frontend::traffic::{Code, Exchange};
 use crate::socket::{PeerAddr, PeerCertificate};
 
 /// Where callers come in.
@@ -57,8 +58,14 @@ impl Entrance {
         request: &Extensions,
         operation: Option<Operation>,
     ) -> Result<Caller, ServiceError> {
+        if let Some(exchange) = request.get::<Exchange>() {
+            exchange.routed(operation);
+        }
         let caller = self.auth.caller(headers).await;
         if let Err(error) = &caller {
+            if *error == crate::auth::missing() {
+                Exchange::of(request).lacks_token();
+            }
             let by = Actor {
                 address: address(request),
                 ..Actor::default()
@@ -80,12 +87,17 @@ impl Entrance {
 
     fn access(&self, caller: Caller, request: &Extensions) -> Access {
         connection::claim(request, &caller);
+        let exchange = Exchange::of(request);
+        if let Some(token) = caller.token_id() {
+            exchange.made_with(token);
+        }
         Access {
             frontend: self.frontend.clone(),
             caller: caller.at(request),
             address: address(request),
             certificate: request.get::<PeerCertificate>().cloned(),
             import: None,
+            exchange,
         }
     }
 }
@@ -103,6 +115,7 @@ pub struct Access {
     certificate: Option<PeerCertificate>,
     /// The import that the request names.
     import: Option<StreamId>,
+    exchange: Exchange,
 }
 
 impl Access {
@@ -123,6 +136,15 @@ impl Access {
     /// Resolves when draining begins. Cancel safe.
     pub async fn drained(&self) {
         self.frontend.drained().await;
+    }
+
+    /// Notes the error that a session ends with, for protocols that send it in the body of the response.
+    pub fn session_failed(&self, code: Code) {
+        self.exchange.failed(code);
+    }
+
+    pub(crate) fn exchange(&self) -> &Exchange {
+        &self.exchange
     }
 
     /// An error of the service as the caller may see it.
@@ -150,6 +172,9 @@ impl Access {
         stream: Option<&StreamName>,
         access_token: Option<&AccessTokenId>,
     ) -> Result<(), ServiceError> {
+        if let Some(basin) = basin {
+            self.exchange.names(basin, stream);
+        }
         let allowed = self.caller.check();
         let allowed = allowed.and_then(|()| self.caller.may(operation, basin, stream, access_token));
         let allowed = allowed.and_then(|()| self.leave_audit_alone(operation, basin));

@@ -80,12 +80,21 @@ impl Access {
             Some(limited) => Some(limited.append(&batch)?.sent()),
             None => None,
         };
-        let ack = self
-            .frontend
-            .append_as((&self.caller, intent), from, key, basin, &stream, batch);
+        let bytes = batch.metered_bytes();
+        let ack = self.frontend.append_as(
+            (&self.caller, intent, &self.exchange),
+            from,
+            key,
+            basin,
+            &stream,
+            batch,
+        );
         let ack = self.asked(ack).await;
         if let Some(charge) = charge {
             charge.settle(&ack);
+        }
+        if ack.is_ok() {
+            self.exchange.appended(bytes);
         }
         ack.map_err(|error| self.told(error))
     }
@@ -143,6 +152,9 @@ impl Access {
         let stream = self.enter(Operation::Read, basin, stream)?;
         let intent = self.intent(Intent::Read, basin, &stream)?;
         let limited = self.limited(basin, &stream);
+        if request.wait.is_some_and(|wait| !wait.is_zero()) {
+            self.exchange.may_wait();
+        }
         let batch = self.frontend.read_as(
             (&self.caller, intent, limited.as_ref(), memory),
             from,
@@ -160,7 +172,9 @@ impl Access {
                 why = self.caller.ending() => Err(why),
             },
         };
-        batch.map_err(|error| self.told(error))
+        let batch = batch.map_err(|error| self.told(error))?;
+        self.exchange.read(batch.metered_bytes);
+        Ok(batch)
     }
 
     pub async fn check_tail(
@@ -191,6 +205,6 @@ impl Access {
             .frontend
             .read_session_as(intent, from, key, basin, &stream, request);
         let session = self.asked(session).await.map_err(|error| self.told(error))?;
-        Ok(session.within(limited))
+        Ok(session.within(limited).counted_for(self.exchange.clone()))
     }
 }

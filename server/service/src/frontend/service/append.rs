@@ -6,7 +6,7 @@ use futures::FutureExt;
 use millrace_api::batch::AppendBatch;
 use millrace_api::error::ErrorCode;
 use millrace_api::name::{BasinName, StreamName};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::Frontend;
 use super::resolve::{Intent, Resolved};
@@ -18,6 +18,7 @@ use crate::channel::message::{Refusal, Source};
 use crate::error::ServiceError;
 use crate::frontend::audit::Audit;
 use crate::frontend::cipher::RequestKey;
+use crate::frontend::traffic::Exchange;
 use crate::traces::{Caller, Span};
 
 impl Frontend {
@@ -41,15 +42,22 @@ impl Frontend {
         stream: &StreamName,
         batch: AppendBatch,
     ) -> Result<AppendAck, ServiceError> {
-        let anybody = auth::Caller::anybody();
-        self.append_as((&anybody, Intent::Append), caller, key, basin, stream, batch)
-            .await
+        let (anybody, uncounted) = (auth::Caller::anybody(), Exchange::default());
+        self.append_as(
+            (&anybody, Intent::Append, &uncounted),
+            caller,
+            key,
+            basin,
+            stream,
+            batch,
+        )
+        .await
     }
 
     /// The same within the share of `who`, and only while their token is valid.
     pub(crate) async fn append_as(
         &self,
-        (who, intent): (&auth::Caller, Intent),
+        asker: (&auth::Caller, Intent, &Exchange),
         caller: Option<Caller>,
         key: &RequestKey,
         basin: &BasinName,
@@ -58,7 +66,7 @@ impl Frontend {
     ) -> Result<AppendAck, ServiceError> {
         let span = self.trace("append", caller, (basin, stream));
         let answer = self
-            .append_in((who, intent), span.as_deref(), key, basin, stream, batch)
+            .append_in(asker, span.as_deref(), key, basin, stream, batch)
             .await;
         if let Some(span) = span {
             span.answered(answer.as_ref().err());
@@ -68,13 +76,14 @@ impl Frontend {
 
     async fn append_in(
         &self,
-        (who, intent): (&auth::Caller, Intent),
+        (who, intent, exchange): (&auth::Caller, Intent, &Exchange),
         span: Option<&Span>,
         key: &RequestKey,
         basin: &BasinName,
         stream: &StreamName,
         batch: AppendBatch,
     ) -> Result<AppendAck, ServiceError> {
+        let received = Instant::now();
         let key = key.needed_by(&batch);
         let input = batch.input().clone();
         let mut batch = Some(batch);
@@ -82,6 +91,7 @@ impl Frontend {
         let mut asking = self.asking(basin, stream, intent, key);
         loop {
             let resolved = asking.owner().await?;
+            exchange.appending(self.class_of(&resolved), received);
             let batch = match batch.take() {
                 Some(batch) => batch,
                 None => AppendBatch::decode(input.clone()).expect("it was decoded before"),

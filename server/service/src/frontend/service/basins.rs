@@ -17,6 +17,7 @@ use super::types::{BasinInfo, CreateBasin, ListRequest, Page, Provisioned};
 use super::{Frontend, change_error, read_error};
 use crate::error::ServiceError;
 use crate::frontend::audit::Subject;
+use crate::limits::LimitKey;
 use crate::usage::counter::Counter;
 
 impl Frontend {
@@ -125,6 +126,7 @@ impl Frontend {
             }
             None => self.audit.propose(&self.meta, create, noted).await,
         };
+        let reply = reply.inspect_err(|error| self.limits.note_failure(LimitKey::Basins, error));
         let reply = reply.map_err(|error| change_error(&error))?;
         self.usage.account_did(Counter::basin_provisioned(reply.outcome));
         Ok(provisioned_basin(&reply, &self.location))

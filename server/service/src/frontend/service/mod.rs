@@ -49,6 +49,7 @@ use self::recent::Recent;
 use crate::channel::admission::Admission;
 use crate::channel::chunk_reader::ChunkReader;
 use crate::channel::message::Refusal;
+use crate::channel::wals::Wals;
 use crate::clock::CellClock;
 use crate::config::AppendLimits;
 use crate::env::Env;
@@ -77,6 +78,7 @@ pub struct ServiceParts {
     pub clock: CellClock,
     pub meta: Meta,
     pub channels: Channels,
+    pub wals: Wals,
     /// Whether channels may move to another node.
     pub in_cluster: bool,
     pub location: LocationName,
@@ -99,6 +101,7 @@ pub struct Frontend {
     clock: CellClock,
     meta: Meta,
     channels: Channels,
+    wals: Wals,
     in_cluster: bool,
     /// Where all basins are.
     location: LocationName,
@@ -125,6 +128,7 @@ impl Frontend {
             clock,
             meta,
             channels,
+            wals,
             in_cluster,
             location,
             chunks,
@@ -143,6 +147,7 @@ impl Frontend {
             clock,
             meta,
             channels,
+            wals,
             in_cluster,
             location,
             chunks,

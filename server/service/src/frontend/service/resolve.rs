@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use millrace_api::bug::{Bug, planted};
-use millrace_api::config::{BasinConfig, Cipher, Named, StreamConfig};
+use millrace_api::config::{BasinConfig, Cipher, Named, StorageClass, StreamConfig};
 use millrace_api::error::ErrorCode;
 use millrace_api::id::{BasinId, StreamId};
 use millrace_api::name::{BasinName, StreamName};
@@ -207,6 +207,13 @@ impl Frontend {
             self.recent.add(applied, basin_name, name, stream.clone());
         }
         Ok(found)
+    }
+
+    /// The class that the stream's appends are written with: that of its channel. Streams are Express by default, also
+    /// where there are no Express channels.
+    pub(super) fn class_of(&self, resolved: &Resolved) -> StorageClass {
+        let class = self.wals.class(resolved.channel.id());
+        class.unwrap_or(StorageClass::Standard)
     }
 
     /// Adds the channel that serves the stream.

@@ -23,6 +23,7 @@ use super::{Frontend, change_error, read_error};
 use crate::channel::message::Refusal;
 use crate::error::ServiceError;
 use crate::frontend::audit::Subject;
+use crate::limits::LimitKey;
 use crate::usage::counter::Counter;
 
 impl Frontend {
@@ -174,6 +175,7 @@ impl Frontend {
                 return Err(self.deleting(&stream).await);
             }
         }
+        let created = created.inspect_err(|error| self.limits.note_failure(LimitKey::Streams, error));
         let reply = created.map_err(|error| change_error(&error))?;
         self.usage
             .basin_did(basin, Counter::stream_provisioned(reply.outcome));

@@ -13,6 +13,7 @@ use super::{Frontend, change_error, read_error};
 use crate::auth::{NewToken, Secret, now_ms};
 use crate::error::ServiceError;
 use crate::frontend::audit::Subject;
+use crate::limits::LimitKey;
 use crate::usage::counter::Counter;
 
 impl Frontend {
@@ -46,6 +47,7 @@ impl Frontend {
             quotas,
         };
         let issued = self.audit.propose(&self.meta, command, noted).await;
+        let issued = issued.inspect_err(|error| self.limits.note_failure(LimitKey::Tokens, error));
         issued.map_err(|error| change_error(&error))?;
         self.usage.account_did(Counter::IssueAccessToken);
         Ok(secret)

@@ -18,11 +18,13 @@ use std::task::Poll;
 use bytes::BytesMut;
 use futures::poll;
 use millrace_relay::rare;
+use tokio::time::Instant;
 
 use crate::channel::message::AppendAck;
 use crate::error::ServiceError;
 use crate::frontend::access::Access;
 use crate::frontend::service::{AppendSession, PendingAck, SESSION_WINDOW};
+use crate::frontend::traffic::Appends;
 use crate::rpc::output::{Broken, Output};
 use crate::rpc::queue::{Receiver, Sender, queue};
 
@@ -122,7 +124,9 @@ async fn deliver<P: Protocol>(
     let mut chunk = Chunk {
         bytes: BytesMut::new(),
         output,
+        known_at: None,
     };
+    let mut counted = Appends::new(frontend.exchange().clone());
     let failure = loop {
         let next = match owed.try_recv() {
             Some(next) => Some(next),
@@ -136,9 +140,16 @@ async fn deliver<P: Protocol>(
             Some(Owed::Failed(failure)) => break Some(failure),
             Some(Owed::Ack(note, pending)) => (note, pending),
         };
+        counted.awaits(pending.submitted);
         match chunk.until_known(pending).await? {
-            Ok(ack) => P::put_ack(note, &ack, &mut chunk.bytes),
-            Err(error) => break Some(frontend.told(error).into()),
+            Ok(ack) => {
+                counted.settled(*chunk.known_at.get_or_insert_with(Instant::now), true);
+                P::put_ack(note, &ack, &mut chunk.bytes);
+            }
+            Err(error) => {
+                counted.settled(Instant::now(), false);
+                break Some(frontend.told(error).into());
+            }
         }
         if chunk.bytes.len() >= ACK_CHUNK_BYTES {
             chunk.send().await?;
@@ -152,10 +163,13 @@ async fn deliver<P: Protocol>(
 struct Chunk<'a> {
     bytes: BytesMut,
     output: &'a Output,
+    /// When they were known. One look at the clock serves all of them.
+    known_at: Option<Instant>,
 }
 
 impl Chunk<'_> {
     async fn send(&mut self) -> Result<(), Broken> {
+        self.known_at = None;
         if !self.bytes.is_empty() {
             let room = self.output.room().await?;
             // Gives the buffer away with its spare capacity, so that a waiting session keeps none.

@@ -35,7 +35,7 @@ pub trait Encode: Send {
 /// Writes the events of the session. Returns the failure that ended it, which the caller reports to the client; `None`
 /// if it ended as requested.
 pub async fn run<E: Encode + 'static>(
-    frontend: Access,
+    frontend: &Access,
     mut session: Box<ReadSession>,
     output: &Output,
     encoder: E,

@@ -17,7 +17,9 @@ use tower::Service;
 
 use super::backlog::{Backlog, Outgoing};
 use crate::frontend::listener::joined::Joined;
-use crate::frontend::listener::peer::Peer;
+use crate::frontend::listener::observe;
+use crate::frontend::listener::peer::{Busy, Peer};
+use crate::frontend::traffic::{Code, Exchange};
 use crate::frontend::web::media::{self, ContentType};
 
 /// The task of a request. It ends, and so cancels the handler, when the client resets the stream, goes away, or
@@ -28,17 +30,21 @@ pub(super) fn answer(
     mut request: Request<Body>,
     mut respond: SendResponse<Outgoing>,
 ) -> impl Future<Output = ()> + Send + use<> {
-    let busy = peer.begin(request.extensions_mut());
+    let busy = peer.begin(&mut request);
     let if_stalled = reason_if_stalled(&request);
     // A router is always ready. Boxed, so that the task of a long session keeps no room for it.
     let mut handler = Box::pin(router.clone().call(request));
     async move {
+        let exchange = busy.exchange();
         let started = poll_fn(move |cx| match handler.as_mut().poll(cx) {
-            Poll::Ready(Ok(response)) => Poll::Ready(send_head(response, &mut respond)),
+            Poll::Ready(Ok(response)) => {
+                observe::response(exchange, &response);
+                Poll::Ready(send_head(response, &mut respond))
+            }
             Poll::Pending => respond.poll_reset(cx).map(|reset| Err(reset?.into())),
         });
         let sent = match started.await {
-            Ok(Some(mut sending)) => poll_fn(|cx| sending.poll_in_time(cx, busy.peer(), if_stalled)).await,
+            Ok(Some(mut sending)) => poll_fn(|cx| sending.poll_in_time(cx, &busy, if_stalled)).await,
             Ok(None) => Ok(()),
             Err(error) => Err(error),
         };
@@ -103,10 +109,11 @@ impl Sending {
     fn poll_in_time(
         &mut self,
         cx: &mut Context<'_>,
-        peer: &Peer,
+        busy: &Busy,
         if_stalled: Reason,
     ) -> Poll<Result<(), h2::Error>> {
-        if !self.is_handed_over && self.poll(cx)?.is_ready() {
+        let peer = busy.peer();
+        if !self.is_handed_over && self.poll(cx, busy.exchange())?.is_ready() {
             self.is_handed_over = true;
             self.body = Joined::new(Body::empty());
         }
@@ -115,11 +122,12 @@ impl Sending {
         }
         ready!(self.backlog.poll_stalled(cx, &peer.congestion));
         peer.log_cut("reset an HTTP/2 stream: the client stopped reading its response");
+        busy.exchange().failed(Code::HANGUP);
         self.stream.send_reset(if_stalled);
         Poll::Ready(Err(if_stalled.into()))
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
+    fn poll(&mut self, cx: &mut Context<'_>, exchange: &Exchange) -> Poll<Result<(), h2::Error>> {
         loop {
             if let Poll::Ready(reason) = self.stream.poll_reset(cx)? {
                 return Poll::Ready(Err(reason.into()));
@@ -154,6 +162,7 @@ impl Sending {
                     Ok(_) => {}
                     Err(frame) => {
                         let trailers = frame.into_trailers().unwrap_or_default();
+                        observe::trailers(exchange, &trailers);
                         self.stream.reserve_capacity(0);
                         return Poll::Ready(self.stream.send_trailers(trailers));
                     }

@@ -72,6 +72,8 @@ impl ReadSession {
             };
             out.extend(written.chunks.iter().cloned());
             self.used.streamed(written.batches, written.metered_bytes);
+            self.tally
+                .read(written.at, written.batches, written.metered_bytes);
             self.look_at(written.view);
             self.wanted = FirstRecord::at(written.end);
             self.seek = Seek::SeqNum(written.end);

@@ -41,6 +41,7 @@ use crate::channel::message::{ReadReply, ReadView, Refusal};
 use crate::error::ServiceError;
 use crate::frontend::cipher::{RequestKey, StreamKey};
 use crate::frontend::service::fan_out::Asked;
+use crate::frontend::traffic::{Exchange, Tally};
 use crate::limits::{Limited, LimitedSession};
 use crate::traces::{Caller, Span, Trace};
 use crate::usage::OfBasin;
@@ -361,6 +362,8 @@ pub struct ReadSession {
     until_first: Option<Box<Span>>,
     /// Counts what the client gets.
     used: OfBasin,
+    /// The same for the metrics, `millrace top` and the access log.
+    tally: Tally,
     /// Set if the node has a limits file.
     limited: Option<LimitedSession>,
     /// Set if its batches become responses.
@@ -421,6 +424,7 @@ impl ReadSession {
         let now = Instant::now();
         Self {
             used: frontend.used(&names.0),
+            tally: Tally::default(),
             limited: None,
             memory: None,
             lacks_memory: false,
@@ -460,6 +464,12 @@ impl ReadSession {
     /// The session, within these limits.
     pub fn within(self, limited: Option<LimitedSession>) -> Self {
         Self { limited, ..self }
+    }
+
+    /// The session, with its batches counted for this request.
+    pub(crate) fn counted_for(mut self, exchange: Exchange) -> Self {
+        self.tally = Tally::new(exchange);
+        self
     }
 
     /// Set while what it reads is limited, which a reload of the limits file may change.
@@ -578,6 +588,7 @@ impl ReadSession {
             if let Some(batch) = self.cut()? {
                 if self.extent != Extent::OneReply {
                     self.used.streamed(1, batch.metered_bytes);
+                    self.tally.read(Instant::now(), 1, batch.metered_bytes);
                 }
                 if let Some(limited) = self.read_limits() {
                     limited.has_read(batch.metered_bytes);

@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use millrace_api::batch::{AppendBatch, Form};
 use millrace_api::bug::{Bug, planted};
+use millrace_api::config::StorageClass;
 use millrace_api::id::{StreamId, WriterId};
 use millrace_api::name::{BasinName, StreamName};
 use tokio::sync::Mutex;
@@ -34,6 +35,7 @@ use crate::channel::writers::WriterInput;
 use crate::error::ServiceError;
 use crate::frontend::audit::{Actor, Audit, Entry};
 use crate::frontend::cipher::{RequestKey, StreamKey};
+use crate::frontend::traffic::Submitted;
 use crate::limits::{Charge, LimitedSession};
 use crate::traces::{Caller, Span};
 
@@ -143,6 +145,7 @@ impl Frontend {
                 basin: basin.clone(),
                 name: stream.clone(),
                 stream: resolved.stream,
+                class: self.class_of(&resolved),
                 by_importer: resolved.by_importer,
                 holder: resolved.holder(),
                 admission: self.admission(),
@@ -179,6 +182,7 @@ pub struct PendingAck {
     shared: Arc<Shared>,
     /// In memory of its own: few sessions have limits.
     charge: Option<Box<Charge>>,
+    pub(crate) submitted: Submitted,
 }
 
 struct Shared {
@@ -188,6 +192,7 @@ struct Shared {
     basin: BasinName,
     name: StreamName,
     stream: StreamId,
+    class: StorageClass,
     by_importer: bool,
     holder: Holder,
     /// Set if the stream is encrypted.
@@ -296,6 +301,11 @@ impl AppendSession {
                 Some(limited) => Some(Box::pin(self.wait_for_limits(limited, &batch)).await?),
                 None => None,
             };
+            let submitted = Submitted {
+                received: Instant::now(),
+                class: shared.class,
+                metered_bytes: batch.metered_bytes(),
+            };
             let batch = match &shared.key {
                 Some(key) => key.encrypt(&batch, || shared.frontend.env.random_u128()),
                 None => batch,
@@ -342,6 +352,7 @@ impl AppendSession {
             Ok(PendingAck {
                 shared: shared.clone(),
                 charge: charge.map(|charge| Box::new(charge.sent())),
+                submitted,
             })
         }
     }
