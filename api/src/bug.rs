@@ -223,6 +223,16 @@ bugs! {
     ImportEndedActive => "import-ended-active",
     /// The importer's appends are refused once the import has ended.
     ImporterAfterEnd => "importer-after-end",
+    /// A backup waits until segments have every tail that owners reported.
+    BackupUnflushed => "backup-unflushed",
+    /// A backup confirms its metadata with the leader before it looks for active streams.
+    BackupFromStaleReplica => "backup-from-stale-replica",
+    /// A backup follows a stream that moves to another channel with unflushed records.
+    BackupForgetsMoved => "backup-forgets-moved",
+    /// A backup copies the objects that only a chain index names.
+    BackupSkipsPacked => "backup-skips-packed",
+    /// A backup starts from newer metadata if an object was deleted before it was copied.
+    BackupSkipsGone => "backup-skips-gone",
 }
 
 /// Whether the rule is broken in this process. Never, without the feature `bugs`.

@@ -18,7 +18,7 @@ use millrace_server_base::socket;
 pub use millrace_server_base::{clock, env, error, lifecycle, process, rpc, space, tls, traces, usage};
 pub use millrace_server_channel::{channel, peer};
 use millrace_server_cluster::tasks;
-pub use millrace_server_cluster::{cluster, zones};
+pub use millrace_server_cluster::{backup, cluster, zones};
 use millrace_server_node::data_dir;
 pub use millrace_server_node::{config, node, telemetry};
 pub use millrace_server_protocols::frontend;

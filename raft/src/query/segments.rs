@@ -26,6 +26,13 @@ pub struct DeadObjectRecord {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DeadObjectCursor(u64, SegmentObjectId);
 
+impl DeadObjectCursor {
+    /// The index of the entry since which nothing names the object.
+    pub fn log_index(self) -> u64 {
+        self.0
+    }
+}
+
 impl View<'_> {
     /// `None` for an object that was never committed, was forgotten, or lost its row to a manifest.
     pub fn segment_object(&self, id: SegmentObjectId) -> Result<Option<SegmentObjectRecord>, StoreError> {

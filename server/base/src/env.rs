@@ -1,6 +1,7 @@
 //! The surroundings of a node: clocks, randomness, the network, stores, and threads for blocking work. Everything but
 //! requests comes into the node from here, so that the simulator can run the same node with another [`Env`].
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -75,6 +76,10 @@ pub trait Stores: Send + Sync {
     fn open(&self, url: &str) -> Result<Arc<dyn ZoneStore>, StoreError>;
     /// The same for a particular use. `log` applies if the store is a directory with a log.
     fn open_for(&self, url: &str, _how: Use, _log: &LogSettings) -> Result<Arc<dyn ZoneStore>, StoreError> {
+        self.open(url)
+    }
+    /// The same for a store of backups, which may have its own credentials.
+    fn open_backup(&self, url: &str, _how: Use) -> Result<Arc<dyn ZoneStore>, StoreError> {
         self.open(url)
     }
 }
@@ -169,16 +174,51 @@ impl Stores for SystemStores {
         open_url(
             url,
             &StoreEnvOptions {
-                // No setting of a store is in another encoding than UTF-8.
-                env: std::env::vars_os()
-                    .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-                    .collect(),
+                env: variables(),
                 how,
                 log: log.clone(),
                 ..StoreEnvOptions::default()
             },
         )
     }
+
+    fn open_backup(&self, url: &str, how: Use) -> Result<Arc<dyn ZoneStore>, StoreError> {
+        if url.trim_start().to_ascii_lowercase().starts_with("memory:") {
+            let why = "memory:// cannot keep a backup; use a directory or a bucket";
+            return Err(StoreError::Invalid(why.into()));
+        }
+        let options = StoreEnvOptions {
+            env: for_backups(variables()),
+            how,
+            ..StoreEnvOptions::default()
+        };
+        open_url(url, &options)
+    }
+}
+
+/// The process environment. No setting of a store is in another encoding than UTF-8.
+fn variables() -> BTreeMap<String, String> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect()
+}
+
+/// If any `MILLRACE_BACKUP_AWS_*` is set, these replace all `AWS_*`, and likewise for the other providers. Mixing them
+/// would send one account's session token or endpoint with the other's key.
+fn for_backups(mut variables: BTreeMap<String, String>) -> BTreeMap<String, String> {
+    for provider in ["AWS_", "GOOGLE_", "AZURE_"] {
+        let own = variables.iter().filter_map(|(name, value)| {
+            let name = name.strip_prefix("MILLRACE_BACKUP_")?;
+            name.starts_with(provider)
+                .then(|| (name.to_owned(), value.clone()))
+        });
+        let own: Vec<_> = own.collect();
+        if !own.is_empty() {
+            variables.retain(|name, _| !name.starts_with(provider));
+            variables.extend(own);
+        }
+    }
+    variables
 }
 
 /// Connections that wait to be accepted. Beyond this the kernel drops attempts, and clients pause for seconds.
@@ -244,3 +284,32 @@ impl Listener for tokio::net::UnixListener {
 
 /// Of a socket in the file system.
 const NO_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED), 0);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_credentials_replace_those_of_their_provider_as_a_whole() {
+        let set = [
+            ("AWS_ACCESS_KEY_ID", "cell"),
+            ("AWS_SESSION_TOKEN", "cell"),
+            ("AZURE_STORAGE_ACCOUNT_KEY", "cell"),
+            ("MILLRACE_BACKUP_AWS_ACCESS_KEY_ID", "backup"),
+        ];
+        let used = for_backups(
+            set.map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .into(),
+        );
+        let value = |name: &str| used.get(name).map(String::as_str);
+        assert_eq!(value("AWS_ACCESS_KEY_ID"), Some("backup"));
+        assert_eq!(value("AWS_SESSION_TOKEN"), None);
+        assert_eq!(value("AZURE_STORAGE_ACCOUNT_KEY"), Some("cell"));
+    }
+
+    #[test]
+    fn memory_is_no_place_for_a_backup() {
+        let refused = SystemStores.open_backup("memory://", Use::Together).unwrap_err();
+        assert!(refused.to_string().contains("cannot keep a backup"), "{refused}");
+    }
+}

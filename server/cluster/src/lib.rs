@@ -1,6 +1,8 @@
 //! Membership, leases, replica stores and background tasks of the Millrace server.
 
+pub mod backup;
 pub mod cluster;
+pub mod holds;
 pub mod tasks;
 pub mod zones;
 

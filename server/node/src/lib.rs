@@ -12,7 +12,7 @@ use millrace_server_base::{
     top, traces, usage,
 };
 use millrace_server_channel::{channel, peer};
-use millrace_server_cluster::{cluster, tasks, zones};
+use millrace_server_cluster::{backup, cluster, holds, tasks, zones};
 use millrace_server_protocols::frontend;
 use millrace_server_segments::segments;
 use millrace_server_service::auth;

@@ -13,6 +13,7 @@ use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
 use millrace_jepsen::live::ports::Ports;
 use millrace_raft::group::Meta;
 use millrace_raft::version::Release;
+use millrace_server::backup::Backups;
 use millrace_server::channel::message::AppendAck;
 use millrace_server::config::{NodeConfig, Settings};
 use millrace_server::env::{Env, Stores};
@@ -39,6 +40,7 @@ pub struct Running {
     pub frontend: Arc<Frontend>,
     pub meta: Meta,
     pub channels: Channels,
+    pub backups: Backups,
     http: SocketAddr,
     stop: oneshot::Sender<()>,
     ended: JoinHandle<Ended>,
@@ -355,13 +357,14 @@ impl NodeSetup {
         let started = tokio::time::timeout(PATIENCE, Node::start(config, env));
         let node = started.await.expect("a start in time").expect("the node starts");
         let (frontend, meta, http) = (node.frontend().clone(), node.meta().clone(), node.http_addr());
-        let channels = node.channels().clone();
+        let (channels, backups) = (node.channels().clone(), node.backups().clone());
         let (stop, stopped) = oneshot::channel();
         let ended = tokio::spawn(node.run(async { drop(stopped.await) }));
         Running {
             frontend,
             meta,
             channels,
+            backups,
             http,
             stop,
             ended,

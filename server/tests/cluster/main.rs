@@ -4,6 +4,9 @@ mod access_tokens;
 mod admin;
 mod alone;
 mod audit;
+#[path = "../support/backed_up.rs"]
+mod backed_up;
+mod backups;
 mod behind;
 mod broken_disk;
 mod busy;

@@ -152,6 +152,8 @@ pub static LIMITS_DIFFER: Rule = rule(
     Unready::Never,
     Status::Remark,
 );
+/// The last scheduled backup failed, or the prune after it.
+pub static BACKUP_FAILING: Rule = rule("backup_failing", Level::ERROR, 0, Unready::Never, Status::Remark);
 /// These two must not keep an operator from maintenance.
 pub static CERTIFICATE_ENDS: Rule = rule("certificate_ends", Level::WARN, 0, Unready::Never, Status::Remark);
 pub static CERTIFICATE_ENDS_SOON: Rule = rule(
@@ -163,7 +165,7 @@ pub static CERTIFICATE_ENDS_SOON: Rule = rule(
 );
 
 /// Every rule.
-pub static RULES: [&Rule; 22] = [
+pub static RULES: [&Rule; 23] = [
     &STARTING,
     &STOPPING,
     &LEFT_BEHIND,
@@ -184,6 +186,7 @@ pub static RULES: [&Rule; 22] = [
     &LIMITS_INVALID,
     &LIMITS_DIFFER,
     &SECURITY_DIFFERS,
+    &BACKUP_FAILING,
     &CERTIFICATE_ENDS,
     &CERTIFICATE_ENDS_SOON,
 ];

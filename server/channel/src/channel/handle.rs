@@ -126,11 +126,22 @@ impl ChannelHandle {
 
     /// The durable tail.
     pub async fn check_tail(&self, stream: StreamId) -> Result<StreamPosition, Refusal> {
+        self.tail(stream, false).await
+    }
+
+    /// The durable tail. Also starts a flush if the stream needs one, without waiting for it. It neither activates the
+    /// stream nor keeps it active. An owner of an earlier release treats this as [`Self::check_tail`].
+    pub async fn flush(&self, stream: StreamId) -> Result<StreamPosition, Refusal> {
+        self.tail(stream, true).await
+    }
+
+    async fn tail(&self, stream: StreamId, flush: bool) -> Result<StreamPosition, Refusal> {
         let (reply, pending) = oneshot::channel();
         let known_at = self.known_at;
         self.send(Request::CheckTail {
             stream,
             known_at,
+            flush,
             reply,
         })
         .await;

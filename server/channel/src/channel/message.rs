@@ -28,6 +28,8 @@ pub enum Request {
     CheckTail {
         stream: StreamId,
         known_at: u64,
+        /// See [`ChannelHandle::flush`](super::handle::ChannelHandle::flush).
+        flush: bool,
         reply: oneshot::Sender<Result<StreamPosition, Refusal>>,
     },
     /// The metadata of a stream changed: look again. Answers when the change is in force. For a deletion this means
@@ -82,6 +84,15 @@ impl Request {
             Self::CheckTail { known_at, .. } => *known_at,
             Self::Refresh { applied, .. } => *applied,
             Self::Move(order) => order.known_at,
+        }
+    }
+
+    /// Whether a dormant stream is activated for it.
+    pub fn activates(&self) -> bool {
+        match self {
+            Self::Append(_) | Self::Read(_) => true,
+            Self::CheckTail { flush, .. } => !flush,
+            Self::Refresh { .. } | Self::Move(_) => false,
         }
     }
 

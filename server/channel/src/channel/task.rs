@@ -353,8 +353,14 @@ impl ChannelTask {
             },
             Request::Move(order) => self.begin_move(order, now),
             Request::Read(read) => self.state.read(read, now),
-            Request::CheckTail { stream, reply, .. } => {
-                let tail = self.state.check_tail(stream, now);
+            Request::CheckTail {
+                stream, flush, reply, ..
+            } => {
+                let tail = if flush {
+                    self.state.flush_through_tail(stream)
+                } else {
+                    self.state.check_tail(stream, now)
+                };
                 let leased = tail.and_then(|tail| {
                     if self.lease.is_valid() {
                         Ok(tail)
@@ -455,10 +461,7 @@ impl ChannelTask {
                 }
             }
             Some(_) => refuse_all(requests, &Refusal::NotHere { applied: 0 }),
-            None if requests
-                .iter()
-                .all(|r| matches!(r, Request::Refresh { .. } | Request::Move(_))) =>
-            {
+            None if !requests.iter().any(Request::activates) => {
                 refuse_all(requests, &Refusal::NotHere { applied: 0 });
             }
             None => {

@@ -262,7 +262,7 @@ mod tests {
             cuts in prop::collection::vec(any::<prop::sample::Index>(), 0..10),
         ) {
             let other = pb::LinkRequest {
-                request: Some(link_request::Request::CheckTail(pb::CheckTail {})),
+                request: Some(link_request::Request::CheckTail(pb::CheckTail::default())),
                 ..append(Bytes::new(), false)
             };
             let mut sent = vec![other];

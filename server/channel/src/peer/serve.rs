@@ -193,7 +193,7 @@ impl Link {
         {
             link_request::Request::Append(append) => self.append(channel, stream, append, trace),
             link_request::Request::Read(read) => self.read(channel, stream, &read, trace).await,
-            link_request::Request::CheckTail(_) => Ok(self.check_tail(channel, stream)),
+            link_request::Request::CheckTail(asked) => Ok(self.check_tail(channel, stream, asked.flush)),
             link_request::Request::Refresh(refresh) => Ok(self.refresh(channel, stream, refresh)),
             link_request::Request::MoveTo(order) => Ok(self.hand_over(channel, stream, &order)),
         }
@@ -251,10 +251,15 @@ impl Link {
         }))
     }
 
-    fn check_tail(&self, channel: ChannelHandle, stream: StreamId) -> Later {
+    fn check_tail(&self, channel: ChannelHandle, stream: StreamId, flush: bool) -> Later {
         let meta = self.meta.clone();
         Box::pin(async move {
-            match channel.check_tail(stream).await {
+            let tail = if flush {
+                channel.flush(stream).await
+            } else {
+                channel.check_tail(stream).await
+            };
+            match tail {
                 Ok(tail) => Reply::Tail(codec::position(tail)),
                 Err(refused) => codec::refusal_reply(refused, meta.applied_index()),
             }

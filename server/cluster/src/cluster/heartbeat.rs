@@ -15,6 +15,7 @@ use crate::cluster::disks;
 use crate::cluster::leader::{Control, limited};
 use crate::cluster::registration::Registration;
 use crate::env::Env;
+use crate::holds::Holds;
 use crate::lifecycle::Lifecycle;
 use crate::lifecycle::condition::{Condition, Status};
 use crate::limits::Limits;
@@ -48,6 +49,7 @@ pub struct HeartbeatTask {
     pub lifecycle: Lifecycle,
     pub limits: Limits,
     pub space: Space,
+    pub holds: Holds,
 }
 
 /// The group has expired this registration, or another process has it.
@@ -218,6 +220,7 @@ impl HeartbeatTask {
             demands: limited::told(self.limits.demands()),
             limits: limited::digest(&self.limits, &self.meta),
             disk: disks::told(self.registration.owner.node, &self.space, &self.meta),
+            hold: self.holds.own(),
         }
     }
 
@@ -235,6 +238,8 @@ impl HeartbeatTask {
                 later_ms: clocks.later_ms,
             });
         }
+        self.holds
+            .hear(granted.hold, Duration::from_millis(granted.ttl_ms));
         self.limits.hear(limited::heard(&granted.demands));
         self.space
             .hear(self.registration.owner.node, disks::heard(&granted.disks));

@@ -30,6 +30,7 @@ use crate::cluster::leader::Control;
 use crate::cluster::ownership::Ownership;
 use crate::cluster::ownership::Parts;
 use crate::env::Env;
+use crate::holds::Holds;
 use crate::lifecycle::Lifecycle;
 use crate::limits::Limits;
 use crate::peer::directory::Peers;
@@ -144,6 +145,7 @@ pub struct Registrations {
     pub lifecycle: Lifecycle,
     pub limits: Limits,
     pub space: Space,
+    pub holds: Holds,
     pub margin: Duration,
     pub clock: CellClock,
     /// What channels are made with; each registration has a lease of its own.
@@ -212,6 +214,7 @@ impl Registrations {
             lifecycle: self.lifecycle.clone(),
             limits: self.limits.clone(),
             space: self.space.clone(),
+            holds: self.holds.clone(),
         };
         // The heartbeat goes on until the channels have stopped: what they still answer needs the lease.
         let (stop_owning, stop_heartbeat) = (CancellationToken::new(), CancellationToken::new());

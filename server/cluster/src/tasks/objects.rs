@@ -1,7 +1,8 @@
 //! Deletes segment objects that no segment names any more.
 //!
 //! The metadata list them as dead. After `grace` their bytes are deleted, then their rows. Before that the node renews
-//! its claim: a copy of the data directory from before their death would still need them.
+//! its claim: a copy of the data directory from before their death would still need them. A running backup
+//! postpones all this for the objects that it [holds](crate::holds).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +20,7 @@ use super::share::Share;
 use super::{rounds, tolerate_refusal};
 use crate::channel::claims::Claims;
 use crate::env::Env;
+use crate::holds::Holds;
 
 /// Time between two looks for dead objects.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -33,6 +35,7 @@ pub struct DeadObjects {
     pub meta: Meta,
     pub store: Arc<dyn ZoneStore>,
     pub claims: Claims,
+    pub holds: Holds,
     /// Time for readers that have begun with an object to finish.
     pub grace: Duration,
 }
@@ -53,7 +56,10 @@ impl DeadObjects {
         let grace_ms = u64::try_from(self.grace.as_millis()).unwrap_or(u64::MAX);
         let mut after = None;
         loop {
-            let page = state.dead_objects(after, PAGE)?;
+            let mut page = state.dead_objects(after, PAGE)?;
+            if let Some(held_after) = self.holds.keep_after() {
+                page.retain(|dead| dead.cursor.log_index() <= held_after);
+            }
             let Some(last) = page.last() else { return Ok(()) };
             after = Some(last.cursor);
             let now_ms = self.env.now_ms();

@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::share::Share;
 use crate::channel::claims::Claims;
+use crate::holds::Holds;
 use crate::space::Space;
 use crate::tasks::cell::{Cell, ObjectPath};
 use crate::tasks::sweep::{Remark, Scope, Sweep, SweepError, remove};
@@ -30,6 +31,7 @@ pub struct Sweeps {
     pub node: NodeId,
     pub cell: Cell,
     pub claims: Claims,
+    pub holds: Holds,
     /// Pause between two sweeps.
     pub interval: Duration,
     /// The same while the store's disk is full: what a crash has left may be the room that a flush needs. At least as long as
@@ -42,11 +44,19 @@ impl Sweeps {
     /// Runs until cancelled.
     pub async fn run(self, stop: CancellationToken) {
         stop.run_until_cancelled(async {
-            let mut suspects = BTreeSet::new();
+            let (mut suspects, mut found_at) = (BTreeSet::new(), 0);
             loop {
                 self.pause().await;
+                // They may have become orphans after a running backup began. This sweep finds them again.
+                if self
+                    .holds
+                    .keep_after()
+                    .is_some_and(|held_after| found_at > held_after)
+                {
+                    suspects.clear();
+                }
                 match self.sweep(&suspects).await {
-                    Ok(found) => suspects = found,
+                    Ok(found) => (suspects, found_at) = (found, self.cell.meta.applied_index()),
                     Err(error) => {
                         tracing::warn!(%error, "orphan sweep failed; will retry");
                     }
@@ -159,6 +169,7 @@ mod tests {
             node: NODE,
             cell: fixture.cell.clone(),
             claims: fixture.claims(),
+            holds: Holds::default(),
             interval: Duration::ZERO,
             interval_min: Duration::ZERO,
             space: Space::default(),

@@ -3,6 +3,7 @@
 
 pub mod args;
 mod audited;
+mod backup;
 pub mod client;
 pub mod maintenance;
 mod moves;

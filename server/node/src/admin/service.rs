@@ -23,11 +23,13 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
 use super::audited::Audited;
+use super::backup::{self, BackupEvents};
 use super::moves;
 use super::pb::{self, admin_server};
 use super::relay::Relay;
 use super::view::{self, Led, View};
 use crate::admin::maintenance::{Maintenance, SweepEvents, VerifyEvents};
+use crate::backup::Backups;
 use crate::cluster::heartbeat::told;
 use crate::cluster::leader::Control;
 use crate::cluster::leader::balance::{Change, MoveLog, Outcome};
@@ -36,6 +38,7 @@ use crate::frontend::traffic::Traffic;
 use crate::lifecycle::Lifecycle;
 use crate::peer::channels::Channels;
 use crate::zones::express::{ExpressZones, ZoneView};
+use crate::zones::redacted;
 use crate::zones::replace::{ReplaceError, unsettled};
 
 /// Time for a leader to confirm that it leads. Otherwise it says that it cannot.
@@ -43,6 +46,8 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Characters of an address that the audit keeps. No host name with a port is longer.
 const ADDRESS_LEN_MAX: usize = 260;
+/// The same for the URL of a store.
+const URL_LEN_MAX: usize = 1024;
 
 /// The parts of a started node that answer more than the metadata can.
 pub struct AdminParts {
@@ -57,6 +62,7 @@ pub struct AdminParts {
     pub moves: MoveLog,
     pub audit: Audit,
     pub traffic: Traffic,
+    pub backups: Backups,
 }
 
 /// How the service finds the node. Empty while the node starts, and after it has stopped.
@@ -492,6 +498,17 @@ impl admin_server::Admin for AdminService {
         } else {
             begun.await
         }
+    }
+
+    type CreateBackupStream = BackupEvents;
+
+    async fn create_backup(&self, request: Request<pb::CreateBackupRequest>) -> RpcResult<BackupEvents> {
+        let (node, own) = (self.node()?, self.own()?);
+        let audited = self.audited(&request);
+        let pb::CreateBackupRequest { url } = request.into_inner();
+        let arguments = json!({"to": format!("{:.URL_LEN_MAX$}", redacted(&url))});
+        let begun = async { backup::create(&node.backups, own, &url).map(Response::new) };
+        audited.change("backup-create", arguments, begun).await
     }
 
     type SweepStream = SweepEvents;

@@ -14,6 +14,7 @@ impl Settings {
             all.cluster_tls_ca.is_some() && all.cluster_tls_cert.is_some() && all.cluster_tls_key.is_some();
         let cluster = (all.cluster_addr.is_some(), "--cluster-addr");
         let express = (all.express.is_some(), "--express");
+        let backup = (all.backup.is_some(), "--backup");
         let tokens = (all.auth == Some(AuthMode::Tokens), "--auth tokens");
         let tls = (
             tls,
@@ -49,6 +50,8 @@ impl Settings {
             ("express-near", self.express_near.is_some(), express),
             ("express-replace", self.express_replace.is_some(), express),
             ("express-linger", self.express_linger.is_some(), express),
+            ("backup-every", self.backup_every.is_some(), backup),
+            ("backup-keep", self.backup_keep.is_some(), backup),
             ("root-token-file", self.root_token_file.is_some(), tokens),
             ("root-token", self.root_token.is_some(), tokens),
             ("auth-grace", self.auth_grace.is_some(), tokens),

@@ -14,10 +14,12 @@ use millrace_wal::segment::CHAIN_ENTRIES_MAX;
 use serde::Deserialize;
 
 use crate::auth::Secret;
+use crate::backup::Schedule;
 use crate::space::SpaceOptions;
 use crate::text_file;
 
 mod auth;
+mod backup;
 mod cluster;
 mod cors;
 mod express;
@@ -623,6 +625,34 @@ pub struct Settings {
     #[serde(default, with = "humantime_serde::option")]
     pub stop_timeout: Option<Duration>,
 
+    /// Target of scheduled backups: s3://BUCKET/PREFIX, file:///DIR or another URL as for --store
+    ///
+    /// Must be separate from the store, the Express zones and the data directory. A cluster's leader makes the
+    /// backups, so set the same value on every voter, and use a directory only if all of them share it. If any
+    /// MILLRACE_BACKUP_AWS_* variable is set, these replace all AWS_* variables for the target; likewise for
+    /// GOOGLE_* and AZURE_*. Without this setting, backups are made only by `millrace backup create`.
+    #[arg(long, value_name = "URL", env = "MILLRACE_BACKUP", hide_env_values = true,
+          help_heading = "Backup", hide_short_help = true)]
+    pub backup: Option<String>,
+
+    /// Time from the start of one scheduled backup to the start of the next [default: 1h]
+    ///
+    /// From 1s to 365d. Counted from the newest backup in the target, so restarts and elections do not
+    /// change it. Requires --backup.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_BACKUP_EVERY",
+          value_parser = humantime::parse_duration, help_heading = "Backup", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub backup_every: Option<Duration>,
+
+    /// How long backups in the scheduled target are kept [default: 30d]
+    ///
+    /// Older ones are pruned after each scheduled backup, including those made by hand. The newest is always
+    /// kept. Requires --backup.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_BACKUP_KEEP",
+          value_parser = humantime::parse_duration, help_heading = "Backup", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub backup_keep: Option<Duration>,
+
     /// Log level or filter [default: info,openraft=warn,object_store=warn]
     ///
     /// A level (error, warn, info, debug or trace) or a per-module filter. For example,
@@ -782,6 +812,8 @@ pub struct NodeConfig {
     pub deletion_grace: Duration,
     pub finalize_after: FinalizeAfter,
     pub stop_timeout: Duration,
+    /// `None`: no backups are scheduled.
+    pub backup: Option<Schedule>,
     /// `None`: nothing is traced.
     pub traces: Option<TracesConfig>,
 }
@@ -804,6 +836,7 @@ impl NodeConfig {
         let express = express::resolve(&settings, cluster.as_ref())?;
         let cors = cors::resolve(&settings)?;
         let traces = traces::resolve(&settings)?;
+        let backup = backup::resolve(&settings)?;
         let token_settings = auth::token_settings(&settings);
         let auth = auth::resolve(&settings);
         let auth_grace = auth::grace(&settings)?;
@@ -919,6 +952,7 @@ impl NodeConfig {
             deletion_grace: settings.deletion_grace.unwrap_or(Duration::from_secs(10)),
             finalize_after: settings.finalize_after.unwrap_or_default(),
             stop_timeout: settings.stop_timeout.unwrap_or(Duration::from_secs(10)),
+            backup,
             traces,
             data_dir,
             metadata,
@@ -926,6 +960,7 @@ impl NodeConfig {
             store,
             express,
         };
+        backup::check(&config)?;
         Ok(config)
     }
 

@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admin::maintenance::Maintenance;
 use crate::admin::service::AdminParts;
+use crate::backup::Backups;
 use crate::channel::lease::Lease;
 use crate::channel::recovery::RecoveryError;
 use crate::channel::state::ChannelLimits;
@@ -72,6 +73,7 @@ pub(super) struct TakingOver<'a> {
     pub lifecycle: &'a Lifecycle,
     pub traffic: &'a Traffic,
     pub tracer: &'a Tracer,
+    pub backups: &'a Backups,
     pub parts: Parts,
 }
 
@@ -162,6 +164,7 @@ impl TakingOver<'_> {
             moves,
             audit: self.frontend.audit().clone(),
             traffic: self.traffic.clone(),
+            backups: self.backups.clone(),
         }
     }
 
@@ -212,6 +215,7 @@ impl TakingOver<'_> {
             lifecycle: self.lifecycle.clone(),
             limits: self.frontend.limits().clone(),
             space: self.basis.space.clone(),
+            holds: self.basis.holds.clone(),
             margin: settings.lease.margin,
             clock: self.basis.clock.clone(),
             parts: self.parts,

@@ -1,10 +1,12 @@
 //! What can be said of a node's settings without starting it.
 
+use millrace_wal::Use;
+
 use super::NodeError;
 use super::access::AccessError;
 use crate::auth::root;
 use crate::cluster::identity;
-use crate::config::{AuthConfig, ExpressZone, NodeConfig};
+use crate::config::{AuthConfig, ConfigError, ExpressZone, NodeConfig};
 use crate::env::Env;
 use crate::frontend::traffic::access_log;
 use crate::limits;
@@ -46,6 +48,10 @@ pub fn check(config: &NodeConfig, env: &Env) -> Result<(), NodeError> {
             url: redacted(url),
             cause,
         })?;
+    }
+    if let Some(schedule) = config.backup.as_ref().filter(|it| !it.url.starts_with("file:")) {
+        let opened = env.stores.open_backup(&schedule.url, Use::Together);
+        opened.map_err(|error| ConfigError::Invalid(format!("invalid backup setting: {error}")))?;
     }
     Ok(())
 }

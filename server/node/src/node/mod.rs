@@ -40,6 +40,7 @@ pub use self::check::check;
 pub use self::warnings::warnings;
 use crate::admin::relay::Relay;
 use crate::auth::Auth;
+use crate::backup::Backups;
 use crate::channel::claims::{ClaimError, Claims};
 use crate::channel::losses::{LossError, Survey};
 use crate::channel::recovery::RecoveryError;
@@ -59,6 +60,7 @@ use crate::frontend::service::Frontend;
 use crate::frontend::service::ServiceParts;
 use crate::frontend::traffic::Traffic;
 use crate::frontend::web::{self, HttpOptions};
+use crate::holds::Holds;
 use crate::lifecycle::Lifecycle;
 use crate::limits::Limits;
 use crate::memory::Memory;
@@ -164,6 +166,7 @@ pub struct Node {
     usage: Arc<Reports>,
     express: Option<ExpressZones>,
     claims: Claims,
+    backups: Backups,
     lifecycle: Lifecycle,
     http: Server,
     traffic: Traffic,
@@ -186,6 +189,7 @@ pub(crate) struct Basis {
     pub clock: CellClock,
     pub meta: Meta,
     pub space: Space,
+    pub holds: Holds,
     pub certificates: Certificates,
 }
 
@@ -242,6 +246,7 @@ impl Node {
             clock: membership.clock(&env, data_dir.as_ref()),
             env,
             meta: meta.clone(),
+            holds: Holds::new(space.clone(), membership.in_cluster()),
             space,
             certificates,
         };
@@ -359,7 +364,9 @@ impl Node {
             let claims = storage.claims.clone();
             tasks.spawn(async move { drop(claims.renew(Duration::MAX).await) });
         }
+        let (backups, backup_orders) = Backups::new(stop.tasks.clone());
         let taking_over = TakingOver {
+            backups: &backups,
             basis: &basis,
             config: &config,
             stores: &stores,
@@ -417,6 +424,7 @@ impl Node {
         http.register(&mut registry);
         lifecycle.register(&mut registry);
         space.register(&mut registry);
+        backups.register(config.backup.as_ref().map(|it| it.every), &mut registry);
         env.process.register(&mut registry);
         if let Some(express) = &stores.express {
             express.register(&mut registry);
@@ -437,6 +445,7 @@ impl Node {
             policy,
             space: space.clone(),
             limits: frontend.limits().clone(),
+            backups: backups.clone(),
         };
         tasks.spawn(Watch::new(watched, basis.certificates.clone(), &config).run());
         let options = HttpOptions {
@@ -475,6 +484,7 @@ impl Node {
             channels: channels.clone(),
         };
         upkeep.spawn(&mut tasks, &stop.tasks);
+        upkeep.back_up(backup_orders, &mut tasks);
         let usage = upkeep.report_usage(usage, stored, &mut tasks, &stop.tasks);
         lifecycle.set_ready();
         let store = config.store.as_deref().map_or("none".to_owned(), zones::redacted);
@@ -488,6 +498,7 @@ impl Node {
             usage,
             express,
             claims,
+            backups,
             lifecycle,
             http,
             traffic,
@@ -527,6 +538,11 @@ impl Node {
     /// The Express zones; `None` if the node has none.
     pub fn express(&self) -> Option<&ExpressZones> {
         self.express.as_ref()
+    }
+
+    /// Makes backups of the cell.
+    pub fn backups(&self) -> &Backups {
+        &self.backups
     }
 
     fn is_frontend(&self) -> bool {
@@ -611,6 +627,8 @@ impl Node {
         if leaves {
             frontend::leave(&self.meta, self.meta.node()).await;
         }
+        // A canceled backup tells its target so.
+        self.backups.stopped().await;
         self.stop.serving.cancel();
         self.tasks.shutdown().await;
         self.meta.shutdown().await;

@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use crate::backup::{Orders, Runner};
 use crate::config::NodeConfig;
 use crate::node::Basis;
 use crate::node::storage::Storage;
@@ -86,6 +87,21 @@ impl Upkeep<'_> {
         tasks.spawn(finalizing(self.basis, self.config).run(stop.clone()));
     }
 
+    /// Makes the backups that are asked for, and the scheduled ones.
+    pub fn back_up(&self, orders: Orders, tasks: &mut JoinSet<()>) {
+        let runner = Runner {
+            cell: self.cell(),
+            env: self.basis.env.clone(),
+            clock: self.basis.clock.clone(),
+            channels: self.channels.clone(),
+            holds: self.basis.holds.clone(),
+            own: self.config.own_places(),
+            flush_interval: self.config.flush.interval,
+            schedule: self.config.backup.clone(),
+        };
+        tasks.spawn(runner.run(orders));
+    }
+
     /// Reports what was used, each minute or as often as there is housekeeping. The rest is for the node to report when it
     /// ends.
     pub fn report_usage(
@@ -154,6 +170,7 @@ impl Upkeep<'_> {
             meta: basis.meta.clone(),
             store: self.stores.segments.store.clone(),
             claims: self.storage.claims.clone(),
+            holds: basis.holds.clone(),
             grace: config.trims.readers,
         };
         tasks.spawn(dead_objects.run(stop.clone()));
@@ -161,6 +178,7 @@ impl Upkeep<'_> {
             node: basis.node,
             cell: self.cell(),
             claims: self.storage.claims.clone(),
+            holds: basis.holds.clone(),
             interval: self.sweep_interval(),
             interval_min: config.trims.readers.max(SWEEP_INTERVAL_MIN),
             space: basis.space.clone(),

@@ -19,6 +19,7 @@ pub(super) fn log(config: &NodeConfig, requires_tokens: bool) {
 
 fn warnings_for(config: &NodeConfig, requires_tokens: bool) -> Vec<String> {
     let mut warnings = open_ports(config, requires_tokens);
+    warnings.extend(backup_directory(config));
     if !requires_tokens {
         warnings.extend(unused_token_settings(config));
         if matches!(config.cors, Cors::AnyOrigin | Cors::Mirror) {
@@ -30,6 +31,15 @@ fn warnings_for(config: &NodeConfig, requires_tokens: bool) -> Vec<String> {
         }
     }
     warnings
+}
+
+fn backup_directory(config: &NodeConfig) -> Option<String> {
+    let schedule = config.backup.as_ref().filter(|_| config.cluster.is_some())?;
+    schedule.url.starts_with("file:").then(|| {
+        "backup is a directory, and each backup goes to the machine of the current leader: mount the same \
+         shared file system there on every voter, or use a bucket"
+            .to_owned()
+    })
 }
 
 /// Ports that other hosts can reach, and what they can do there.

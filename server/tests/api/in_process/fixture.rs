@@ -10,12 +10,14 @@ use millrace_api::name::{BasinName, StreamName};
 use millrace_api::proto;
 use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
 use millrace_raft::group::Meta;
+use millrace_server::backup::Backups;
 use millrace_server::channel::message::AppendAck;
 use millrace_server::config::{NodeConfig, Settings};
 use millrace_server::env::{Env, Stores};
 use millrace_server::error::ServiceError;
 use millrace_server::frontend::service::types::{CreateBasin, CreateStream};
 use millrace_server::frontend::service::{Frontend, ReadSession};
+use millrace_server::lifecycle::Lifecycle;
 use millrace_server::node::{Ended, Node};
 use millrace_wal::{StoreError, ZoneStore};
 use tokio::sync::oneshot;
@@ -25,7 +27,9 @@ use tokio::task::JoinHandle;
 pub struct Running {
     pub frontend: Arc<Frontend>,
     pub basin: BasinName,
-    meta: Meta,
+    pub meta: Meta,
+    pub backups: Backups,
+    pub lifecycle: Lifecycle,
     stop: oneshot::Sender<()>,
     ended: JoinHandle<Ended>,
 }
@@ -46,6 +50,7 @@ impl Running {
         let config = NodeConfig::resolve(settings).expect("a valid configuration");
         let node = Node::start(config, env).await.expect("the node starts");
         let (frontend, meta) = (node.frontend().clone(), node.meta().clone());
+        let (backups, lifecycle) = (node.backups().clone(), node.lifecycle().clone());
         let basin = BasinName::new("in-process").unwrap();
         frontend
             .ensure_basin(basin.clone(), CreateBasin::default())
@@ -57,6 +62,8 @@ impl Running {
             frontend,
             basin,
             meta,
+            backups,
+            lifecycle,
             stop,
             ended,
         }

@@ -1,5 +1,6 @@
 //! A node without a network between: races and turns that are hard to bring about from outside.
 
+mod backups;
 mod chains;
 mod channels;
 mod clocks;

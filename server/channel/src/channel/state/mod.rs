@@ -574,6 +574,18 @@ impl ChannelState {
         }
     }
 
+    /// The durable tail, or a refusal. If no flush has taken the stream up to there, the next one begins as soon as it can.
+    pub fn flush_through_tail(&mut self, stream: StreamId) -> Result<StreamPosition, Refusal> {
+        let streamlet = self.streams.get(&stream).ok_or(Refusal::NotHere { applied: 0 })?;
+        if streamlet.closing {
+            return Err(Refusal::Deleting);
+        }
+        if !streamlet.is_cut() {
+            self.unflushed.flush_soon();
+        }
+        Ok(streamlet.tail())
+    }
+
     /// Takes over the stream's configuration and trim point from the metadata.
     pub fn refresh(&mut self, stream: StreamId, config: ResolvedStreamConfig, trim: SeqNum) {
         if let Some(streamlet) = self.streams.get_mut(&stream) {

@@ -220,8 +220,8 @@ impl Pending {
                     Waiting::Read { reply, channel, span },
                 )
             }
-            Request::CheckTail { reply, .. } => (
-                link_request::Request::CheckTail(pb::CheckTail {}),
+            Request::CheckTail { reply, flush, .. } => (
+                link_request::Request::CheckTail(pb::CheckTail { flush }),
                 Waiting::CheckTail(reply),
             ),
             Request::Refresh { reply, applied, .. } => (

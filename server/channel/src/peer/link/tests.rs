@@ -47,6 +47,7 @@ fn check_tail(pending: &mut Pending, channel: ChannelId) -> (Tail, u64) {
     let request = Request::CheckTail {
         stream: StreamId(1),
         known_at: 0,
+        flush: false,
         reply,
     };
     let (_, id) = pending.add(Outgoing { channel, request }).unwrap();

@@ -98,6 +98,8 @@ struct Report {
     /// The digest of its limits.
     limits: Option<u64>,
     disk: Option<pb::ZoneDisk>,
+    /// See [`crate::holds`].
+    hold: Option<u64>,
 }
 
 impl Report {
@@ -112,6 +114,7 @@ impl Report {
             demands: limited::heard(&request.demands),
             limits: request.limits,
             disk: request.disk,
+            hold: request.hold,
         }
     }
 
@@ -457,6 +460,10 @@ impl Control {
         let others = others.filter(|_| !planted(Bug::RateUnshared));
         let others = others.map(|(_, report)| &report.demands);
         let demands = limited::of_others(&term.reports[&node].demands, others);
+        // A hold ends with its node's lease.
+        let recent = term.reports.values();
+        let recent = recent.filter(|report| now.duration_since(report.at) < self.shared.timing.ttl);
+        let hold = recent.filter_map(|report| report.hold).min();
         let wanted = term.placement.get(&node).into_iter().flatten();
         Ok(Answer::Granted(pb::Granted {
             ttl_ms: u64::try_from(self.shared.timing.ttl.as_millis()).unwrap_or(u64::MAX),
@@ -478,6 +485,7 @@ impl Control {
             }),
             demands: limited::told(demands),
             disks: term.reports.values().filter_map(|report| report.disk).collect(),
+            hold,
             tokens_required: meta.state().security()?.is_some_and(|security| security.tokens),
         }))
     }

@@ -24,12 +24,14 @@ use tokio::time::{Instant, sleep};
 use tracing::Level;
 
 use self::tracker::{Change, Sighting, Tracker};
+use crate::backup::Backups;
 use crate::channel::wals::Wals;
 use crate::clock::CellClock;
 use crate::cluster::leader::Control;
 use crate::config::NodeConfig;
 use crate::env::Env;
 use crate::lifecycle::Lifecycle;
+use crate::lifecycle::condition::BACKUP_FAILING;
 use crate::limits::Limits;
 use crate::node::certificates::Certificates;
 use crate::peer::channels::Channels;
@@ -59,6 +61,7 @@ pub struct Sources {
     pub policy: Option<Policy>,
     pub space: Space,
     pub limits: Limits,
+    pub backups: Backups,
 }
 
 /// Watches over a node.
@@ -104,6 +107,8 @@ impl Watch {
         seen.extend(self.see_stores());
         seen.extend(self.see_machine());
         seen.extend(self.see_limits());
+        let trouble = self.of.backups.trouble();
+        seen.extend(trouble.map(|why| Sighting::new(&BACKUP_FAILING, why)));
         seen
     }
 

@@ -95,6 +95,26 @@ fn a_flush_takes_what_is_durable_and_nothing_that_is_on_its_way() {
 }
 
 #[test]
+fn a_backup_gets_the_durable_tail_and_a_flush_unless_one_has_taken_that() {
+    let mut channel = forgetful(u64::MAX);
+    let now = channel.now;
+    let tail = |channel: &mut Channel| channel.state.flush_through_tail(STREAM).unwrap().seq_num;
+    let is_due = |channel: &mut Channel| channel.state.flush_deadline(now) == Some(now);
+    assert_eq!(tail(&mut channel), 0);
+    channel.acknowledged(one("a"));
+    assert!(!is_due(&mut channel), "there was nothing to flush");
+    assert_eq!(tail(&mut channel), 1);
+    assert!(is_due(&mut channel));
+
+    let first = channel.begin_flush();
+    channel.acknowledged(one("b"));
+    let _not_durable = channel.append(one("c"));
+    assert_eq!(tail(&mut channel), 2);
+    channel.state.flushed(first.seq, 77);
+    assert!(is_due(&mut channel), "the flush under way began too early");
+}
+
+#[test]
 fn readers_are_sent_to_segments_for_what_is_flushed_and_to_chunks_for_the_rest() {
     let mut channel = forgetful(u64::MAX);
     for body in ["a", "b", "c"] {

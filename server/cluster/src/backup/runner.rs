@@ -1,0 +1,243 @@
+//! The task that makes a node's backups, one at a time: those that operators ask for and, while the node leads, the
+//! scheduled ones.
+
+use std::convert::Infallible;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use millrace_wal::Use;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tracing::field::Empty;
+use tracing::info_span;
+
+use super::archive::Archive;
+use super::create::{Creation, unless_canceled};
+use super::handle::{Order, Stats};
+use super::prune::{PruneOptions, prune};
+use super::{BackupError, Created, Orders, OwnPlaces, Progress, Schedule};
+use crate::clock::CellClock;
+use crate::deadline::sleep_until;
+use crate::env::Env;
+use crate::holds::Holds;
+use crate::peer::channels::Channels;
+use crate::tasks::cell::Cell;
+use crate::traces::{Traced, WORK};
+use crate::zones::redacted;
+
+pub struct Runner {
+    pub cell: Cell,
+    pub env: Env,
+    pub clock: CellClock,
+    pub channels: Channels,
+    pub holds: Holds,
+    pub own: OwnPlaces,
+    /// After this time, owners of an earlier release flush by themselves.
+    pub flush_interval: Duration,
+    pub schedule: Option<Schedule>,
+}
+
+/// The schedule on the node that leads.
+#[derive(Clone, Copy)]
+struct Timetable {
+    due: Instant,
+    /// In a row.
+    failures: u32,
+}
+
+impl Runner {
+    /// Runs until the token of the [`Backups`](super::Backups) is cancelled.
+    pub fn run(self, orders: Orders) -> BoxFuture<'static, ()> {
+        Box::pin(self.serve(orders))
+    }
+
+    async fn serve(self, orders: Orders) {
+        let Orders {
+            mut queue,
+            stats,
+            stop,
+        } = orders;
+        let mut leadership = self.cell.meta.leadership();
+        let mut timetable: Option<Timetable> = None;
+        loop {
+            let leads = leadership.borrow_and_update().leads;
+            let schedule = self.schedule.as_ref().filter(|_| leads);
+            timetable = schedule.map(|schedule| {
+                timetable.unwrap_or_else(|| Timetable {
+                    due: Instant::now() + schedule.first_pause(),
+                    failures: 0,
+                })
+            });
+            if schedule.is_none() {
+                *stats.trouble.lock() = None;
+            }
+            let due = timetable.map(|timetable| timetable.due);
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                Some(order) = queue.recv() => self.carry_out(order, &stats).await,
+                Ok(()) = leadership.changed() => {}
+                () = sleep_until(due) => {
+                    if let Some((schedule, before)) = schedule.zip(timetable) {
+                        timetable = self.keep_schedule(schedule, before.failures, &stats, &stop).await;
+                    }
+                }
+            }
+        }
+    }
+
+    async fn carry_out(&self, order: Order, stats: &Stats) {
+        let created = async {
+            let archive = unless_canceled(&order.cancel, self.open(&order.url)).await?;
+            self.create(&archive, &order.url, &order.progress, stats, &order.cancel)
+                .await
+        };
+        let created = created.await;
+        let to = redacted(&order.url);
+        match &created {
+            Ok(_) => {}
+            Err(BackupError::Canceled) => tracing::info!(to, "backup canceled"),
+            Err(error) => {
+                stats.failures.inc();
+                tracing::warn!(to, %error, "backup failed");
+            }
+        }
+        drop(order.result.send(created));
+    }
+
+    /// Makes a backup if one is due. `None` if the node stopped leading: the next leader uses what was copied.
+    async fn keep_schedule(
+        &self,
+        schedule: &Schedule,
+        failures: u32,
+        stats: &Stats,
+        stop: &CancellationToken,
+    ) -> Option<Timetable> {
+        let cancel = stop.child_token();
+        let done = tokio::select! {
+            biased;
+            never = self.cancel_when_deposed(&cancel) => match never {},
+            done = self.back_up_if_due(schedule, stats, &cancel) => done,
+        };
+        let (pause, failures) = match done {
+            Ok(began_ms) => (schedule.pause_after(began_ms, self.clock.records_ms()), 0),
+            Err(BackupError::Canceled) => return None,
+            Err(error) => {
+                let to = redacted(&schedule.url);
+                tracing::warn!(to, %error, "scheduled backup failed; will retry");
+                stats.failures.inc();
+                *stats.trouble.lock() = Some(format!("the scheduled backup to {to} failed: {error}"));
+                let failures = failures.saturating_add(1);
+                (schedule.pause_after_failures(failures), failures)
+            }
+        };
+        let due = Instant::now() + pause;
+        Some(Timetable { due, failures })
+    }
+
+    async fn cancel_when_deposed(&self, cancel: &CancellationToken) -> Infallible {
+        let mut leadership = self.cell.meta.leadership();
+        if leadership.wait_for(|now| !now.leads).await.is_ok() {
+            cancel.cancel();
+        }
+        std::future::pending().await
+    }
+
+    /// Returns when the newest backup began.
+    async fn back_up_if_due(
+        &self,
+        schedule: &Schedule,
+        stats: &Stats,
+        cancel: &CancellationToken,
+    ) -> Result<u64, BackupError> {
+        let archive = unless_canceled(cancel, self.open(&schedule.url)).await?;
+        let cell_id = self.cell.meta.state().cell_id()?;
+        let newest = unless_canceled(cancel, archive.newest()).await?;
+        // The backup itself says what is wrong with the target of another cell.
+        if let Some(newest) = newest.filter(|newest| Some(newest.cell) == cell_id) {
+            stats.newest_ms.store(newest.began_ms, Relaxed);
+            let pause = schedule.pause_after(newest.began_ms, self.clock.records_ms());
+            if !pause.is_zero() {
+                *stats.trouble.lock() = None;
+                return Ok(newest.began_ms);
+            }
+        }
+        let progress = watch::Sender::new(Progress::default());
+        let created = self.create(&archive, &schedule.url, &progress, stats, cancel);
+        let began_ms = created.await?.manifest.began_ms;
+        let options = PruneOptions {
+            keep: schedule.keep,
+            now_ms: self.clock.earlier_ms().unwrap_or(0),
+            dry_run: false,
+        };
+        let trouble = match unless_canceled(cancel, prune(&archive, options)).await {
+            Ok(pruned) => {
+                if !pruned.removed.is_empty() {
+                    tracing::info!(backups = pruned.removed.len(), "pruned old backups");
+                }
+                None
+            }
+            Err(BackupError::Canceled) => None,
+            Err(error) => {
+                stats.failures.inc();
+                let to = redacted(&schedule.url);
+                Some(format!(
+                    "the backup to {to} succeeded, but pruning failed: {error}"
+                ))
+            }
+        };
+        *stats.trouble.lock() = trouble;
+        Ok(began_ms)
+    }
+
+    async fn open(&self, url: &str) -> Result<Archive, BackupError> {
+        let (own, stores, url) = (self.own.clone(), self.env.stores.clone(), url.to_owned());
+        // A directory may be on a network file system that hangs.
+        let opened = self.env.blocking.run(move || {
+            Ok(own.check(&url).and_then(|()| {
+                let opened = stores.open_backup(&url, Use::Together);
+                opened.map_err(|error| BackupError::Target {
+                    url: redacted(&url),
+                    why: error.to_string(),
+                })
+            }))
+        });
+        let store = opened.await??;
+        Ok(Archive::new(store, &self.env))
+    }
+
+    async fn create(
+        &self,
+        archive: &Archive,
+        url: &str,
+        progress: &watch::Sender<Progress>,
+        stats: &Stats,
+        cancel: &CancellationToken,
+    ) -> Result<Created, BackupError> {
+        let to = redacted(url);
+        tracing::info!(to, "backup started");
+        let span = info_span!(target: WORK, parent: None, "backup",
+            millrace.backup = Empty, millrace.objects = Empty, millrace.bytes = Empty);
+        let creation = Creation {
+            runner: self,
+            archive,
+            progress,
+            copied_bytes: &stats.copied_bytes,
+        };
+        stats.is_running.store(true, Relaxed);
+        let created = creation.run(cancel).traced(span.clone()).await;
+        stats.is_running.store(false, Relaxed);
+        let created = created?;
+        let (id, objects, bytes) = (created.manifest.id, created.copied_objects, created.copied_bytes);
+        span.record("millrace.backup", tracing::field::display(id));
+        span.record("millrace.objects", objects as i64);
+        span.record("millrace.bytes", bytes as i64);
+        stats.completed.inc();
+        stats.newest_ms.store(created.manifest.began_ms, Relaxed);
+        tracing::info!(to, %id, copied_objects = objects, copied_bytes = bytes, took = ?created.took,
+            "backup complete");
+        Ok(created)
+    }
+}

@@ -1,0 +1,208 @@
+//! Backups of a standalone node while it serves.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use millrace_server::backup::BackupError;
+use millrace_server::backup::verify::verify;
+use millrace_server::config::{MetadataMode, Settings};
+use millrace_server::env::Env;
+use millrace_wal::fault::{Cut, Fault, Faults, Gate, Op, Rule};
+use tokio::time::sleep;
+
+use crate::backed_up::Target;
+use crate::in_process::fixture::{Running, stream};
+use crate::in_process::segments::{eventually, files, hasty};
+use crate::in_process::zones::{ZONES, Zones};
+use crate::stored::Stored;
+
+/// Only a backup causes a flush.
+fn no_flushes(settings: &mut Settings) {
+    settings.flush_interval = Some(Duration::from_secs(3600));
+    settings.housekeeping_interval = Some(Duration::from_secs(3600));
+}
+
+/// A node with one record in the stream `s`. The faults apply to its store and to targets.
+async fn with_a_record(dir: &Path, change: impl FnOnce(&mut Settings)) -> (Running, Faults) {
+    let faults = Faults::new(1);
+    let env = Env {
+        stores: Arc::new(Stored(faults.clone())),
+        ..Env::system()
+    };
+    let node = Running::start_in(dir, env, change).await;
+    node.create(&stream("s")).await.unwrap();
+    node.append(&stream("s"), &[b"one"]).await.unwrap();
+    (node, faults)
+}
+
+fn stall(faults: &Faults, op: Op, prefix: &'static str) -> Gate {
+    let rule = Rule::new(Fault::None).op(op);
+    faults.stall(rule.key(move |key| key.starts_with(prefix)), false)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_has_unflushed_records_and_the_next_copies_only_new_ones() {
+    for metadata in [MetadataMode::Disk, MetadataMode::Store] {
+        let (dir, target, name) = (tempfile::tempdir().unwrap(), Target::new(), stream("s"));
+        let node = Running::start_in(&dir.path().join("data"), Env::system(), |settings| {
+            no_flushes(settings);
+            settings.metadata = Some(metadata);
+            settings.store = Some(format!("file://{}/store", dir.path().display()));
+        });
+        let node = node.await;
+        node.create(&name).await.unwrap();
+        node.append(&name, &[b"one", b"two"]).await.unwrap();
+        assert_eq!(node.flushed_records(&name), 0);
+        let first = node.backups.create(&target.url).await.unwrap();
+        assert_eq!((first.copied_objects, first.rounds), (1, 1));
+
+        let unchanged = node.backups.create(&target.url).await.unwrap();
+        assert_eq!((unchanged.copied_objects, unchanged.copied_bytes), (0, 0));
+        assert_eq!(unchanged.manifest.object_bytes, first.copied_bytes);
+
+        node.append(&name, &[b"three"]).await.unwrap();
+        let third = node.backups.create(&target.url).await.unwrap();
+        assert_eq!((third.copied_objects, third.manifest.objects), (1, 2));
+        let restored = target.bodies(&unchanged.manifest, &node.basin, &name).await;
+        assert_eq!(restored, ["one", "two"]);
+        let restored = target.bodies(&third.manifest, &node.basin, &name).await;
+        assert_eq!(restored, ["one", "two", "three"]);
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_target_in_the_data_directory_is_refused_and_not_created() {
+    let dir = tempfile::tempdir().unwrap();
+    let (node, _) = with_a_record(dir.path(), no_flushes).await;
+    let inside = dir.path().join("store/backups");
+    let refused = node.backups.create(&format!("file://{}", inside.display())).await;
+    assert!(matches!(refused, Err(BackupError::Target { .. })), "{refused:?}");
+    assert!(!inside.exists());
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_ends_when_its_caller_leaves_or_its_node_stops() {
+    let (dir, target) = (tempfile::tempdir().unwrap(), Target::new());
+    let (node, faults) = with_a_record(dir.path(), no_flushes).await;
+    let reads = stall(&faults, Op::Get, "segments/");
+    let left = node.backups.start(&target.url).unwrap();
+    let mut stopped = node.backups.start(&target.url).unwrap();
+    reads.reached(1).await;
+    drop(left);
+    reads.reached(2).await;
+    node.stop().await;
+    let ended = stopped.finish().await;
+    assert!(matches!(ended, Err(BackupError::Canceled)), "{ended:?}");
+    let listing = target.archive().list().await.unwrap();
+    assert!(listing.backups.is_empty() && listing.unfinished.is_empty());
+}
+
+/// Deletes the stream while a backup is about to read its object. `is_held`: the object is left to the node.
+async fn rounds_of_a_backup_beside_a_deletion(is_held: bool) -> u32 {
+    let (dir, target) = (tempfile::tempdir().unwrap(), Target::new());
+    let (node, faults) = with_a_record(dir.path(), hasty).await;
+    let reads = stall(&faults, Op::Get, "segments/");
+    let mut running = node.backups.start(&target.url).unwrap();
+    reads.reached(1).await;
+    node.frontend
+        .delete_stream(&node.basin, &stream("s"))
+        .await
+        .unwrap();
+    eventually("the object is dead", async || {
+        !node.meta.state().dead_objects(None, 1).unwrap().is_empty()
+    })
+    .await;
+    if is_held {
+        // Longer than garbage collection would take.
+        sleep(Duration::from_secs(3)).await;
+    } else {
+        std::fs::remove_file(&files(dir.path(), "segments")[0]).unwrap();
+    }
+    reads.open();
+    let created = running.finish().await.unwrap();
+    assert_eq!(created.manifest.objects, u64::from(is_held));
+    let checked = verify(&target.archive(), &created.manifest, None, &|_| {}).await;
+    assert_eq!(checked.unwrap().broken, 0);
+    eventually("the hold has ended", async || {
+        files(dir.path(), "segments").is_empty()
+    })
+    .await;
+    node.stop().await;
+    created.rounds
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn objects_are_kept_until_the_backup_has_them() {
+    assert_eq!(rounds_of_a_backup_beside_a_deletion(true).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_takes_newer_metadata_if_an_object_was_deleted_all_the_same() {
+    assert_eq!(rounds_of_a_backup_beside_a_deletion(false).await, 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_finds_the_good_copy_beside_a_damaged_and_a_dark_replica_store() {
+    let (dir, zones, name) = (tempfile::tempdir().unwrap(), Zones::new(), stream("s"));
+    let node = Running::start_in(dir.path(), zones.env(), |settings| {
+        no_flushes(settings);
+        settings.store = Some("none".into());
+        settings.express = Some(ZONES.into());
+    });
+    let node = node.await;
+    node.create(&name).await.unwrap();
+    node.append(&name, &[b"one"]).await.unwrap();
+    node.backups.create(&Target::new().url).await.unwrap();
+    eventually("all zones have the object", async || {
+        !zones.zone(1).keys("segments/").await.is_empty() && !zones.zone(3).keys("segments/").await.is_empty()
+    })
+    .await;
+    for key in zones.zone(1).keys("segments/").await {
+        zones
+            .zone(1)
+            .store
+            .overwrite(&key, Bytes::from_static(b"damaged"));
+    }
+    zones.zone(2).faults.cut(Cut::Refusing);
+    let target = Target::new();
+    let created = node.backups.create(&target.url).await.unwrap();
+    assert_eq!(created.copied_objects, 1);
+    let checked = verify(&target.archive(), &created.manifest, None, &|_| {}).await;
+    assert_eq!(checked.unwrap().broken, 0);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_schedule_reports_a_bad_target_recovers_and_prunes() {
+    let (dir, target) = (tempfile::tempdir().unwrap(), Target::new());
+    let stray = Path::new(target.url.trim_start_matches("file://")).join("stray");
+    std::fs::write(&stray, "not a backup").unwrap();
+    let (node, _) = with_a_record(dir.path(), |settings| {
+        no_flushes(settings);
+        settings.backup = Some(target.url.clone());
+        settings.backup_every = Some(Duration::from_secs(1));
+        settings.backup_keep = Some(Duration::ZERO);
+    })
+    .await;
+    let is_failing = || {
+        let conditions = node.lifecycle.conditions();
+        conditions.iter().any(|it| it.rule.name == "backup_failing")
+    };
+    eventually("the failure is a condition", async || is_failing()).await;
+    assert!(node.backups.trouble().is_some_and(|why| why.contains("stray")));
+    std::fs::remove_file(stray).unwrap();
+    eventually("the condition ends", async || !is_failing()).await;
+    eventually("only the newest of several backups is left", async || {
+        let backups = target.archive().list().await.unwrap().backups;
+        matches!(&backups[..], [only] if only.id.number > 1)
+    })
+    .await;
+    let basin = node.basin.clone();
+    node.stop().await;
+    let newest = target.archive().newest().await.unwrap().unwrap();
+    assert_eq!(target.bodies(&newest, &basin, &stream("s")).await, ["one"]);
+}
