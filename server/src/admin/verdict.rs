@@ -139,53 +139,58 @@ fn said_by_nodes(nodes: &[pb::Node]) -> (Vec<String>, Vec<String>) {
 /// Why there is no leader, as far as the nodes that answered know.
 fn leaderless(seen: &Seen) -> String {
     let best = seen.best();
-    if let Some(leader) = best.leader {
-        let why = best
-            .nodes
-            .iter()
-            .find(|node| node.node == leader)
-            .and_then(|node| seen.silent.get(&node.cluster_address));
-        let why = why.map_or("no response", String::as_str);
+    let voters: Vec<&pb::Node> = best.nodes.iter().filter(|node| node.voter).collect();
+    let answers = |voter: &pb::Node| seen.answers.values().any(|answer| answer.node == voter.node);
+    let answering = voters.iter().filter(|voter| answers(voter)).count();
+    let quorum = voters.len() / 2 + 1;
+    let counted = format!(
+        "{answering} of {} voters {} reachable, quorum requires {quorum}",
+        voters.len(),
+        if answering == 1 { "is" } else { "are" },
+    );
+    let why_silent = |node: &pb::Node| {
+        let why = seen.silent.get(&node.cluster_address);
+        why.map_or("no response", String::as_str)
+    };
+    // A node that still serves under its leader shows that the majority may only be unreachable from here.
+    let is_led = best.serving && best.remark.is_empty();
+    if let Some(leader) = best.leader.filter(|_| is_led || answering >= quorum) {
+        let why = seen.node(leader).map_or("no response", why_silent);
         return format!(
-            "node {} reports that node {leader} is the leader, but it is unreachable from here: {why}",
+            "node {} reports that node {leader} is the leader, but it is unreachable from here: {why}; \
+             {counted}",
             best.node
         );
     }
-    let voters: Vec<u64> = best
-        .nodes
-        .iter()
-        .filter(|node| node.voter)
-        .map(|node| node.node)
-        .collect();
-    let answering: Vec<u64> = voters
-        .iter()
-        .copied()
-        .filter(|voter| seen.answers.values().any(|answer| answer.node == *voter))
-        .collect();
-    let quorum = voters.len() / 2 + 1;
     let remarks = seen.answers.values().filter(|answer| !answer.remark.is_empty());
     let mut remarks: Vec<String> = remarks
         .map(|answer| format!("node {}: {}", answer.node, answer.remark))
         .collect();
     remarks.sort();
-    let mut text = match (voters.is_empty(), answering.len() < quorum) {
-        (true, _) => format!("node {} has not joined a cluster yet", best.node),
-        (_, true) => format!(
-            "{} of {} voters {} reachable, quorum requires {quorum}",
-            answering.len(),
-            voters.len(),
-            if answering.len() == 1 { "is" } else { "are" },
-        ),
-        (_, false) => {
-            "a quorum of voters is reachable from here: an election is in progress, or they cannot reach \
-             each other"
-                .to_owned()
-        }
-    };
-    if !remarks.is_empty() {
-        text += &format!(" ({})", remarks.join("; "));
+    if voters.is_empty() {
+        return with_remarks(
+            format!("node {} has not joined a cluster yet", best.node),
+            &remarks,
+        );
     }
-    text
+    if answering >= quorum {
+        let text = "a quorum of voters is reachable from here: an election is in progress, or they cannot \
+                    reach each other";
+        return with_remarks(text.to_owned(), &remarks);
+    }
+    let silent = voters.iter().filter(|voter| !answers(voter));
+    remarks.extend(silent.map(|voter| format!("node {}: {}", voter.node, why_silent(voter))));
+    with_remarks(format!("the majority is down or cut off: {counted}"), &remarks)
+        + ". Start the missing voters or restore the network; only if their disks are lost for good, see \
+           `millrace recover --help`"
+}
+
+fn with_remarks(text: String, remarks: &[String]) -> String {
+    if remarks.is_empty() {
+        text
+    } else {
+        format!("{text} ({})", remarks.join("; "))
+    }
 }
 
 /// Why a node must not be removed, according to the leader; `None` if it may.
@@ -346,18 +351,30 @@ mod tests {
         )]);
         assert_eq!(
             verdict(&one).to_string(),
-            "no leader: 1 of 3 voters is reachable, quorum requires 2"
+            "no leader: the majority is down or cut off: 1 of 3 voters is reachable, quorum requires 2 \
+             (node 1: connection refused; node 2: no response). Start the missing voters or restore the \
+             network; only if their disks are lost for good, see `millrace recover --help`"
         );
         let led_by_the_dead = pb::DescribeResponse {
             node: 3,
             leader: Some(1),
             ..follower
         };
-        let text = verdict(&seen(vec![("host-3:9080", led_by_the_dead)])).to_string();
+        let text = verdict(&seen(vec![("host-3:9080", led_by_the_dead.clone())])).to_string();
         assert!(
             text.contains("node 1 is the leader") && text.contains("connection refused"),
             "{text}"
         );
+        assert!(!text.contains("recover"), "it still has a lease: {text}");
+        for (serving, remark) in [(true, "no leader grants it a lease"), (false, "")] {
+            let survivor = pb::DescribeResponse {
+                serving,
+                remark: remark.into(),
+                ..led_by_the_dead.clone()
+            };
+            let text = verdict(&seen(vec![("host-3:9080", survivor)])).to_string();
+            assert!(text.contains("the majority is down"), "{text}");
+        }
     }
 
     #[test]

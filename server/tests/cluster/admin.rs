@@ -242,6 +242,8 @@ async fn an_operator_adds_promotes_drains_and_removes_nodes_and_nothing_is_lost(
 
     nodes.json(1, &["promote", "4"]).await;
     assert_eq!(of(&nodes.nodes(1).await, 4)["voter"], true);
+    let again = nodes.json(1, &["add", "4", &fourth]).await;
+    assert_eq!(again["voter"], true, "it keeps its vote without --promote");
     let checked = nodes.json(2, &["check"]).await;
     assert_eq!(checked["agree"], json!([1, 2, 3, 4]), "{checked}");
 
@@ -314,6 +316,22 @@ async fn an_operator_adds_promotes_drains_and_removes_nodes_and_nothing_is_lost(
         listed.status.success() && text(&listed.stderr).contains("no leader"),
         "{listed:?}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_that_survives_alone_says_that_the_majority_is_down() {
+    let mut nodes = Nodes::start().await;
+    let succeeded = |output: &Output| output.status.success();
+    nodes
+        .until("three nodes are healthy", 1, &["status"], succeeded)
+        .await;
+    nodes.json(1, &["transfer-leader", "1"]).await;
+    drop((nodes.running[1].take(), nodes.running[0].take()));
+    let says_so = |output: &Output| {
+        let said = text(&output.stdout);
+        said.contains("the majority is down or cut off: 1 of 3") && said.contains("3, state unknown")
+    };
+    nodes.until("node 3 says so", 3, &["status"], says_so).await;
 }
 
 struct Network(Env);

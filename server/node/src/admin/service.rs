@@ -206,6 +206,10 @@ impl AdminService {
             let heard = control.and_then(Control::observed_conditions);
             view.conditions = heard.unwrap_or_default();
             view.conditions.insert(own, told(&parts.lifecycle.conditions()));
+            // A follower goes on naming its last leader, also when that one has been gone for long.
+            if !leads && remark.is_empty() && !parts.channels.may_answer() {
+                remark = "no leader grants it a lease".into();
+            }
         }
         if leads {
             view.led = Some(self.led(&meta, own, &view));

@@ -77,7 +77,7 @@ impl Session {
             ))
             .await?;
         }
-        let text = format!("node {node} has resumed; channels will be assigned to it one at a time\n");
+        let text = format!("node {node} has resumed and is not drained\n");
         self.print(&json!({"node": node, "state": "alive"}), &text)?;
         Ok(true)
     }

@@ -34,7 +34,7 @@ impl Session {
             );
         }
         self.make_member(node, address).await?;
-        loop {
+        let was_voter = loop {
             let seen = self.led().await?;
             let mut lacking = lacks(&seen, node);
             if let (None, Some(member)) = (&lacking, seen.node(node)) {
@@ -44,20 +44,21 @@ impl Session {
                 lacking = found.map(|found| format!("it {found}"));
             }
             match lacking {
-                None => break,
+                None => break seen.node(node).is_some_and(|known| known.voter),
                 Some(lacks) => self.wait(&format!("node {node} is a member; {lacks}")).await?,
             }
-        }
+        };
         if promote {
             self.give_vote(node).await?;
         }
-        let vote = if promote {
+        let voter = promote || was_voter;
+        let vote = if voter {
             "is a voter"
         } else {
             "is a learner (non-voting)"
         };
         let text = format!("node {node} has caught up and {vote}\n");
-        self.print(&json!({"node": node, "member": true, "voter": promote}), &text)?;
+        self.print(&json!({"node": node, "member": true, "voter": voter}), &text)?;
         Ok(true)
     }
 
@@ -118,26 +119,46 @@ impl Session {
         if voter && let Some(why) = too_few_without(&seen.best().nodes, node) {
             bail!("cannot remove node {node}: {why}");
         }
-        if lives(&seen, node)
-            && let Err(error) = self.empty(node).await
-        {
+        let zone = self.zone_on_disk(&seen, node).await;
+        let is_alive = lives(&seen, node);
+        if is_alive && let Err(error) = self.empty(node).await {
             // A node that has expired meanwhile does not have to be drained.
             let seen = self.client.look().await;
             if !seen.is_ok_and(|seen| seen.has_leader() && !lives(&seen, node)) {
-                return Err(error);
+                bail!("{error:#}. Node {node} was not removed. {}", may_be_drained(node));
             }
         }
         let what = format!("removing node {node}");
-        self.retry(&what, |mut admin| async move {
+        let removed = self.retry(&what, |mut admin| async move {
             admin.remove(pb::RemoveRequest { node }).await
-        })
-        .await?;
+        });
+        match removed.await {
+            Ok(_) => {}
+            Err(error) if is_alive => bail!("{error:#}. {}", may_be_drained(node)),
+            Err(error) => return Err(error),
+        }
+        if let Some(zone) = zone {
+            self.progress.note(&format!(
+                "the disk of node {node} is Express zone {zone}: the cluster tolerates no further zone failure \
+                 until you run `millrace cluster zones replace {zone} disk://NODE` with another node"
+            ));
+        }
         let text = format!(
             "node {node} was removed from the cluster. Stop its process if it is still running, and do not \
              reuse its node ID or data directory\n"
         );
         self.print(&json!({"node": node, "member": false, "voter": false}), &text)?;
         Ok(true)
+    }
+
+    /// The Express zone that is on the node's disk. `None` also if the leader does not say, which must not prevent a
+    /// removal.
+    async fn zone_on_disk(&self, seen: &Seen, node: u64) -> Option<u32> {
+        let listed = self.client.look_at(seen.address(), async |mut admin| {
+            admin.list_zones(pb::ListZonesRequest::default()).await
+        });
+        let (zones, disk) = (listed.await.ok()?.zones, format!("disk://{node}"));
+        zones.iter().find(|zone| zone.store == disk).map(|zone| zone.zone)
     }
 
     pub(super) async fn transfer_leader(&mut self, to: Option<u64>) -> anyhow::Result<bool> {
@@ -170,6 +191,12 @@ impl Session {
             .await?;
         }
     }
+}
+
+fn may_be_drained(node: u64) -> String {
+    format!(
+        "If `millrace cluster nodes` shows it as draining, undo that with `millrace cluster resume {node}`"
+    )
 }
 
 /// Whether the leader gets no answer from the node, and not the operator from the leader.

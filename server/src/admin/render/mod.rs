@@ -93,8 +93,16 @@ impl StatusJson {
             let (active, all) = (self.channels_active, self.channels);
             return format!("{verdict}\n\nstandalone node, {active} of {all} channels active\n");
         }
+        // Without a leader, this is what one node remembers.
+        let is_stale = matches!(verdict, Verdict::NoLeader(_));
+        let last_known = if is_stale { " (last known)" } else { "" };
+        let nodes = if is_stale {
+            format!("{}, state unknown", self.nodes)
+        } else {
+            format!("{} of {} alive", self.nodes_alive, self.nodes)
+        };
         let leader = match self.leader {
-            Some(leader) => format!("node {leader}, term {}", self.term),
+            Some(leader) => format!("node {leader}, term {}{last_known}", self.term),
             None => format!("none, term {}", self.term),
         };
         let lines = [
@@ -120,11 +128,11 @@ impl StatusJson {
                     ),
                 },
             ),
-            ("nodes", format!("{} of {} alive", self.nodes_alive, self.nodes)),
+            ("nodes", nodes),
             (
                 "channels",
                 format!(
-                    "{} of {} owned, {} active",
+                    "{} of {} owned, {} active{last_known}",
                     self.channels_owned, self.channels, self.channels_active
                 ),
             ),
