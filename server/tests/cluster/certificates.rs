@@ -5,10 +5,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
+use millrace_testkit::http_client;
+use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use crate::cell::{PATIENCE, free_ports};
-use crate::processes::Process;
+use crate::processes::{Process, ready};
 
 /// Needs the command `openssl`.
 pub fn make(dir: &Path, names: &[&str]) {
@@ -99,4 +101,81 @@ async fn nodes_with_certificates_of_one_authority_form_a_cluster_and_let_nobody_
         assert!(!seen.status.success(), "{who}: {seen:?}");
         assert!(seen.stdout.is_empty(), "{who} is told something: {seen:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_operators_certificate_manages_tokens_from_another_machine_and_is_audited() {
+    let dir = tempfile::tempdir().unwrap();
+    let certificates = dir.path().join("certs");
+    make(&certificates, &["node=127.0.0.1", "operator"]);
+    let ports = free_ports(2);
+    let [cluster, http] = [ports[0], ports[1]].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+    let child = Command::new(env!("CARGO_BIN_EXE_millrace"))
+        .args([
+            "server",
+            "--node-id=1",
+            "--auth=tokens",
+            "--audit=millrace-audit",
+            "--log=error",
+        ])
+        .args([
+            format!("--peers=1={cluster}"),
+            format!("--cluster-addr={cluster}"),
+        ])
+        .arg(format!("--http-addr={http}"))
+        .arg(format!("--store=file://{}", dir.path().join("store").display()))
+        .args(identity(&certificates, "node"))
+        .arg("--data-dir")
+        .arg(dir.path().join("node"))
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .spawn()
+        .expect("the node starts");
+    let (node, client) = (Process { http, child }, http_client::new());
+    ready(&client, &node).await;
+
+    let run = async |args: &[&str]| {
+        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_millrace"));
+        command.args(args).arg(format!("--node={cluster}"));
+        let output = command
+            .args(identity(&certificates, "operator"))
+            .output()
+            .await
+            .unwrap();
+        assert!(output.status.success(), "{args:?}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let token = run(&["token", "issue", "from-afar"]).await;
+    assert!(run(&["token", "list"]).await.contains("from-afar"));
+    let usage = run(&["usage", "--json", "--from=2024-01-01", "--to=2024-01-02"]).await;
+    assert!(usage.contains("account_operations"), "{usage}");
+
+    let deadline = Instant::now() + PATIENCE;
+    let event: Value = loop {
+        let read = client.get(format!("http://{http}/v1/streams/events/records?seq_num=0"));
+        let read = read
+            .header("s2-basin", "millrace-audit")
+            .bearer_auth(token.trim());
+        let read: Value = read.send().await.unwrap().json().await.unwrap();
+        let bodies = read["records"].as_array().into_iter().flatten();
+        let mut bodies = bodies.filter_map(|record| record["body"].as_str());
+        if let Some(body) = bodies.find(|body| body.contains("from-afar")) {
+            break serde_json::from_str(body).unwrap();
+        }
+        assert!(Instant::now() < deadline, "not audited: {read}");
+        sleep(Duration::from_millis(50)).await;
+    };
+    let mut openssl = Command::new("openssl");
+    openssl.args(["x509", "-noout", "-fingerprint", "-sha256", "-in"]);
+    let printed = openssl
+        .arg(certificates.join("operator.pem"))
+        .output()
+        .unwrap()
+        .stdout;
+    let printed = String::from_utf8(printed).unwrap();
+    assert_eq!(
+        event["certificate"].as_str(),
+        printed.trim().rsplit('=').next(),
+        "{event}"
+    );
 }

@@ -5,6 +5,7 @@ mod crash;
 mod exposure;
 mod in_store;
 mod monitoring;
+mod operate;
 mod port;
 mod start;
 mod storage;
