@@ -78,6 +78,11 @@ clients: deps ## Test S2's CLI and its Python and TypeScript SDKs against `millr
 	@S2=$$(scripts/s2.sh) scripts/env.sh bash -c 'scripts/clients.sh "$$CARGO_TARGET_DIR/debug/millrace"'
 	@S2=$$(scripts/s2.sh) scripts/env.sh bash -c 'scripts/clients.sh "$$CARGO_TARGET_DIR/debug/millrace" lite'
 
+.PHONY: runbooks
+runbooks: deps ## Follow docs/operate/runbooks.md on real nodes, and print commands and seconds: ARGS="-k restore"
+	$(CARGO) build --locked -p millrace-server --bin millrace
+	@scripts/env.sh bash -c 'MILLRACE_BIN="$$CARGO_TARGET_DIR/debug/millrace" python3 -B server/tests/runbooks/test_runbooks.py $(ARGS)'
+
 .PHONY: check
 check: deps ## Check formatting, lint Rust, Python and shell, and type-check what `make run` builds
 	@$(call timed,rustfmt) $(CARGO) fmt --all -- --check

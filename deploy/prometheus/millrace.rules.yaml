@@ -208,7 +208,7 @@ groups:
         annotations:
           summary: A certificate of {{ $labels.instance }} expires within 7 days
           description: Replace the file that /readyz names. No restart is needed.
-          runbook: docs/operate/deploy.md#renew-certificates
+          runbook: docs/operate/runbooks.md#renew-a-certificate
 
       - alert: MillraceZoneRefuses
         expr: millrace_condition{job=~".*millrace.*",name="zone_refuses"} > 0
@@ -296,7 +296,7 @@ groups:
         annotations:
           summary: A certificate of {{ $labels.instance }} expires within 30 days
           description: Replace the file that /readyz names. No restart is needed.
-          runbook: docs/operate/deploy.md#renew-certificates
+          runbook: docs/operate/runbooks.md#renew-a-certificate
 
       - alert: MillraceBackupFailing
         expr: millrace_condition{job=~".*millrace.*",name="backup_failing"} > 0

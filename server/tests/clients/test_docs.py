@@ -284,6 +284,8 @@ def load_tests(_loader: unittest.TestLoader, suite: unittest.TestSuite, _pattern
     for page in [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]:
         name, text = page.relative_to(ROOT), page.read_text()
         found = list(blocks(text))
+        if page.name == "runbooks.md":
+            continue  # Its examples need several machines: server/tests/runbooks runs all of them.
         if any(block.runnable and not block.lacks_s2 for block in found):
             suite.addTest(case(f"examples in {name}", partial(run_examples, text)))
         for block in found:
