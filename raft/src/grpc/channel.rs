@@ -77,6 +77,8 @@ struct Link {
     sender: Option<SendRequest<Body>>,
     /// The last attempt failed, for this reason. There is no new one before this time.
     failed: Option<(Lost, Instant)>,
+    /// The last attempt has no outcome, because its caller gave up. The next one waits until this time.
+    abandoned: Option<Instant>,
     pause: Duration,
     /// The last failure that was logged, so that it is not logged again.
     said: Option<String>,
@@ -119,10 +121,13 @@ impl Inner {
         {
             return Err(why.clone());
         }
-        // If the caller gives up, the attempt counts as failed for the next callers.
+        // An abandoned attempt says nothing about the peer, so it delays this caller instead of failing it.
+        if let Some(until) = link.abandoned {
+            tokio::time::sleep_until(until).await;
+        }
         let pause = (link.pause * 2).clamp(BACK_OFF_MIN, BACK_OFF_MAX);
         link.pause = pause;
-        link.failed = Some((Lost::not_sent("connection timed out"), Instant::now() + pause));
+        link.abandoned = Some(Instant::now() + pause);
         let inner = self.clone();
         let connecting = async move { tokio::time::timeout(CONNECT_TIMEOUT, inner.connect()).await };
         let connected = match self.shared.runtime.handle().spawn(connecting).await {
@@ -130,6 +135,7 @@ impl Inner {
             Ok(Err(_)) => Err("connection timed out".into()),
             Err(_) => Err("this node is stopping".into()),
         };
+        link.abandoned = None;
         match connected {
             Ok(sender) => {
                 if link.said.take().is_some() {

@@ -621,3 +621,13 @@ async fn the_largest_commands_pass_between_members_and_larger_ones_do_not() {
         assert_eq!(found.as_ref(), Some(&decided.basin));
     }
 }
+
+#[tokio::test]
+async fn a_caller_that_gives_up_while_connecting_does_not_fail_the_next_one() {
+    let cluster = Cluster::new(1).await;
+    let _members = cluster.start_all().await;
+    let channel = cluster.operator(None, "test").channel(&cluster.address(1));
+    // Polled once, which starts the attempt, and dropped.
+    assert!(futures::FutureExt::now_or_never(channel.ready()).is_none());
+    channel.ready().await.expect("the node is reachable");
+}
