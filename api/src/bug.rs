@@ -233,6 +233,12 @@ bugs! {
     BackupSkipsPacked => "backup-skips-packed",
     /// A backup starts from newer metadata if an object was deleted before it was copied.
     BackupSkipsGone => "backup-skips-gone",
+    /// A zone is not replaced by URL while an epoch that is needed has already lost another zone.
+    RelocatedUnsettled => "relocated-unsettled",
+    /// A zone is not replaced by URL while it holds the only copy of a segment object.
+    RelocatedOnlyCopy => "relocated-only-copy",
+    /// The recorded location of a zone overrides the `express` setting.
+    LocationIgnored => "location-ignored",
 }
 
 /// Whether the rule is broken in this process. Never, without the feature `bugs`.

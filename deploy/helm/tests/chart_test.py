@@ -239,9 +239,7 @@ class Cluster(Case):
         kubelet.held = set()
         until("the new node", lambda: release.pods()["millrace-1"].live)
         release.operate(f"cluster add 4 {address(1)} --promote")
-        release.kubectl("rollout", "restart", "statefulset")
-        release.wait(3)
-        release.operate("cluster zones replace 2")
+        release.operate("cluster zones replace 2 disk://4")
         self.healthy(release)
         release.check()
 

@@ -7,11 +7,11 @@ use super::Outcome;
 use super::channel::free_channels;
 use crate::command::{
     ExpireNode, ForgetFrontend, InitCell, NodeExpired, NodeRegistered, RegisterFrontend, RegisterNode,
-    RegisterZone, Response, SetVersion,
+    RegisterZone, RelocateZone, Response, SetVersion,
 };
-use crate::record::{LogPosition, NodeRecord, Owner};
+use crate::record::{LogPosition, NodeRecord, Owner, ZoneRow};
 use crate::refused::Refused;
-use crate::state::table::{CellTable, Nodes, ReadTable, UsageReports, VersionTable, Zones};
+use crate::state::table::{CellTable, Nodes, ReadTable, UsageReports, VersionTable, ZoneRows, Zones};
 use crate::state::txn::Txn;
 use crate::version::Version;
 
@@ -60,6 +60,36 @@ pub fn register_zone(txn: &mut Txn<'_>, c: &RegisterZone) -> Outcome<Response> {
             .into());
         }
     }
+    Ok(Response::Done)
+}
+
+pub fn relocate_zone(txn: &mut Txn<'_>, c: &RelocateZone) -> Outcome<Response> {
+    let relocated = ZoneRow {
+        gen_id: c.gen_id,
+        location: Some(c.location.clone()),
+    };
+    let zones = txn.rows::<ZoneRows>(&[], None, ZONES_MAX)?;
+    match zones.iter().find(|(zone, _)| *zone == c.zone) {
+        None => return Err(Refused::Invalid(format!("zone {} is not registered", c.zone)).into()),
+        Some((_, row)) if *row == relocated => return Ok(Response::Done),
+        Some((_, row)) if row.gen_id != c.replaces => {
+            return Err(Refused::ZoneRegistered {
+                zone: c.zone,
+                registered: row.gen_id,
+            }
+            .into());
+        }
+        Some(_) => {}
+    }
+    let is_taken = |row: &ZoneRow| row.gen_id == c.gen_id || row.location == relocated.location;
+    if let Some((other, _)) = zones.iter().find(|(zone, row)| *zone != c.zone && is_taken(row)) {
+        return Err(Refused::Invalid(format!("the store already holds zone {other}")).into());
+    }
+    let mut others = c.others.iter();
+    if !others.all(|other| zones.iter().any(|(_, row)| row.gen_id == *other)) {
+        return Err(Refused::Invalid("another zone was replaced at the same time".into()).into());
+    }
+    txn.write::<ZoneRows>(&c.zone, &relocated);
     Ok(Response::Done)
 }
 

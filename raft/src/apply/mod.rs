@@ -108,6 +108,7 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
     match command {
         Command::InitCell(c) => cell::init(txn, c),
         Command::RegisterZone(c) => cell::register_zone(txn, c),
+        Command::RelocateZone(c) => cell::relocate_zone(txn, c),
         Command::RegisterNode(c) => cell::register_node(txn, c),
         Command::RegisterFrontend(c) => cell::register_frontend(txn, c),
         Command::ForgetFrontend(c) => cell::forget_frontend(txn, c),

@@ -33,6 +33,13 @@ fn encode_kind(command: &Command) -> Kind {
             r#gen: id_bytes(c.gen_id.0),
             replaces: c.replaces.map(|replaced| id_bytes(replaced.0)),
         }),
+        Command::RelocateZone(c) => Kind::RelocateZone(pb::RelocateZone {
+            zone: c.zone,
+            r#gen: id_bytes(c.gen_id.0),
+            location: c.location.clone(),
+            replaces: id_bytes(c.replaces.0),
+            others: c.others.iter().map(|other| id_bytes(other.0)).collect(),
+        }),
         Command::RegisterNode(c) => Kind::RegisterNode(register_node_message(c)),
         Command::RegisterFrontend(c) => Kind::RegisterFrontend(pb::RegisterFrontend {
             node: Some(register_node_message(&c.0)),
@@ -277,6 +284,18 @@ pub fn decode(command: pb::Command) -> Result<Command, DecodeError> {
                 Some(replaced) => Some(ZoneGen(id(&replaced, "replaced zone gen")?)),
                 None => None,
             },
+        }
+        .into(),
+        Kind::RelocateZone(c) => RelocateZone {
+            zone: c.zone,
+            gen_id: ZoneGen(id(&c.r#gen, "zone gen")?),
+            location: c.location,
+            replaces: ZoneGen(id(&c.replaces, "replaced zone gen")?),
+            others: c
+                .others
+                .iter()
+                .map(|other| id(other, "other zone gen").map(ZoneGen))
+                .collect::<Result<_, _>>()?,
         }
         .into(),
         Kind::RegisterNode(c) => register_node(c)?.into(),

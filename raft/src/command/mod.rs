@@ -78,6 +78,7 @@ macro_rules! commands {
                 matches!(
                     self,
                     Command::RegisterZone(_)
+                        | Command::RelocateZone(_)
                         | Command::RegisterNode(_)
                         | Command::ExpireNode(_)
                         | Command::CreateChannel(_)
@@ -190,6 +191,7 @@ commands! {
     EndImport since 3 => StreamProvisioned, Response::Stream(reply) => *reply;
     AbandonImport since 3 => StreamProvisioned, Response::Stream(reply) => *reply;
     SetBasinImport since 3 => BasinProvisioned, Response::Basin(reply) => reply;
+    RelocateZone since 3 => (), Response::Done => ();
     #[cfg(any(test, feature = "probe"))]
     Probe since 2 and Probe::fields_need => (), Response::Done => ();
 }
@@ -212,6 +214,20 @@ pub struct RegisterZone {
     /// The registered generation that ends with this. Epochs that were written under it are not written to the new
     /// store.
     pub replaces: Option<ZoneGen>,
+}
+
+/// Replaces a registered store like [`RegisterZone`], and records where the new one is. The location lasts as long as the
+/// generation. With `gen_id == replaces` it only records the location.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RelocateZone {
+    pub zone: u32,
+    pub gen_id: ZoneGen,
+    /// A URL without credentials.
+    pub location: String,
+    pub replaces: ZoneGen,
+    /// Generations of the stores that the proposer found to hold every record. Refused if one of them has been replaced,
+    /// so that two replacements cannot each rely on the store that the other one gives up.
+    pub others: Vec<ZoneGen>,
 }
 
 /// Registers the incarnation of a process that has started as `node`.

@@ -36,7 +36,7 @@ pub use crate::record::usage::{Counts, Holder, Reading, Readings, Span, UsageRow
 pub use crate::record::{
     AccessTokenRecord, BasinRecord, ChannelRecord, ChannelStreamlet, Deletion, EpochState, FRONTENDS_FROM,
     Fencing, Issuer, NodeRecord, OpenStreamlet, Owner, Seal, Slot, StreamEntry, StreamRecord, ZoneRecord,
-    is_frontend,
+    ZoneRow, is_frontend,
 };
 
 /// One page of a listing, in byte order of the names.
@@ -107,6 +107,11 @@ impl<'a> View<'a> {
     /// The registered generation of a store.
     pub fn zone(&self, zone: u32) -> Result<Option<ZoneGen>, StoreError> {
         self.state.row::<Zones>(&zone)
+    }
+
+    /// The registered generation of a store, with its recorded location.
+    pub fn zone_row(&self, zone: u32) -> Result<Option<ZoneRow>, StoreError> {
+        self.state.row::<ZoneRows>(&zone)
     }
 
     pub fn nodes(&self) -> Result<Vec<NodeRecord>, StoreError> {
@@ -465,6 +470,11 @@ impl StateReader {
     /// The latest row, without a snapshot: one get.
     pub fn zone(&self, zone: u32) -> Result<Option<ZoneGen>, StoreError> {
         View::new(&*self.db).zone(zone)
+    }
+
+    /// The latest row, without a snapshot: one get.
+    pub fn zone_row(&self, zone: u32) -> Result<Option<ZoneRow>, StoreError> {
+        View::new(&*self.db).zone_row(zone)
     }
 
     /// The latest row, without a snapshot: one get.

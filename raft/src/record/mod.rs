@@ -65,6 +65,14 @@ pub struct ZoneRecord {
     pub gen_id: ZoneGen,
 }
 
+/// The row of a registered store.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ZoneRow {
+    pub gen_id: ZoneGen,
+    /// The URL of the store with this generation, without credentials. `None`: each node's settings locate it.
+    pub location: Option<String>,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeRecord {
     pub node: NodeId,

@@ -208,10 +208,20 @@ table! {
     row () => pb::SecuritySet {}, (_, _message: pb::SecuritySet) => Ok(());
 }
 table! {
+    /// The generations of [`ZoneRows`]. Writing one clears the location, which belongs to the previous generation.
     Zones in Zones: u32 => ZoneGen;
     key zone => zone.to_be_bytes().to_vec(), bytes => Ok(u32::from_be_bytes(whole(bytes)?));
-    row gen_id => pb::Zone { r#gen: id_bytes(gen_id.0) },
+    row gen_id => pb::Zone { r#gen: id_bytes(gen_id.0), location: None },
         (_, message: pb::Zone) => Ok(ZoneGen(id(&message.r#gen, "zone gen")?));
+}
+table! {
+    ZoneRows in Zones: u32 => ZoneRow;
+    key zone => Zones::key(zone), bytes => Zones::parse_key(bytes);
+    row row => pb::Zone { r#gen: id_bytes(row.gen_id.0), location: row.location.clone() },
+        (_, message: pb::Zone) => Ok(ZoneRow {
+            gen_id: ZoneGen(id(&message.r#gen, "zone gen")?),
+            location: message.location,
+        });
 }
 table! {
     Nodes in Nodes: NodeId => NodeRecord;

@@ -67,6 +67,73 @@ fn a_zone_keeps_its_registered_gen() {
     );
 }
 
+/// Zones 1 to 3 have the generations 101 to 103.
+fn with_three_zones() -> Model {
+    let mut model = Model::with_channel();
+    for zone in 1..=3 {
+        model.ok(RegisterZone {
+            zone,
+            gen_id: ZoneGen(100 + u128::from(zone)),
+            replaces: None,
+        });
+    }
+    model
+}
+
+fn relocate(zone: u32, replaces: u128, gen_id: u128, location: &str, others: &[u128]) -> RelocateZone {
+    RelocateZone {
+        zone,
+        gen_id: ZoneGen(gen_id),
+        location: location.into(),
+        replaces: ZoneGen(replaces),
+        others: others.iter().copied().map(ZoneGen).collect(),
+    }
+}
+
+#[test]
+fn a_zone_location_lasts_as_long_as_its_generation() {
+    let mut model = with_three_zones();
+    let row = |model: &Model| {
+        let row = model.view().zone_row(3).unwrap().unwrap();
+        assert_eq!(model.view().zone(3).unwrap(), Some(row.gen_id));
+        (row.gen_id.0, row.location)
+    };
+    assert_eq!(row(&model), (103, None));
+    for _ in 0..2 {
+        model.ok(relocate(3, 103, 203, "disk://4", &[101, 102]));
+        assert_eq!(row(&model), (203, Some("disk://4".into())));
+    }
+    let register = |gen_id, replaces| RegisterZone {
+        zone: 3,
+        gen_id: ZoneGen(gen_id),
+        replaces,
+    };
+    model.ok(register(203, None));
+    assert_eq!(row(&model), (203, Some("disk://4".into())));
+    model.ok(register(303, Some(ZoneGen(203))));
+    assert_eq!(row(&model), (303, None));
+    model.ok(relocate(3, 303, 303, "disk://5", &[]));
+    assert_eq!(row(&model), (303, Some("disk://5".into())));
+}
+
+#[test]
+fn a_relocation_that_was_overtaken_is_refused() {
+    let mut model = with_three_zones();
+    model.ok(relocate(3, 103, 203, "disk://4", &[101, 102]));
+    let stale = model.refused(relocate(3, 103, 303, "disk://5", &[101, 102]));
+    assert!(matches!(stale, Refused::ZoneRegistered { .. }), "{stale:?}");
+    for (command, reason) in [
+        (relocate(2, 102, 202, "disk://5", &[101, 103]), "at the same time"),
+        (relocate(2, 102, 202, "disk://4", &[101, 203]), "holds zone 3"),
+        (relocate(2, 102, 203, "disk://5", &[101, 203]), "holds zone 3"),
+        (relocate(4, 104, 204, "disk://5", &[]), "not registered"),
+    ] {
+        let refused = model.refused(command).to_string();
+        assert!(refused.contains(reason), "{refused}");
+    }
+    model.ok(relocate(2, 102, 202, "disk://5", &[101, 203]));
+}
+
 #[test]
 fn no_epoch_begins_under_a_zone_that_was_replaced() {
     let mut model = Model::with_channel();

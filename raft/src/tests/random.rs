@@ -151,6 +151,10 @@ fn owning() -> BoxedStrategy<Command> {
     let owner = (1u64..3, 1u128..4).prop_map(|(node, n)| (NodeId(node), Incarnation(n)));
     prop_oneof![
         1 => (0u32..2, 1u128..3).prop_map(|(zone, g)| RegisterZone { zone, gen_id: ZoneGen(g), replaces: None }.into()),
+        1 => (0u32..2, 1u128..3, 1u128..3, proptest::collection::vec(1u128..3, 0..2)).prop_map(|(zone, g, old, others)| {
+            let others = others.into_iter().map(ZoneGen).collect();
+            RelocateZone { zone, gen_id: ZoneGen(g), location: format!("disk://{g}"), replaces: ZoneGen(old), others }.into()
+        }),
         1 => (1u128..3).prop_map(|cell_id| InitCell { cell_id }.into()),
         1 => (1..=VERSION_MAX.0).prop_map(|version| SetVersion { version: Version(version) }.into()),
         4 => (owner.clone(), any::<bool>()).prop_map(|((node, incarnation), proves_old_dead)| {
@@ -330,6 +334,7 @@ fn leave_out_later(version: Version, command: &mut Command) {
         | Command::ForgetFrontend(_) => {
             *command = CompareState {}.into();
         }
+        Command::RelocateZone(_) => *command = CompareState {}.into(),
         Command::RaiseSecurity(_) | Command::SetSecurity(_) => *command = CompareState {}.into(),
         Command::BeginImport(_)
         | Command::SkipImport(_)

@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Duration, Instant, sleep};
 
 use crate::cell::{PATIENCE, free_ports};
-use crate::processes::{BASIN, Process, append, ready, start_as};
+use crate::processes::{BASIN, Process, append, ready, start_at};
 
 /// Takes away all that a zone in a directory has.
 fn empty(dir: &Path) {
@@ -80,8 +80,8 @@ impl Nodes {
             zones: zones(dir.path()),
             more,
             dir,
-            ports: free_ports(6),
-            running: (0..3).map(|_| None).collect(),
+            ports: free_ports(8),
+            running: (0..4).map(|_| None).collect(),
             client: http_client::builder().timeout(PATIENCE).build().unwrap(),
         };
         for node in 0..3 {
@@ -114,7 +114,16 @@ impl Nodes {
     fn spawn(&mut self, node: usize) {
         let program = Command::new(env!("CARGO_BIN_EXE_millrace"));
         let more = [&["--express", self.zones.as_str()], self.more].concat();
-        self.running[node] = Some(start_as(program, self.dir.path(), &self.ports, node, &more));
+        let own = self.ports_of(node);
+        self.running[node] = Some(start_at(program, self.dir.path(), &self.ports, node, own, &more));
+    }
+
+    /// The cluster port and the HTTP port. The fourth node is no initial member.
+    fn ports_of(&self, node: usize) -> (u16, u16) {
+        match node {
+            0..3 => (self.ports[node], self.ports[3 + node]),
+            _ => (self.ports[6], self.ports[7]),
+        }
     }
 
     /// Kills a node and starts it again after a while.
@@ -145,7 +154,7 @@ impl Nodes {
     /// Every node delivers what was acknowledged, once and in order.
     async fn assert_holds(&self, acked: &[(u64, u64)]) {
         assert!(acked.len() > 50, "{} acknowledgements", acked.len());
-        for node in 0..3 {
+        for node in (0..self.running.len()).filter(|node| self.running[*node].is_some()) {
             let bodies = self.bodies(node).await;
             assert!(
                 bodies.is_sorted_by(|a, b| a < b),
@@ -159,7 +168,7 @@ impl Nodes {
     }
 
     fn http(&self, node: usize) -> SocketAddr {
-        SocketAddr::from(([127, 0, 0, 1], self.ports[3 + node]))
+        SocketAddr::from(([127, 0, 0, 1], self.ports_of(node).1))
     }
 
     async fn cluster(&self, args: &[&str]) -> Output {
@@ -171,6 +180,46 @@ impl Nodes {
             .args(["--cluster-plain", "--timeout", "60s"])
             .args(nodes);
         command.output().await.expect("the command runs")
+    }
+
+    /// The standard output of a command that must succeed.
+    async fn must(&self, args: &[&str]) -> String {
+        let output = self.cluster(args).await;
+        assert!(output.status.success(), "{args:?}: {}", text(&output.stderr));
+        text(&output.stdout)
+    }
+
+    async fn assert_refused(&self, args: &[&str], reason: &str) {
+        let output = self.cluster(args).await;
+        let said = text(&output.stderr);
+        assert!(
+            !output.status.success() && said.contains(reason),
+            "{args:?}: {said}"
+        );
+    }
+
+    /// Appends through the first node until `count` more records are acknowledged.
+    async fn append_more(&self, acked: &mut Vec<(u64, u64)>, count: usize) {
+        let (wanted, deadline) = (acked.len() + count, Instant::now() + PATIENCE);
+        let mut number = acked.last().map_or(0, |(_, number)| *number);
+        while acked.len() < wanted {
+            assert!(Instant::now() < deadline, "appends are acknowledged");
+            number += 1;
+            let answer = append(&self.client, self.http(0), number).await;
+            acked.extend(answer.expect("an honest answer").map(|seq_num| (seq_num, number)));
+        }
+    }
+
+    async fn until_healthy(&self) {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let output = self.cluster(&["status"]).await;
+            if output.status.success() {
+                return;
+            }
+            assert!(Instant::now() < deadline, "not healthy: {}", text(&output.stdout));
+            sleep(Duration::from_millis(200)).await;
+        }
     }
 
     async fn until_zones(&self, what: &str, wanted: impl Fn(&[Value]) -> bool) {
@@ -317,6 +366,95 @@ async fn the_disks_of_three_nodes_are_zones_that_come_and_go_with_them() {
     sleep(Duration::from_secs(1)).await;
     stop.store(true, Relaxed);
     nodes.assert_holds(&writer.await.unwrap()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_machine_is_replaced_without_new_settings_or_restarts() {
+    let disks = |_: &Path| "disk://1,disk://2,disk://3".to_owned();
+    let mut nodes = Nodes::start(disks, PACKING).await;
+    let mut acked = Vec::new();
+    nodes.append_more(&mut acked, 30).await;
+    drop(nodes.running[2].take());
+    nodes.append_more(&mut acked, 10).await;
+
+    let replace = |zone, url| ["zones", "replace", zone, url];
+    nodes
+        .assert_refused(&replace("3", "disk://4"), "not a member")
+        .await;
+    nodes.spawn(3);
+    let address = format!("127.0.0.1:{}", nodes.ports_of(3).0);
+    nodes.must(&["add", "4", &address, "--promote"]).await;
+    for (args, reason) in [
+        (replace("3", "disk://1"), "already holds zone 1"),
+        (replace("2", "disk://3"), "unreachable"),
+        (replace("2", "disk://4"), "zone 3 is dark"),
+        (replace("4", "disk://4"), "numbered 1 to 3"),
+    ] {
+        nodes.assert_refused(&args, reason).await;
+    }
+    let replaced = nodes.must(&["zones", "replace", "3", "disk://4", "--json"]).await;
+    let again = nodes.must(&["zones", "replace", "3", "disk://4", "--json"]).await;
+    assert!(
+        replaced.contains("disk://4") && replaced == again,
+        "{replaced}{again}"
+    );
+
+    // The old machine returns with its disk, which is no zone any more.
+    nodes.lose_for(2, Duration::ZERO).await;
+    let moved = |zones: &[Value]| {
+        let zone = &zones[2];
+        let all_answered = zone["nodes"].as_array().is_some_and(|nodes| nodes.len() == 4);
+        all_answered && zone["store"] == "disk://4" && zone["state"] == "ok"
+    };
+    nodes.until_zones("node 3 uses the new disk too", moved).await;
+    nodes.assert_refused(&replace("3", "disk://3"), "not empty").await;
+    nodes.must(&["remove", "3"]).await;
+    drop(nodes.running[2].take());
+    nodes.until_healthy().await;
+
+    // A quorum now needs the new disk, which no node's settings name.
+    for node in [0, 1, 3] {
+        drop(nodes.running[node].take());
+    }
+    std::fs::remove_dir_all(nodes.dir.path().join("node-0").join("zone")).unwrap();
+    for node in [0, 1, 3] {
+        nodes.spawn(node);
+    }
+    for node in nodes.running.iter().flatten() {
+        ready(&nodes.client, node).await;
+    }
+    nodes.append_more(&mut acked, 20).await;
+    nodes.assert_holds(&acked).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_zone_in_use_moves_to_another_directory_under_load() {
+    let url = |dir: &Path, number| format!("file://{}", zone(dir, number).display());
+    let directories = |dir: &Path| [1, 2, 3].map(|number| url(dir, number)).join(",");
+    let mut nodes = Nodes::start(directories, PACKING).await;
+    let mut acked = Vec::new();
+    nodes.append_more(&mut acked, 30).await;
+    let new = url(nodes.dir.path(), 4);
+    let replace = ["zones", "replace", "2", &new];
+    let (said, ()) = tokio::join!(nodes.must(&replace), nodes.append_more(&mut acked, 30));
+    assert!(said.contains("safe"), "{said}");
+    assert!(files(&zone(nodes.dir.path(), 4).join("segments")) > 0);
+
+    // A quorum now needs the new directory, which no node's settings name.
+    for node in 0..3 {
+        drop(nodes.running[node].take());
+    }
+    for lost in [1, 2] {
+        std::fs::remove_dir_all(zone(nodes.dir.path(), lost)).unwrap();
+    }
+    for node in 0..3 {
+        nodes.spawn(node);
+    }
+    for node in nodes.running.iter().flatten() {
+        ready(&nodes.client, node).await;
+    }
+    nodes.append_more(&mut acked, 1).await;
+    nodes.assert_holds(&acked).await;
 }
 
 fn text(bytes: &[u8]) -> String {

@@ -36,12 +36,24 @@ pub fn start(dir: &Path, ports: &[u16], node: usize) -> Process {
 }
 
 /// With a program that takes the arguments of a node.
-pub fn start_as(mut program: Command, dir: &Path, ports: &[u16], node: usize, more: &[&str]) -> Process {
+pub fn start_as(program: Command, dir: &Path, ports: &[u16], node: usize, more: &[&str]) -> Process {
+    start_at(program, dir, ports, node, (ports[node], ports[3 + node]), more)
+}
+
+/// The same with its own cluster and HTTP ports, so that it may be a node that `--peers` does not list.
+pub fn start_at(
+    mut program: Command,
+    dir: &Path,
+    ports: &[u16],
+    node: usize,
+    (cluster_port, http_port): (u16, u16),
+    more: &[&str],
+) -> Process {
     let at = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
     let peers: Vec<_> = (0..3)
         .map(|node| format!("{}={}", node + 1, at(ports[node])))
         .collect();
-    let http = at(ports[3 + node]);
+    let http = at(http_port);
     let store = format!("file://{}", dir.join("store").display());
     let store: &[&str] = if more.contains(&"--store") {
         &[]
@@ -52,7 +64,7 @@ pub fn start_as(mut program: Command, dir: &Path, ports: &[u16], node: usize, mo
         .arg("server")
         .args(["--node-id", &(node + 1).to_string()])
         .args(["--peers", &peers.join(",")])
-        .args(["--cluster-addr", &at(ports[node]).to_string()])
+        .args(["--cluster-addr", &at(cluster_port).to_string()])
         .args(["--cluster-plain", "--election-timeout", "1s", "--log", "error"])
         .args(["--http-addr", &http.to_string()])
         .args(store)

@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use arc_swap::ArcSwap;
 use bytesize::ByteSize;
 use millrace_api::batch::AppendBatch;
 use millrace_api::command::Command;
@@ -35,6 +36,7 @@ use self::level::default_reserve;
 pub use self::level::{Level, Load};
 pub use self::monitor::Monitor;
 use self::state::{Room, Volume, Volumes};
+use crate::config::ExpressZone;
 use crate::env::Disk;
 use crate::metrics::{Counter, Registry, Samples};
 
@@ -50,9 +52,9 @@ pub struct Space(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    layout: Layout,
-    /// `None`: the default for each volume.
-    reserve: Option<u64>,
+    options: SpaceOptions,
+    /// Replaced only while `state` is locked, because that has an entry for each of its directories.
+    layout: ArcSwap<Layout>,
     /// Bytes of all data appends that were admitted.
     admitted: AtomicU64,
     /// For each of [`CLASSES`], the value that `admitted` may reach before the next measurement.
@@ -93,10 +95,32 @@ impl Space {
     /// Limits nothing until a [`Monitor`] has measured it.
     pub fn new(config: &SpaceOptions) -> Self {
         Self(Arc::new(Shared {
-            layout: Layout::of(config),
-            reserve: config.reserve,
+            options: config.clone(),
+            layout: ArcSwap::from_pointee(Layout::of(config)),
             ..Shared::default()
         }))
+    }
+
+    /// The replica stores are at these places from now on. A new directory limits nothing until it is measured.
+    pub fn set_zones(&self, zones: Vec<ExpressZone>) {
+        let layout = Layout::of(&SpaceOptions {
+            zones,
+            ..self.0.options.clone()
+        });
+        let (mut state, before) = (self.0.state.lock(), self.layout());
+        let index_before = |directory: &Directory| {
+            let mut known = before.directories.iter();
+            known.position(|known| known.path == directory.path)
+        };
+        let indexes: Vec<_> = layout.directories.iter().map(index_before).collect();
+        let disks = indexes.iter().map(|index| *state.disks.get((*index)?)?).collect();
+        let volumes = indexes
+            .iter()
+            .map(|index| *state.volumes.local.get((*index)?)?)
+            .collect();
+        state.disks = disks;
+        state.volumes.local = volumes;
+        self.0.layout.store(Arc::new(layout));
     }
 
     /// For the channels of a class.
@@ -110,7 +134,7 @@ impl Space {
     /// Room for the segment objects of a flush; `None` if it has to wait.
     pub fn reserve_for_flush(&self, bytes: u64) -> Option<Reservation> {
         let state = self.0.state.lock();
-        let room = state.volumes.for_segments(&self.0.layout, Level::for_flushes);
+        let room = state.volumes.for_segments(&self.layout(), Level::for_flushes);
         let fits = bytes <= SMALL_WRITE_BYTES || bytes <= room.bytes.saturating_sub(state.unmeasured());
         fits.then(|| self.reserve(state, bytes))
     }
@@ -118,7 +142,7 @@ impl Space {
     /// Room for the new objects of a compaction; `None` if there is too little.
     pub fn reserve_for_compaction(&self, bytes: u64) -> Option<Reservation> {
         let state = self.0.state.lock();
-        (bytes <= state.compaction_room(&self.0.layout)).then(|| self.reserve(state, bytes))
+        (bytes <= state.compaction_room(&self.layout())).then(|| self.reserve(state, bytes))
     }
 
     fn reserve(&self, mut state: parking_lot::MutexGuard<'_, State>, bytes: u64) -> Reservation {
@@ -131,7 +155,7 @@ impl Space {
 
     /// If the volume of the segments is nearly full, the bytes that a compaction may write to free some of it.
     pub fn room_to_reclaim(&self) -> Option<u64> {
-        let (state, layout) = (self.0.state.lock(), &self.0.layout);
+        let (state, layout) = (self.0.state.lock(), &self.layout());
         let load = state.volumes.load;
         // It begins one reserve before appends stop, so that they may never have to.
         let early = |level: Level, copies| {
@@ -149,7 +173,7 @@ impl Space {
     /// The size at which segment objects are closed: `usual`, or less on a small volume, so that the live part of any
     /// object can be copied within the default reserve.
     pub fn object_bytes(&self, usual: u64) -> u64 {
-        let (state, layout) = (self.0.state.lock(), &self.0.layout);
+        let (state, layout) = (self.0.state.lock(), &self.layout());
         let places = layout
             .store
             .as_ref()
@@ -170,7 +194,7 @@ impl Space {
         let room = room.saturating_sub(state.now.zone_written - state.measured.zone_written);
         let is_quorum_full = || {
             let bytes = |level: Level, copies| level.for_appends(copies, Load::default());
-            state.volumes.of_quorum(&self.0.layout, bytes).bytes < APPEND_ROOM_MIN
+            state.volumes.of_quorum(&self.layout(), bytes).bytes < APPEND_ROOM_MIN
         };
         let admitted = bytes <= room.max(SMALL_WRITE_BYTES) || (!is_segment && is_quorum_full());
         if admitted {
@@ -188,7 +212,7 @@ impl Space {
     /// What the other nodes have to know, if this node's disk is a replica store.
     pub fn own_zone(&self) -> Option<Level> {
         let data = self.0.state.lock().volumes.data();
-        data.filter(|_| self.0.layout.has_own_zone())
+        data.filter(|_| self.layout().has_own_zone())
     }
 
     /// Takes the leader's report of all disks that are replica stores. It counts from the next measurement on.
@@ -201,7 +225,7 @@ impl Space {
 
     /// Why data appends are refused and what to do, for operators; `None` while they are accepted.
     pub fn shortage(&self) -> Option<String> {
-        let (state, layout) = (self.0.state.lock(), &self.0.layout);
+        let (state, layout) = (self.0.state.lock(), &self.layout());
         let rooms = CLASSES.map(|class| state.append_room(layout, class));
         let Room { place, .. } = rooms.into_iter().find(|room| room.bytes == 0)?;
         let level = state.volumes.level(layout, place)?;
@@ -242,8 +266,8 @@ impl Space {
 
     /// Each directory of the node whose volume has a known size.
     pub fn disks(&self) -> Vec<(Directory, Disk)> {
-        let disks = self.0.state.lock().disks.clone();
-        let all = self.directories().iter().zip(disks);
+        let (state, layout) = (self.0.state.lock(), self.layout());
+        let all = layout.directories.iter().zip(state.disks.iter().copied());
         all.filter_map(|(directory, disk)| Some((directory.clone(), disk?)))
             .collect()
     }
@@ -251,12 +275,12 @@ impl Space {
     pub fn level(&self, disk: &Disk) -> Level {
         Level {
             free_bytes: disk.free_bytes,
-            reserve_bytes: self.0.reserve.unwrap_or_else(|| default_reserve(disk)),
+            reserve_bytes: self.0.options.reserve.unwrap_or_else(|| default_reserve(disk)),
         }
     }
 
-    fn directories(&self) -> &[Directory] {
-        &self.0.layout.directories
+    fn layout(&self) -> Arc<Layout> {
+        self.0.layout.load_full()
     }
 
     fn disk(&self, index: usize) -> Option<Disk> {
@@ -266,7 +290,7 @@ impl Space {
     /// That of the class with the least.
     fn append_room(&self) -> u64 {
         let state = self.0.state.lock();
-        let rooms = CLASSES.map(|class| state.append_room(&self.0.layout, class).bytes);
+        let rooms = CLASSES.map(|class| state.append_room(&self.layout(), class).bytes);
         rooms.into_iter().fold(u64::MAX, u64::min)
     }
 
@@ -290,7 +314,7 @@ impl Space {
         // What was admitted since the measurement before this one may not have reached the disk yet.
         let on_disk = std::mem::replace(&mut state.measured, mark).admitted;
         for (class, limit) in CLASSES.into_iter().zip(&self.0.limits) {
-            let room = state.append_room(&self.0.layout, class).bytes;
+            let room = state.append_room(&self.layout(), class).bytes;
             limit.0.store(on_disk.saturating_add(room), Relaxed);
         }
     }

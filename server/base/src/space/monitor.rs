@@ -12,6 +12,7 @@ use millrace_raft::error::StoreError;
 use tokio::time::{sleep, timeout};
 
 use super::ballast::{self, BALLAST_BYTES, RELEASE_BELOW};
+use super::layout::Layout;
 use super::{Load, Space};
 use crate::env::{Disk, Env};
 
@@ -27,6 +28,8 @@ const PATIENCE: Duration = Duration::from_secs(1);
 pub struct Monitor {
     space: Space,
     env: Env,
+    /// The directories that are measured.
+    layout: Arc<Layout>,
     /// For each directory, the measurement that is under way.
     under_way: Vec<Option<BoxFuture<'static, Option<Disk>>>>,
     ballast_warned: Arc<AtomicBool>,
@@ -36,7 +39,8 @@ impl Monitor {
     /// Measures once. A start calls this before it writes anything: on a full volume it releases ballast.
     pub async fn start(space: Space, env: Env) -> Self {
         let mut monitor = Self {
-            under_way: space.directories().iter().map(|_| None).collect(),
+            layout: Arc::default(),
+            under_way: Vec::new(),
             space,
             env,
             ballast_warned: Arc::default(),
@@ -59,6 +63,11 @@ impl Monitor {
 
     /// `load` is older than the measurements, so a flush that ends in between counts twice and is never missed.
     async fn measure(&mut self, load: Load, restores_ballast: bool) {
+        let layout = self.space.layout();
+        if !Arc::ptr_eq(&layout, &self.layout) {
+            self.under_way = layout.directories.iter().map(|_| None).collect();
+            self.layout = layout;
+        }
         let mark = self.space.mark();
         let mut disks = Vec::new();
         for index in 0..self.under_way.len() {
@@ -74,7 +83,9 @@ impl Monitor {
                 }
             });
         }
-        self.space.measured(mark, disks, load);
+        if Arc::ptr_eq(&self.space.layout(), &self.layout) {
+            self.space.measured(mark, disks, load);
+        }
     }
 
     fn probe(
@@ -86,7 +97,7 @@ impl Monitor {
         let probe = Probe {
             env: self.env.clone(),
             space: self.space.clone(),
-            path: self.space.directories()[index].path.clone(),
+            path: self.layout.directories[index].path.clone(),
             with_ballast: earlier.iter().flatten().map(|disk| disk.id).collect(),
             restores_ballast,
             warned: self.ballast_warned.clone(),

@@ -191,3 +191,22 @@ fn flushes_and_compaction_share_half_of_the_reserve() {
     measure(&space, &[(1, 0), (1, 0)], 0, 1);
     assert!(space.reserve_for_flush(100).is_some(), "a trim");
 }
+
+#[test]
+fn a_relocated_zone_counts_at_its_new_place() {
+    let disks = |nodes: [u64; 3]| Vec::from(nodes.map(NodeId).map(ExpressZone::Disk));
+    let space = on_disks(4);
+    measure(&space, &[(1, 100)], 0, 1);
+    assert!(space.own_zone().is_none());
+    space.set_zones(disks([1, 2, 4]));
+    assert_eq!(space.own_zone().map(|level| level.free_bytes), Some(100 * MIB));
+
+    let mut zones = disks([1, 2, 4]);
+    zones[2] = ExpressZone::Url("file:///new".into());
+    space.set_zones(zones);
+    assert!(space.own_zone().is_none());
+    let measured = || Vec::from_iter(space.disks().into_iter().map(|(directory, _)| directory.name));
+    assert_eq!(measured(), ["data"]);
+    measure(&space, &[(1, 100), (2, 50)], 0, 1);
+    assert_eq!(measured(), ["data", "zone-3"]);
+}

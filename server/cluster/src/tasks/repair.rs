@@ -21,9 +21,11 @@ use millrace_raft::group::Meta;
 use millrace_wal::{ChunkId, Repaired, Wal};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
+use tracing::{Instrument, info_span};
 
 use crate::channel::wals::Wals;
 use crate::peer::channels::Channels;
+use crate::traces::WORK;
 use crate::zones::express::ExpressZones;
 
 /// Time between two looks. A chunk is looked for only in the look after the one that saw it durable, because its copies
@@ -234,8 +236,16 @@ impl Repair {
             while let Some(slot) = next {
                 let first = ChunkId::new(channel, *epoch, slot);
                 next = match wal.unlisted(first, *end, zone, SLOTS_MAX).await {
+                    Ok(missing) if missing.chunks.is_empty() => missing.next,
                     Ok(missing) => {
-                        let failed = self.copy(wal, zone, missing.chunks).await;
+                        let span = info_span!(
+                            target: WORK,
+                            parent: None,
+                            "zone repair",
+                            millrace.zone = zone as i64 + 1,
+                            millrace.chunks = missing.chunks.len() as i64
+                        );
+                        let failed = self.copy(wal, zone, missing.chunks).instrument(span).await;
                         left += failed;
                         missing.next.filter(|_| failed == 0)
                     }

@@ -18,17 +18,21 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, NodeId, ZoneGen};
 use millrace_api::segment::{SEGMENT_PREFIX, SegmentObjectId, SegmentOrigin};
 use millrace_wal::segment::Manifest;
-use millrace_wal::{Payload, ReadRange, StoreError, ZoneStore, verify_object};
+use millrace_wal::{Blocking, Payload, ReadRange, StoreError, ZoneStore, verify_object};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use tracing::info_span;
 
 use crate::config::{EXPRESS_ZONES, zone_numbers};
 use crate::peer::channels::Channels;
 use crate::tasks::cell::{Area, Cell};
 use crate::tasks::share::Share;
 use crate::tasks::sweep::{SweepError, needed};
+use crate::traces::{Traced, WORK};
 use crate::zones::express::ExpressZones;
+use crate::zones::is_given_up;
 use crate::zones::mirror::MirroredStore;
+use crate::zones::source::blocking;
 
 /// Time between two looks.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -118,17 +122,19 @@ impl SegmentRepair {
         while let Some(mut page) = lacking.next().await? {
             page.retain(|id| in_scope(id.channel));
             self.zones.set_segment_backlog(zone, left + page.len() as u64);
-            for id in page {
-                match self.copy(zone, &*store, id).await {
-                    Ok(is_new) => copied += u64::from(is_new),
-                    // The other objects are copied nevertheless.
-                    Err(SweepError::Store(StoreError::Corrupt(why))) => {
-                        tracing::error!(object = %id, zone = zone + 1, why, "an object is missing from the zone, and no zone has an intact copy");
-                        left += 1;
-                    }
-                    Err(error) => return Err(error),
-                }
+            if page.is_empty() {
+                continue;
             }
+            let span = info_span!(
+                target: WORK,
+                parent: None,
+                "zone repair",
+                millrace.zone = zone as i64 + 1,
+                millrace.objects = page.len() as i64
+            );
+            let (new, corrupt) = self.copy_all(zone, &*store, page).traced(span).await?;
+            copied += new;
+            left += corrupt;
         }
         if copied > 0 {
             tracing::info!(
@@ -140,6 +146,32 @@ impl SegmentRepair {
         self.zones.set_segment_backlog(zone, left);
         *looked = (lacking.is_complete && left == 0).then_some(now);
         Ok(())
+    }
+
+    /// Copies these objects. Returns how many were copied, and how many have no intact copy in any store.
+    async fn copy_all(
+        &self,
+        zone: usize,
+        store: &dyn ZoneStore,
+        objects: Vec<SegmentObjectId>,
+    ) -> Result<(u64, u64), SweepError> {
+        let (mut copied, mut corrupt) = (0, 0);
+        for id in objects {
+            match self.copy(zone, store, id).await {
+                Ok(is_new) => copied += u64::from(is_new),
+                // The other objects are copied nevertheless.
+                Err(SweepError::Store(StoreError::Corrupt(why))) => {
+                    tracing::error!(object = %id, zone = zone + 1, why, "an object is missing from the zone, and no zone has an intact copy");
+                    corrupt += 1;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok((copied, corrupt))
+    }
+
+    fn blocking(&self) -> Blocking {
+        blocking(&self.zones.shared.env)
     }
 
     /// The store at this place, and its generation.
@@ -191,7 +223,7 @@ impl SegmentRepair {
             let Some((_, store)) = self.store(other) else {
                 continue;
             };
-            match look_at(&*store, id).await {
+            match look_at(&*store, id, self.blocking()).await {
                 Ok(Copy::Whole(bytes)) => return Ok(Some(bytes)),
                 Ok(Copy::Absent) => {}
                 Ok(Copy::Bad(why)) => {
@@ -223,7 +255,7 @@ impl SegmentRepair {
                 let Some((_, store)) = self.store(zone) else {
                     continue;
                 };
-                if let Copy::Bad(why) = look_at(&*store, id).await? {
+                if let Copy::Bad(why) = look_at(&*store, id, self.blocking()).await? {
                     let Some(bytes) = self.source(zone, id).await? else {
                         continue;
                     };
@@ -252,6 +284,8 @@ pub struct Lacking {
     cell: Cell,
     place: usize,
     stores: Vec<Arc<dyn ZoneStore>>,
+    /// The places of the stores that may have what it lacks.
+    others: Vec<usize>,
     after: Option<String>,
     /// Every other store could be listed.
     pub is_complete: bool,
@@ -262,9 +296,12 @@ impl Lacking {
     pub fn new(cell: Cell, place: usize) -> Result<Self, StoreError> {
         let wal = cell.wals.of_class(StorageClass::Express);
         let wal = wal.ok_or_else(|| StoreError::Retry("not all Express zones are registered".into()))?;
+        let zones = zone_numbers(StorageClass::Express).zip(wal.gens()).enumerate();
+        let others = zones.filter(|(at, (zone, zone_gen))| *at != place && !is_given_up(*zone, *zone_gen));
         Ok(Self {
             cell,
             place,
+            others: others.map(|(at, _)| at).collect(),
             stores: wal.stores(),
             after: None,
             is_complete: true,
@@ -275,7 +312,8 @@ impl Lacking {
     pub async fn next(&mut self) -> Result<Option<Vec<SegmentObjectId>>, SweepError> {
         let (mut there, mut end, mut failed) = (BTreeSet::new(), None::<String>, None);
         let mut answers = 0;
-        for (_, store) in self.stores.iter().enumerate().filter(|(at, _)| *at != self.place) {
+        for at in &self.others {
+            let store = &self.stores[*at];
             match within(store.list(SEGMENT_PREFIX, self.after.as_deref(), PAGE)).await {
                 Ok(keys) => {
                     answers += 1;
@@ -347,7 +385,7 @@ pub async fn lacking(cell: &Cell, number: u32) -> Result<usize, SweepError> {
 }
 
 /// Reads and checks the copy of an object in one store.
-async fn look_at(store: &dyn ZoneStore, id: SegmentObjectId) -> Result<Copy, StoreError> {
+async fn look_at(store: &dyn ZoneStore, id: SegmentObjectId, blocking: Blocking) -> Result<Copy, StoreError> {
     let bytes = match within(store.get(&id.to_string(), ReadRange::Full)).await {
         Ok(None) => return Ok(Copy::Absent),
         Ok(Some(bytes)) => bytes,
@@ -355,13 +393,13 @@ async fn look_at(store: &dyn ZoneStore, id: SegmentObjectId) -> Result<Copy, Sto
         Err(StoreError::Corrupt(why)) => return Ok(Copy::Bad(why)),
         Err(error) => return Err(error),
     };
-    let checked = tokio::task::spawn_blocking(move || match fault(&bytes, id) {
+    let checked = blocking.run(move || match fault(&bytes, id) {
         None => Copy::Whole(bytes),
         Some(why) => Copy::Bad(why),
     });
     checked
         .await
-        .map_err(|_| StoreError::Retry("the node is stopping".into()))
+        .ok_or_else(|| StoreError::Retry("the node is stopping".into()))
 }
 
 /// Why these are not the bytes of the object.

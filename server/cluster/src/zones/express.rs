@@ -7,23 +7,27 @@
 //! ```
 //!
 //! - Each is registered when it is first reached. The Express WAL exists once all three are.
+//! - A location in the metadata overrides the setting. It is read together with the generation before each look, so a
+//!   node switches stores when it applies the replacement, and what it saw of the previous store no longer counts.
 //! - They are not opened at the start as the standard store is. One of three may be dark at any time, the start
 //!   included. A store that is not proved is treated like one that does not answer, a case that quorum, recovery and
 //!   reads have anyway.
 //! - The marker is not checked with every request: that would double the requests to buckets, and still not be atomic.
 //!   Disks of nodes know their generation and do check it.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use futures::future::join_all;
 use millrace_api::config::StorageClass;
 use millrace_api::id::ZoneGen;
+use millrace_raft::error::StoreError;
 use millrace_raft::group::Meta;
+use millrace_raft::query::ZoneRow;
 use millrace_wal::{Wal, WalOptions, Zone};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -31,12 +35,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::EXPRESS_QUORUM;
 use super::guard::Guard;
+use super::location::in_effect;
 use super::look::Looking;
-use super::source::Source;
+use super::source::{Source, Sources};
 use crate::channel::wals::Wals;
-use crate::config::zone_numbers;
+use crate::config::{ExpressZone as Place, zone_numbers};
 use crate::env::Env;
 use crate::metrics::{Registry, Samples};
+use crate::space::Space;
 
 pub use super::look::ZoneState;
 
@@ -59,17 +65,23 @@ pub struct ExpressZones {
 pub(crate) struct Shared {
     pub(crate) env: Env,
     pub(crate) meta: Meta,
-    wals: Wals,
+    pub(crate) wals: Wals,
+    pub(super) sources: Sources,
     options: WalOptions,
     zones: Vec<ExpressZone>,
-    /// Held while the Express WAL is built.
-    making: Mutex<()>,
+    /// Is told where the zones are.
+    space: OnceLock<Space>,
+    /// The places that were last announced. Held while the Express WAL is built.
+    places: Mutex<Vec<Place>>,
 }
 
 struct ExpressZone {
     number: u32,
-    source: Arc<dyn Source>,
-    state: watch::Sender<ZoneState>,
+    setting: Place,
+    /// Where it is now.
+    current: Mutex<(Place, Arc<dyn Source>)>,
+    /// The result of the last look, and the generation that it was about.
+    seen: watch::Sender<(Option<ZoneGen>, ZoneState)>,
     /// The store, under its registered generation.
     guard: ArcSwapOption<Guard>,
     /// Ends the pause before the next look.
@@ -100,36 +112,46 @@ pub struct ZoneView {
 }
 
 impl ExpressZones {
-    /// Takes one source for each replica store, in the order of their numbers. Nothing is looked at before
+    /// Takes the setting of each replica store, in the order of their numbers. Nothing is looked at before
     /// [`start`](Self::start).
     pub fn new(
-        sources: Vec<Arc<dyn Source>>,
+        settings: &[Place],
+        sources: Sources,
         meta: &Meta,
         env: &Env,
         wals: Wals,
         options: WalOptions,
     ) -> Self {
-        let zones = zone_numbers(StorageClass::Express).zip(sources);
-        let zones = zones.map(|(number, source)| ExpressZone {
+        let zones = zone_numbers(StorageClass::Express).zip(settings);
+        let zones = zones.map(|(number, setting)| ExpressZone {
             number,
-            source,
-            state: watch::Sender::new(ZoneState::Unknown),
+            setting: setting.clone(),
+            current: Mutex::new((setting.clone(), sources.of(setting))),
+            seen: watch::Sender::new((None, ZoneState::Unknown)),
             guard: ArcSwapOption::empty(),
             look_now: Notify::new(),
             backlog: AtomicU64::new(0),
             segment_backlog: AtomicU64::new(0),
             repaired: AtomicU64::new(0),
         });
+        let zones = zones.collect();
         Self {
             shared: Arc::new(Shared {
                 env: env.clone(),
                 meta: meta.clone(),
                 wals,
+                sources,
                 options,
-                zones: zones.collect(),
-                making: Mutex::default(),
+                zones,
+                space: OnceLock::new(),
+                places: Mutex::new(settings.to_vec()),
             }),
         }
+    }
+
+    /// Keeps the accounting of disk space informed of where the zones are. Call it once, before [`start`](Self::start).
+    pub fn report_to(&self, space: &Space) {
+        self.shared.space.get_or_init(|| space.clone());
     }
 
     /// Looks at every replica store again and again, until `stop`.
@@ -147,9 +169,9 @@ impl ExpressZones {
     /// Waits until every replica store was looked at, but no longer than `patience`.
     pub async fn looked(&self, patience: Duration) {
         let looked = self.shared.zones.iter().map(|zone| async {
-            let mut state = zone.state.subscribe();
+            let mut seen = zone.seen.subscribe();
             // The sender is in `self`.
-            let _ = state.wait_for(|state| *state != ZoneState::Unknown).await;
+            let _ = seen.wait_for(|(_, state)| *state != ZoneState::Unknown).await;
         });
         // Whoever has not answered by then is dark.
         let _ = timeout(patience, join_all(looked)).await;
@@ -160,10 +182,13 @@ impl ExpressZones {
         let Some(zone) = self.shared.zones.iter().find(|zone| zone.number == number) else {
             return;
         };
-        let mut state = zone.state.subscribe();
+        let mut seen = zone.seen.subscribe();
         zone.look_now.notify_one();
         // After a timeout, the zone's condition reports what is wrong.
-        let _ = timeout(patience, state.wait_for(|state| *state == ZoneState::Ok)).await;
+        let in_use = seen.wait_for(|(zone_gen, state)| {
+            *state == ZoneState::Ok && *zone_gen == self.shared.registered(zone)
+        });
+        let _ = timeout(patience, in_use).await;
     }
 
     /// Replica stores in use prove once more that they are still the same. One that does not in time counts as
@@ -172,7 +197,7 @@ impl ExpressZones {
         let zones = self.shared.zones.iter().enumerate();
         let confirmed = zones.map(|(at, zone)| async move {
             let open = zone.guard.load_full().filter(|guard| guard.is_open());
-            let Some(guard) = open.filter(|_| !zone.source.checks_gen()) else {
+            let Some(guard) = open.filter(|_| !zone.source().checks_gen()) else {
                 return;
             };
             if timeout(CONFIRM_TIMEOUT, self.shared.look(at)).await.is_err() {
@@ -186,14 +211,21 @@ impl ExpressZones {
     pub fn views(&self) -> Vec<ZoneView> {
         let wal = self.shared.wals.of_class(StorageClass::Express);
         let lagging = wal.map(|wal| wal.lagging_bytes()).unwrap_or_default();
-        let view = |(at, zone): (usize, &ExpressZone)| ZoneView {
-            number: zone.number,
-            store: zone.source.name(),
-            zone_gen: self.shared.looking(zone).registered().ok().flatten(),
-            state: zone.state.borrow().clone(),
-            lagging_bytes: lagging.get(at).copied().unwrap_or(0),
-            backlog: zone.backlog.load(Relaxed) + zone.segment_backlog.load(Relaxed),
-            repaired: zone.repaired.load(Relaxed),
+        let view = |(at, zone): (usize, &ExpressZone)| {
+            let zone_gen = self
+                .shared
+                .looking(zone)
+                .ok()
+                .and_then(|looking| looking.registered);
+            ZoneView {
+                number: zone.number,
+                store: zone.source().name(),
+                zone_gen,
+                state: zone.state_of(zone_gen),
+                lagging_bytes: lagging.get(at).copied().unwrap_or(0),
+                backlog: zone.backlog.load(Relaxed) + zone.segment_backlog.load(Relaxed),
+                repaired: zone.repaired.load(Relaxed),
+            }
         };
         self.shared.zones.iter().enumerate().map(view).collect()
     }
@@ -227,7 +259,7 @@ impl ExpressZones {
 
     /// Whether the store at this place was the registered one, and answered, at the last look.
     pub fn is_ok(&self, at: usize) -> bool {
-        *self.shared.zones[at].state.borrow() == ZoneState::Ok
+        self.shared.is_ok(&self.shared.zones[at])
     }
 
     /// Chunks that the stores lack, by their places.
@@ -246,20 +278,72 @@ impl ExpressZones {
         self.shared.zones[at].repaired.fetch_add(objects, Relaxed);
     }
 
-    pub(crate) fn looking_at(&self, number: u32) -> Option<Looking<'_>> {
-        let zone = self.shared.zones.iter().find(|zone| zone.number == number)?;
-        Some(self.shared.looking(zone))
+    /// `None` if there is no such zone.
+    pub(super) fn looking_at(&self, number: u32) -> Result<Option<Looking<'_>>, StoreError> {
+        let zone = self.shared.zones.iter().find(|zone| zone.number == number);
+        zone.map(|zone| self.shared.looking(zone)).transpose()
+    }
+
+    /// What this node's `express` setting has for a zone.
+    pub(super) fn setting(&self, number: u32) -> Option<&Place> {
+        let zone = self.shared.zones.iter().find(|zone| zone.number == number);
+        zone.map(|zone| &zone.setting)
+    }
+}
+
+impl ExpressZone {
+    fn source(&self) -> Arc<dyn Source> {
+        self.current.lock().1.clone()
+    }
+
+    /// What is known of the store with this generation.
+    fn state_of(&self, zone_gen: Option<ZoneGen>) -> ZoneState {
+        match &*self.seen.borrow() {
+            (seen, state) if *seen == zone_gen => state.clone(),
+            _ => ZoneState::Unknown,
+        }
     }
 }
 
 impl Shared {
-    fn looking<'a>(&'a self, zone: &'a ExpressZone) -> Looking<'a> {
-        Looking {
+    /// The zone as the metadata has it now. Switches to another source if it was relocated.
+    fn looking(&self, zone: &ExpressZone) -> Result<Looking<'_>, StoreError> {
+        // Locked first, so that an older row cannot switch it back.
+        let mut current = zone.current.lock();
+        let row = self.meta.state().zone_row(zone.number)?;
+        let registered = row.as_ref().map(|row| row.gen_id);
+        let recorded = row.and_then(|row| row.location);
+        let place = in_effect(&zone.setting, recorded.as_deref());
+        if current.0 != place {
+            let source = self.sources.of(&place);
+            tracing::info!(
+                zone = zone.number,
+                store = source.name(),
+                "using the zone's location from the metadata, which overrides the express setting"
+            );
+            *current = (place.clone(), source);
+        }
+        Ok(Looking {
             number: zone.number,
-            source: &*zone.source,
+            registered,
+            recorded,
+            place,
+            source: current.1.clone(),
             meta: &self.meta,
             env: &self.env,
-        }
+        })
+    }
+
+    fn row(&self, zone: &ExpressZone) -> Option<ZoneRow> {
+        self.meta.state().zone_row(zone.number).ok().flatten()
+    }
+
+    fn registered(&self, zone: &ExpressZone) -> Option<ZoneGen> {
+        self.row(zone).map(|row| row.gen_id)
+    }
+
+    fn is_ok(&self, zone: &ExpressZone) -> bool {
+        zone.state_of(self.registered(zone)) == ZoneState::Ok
     }
 
     /// Looks at one store for ever: often while it is not in use, and at once when something changes.
@@ -268,17 +352,23 @@ impl Shared {
         let mut changed = self.meta.channels_changed();
         let mut pause = PAUSE_MIN;
         loop {
-            let registered = self.looking(zone).registered().ok().flatten();
-            self.look(at).await;
-            let wait = match *zone.state.borrow() {
-                ZoneState::Ok => {
+            let row = self.row(zone);
+            tokio::select! {
+                biased;
+                () = self.look(at) => {}
+                // The new store does not wait for a lost one to time out.
+                () = self.replaced(zone, row.as_ref()), if row.is_some() => {
+                    self.make_wal();
                     pause = PAUSE_MIN;
-                    LOOK_INTERVAL
+                    continue;
                 }
-                _ => {
-                    pause = (2 * pause).min(PAUSE_MAX);
-                    pause
-                }
+            }
+            let wait = if self.is_ok(zone) {
+                pause = PAUSE_MIN;
+                LOOK_INTERVAL
+            } else {
+                pause = (2 * pause).min(PAUSE_MAX);
+                pause
             };
             let until = Instant::now() + wait;
             // Another generation of the store may be registered at any time.
@@ -288,14 +378,27 @@ impl Shared {
                     () = zone.look_now.notified() => break,
                     Ok(()) = changed.changed() => {
                         self.make_wal();
-                        let another = self.looking(zone).registered().ok().flatten() != registered;
                         // A node that has just registered may be the one with the disk.
-                        if another || *zone.state.borrow() != ZoneState::Ok {
+                        if self.row(zone) != row || !self.is_ok(zone) {
                             sleep(PAUSE_MIN).await;
                             break;
                         }
                     }
                 }
+            }
+            // The pause that a lost store has earned does not apply to its replacement.
+            if self.row(zone) != row {
+                pause = PAUSE_MIN;
+            }
+        }
+    }
+
+    /// Resolves when the zone's row is no longer `row`.
+    async fn replaced(&self, zone: &ExpressZone, row: Option<&ZoneRow>) {
+        let mut changed = self.meta.channels_changed();
+        while self.row(zone).as_ref() == row {
+            if changed.changed().await.is_err() {
+                return std::future::pending().await;
             }
         }
     }
@@ -307,8 +410,14 @@ impl Shared {
             .guard
             .load_full()
             .map(|guard| (guard.zone_gen(), guard.now()));
-        let (zone_gen, state) = self.looking(zone).look().await;
+        // A node whose metadata cannot be read stops.
+        let Ok(looking) = self.looking(zone) else { return };
+        let (zone_gen, state) = looking.look().await;
         self.make_wal();
+        if self.registered(zone).is_some_and(|now| Some(now) != zone_gen) {
+            // The answer is about a store that has been replaced since.
+            return;
+        }
         if let Some(guard) = zone
             .guard
             .load_full()
@@ -316,7 +425,7 @@ impl Shared {
         {
             match state {
                 ZoneState::Ok if guard.is_open() => {}
-                ZoneState::Ok => match zone.source.open(zone_gen).await {
+                ZoneState::Ok => match looking.source.open(zone_gen).await {
                     Ok(store) => {
                         let same = before.filter(|(before, _)| *before == guard.zone_gen());
                         guard.admit(store, same.map(|(_, since)| since).unwrap_or_default());
@@ -330,17 +439,17 @@ impl Shared {
             }
         }
         if let (ZoneState::Ok, Some(zone_gen)) = (&state, zone_gen) {
-            zone.source.admitted(zone_gen);
+            looking.source.admitted(zone_gen);
         }
-        let before = zone.state.send_replace(state.clone());
-        if before.name() != state.name() {
+        let (gen_before, before) = zone.seen.send_replace((zone_gen, state.clone()));
+        if before.name() != state.name() || gen_before != zone_gen {
             self.tell(zone, zone_gen.is_some(), &state);
         }
     }
 
     /// Logs the new state of a store. Whether somebody has to look, its condition says.
     fn tell(&self, zone: &ExpressZone, is_registered: bool, state: &ZoneState) {
-        let (zone, store, why) = (zone.number, zone.source.name(), state.why());
+        let (zone, store, why) = (zone.number, zone.source().name(), state.why());
         match state {
             ZoneState::Unknown => {}
             ZoneState::Ok => tracing::info!(zone, store, "the zone is in use"),
@@ -373,9 +482,19 @@ impl Shared {
     /// Builds the Express WAL from the registered generations, if every store has one and the WAL is not made of them
     /// already.
     fn make_wal(&self) {
-        let _making: MutexGuard<'_, ()> = self.making.lock();
-        let registered = |zone| self.looking(zone).registered().ok().flatten();
-        let Some(gens) = self.zones.iter().map(registered).collect::<Option<Vec<_>>>() else {
+        let mut announced = self.places.lock();
+        let lookings = self.zones.iter().map(|zone| self.looking(zone));
+        // A node whose metadata cannot be read stops.
+        let Ok(lookings) = lookings.collect::<Result<Vec<_>, _>>() else {
+            return;
+        };
+        let places: Vec<Place> = lookings.iter().map(|looking| looking.place.clone()).collect();
+        if *announced != places {
+            self.announce(&places);
+            announced.clone_from(&places);
+        }
+        let gens = lookings.iter().map(|looking| looking.registered);
+        let Some(gens) = gens.collect::<Option<Vec<_>>>() else {
             return;
         };
         if self.wals.gens(StorageClass::Express) == gens {
@@ -399,12 +518,40 @@ impl Shared {
             };
             zones.push(Zone::new(guard, *zone_gen));
         }
-        match Wal::new(zones, EXPRESS_QUORUM, self.options.clone()) {
+        let options = WalOptions {
+            near: self.near(&places),
+            ..self.options.clone()
+        };
+        match Wal::new(zones, EXPRESS_QUORUM, options) {
             Ok(wal) => {
                 tracing::info!(?gens, "Express is using these zone generations");
                 self.wals.set_express(wal);
             }
             Err(error) => tracing::error!(%error, "failed to build a WAL from the registered Express zones"),
         }
+    }
+
+    fn announce(&self, places: &[Place]) {
+        if let Some(space) = self.space.get() {
+            space.set_zones(places.to_vec());
+        }
+        if !places.iter().any(|place| self.is_own_disk(place)) {
+            self.sources.withdraw_own_disk();
+        }
+    }
+
+    /// The zone that reads ask first. Unless the settings chose another one, it is the one on this node's disk.
+    fn near(&self, places: &[Place]) -> Option<usize> {
+        let is_chosen = |at: &usize| {
+            self.zones
+                .get(*at)
+                .is_some_and(|zone| !self.is_own_disk(&zone.setting))
+        };
+        let own = || places.iter().position(|place| self.is_own_disk(place));
+        self.options.near.filter(is_chosen).or_else(own)
+    }
+
+    fn is_own_disk(&self, place: &Place) -> bool {
+        matches!(place, Place::Disk(node) if Some(*node) == self.sources.node())
     }
 }

@@ -1,5 +1,6 @@
 //! Compares a replica store's marker with what the metadata know.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::id::ZoneGen;
@@ -13,6 +14,7 @@ use millrace_wal::{ChunkId, Marker, StoreError, ZoneStore, create_marker, prefli
 use tokio::time::timeout;
 
 use super::source::Source;
+use crate::config::ExpressZone;
 use crate::env::Env;
 
 /// A store that takes longer to show its marker counts as one that does not answer.
@@ -62,10 +64,14 @@ impl ZoneState {
     }
 }
 
-/// Looks at one replica store.
+/// Looks at one replica store. Generation and place are from one moment of the metadata.
 pub(crate) struct Looking<'a> {
     pub number: u32,
-    pub source: &'a dyn Source,
+    pub registered: Option<ZoneGen>,
+    /// The location in the metadata.
+    pub recorded: Option<String>,
+    pub place: ExpressZone,
+    pub source: Arc<dyn Source>,
     pub meta: &'a Meta,
     pub env: &'a Env,
 }
@@ -76,17 +82,17 @@ impl Looking<'_> {
     pub async fn look(&self) -> (Option<ZoneGen>, ZoneState) {
         match timeout(LOOK_TIMEOUT, self.look_now()).await {
             Ok(Ok(seen)) => seen,
-            Ok(Err(error)) => (self.registered().ok().flatten(), ZoneState::Dark(error)),
+            Ok(Err(error)) => (self.registered, ZoneState::Dark(error)),
             Err(_) => {
                 let why = format!("timed out after {LOOK_TIMEOUT:?}");
-                (self.registered().ok().flatten(), ZoneState::Dark(why))
+                (self.registered, ZoneState::Dark(why))
             }
         }
     }
 
     async fn look_now(&self) -> Result<(Option<ZoneGen>, ZoneState), String> {
         let said = |error: &dyn std::fmt::Display| error.to_string();
-        let registered = self.registered().map_err(|error| said(&error))?;
+        let registered = self.registered;
         let store = self.source.open(registered).await.map_err(|error| said(&error))?;
         let found = read_marker(&*store).await.map_err(|error| said(&error))?;
         let cell = super::standard::cell_id(self.meta, self.env)
@@ -160,10 +166,6 @@ impl Looking<'_> {
             zone_gen: ZoneGen(self.env.random_u128()),
         };
         Ok(create_marker(store, &marker).await?)
-    }
-
-    pub fn registered(&self) -> Result<Option<ZoneGen>, millrace_raft::error::StoreError> {
-        self.meta.state().zone(self.number)
     }
 }
 

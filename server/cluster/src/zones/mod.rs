@@ -14,25 +14,30 @@
 //! - [`source`]: how a store is reached. [`disk`]: disks of nodes as replica stores.
 //! - [`logs`]: the settings of the logs on this node's disk.
 //! - [`replace`]: accepts another store for good, as the operator says.
+//! - [`relocate`]: the same at another [`location`], which the metadata records.
 //!
 //! Left out: giving a replica store what it missed (`tasks`).
 
+mod copies;
 pub mod disk;
 pub mod express;
 pub mod guard;
+pub mod location;
 pub mod logs;
 mod look;
 pub mod mirror;
+pub mod relocate;
 pub mod replace;
 pub mod source;
 pub mod standard;
 pub mod stores;
 
 use millrace_api::config::StorageClass;
+use millrace_api::id::ZoneGen;
 use millrace_api::printable::without_userinfo;
 use millrace_raft::query::ZoneRecord;
 
-use crate::config::zone_numbers;
+use crate::config::{STANDARD_ZONE, zone_numbers};
 
 /// Replica stores that must have a chunk before it is durable.
 pub const EXPRESS_QUORUM: usize = 2;
@@ -45,6 +50,21 @@ pub fn class_is_there(class: StorageClass, registered: &[ZoneRecord]) -> bool {
             zone_numbers(class).all(|number| registered.iter().any(|zone| zone.zone == number))
         }
     }
+}
+
+/// Whether a forced recovery has given up the zone's store. It then registers the zone's number as a placeholder, which
+/// no store has as its generation. Such a zone holds nothing and waits to be replaced.
+pub fn is_given_up(zone: u32, zone_gen: ZoneGen) -> bool {
+    zone != STANDARD_ZONE && zone_gen.0 == u128::from(zone)
+}
+
+/// Whether an Express epoch under these generations could ever be sealed. That takes two stores that exist.
+pub(crate) fn can_hold_an_epoch(gens: &[ZoneGen]) -> bool {
+    let zones = zone_numbers(StorageClass::Express).zip(gens);
+    zones
+        .filter(|(zone, zone_gen)| !is_given_up(*zone, **zone_gen))
+        .count()
+        >= EXPRESS_QUORUM
 }
 
 /// The URL without anything that may be secret.
@@ -76,6 +96,12 @@ pub fn redacted(url: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_epoch_needs_two_zones_that_were_not_given_up() {
+        assert!(can_hold_an_epoch(&[101, 2, 103].map(ZoneGen)));
+        assert!(!can_hold_an_epoch(&[1, 2, 103].map(ZoneGen)));
+    }
 
     #[test]
     fn secrets_in_a_store_url_are_not_shown() {

@@ -4,15 +4,20 @@
 //! epoch, begins one under the new generation, and flushes what is older. Until that is done, the loss of another
 //! replica store may lose records.
 
+use std::time::Duration;
+
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, Epoch, ZoneGen};
-use millrace_raft::command::RegisterZone;
+use millrace_raft::command::{Command, RegisterZone, RelocateZone};
 use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::query::{EpochState, View};
+use millrace_raft::version::Version;
 use millrace_wal::read_marker;
 
 use super::express::{ExpressZones, ZoneState};
 use super::look::colliding;
+use crate::channel::claims::Claims;
+use crate::channel::wals::Wals;
 use crate::config::zone_numbers;
 
 /// Why a store is not accepted.
@@ -31,25 +36,79 @@ pub enum ReplaceError {
     NotBlank { zone: u32, why: String },
     #[error("the store of zone {zone} cannot be used: {why}")]
     Unusable { zone: u32, why: String },
+    #[error(
+        "zone {zone} is at {location}, which the metadata records and which overrides the express setting, \
+         and {why}. To use another store, run `millrace cluster zones replace {zone} URL`"
+    )]
+    Recorded {
+        zone: u32,
+        location: String,
+        why: String,
+    },
+    #[error(
+        "replacing a zone by URL requires cluster version {needed}, and the cluster is at version {version}. \
+         Finalize the upgrade, or put the URL in express on every node, restart them and omit the URL here",
+        needed = RelocateZone::SINCE
+    )]
+    TooOld { version: Version },
+    #[error("cannot use {location}: {why}")]
+    Location { location: String, why: String },
+    #[error(
+        "zone {other} is {state}, so zone {zone} may hold the only copy of some records; bring zone {other} \
+         back first"
+    )]
+    OtherDown { zone: u32, other: u32, state: String },
+    #[error(
+        "another zone is still being replaced, so zone {zone} may hold the only copy of unflushed records; \
+         retry when that replacement has finished"
+    )]
+    OtherUnsettled { zone: u32 },
+    #[error(
+        "the other two zones lack {objects} of the segment objects in use, such as {example}. If zone {zone} \
+         still has them, bring it back and retry when they have been copied. If it is lost, so are their \
+         records: pass --accept-loss, then list the damage with `millrace storage verify`"
+    )]
+    OnlyCopy {
+        zone: u32,
+        objects: usize,
+        example: String,
+    },
+    #[error("failed to check that the other two zones hold every record: {0}")]
+    Unchecked(String),
     #[error("metadata: {0}")]
     Meta(#[from] MetaError),
+}
+
+impl From<StoreError> for ReplaceError {
+    fn from(error: StoreError) -> Self {
+        Self::Meta(error.into())
+    }
 }
 
 impl ExpressZones {
     /// Puts this node's store for the zone in the place of the one that was written to, if it is empty. When this
     /// returns `Ok`, its generation is registered. Called again, it goes on where it was interrupted.
     pub async fn replace(&self, number: u32) -> Result<ZoneGen, ReplaceError> {
-        let looking = self.looking_at(number).ok_or(ReplaceError::NoZone(number))?;
         let unusable = |why: &dyn std::fmt::Display| ReplaceError::Unusable {
             zone: number,
             why: why.to_string(),
         };
         self.shared.meta.linearize().await?;
+        let looking = self.looking_at(number)?.ok_or(ReplaceError::NoZone(number))?;
         let (registered, state) = looking.look().await;
         let registered = registered.ok_or(ReplaceError::NotRegistered(number))?;
         match &state {
             ZoneState::Ok => return Err(ReplaceError::InUse(number)),
-            ZoneState::Dark(why) => return Err(unusable(why)),
+            ZoneState::Dark(why) => {
+                return Err(match &looking.recorded {
+                    Some(location) => ReplaceError::Recorded {
+                        zone: number,
+                        location: location.clone(),
+                        why: format!("it is unreachable: {why}"),
+                    },
+                    None => unusable(why),
+                });
+            }
             ZoneState::Unknown | ZoneState::Blank | ZoneState::Foreign(_) => {}
         }
         let cell = super::standard::cell_id(&self.shared.meta, &self.shared.env)
@@ -81,10 +140,20 @@ impl ExpressZones {
                 standing.map_err(|error| unusable(&error))?.zone_gen
             }
         };
-        let command = RegisterZone {
-            zone: number,
-            gen_id: zone_gen,
-            replaces: Some(registered),
+        let command = match &looking.recorded {
+            // The new store is where the previous one was.
+            Some(location) => Command::from(RelocateZone {
+                zone: number,
+                gen_id: zone_gen,
+                location: location.clone(),
+                replaces: registered,
+                others: Vec::new(),
+            }),
+            None => Command::from(RegisterZone {
+                zone: number,
+                gen_id: zone_gen,
+                replaces: Some(registered),
+            }),
         };
         self.shared.meta.propose(command).await?;
         tracing::warn!(zone = number, %registered, %zone_gen, "an operator replaced the store of a zone");
@@ -104,6 +173,12 @@ pub fn unsettled(view: &View<'_>) -> Result<Vec<ChannelId>, StoreError> {
         .filter_map(|number| zones.iter().find(|zone| zone.zone == number))
         .map(|zone| zone.gen_id)
         .collect();
+    written_without(view, &wanted)
+}
+
+/// Express channels that still need an epoch which was not written to every one of these stores.
+pub(super) fn written_without(view: &View<'_>, wanted: &[ZoneGen]) -> Result<Vec<ChannelId>, StoreError> {
+    let has_all = |state: &EpochState| wanted.iter().all(|zone_gen| state.gens.contains(zone_gen));
     let channels = view.channels()?.into_iter();
     let unsettled = channels.filter(|channel| {
         // An epoch that ends where a recovery begins has nothing that anybody needs.
@@ -114,7 +189,23 @@ pub fn unsettled(view: &View<'_>) -> Result<Vec<ChannelId>, StoreError> {
         };
         let mut epochs = channel.epochs.iter();
         channel.class == StorageClass::Express
-            && epochs.any(|(epoch, state)| state.gens != wanted && is_read(*epoch, state))
+            && epochs.any(|(epoch, state)| !has_all(state) && is_read(*epoch, state))
     });
     Ok(unsettled.map(|channel| channel.channel).collect())
+}
+
+/// Makes a new claim after each replacement, if claims are in the replica stores: the previous store may have had one of
+/// only two copies. Runs as long as the node.
+pub async fn claim_after_replacements(claims: Claims, wals: Wals) {
+    if wals.has_standard() {
+        return;
+    }
+    let mut changed = wals.changed();
+    let mut is_registered = wals.of_class(StorageClass::Express).is_some();
+    while changed.changed().await.is_ok() {
+        if is_registered && let Err(error) = claims.renew(Duration::ZERO).await {
+            tracing::warn!(%error, "failed to renew this node's claim after a zone was replaced");
+        }
+        is_registered = true;
+    }
 }

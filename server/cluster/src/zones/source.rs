@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use millrace_api::id::{NodeId, ZoneGen};
-use millrace_wal::{DiskOptions, LogSettings, StoreError, ZoneStore};
+use millrace_wal::{Blocking, DiskOptions, LogSettings, StoreError, ZoneStore};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::{ExpressConfig, ExpressZone};
+use crate::config::ExpressZone;
 use crate::env::Env;
 use crate::env::Stores;
 use crate::peer::directory::Peers;
@@ -82,42 +82,16 @@ impl Source for UrlSource {
 }
 
 /// The disk of this node. Other nodes can use it, under the generation that it was seen to have, until `stop`.
-pub struct OwnDisk {
-    node: NodeId,
-    directory: PathBuf,
-    log: LogSettings,
-    service: ZoneService,
-    space: Space,
-    stop: CancellationToken,
+struct OwnDisk {
+    disks: Disks,
+    blocking: Blocking,
     opened: Mutex<Option<ZoneDisk>>,
     served: parking_lot::Mutex<Option<ZoneGen>>,
 }
 
-impl OwnDisk {
-    pub fn new(
-        node: NodeId,
-        directory: PathBuf,
-        log: LogSettings,
-        service: ZoneService,
-        space: Space,
-        stop: CancellationToken,
-    ) -> Self {
-        Self {
-            node,
-            directory,
-            log,
-            service,
-            space,
-            stop,
-            opened: Mutex::default(),
-            served: parking_lot::Mutex::default(),
-        }
-    }
-}
-
 impl Debug for OwnDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "OwnDisk({})", self.directory.display())
+        write!(f, "OwnDisk({})", self.disks.directory.display())
     }
 }
 
@@ -128,24 +102,25 @@ impl Source for OwnDisk {
         if let Some(store) = &*opened {
             return Ok(Arc::new(store.clone()));
         }
-        let directory = self.directory.clone();
+        let directory = self.disks.directory.clone();
         let options = DiskOptions {
-            log: self.log.clone(),
+            log: self.disks.log.clone(),
+            blocking: self.blocking,
             ..DiskOptions::default()
         };
         // Opening reads the files on the disk.
-        let opening = tokio::task::spawn_blocking(move || ZoneDisk::open(&directory, options));
+        let opening = self.blocking.run(move || ZoneDisk::open(&directory, options));
         let store = opening
             .await
-            .map_err(|_| StoreError::Retry("the node is stopping".into()))?
+            .ok_or_else(|| StoreError::Retry("the node is stopping".into()))?
             .map_err(|error| match error {
                 StoreError::Corrupt(why) => StoreError::Corrupt(format!(
                     "{why}. Stop the node, move {} away, start it, and run `millrace cluster zones replace`",
-                    self.directory.display()
+                    self.disks.directory.display()
                 )),
                 error => error,
             })?
-            .within(self.space.clone());
+            .within(self.disks.space.clone());
         *opened = Some(store.clone());
         Ok(Arc::new(store))
     }
@@ -156,8 +131,8 @@ impl Source for OwnDisk {
         };
         let mut served = self.served.lock();
         if let Some(store) = opened.as_ref().filter(|_| *served != Some(zone_gen)) {
-            self.service
-                .serve_disk(store.clone(), zone_gen, self.stop.clone());
+            let stop = self.disks.stop.clone();
+            self.disks.service.serve_disk(store.clone(), zone_gen, stop);
             *served = Some(zone_gen);
         }
     }
@@ -167,7 +142,7 @@ impl Source for OwnDisk {
     }
 
     fn name(&self) -> String {
-        format!("disk://{}", self.node)
+        format!("disk://{}", self.disks.node)
     }
 }
 
@@ -223,27 +198,82 @@ pub struct Disks {
     pub stop: CancellationToken,
 }
 
-/// The source of each replica store. Without `disks` no disk may be among them: see [`ExpressConfig`].
-pub fn sources(config: &ExpressConfig, disks: Option<Disks>, env: &Env) -> Vec<Arc<dyn Source>> {
-    let source = |zone: &ExpressZone| -> Arc<dyn Source> {
-        match (zone, &disks) {
-            (ExpressZone::Url(url), _) => Arc::new(UrlSource::new(url.clone(), env.stores.clone())),
-            (ExpressZone::Disk(node), Some(disks)) if *node == disks.node => {
-                let (directory, service) = (disks.directory.clone(), disks.service.clone());
-                Arc::new(OwnDisk::new(
-                    *node,
-                    directory,
-                    disks.log.clone(),
-                    service,
-                    disks.space.clone(),
-                    disks.stop.clone(),
-                ))
-            }
-            (ExpressZone::Disk(node), Some(disks)) => Arc::new(OthersDisk::new(disks.peers.clone(), *node)),
-            (ExpressZone::Disk(node), None) => {
-                unreachable!("the configuration refuses disk://{node} outside a cluster")
-            }
+/// A node's disk, as a process outside the cluster sees it.
+#[derive(Debug)]
+struct NoDisk(NodeId);
+
+#[async_trait]
+impl Source for NoDisk {
+    async fn open(&self, _: Option<ZoneGen>) -> Result<Arc<dyn ZoneStore>, StoreError> {
+        Err(StoreError::Invalid(format!(
+            "{} can only be used by the nodes of a cluster",
+            self.name()
+        )))
+    }
+
+    fn checks_gen(&self) -> bool {
+        true
+    }
+
+    fn name(&self) -> String {
+        format!("disk://{}", self.0)
+    }
+}
+
+/// Gives the source of any place. Every node of a cluster can host a zone, whatever its settings name.
+pub struct Sources {
+    stores: Arc<dyn Stores>,
+    /// `None` outside a cluster. Its files are not touched until it is opened.
+    own: Option<Arc<OwnDisk>>,
+}
+
+impl Sources {
+    pub fn new(disks: Option<Disks>, env: &Env) -> Self {
+        let own = |disks| OwnDisk {
+            disks,
+            blocking: blocking(env),
+            opened: Mutex::default(),
+            served: parking_lot::Mutex::default(),
+        };
+        Self {
+            stores: env.stores.clone(),
+            own: disks.map(own).map(Arc::new),
         }
-    };
-    config.zones.iter().map(source).collect()
+    }
+
+    pub(super) fn of(&self, place: &ExpressZone) -> Arc<dyn Source> {
+        match (place, &self.own) {
+            (ExpressZone::Url(url), _) => Arc::new(UrlSource::new(url.clone(), self.stores.clone())),
+            (ExpressZone::Disk(node), Some(own)) if *node == own.disks.node => own.clone(),
+            (ExpressZone::Disk(node), Some(own)) => Arc::new(OthersDisk::new(own.disks.peers.clone(), *node)),
+            (ExpressZone::Disk(node), None) => Arc::new(NoDisk(*node)),
+        }
+    }
+
+    /// This node; `None` outside a cluster.
+    pub(super) fn node(&self) -> Option<NodeId> {
+        self.own.as_ref().map(|own| own.disks.node)
+    }
+
+    /// This node's disk is no longer a zone: nodes whose metadata lags cannot use it either.
+    pub(super) fn withdraw_own_disk(&self) {
+        if let Some(own) = &self.own
+            && own.served.lock().take().is_some()
+        {
+            own.disks.service.withdraw();
+            tracing::info!(
+                directory = %own.disks.directory.display(),
+                "this node's disk is no longer a zone; once the replacement is complete, the directory can be \
+                 deleted while the node is stopped"
+            );
+        }
+    }
+}
+
+/// Where work that blocks runs, in the terms of the stores.
+pub(crate) fn blocking(env: &Env) -> Blocking {
+    match env.blocking {
+        millrace_raft::group::Blocking::Inline => Blocking::Inline,
+        millrace_raft::group::Blocking::Pool => Blocking::Pool,
+    }
 }

@@ -15,7 +15,7 @@ use millrace_wal::{Wal, WalError, WalOptions, Zone};
 
 use super::express::ExpressZones;
 use super::mirror::{self, MirroredStore};
-use super::source::{Disks, sources};
+use super::source::{Disks, Sources};
 use crate::channel::wals::{RecordedGens, Wals};
 use crate::config::ExpressConfig;
 use crate::env::Env;
@@ -84,7 +84,8 @@ impl Stores {
                 hedge_after: EXPRESS_HEDGE_AFTER,
                 ..options
             };
-            ExpressZones::new(sources(express, disks, env), meta, env, wals.clone(), options)
+            let sources = Sources::new(disks, env);
+            ExpressZones::new(&express.zones, sources, meta, env, wals.clone(), options)
         });
         Ok(Self {
             wals,

@@ -160,16 +160,21 @@ pub enum ClusterCommand {
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum ZonesCommand {
-    /// Replace an Express zone's store with the empty store now configured on the nodes
+    /// Replace an Express zone's store with an empty one, and copy the records to it
     ///
-    /// Use when a store is permanently lost or was wiped. For a bucket or directory, first restart every node
-    /// with the new URL in --express. For a node's disk, start that node with an empty disk. Every Express
-    /// channel then starts a new epoch on the new store and flushes older data to segments. The command waits
-    /// for this and reports when the cluster can tolerate the loss of another zone. If interrupted, run it
-    /// again or monitor progress with `zones`.
+    /// With a URL, all nodes switch to that store without a restart. The URL is recorded in the metadata and
+    /// overrides --express from then on; the other two zones must be ok. Without a URL, the command accepts
+    /// the empty store at the zone's current location, such as a wiped disk. It ends when every record has
+    /// its copies again, and has no time limit unless --timeout is given. If interrupted, the work
+    /// continues: run the command again to wait for it.
     Replace {
         /// Position of the zone in --express: 1, 2 or 3
         zone: u32,
+        /// The new store: disk://NODE, or the URL of an empty directory or bucket, without credentials
+        url: Option<String>,
+        /// Proceed even if the other two zones lack some segment objects; their records are lost
+        #[arg(long, requires = "url")]
+        accept_loss: bool,
     },
 }
 

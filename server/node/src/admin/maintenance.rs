@@ -44,6 +44,11 @@ impl Maintenance {
         }
     }
 
+    /// The threads for long work.
+    pub(super) fn runtime(&self) -> &Handle {
+        &self.runtime
+    }
+
     pub fn verify(&self, repair: bool) -> Result<VerifyEvents, Status> {
         let verify = Verify::new(self.cell.clone());
         let verify = if repair { verify.repairing() } else { verify };

@@ -13,6 +13,7 @@ mod security;
 pub mod service;
 pub mod top;
 mod view;
+mod zones;
 
 /// The generated messages and services.
 #[allow(clippy::all)]

@@ -28,6 +28,7 @@ use super::moves;
 use super::pb::{self, admin_server};
 use super::relay::Relay;
 use super::view::{self, Led, View};
+use super::zones;
 use crate::admin::maintenance::{Maintenance, SweepEvents, VerifyEvents};
 use crate::backup::Backups;
 use crate::cluster::heartbeat::told;
@@ -39,7 +40,7 @@ use crate::lifecycle::Lifecycle;
 use crate::peer::channels::Channels;
 use crate::zones::express::{ExpressZones, ZoneView};
 use crate::zones::redacted;
-use crate::zones::replace::{ReplaceError, unsettled};
+use crate::zones::replace::unsettled;
 
 /// Time for a leader to confirm that it leads. Otherwise it says that it cannot.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -552,19 +553,29 @@ impl admin_server::Admin for AdminService {
         let audited = self.audited(&request);
         let pb::ReplaceZoneRequest { zone } = request.into_inner();
         let node = self.node()?;
-        let express = node
-            .express
-            .as_ref()
-            .ok_or_else(|| Status::failed_precondition("this node has no Express zones (--express)"))?;
-        let replaced = express.replace(zone).map_err(|error| match error {
-            ReplaceError::Meta(error) => status(error),
-            error => Status::failed_precondition(error.to_string()),
-        });
+        let express = node.express.as_ref().ok_or_else(zones::no_zones)?;
+        let replaced = express.replace(zone).map_err(zones::refused);
         let zone_gen = audited
             .change("cluster-zones-replace", json!({"zone": zone}), replaced)
             .await?;
         let r#gen = zone_gen.to_string();
         Ok(Response::new(pb::ReplaceZoneResponse { r#gen }))
+    }
+
+    async fn relocate_zone(
+        &self,
+        request: Request<pb::RelocateZoneRequest>,
+    ) -> RpcResult<pb::ReplaceZoneResponse> {
+        let r#gen = self.relocate(request).await?.to_string();
+        Ok(Response::new(pb::ReplaceZoneResponse { r#gen }))
+    }
+
+    async fn check_zone_store(
+        &self,
+        request: Request<pb::CheckZoneStoreRequest>,
+    ) -> RpcResult<pb::CheckZoneStoreResponse> {
+        self.check_store(request.into_inner()).await?;
+        Ok(Response::new(pb::CheckZoneStoreResponse {}))
     }
 
     async fn set_security(
@@ -710,7 +721,7 @@ async fn blocking<T: Send + 'static>(
     }
 }
 
-fn status(error: MetaError) -> Status {
+pub(super) fn status(error: MetaError) -> Status {
     let text = error.to_string();
     match error {
         MetaError::Refused(_) => Status::failed_precondition(text),

@@ -64,11 +64,8 @@ pub(super) fn resolve(settings: &Settings) -> Result<Option<ClusterConfig>, Conf
             Vec::new(),
             Some(peers.into_iter().map(|peer| peer.address).collect()),
         ),
-        false if !peers.is_empty() && own.is_none() => {
-            return Err(invalid(format!(
-                "peers does not include this node (node-id {node}): add {node}=HOST:PORT"
-            )));
-        }
+        // It is no initial member, so it waits to be added.
+        false if own.is_none() => (Vec::new(), None),
         false => (peers, None),
     };
     let cluster_advertise = settings
@@ -269,6 +266,17 @@ mod tests {
     }
 
     #[test]
+    fn a_node_that_peers_does_not_list_forms_no_cluster() {
+        let later = Settings {
+            node_id: Some(4),
+            cluster_advertise: Some("d:7004".into()),
+            ..three()
+        };
+        let config = resolve(&later).unwrap().unwrap();
+        assert!(config.peers.is_empty() && !config.is_frontend());
+    }
+
+    #[test]
     fn what_cannot_work_is_refused_with_a_reason() {
         let refused = |change: fn(&mut Settings)| {
             let mut settings = three();
@@ -276,7 +284,6 @@ mod tests {
             resolve(&settings).unwrap_err().to_string()
         };
         assert!(refused(|s| s.node_id = None).contains("must be set together"));
-        assert!(refused(|s| s.node_id = Some(4)).contains("does not include this node"));
         assert!(refused(|s| s.peers = Some("2=b".into())).contains("HOST:PORT"));
         assert!(refused(|s| s.peers = Some("2=b:1,2=c:1".into())).contains("twice"));
         assert!(refused(|s| s.cluster_plain = None).contains("cluster-tls-ca"));

@@ -282,11 +282,11 @@ pub struct Settings {
     #[arg(long, value_name = "N", env = "MILLRACE_NODE_ID", help_heading = "Cluster")]
     pub node_id: Option<u64>,
 
-    /// Initial members, including this node: 1=HOST:PORT,2=HOST:PORT,3=HOST:PORT
+    /// Initial members: 1=HOST:PORT,2=HOST:PORT,3=HOST:PORT
     ///
-    /// List 1, 3 or 5 members, identically on all of them. Only read when the data directory is new. Without
-    /// it, a new node waits to be added with `millrace cluster add`. On a frontend, lists the members to join
-    /// through.
+    /// List 1, 3 or 5 members, identically on all of them. Only read when the data directory is new. A new
+    /// node that is not listed waits to be added with `millrace cluster add`. On a frontend, lists the members
+    /// to join through.
     #[arg(long, value_name = "LIST", env = "MILLRACE_PEERS", help_heading = "Cluster")]
     pub peers: Option<String>,
 
@@ -423,7 +423,7 @@ pub struct Settings {
     /// from each other and from --store. Their order numbers them 1 to 3 and must be the same on every node.
     /// Segments go to --store, or to these zones if there is no store. Without this setting, Express streams
     /// are served as Standard streams. Once Express channels exist, every node needs it; otherwise that
-    /// node's Express streams stall.
+    /// node's Express streams stall. A URL given to `millrace cluster zones replace` overrides its zone's entry.
     #[arg(long, value_name = "URLS", env = "MILLRACE_EXPRESS", hide_env_values = true,
           help_heading = "Express")]
     pub express: Option<String>,

@@ -363,6 +363,8 @@ impl Node {
             // Whoever takes a channel over waits for it; the first to do so may be in a hurry. What comes of it is known there.
             let claims = storage.claims.clone();
             tasks.spawn(async move { drop(claims.renew(Duration::MAX).await) });
+            let (claims, wals) = (storage.claims.clone(), stores.wals.clone());
+            tasks.spawn(zones::replace::claim_after_replacements(claims, wals));
         }
         let (backups, backup_orders) = Backups::new(stop.tasks.clone());
         let taking_over = TakingOver {
@@ -738,6 +740,7 @@ async fn start_zones(
     let Some(zones) = &stores.express else {
         return Ok(());
     };
+    zones.report_to(&basis.space);
     zones.start(tasks, &stop.serving);
     // In a cluster nobody waits: the nodes' disks may be zones, and they may wait for this one.
     if !basis.in_cluster {

@@ -5,6 +5,7 @@ mod drain;
 mod look;
 mod members;
 mod moves;
+mod replace_zone;
 mod security;
 mod status;
 mod upgrade;
@@ -20,7 +21,7 @@ use tokio::time::{Instant, sleep};
 use tonic::{Code, Response, Status};
 
 use super::args::{ClusterArgs, ClusterCommand, SecurityCommand, UpgradeCommand, ZonesCommand};
-use super::client::{Client, Seen};
+use super::client::{Client, NO_TIMEOUT, Seen};
 use super::pb::admin_client::AdminClient;
 use super::progress::Progress;
 use crate::env::Env;
@@ -39,16 +40,15 @@ const PAUSE: Duration = Duration::from_millis(500);
 ///
 /// If it did not do what was asked. The text is for the operator.
 pub async fn run(args: ClusterArgs, env: Env) -> anyhow::Result<bool> {
-    let waits = matches!(
-        args.command,
-        ClusterCommand::Add { .. }
-            | ClusterCommand::Remove { .. }
-            | ClusterCommand::Drain { .. }
-            | ClusterCommand::Zones { command: Some(_) }
-    );
-    let client = args
-        .reach
-        .client(env, if waits { WAITING_TIMEOUT } else { TIMEOUT })?;
+    let timeout = match args.command {
+        ClusterCommand::Add { .. } | ClusterCommand::Remove { .. } | ClusterCommand::Drain { .. } => {
+            WAITING_TIMEOUT
+        }
+        // It copies a whole store.
+        ClusterCommand::Zones { command: Some(_) } => NO_TIMEOUT,
+        _ => TIMEOUT,
+    };
+    let client = args.reach.client(env, timeout)?;
     let mut session = Session {
         client,
         json: args.reach.json,
@@ -77,8 +77,13 @@ pub async fn run(args: ClusterArgs, env: Env) -> anyhow::Result<bool> {
         ClusterCommand::TransferLeader { node } => session.transfer_leader(node).await,
         ClusterCommand::Zones { command: None } => session.zones().await,
         ClusterCommand::Zones {
-            command: Some(ZonesCommand::Replace { zone }),
-        } => session.replace_zone(zone).await,
+            command:
+                Some(ZonesCommand::Replace {
+                    zone,
+                    url,
+                    accept_loss,
+                }),
+        } => session.replace_zone(zone, url.as_deref(), accept_loss).await,
         ClusterCommand::Upgrade { command: None } => session.upgrade().await,
         ClusterCommand::Upgrade {
             command: Some(UpgradeCommand::Finalize),

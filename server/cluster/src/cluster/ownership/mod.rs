@@ -39,6 +39,7 @@ use crate::env::Env;
 use crate::peer::channels::{Channels, Owned};
 use crate::traces::{Traced, WORK};
 use crate::usage::Usage;
+use crate::zones::can_hold_an_epoch;
 use crate::zones::express::ExpressZones;
 
 /// Before a take-over that failed is tried again.
@@ -437,6 +438,13 @@ async fn take_over(parts: &Parts, owner: Owner, channel: ChannelId) -> Result<Ta
             }
             wal => wal?,
         };
+        if class == StorageClass::Express && parts.express.is_some() && !can_hold_an_epoch(&wal.gens()) {
+            tracing::warn!(%channel, "the channel waits until a lost zone is replaced with `millrace cluster zones replace`");
+            if changed.changed().await.is_err() {
+                return Err(NoWal::NoExpress(channel).into());
+            }
+            continue;
+        }
         let taken = recovery::take_over(
             channel,
             owner,

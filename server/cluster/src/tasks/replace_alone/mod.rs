@@ -1,5 +1,5 @@
-//! Replaces a replica store of a node without a cluster, at its start (`--express-replace`). In a cluster an operator
-//! does that with a command, which such a node cannot be sent.
+//! Replaces a replica store of a standalone node at its start (`--express-replace`), and finds out when a replacement
+//! is complete.
 
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use crate::tasks::cell::Cell;
 use crate::tasks::segment_repair::lacking;
 use crate::tasks::sweep::SweepError;
 use crate::zones::express::{ExpressZones, ZoneState, ZoneView};
+use crate::zones::mirror::MirroredStore;
 use crate::zones::replace::{ReplaceError, unsettled};
 
 /// Time between two looks at what is left to copy.
@@ -65,13 +66,32 @@ impl Replacement {
     }
 
     async fn is_settled(&self, cell: &Cell) -> Result<bool, SweepError> {
-        let state = cell.meta.state();
-        let unsettled = state.at_once(|view| unsettled(&view));
-        let unsettled = unsettled.map_err(millrace_raft::error::MetaError::from)?;
-        let views = self.zones.views();
-        let in_use = |zone: &ZoneView| zone.number == self.number && zone.state == ZoneState::Ok;
-        Ok(unsettled.is_empty() && views.iter().any(in_use) && lacking(cell, self.number).await? == 0)
+        is_settled(&self.zones, cell, self.number).await
     }
+}
+
+impl ExpressZones {
+    /// Whether this node uses the zone's store, and every record has its copies again after a replacement.
+    pub async fn is_settled(&self, number: u32) -> Result<bool, SweepError> {
+        let wals = &self.shared.wals;
+        let cell = Cell {
+            meta: self.shared.meta.clone(),
+            // Segments are only looked at if they are in the replica stores.
+            segments: MirroredStore::new(wals.clone()),
+            wals: wals.clone(),
+        };
+        cell.linearize().await?;
+        is_settled(self, &cell, number).await
+    }
+}
+
+async fn is_settled(zones: &ExpressZones, cell: &Cell, number: u32) -> Result<bool, SweepError> {
+    let state = cell.meta.state();
+    let unsettled = state.at_once(|view| unsettled(&view));
+    let unsettled = unsettled.map_err(millrace_raft::error::MetaError::from)?;
+    let views = zones.views();
+    let in_use = |zone: &ZoneView| zone.number == number && zone.state == ZoneState::Ok;
+    Ok(unsettled.is_empty() && views.iter().any(in_use) && lacking(cell, number).await? == 0)
 }
 
 #[cfg(test)]

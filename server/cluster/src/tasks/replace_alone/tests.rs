@@ -17,8 +17,9 @@ use tracing::subscriber::DefaultGuard;
 
 use super::*;
 use crate::channel::wals::Wals;
+use crate::config::ExpressZone;
 use crate::env::{Env, Stores};
-use crate::zones::source::{Source, UrlSource};
+use crate::zones::source::Sources;
 
 const NODE: NodeId = NodeId(1);
 const LIFE: Incarnation = Incarnation(1);
@@ -74,11 +75,20 @@ impl Said {
 }
 
 fn zones(env: &Env, meta: &Meta, stores: &Memory, wals: &Wals) -> ExpressZones {
-    let source = |number: u32| -> Arc<dyn Source> {
-        Arc::new(UrlSource::new(number.to_string(), Arc::new(stores.clone())))
+    let env = Env {
+        stores: Arc::new(stores.clone()),
+        ..env.clone()
     };
-    let sources = (1..=3).map(source).collect();
-    ExpressZones::new(sources, meta, env, wals.clone(), WalOptions::default())
+    let settings = ["1", "2", "3"].map(|number| ExpressZone::Url(number.into()));
+    let sources = Sources::new(None, &env);
+    ExpressZones::new(
+        &settings,
+        sources,
+        meta,
+        &env,
+        wals.clone(),
+        WalOptions::default(),
+    )
 }
 
 impl Scene {

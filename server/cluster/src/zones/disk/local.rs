@@ -23,7 +23,7 @@ use crate::space::Space;
 /// The directory of the log of segments.
 const SEGMENTS_DIR: &str = "segments";
 /// The note in the log of chunks that a log of segments belongs to it.
-const TWO_LOGS_KEY: &str = "segments-apart";
+pub(crate) const TWO_LOGS_KEY: &str = "segments-apart";
 /// Size of a log file of segments. A larger object has a file of its own, which is removed with it.
 const SEGMENT_FILE_BYTES: u64 = 16 << 20;
 

@@ -75,6 +75,11 @@ impl ZoneService {
         });
     }
 
+    /// Stops serving the disk, which is no longer a zone.
+    pub fn withdraw(&self) {
+        self.disk.store(None);
+    }
+
     /// The routes of all calls.
     pub fn router(self) -> Router {
         Router::new()

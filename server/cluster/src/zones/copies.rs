@@ -1,0 +1,143 @@
+//! What the two remaining replica stores hold when the third is given up, in a cell without a standard store.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use millrace_api::segment::{SEGMENT_PREFIX, SegmentObjectId};
+use millrace_raft::error::StoreError as StateError;
+use millrace_raft::group::Meta;
+use millrace_raft::query::View;
+use millrace_wal::segment::Manifest;
+use millrace_wal::{Payload, ReadRange, StoreError, ZoneStore};
+use tokio::time::timeout;
+
+use crate::env::Env;
+
+pub(super) const CLAIM_PREFIX: &str = "claims/";
+/// Keys or rows that are read at a time.
+const PAGE: usize = 1000;
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The stores that remain.
+pub(super) struct Remaining<'a> {
+    pub stores: Vec<Arc<dyn ZoneStore>>,
+    pub meta: &'a Meta,
+    pub env: &'a Env,
+}
+
+impl Remaining<'_> {
+    /// Segment objects in use that none of the stores has. It goes by the metadata, so the store that is given up need
+    /// not answer.
+    pub async fn missing_segments(&self) -> Result<BTreeSet<SegmentObjectId>, StoreError> {
+        let mut missing = self.in_use().await?;
+        for store in &self.stores {
+            each_key(&**store, SEGMENT_PREFIX, |key| {
+                if let Ok(id) = key.parse::<SegmentObjectId>() {
+                    missing.remove(&id);
+                }
+            })
+            .await?;
+        }
+        if !missing.is_empty() {
+            // They may have been deleted during the listing.
+            self.meta.linearize().await.map_err(|error| unreadable(&error))?;
+            let in_use = self.in_use().await?;
+            missing.retain(|id| in_use.contains(id));
+        }
+        Ok(missing)
+    }
+
+    /// Gives the new store the claims that all remaining stores have. Nodes that run renew theirs anyway, but those of
+    /// stopped and fenced nodes must outlast several replacements. A claim with fewer copies may be that of a failed
+    /// start, and must not come to count.
+    pub async fn copy_claims(&self, to: &dyn ZoneStore) -> Result<(), StoreError> {
+        let Some(first) = self.stores.first() else {
+            return Ok(());
+        };
+        let mut keys = Vec::new();
+        each_key(&**first, CLAIM_PREFIX, |key| keys.push(key)).await?;
+        for key in keys {
+            let mut copies = Vec::new();
+            for store in &self.stores {
+                copies.push(within(store.get(&key, ReadRange::Full)).await?);
+            }
+            if let Some(Some(claim)) = copies.pop()
+                && copies.iter().all(|copy| copy.as_ref() == Some(&claim))
+            {
+                within(to.create(&key, &Payload::from(claim))).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The objects that the metadata names, directly or through a manifest that one of the stores has.
+    async fn in_use(&self) -> Result<BTreeSet<SegmentObjectId>, StoreError> {
+        let state = self.meta.state();
+        let named = self.env.blocking.run(move || state.at_once(|view| named(&view)));
+        let (mut objects, manifests) = named.await.map_err(|error| unreadable(&error))?;
+        for id in manifests {
+            objects.insert(id);
+            for store in &self.stores {
+                let bytes = within(store.get(&id.to_string(), ReadRange::Full)).await?;
+                if let Some(manifest) = bytes.and_then(|bytes| Manifest::decode(&bytes).ok()) {
+                    let alone = manifest.entries.iter().filter(|entry| entry.alone);
+                    objects.extend(alone.map(|entry| entry.row.object));
+                    break;
+                }
+            }
+        }
+        Ok(objects)
+    }
+}
+
+/// The live objects that have a row, and the manifests.
+fn named(view: &View<'_>) -> Result<(BTreeSet<SegmentObjectId>, Vec<SegmentObjectId>), StateError> {
+    let (mut objects, mut after) = (BTreeSet::new(), None);
+    loop {
+        let page = view.segment_objects(None, after, PAGE)?;
+        let Some(last) = page.last() else { break };
+        after = Some(last.object);
+        let live = page.iter().filter(|record| record.dead_at_ms.is_none());
+        objects.extend(live.map(|record| record.object));
+    }
+    let mut manifests = Vec::new();
+    loop {
+        let page = view.manifests(manifests.last().copied(), PAGE)?;
+        if page.is_empty() {
+            return Ok((objects, manifests));
+        }
+        manifests.extend(page.iter().map(|names| names.index));
+    }
+}
+
+async fn each_key(
+    store: &dyn ZoneStore,
+    prefix: &str,
+    mut found: impl FnMut(String),
+) -> Result<(), StoreError> {
+    let mut after: Option<String> = None;
+    loop {
+        let page = within(store.list(prefix, after.as_deref(), PAGE)).await?;
+        let is_last = page.len() < PAGE;
+        after = page.last().cloned();
+        page.into_iter().for_each(&mut found);
+        if is_last {
+            return Ok(());
+        }
+    }
+}
+
+fn unreadable(error: &dyn std::fmt::Display) -> StoreError {
+    StoreError::Retry(format!("metadata: {error}"))
+}
+
+/// Limits the time of a request to a store.
+pub(super) async fn within<T, E: From<StoreError>>(
+    asked: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    match timeout(ANSWER_TIMEOUT, asked).await {
+        Ok(answer) => answer,
+        Err(_) => Err(StoreError::Retry(format!("timed out after {ANSWER_TIMEOUT:?}")).into()),
+    }
+}

@@ -1,0 +1,321 @@
+//! `millrace cluster zones replace`: gives a zone a new store, and waits until every record has its copies again.
+
+use anyhow::{Context, anyhow, bail};
+use futures::future::join_all;
+use tonic::Code;
+
+use super::Session;
+use super::drain::lives;
+use super::zones::MemberView;
+use crate::admin::client::Seen;
+use crate::admin::pb::{self, State};
+use crate::zones::location::Location;
+
+/// `zones replace --json`, once it is safe.
+#[derive(serde::Serialize)]
+struct Replaced {
+    zone: u32,
+    generation: String,
+    store: String,
+}
+
+/// How far a replacement is.
+enum Standing {
+    Complete {
+        store: String,
+        /// Another zone that some node cannot use.
+        down: Option<u32>,
+    },
+    Waiting(String),
+}
+
+impl Session {
+    pub(super) async fn replace_zone(
+        &mut self,
+        zone: u32,
+        url: Option<&str>,
+        accept_loss: bool,
+    ) -> anyhow::Result<bool> {
+        let location = url.map(Location::parse).transpose()?;
+        let seen = self.led().await?;
+        let generation = match location {
+            Some(location) => {
+                let relocated = self.relocate(&seen, zone, &location, accept_loss).await;
+                relocated.with_context(|| format!("failed to replace zone {zone}"))?
+            }
+            None => self.replace_in_place(&seen, zone).await?,
+        };
+        self.progress.note(&format!(
+            "zone {zone} has its new store (generation {generation}); do not take another zone down until \
+             this command ends"
+        ));
+        let (store, down) = loop {
+            let seen = self.led().await?;
+            match self.standing(&seen, zone, &generation).await {
+                Standing::Complete { store, down } => break (store, down),
+                Standing::Waiting(what) => self.wait(&what).await.context(
+                    "the store was replaced and copying continues in the background; run the command again \
+                     to wait for it",
+                )?,
+            }
+        };
+        let done = Replaced {
+            zone,
+            generation,
+            store,
+        };
+        let text = match down {
+            None => format!("zone {zone} was replaced; it is safe to lose one zone again\n"),
+            Some(down) => {
+                format!("zone {zone} was replaced; zone {down} still has to be restored or replaced\n")
+            }
+        };
+        self.print(&done, &text)?;
+        Ok(true)
+    }
+
+    /// Records another location for the zone. Returns the generation of the store there.
+    async fn relocate(
+        &mut self,
+        seen: &Seen,
+        zone: u32,
+        location: &Location,
+        accept_loss: bool,
+    ) -> anyhow::Result<String> {
+        let request = |prepare_only| pb::RelocateZoneRequest {
+            zone,
+            url: location.to_string(),
+            accept_loss,
+            prepare_only,
+        };
+        self.progress
+            .say(&format!("checking {location} and the other zones"));
+        let (node, address) = match location.node() {
+            Some(node) if !self.client.is_standalone() => (node.0, self.host(seen, node.0)?),
+            _ => (seen.best().node, seen.address().to_owned()),
+        };
+        if location.node().is_none() {
+            let generation = self.ask_to_relocate(node, &address, request(true)).await?;
+            let check = pb::CheckZoneStoreRequest {
+                zone,
+                url: location.to_string(),
+                r#gen: generation,
+            };
+            self.check_everywhere(seen, &check).await?;
+        }
+        self.ask_to_relocate(node, &address, request(false)).await
+    }
+
+    /// The cluster address of a node whose disk is to hold a zone.
+    fn host(&self, seen: &Seen, node: u64) -> anyhow::Result<String> {
+        if seen.node(node).is_some_and(|known| known.frontend) {
+            bail!("node {node} is a frontend, which keeps no data");
+        }
+        if !seen.node(node).is_some_and(|known| known.member) {
+            bail!(
+                "node {node} is not a member of the cluster; start it and run `millrace cluster add` first"
+            );
+        }
+        self.member(seen, node)
+    }
+
+    async fn ask_to_relocate(
+        &self,
+        node: u64,
+        address: &str,
+        request: pb::RelocateZoneRequest,
+    ) -> anyhow::Result<String> {
+        // The request itself has no time limit, so a node that hangs has to be found out first.
+        if let Err(status) = self.client.describe(address).await {
+            bail!(
+                "node {node} is unreachable at {address}: {}",
+                self.client.why(&status)
+            );
+        }
+        let asked = self
+            .client
+            .ask(address, async |mut admin| admin.relocate_zone(request).await);
+        match asked.await {
+            Ok(answer) => Ok(answer.r#gen),
+            Err(status) => Err(match status.code() {
+                Code::Unimplemented => anyhow!(
+                    "node {node} runs a release that cannot replace a zone by URL. Finish the upgrade, or put \
+                     the URL in express on every node, restart them and omit the URL here"
+                ),
+                Code::FailedPrecondition | Code::InvalidArgument => anyhow!(self.client.why(&status)),
+                _ => anyhow!("node {node}: {}; run the command again", self.client.why(&status)),
+            }),
+        }
+    }
+
+    /// Makes sure that every running node can use the prepared store.
+    async fn check_everywhere(
+        &mut self,
+        seen: &Seen,
+        check: &pb::CheckZoneStoreRequest,
+    ) -> anyhow::Result<()> {
+        let client = &self.client;
+        let running = seen.best().nodes.iter();
+        let running = running.filter(|node| node.member && lives(seen, node.node));
+        let asked = running.map(async |node| {
+            let address = &node.cluster_address;
+            let checked = async {
+                client.describe(address).await?;
+                let call = client.ask(address, async |mut admin| {
+                    admin.check_zone_store(check.clone()).await
+                });
+                call.await
+            };
+            (node, checked.await)
+        });
+        for (node, checked) in join_all(asked).await {
+            let Err(status) = checked else { continue };
+            let why = self.client.why(&status);
+            // Frontends come and go.
+            if node.frontend && status.code() != Code::FailedPrecondition {
+                let note = format!("failed to check the store from frontend {}: {why}", node.node);
+                self.progress.note(&note);
+            } else {
+                bail!("node {}: {why}", node.node);
+            }
+        }
+        Ok(())
+    }
+
+    /// Accepts the empty store at the zone's current location. Returns its generation.
+    async fn replace_in_place(&mut self, seen: &Seen, zone: u32) -> anyhow::Result<String> {
+        let answers = self.ask_members(seen).await?;
+        let address = match find_empty(&answers, zone)? {
+            Found::Empty { address } => address,
+            Found::InUse { generation, store } => {
+                // An earlier run may have been interrupted.
+                if self.copying(seen, zone).await.is_some() {
+                    return Ok(generation);
+                }
+                bail!(
+                    "nothing to replace: zone {zone} still uses its registered store, {store}. To move it, pass \
+                     the URL of an empty store"
+                );
+            }
+        };
+        let request = pb::ReplaceZoneRequest { zone };
+        let asked = self
+            .client
+            .ask(&address, async |mut admin| admin.replace_zone(request).await);
+        match asked.await {
+            Ok(replaced) => Ok(replaced.r#gen),
+            Err(status) => bail!(
+                "failed to replace zone {zone}: {address}: {}",
+                self.client.why(&status)
+            ),
+        }
+    }
+
+    async fn standing(&self, seen: &Seen, zone: u32, generation: &str) -> Standing {
+        // Nodes first: one that still uses the previous store may write objects after they were counted.
+        let client = &self.client;
+        let may_write = |node: &&pb::Node| {
+            node.member && !node.frontend && (lives(seen, node.node) || node.state() == State::Silent)
+        };
+        let asked = seen.best().nodes.iter().filter(may_write).map(async |node| {
+            let zones = client.look_at(&node.cluster_address, async |mut admin| {
+                admin.list_zones(pb::ListZonesRequest::default()).await
+            });
+            (node.node, zones.await)
+        });
+        let (mut store, mut behind, mut down) = (String::new(), None, None);
+        for (node, zones) in join_all(asked).await {
+            let mut views = zones.iter().flat_map(|answer| &answer.zones);
+            down = down.or(views.find(|view| view.state != "ok").map(|view| view.zone));
+            let view = zones.map(|answer| answer.zones.into_iter().find(|view| view.zone == zone));
+            let why = match view {
+                Err(status) => client.why(&status),
+                // Without Express it writes to no zone.
+                Ok(None) => continue,
+                Ok(Some(view)) if view.r#gen != generation => {
+                    format!("it has generation {} at {}", view.r#gen, view.store)
+                }
+                Ok(Some(view)) if view.state != "ok" => format!("it reports it as {}", described(&view)),
+                Ok(Some(view)) => {
+                    store = view.store;
+                    continue;
+                }
+            };
+            behind = Some(format!("node {node} does not use the new store yet: {why}"));
+        }
+        if behind.is_none() {
+            behind = self.copying(seen, zone).await;
+        }
+        behind.map_or(Standing::Complete { store, down }, Standing::Waiting)
+    }
+
+    /// What still lacks a copy, according to the leader; `None` if nothing does.
+    async fn copying(&self, seen: &Seen, zone: u32) -> Option<String> {
+        let asked = self.client.ask(seen.address(), async |mut admin| {
+            let count_segments_of = Some(zone);
+            admin.list_zones(pb::ListZonesRequest { count_segments_of }).await
+        });
+        let answer = match asked.await {
+            Ok(answer) => answer,
+            Err(status) => return Some(self.client.why(&status)),
+        };
+        match (answer.unsettled_channels, answer.lacking_segments) {
+            (0, 0) => None,
+            (0, objects) => Some(format!(
+                "copying segment objects to zone {zone}: at least {objects} left"
+            )),
+            (channels, _) => Some(format!(
+                "flushing records that were written to the previous store of zone {zone} (channels left: {channels})"
+            )),
+        }
+    }
+}
+
+/// What the nodes find at a zone's current location.
+enum Found {
+    /// The node at this address finds another store than the registered one.
+    Empty {
+        address: String,
+    },
+    InUse {
+        generation: String,
+        store: String,
+    },
+}
+
+fn find_empty(answers: &[MemberView], number: u32) -> anyhow::Result<Found> {
+    let views = answers.iter().filter_map(|answer| {
+        let zone = answer.zones.zones.iter().find(|zone| zone.zone == number)?;
+        Some((answer, zone))
+    });
+    let views: Vec<_> = views.collect();
+    let Some((_, first)) = views.first() else {
+        bail!("invalid Express zone {number}: zones are numbered 1 to 3, in the order of --express");
+    };
+    let another = views
+        .iter()
+        .find(|(_, zone)| matches!(zone.state.as_str(), "blank" | "foreign"));
+    match (another, views.iter().find(|(_, zone)| zone.state != "ok")) {
+        (Some((answer, _)), _) => Ok(Found::Empty {
+            address: answer.address.clone(),
+        }),
+        (None, None) => Ok(Found::InUse {
+            generation: first.r#gen.clone(),
+            store: first.store.clone(),
+        }),
+        (None, Some((answer, zone))) => bail!(
+            "no node has a replacement store for zone {number}: node {} reports {} as {}. If it is lost, name \
+             an empty store: `millrace cluster zones replace {number} URL`",
+            answer.node,
+            zone.store,
+            described(zone)
+        ),
+    }
+}
+
+fn described(zone: &pb::Zone) -> String {
+    match zone.why.as_str() {
+        "" => zone.state.clone(),
+        why => format!("{} ({why})", zone.state),
+    }
+}
