@@ -332,6 +332,20 @@ async fn a_follower_that_survives_alone_says_that_the_majority_is_down() {
         said.contains("the majority is down or cut off: 1 of 3") && said.contains("3, state unknown")
     };
     nodes.until("node 3 says so", 3, &["status"], says_so).await;
+
+    // Dropping the cluster settings is no way out.
+    let mut standalone = tokio::process::Command::new(env!("CARGO_BIN_EXE_millrace"));
+    standalone
+        .args(["server", "--http-addr=127.0.0.1:0", "--data-dir"])
+        .arg(nodes.data_dir("node-1"))
+        .arg(format!("--store=file://{}", nodes.data_dir("store").display()))
+        .kill_on_drop(true);
+    let ended = tokio::time::timeout(PATIENCE, standalone.output()).await;
+    let said = text(&ended.expect("it does not start").unwrap().stderr);
+    assert!(
+        said.contains("start the node with its cluster settings"),
+        "{said}"
+    );
 }
 
 struct Network(Env);

@@ -14,7 +14,7 @@ use crate::admin::pb::admin_server::AdminServer;
 use crate::admin::service::{AdminService, AdminSlot};
 use crate::clock::CellClock;
 use crate::cluster::{Cluster, ClusterError};
-use crate::config::{ClusterConfig, NodeConfig};
+use crate::config::{ClusterConfig, ConfigError, NodeConfig};
 use crate::data_dir::DataDir;
 use crate::env::Env;
 use crate::node::NodeError;
@@ -61,7 +61,16 @@ impl Membership {
             knowledge: env.knowledge.clone(),
             ..MetaOptions::new(dir, NodeId::ALONE)
         };
-        Ok((Meta::open(options).await?, Self::Alone))
+        let meta = Meta::open(options).await?;
+        // It would wait for a quorum forever, or take the channels of nodes that are running.
+        let is_only_member = matches!(&meta.members()[..], [only] if only.node == NodeId::ALONE);
+        if meta.introduction().identity.cluster.is_some() && !is_only_member {
+            meta.shutdown().await;
+            let why = "the data directory belongs to a member of a cluster, but cluster-addr is not set: start the \
+                       node with its cluster settings, or use another data directory";
+            return Err(ConfigError::Invalid(why.into()).into());
+        }
+        Ok((meta, Self::Alone))
     }
 
     pub fn member(&self) -> Option<&Member> {
