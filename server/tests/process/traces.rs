@@ -66,7 +66,10 @@ async fn collect(
 /// The trace has these children of its root and no other span, and none failed.
 fn assert_phases(trace: &Trace, root: &str, phases: &[&str]) {
     let paths = trace.paths();
-    let found: BTreeSet<_> = paths.iter().map(|path| path.replace("@millrace/1", "")).collect();
+    let found: BTreeSet<_> = paths
+        .iter()
+        .map(|path| path.replace("@millrace/1", "").replace('@', ""))
+        .collect();
     let phases = phases.iter().map(|phase| format!("{root}/{phase}"));
     assert_eq!(found, phases.chain([root.to_owned()]).collect::<BTreeSet<_>>());
     assert_eq!(trace.tops(), [(0, root.to_owned())].into());
@@ -164,6 +167,20 @@ async fn a_failed_compaction_has_its_error_and_libraries_add_no_spans() -> Resul
         assert!(known.contains(&name.as_str()), "{name}");
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn a_scheduled_backup_is_traced() -> Result<()> {
+    let (scratch, collector) = (Scratch::new("traces")?, Collector::start());
+    let target = format!("--backup=file://{}/backup", scratch.path().display());
+    let args = [target.as_str(), "--backup-every=1s"];
+    let server = traced(&scratch, &collector, &args).start().await?;
+    append(&server).await?;
+    let has_copied = |trace: &Trace| trace.number("backup", "millrace.bytes") > Some(0);
+    let backup = collect(&collector, "backup", has_copied, async || Ok(())).await?;
+    assert_phases(&backup, "backup", &["await flush", "metadata", "copy"]);
+    assert_eq!(backup.said("backup", "millrace.backup").len(), 1);
+    server.kill().await
 }
 
 /// Leaves the directories, in which the node is writing.

@@ -25,7 +25,7 @@ use tracing::{Instrument, info_span};
 
 use crate::channel::wals::Wals;
 use crate::peer::channels::Channels;
-use crate::traces::WORK;
+use crate::traces::{WORK, fail};
 use crate::zones::express::ExpressZones;
 
 /// Time between two looks. A chunk is looked for only in the look after the one that saw it durable, because its copies
@@ -245,7 +245,13 @@ impl Repair {
                             millrace.zone = zone as i64 + 1,
                             millrace.chunks = missing.chunks.len() as i64
                         );
-                        let failed = self.copy(wal, zone, missing.chunks).instrument(span).await;
+                        let failed = self
+                            .copy(wal, zone, missing.chunks)
+                            .instrument(span.clone())
+                            .await;
+                        if failed > 0 {
+                            fail(&span, &format_args!("failed to copy {failed} chunks"));
+                        }
                         left += failed;
                         missing.next.filter(|_| failed == 0)
                     }
