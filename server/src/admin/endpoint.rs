@@ -1,5 +1,7 @@
 //! Where `millrace token` and `millrace usage` find the HTTP API.
 
+use std::fs::File;
+use std::io::ErrorKind;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,10 +12,10 @@ use url::Url;
 use super::api::{Api, Trust};
 use super::args::ReachArgs;
 use super::client::NO_TIMEOUT;
-use crate::config::{HTTP_ADDR_DEFAULT, Settings};
+use crate::config::{ConfigError, HTTP_ADDR_DEFAULT, Settings};
 use crate::data_dir::socket_in;
 use crate::env::Env;
-use crate::socket;
+use crate::{output, socket};
 
 /// Time for one request, from connecting to the end of the response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -60,7 +62,8 @@ enum Route {
 impl EndpointArgs {
     pub(super) async fn connect(&self, fallback: Fallback, env: &Env) -> anyhow::Result<Api> {
         let timeout = self.reach.timeout.unwrap_or(REQUEST_TIMEOUT);
-        match self.route(fallback, socket::is_served)? {
+        let can_open = |path: &Path| socket::is_served(path) || File::open(path).is_ok();
+        match self.route(fallback, can_open)? {
             Route::Url(url) => {
                 let trust = match &self.tls_ca {
                     Some(file) => Trust::Authority(file),
@@ -74,7 +77,8 @@ impl EndpointArgs {
         }
     }
 
-    fn route(&self, fallback: Fallback, is_served: impl Fn(&Path) -> bool) -> anyhow::Result<Route> {
+    /// `can_open` says whether this user can connect to a socket, or read a key.
+    fn route(&self, fallback: Fallback, can_open: impl Fn(&Path) -> bool) -> anyhow::Result<Route> {
         let reach = &self.reach;
         if let Some(url) = &self.url {
             return Ok(Route::Url(url.clone()));
@@ -85,15 +89,25 @@ impl EndpointArgs {
         if !reach.nodes.is_empty() {
             return Ok(Route::Cluster);
         }
-        let file = reach.file()?;
-        // A token limits what `usage` reports, so a socket that nobody named must not take its place.
-        let is_named = reach.config.is_some() || (reach.own_data_dir.is_some() && self.token.is_none());
-        if fallback == Fallback::Url && !is_named {
+        let file = match reach.file() {
+            // MILLRACE_CONFIG may be set for all users of a machine, and `usage` does not need the file.
+            Err(ConfigError::Unreadable { path, cause })
+                if fallback == Fallback::Url && cause.kind() == ErrorKind::PermissionDenied =>
+            {
+                let path = path.display();
+                output::note(&format!("millrace: warning: ignoring {path}: {cause}\n"));
+                Settings::default()
+            }
+            file => file?,
+        };
+        // A token limits what `usage` reports, so only an explicit --data-dir or --node takes its place.
+        let has_settings = reach.config.is_some() || reach.own_data_dir.is_some();
+        if fallback == Fallback::Url && (self.token.is_some() || !has_settings) {
             return own_url(&file).map(Route::Url);
         }
         match reach.own_socket(&file) {
-            Some(path) if is_served(&path) => Ok(Route::Socket(path)),
-            _ if reach.has_certificate(&file) => Ok(Route::Cluster),
+            Some(path) if can_open(&path) => Ok(Route::Socket(path)),
+            _ if reach.key(&file).is_some_and(&can_open) => Ok(Route::Cluster),
             Some(path) if fallback == Fallback::Socket => Ok(Route::Socket(path)),
             _ => own_url(&file).map(Route::Url),
         }
@@ -139,12 +153,19 @@ mod tests {
         };
         let local = || Route::Socket("/up/api.sock".into());
         assert_eq!(
-            with("data-dir = '/up'\ncluster-tls-cert = 'a.pem'"),
+            with("data-dir = '/up'\ncluster-tls-key = '/up/key'"),
             [local(), local()]
         );
         assert_eq!(
-            with("data-dir = '/down'\ncluster-tls-cert = 'a.pem'"),
+            with("data-dir = '/down'\ncluster-tls-key = '/up/key'"),
             [Route::Cluster, Route::Cluster]
+        );
+        assert_eq!(
+            with("data-dir = '/down'\ncluster-tls-key = '/unreadable'"),
+            [
+                Route::Socket("/down/api.sock".into()),
+                url("http://127.0.0.1:8080")
+            ]
         );
         let own = || url("https://127.0.0.1:81");
         assert_eq!(
@@ -166,5 +187,8 @@ mod tests {
         assert_eq!(routes(&args), [local(), local()]);
         args.token = Some("secret".into());
         assert_eq!(routes(&args), [local(), default()]);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        args.reach.config = Some(file.path().to_owned());
+        assert_eq!(routes(&args), [local(), default()], "the token limits `usage`");
     }
 }

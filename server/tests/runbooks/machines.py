@@ -27,7 +27,6 @@ systemctl() { ask ssh "$MACHINE" systemctl "$@"; }
 ssh() { ask ssh "$@"; }
 scp() { ask scp "$@"; }
 runuser() { shift 3; command "$@"; }
-install() { mkdir -m 700 "${@: -1}"; }
 """
 
 

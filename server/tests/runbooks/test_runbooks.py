@@ -195,7 +195,8 @@ class Runbooks(unittest.TestCase):
         for name in "abc":
             run.machines.kill(name)
         run.machines.shell(OPERATOR, "rm -r buckets/my-bucket")
-        run.follow()
+        for _ in range(3):
+            run.follow()
         run.check(ABC)
 
     @runbook("Lost majority")
@@ -207,6 +208,7 @@ class Runbooks(unittest.TestCase):
         run.machines.shell("a", HEALTHY)
         for name in "bc":
             run.machines.kill(name)
+        run.follow()
         run.follow()
         run.check({1: "a"})
         run.follow()
@@ -221,6 +223,7 @@ class Runbooks(unittest.TestCase):
         run.machines.shell("a", f"millrace backup create --to {BACKUPS}; {COMPLETE}; {HEALTHY}")
         for name in "bc":
             run.machines.kill(name)
+        run.follow()
         run.follow()
         run.check({1: "a", 4: "d", 5: "e"})
 

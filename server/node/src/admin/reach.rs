@@ -145,9 +145,11 @@ impl ReachArgs {
         dir.or(default).map(socket_in)
     }
 
-    /// Whether the options name a certificate for a cluster.
-    pub fn has_certificate(&self, file: &Settings) -> bool {
-        self.cluster_tls_cert.is_some() || file.cluster_tls_cert.is_some()
+    /// The private key for a cluster, if the options name one.
+    pub fn key<'a>(&'a self, file: &'a Settings) -> Option<&'a Path> {
+        self.cluster_tls_key
+            .as_deref()
+            .or(file.cluster_tls_key.as_deref())
     }
 
     /// A cluster cannot be reached without TLS files or --cluster-plain, so these show that one is meant.

@@ -211,7 +211,7 @@ impl Stopped {
             Err(error @ DataDirError::InUse { .. }) => {
                 return Err(error).context(
                     "a node is running on this data directory; stop it first. `verify` and `sweep` can also use \
-                     the running node: pass only --data-dir or --config",
+                     the running node: pass only --config, or --data-dir for a standalone node",
                 );
             }
             locked => locked?,

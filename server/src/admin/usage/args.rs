@@ -14,8 +14,8 @@ use crate::admin::endpoint::EndpointArgs;
 /// Sizes are in metered bytes: 8 bytes per record, plus its body and headers. Counts lag by up to a minute.
 /// Usage is attributed by basin name, so it includes deleted basins of the same name.
 ///
-/// Connects to a node as `millrace token` does. Without --config, --data-dir, --node or --url, connects to
-/// http://127.0.0.1:8080.
+/// Connects to a node as `millrace token` does. With an access token or without settings, and unless
+/// --data-dir, --node or --url is given, connects to the http-addr of --config, or http://127.0.0.1:8080.
 #[derive(Debug, Args)]
 pub struct UsageArgs {
     /// Calendar month to report, in UTC [default: the current month to date]
