@@ -8,10 +8,13 @@ use millrace_raft::group::Meta;
 use millrace_server::config::{NodeConfig, Role, Settings};
 use millrace_server::env::Env;
 use millrace_server::node::{Ended, Node};
+use millrace_server::zones::express::{ZoneState, ZoneView};
+use millrace_server::zones::location::Location;
+use millrace_server::zones::relocate::Relocation;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, batch, free_ports, stream};
+use crate::cell::{Cell, PATIENCE, batch, express, free_ports, stream};
 use crate::moves::cluster;
 
 const FRONTENDS: usize = 3;
@@ -81,5 +84,38 @@ async fn frontends_come_and_go_and_nothing_is_left_of_them() {
         }
     };
     timeout(PATIENCE, forgotten).await.expect("they are forgotten");
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_frontend_follows_a_zone_to_its_new_store_and_hosts_none() {
+    let cell = Cell::start_with(express).await;
+    let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports(2));
+    let node = frontend(&cell, &ports, dir.path()).await;
+    let zones = node.express().expect("it has the cluster's settings");
+    let until = async |what: &str, wanted: &dyn Fn(&ZoneView) -> bool| {
+        let reached = async {
+            while !zones.views().iter().all(wanted) {
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        timeout(PATIENCE, reached).await.expect(what);
+    };
+    until("every zone is in use", &|zone| zone.state == ZoneState::Ok).await;
+    cluster(&cell, &["upgrade", "finalize"]).await;
+
+    let own_disk = Relocation {
+        zone: 3,
+        location: Location::parse(&format!("disk://{}", node.meta().node())).unwrap(),
+        accept_loss: false,
+    };
+    let refused = zones.relocate(&own_disk).await.unwrap_err().to_string();
+    assert!(refused.contains("is a frontend"), "{refused}");
+
+    let new = format!("file://{}", dir.path().join("new").display());
+    cluster(&cell, &["zones", "replace", "3", &new]).await;
+    let has_moved = |zone: &ZoneView| zone.state == ZoneState::Ok && (zone.number != 3 || zone.store == new);
+    until("the frontend uses the new store", &has_moved).await;
+    node.run(async {}).await;
     cell.stop_all().await;
 }

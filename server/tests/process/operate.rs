@@ -136,3 +136,47 @@ async fn a_url_is_verified_with_the_given_ca() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn a_standalone_node_moves_a_zone_while_it_runs_and_keeps_its_settings() -> Result<()> {
+    let scratch = Scratch::new("operate-zones")?;
+    let url = |name: &str| format!("file://{}", scratch.path().join(name).display());
+    let express = ["a", "b", "c"].map(url).join(",");
+    let mut node = Node::on_store(scratch.path(), "node", "none".into());
+    node.args.push(format!("--express={express}").into());
+    let server = node.start().await?;
+    append(server.url()).await?;
+    let replace = |url: &str| format!("cluster zones replace 2 {url} --timeout 90s");
+    let with_key = replace("s3://b?endpoint=http://127.0.0.1:9&access_key_id=a&secret_access_key=HIDDEN");
+    let refused = millrace(&with_key, "--data-dir", &node.data_dir)
+        .await
+        .unwrap_err();
+    assert!(
+        refused.contains("credentials") && !refused.contains("HIDDEN"),
+        "{refused}"
+    );
+    let replaced = millrace(&replace(&url("new")), "--data-dir", &node.data_dir).await;
+    assert!(
+        replaced.as_ref().is_ok_and(|said| said.contains("safe")),
+        "{replaced:?}"
+    );
+    let backup = format!("backup create --to {}", url("new/backups"));
+    let inside = millrace(&backup, "--data-dir", &node.data_dir).await;
+    assert!(inside.is_err(), "a backup inside a zone: {inside:?}");
+    assert!(server.terminate().await?.success());
+
+    std::fs::remove_dir_all(scratch.path().join("b"))?;
+    let verified = node
+        .storage(&["verify", "--repair", "--express", &express])
+        .await?;
+    assert!(verified.status.success(), "{verified:?}");
+
+    // A quorum now needs the new store.
+    std::fs::remove_dir_all(scratch.path().join("a"))?;
+    let server = node.start().await?;
+    append(server.url()).await?;
+    let read = http_client::new().get(format!("{}/v1/streams/s/records?seq_num=0", server.url()));
+    let read: Value = read.header("s2-basin", BASIN).send().await?.json().await?;
+    assert_eq!(read["records"].as_array().map(Vec::len), Some(2), "{read}");
+    Ok(())
+}

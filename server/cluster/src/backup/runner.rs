@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use millrace_api::config::StorageClass;
 use millrace_wal::Use;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -19,6 +20,7 @@ use super::handle::{Order, Stats};
 use super::prune::{PruneOptions, prune};
 use super::{BackupError, Created, Orders, OwnPlaces, Progress, Schedule};
 use crate::clock::CellClock;
+use crate::config::zone_numbers;
 use crate::deadline::sleep_until;
 use crate::env::Env;
 use crate::holds::Holds;
@@ -193,7 +195,12 @@ impl Runner {
     }
 
     async fn open(&self, url: &str) -> Result<Archive, BackupError> {
-        let (own, stores, url) = (self.own.clone(), self.env.stores.clone(), url.to_owned());
+        let (mut own, stores, url) = (self.own.clone(), self.env.stores.clone(), url.to_owned());
+        // The settings do not name a store that replaced a zone by URL.
+        for zone in zone_numbers(StorageClass::Express) {
+            let row = self.cell.meta.state().zone_row(zone)?;
+            own.stores.extend(row.and_then(|row| row.location));
+        }
         // A directory may be on a network file system that hangs.
         let opened = self.env.blocking.run(move || {
             Ok(own.check(&url).and_then(|()| {
