@@ -452,7 +452,7 @@ impl StoredUsage {
     }
 }
 
-const USAGE_REPORTS: &[u8] = b"usage_reports/";
+pub const USAGE_REPORTS: &[u8] = b"usage_reports/";
 
 table! {
     /// By basin, or `None` for the account, and minute.

@@ -5,6 +5,9 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+/// Not a valid key, because the data directory may also be the store.
+pub(crate) const RESTORING: &str = ".restoring";
+
 /// A locked data directory. It is unlocked when this is dropped or the process ends.
 pub struct DataDir {
     path: PathBuf,
@@ -17,6 +20,8 @@ pub enum DataDirError {
     Unusable { path: PathBuf, cause: io::Error },
     #[error("data directory {path} is in use by another process: stop it first, or use another directory")]
     InUse { path: PathBuf },
+    #[error("data directory {path} holds an unfinished restore: run `millrace restore` again, or empty the directory and the store")]
+    Restoring { path: PathBuf },
 }
 
 impl DataDir {
@@ -40,6 +45,19 @@ impl DataDir {
         }
     }
 
+    /// The file that keeps a node from starting while a restore is unfinished.
+    pub fn restoring(&self) -> PathBuf {
+        self.path.join(RESTORING)
+    }
+
+    /// This directory, unless a restore into it is unfinished.
+    pub fn unless_restoring(self) -> Result<Self, DataDirError> {
+        if self.restoring().exists() {
+            return Err(DataDirError::Restoring { path: self.path });
+        }
+        Ok(self)
+    }
+
     /// The directory of the metadata.
     pub fn metadata(&self) -> PathBuf {
         self.path.join("meta")
@@ -52,7 +70,7 @@ impl DataDir {
 
     /// The directory of this node's replica store, if its disk is one.
     pub fn zone(&self) -> PathBuf {
-        self.path.join("zone")
+        zone_in(&self.path)
     }
 
     /// The file in which a node that is alone notes what happened to its clock.
@@ -99,6 +117,11 @@ impl DataDir {
 /// Creates a directory and its missing parents for their owner alone. Existing ones keep their mode.
 pub fn create_private(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+/// The replica store of the node that uses this data directory.
+pub fn zone_in(data_dir: &Path) -> PathBuf {
+    data_dir.join("zone")
 }
 
 /// The socket of the node that uses this data directory.

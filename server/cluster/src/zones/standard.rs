@@ -32,7 +32,7 @@ use crate::config::STANDARD_ZONE;
 use crate::env::Env;
 
 /// Registered for a cell without a standard store. Random generations never have this number.
-const NO_STORE: ZoneGen = ZoneGen(0);
+pub(crate) const NO_STORE: ZoneGen = ZoneGen(0);
 /// From this version on a node that is alone has its chunks in a log, if its store can have one.
 const ALONE_SINCE: Version = Version(2);
 const OTHER_ENDS_WITHIN: Duration = Duration::from_secs(3);

@@ -13,9 +13,10 @@ use tokio::sync::Semaphore;
 use super::copies::{self, Looked, Named, READ_MIB_MAX};
 use super::heal::Healed;
 use super::objects::READS;
+use super::source::{ANY_COPY, Source};
 use super::{Broken, FAULTS_MAX, Promise, VerifyError};
 use crate::segments::manifest;
-use crate::tasks::cell::{Cell, retry};
+use crate::tasks::cell::ObjectPath;
 
 /// Bytes that are first read from the end of an object.
 const FOOTER_SUFFIX: u64 = 64 << 10;
@@ -31,7 +32,7 @@ pub(super) struct Seen {
 }
 
 /// Checks a manifest, and the objects that only it names.
-pub(super) async fn look_at(cell: &Cell, record: &ManifestRecord, repair: bool) -> Result<Seen, VerifyError> {
+pub(super) async fn look_at(source: &Source, record: &ManifestRecord, repair: bool) -> Result<Seen, VerifyError> {
     let id = record.row.object;
     let room = Arc::new(Semaphore::new(READ_MIB_MAX as usize));
     let named = Named {
@@ -40,7 +41,7 @@ pub(super) async fn look_at(cell: &Cell, record: &ManifestRecord, repair: bool) 
     };
     let of = record.clone();
     let check = move |bytes: &Bytes| manifest::decode(&of, bytes).map_err(|error| error.to_string());
-    let looked = copies::look_at(cell, named, repair, &room, check, || is_named(cell, record)).await?;
+    let looked = copies::look_at(source, named, repair, &room, check, || is_named(source, record)).await?;
     let mut seen = Seen {
         objects: 1,
         bytes: looked.bytes,
@@ -55,7 +56,7 @@ pub(super) async fn look_at(cell: &Cell, record: &ManifestRecord, repair: bool) 
         seen.broken.push(Broken::new(Promise::Agreed, id, why));
         return Ok(seen);
     }
-    let looks = stream::iter(index.entries).map(|entry| segment(cell, record, entry, repair, room.clone()));
+    let looks = stream::iter(index.entries).map(|entry| segment(source, record, entry, repair, room.clone()));
     let mut looks = looks.buffer_unordered(READS);
     while let Some(of_entry) = looks.try_next().await? {
         seen.objects += of_entry.objects;
@@ -69,7 +70,7 @@ pub(super) async fn look_at(cell: &Cell, record: &ManifestRecord, repair: bool) 
 
 /// Checks one segment of it. Objects with rows of their own are checked as a whole in `objects`.
 async fn segment(
-    cell: &Cell,
+    source: &Source,
     record: &ManifestRecord,
     entry: PackedSegment,
     repair: bool,
@@ -81,10 +82,10 @@ async fn segment(
             id,
             object_len: entry.object_len,
         };
-        let is_named = || is_named(cell, record);
-        copies::look_at(cell, named, repair, &room, copies::footer(id), is_named).await?
+        let is_named = || is_named(source, record);
+        copies::look_at(source, named, repair, &room, copies::footer(id), is_named).await?
     } else {
-        read_footer(cell, record, &entry).await?
+        read_footer(source, record, &entry).await?
     };
     let mut seen = Seen {
         objects: u64::from(entry.alone),
@@ -108,18 +109,18 @@ async fn segment(
 }
 
 async fn read_footer(
-    cell: &Cell,
+    source: &Source,
     record: &ManifestRecord,
     entry: &PackedSegment,
 ) -> Result<Looked<SegmentFooter>, VerifyError> {
-    let key = entry.row.object.to_string();
+    let place = ObjectPath { area: ANY_COPY, key: entry.row.object.to_string() };
     let mut looked = Looked::default();
     let mut suffix_len = FOOTER_SUFFIX;
     loop {
         let range = ReadRange::Suffix(suffix_len);
-        let suffix = retry(|| cell.segments.get(&key, range.clone())).await?;
+        let suffix = source.get(&place, range).await?;
         let Some(suffix) = suffix else {
-            if is_named(cell, record).await? {
+            if is_named(source, record).await? {
                 let broken = Broken::new(Promise::Present, entry.row.object, "missing from the store");
                 looked.broken.push(broken);
             }
@@ -140,9 +141,9 @@ async fn read_footer(
 }
 
 /// According to metadata that are newer than the look at the store.
-async fn is_named(cell: &Cell, record: &ManifestRecord) -> Result<bool, VerifyError> {
-    cell.linearize().await?;
-    let state = cell.meta.state();
+async fn is_named(source: &Source, record: &ManifestRecord) -> Result<bool, VerifyError> {
+    source.linearize().await?;
+    let state = source.state();
     let link = state
         .chain(record.stream, record.row.first_seq, 1)?
         .into_iter()

@@ -7,8 +7,9 @@ use millrace_wal::{ReadRange, StoreError, verify_object};
 use tokio::sync::Semaphore;
 
 use super::heal::{Healed, Wanting, heal};
-use super::{Broken, Promise, VerifyError, blocking};
-use crate::tasks::cell::{Cell, ObjectPath, retry};
+use super::source::Source;
+use super::{Broken, Promise, VerifyError};
+use crate::tasks::cell::ObjectPath;
 
 /// Memory for all objects that are read at a time. A larger object is read alone.
 pub(super) const READ_MIB_MAX: u32 = 256;
@@ -44,7 +45,7 @@ impl<T> Default for Looked<T> {
 /// `is_named` still holds, in metadata that are newer than the look at the store. With `repair`, good copies replace
 /// bad and missing ones.
 pub(super) async fn look_at<T, F>(
-    cell: &Cell,
+    source: &Source,
     named: Named,
     repair: bool,
     room: &Semaphore,
@@ -58,7 +59,7 @@ where
     let mib = u32::try_from(named.object_len >> 20)
         .unwrap_or(u32::MAX)
         .saturating_add(1);
-    let (areas, quorum) = cell.segment_copies();
+    let (areas, quorum) = source.segment_copies();
     let several = areas.len() > 1;
     // One good copy is kept in memory while the next is read.
     let held = mib.saturating_mul(if several { 2 } else { 1 });
@@ -74,7 +75,7 @@ where
             area,
             key: named.id.to_string(),
         };
-        match copy(cell, &place, named.object_len, check.clone()).await? {
+        match copy(source, &place, named.object_len, check.clone()).await? {
             Copy::Whole { bytes, says } => {
                 copies += 1;
                 looked.bytes += named.object_len;
@@ -109,7 +110,7 @@ where
     if (!wanting.is_empty() || good.is_none()) && !looked.broken.is_empty() && !is_named().await? {
         return Ok(Looked::default());
     }
-    if let Some(good) = good.filter(|_| repair) {
+    if let (Some(good), Source::Cell(cell)) = (good.filter(|_| repair), source) {
         let promises = looked.broken.len() - silent;
         looked.healed = heal(cell, wanting, promises, &good).await;
     }
@@ -129,25 +130,21 @@ enum Copy<T> {
 }
 
 async fn copy<T: Send + 'static>(
-    cell: &Cell,
+    source: &Source,
     place: &ObjectPath,
     object_len: u64,
     check: impl Fn(&Bytes) -> Result<T, String> + Send + 'static,
 ) -> Result<Copy<T>, VerifyError> {
     // One byte more than the length, to see that the object ends there.
     let range = ReadRange::Range(0..object_len.saturating_add(1));
-    let found = match cell.store(place.area) {
-        Ok(store) => retry(|| store.get(&place.key, range.clone())).await,
-        Err(error) => Err(error),
-    };
-    let bytes = match found {
+    let bytes = match source.get(place, range).await {
         Ok(Some(bytes)) => bytes,
         Ok(None) => return Ok(Copy::Absent),
         Err(StoreError::Corrupt(why)) if place.area.is_one_of_several() => return Ok(Copy::Bad(why)),
         Err(error) if place.area.is_one_of_several() => return Ok(Copy::Silent(error)),
         Err(error) => return Err(error.into()),
     };
-    blocking(move || {
+    source.run(move || {
         let len = bytes.len() as u64;
         if len != object_len {
             let has = if len > object_len {

@@ -18,20 +18,25 @@ mod copies;
 mod fences;
 mod heal;
 mod objects;
+mod source;
 mod streams;
 #[cfg(test)]
 mod tests;
 mod wal;
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_raft::error::MetaError;
-use millrace_wal::StoreError;
+use millrace_raft::group::Blocking;
+use millrace_raft::query::StateReader;
+use millrace_wal::{StoreError, ZoneStore};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use self::heal::Healed;
+use self::source::Source;
 use super::cell::{Cell, ObjectPath};
 
 /// Time between two reports of progress.
@@ -145,17 +150,28 @@ impl Verify {
     /// that everything is right. Ends early when nobody listens.
     pub async fn run(self, out: mpsc::Sender<VerifyEvent>) -> Result<Checked, VerifyError> {
         self.cell.linearize().await?;
-        let mut report = Report {
-            out,
-            checked: Checked::default(),
-            said_at: None,
-        };
-        self.objects(&mut report).await?;
-        self.streams(&mut report).await?;
+        let mut report = Report::new(out);
+        let source = Source::Cell(self.cell.clone());
+        source.objects(self.repair, &mut report).await?;
+        source.streams(self.repair, &mut report).await?;
         self.chunks(&mut report).await?;
         self.fences(&mut report).await?;
         Ok(report.checked)
     }
+}
+
+/// Like [`Verify::run`] for a backup, which has segments but no chunks, seals or markers.
+pub async fn verify_segments(
+    state: StateReader,
+    store: Arc<dyn ZoneStore>,
+    blocking: Blocking,
+    out: mpsc::Sender<VerifyEvent>,
+) -> Result<Checked, VerifyError> {
+    let mut report = Report::new(out);
+    let source = Source::Backup { state, store, blocking };
+    source.objects(false, &mut report).await?;
+    source.streams(false, &mut report).await?;
+    Ok(report.checked)
 }
 
 /// Where the findings go.
@@ -166,6 +182,10 @@ struct Report {
 }
 
 impl Report {
+    fn new(out: mpsc::Sender<VerifyEvent>) -> Self {
+        Self { out, checked: Checked::default(), said_at: None }
+    }
+
     async fn broken(&mut self, broken: impl IntoIterator<Item = Broken>) -> Result<(), VerifyError> {
         for broken in broken {
             self.checked.broken += 1;

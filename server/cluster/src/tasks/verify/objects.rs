@@ -5,15 +5,14 @@ use std::sync::Arc;
 use futures::stream::{self, Stream, TryStreamExt};
 use millrace_api::segment::{RunPlace, SegmentObjectId, SegmentOrigin};
 use millrace_raft::error::StoreError as StateError;
-use millrace_raft::group::Meta;
 use millrace_raft::query::{ChainLink, SegmentObjectRecord, View};
 use millrace_wal::segment::{Run, SegmentFooter};
 use tokio::sync::Semaphore;
 
 use super::copies::{self, Named, READ_MIB_MAX};
 use super::heal::Healed;
-use super::{Broken, FAULTS_MAX, Phase, Progress, Promise, Report, Verify, VerifyError, blocking};
-use crate::tasks::cell::Cell;
+use super::source::Source;
+use super::{Broken, FAULTS_MAX, Phase, Progress, Promise, Report, VerifyError};
 
 /// Rows of the metadata that are read at a time.
 const PAGE: usize = 1000;
@@ -29,17 +28,16 @@ struct Seen {
     healed: Healed,
 }
 
-impl Verify {
-    pub(super) async fn objects(&self, report: &mut Report) -> Result<(), VerifyError> {
+impl Source {
+    pub(super) async fn objects(&self, repair: bool, report: &mut Report) -> Result<(), VerifyError> {
         let total = Some(self.count_objects().await?);
         let mut done = 0;
         let phase = Phase::Objects;
         report.progress(Progress { phase, done, total }).await?;
         let room = Arc::new(Semaphore::new(READ_MIB_MAX as usize));
-        let cell = self.cell.clone();
-        let repair = self.repair;
-        let looks = live(self.cell.meta.clone())
-            .map_ok(move |object| look_at(cell.clone(), object, repair, room.clone()));
+        let source = self.clone();
+        let looks = live(self.clone())
+            .map_ok(move |object| look_at(source.clone(), object, repair, room.clone()));
         let seen = looks.try_buffer_unordered(READS);
         futures::pin_mut!(seen);
         while let Some(seen) = seen.try_next().await? {
@@ -55,8 +53,8 @@ impl Verify {
     }
 
     async fn count_objects(&self) -> Result<u64, VerifyError> {
-        let state = self.cell.meta.state();
-        let counted = blocking(move || {
+        let state = self.state();
+        let counted = self.run(move || {
             let (mut count, mut after) = (0, None);
             loop {
                 let page = state.segment_objects(None, after, PAGE)?;
@@ -72,11 +70,11 @@ impl Verify {
 }
 
 /// Objects that are live when their page is read, in order of their names.
-fn live(meta: Meta) -> impl Stream<Item = Result<SegmentObjectRecord, VerifyError>> {
-    let pages = stream::try_unfold((meta, None), |(meta, after)| async move {
-        let page = meta.state().segment_objects(None, after, PAGE)?;
+fn live(source: Source) -> impl Stream<Item = Result<SegmentObjectRecord, VerifyError>> {
+    let pages = stream::try_unfold((source, None), |(source, after)| async move {
+        let page = source.state().segment_objects(None, after, PAGE)?;
         let last = page.last().map(|last| last.object);
-        Ok::<_, VerifyError>(last.map(|last| (page, (meta, Some(last)))))
+        Ok::<_, VerifyError>(last.map(|last| (page, (source, Some(last)))))
     });
     pages
         .map_ok(|page| stream::iter(page.into_iter().filter(is_live).map(Ok)))
@@ -89,7 +87,7 @@ fn is_live(object: &SegmentObjectRecord) -> bool {
 }
 
 async fn look_at(
-    cell: Cell,
+    source: Source,
     record: SegmentObjectRecord,
     repair: bool,
     room: Arc<Semaphore>,
@@ -99,8 +97,8 @@ async fn look_at(
         id,
         object_len: record.len,
     };
-    let still_live = || still_live(&cell, id);
-    let looked = copies::look_at(&cell, named, repair, &room, copies::footer(id), still_live).await?;
+    let still_live = || still_live(&source, id);
+    let looked = copies::look_at(&source, named, repair, &room, copies::footer(id), still_live).await?;
     let mut seen = Seen {
         bytes: looked.bytes,
         live_runs: 0,
@@ -108,8 +106,8 @@ async fn look_at(
         healed: looked.healed,
     };
     if let Some(footer) = looked.found {
-        let state = cell.meta.state();
-        let compared = blocking(move || state.at_once(|view| compare(view, id, &footer)));
+        let state = source.state();
+        let compared = source.run(move || state.at_once(|view| compare(view, id, &footer)));
         let (live_runs, broken) = compared.await??;
         seen.live_runs = live_runs;
         seen.broken.extend(broken);
@@ -118,9 +116,9 @@ async fn look_at(
 }
 
 /// According to metadata that are newer than the look at the store.
-async fn still_live(cell: &Cell, id: SegmentObjectId) -> Result<bool, VerifyError> {
-    cell.linearize().await?;
-    let record = cell.meta.state().segment_object(id)?;
+async fn still_live(source: &Source, id: SegmentObjectId) -> Result<bool, VerifyError> {
+    source.linearize().await?;
+    let record = source.state().segment_object(id)?;
     Ok(record.is_some_and(|record| is_live(&record)))
 }
 

@@ -6,26 +6,27 @@ use millrace_raft::error::StoreError;
 use millrace_raft::query::{ChainLink, ManifestRecord, StateReader, StreamRecord};
 
 use super::chains;
-use super::{Broken, FAULTS_MAX, Phase, Progress, Promise, Report, Verify, VerifyError, blocking};
+use super::source::Source;
+use super::{Broken, FAULTS_MAX, Phase, Progress, Promise, Report, VerifyError};
 
 /// Streams that are read at a time.
 const STREAMS_PAGE: usize = 256;
 /// Segments of one stream that are read at a time.
 const SEGMENTS_PAGE: usize = 1000;
 
-impl Verify {
-    pub(super) async fn streams(&self, report: &mut Report) -> Result<(), VerifyError> {
+impl Source {
+    pub(super) async fn streams(&self, repair: bool, report: &mut Report) -> Result<(), VerifyError> {
         let mut after = None;
         loop {
-            let state = self.cell.meta.state();
-            let step = blocking(move || step(&state, after));
+            let state = self.state();
+            let step = self.run(move || step(&state, after));
             let Some(step) = step.await?? else { return Ok(()) };
             after = Some(step.last);
             report.checked.streams += step.streams;
             report.checked.segments += step.segments;
             report.broken(step.broken).await?;
             for index in &step.indexes {
-                let seen = chains::look_at(&self.cell, index, self.repair).await?;
+                let seen = chains::look_at(self, index, repair).await?;
                 report.checked.objects += seen.objects;
                 report.checked.object_bytes += seen.bytes;
                 report.broken(seen.broken).await?;

@@ -1,0 +1,81 @@
+//! Why a backup target cannot be read or written.
+
+use millrace_api::json::Rfc3339;
+use millrace_api::segment::SegmentObjectId;
+use millrace_raft::error::{MetaError, StoreError as StateError};
+use millrace_wal::StoreError;
+use millrace_wal::zone::PreflightError;
+
+use crate::backup::format::{FormatError, Name};
+
+#[derive(Debug, thiserror::Error)]
+pub enum ArchiveError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Unfit(#[from] PreflightError),
+    #[error("metadata: {0}")]
+    State(#[from] StateError),
+    #[error("temporary copy of the metadata: {0}")]
+    Scratch(#[from] MetaError),
+    #[error(
+        "backup file {key} is missing. Restore the file, or take a new backup, which copies it again if the cell \
+         still has its content"
+    )]
+    Missing { key: String },
+    #[error(
+        "backup file {key} is damaged: {why}. Restore the file, or delete it and take a new backup; a deleted \
+         manifest removes its backup"
+    )]
+    Damaged { key: String, why: String },
+    #[error("backup file {key} was written by a newer release: {why}")]
+    TooNew { key: String, why: String },
+    #[error(
+        "the target holds backups of another cell ({found:032x}; this cell is {cell:032x}). Use another directory \
+         or prefix; a restored cell needs a new one too"
+    )]
+    OtherCell { found: u128, cell: u128 },
+    #[error("the target holds no backups but is not empty: it contains {key}. Use an empty directory or prefix")]
+    NotEmpty { key: String },
+    #[error("no complete backup found; check the URL")]
+    NoBackup,
+    #[error("no complete backup began at or before {}; the oldest began at {}", Rfc3339(*.at_ms), Rfc3339(*.oldest_ms))]
+    NoBackupThen { at_ms: u64, oldest_ms: u64 },
+    #[error(
+        "a prune gave up this backup, because a later one completed first or it ran for more than a week; take \
+         another"
+    )]
+    Abandoned,
+    #[error("object {id} is corrupt in the cell's store: {why}. Run `millrace storage verify`")]
+    BadSource { id: SegmentObjectId, why: String },
+}
+
+impl ArchiveError {
+    /// No copy with this name exists.
+    pub(in crate::backup) fn missing(name: Name) -> Self {
+        Self::Missing {
+            key: format!("{name}.*"),
+        }
+    }
+
+    pub(in crate::backup) fn damaged(key: impl ToString, why: impl ToString) -> Self {
+        Self::Damaged {
+            key: key.to_string(),
+            why: why.to_string(),
+        }
+    }
+
+    pub(super) fn undecodable(key: &str, error: FormatError) -> Self {
+        match error {
+            FormatError::Damaged(why) => Self::damaged(key, why),
+            FormatError::TooNew(_) => Self::TooNew {
+                key: key.to_owned(),
+                why: error.to_string(),
+            },
+        }
+    }
+
+    pub(super) fn misplaced(key: impl ToString) -> Self {
+        Self::damaged(key, "its content belongs under another key")
+    }
+}

@@ -1,0 +1,212 @@
+//! Reads and writes the backups in a target. [`prune`](super::prune) explains how writers and prunes keep out of each
+//! other's way.
+
+mod draft;
+mod error;
+pub(super) mod files;
+pub(super) mod requests;
+#[cfg(test)]
+pub(super) mod tests;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures::stream::{self, StreamExt};
+use millrace_raft::group::Blocking;
+use millrace_raft::version::Version;
+use millrace_wal::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore};
+
+pub use self::draft::{Draft, StoredRows};
+pub use self::error::ArchiveError;
+use self::requests::{Pages, patiently};
+use super::format::{BackupId, CONTROL_PREFIX, Content, Control, FileKey, Manifest, PartHash};
+use crate::env::{Ambient, Env};
+
+/// Small files that are read, written or deleted at a time.
+pub(super) const REQUESTS: usize = 16;
+/// No more is read of a file that is not a segment object.
+const FILE_BYTES_MAX: u64 = 256 << 20;
+
+/// A backup target.
+#[derive(Clone)]
+pub struct Archive {
+    store: Arc<dyn ZoneStore>,
+    ambient: Arc<dyn Ambient>,
+    pub(super) blocking: Blocking,
+    /// The newest cluster version whose rows this release can read.
+    pub(super) knows: Version,
+}
+
+/// The backups in a target.
+#[derive(Debug, Default)]
+pub struct Listing {
+    /// Oldest first.
+    pub backups: Vec<Manifest>,
+    /// Manifests that are damaged, or of a newer release.
+    pub unreadable: Vec<(BackupId, ArchiveError)>,
+    /// Backups that are running or were interrupted, with the time at which they began.
+    pub unfinished: Vec<(BackupId, u64)>,
+}
+
+/// One listing of the control keys.
+#[derive(Default)]
+pub(super) struct Controls {
+    pub started: BTreeSet<BackupId>,
+    /// Tombstones included.
+    pub manifests: BTreeSet<BackupId>,
+    pub prunes: BTreeSet<u64>,
+}
+
+/// What is under the key of a manifest.
+pub(super) enum Outcome {
+    Complete(Box<Manifest>),
+    Abandoned,
+    Absent,
+}
+
+impl Archive {
+    pub fn new(store: Arc<dyn ZoneStore>, env: &Env) -> Self {
+        Self {
+            store,
+            ambient: env.ambient.clone(),
+            blocking: env.blocking,
+            knows: env.release.version_max,
+        }
+    }
+
+    pub async fn list(&self) -> Result<Listing, ArchiveError> {
+        let controls = self.controls().await?;
+        let mut listing = Listing::default();
+        let ids: Vec<BackupId> = controls.manifests.union(&controls.started).copied().collect();
+        let reads = stream::iter(ids).map(|id| async move { (id, self.outcome(id).await) });
+        let outcomes: Vec<_> = reads.buffered(REQUESTS).collect().await;
+        for (id, outcome) in outcomes {
+            match outcome {
+                Ok(Outcome::Complete(manifest)) => listing.backups.push(*manifest),
+                Ok(Outcome::Abandoned) => {}
+                Ok(Outcome::Absent) => {
+                    let began_ms = self.began_ms(id).await?;
+                    listing.unfinished.extend(began_ms.map(|began_ms| (id, began_ms)));
+                }
+                Err(error) if is_unreadable(&error) => listing.unreadable.push((id, error)),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(listing)
+    }
+
+    /// The newest backup whose manifest can be read.
+    pub async fn newest(&self) -> Result<Option<Manifest>, ArchiveError> {
+        for id in self.controls().await?.manifests.into_iter().rev() {
+            match self.outcome(id).await {
+                Ok(Outcome::Complete(manifest)) => return Ok(Some(*manifest)),
+                Err(error) if !is_unreadable(&error) => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(None)
+    }
+
+    /// See [`Listing::choose`].
+    pub async fn choose(&self, at_ms: Option<u64>) -> Result<Manifest, ArchiveError> {
+        self.list().await?.choose(at_ms)
+    }
+
+    pub(super) fn random(&self) -> u64 {
+        self.ambient.random_u128() as u64
+    }
+
+    pub(super) async fn controls(&self) -> Result<Controls, StoreError> {
+        let mut controls = Controls::default();
+        let mut pages = Pages::new(&*self.store, CONTROL_PREFIX);
+        while let Some(page) = pages.next_page().await? {
+            for control in page.iter().filter_map(|key| Control::parse(key)) {
+                match control {
+                    Control::Started(id) => controls.started.insert(id),
+                    Control::Manifest(id) => controls.manifests.insert(id),
+                    Control::Prune(nonce) => controls.prunes.insert(nonce),
+                };
+            }
+        }
+        Ok(controls)
+    }
+
+    pub(super) async fn outcome(&self, id: BackupId) -> Result<Outcome, ArchiveError> {
+        let key = Control::Manifest(id).to_string();
+        match self.read(&key).await? {
+            Some((Content::Manifest(manifest), _)) if manifest.id == id => {
+                Ok(Outcome::Complete(Box::new(manifest)))
+            }
+            Some((Content::Tombstone, _)) => Ok(Outcome::Abandoned),
+            Some(_) => Err(ArchiveError::misplaced(key)),
+            None => Ok(Outcome::Absent),
+        }
+    }
+
+    /// When an unfinished backup began; `None` if its marker is gone. With a damaged marker it counts as ancient, which
+    /// at worst makes a prune give it up.
+    pub(super) async fn began_ms(&self, id: BackupId) -> Result<Option<u64>, ArchiveError> {
+        match self.read(&Control::Started(id).to_string()).await {
+            Ok(Some((Content::Started { began_ms }, _))) => Ok(Some(began_ms)),
+            Ok(None) => Ok(None),
+            Ok(Some(_)) | Err(ArchiveError::Damaged { .. }) => Ok(Some(0)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The files that a prune has condemned; none if it has finished.
+    pub(super) async fn condemned(&self, prune: u64) -> Result<Vec<FileKey>, ArchiveError> {
+        let key = Control::Prune(prune).to_string();
+        match self.read(&key).await? {
+            Some((Content::Condemned(files), _)) => Ok(files),
+            Some(_) => Err(ArchiveError::misplaced(key)),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    async fn read(&self, key: &str) -> Result<Option<(Content, PartHash)>, ArchiveError> {
+        let found = patiently(0, || self.store.get(key, ReadRange::Range(0..FILE_BYTES_MAX))).await?;
+        let decoded = found.map(|bytes| Content::decode(&bytes)).transpose();
+        decoded.map_err(|error| ArchiveError::undecodable(key, error))
+    }
+
+    /// Creates a file unless the key is taken. Afterwards the key holds this content or that of whoever was first.
+    pub(super) async fn create(&self, key: &str, content: Content) -> Result<(), StoreError> {
+        let payload = Payload::from(content.encode().0);
+        patiently(payload.len(), || self.create_once(key, &payload)).await.map(drop)
+    }
+
+    async fn create_once(&self, key: &str, payload: &Payload) -> Result<CreateOutcome, StoreError> {
+        let outcome = self.store.create(key, payload).await?;
+        if outcome == CreateOutcome::Exists && self.store.get(key, ReadRange::Suffix(0)).await?.is_none() {
+            return Err(StoreError::Retry(format!("conflict with a concurrent create of {key}")));
+        }
+        Ok(outcome)
+    }
+
+    pub(super) async fn delete(&self, key: String) -> Result<(), StoreError> {
+        patiently(0, || self.store.delete(&key)).await
+    }
+}
+
+impl Listing {
+    /// The newest backup, or the newest that began at or before `at_ms`. If the newest manifest is unreadable, an older
+    /// backup is chosen only by its time.
+    pub fn choose(mut self, at_ms: Option<u64>) -> Result<Manifest, ArchiveError> {
+        let newest = self.backups.last().map(|backup| backup.id);
+        if let Some((id, error)) = self.unreadable.pop()
+            && newest.is_none_or(|newest| newest < id && at_ms.is_none())
+        {
+            return Err(error);
+        }
+        let oldest_ms = self.backups.iter().map(|backup| backup.began_ms).min();
+        let oldest_ms = oldest_ms.ok_or(ArchiveError::NoBackup)?;
+        let at_ms = at_ms.unwrap_or(u64::MAX);
+        let chosen = self.backups.into_iter().rfind(|backup| backup.began_ms <= at_ms);
+        chosen.ok_or(ArchiveError::NoBackupThen { at_ms, oldest_ms })
+    }
+}
+
+fn is_unreadable(error: &ArchiveError) -> bool {
+    matches!(error, ArchiveError::Damaged { .. } | ArchiveError::TooNew { .. })
+}

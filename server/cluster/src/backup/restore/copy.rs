@@ -1,0 +1,93 @@
+//! Copies the objects of a backup to the stores of the new cell.
+
+use futures::future::try_join_all;
+use futures::stream::{self, StreamExt, TryStreamExt};
+use millrace_api::segment::SegmentOrigin;
+use millrace_raft::state::table::{ReadTable, SegmentObjects, Table};
+use millrace_wal::Payload;
+use millrace_wal::segment::Manifest as ChainIndex;
+use tokio::sync::Semaphore;
+
+use super::{Marked, Request, RestoreError, Step, basin};
+use crate::backup::format::ObjectRef;
+use crate::backup::verify::Contents;
+
+/// Rows that are read at a time.
+const PAGE: usize = 1000;
+/// Objects that are copied at a time.
+const COPIES: usize = 16;
+/// Memory for all of them. A larger object is copied alone.
+const MIB_MAX: u32 = 192;
+
+/// The objects that have a row, and those that only a chain index names. The rows have no dead objects.
+pub async fn needed(contents: &Contents) -> Result<Vec<ObjectRef>, RestoreError> {
+    let (objects, mut needed) = (&contents.objects, Vec::new());
+    let mut after: Option<Vec<u8>> = None;
+    loop {
+        let page = contents.rows.rows::<SegmentObjects>(&[], after.as_deref(), PAGE)?;
+        let Some((last, _)) = page.last() else { return Ok(needed) };
+        after = Some(SegmentObjects::key(last));
+        for (id, _) in page {
+            needed.push(objects.find(id)?);
+            if id.origin != SegmentOrigin::Index {
+                continue;
+            }
+            let bytes = objects.read(id).await?;
+            let index = ChainIndex::decode(&bytes).map_err(|error| objects.damaged(id, error))?;
+            for entry in index.entries.iter().filter(|entry| entry.alone) {
+                needed.push(objects.find(entry.row.object)?);
+            }
+        }
+    }
+}
+
+/// Returns the size of the objects in the new cell.
+pub async fn copy(
+    contents: &Contents,
+    objects: Vec<ObjectRef>,
+    stores: &Marked,
+    request: Request<'_>,
+) -> Result<u64, RestoreError> {
+    let total: u64 = objects.iter().map(|object| object.len).sum();
+    let (room, strips) = (&Semaphore::new(MIB_MAX as usize), request.basin.is_some());
+    let copies = stream::iter(objects).map(move |object| async move {
+        let mib = u32::try_from(object.len >> 20).unwrap_or(MIB_MAX).min(MIB_MAX - 1) + 1;
+        let _room = room.acquire_many(mib).await.expect("it is never closed");
+        let stored = copy_one(contents, object, stores, strips).await?;
+        Ok::<_, RestoreError>((object.len, stored))
+    });
+    let mut copies = copies.buffer_unordered(COPIES);
+    let (mut bytes, mut stored_bytes) = (0, 0);
+    (request.report)(Step::Copying { bytes, total });
+    while let Some((len, stored)) = copies.try_next().await? {
+        bytes += len;
+        stored_bytes += stored;
+        (request.report)(Step::Copying { bytes, total });
+    }
+    Ok(stored_bytes)
+}
+
+async fn copy_one(
+    contents: &Contents,
+    object: ObjectRef,
+    stores: &Marked,
+    strips: bool,
+) -> Result<u64, RestoreError> {
+    let id = object.id;
+    // The rows of a stripped object are only known from its bytes.
+    if !strips && stores.segments.iter().all(|store| store.has(id)) {
+        return Ok(object.len);
+    }
+    let bytes = contents.objects.read(id).await?;
+    let payload = if strips {
+        basin::strip(&contents.rows, id, &bytes)?
+    } else {
+        Payload::from(bytes)
+    };
+    let mut uploads = Vec::new();
+    for store in &stores.segments {
+        uploads.push(store.put(id, &payload));
+    }
+    try_join_all(uploads).await?;
+    Ok(payload.len())
+}

@@ -1,0 +1,56 @@
+//! Why a backup is not restored.
+
+use std::path::PathBuf;
+
+use millrace_api::name::BasinName;
+use millrace_raft::error::{MetaError, StoreError as StateError};
+
+use crate::backup::archive::ArchiveError;
+use crate::backup::format::ObjectRef;
+use crate::backup::verify::Broken;
+use crate::zones::disk::OBJECT_BYTES_MAX;
+
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error(
+        "the backup is damaged or incomplete, and nothing was restored: {}: {} (problems found: {problems}). \
+         Restore that file, or choose an earlier backup with --at",
+        .first.subject,
+        .first.why
+    )]
+    Broken { first: Broken, problems: u64 },
+    #[error("the backup has no basin {0}, or it was being deleted. Check the name, or choose another backup with --at")]
+    NoBasin(BasinName),
+    #[error("the backup has a metadata row that this release cannot restore: {0}")]
+    UnknownRow(String),
+    #[error("cannot restore with these settings: {0}")]
+    Settings(&'static str),
+    #[error(
+        "store {store} is not empty: it contains {key}. Restore to an empty store or prefix; an interrupted restore \
+         can only be continued with the same backup and basin"
+    )]
+    StoreInUse { store: String, key: String },
+    #[error("store {store}: {cause}")]
+    Store { store: String, cause: String },
+    #[error(
+        "object {} has {} bytes, but disk:// stores accept at most {OBJECT_BYTES_MAX}. Restore with a store \
+         setting instead",
+        .0.id,
+        .0.len
+    )]
+    TooLarge(ObjectRef),
+    #[error("data directory {} is not empty: it contains {name:?}. Restore to an empty directory", .path.display())]
+    DirectoryInUse { path: PathBuf, name: String },
+    #[error("{0}")]
+    Directory(String),
+    #[error("metadata: {0}")]
+    Meta(#[from] MetaError),
+}
+
+impl From<StateError> for RestoreError {
+    fn from(error: StateError) -> Self {
+        Self::Meta(error.into())
+    }
+}

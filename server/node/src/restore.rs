@@ -1,0 +1,136 @@
+//! Restores a backup as the first node of a new cell: its stores, then its metadata.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+
+use millrace_api::id::NodeId;
+use millrace_raft::identity::{ClusterId, DirectoryId};
+use millrace_raft::offline::Founder;
+use millrace_server_cluster::backup::restore::{Layout, Place, Plan};
+pub use millrace_server_cluster::backup::restore::{Request, RestoreError, Step};
+
+use crate::config::{ClusterConfig, ExpressZone, MetadataMode, NodeConfig};
+use crate::data_dir::{DataDir, RESTORING, zone_in};
+use crate::env::Env;
+
+/// A cell that is ready to start.
+#[derive(Debug, Clone)]
+pub struct Restored {
+    pub cell: u128,
+    pub objects: u64,
+    pub bytes: u64,
+    /// Nodes whose disks are replica stores, and that have to join.
+    pub awaited_disks: Vec<NodeId>,
+}
+
+/// Verifies the backup, then writes it to the empty stores and data directory of `config`. A node started with the same
+/// settings is a standalone node or a cluster of one.
+///
+/// Cancel safe: no node starts on what an interrupted restore leaves, and a restore of the same backup continues it.
+pub async fn restore(config: &NodeConfig, env: &Env, request: Request<'_>) -> Result<Restored, RestoreError> {
+    let layout = layout(config)?;
+    let path = config.data_dir.as_deref();
+    path.map(must_be_unused).transpose()?;
+    let plan = Plan::new(request, &layout, env).await?;
+    let data_dir = path.map(begin).transpose()?;
+    let filled = plan.copy().await?;
+    (request.report)(Step::WritingMetadata);
+    match (config.metadata, &data_dir, &filled.stores.store) {
+        (MetadataMode::Disk, Some(data_dir), _) => {
+            let founder = founder(config.cluster.as_ref(), env);
+            filled.rows.write_directory(&data_dir.metadata(), &founder)?;
+            finish(data_dir)?;
+        }
+        (MetadataMode::Store, data_dir, Some(store)) => {
+            // The store alone decides whether this cell exists, and a rerun is refused once it does.
+            data_dir.as_ref().map(finish).transpose()?;
+            filled.rows.write_to_store(store.clone(), env.random_u128()).await?;
+        }
+        _ => return Err(RestoreError::Settings("the metadata has no place; set data-dir")),
+    }
+    Ok(Restored {
+        cell: filled.stores.cell,
+        objects: filled.objects,
+        bytes: filled.bytes,
+        awaited_disks: layout.other_disks(),
+    })
+}
+
+fn layout(config: &NodeConfig) -> Result<Layout, RestoreError> {
+    if config.is_in_memory() {
+        return Err(RestoreError::Settings(
+            "an in-memory store would be discarded when this command ends; set store to a directory or a bucket",
+        ));
+    }
+    if config.cluster.as_ref().is_some_and(ClusterConfig::is_frontend) {
+        return Err(RestoreError::Settings(
+            "they are those of a frontend; use the settings of a voter",
+        ));
+    }
+    let own = config.cluster.as_ref().map(|cluster| cluster.node);
+    let place = |zone: &ExpressZone| match (zone, &config.data_dir) {
+        (ExpressZone::Url(url), _) => Place::Url(url.clone()),
+        (ExpressZone::Disk(node), Some(path)) if Some(*node) == own => Place::OwnDisk(zone_in(path)),
+        (ExpressZone::Disk(node), _) => Place::OtherDisk(*node),
+    };
+    Ok(Layout {
+        store: config.store.clone(),
+        express: config.express.iter().flat_map(|express| &express.zones).map(place).collect(),
+    })
+}
+
+fn founder(cluster: Option<&ClusterConfig>, env: &Env) -> Founder {
+    Founder {
+        node: cluster.map_or(NodeId::ALONE, |cluster| cluster.node),
+        cluster: cluster.map(|cluster| ClusterId::of_name(&cluster.name)),
+        directory: cluster.map(|_| DirectoryId(env.random_u128())),
+        address: cluster.map(|cluster| cluster.cluster_advertise.clone()).unwrap_or_default(),
+    }
+}
+
+/// Accepts a directory that is missing, empty, or was left by an interrupted restore. Empty directories in it may be
+/// mount points.
+fn must_be_unused(path: &Path) -> Result<(), RestoreError> {
+    if !path.exists() || path.join(RESTORING).exists() {
+        return Ok(());
+    }
+    for entry in fs::read_dir(path).map_err(|cause| unusable(path, &cause))? {
+        let entry = entry.map_err(|cause| unusable(path, &cause))?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let is_empty = || fs::read_dir(entry.path()).is_ok_and(|mut entries| entries.next().is_none());
+        if name != "lock" && name != "lost+found" && !is_empty() {
+            let path = path.to_owned();
+            return Err(RestoreError::DirectoryInUse { path, name });
+        }
+    }
+    Ok(())
+}
+
+/// Locks the directory, and keeps nodes from starting on it until [`finish`].
+fn begin(path: &Path) -> Result<DataDir, RestoreError> {
+    let data_dir = DataDir::lock(path).map_err(|error| RestoreError::Directory(error.to_string()))?;
+    // A node may have used it while the backup was verified.
+    must_be_unused(path)?;
+    let begun = || -> io::Result<()> {
+        File::create(data_dir.restoring())?;
+        // An interrupted restore wrote it, and no node has opened it.
+        if data_dir.metadata().exists() {
+            fs::remove_dir_all(data_dir.metadata())?;
+        }
+        File::open(path)?.sync_all()
+    };
+    begun().map_err(|cause| unusable(path, &cause))?;
+    Ok(data_dir)
+}
+
+fn finish(data_dir: &DataDir) -> Result<(), RestoreError> {
+    let file = data_dir.restoring();
+    let path = file.parent().unwrap_or(&file);
+    let finished = fs::remove_file(&file).and_then(|()| File::open(path)?.sync_all());
+    finished.map_err(|cause| unusable(path, &cause))
+}
+
+fn unusable(path: &Path, cause: &io::Error) -> RestoreError {
+    RestoreError::Directory(format!("cannot use data directory {}: {cause}", path.display()))
+}
