@@ -40,15 +40,13 @@ pub async fn restore(config: &NodeConfig, env: &Env, request: Request<'_>) -> Re
         (MetadataMode::Disk, Some(data_dir), _) => {
             let founder = founder(config.cluster.as_ref(), env);
             filled.rows.write_directory(&data_dir.metadata(), &founder)?;
-            finish(data_dir)?;
         }
-        (MetadataMode::Store, data_dir, Some(store)) => {
-            // The store alone decides whether this cell exists, and a rerun is refused once it does.
-            data_dir.as_ref().map(finish).transpose()?;
+        (MetadataMode::Store, _, Some(store)) => {
             filled.rows.write_to_store(store.clone(), env.random_u128()).await?;
         }
         _ => return Err(RestoreError::Settings("the metadata has no place; set data-dir")),
     }
+    data_dir.as_ref().map(finish).transpose()?;
     Ok(Restored {
         cell: filled.stores.cell,
         objects: filled.objects,

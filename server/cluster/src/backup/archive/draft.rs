@@ -12,11 +12,11 @@ use millrace_raft::query::View;
 use millrace_raft::state::keys::{Family, key_after};
 use millrace_raft::state::kv::Read;
 use millrace_raft::version::Version;
-use millrace_wal::{Payload, StoreError, preflight};
+use millrace_wal::{Payload, StoreError};
 use parking_lot::Mutex;
 
 use super::files::Files;
-use super::requests::patiently;
+use super::requests::{check_fit, patiently};
 use super::{Archive, ArchiveError, Outcome, REQUESTS};
 use crate::backup::format::{
     BackupId, CELL_KEY, Content, Control, Cutter, FileKey, Manifest, Name, OBJECTS_SECTION, ObjectRef, Part,
@@ -120,7 +120,7 @@ impl Archive {
             }
         }
         // Tombstones need conditional creates.
-        preflight(&*self.store, self.ambient.random_u128()).await?;
+        check_fit(&*self.store, &*self.ambient).await?;
         self.create(CELL_KEY, Content::Cell(cell)).await?;
         if self.is_claimed_by(cell).await? {
             Ok(())

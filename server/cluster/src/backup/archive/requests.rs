@@ -3,8 +3,11 @@
 use std::time::Duration;
 
 use backon::{ExponentialBuilder, Retryable};
-use millrace_wal::{StoreError, ZoneStore};
+use millrace_wal::zone::PreflightError;
+use millrace_wal::{StoreError, ZoneStore, preflight};
 use tokio::time::timeout;
+
+use crate::env::Ambient;
 
 const RETRIES: usize = 7;
 /// The pause after the first attempt; it doubles with each.
@@ -37,6 +40,17 @@ where
         .sleep(tokio::time::sleep)
         .when(StoreError::retryable)
         .await
+}
+
+/// Checks that a store keeps the promises of a [`ZoneStore`].
+pub async fn check_fit(store: &dyn ZoneStore, ambient: &dyn Ambient) -> Result<(), PreflightError> {
+    let attempt = move || async move {
+        match preflight(store, ambient.random_u128()).await {
+            Err(PreflightError::Store(error)) => Err(error),
+            answer => Ok(answer),
+        }
+    };
+    patiently(0, attempt).await?
 }
 
 /// Lists the keys under a prefix, page by page.

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use millrace_api::name::BasinName;
+use millrace_api::segment::SegmentObjectId;
 use millrace_raft::error::{MetaError, StoreError as StateError};
 
 use crate::backup::archive::ArchiveError;
-use crate::backup::format::ObjectRef;
 use crate::backup::verify::Broken;
 use crate::zones::disk::OBJECT_BYTES_MAX;
 
@@ -35,12 +35,10 @@ pub enum RestoreError {
     #[error("store {store}: {cause}")]
     Store { store: String, cause: String },
     #[error(
-        "object {} has {} bytes, but disk:// stores accept at most {OBJECT_BYTES_MAX}. Restore with a store \
-         setting instead",
-        .0.id,
-        .0.len
+        "object {id} has {len} bytes, but disk:// stores accept at most {OBJECT_BYTES_MAX}. Restore to a cell with \
+         a store, and move the streams from there with `millrace copy`"
     )]
-    TooLarge(ObjectRef),
+    TooLarge { id: SegmentObjectId, len: u64 },
     #[error("data directory {} is not empty: it contains {name:?}. Restore to an empty directory", .path.display())]
     DirectoryInUse { path: PathBuf, name: String },
     #[error("{0}")]

@@ -92,7 +92,7 @@ impl<'a> Plan<'a> {
         if layout.has_segments_on_disks()
             && let Some(object) = objects.iter().find(|object| object.len > OBJECT_BYTES_MAX)
         {
-            return Err(RestoreError::TooLarge(*object));
+            return Err(RestoreError::TooLarge { id: object.id, len: object.len });
         }
         Ok(Self {
             request,

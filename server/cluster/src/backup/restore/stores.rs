@@ -14,12 +14,12 @@ use millrace_api::name::BasinName;
 use millrace_api::segment::{SEGMENT_PREFIX, SegmentObjectId};
 use millrace_wal::marker::MARKER_KEY;
 use millrace_wal::{
-    DiskOptions, LogSettings, Marker, Payload, StoreError, Use, ZoneStore, create_marker, preflight, read_marker,
+    DiskOptions, LogSettings, Marker, Payload, StoreError, Use, ZoneStore, create_marker, read_marker,
 };
 use sha2::{Digest, Sha256};
 
 use super::{Request, RestoreError};
-use crate::backup::archive::requests::{Pages, patiently};
+use crate::backup::archive::requests::{Pages, check_fit, patiently};
 use crate::backup::format::BackupId;
 use crate::config::{STANDARD_ZONE, zone_numbers};
 use crate::env::Env;
@@ -234,7 +234,7 @@ impl Opened {
     /// Returns the marker that the store has afterwards.
     async fn mark(&self, marker: Marker, env: &Env) -> Result<Marker, RestoreError> {
         let store = &*self.store;
-        let fit = preflight(store, env.random_u128()).await;
+        let fit = check_fit(store, &*env.ambient).await;
         fit.map_err(|error| failed(&self.name, error))?;
         for key in &self.metadata {
             let deleted = patiently(0, || store.delete(key)).await;

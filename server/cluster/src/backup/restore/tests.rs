@@ -1,0 +1,325 @@
+//! Backups of a small cell, verified and restored into directories.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use millrace_api::config::{BasinConfig, StorageClass, StreamConfig};
+use millrace_api::id::{BasinId, ChunkSeq, Epoch, NodeId, StreamId};
+use millrace_api::name::StreamName;
+use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
+use millrace_raft::command::{
+    ActivateStream, CommitFlush, CreateBasin, CreateMode, CreateStream, FlushedObject, FlushedRecords, FlushedRun,
+    FlushedStream,
+};
+use millrace_raft::query::{Fencing, Slot};
+use millrace_wal::segment::{Manifest as ChainIndex, SegmentFooter};
+use millrace_wal::{Frame, FrameHeader, ReadRange, SegmentObjectBuilder, ZoneStore, verify_object};
+use tokio::sync::mpsc;
+
+use super::*;
+use crate::backup::archive::tests::Target;
+use crate::backup::verify::verify;
+use crate::tasks::fixture::{CHANNEL, Fixture, STREAM, batch};
+use crate::tasks::verify::verify_segments;
+
+const OTHER: StreamId = StreamId(0xdef);
+
+/// A backup of a cell with two basins, a dead object, a chain index, and an object with records of both basins.
+struct Case {
+    cell: Fixture,
+    shared: SegmentObjectId,
+    target: Target,
+    manifest: Manifest,
+    dir: tempfile::TempDir,
+}
+
+impl Case {
+    async fn new() -> Self {
+        let cell = Fixture::new().await;
+        cell.flush_and_trim(2, 1).await;
+        cell.flush(3, 2).await;
+        let shared = flush_two_basins(&cell, 5, 3).await;
+        cell.flush(1, 4).await;
+        cell.pack(2, 2).await;
+        let target = Target::new();
+        let manifest = back_up(&cell, &target).await;
+        Self {
+            cell,
+            shared,
+            target,
+            manifest,
+            dir: tempfile::tempdir().unwrap(),
+        }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn url(&self, name: &str) -> String {
+        format!("file://{}", self.path(name).display())
+    }
+
+    fn on_store(&self) -> Layout {
+        Layout {
+            store: Some(self.url("store")),
+            express: Vec::new(),
+        }
+    }
+
+    async fn restore(&self, layout: &Layout, basin: Option<&str>) -> Result<Filled, RestoreError> {
+        let (env, basin) = (Env::system(), basin.map(|name| BasinName::new(name).unwrap()));
+        let request = Request {
+            archive: &self.target.archive,
+            manifest: &self.manifest,
+            basin: basin.as_ref(),
+            scratch: None,
+            report: &|_| {},
+        };
+        Plan::new(request, layout, &env).await?.copy().await
+    }
+
+    async fn refusal(&self, layout: &Layout, basin: Option<&str>) -> String {
+        self.restore(layout, basin).await.map(drop).unwrap_err().to_string()
+    }
+
+    /// The problems that `verify` finds, as text.
+    async fn problems(&self) -> Vec<String> {
+        let found = Mutex::new(Vec::new());
+        let report = |event: VerifyEvent| {
+            if let VerifyEvent::Broken(broken) = event {
+                found.lock().push(broken.subject);
+            }
+        };
+        if let Err(error) = verify(&self.target.archive, &self.manifest, None, &report).await {
+            found.lock().push(error.to_string());
+        }
+        found.into_inner()
+    }
+}
+
+/// Flushes one record of a stream in another basin, then one of the fixture's stream, into one object.
+async fn flush_two_basins(cell: &Fixture, first_seq: u64, slot: u64) -> SegmentObjectId {
+    let (meta, basin) = (&cell.cell.meta, BasinName::new("basin-two").unwrap());
+    let create = CreateBasin {
+        name: basin.clone(),
+        id: BasinId(2),
+        config: BasinConfig::default(),
+        class_name: None,
+        location: None,
+        mode: CreateMode::Ensure,
+        now_ms: 1,
+    };
+    meta.propose(create).await.unwrap();
+    let create = CreateStream {
+        basin,
+        name: StreamName::new("other").unwrap(),
+        id: OTHER,
+        config: StreamConfig::default(),
+        class_name: None,
+        mode: CreateMode::Ensure,
+        now_ms: 1,
+    };
+    meta.propose(create).await.unwrap();
+    let channel = cell.channel();
+    let id = cell.name(SegmentOrigin::Flush, channel.flush_seq.0 + 1);
+    let mut builder = SegmentObjectBuilder::new(id);
+    let frame = batch(0, 1);
+    builder.push(&Frame {
+        header: FrameHeader { stream: OTHER, ..frame.header },
+        ..frame
+    });
+    builder.push(&batch(first_seq, 1));
+    let object = builder.finish();
+    cell.store.upload(&id.to_string(), &object.payload).await.unwrap();
+    let mut streams = Vec::new();
+    for run in &object.runs {
+        let activate = ActivateStream { stream: run.stream, channel: CHANNEL };
+        streams.push(FlushedStream {
+            stream: run.stream,
+            streamlet: meta.propose(activate).await.unwrap().streamlet,
+            records: FlushedRecords::Run(FlushedRun { part: 0, place: run.place }),
+            fencing: Fencing::default(),
+            trim: 0,
+            forgotten: 0,
+        });
+    }
+    let commit = CommitFlush {
+        channel: CHANNEL,
+        epoch: channel.epoch,
+        flush_seq: id.seq,
+        from: channel.checkpoint,
+        through: Slot { epoch: channel.epoch, slot: ChunkSeq(slot) },
+        objects: vec![FlushedObject { part: 0, len: object.payload.len() }],
+        streams,
+        now_ms: 1,
+    };
+    meta.propose(commit).await.unwrap();
+    id
+}
+
+/// Every object of the fixture was committed at the same time, except chain indexes.
+async fn back_up(cell: &Fixture, target: &Target) -> Manifest {
+    let (state, mut objects) = (cell.cell.meta.state(), BTreeSet::new());
+    let draft = target.archive.begin(7, 1).await.unwrap();
+    for key in cell.store.list("segments/", None, usize::MAX).await.unwrap() {
+        let id: SegmentObjectId = key.parse().unwrap();
+        let row = state.segment_object(id).unwrap();
+        if row.is_some_and(|row| row.dead_at_ms.is_some()) {
+            continue;
+        }
+        let bytes = cell.store.get(&key, ReadRange::Full).await.unwrap().unwrap();
+        let object = ObjectRef {
+            id,
+            len: bytes.len() as u64,
+            committed_at_ms: row.map_or(1, |row| row.committed_at_ms),
+        };
+        if !draft.has(&object) {
+            draft.put(&object, bytes).await.unwrap();
+        }
+        objects.insert(object);
+    }
+    let rows = draft.put_rows(&state.moment()).await.unwrap();
+    draft.commit(rows, objects, 2).await.unwrap()
+}
+
+/// Asserts that rows and standard store agree, and returns the number of objects.
+async fn verified(filled: &Filled) -> u64 {
+    let (out, _events) = mpsc::channel(1000);
+    let store = filled.stores.store.clone().unwrap();
+    let checked = verify_segments(filled.rows.reader(), store, Env::system().blocking, out);
+    let checked = checked.await.unwrap();
+    assert_eq!(checked.broken, 0);
+    checked.objects
+}
+
+async fn footer(store: &dyn ZoneStore, id: SegmentObjectId) -> SegmentFooter {
+    verify_object(&store.get(&id.to_string(), ReadRange::Full).await.unwrap().unwrap()).unwrap()
+}
+
+#[tokio::test]
+async fn a_restored_cell_has_every_segment_and_nothing_of_the_old_nodes() {
+    let case = Case::new().await;
+    assert_eq!(case.problems().await, Vec::<String>::new());
+    let filled = case.restore(&case.on_store(), None).await.unwrap();
+    // One has no row: only the chain index names it.
+    assert_eq!((verified(&filled).await, filled.objects), (4, 4));
+    let (old, new) = (case.cell.cell.meta.state(), filled.rows.reader());
+    assert_ne!(new.cell_id().unwrap(), old.cell_id().unwrap());
+    assert_ne!(new.zone(0).unwrap().unwrap(), old.zone(0).unwrap().unwrap());
+    assert_eq!(new.applied_index().unwrap(), old.applied_index().unwrap());
+    assert_eq!(new.version().unwrap(), old.version().unwrap());
+    assert!(new.nodes().unwrap().is_empty() && new.dead_objects(None, 1).unwrap().is_empty());
+    assert!(new.open_streamlets(CHANNEL).unwrap().is_empty());
+    let channel = new.channel(CHANNEL).unwrap().unwrap();
+    assert!(channel.owner.is_none() && channel.epochs.is_empty());
+    assert_eq!((channel.epoch, channel.sealed_through), (Epoch(1), Epoch(1)));
+    assert_eq!(channel.checkpoint, Slot { epoch: Epoch(2), slot: ChunkSeq(0) });
+    assert_eq!(channel.flush_seq, case.cell.channel().flush_seq);
+    let mut expected = old.stream_by_id(STREAM).unwrap().unwrap();
+    expected.last_closed = expected.open.take().unwrap().streamlet;
+    expected.forgotten = expected.tail.seq_num;
+    assert_eq!(new.stream_by_id(STREAM).unwrap(), Some(expected));
+}
+
+#[tokio::test]
+async fn each_damaged_or_missing_file_is_named_before_anything_is_written_and_a_new_backup_repairs_it() {
+    let case = Case::new().await;
+    let mut keys = case.target.keys("objects/").await;
+    keys.extend(case.target.keys("parts/").await);
+    for key in keys {
+        case.target.damage(&key).await;
+        assert!(case.problems().await.iter().any(|why| why.contains(&key)), "{key}");
+        assert!(case.refusal(&case.on_store(), None).await.contains(&key), "{key}");
+        case.target.store.delete(&key).await.unwrap();
+        let (name, _) = key.rsplit_once('.').unwrap();
+        assert!(case.refusal(&case.on_store(), None).await.contains(name), "{key}");
+        assert!(!case.path("store").exists());
+        back_up(&case.cell, &case.target).await;
+        assert_eq!(case.problems().await, Vec::<String>::new(), "{key}");
+    }
+}
+
+#[tokio::test]
+async fn one_basin_brings_no_row_and_no_record_of_another() {
+    let case = Case::new().await;
+    let refused = case.refusal(&case.on_store(), Some("basin-three")).await;
+    assert!(refused.contains("no basin basin-three"), "{refused}");
+    // The second run finds the objects of the first.
+    for _ in 0..2 {
+        let filled = case.restore(&case.on_store(), Some("basin-one")).await.unwrap();
+        assert_eq!(verified(&filled).await, 3);
+        let state = filled.rows.reader();
+        assert_eq!(state.list_basins("", "", 0).unwrap().items.len(), 1);
+        assert_eq!(state.stream_by_id(OTHER).unwrap(), None);
+        assert_eq!(state.stream_by_id(STREAM).unwrap().unwrap().segments, Some(3));
+        assert!(state.manifests(None, 1).unwrap().is_empty());
+        let runs = footer(filled.stores.store.as_deref().unwrap(), case.shared).await.runs;
+        assert_eq!(runs.iter().map(|run| run.stream).collect::<Vec<_>>(), [STREAM]);
+    }
+    assert_eq!(footer(&*case.cell.store, case.shared).await.runs.len(), 2);
+}
+
+#[tokio::test]
+async fn damage_in_another_basin_does_not_prevent_the_restore_of_one() {
+    let case = Case::new().await;
+    for key in case.target.keys("objects/").await {
+        let bytes = case.target.store.get(&key, ReadRange::Full).await.unwrap().unwrap();
+        if ChainIndex::decode(&bytes).is_ok() {
+            case.target.damage(&key).await;
+        }
+    }
+    assert!(case.refusal(&case.on_store(), Some("basin-one")).await.contains("is damaged"));
+    let filled = case.restore(&case.on_store(), Some("basin-two")).await.unwrap();
+    assert_eq!(verified(&filled).await, 1);
+}
+
+#[tokio::test]
+async fn only_the_same_restore_continues_in_a_store_and_only_until_a_node_has_used_it() {
+    let mut case = Case::new().await;
+    let first = case.restore(&case.on_store(), None).await.unwrap();
+    let store = first.stores.store.clone().unwrap();
+    store.delete(&case.shared.to_string()).await.unwrap();
+    let again = case.restore(&case.on_store(), None).await.unwrap();
+    assert_eq!((again.stores.cell, verified(&again).await), (first.stores.cell, 4));
+    assert!(case.refusal(&case.on_store(), Some("basin-one")).await.contains("is not empty"));
+
+    let claim = "claims/0000000000000001/0000000000000001";
+    store.upload(claim, &bytes::Bytes::new().into()).await.unwrap();
+    assert!(case.refusal(&case.on_store(), None).await.contains(claim));
+    store.delete(claim).await.unwrap();
+    case.manifest = back_up(&case.cell, &case.target).await;
+    assert!(case.refusal(&case.on_store(), None).await.contains("is not empty"));
+}
+
+#[tokio::test]
+async fn the_replica_stores_of_another_restore_are_refused() {
+    let case = Case::new().await;
+    let with_store = |name: &str| Layout {
+        store: Some(case.url(name)),
+        express: ["a", "b", "c"].map(|zone| Place::Url(case.url(zone))).into(),
+    };
+    let filled = case.restore(&with_store("one"), None).await.unwrap();
+    assert_eq!(filled.rows.reader().zones().unwrap().len(), 4);
+    assert!(!case.path("a/segments").exists());
+    assert!(case.refusal(&with_store("two"), None).await.contains("is not empty"));
+}
+
+#[tokio::test]
+async fn without_a_store_the_own_disk_gets_the_segments_and_the_other_disks_stay_unregistered() {
+    let case = Case::new().await;
+    let others = [2, 3].map(|node| Place::OtherDisk(NodeId(node)));
+    let layout = Layout {
+        store: None,
+        express: [Place::OwnDisk(case.path("zone"))].into_iter().chain(others).collect(),
+    };
+    for _ in 0..2 {
+        let filled = case.restore(&layout, None).await.unwrap();
+        let state = filled.rows.reader();
+        let zones: Vec<u32> = state.zones().unwrap().iter().map(|zone| zone.zone).collect();
+        assert_eq!(zones, [0, 1]);
+        assert_eq!(state.channel(CHANNEL).unwrap().unwrap().class, StorageClass::Express);
+    }
+    let disk = crate::zones::disk::local::ZoneDisk::open(&case.path("zone"), Default::default()).unwrap();
+    assert_eq!(disk.list("segments/", None, 10).await.unwrap().len(), 4);
+}

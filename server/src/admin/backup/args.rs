@@ -1,0 +1,102 @@
+//! The arguments of `millrace backup`.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use crate::admin::args::ReachArgs;
+
+/// Take, list, verify and prune backups
+///
+/// A backup target is a directory or a bucket prefix with the backups of one cell: file:///DIR,
+/// s3://BUCKET/PREFIX, gs://… or az://…. If any MILLRACE_BACKUP_AWS_* variable is set, these replace the AWS_*
+/// variables for the target; the same holds for GOOGLE_* and AZURE_*. Only `create` needs a running node.
+#[derive(Debug, Args)]
+pub struct BackupArgs {
+    #[command(subcommand)]
+    pub command: BackupCommand,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum BackupCommand {
+    /// Take a backup of a running cell
+    ///
+    /// The backup holds everything that was acknowledged before the command began. A node does the work, with
+    /// its own credentials and file system, and copies only what the target lacks. Ctrl-C cancels the backup; the
+    /// next one reuses what was copied.
+    Create {
+        /// Backup target; empty, or with backups of the same cell
+        #[arg(long, value_name = "URL")]
+        to: String,
+        #[command(flatten)]
+        reach: Box<ReachArgs>,
+    },
+    /// List the backups in a target, oldest first
+    ///
+    /// Exits with status 1 if a manifest cannot be read.
+    List {
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Read every byte of a backup and check it against its metadata
+    ///
+    /// Runs the checks of `millrace storage verify`, and prints one line for each problem. With --json, each line is
+    /// an object and the last is a summary. Exits with status 1 if the backup cannot be restored as a whole. Keeps a
+    /// temporary copy of the metadata under TMPDIR.
+    Verify {
+        #[command(flatten)]
+        target: Target,
+        /// Verify the newest backup that began at or before this time, such as 2026-01-31T12:00:00Z [default: the
+        /// newest]
+        #[arg(long, value_name = "TIME", value_parser = time_ms)]
+        at: Option<u64>,
+    },
+    /// Delete old backups, and the files that no remaining backup needs
+    ///
+    /// Never deletes the newest backup. Safe to interrupt, and to run beside a backup or another prune. While a
+    /// backup is running, files are left for the next prune.
+    Prune {
+        #[command(flatten)]
+        target: Target,
+        /// Keep the backups that began at most this long before the newest one, such as 30d
+        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+        keep: Duration,
+        /// Print what would be deleted, without deleting anything
+        #[arg(long)]
+        dry_run: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct Target {
+    /// Backup target, such as file:///DIR or s3://BUCKET/PREFIX
+    #[arg(long, value_name = "URL")]
+    pub from: String,
+    /// Print JSON output
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// Milliseconds since the Unix epoch.
+pub fn time_ms(text: &str) -> Result<u64, String> {
+    let time = OffsetDateTime::parse(text, &Rfc3339).ok();
+    let ms = time.and_then(|time| u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok());
+    ms.ok_or_else(|| "expected a time with its UTC offset, such as 2026-01-31T12:00:00Z".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listed_time_selects_its_backup_and_a_time_without_offset_is_refused() {
+        let ms = 1_769_860_800_123;
+        assert_eq!(time_ms(&millrace_api::json::Rfc3339(ms).to_string()), Ok(ms));
+        assert_eq!(time_ms("2026-01-31T13:00:00.123+01:00"), Ok(ms));
+        for bad in ["2026-01-31", "2026-01-31T12:00:00", "1969-01-01T00:00:00Z", "yesterday"] {
+            assert!(time_ms(bad).is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! `millrace backup create`: has a node take a backup, and shows its progress.
+
+use std::time::Duration;
+
+use anyhow::{anyhow, bail};
+use millrace_api::json::Rfc3339;
+use serde_json::json;
+use tokio::time::timeout_at;
+use tonic::{Code, Status};
+
+use super::console::{Console, count, size};
+use crate::admin::args::ReachArgs;
+use crate::admin::client::NO_TIMEOUT;
+use crate::admin::pb;
+use crate::admin::pb::backup_event::Event;
+use crate::env::Env;
+use crate::zones::redacted;
+
+pub async fn run(url: &str, reach: &ReachArgs, env: Env) -> anyhow::Result<()> {
+    let console = Console::new(reach.json);
+    let client = reach.client(env, NO_TIMEOUT)?;
+    let address = client.first().await?;
+    let failed = |status: Status| match status.code() {
+        Code::Unimplemented => anyhow!("{address}: this node's release cannot take backups; upgrade it"),
+        _ => anyhow!("{address}: {}", client.why(&status)),
+    };
+    let request = pb::CreateBackupRequest { url: url.to_owned() };
+    let call = async |mut admin: pb::admin_client::AdminClient<_>| admin.create_backup(request).await;
+    let mut events = client.ask(&address, call).await.map_err(failed)?;
+    loop {
+        let Ok(event) = timeout_at(client.deadline, events.message()).await else {
+            bail!("timed out, which cancels the backup; increase --timeout");
+        };
+        let Some(event) = event.map_err(failed)? else {
+            bail!("the node did not report the end of the backup; check `millrace backup list`");
+        };
+        match event.event {
+            Some(Event::Progress(progress)) => console.progress(&progress_line(&progress)),
+            Some(Event::Created(created)) => {
+                let mut place = redacted(url);
+                if url.starts_with("file:") && !client.is_standalone() {
+                    place += &format!(" on node {}", created.node);
+                }
+                return print(&console, &created, &place);
+            }
+            // Of a later release.
+            None => {}
+        }
+    }
+}
+
+fn progress_line(progress: &pb::BackupProgress) -> String {
+    match progress.phase.as_str() {
+        "waiting" => "waiting for another backup to finish".to_owned(),
+        "flushing" => format!("flushing {}", count(progress.streams_unflushed, "stream")),
+        "metadata" => "copying the metadata".to_owned(),
+        "copying" => {
+            let left = progress.seconds_left.map(|seconds| {
+                format!(", {} left", humantime::format_duration(Duration::from_secs(seconds)))
+            });
+            format!(
+                "copied {} of {}, {} of {}, {}/s{}",
+                progress.objects,
+                count(progress.objects_total, "object"),
+                size(progress.bytes),
+                size(progress.bytes_total),
+                size(progress.bytes_per_second),
+                left.unwrap_or_default()
+            )
+        }
+        phase => phase.to_owned(),
+    }
+}
+
+fn print(console: &Console, created: &pb::BackupCreated, place: &str) -> anyhow::Result<()> {
+    let object = json!({
+        "id": created.id, "node": created.node, "began_at": Rfc3339(created.began_ms), "took_ms": created.took_ms,
+        "basins": created.basins, "streams": created.streams, "objects": created.objects,
+        "object_bytes": created.object_bytes, "copied_objects": created.copied_objects,
+        "copied_bytes": created.copied_bytes, "metadata_bytes": created.metadata_bytes,
+        "metadata_bytes_written": created.metadata_bytes_written,
+    });
+    let text = format!(
+        "backup {} is complete in {place}\nit holds {}, {} and {} ({}); copied {} ({}) in {:.1} s\n",
+        created.id,
+        count(created.basins, "basin"),
+        count(created.streams, "stream"),
+        count(created.objects, "object"),
+        size(created.object_bytes),
+        count(created.copied_objects, "object"),
+        size(created.copied_bytes),
+        Duration::from_millis(created.took_ms).as_secs_f64()
+    );
+    console.print(&object, &text)
+}

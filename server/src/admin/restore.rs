@@ -1,0 +1,122 @@
+//! `millrace restore`: makes a new cell from a backup.
+
+use std::path::PathBuf;
+
+use anyhow::Context;
+use clap::{Arg, Args};
+use millrace_api::json::Rfc3339;
+use millrace_api::name::BasinName;
+use serde_json::json;
+
+use super::backup::args::{Target, time_ms};
+use super::backup::console::{Console, Scratch, count, size, until_interrupted};
+use super::backup::{choose, open};
+use crate::config::{NodeConfig, Settings};
+use crate::env::Env;
+use crate::restore::{Request, Restored, Step, restore};
+use crate::zones::redacted;
+
+/// Restore a backup as a new cell
+///
+/// Takes the settings of the new node like `millrace server`: from --config, flags and MILLRACE_* variables. Its
+/// stores and data directory must be empty. The backup is verified before anything is written. Afterwards, start
+/// `millrace server` with the same settings; a cluster begins with this node as its only member.
+///
+/// No node starts on an interrupted restore; run the same command again to continue it. Keeps a temporary copy of
+/// the metadata under TMPDIR.
+#[derive(Args)]
+#[command(mut_args(hide_setting))]
+pub struct RestoreArgs {
+    #[command(flatten)]
+    pub target: Target,
+    /// Restore the newest backup that began at or before this time, such as 2026-01-31T12:00:00Z [default: the newest]
+    #[arg(long, value_name = "TIME", value_parser = time_ms)]
+    pub at: Option<u64>,
+    /// Restore only this basin, without access tokens and usage
+    #[arg(long, value_name = "NAME", value_parser = basin_name)]
+    pub basin: Option<BasinName>,
+    /// TOML config file of the new node
+    #[arg(long, value_name = "FILE", env = "MILLRACE_CONFIG")]
+    pub config: Option<PathBuf>,
+    #[command(flatten)]
+    pub settings: Settings,
+}
+
+/// The settings are listed by `millrace server --help`. Each has a heading.
+fn hide_setting(arg: Arg) -> Arg {
+    let is_place = matches!(arg.get_long(), Some("data-dir" | "store"));
+    let is_hidden = arg.get_help_heading().is_some() && !is_place;
+    arg.hide(is_hidden)
+}
+
+fn basin_name(text: &str) -> Result<BasinName, String> {
+    BasinName::new(text).map_err(|error| error.to_string())
+}
+
+/// `config` is what the arguments say of the new node.
+///
+/// # Errors
+///
+/// If nothing was restored. The text is for the operator.
+pub async fn run(args: &RestoreArgs, config: &NodeConfig, env: Env) -> anyhow::Result<()> {
+    until_interrupted(run_to_end(args, config, &env), "run the same command again to continue").await
+}
+
+async fn run_to_end(args: &RestoreArgs, config: &NodeConfig, env: &Env) -> anyhow::Result<()> {
+    let (from, console) = (redacted(&args.target.from), Console::new(args.target.json));
+    let archive = open(&args.target.from, env).with_context(|| from.clone())?;
+    let manifest = choose(&archive, args.at, &console).await.with_context(|| from.clone())?;
+    let scratch = Scratch::new(env)?;
+    let report = |step: Step| match step {
+        Step::Verifying(event) => console.verifying(&event),
+        Step::Copying { bytes, total } => console.progress(&format!("copied {} of {}", size(bytes), size(total))),
+        Step::WritingMetadata => console.progress("writing the metadata"),
+    };
+    let request = Request {
+        archive: &archive,
+        manifest: &manifest,
+        basin: args.basin.as_ref(),
+        scratch: Some(scratch.path()),
+        report: &report,
+    };
+    let restored = restore(config, env, request).await?;
+    if config.backup.as_ref().is_some_and(|schedule| redacted(&schedule.url) == from) {
+        console.note(
+            "warning: the backup setting names the target that was restored. The new cell cannot write there; set \
+             another directory or prefix",
+        );
+    }
+    let awaited: Vec<u64> = restored.awaited_disks.iter().map(|node| node.0).collect();
+    let basin = args.basin.as_ref().map(ToString::to_string);
+    let text = format!(
+        "restored {}backup {} as a new cell: {} ({})\n{}",
+        basin.as_ref().map(|basin| format!("basin {basin} of ")).unwrap_or_default(),
+        manifest.id,
+        count(restored.objects, "object"),
+        size(restored.bytes),
+        next_steps(config, &restored)
+    );
+    let object = json!({
+        "id": manifest.id.to_string(), "began_at": Rfc3339(manifest.began_ms), "basin": basin,
+        "cell": format!("{:032x}", restored.cell), "objects": restored.objects, "object_bytes": restored.bytes,
+        "awaited_disks": awaited,
+    });
+    console.print(&object, &text)
+}
+
+fn next_steps(config: &NodeConfig, restored: &Restored) -> String {
+    let mut text = "start `millrace server` with the same settings\n".to_owned();
+    if config.cluster.is_some() {
+        text += "then start the other nodes with empty data directories, and add each with `millrace cluster add \
+                 --promote`\n";
+    }
+    if config.store.is_none() && !restored.awaited_disks.is_empty() {
+        let disks: Vec<String> = restored.awaited_disks.iter().map(|node| format!("disk://{node}")).collect();
+        text += &format!(
+            "streams are served once the cluster has reached {}; `millrace storage verify` passes when every store \
+             has its copy\n",
+            disks.join(" and ")
+        );
+    }
+    text
+}

@@ -1,0 +1,259 @@
+//! A backup of one shape of cell, restored as another, and served.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use millrace_api::id::NodeId;
+use millrace_api::name::BasinName;
+use millrace_api::proto;
+use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
+use millrace_server::backup::archive::Archive;
+use millrace_server::backup::format::Manifest;
+use millrace_server::backup::verify::verify;
+use millrace_server::config::{MetadataMode, NodeConfig, Settings};
+use millrace_server::env::Env;
+use millrace_server::frontend::service::types::{CreateBasin, CreateStream};
+use millrace_server::node::Node;
+use millrace_server::restore::{Request, RestoreError, Restored, Step, restore};
+use millrace_wal::Use;
+use prost::Message;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use crate::cell::{PATIENCE, batch, free_ports, stream};
+
+fn basin(name: &str) -> BasinName {
+    BasinName::new(name).unwrap()
+}
+
+fn url(path: &Path) -> String {
+    format!("file://{}", path.display())
+}
+
+fn standalone(dir: &Path) -> Settings {
+    Settings {
+        data_dir: Some(dir.join("data")),
+        store: Some(url(&dir.join("store"))),
+        http_addr: Some(([127, 0, 0, 1], 0).into()),
+        ..Settings::default()
+    }
+}
+
+fn zones(dir: &Path) -> Option<String> {
+    Some(["a", "b", "c"].map(|zone| url(&dir.join(zone))).join(","))
+}
+
+async fn start(settings: &Settings) -> Node {
+    let config = NodeConfig::resolve(settings.clone()).unwrap();
+    let started = timeout(PATIENCE, Node::start(config, Env::system())).await;
+    started.expect("a start in time").expect("the node starts")
+}
+
+async fn bodies(node: &Node, name: &str) -> Vec<String> {
+    let request = ReadRequest {
+        start: ReadStart::SeqNum(0),
+        clamp: false,
+        limits: ReadLimits::default(),
+        wait: None,
+    };
+    let read = node.frontend().read(&basin(name), &stream("s"), request).await;
+    let mut bodies = Vec::new();
+    for part in read.expect("records").parts {
+        let records = proto::ReadBatch::decode(part).unwrap().records;
+        bodies.extend(records.iter().map(|record| String::from_utf8_lossy(&record.body).into_owned()));
+    }
+    bodies
+}
+
+/// The stream has its record of the backup, and continues after it.
+async fn assert_continues(node: &Node) {
+    let (kept, name) = (basin("kept-basin"), stream("s"));
+    let appended = node.frontend().append(&kept, &name, batch("new")).await;
+    assert_eq!(appended.unwrap().start.seq_num, 1);
+    assert_eq!(bodies(node, "kept-basin").await, ["kept-basin", "new"]);
+}
+
+struct Backup {
+    archive: Archive,
+    manifest: Manifest,
+}
+
+impl Backup {
+    /// Of a node with Express. Each of three basins has a record with the basin's name, and one is being deleted.
+    async fn new(dir: &Path) -> Self {
+        let original = dir.join("original");
+        let node = start(&Settings {
+            express: zones(&original),
+            deletion_grace: Some(Duration::from_secs(3600)),
+            ..standalone(&original)
+        })
+        .await;
+        for name in ["kept-basin", "other-basin", "deleted-basin"] {
+            let (frontend, basin) = (node.frontend(), basin(name));
+            frontend.ensure_basin(basin.clone(), CreateBasin::default()).await.unwrap();
+            frontend.create_stream(&basin, stream("s"), CreateStream::default()).await.unwrap();
+            frontend.append(&basin, &stream("s"), batch(name)).await.unwrap();
+        }
+        node.frontend().delete_basin(&basin("deleted-basin")).await.unwrap();
+        let backup = Self::of(&node, &dir.join("backups")).await;
+        node.run(async {}).await;
+        backup
+    }
+
+    async fn of(node: &Node, target: &Path) -> Self {
+        let (env, target) = (Env::system(), url(target));
+        let manifest = node.backups().create(&target).await.unwrap().manifest;
+        let archive = Archive::new(env.stores.open_backup(&target, Use::ReadOnly).unwrap(), &env);
+        Self { archive, manifest }
+    }
+
+    async fn restore_with(
+        &self,
+        settings: &Settings,
+        basin: Option<&BasinName>,
+        report: &(dyn Fn(Step) + Sync),
+    ) -> Result<Restored, RestoreError> {
+        let request = Request {
+            archive: &self.archive,
+            manifest: &self.manifest,
+            basin,
+            scratch: None,
+            report,
+        };
+        restore(&NodeConfig::resolve(settings.clone()).unwrap(), &Env::system(), request).await
+    }
+
+    async fn restore(&self, settings: &Settings) -> Result<Restored, RestoreError> {
+        self.restore_with(settings, None, &|_| {}).await
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_standalone_shape_serves_a_backup_and_finishes_its_deletions() {
+    let dir = tempfile::tempdir().unwrap();
+    let backup = Backup::new(dir.path()).await;
+    for shape in ["plain", "express", "no-store", "in-store"] {
+        let place = dir.path().join(shape);
+        let mut settings = standalone(&place);
+        settings.deletion_grace = Some(Duration::from_millis(10));
+        match shape {
+            "express" => settings.express = zones(&place),
+            "no-store" => (settings.express, settings.store) = (zones(&place), Some("none".into())),
+            "in-store" => (settings.metadata, settings.data_dir) = (Some(MetadataMode::Store), None),
+            _ => {}
+        }
+        backup.restore(&settings).await.unwrap();
+        let node = start(&settings).await;
+        assert_continues(&node).await;
+        assert_eq!(bodies(&node, "other-basin").await, ["other-basin"], "{shape}");
+        let purged = async {
+            while node.meta().state().basin(&basin("deleted-basin")).unwrap().is_some() {
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        timeout(PATIENCE, purged).await.expect("the deletion is finished");
+        // It flushes, so the new cell's objects are checked beside the old ones.
+        let again = Backup::of(&node, &place.join("backups")).await;
+        let checked = verify(&again.archive, &again.manifest, None, &|_| {}).await;
+        assert_eq!(checked.unwrap().broken, 0, "{shape}");
+        let refused = node.backups().create(&url(&dir.path().join("backups"))).await;
+        assert!(refused.map(drop).unwrap_err().to_string().contains("another cell"), "{shape}");
+        node.run(async {}).await;
+        let refused = backup.restore(&settings).await.unwrap_err().to_string();
+        assert!(refused.contains("is not empty"), "{shape}: {refused}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_stores_of_the_original_are_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let backup = Backup::new(dir.path()).await;
+    let (original, new) = (dir.path().join("original"), dir.path().join("new"));
+    let same_store = Settings { store: standalone(&original).store, ..standalone(&new) };
+    let same_zones = Settings { express: zones(&original), ..standalone(&new) };
+    for settings in [same_store, same_zones] {
+        let refused = backup.restore(&settings).await;
+        assert!(matches!(refused, Err(RestoreError::StoreInUse { .. })), "{refused:?}");
+        assert!(!new.exists());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_node_starts_on_an_interrupted_restore_and_a_second_run_completes_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let backup = Backup::new(dir.path()).await;
+    let settings = standalone(&dir.path().join("new"));
+    let (kept, copying) = (basin("kept-basin"), Notify::new());
+    let report = |step: Step| {
+        if matches!(step, Step::Copying { .. }) {
+            copying.notify_one();
+        }
+    };
+    tokio::select! {
+        biased;
+        () = copying.notified() => {}
+        done = backup.restore_with(&settings, Some(&kept), &report) => panic!("not interrupted: {done:?}"),
+    }
+    let elsewhere = Settings { data_dir: Some(dir.path().join("elsewhere")), ..settings.clone() };
+    for (settings, why) in [(&settings, "unfinished restore"), (&elsewhere, "another cell")] {
+        let started = Node::start(NodeConfig::resolve(settings.clone()).unwrap(), Env::system());
+        let refused = started.await.map(drop).unwrap_err().to_string();
+        assert!(refused.contains(why), "{refused}");
+    }
+    backup.restore_with(&settings, Some(&kept), &|_| {}).await.unwrap();
+    let node = start(&settings).await;
+    assert_continues(&node).await;
+    assert_eq!(node.meta().state().list_basins("", "", 0).unwrap().items.len(), 1);
+    node.run(async {}).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_to_one_disk_ends_with_a_copy_on_each_of_three() {
+    let dir = tempfile::tempdir().unwrap();
+    let backup = Backup::new(dir.path()).await;
+    let ports = free_ports(6);
+    let at = |index: usize| SocketAddr::from(([127, 0, 0, 1], ports[index]));
+    let member = |index: usize| Settings {
+        node_id: Some(index as u64 + 1),
+        peers: Some(format!("1={},2={},3={}", at(0), at(1), at(2))),
+        cluster_addr: Some(at(index)),
+        forward_addr: Some(at(3 + index)),
+        cluster_plain: Some(true),
+        election_timeout: Some(Duration::from_secs(1)),
+        express: Some("disk://1,disk://2,disk://3".into()),
+        // No object dies before it is copied.
+        deletion_grace: Some(Duration::from_secs(3600)),
+        housekeeping_interval: Some(Duration::from_secs(3600)),
+        store: None,
+        ..standalone(&dir.path().join(format!("node-{index}")))
+    };
+    let settings = [0, 1, 2].map(member);
+    let restored = backup.restore(&settings[0]).await.unwrap();
+    assert_eq!(restored.awaited_disks, [NodeId(2), NodeId(3)]);
+    let first = start(&settings[0]).await;
+    let add = async {
+        for index in [1, 2] {
+            let (node, address) = (NodeId(index as u64 + 1), at(index).to_string());
+            while first.meta().add_learner(node, &address).await.is_err() {
+                sleep(Duration::from_millis(100)).await;
+            }
+        }
+    };
+    let (second, third, added) = tokio::join!(start(&settings[1]), start(&settings[2]), timeout(PATIENCE, add));
+    added.expect("the nodes are added");
+    let nodes = [first, second, third];
+    let copied = async {
+        let repaired = |zone: usize| -> u64 {
+            nodes.iter().map(|node| node.express().unwrap().views()[zone].repaired).sum()
+        };
+        while repaired(1) < restored.objects || repaired(2) < restored.objects {
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    timeout(PATIENCE, copied).await.expect("the other disks get every object");
+    assert_continues(&nodes[2]).await;
+    for node in nodes.into_iter().rev() {
+        node.run(async {}).await;
+    }
+}
