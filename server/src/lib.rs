@@ -20,7 +20,7 @@ pub use millrace_server_channel::{channel, peer};
 use millrace_server_cluster::tasks;
 pub use millrace_server_cluster::{backup, cluster, zones};
 use millrace_server_node::data_dir;
-pub use millrace_server_node::{config, node, telemetry};
+pub use millrace_server_node::{config, node, restore, telemetry};
 pub use millrace_server_protocols::frontend;
 pub use millrace_server_segments::segments;
 pub use millrace_server_service::auth;

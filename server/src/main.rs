@@ -33,6 +33,8 @@ use millrace_bench::args::BenchArgs;
 use millrace_copy::CopyArgs;
 use millrace_server::admin;
 use millrace_server::admin::args::ClusterArgs;
+use millrace_server::admin::backup::args::BackupArgs;
+use millrace_server::admin::restore::RestoreArgs;
 use millrace_server::admin::storage::args::StorageArgs;
 use millrace_server::admin::token::args::TokenArgs;
 use millrace_server::admin::top::TopArgs;
@@ -82,6 +84,8 @@ enum Command {
     Copy(Box<CopyArgs>),
     Cluster(Box<ClusterArgs>),
     Storage(Box<StorageArgs>),
+    Backup(Box<BackupArgs>),
+    Restore(Box<RestoreArgs>),
     Token(Box<TokenArgs>),
     Usage(Box<UsageArgs>),
     Top(Box<TopArgs>),
@@ -133,6 +137,12 @@ fn run(cli: Cli) -> ExitCode {
             Ok(false) => return ExitCode::FAILURE,
             Err(error) => Err(error),
         },
+        Command::Backup(args) => match run_operator(admin::backup::run(*args, Env::system())) {
+            Ok(true) => Ok(()),
+            Ok(false) => return ExitCode::FAILURE,
+            Err(error) => Err(error),
+        },
+        Command::Restore(args) => run_restore(&args),
         Command::Token(args) => run_operator(admin::token::run(*args, Env::system())),
         Command::Usage(args) => run_operator(admin::usage::run(*args, Env::system())),
         Command::Top(args) => match run_operator(admin::top::run(*args, Env::system())) {
@@ -192,6 +202,12 @@ fn run_copy(args: CopyArgs) -> anyhow::Result<()> {
         note: output::note,
     };
     runtime.block_on(millrace_copy::run(args, console))
+}
+
+fn run_restore(args: &RestoreArgs) -> anyhow::Result<()> {
+    let settings = server::with_file(&args.settings, args.config.as_deref())?;
+    let config = serve::resolve(settings, serve::Mode::Server)?;
+    run_operator(admin::restore::run(args, &config, Env::system()))
 }
 
 fn run_operator<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {

@@ -20,7 +20,9 @@ pub enum DataDirError {
     Unusable { path: PathBuf, cause: io::Error },
     #[error("data directory {path} is in use by another process: stop it first, or use another directory")]
     InUse { path: PathBuf },
-    #[error("data directory {path} holds an unfinished restore: run `millrace restore` again, or empty the directory and the store")]
+    #[error(
+        "data directory {path} holds an unfinished restore: run `millrace restore` again, or empty the directory and the store"
+    )]
     Restoring { path: PathBuf },
 }
 

@@ -7,9 +7,9 @@ use std::path::Path;
 use millrace_api::id::NodeId;
 use millrace_raft::identity::{ClusterId, DirectoryId};
 use millrace_raft::offline::Founder;
-use millrace_server_cluster::backup::restore::{Layout, Place, Plan};
 pub use millrace_server_cluster::backup::restore::{Request, RestoreError, Step};
 
+use crate::backup::restore::{Layout, Place, Plan};
 use crate::config::{ClusterConfig, ExpressZone, MetadataMode, NodeConfig};
 use crate::data_dir::{DataDir, RESTORING, zone_in};
 use crate::env::Env;
@@ -42,7 +42,10 @@ pub async fn restore(config: &NodeConfig, env: &Env, request: Request<'_>) -> Re
             filled.rows.write_directory(&data_dir.metadata(), &founder)?;
         }
         (MetadataMode::Store, _, Some(store)) => {
-            filled.rows.write_to_store(store.clone(), env.random_u128()).await?;
+            filled
+                .rows
+                .write_to_store(store.clone(), env.random_u128())
+                .await?;
         }
         _ => return Err(RestoreError::Settings("the metadata has no place; set data-dir")),
     }
@@ -74,7 +77,12 @@ fn layout(config: &NodeConfig) -> Result<Layout, RestoreError> {
     };
     Ok(Layout {
         store: config.store.clone(),
-        express: config.express.iter().flat_map(|express| &express.zones).map(place).collect(),
+        express: config
+            .express
+            .iter()
+            .flat_map(|express| &express.zones)
+            .map(place)
+            .collect(),
     })
 }
 
@@ -83,7 +91,9 @@ fn founder(cluster: Option<&ClusterConfig>, env: &Env) -> Founder {
         node: cluster.map_or(NodeId::ALONE, |cluster| cluster.node),
         cluster: cluster.map(|cluster| ClusterId::of_name(&cluster.name)),
         directory: cluster.map(|_| DirectoryId(env.random_u128())),
-        address: cluster.map(|cluster| cluster.cluster_advertise.clone()).unwrap_or_default(),
+        address: cluster
+            .map(|cluster| cluster.cluster_advertise.clone())
+            .unwrap_or_default(),
     }
 }
 

@@ -18,11 +18,13 @@
 //! directory, the permissions of the file decide.
 
 mod api;
+pub mod backup;
 pub mod command;
 pub mod endpoint;
 pub mod inspect;
 pub(crate) mod progress;
 mod render;
+pub mod restore;
 pub mod storage;
 pub(crate) mod table;
 pub mod token;

@@ -59,17 +59,25 @@ fn basin_name(text: &str) -> Result<BasinName, String> {
 ///
 /// If nothing was restored. The text is for the operator.
 pub async fn run(args: &RestoreArgs, config: &NodeConfig, env: Env) -> anyhow::Result<()> {
-    until_interrupted(run_to_end(args, config, &env), "run the same command again to continue").await
+    until_interrupted(
+        run_to_end(args, config, &env),
+        "run the same command again to continue",
+    )
+    .await
 }
 
 async fn run_to_end(args: &RestoreArgs, config: &NodeConfig, env: &Env) -> anyhow::Result<()> {
     let (from, console) = (redacted(&args.target.from), Console::new(args.target.json));
     let archive = open(&args.target.from, env).with_context(|| from.clone())?;
-    let manifest = choose(&archive, args.at, &console).await.with_context(|| from.clone())?;
+    let manifest = choose(&archive, args.at, &console)
+        .await
+        .with_context(|| from.clone())?;
     let scratch = Scratch::new(env)?;
     let report = |step: Step| match step {
         Step::Verifying(event) => console.verifying(&event),
-        Step::Copying { bytes, total } => console.progress(&format!("copied {} of {}", size(bytes), size(total))),
+        Step::Copying { bytes, total } => {
+            console.progress(&format!("copied {} of {}", size(bytes), size(total)))
+        }
         Step::WritingMetadata => console.progress("writing the metadata"),
     };
     let request = Request {
@@ -80,7 +88,11 @@ async fn run_to_end(args: &RestoreArgs, config: &NodeConfig, env: &Env) -> anyho
         report: &report,
     };
     let restored = restore(config, env, request).await?;
-    if config.backup.as_ref().is_some_and(|schedule| redacted(&schedule.url) == from) {
+    if config
+        .backup
+        .as_ref()
+        .is_some_and(|schedule| redacted(&schedule.url) == from)
+    {
         console.note(
             "warning: the backup setting names the target that was restored. The new cell cannot write there; set \
              another directory or prefix",
@@ -90,7 +102,10 @@ async fn run_to_end(args: &RestoreArgs, config: &NodeConfig, env: &Env) -> anyho
     let basin = args.basin.as_ref().map(ToString::to_string);
     let text = format!(
         "restored {}backup {} as a new cell: {} ({})\n{}",
-        basin.as_ref().map(|basin| format!("basin {basin} of ")).unwrap_or_default(),
+        basin
+            .as_ref()
+            .map(|basin| format!("basin {basin} of "))
+            .unwrap_or_default(),
         manifest.id,
         count(restored.objects, "object"),
         size(restored.bytes),
@@ -111,7 +126,11 @@ fn next_steps(config: &NodeConfig, restored: &Restored) -> String {
                  --promote`\n";
     }
     if config.store.is_none() && !restored.awaited_disks.is_empty() {
-        let disks: Vec<String> = restored.awaited_disks.iter().map(|node| format!("disk://{node}")).collect();
+        let disks: Vec<String> = restored
+            .awaited_disks
+            .iter()
+            .map(|node| format!("disk://{node}"))
+            .collect();
         text += &format!(
             "streams are served once the cluster has reached {}; `millrace storage verify` passes when every store \
              has its copy\n",

@@ -31,6 +31,7 @@ mod processes;
 mod quotas;
 mod renewal;
 mod resend;
+mod restore;
 mod security;
 mod status;
 #[path = "../support/stored.rs"]

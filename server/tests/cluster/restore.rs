@@ -61,7 +61,11 @@ async fn bodies(node: &Node, name: &str) -> Vec<String> {
     let mut bodies = Vec::new();
     for part in read.expect("records").parts {
         let records = proto::ReadBatch::decode(part).unwrap().records;
-        bodies.extend(records.iter().map(|record| String::from_utf8_lossy(&record.body).into_owned()));
+        bodies.extend(
+            records
+                .iter()
+                .map(|record| String::from_utf8_lossy(&record.body).into_owned()),
+        );
     }
     bodies
 }
@@ -91,11 +95,20 @@ impl Backup {
         .await;
         for name in ["kept-basin", "other-basin", "deleted-basin"] {
             let (frontend, basin) = (node.frontend(), basin(name));
-            frontend.ensure_basin(basin.clone(), CreateBasin::default()).await.unwrap();
-            frontend.create_stream(&basin, stream("s"), CreateStream::default()).await.unwrap();
+            frontend
+                .ensure_basin(basin.clone(), CreateBasin::default())
+                .await
+                .unwrap();
+            frontend
+                .create_stream(&basin, stream("s"), CreateStream::default())
+                .await
+                .unwrap();
             frontend.append(&basin, &stream("s"), batch(name)).await.unwrap();
         }
-        node.frontend().delete_basin(&basin("deleted-basin")).await.unwrap();
+        node.frontend()
+            .delete_basin(&basin("deleted-basin"))
+            .await
+            .unwrap();
         let backup = Self::of(&node, &dir.join("backups")).await;
         node.run(async {}).await;
         backup
@@ -121,7 +134,12 @@ impl Backup {
             scratch: None,
             report,
         };
-        restore(&NodeConfig::resolve(settings.clone()).unwrap(), &Env::system(), request).await
+        restore(
+            &NodeConfig::resolve(settings.clone()).unwrap(),
+            &Env::system(),
+            request,
+        )
+        .await
     }
 
     async fn restore(&self, settings: &Settings) -> Result<Restored, RestoreError> {
@@ -148,7 +166,13 @@ async fn every_standalone_shape_serves_a_backup_and_finishes_its_deletions() {
         assert_continues(&node).await;
         assert_eq!(bodies(&node, "other-basin").await, ["other-basin"], "{shape}");
         let purged = async {
-            while node.meta().state().basin(&basin("deleted-basin")).unwrap().is_some() {
+            while node
+                .meta()
+                .state()
+                .basin(&basin("deleted-basin"))
+                .unwrap()
+                .is_some()
+            {
                 sleep(Duration::from_millis(20)).await;
             }
         };
@@ -158,7 +182,14 @@ async fn every_standalone_shape_serves_a_backup_and_finishes_its_deletions() {
         let checked = verify(&again.archive, &again.manifest, None, &|_| {}).await;
         assert_eq!(checked.unwrap().broken, 0, "{shape}");
         let refused = node.backups().create(&url(&dir.path().join("backups"))).await;
-        assert!(refused.map(drop).unwrap_err().to_string().contains("another cell"), "{shape}");
+        assert!(
+            refused
+                .map(drop)
+                .unwrap_err()
+                .to_string()
+                .contains("another cell"),
+            "{shape}"
+        );
         node.run(async {}).await;
         let refused = backup.restore(&settings).await.unwrap_err().to_string();
         assert!(refused.contains("is not empty"), "{shape}: {refused}");
@@ -170,11 +201,20 @@ async fn the_stores_of_the_original_are_refused() {
     let dir = tempfile::tempdir().unwrap();
     let backup = Backup::new(dir.path()).await;
     let (original, new) = (dir.path().join("original"), dir.path().join("new"));
-    let same_store = Settings { store: standalone(&original).store, ..standalone(&new) };
-    let same_zones = Settings { express: zones(&original), ..standalone(&new) };
+    let same_store = Settings {
+        store: standalone(&original).store,
+        ..standalone(&new)
+    };
+    let same_zones = Settings {
+        express: zones(&original),
+        ..standalone(&new)
+    };
     for settings in [same_store, same_zones] {
         let refused = backup.restore(&settings).await;
-        assert!(matches!(refused, Err(RestoreError::StoreInUse { .. })), "{refused:?}");
+        assert!(
+            matches!(refused, Err(RestoreError::StoreInUse { .. })),
+            "{refused:?}"
+        );
         assert!(!new.exists());
     }
 }
@@ -195,13 +235,19 @@ async fn no_node_starts_on_an_interrupted_restore_and_a_second_run_completes_it(
         () = copying.notified() => {}
         done = backup.restore_with(&settings, Some(&kept), &report) => panic!("not interrupted: {done:?}"),
     }
-    let elsewhere = Settings { data_dir: Some(dir.path().join("elsewhere")), ..settings.clone() };
+    let elsewhere = Settings {
+        data_dir: Some(dir.path().join("elsewhere")),
+        ..settings.clone()
+    };
     for (settings, why) in [(&settings, "unfinished restore"), (&elsewhere, "another cell")] {
         let started = Node::start(NodeConfig::resolve(settings.clone()).unwrap(), Env::system());
         let refused = started.await.map(drop).unwrap_err().to_string();
         assert!(refused.contains(why), "{refused}");
     }
-    backup.restore_with(&settings, Some(&kept), &|_| {}).await.unwrap();
+    backup
+        .restore_with(&settings, Some(&kept), &|_| {})
+        .await
+        .unwrap();
     let node = start(&settings).await;
     assert_continues(&node).await;
     assert_eq!(node.meta().state().list_basins("", "", 0).unwrap().items.len(), 1);
@@ -240,18 +286,24 @@ async fn a_restore_to_one_disk_ends_with_a_copy_on_each_of_three() {
             }
         }
     };
-    let (second, third, added) = tokio::join!(start(&settings[1]), start(&settings[2]), timeout(PATIENCE, add));
+    let (second, third, added) =
+        tokio::join!(start(&settings[1]), start(&settings[2]), timeout(PATIENCE, add));
     added.expect("the nodes are added");
     let nodes = [first, second, third];
     let copied = async {
         let repaired = |zone: usize| -> u64 {
-            nodes.iter().map(|node| node.express().unwrap().views()[zone].repaired).sum()
+            nodes
+                .iter()
+                .map(|node| node.express().unwrap().views()[zone].repaired)
+                .sum()
         };
         while repaired(1) < restored.objects || repaired(2) < restored.objects {
             sleep(Duration::from_millis(100)).await;
         }
     };
-    timeout(PATIENCE, copied).await.expect("the other disks get every object");
+    timeout(PATIENCE, copied)
+        .await
+        .expect("the other disks get every object");
     assert_continues(&nodes[2]).await;
     for node in nodes.into_iter().rev() {
         node.run(async {}).await;

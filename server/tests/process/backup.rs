@@ -21,12 +21,23 @@ struct Ran {
 
 async fn run(arguments: &[&str]) -> Result<Ran> {
     let mut command = Command::new(program());
-    command.args(arguments).arg("--json").env_remove("MILLRACE_CONFIG");
+    command
+        .args(arguments)
+        .arg("--json")
+        .env_remove("MILLRACE_CONFIG");
     let output = command.kill_on_drop(true).output().await?;
-    let (out, err) = (String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?);
+    let (out, err) = (
+        String::from_utf8(output.stdout)?,
+        String::from_utf8(output.stderr)?,
+    );
     Ok(Ran {
         is_ok: output.status.success(),
-        json: out.lines().last().map(serde_json::from_str::<Value>).transpose()?.unwrap_or_default(),
+        json: out
+            .lines()
+            .last()
+            .map(serde_json::from_str::<Value>)
+            .transpose()?
+            .unwrap_or_default(),
         text: out + &err,
     })
 }
@@ -44,7 +55,12 @@ async fn append(server: &Server, basin: &str, body: &str) -> Result<()> {
     ensured.json(&config).send().await?.error_for_status()?;
     let appended = http.post(format!("{}/v1/streams/s/records", server.url()));
     let records = json!({"records": [{"body": format!("{body} of {basin}")}]});
-    appended.header("s2-basin", basin).json(&records).send().await?.error_for_status()?;
+    appended
+        .header("s2-basin", basin)
+        .json(&records)
+        .send()
+        .await?
+        .error_for_status()?;
     Ok(())
 }
 
@@ -64,7 +80,10 @@ async fn backups_are_listed_verified_repaired_restored_by_time_and_basin_and_pru
     let scratch = Scratch::new("backup")?;
     let dir = scratch.path();
     let (original, restored) = (Node::local(dir, "original"), Node::local(dir, "restored"));
-    let (target, data_dir) = (format!("file://{}/backups", dir.display()), original.data_dir.display().to_string());
+    let (target, data_dir) = (
+        format!("file://{}/backups", dir.display()),
+        original.data_dir.display().to_string(),
+    );
     let create = ["backup", "create", "--to", &target, "--data-dir", &data_dir];
     let verify = ["backup", "verify", "--from", &target];
     let list = ["backup", "list", "--from", &target];
@@ -79,16 +98,31 @@ async fn backups_are_listed_verified_repaired_restored_by_time_and_basin_and_pru
     append(&server, BASINS[0], "second").await?;
     let second = succeed(&create).await?;
     let listed = succeed(&list).await?;
-    assert_eq!([&listed["backups"][0]["id"], &listed["backups"][1]["id"]], [&first["id"], &second["id"]]);
+    assert_eq!(
+        [&listed["backups"][0]["id"], &listed["backups"][1]["id"]],
+        [&first["id"], &second["id"]]
+    );
     assert_eq!(succeed(&verify).await?["id"], second["id"]);
 
     let new_dir = restored.data_dir.display().to_string();
-    let whole = ["restore", "--from", &target, "--data-dir", &new_dir, "--store", &restored.store];
+    let whole = [
+        "restore",
+        "--from",
+        &target,
+        "--data-dir",
+        &new_dir,
+        "--store",
+        &restored.store,
+    ];
     fs::write(&object, "damaged")?;
     for command in [&verify[..], &whole[..]] {
         let refused = run(command).await?;
         let name = object.file_name().unwrap().to_string_lossy();
-        assert!(!refused.is_ok && refused.text.contains(&*name), "{}", refused.text);
+        assert!(
+            !refused.is_ok && refused.text.contains(&*name),
+            "{}",
+            refused.text
+        );
     }
     assert!(!restored.data_dir.exists() && !dir.join("restored-store").exists());
     fs::remove_file(&object)?;

@@ -1,5 +1,6 @@
 //! Tests of the `millrace` program as a process: starts, kills, storage commands and upgrades.
 
+mod backup;
 mod copy;
 mod crash;
 mod exposure;

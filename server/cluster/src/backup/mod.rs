@@ -9,15 +9,20 @@
 //! A backup has everything that was acknowledged before it began, unless that was deleted before it ended. Of each
 //! stream it has a prefix; streams are not cut at one instant.
 
+pub mod archive;
 mod copy;
 mod create;
 mod error;
 mod flush;
+pub mod format;
 mod handle;
 mod progress;
+pub mod prune;
+pub mod restore;
 mod runner;
 mod schedule;
 mod target;
+pub mod verify;
 
 pub use self::create::Created;
 pub use self::error::BackupError;

@@ -77,11 +77,18 @@ pub async fn prune(archive: &Archive, options: PruneOptions) -> Result<Pruned, A
         others.push((prune, archive.condemned(prune).await?));
     }
     let mut files = Files::list(archive).await?;
-    let mut garbage = run.unneeded(&files, files.keys.iter().copied().collect(), &kept).await?;
-    let running = listing.unfinished.iter().find(|(id, began_ms)| run.may_run(*id, *began_ms));
+    let mut garbage = run
+        .unneeded(&files, files.keys.iter().copied().collect(), &kept)
+        .await?;
+    let running = listing
+        .unfinished
+        .iter()
+        .find(|(id, began_ms)| run.may_run(*id, *began_ms));
     let mut pruned = Pruned {
         kept: kept.len(),
-        waits_for: running.map(|(id, _)| *id).filter(|_| !planted(Bug::PruneBesideBackup)),
+        waits_for: running
+            .map(|(id, _)| *id)
+            .filter(|_| !planted(Bug::PruneBesideBackup)),
         removed,
         ..Pruned::default()
     };
@@ -89,7 +96,10 @@ pub async fn prune(archive: &Archive, options: PruneOptions) -> Result<Pruned, A
         if planted(Bug::PruneFilesFirst) && pruned.waits_for.is_none() {
             run.delete(keys(&garbage)).await?;
         }
-        let manifests = pruned.removed.iter().map(|backup| Control::Manifest(backup.id).to_string());
+        let manifests = pruned
+            .removed
+            .iter()
+            .map(|backup| Control::Manifest(backup.id).to_string());
         let manifests: Vec<String> = manifests.collect();
         run.delete(manifests).await?;
     }
@@ -99,7 +109,9 @@ pub async fn prune(archive: &Archive, options: PruneOptions) -> Result<Pruned, A
             Settled::Running(id) => pruned.waits_for = Some(id),
             Settled::Completed(backups) => {
                 if !backups.is_empty() {
-                    garbage = run.unneeded(&Files::list(archive).await?, garbage, &backups).await?;
+                    garbage = run
+                        .unneeded(&Files::list(archive).await?, garbage, &backups)
+                        .await?;
                 }
                 run.delete(keys(&garbage)).await?;
                 for file in &garbage {
@@ -171,7 +183,9 @@ impl Run<'_> {
         let mut lists = Vec::new();
         for files in garbage.chunks(CONDEMNED_MAX) {
             let key = Control::Prune(self.archive.random()).to_string();
-            self.archive.create(&key, Content::Condemned(files.to_vec())).await?;
+            self.archive
+                .create(&key, Content::Condemned(files.to_vec()))
+                .await?;
             lists.push(key);
         }
         Ok(lists)
@@ -190,7 +204,9 @@ impl Run<'_> {
                     Some(began_ms) if self.may_run(id, began_ms) => return Ok(Settled::Running(id)),
                     Some(_) if planted(Bug::PruneUnfenced) => outcome = Outcome::Abandoned,
                     Some(_) => {
-                        archive.create(&Control::Manifest(id).to_string(), Content::Tombstone).await?;
+                        archive
+                            .create(&Control::Manifest(id).to_string(), Content::Tombstone)
+                            .await?;
                         outcome = archive.outcome(id).await?;
                     }
                     // It has ended by itself. If it completed, the next listing shows that.

@@ -31,7 +31,10 @@ pub async fn verify(
     scratch: Option<&Path>,
     report: &(dyn Fn(VerifyEvent) + Sync),
 ) -> Result<Checked, ArchiveError> {
-    Contents::load(archive, manifest, scratch).await?.check(report).await
+    Contents::load(archive, manifest, scratch)
+        .await?
+        .check(report)
+        .await
 }
 
 /// A backup as a cell: its metadata and its objects.
@@ -48,7 +51,11 @@ pub(super) struct Objects {
 }
 
 impl Contents {
-    pub async fn load(archive: &Archive, manifest: &Manifest, scratch: Option<&Path>) -> Result<Self, ArchiveError> {
+    pub async fn load(
+        archive: &Archive,
+        manifest: &Manifest,
+        scratch: Option<&Path>,
+    ) -> Result<Self, ArchiveError> {
         if let Err(why) = manifest.version.known_up_to(archive.knows) {
             return Err(ArchiveError::TooNew {
                 key: Control::Manifest(manifest.id).to_string(),
@@ -105,8 +112,11 @@ pub(super) fn empty_rows(scratch: Option<&Path>, name: &str) -> Result<Rows, Arc
 
 async fn changes(files: &Files, hash: PartHash) -> Result<Changes, ArchiveError> {
     let part = files.part(hash).await?;
-    let family = Family::ALL.into_iter().find(|family| family.name() == part.section);
-    let family = family.ok_or_else(|| ArchiveError::damaged(Name::Part(hash), "it holds no known kind of rows"))?;
+    let family = Family::ALL
+        .into_iter()
+        .find(|family| family.name() == part.section);
+    let family =
+        family.ok_or_else(|| ArchiveError::damaged(Name::Part(hash), "it holds no known kind of rows"))?;
     let rows = part.rows.into_iter();
     Ok(rows.map(|(key, value)| ((family, key), Some(value))).collect())
 }

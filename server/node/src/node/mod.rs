@@ -214,7 +214,7 @@ impl Node {
         check::check_files(&config, &env)?;
         let certificates = Certificates::load(&config, &env)?;
         let data_dir = match &config.data_dir {
-            Some(path) => Some(lock_with_retry(path).await?),
+            Some(path) => Some(lock_with_retry(path).await?.unless_restoring()?),
             None => None,
         };
         let port = Port::open(&config, certificates.clients.clone(), &env).await?;

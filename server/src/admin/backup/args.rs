@@ -95,7 +95,12 @@ mod tests {
         let ms = 1_769_860_800_123;
         assert_eq!(time_ms(&millrace_api::json::Rfc3339(ms).to_string()), Ok(ms));
         assert_eq!(time_ms("2026-01-31T13:00:00.123+01:00"), Ok(ms));
-        for bad in ["2026-01-31", "2026-01-31T12:00:00", "1969-01-01T00:00:00Z", "yesterday"] {
+        for bad in [
+            "2026-01-31",
+            "2026-01-31T12:00:00",
+            "1969-01-01T00:00:00Z",
+            "yesterday",
+        ] {
             assert!(time_ms(bad).is_err(), "{bad}");
         }
     }

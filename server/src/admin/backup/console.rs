@@ -35,7 +35,11 @@ impl Console {
         let is_terminal = std::io::stderr().is_terminal();
         Self {
             json,
-            interval: if is_terminal { TERMINAL_INTERVAL } else { LOG_INTERVAL },
+            interval: if is_terminal {
+                TERMINAL_INTERVAL
+            } else {
+                LOG_INTERVAL
+            },
             progress: Mutex::new((Progress::new(), Instant::now())),
         }
     }
@@ -65,8 +69,15 @@ impl Console {
     pub fn verifying(&self, event: &VerifyEvent) {
         match event {
             VerifyEvent::Progress(progress) => {
-                let total = progress.total.map(|total| format!(" of {total}")).unwrap_or_default();
-                self.progress(&format!("verified {}{total} {}", progress.done, progress.phase.as_str()));
+                let total = progress
+                    .total
+                    .map(|total| format!(" of {total}"))
+                    .unwrap_or_default();
+                self.progress(&format!(
+                    "verified {}{total} {}",
+                    progress.done,
+                    progress.phase.as_str()
+                ));
             }
             VerifyEvent::Broken(broken) => {
                 let (promise, subject, why) = (broken.promise.as_str(), &broken.subject, &broken.why);
@@ -89,7 +100,10 @@ pub fn count(number: u64, noun: &str) -> String {
 }
 
 /// Drops the work at Ctrl-C or SIGTERM, so that it cleans up. `remedy` ends the error.
-pub async fn until_interrupted<T>(work: impl Future<Output = anyhow::Result<T>>, remedy: &str) -> anyhow::Result<T> {
+pub async fn until_interrupted<T>(
+    work: impl Future<Output = anyhow::Result<T>>,
+    remedy: &str,
+) -> anyhow::Result<T> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
@@ -107,7 +121,12 @@ impl Scratch {
     pub fn new(env: &Env) -> anyhow::Result<Self> {
         let path = std::env::temp_dir().join(format!("millrace-{:032x}", env.random_u128()));
         let created = create_private(&path);
-        created.with_context(|| format!("failed to create {}; set TMPDIR to a writable directory", path.display()))?;
+        created.with_context(|| {
+            format!(
+                "failed to create {}; set TMPDIR to a writable directory",
+                path.display()
+            )
+        })?;
         Ok(Self(path))
     }
 

@@ -56,7 +56,10 @@ fn progress_line(progress: &pb::BackupProgress) -> String {
         "metadata" => "copying the metadata".to_owned(),
         "copying" => {
             let left = progress.seconds_left.map(|seconds| {
-                format!(", {} left", humantime::format_duration(Duration::from_secs(seconds)))
+                format!(
+                    ", {} left",
+                    humantime::format_duration(Duration::from_secs(seconds))
+                )
             });
             format!(
                 "copied {} of {}, {} of {}, {}/s{}",

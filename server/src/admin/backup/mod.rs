@@ -33,13 +33,23 @@ pub async fn run(args: BackupArgs, env: Env) -> anyhow::Result<bool> {
             until_interrupted(create::run(&to, &reach, env), remedy).await?;
             Ok(true)
         }
-        BackupCommand::List { target } => run_list(&target, &env).await.with_context(|| redacted(&target.from)),
+        BackupCommand::List { target } => run_list(&target, &env)
+            .await
+            .with_context(|| redacted(&target.from)),
         BackupCommand::Verify { target, at } => {
-            let verified = until_interrupted(run_verify(&target, at, &env), "the backup was not fully verified");
+            let verified =
+                until_interrupted(run_verify(&target, at, &env), "the backup was not fully verified");
             verified.await.with_context(|| redacted(&target.from))
         }
-        BackupCommand::Prune { target, keep, dry_run } => {
-            let pruned = until_interrupted(run_prune(&target, keep, dry_run, &env), "the next prune finishes the work");
+        BackupCommand::Prune {
+            target,
+            keep,
+            dry_run,
+        } => {
+            let pruned = until_interrupted(
+                run_prune(&target, keep, dry_run, &env),
+                "the next prune finishes the work",
+            );
             pruned.await.with_context(|| redacted(&target.from))?;
             Ok(true)
         }
@@ -52,14 +62,26 @@ pub(super) fn open(url: &str, env: &Env) -> anyhow::Result<Archive> {
 }
 
 /// The newest backup, or the newest that began by `at_ms`.
-pub(super) async fn choose(archive: &Archive, at_ms: Option<u64>, console: &Console) -> anyhow::Result<Manifest> {
+pub(super) async fn choose(
+    archive: &Archive,
+    at_ms: Option<u64>,
+    console: &Console,
+) -> anyhow::Result<Manifest> {
     let listing = archive.list().await?;
-    let skipped: Vec<String> = listing.unreadable.iter().map(|(_, error)| error.to_string()).collect();
+    let skipped: Vec<String> = listing
+        .unreadable
+        .iter()
+        .map(|(_, error)| error.to_string())
+        .collect();
     let chosen = listing.choose(at_ms)?;
     for why in skipped {
         console.note(&format!("warning: {why}"));
     }
-    console.note(&format!("using backup {}, which began at {}", chosen.id, Rfc3339(chosen.began_ms)));
+    console.note(&format!(
+        "using backup {}, which began at {}",
+        chosen.id,
+        Rfc3339(chosen.began_ms)
+    ));
     Ok(chosen)
 }
 
@@ -72,7 +94,10 @@ async fn run_list(target: &Target, env: &Env) -> anyhow::Result<bool> {
     };
     let (mut unfinished, mut unreadable) = (Vec::new(), Vec::new());
     for (id, began_ms) in &listing.unfinished {
-        text += &format!("{id} began at {} and is running or was interrupted\n", Rfc3339(*began_ms));
+        text += &format!(
+            "{id} began at {} and is running or was interrupted\n",
+            Rfc3339(*began_ms)
+        );
         unfinished.push(json!({"id": id.to_string(), "began_at": Rfc3339(*began_ms)}));
     }
     for (id, error) in &listing.unreadable {
@@ -139,7 +164,9 @@ async fn run_prune(target: &Target, keep: Duration, dry_run: bool, env: &Env) ->
         count(pruned.kept as u64, "backup"),
     );
     if let Some(id) = pruned.waits_for {
-        text += &format!("backup {id} may still be running, so files stay until a prune after the next complete backup\n");
+        text += &format!(
+            "backup {id} may still be running, so files stay until a prune after the next complete backup\n"
+        );
     }
     let removed: Vec<Value> = pruned.removed.iter().map(backup_json).collect();
     let object = json!({
@@ -161,7 +188,11 @@ fn backups_table(backups: &[Manifest]) -> String {
         ]
     };
     let rows: Vec<_> = backups.iter().map(row).collect();
-    table(&["BACKUP", "BEGAN", "BASINS", "STREAMS", "OBJECTS", "SIZE"], &rows, &[2, 3, 4, 5])
+    table(
+        &["BACKUP", "BEGAN", "BASINS", "STREAMS", "OBJECTS", "SIZE"],
+        &rows,
+        &[2, 3, 4, 5],
+    )
 }
 
 fn backup_json(backup: &Manifest) -> Value {

@@ -265,7 +265,9 @@ impl Draft {
             if !self.has(object) {
                 return Err(ArchiveError::missing(name));
             }
-            parts.add(cutter.push(name.to_string().into_bytes(), Vec::new())).await?;
+            parts
+                .add(cutter.push(name.to_string().into_bytes(), Vec::new()))
+                .await?;
         }
         parts.add(cutter.finish()).await?;
         parts.wait().await?;
@@ -277,7 +279,12 @@ impl Draft {
         let (archive, payload) = (&self.archive, &Payload::from(bytes));
         patiently(payload.len(), move || {
             let copy = archive.random();
-            async move { archive.store.upload(&FileKey { name, copy }.to_string(), payload).await }
+            async move {
+                archive
+                    .store
+                    .upload(&FileKey { name, copy }.to_string(), payload)
+                    .await
+            }
         })
         .await?;
         self.present.lock().insert(name);

@@ -35,7 +35,9 @@ pub enum ArchiveError {
          or prefix; a restored cell needs a new one too"
     )]
     OtherCell { found: u128, cell: u128 },
-    #[error("the target holds no backups but is not empty: it contains {key}. Use an empty directory or prefix")]
+    #[error(
+        "the target holds no backups but is not empty: it contains {key}. Use an empty directory or prefix"
+    )]
     NotEmpty { key: String },
     #[error("no complete backup found; check the URL")]
     NoBackup,

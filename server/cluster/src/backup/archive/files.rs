@@ -11,7 +11,8 @@ use millrace_wal::{ReadRange, StoreError, verify_object};
 use super::requests::{Pages, patiently};
 use super::{Archive, ArchiveError, REQUESTS};
 use crate::backup::format::{
-    Content, FileKey, Manifest, Name, OBJECTS_PREFIX, OBJECTS_SECTION, ObjectRef, PARTS_PREFIX, Part, PartHash,
+    Content, FileKey, Manifest, Name, OBJECTS_PREFIX, OBJECTS_SECTION, ObjectRef, PARTS_PREFIX, Part,
+    PartHash,
 };
 
 /// The files of a target, as listed once. Keys that this release does not write are left out.
@@ -41,7 +42,11 @@ impl Files {
     }
 
     /// Reads the first copy that still exists: a prune may have deleted one that it condemned earlier. Checks nothing.
-    pub async fn get(&self, object: ObjectRef, range: ReadRange) -> Result<Option<(FileKey, Bytes)>, StoreError> {
+    pub async fn get(
+        &self,
+        object: ObjectRef,
+        range: ReadRange,
+    ) -> Result<Option<(FileKey, Bytes)>, StoreError> {
         for file in self.copies(Name::Object(object)) {
             let key = file.to_string();
             let found = patiently(object.len, || self.archive.store.get(&key, range.clone())).await?;
@@ -55,7 +60,9 @@ impl Files {
     /// Reads a whole object and checks it.
     pub async fn object(&self, object: ObjectRef) -> Result<Bytes, ArchiveError> {
         // One byte more, to see that it ends there.
-        let found = self.get(object, ReadRange::Range(0..object.len.saturating_add(1))).await?;
+        let found = self
+            .get(object, ReadRange::Range(0..object.len.saturating_add(1)))
+            .await?;
         let (file, bytes) = found.ok_or_else(|| ArchiveError::missing(Name::Object(object)))?;
         match self.archive.fault(object, bytes.clone()).await? {
             None => Ok(bytes),
@@ -97,7 +104,11 @@ impl Archive {
     }
 
     /// Why these are not the bytes of the object.
-    pub(super) async fn fault(&self, object: ObjectRef, bytes: Bytes) -> Result<Option<String>, ArchiveError> {
+    pub(super) async fn fault(
+        &self,
+        object: ObjectRef,
+        bytes: Bytes,
+    ) -> Result<Option<String>, ArchiveError> {
         Ok(self.blocking.run(move || Ok(fault(object, &bytes))).await?)
     }
 }
@@ -106,7 +117,10 @@ fn objects_in(part: &Part) -> Option<Vec<ObjectRef>> {
     if part.section != OBJECTS_SECTION {
         return None;
     }
-    let names = part.rows.iter().map(|(key, _)| Name::parse(str::from_utf8(key).ok()?));
+    let names = part
+        .rows
+        .iter()
+        .map(|(key, _)| Name::parse(str::from_utf8(key).ok()?));
     names
         .map(|name| match name? {
             Name::Object(object) => Some(object),

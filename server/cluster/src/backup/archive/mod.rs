@@ -173,13 +173,17 @@ impl Archive {
     /// Creates a file unless the key is taken. Afterwards the key holds this content or that of whoever was first.
     pub(super) async fn create(&self, key: &str, content: Content) -> Result<(), StoreError> {
         let payload = Payload::from(content.encode().0);
-        patiently(payload.len(), || self.create_once(key, &payload)).await.map(drop)
+        patiently(payload.len(), || self.create_once(key, &payload))
+            .await
+            .map(drop)
     }
 
     async fn create_once(&self, key: &str, payload: &Payload) -> Result<CreateOutcome, StoreError> {
         let outcome = self.store.create(key, payload).await?;
         if outcome == CreateOutcome::Exists && self.store.get(key, ReadRange::Suffix(0)).await?.is_none() {
-            return Err(StoreError::Retry(format!("conflict with a concurrent create of {key}")));
+            return Err(StoreError::Retry(format!(
+                "conflict with a concurrent create of {key}"
+            )));
         }
         Ok(outcome)
     }

@@ -37,11 +37,20 @@ impl Target {
     }
 
     pub async fn damage(&self, key: &str) {
-        let mut bytes = self.store.get(key, ReadRange::Full).await.unwrap().unwrap().to_vec();
+        let mut bytes = self
+            .store
+            .get(key, ReadRange::Full)
+            .await
+            .unwrap()
+            .unwrap()
+            .to_vec();
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;
         self.store.delete(key).await.unwrap();
-        self.store.create(key, &Payload::from(Bytes::from(bytes))).await.unwrap();
+        self.store
+            .create(key, &Payload::from(Bytes::from(bytes)))
+            .await
+            .unwrap();
     }
 
     /// The same target, as another process reaches it.
@@ -72,7 +81,12 @@ impl Target {
     async fn whole(&self) -> Vec<u64> {
         let backups = self.archive.list().await.unwrap().backups;
         for backup in &backups {
-            assert_eq!(self.archive.missing(backup).await.unwrap(), Vec::new(), "{}", backup.id);
+            assert_eq!(
+                self.archive.missing(backup).await.unwrap(),
+                Vec::new(),
+                "{}",
+                backup.id
+            );
         }
         backups.iter().map(|backup| backup.began_ms).collect()
     }
@@ -107,7 +121,10 @@ fn object(number: u64) -> (ObjectRef, Bytes) {
 
 fn state() -> MemoryState {
     let mut state = MemoryState::default();
-    state.commit(Changes::from([((Family::Basins, b"key".to_vec()), Some(b"row".to_vec()))]));
+    state.commit(Changes::from([(
+        (Family::Basins, b"key".to_vec()),
+        Some(b"row".to_vec()),
+    )]));
     state
 }
 
@@ -146,15 +163,24 @@ async fn a_reused_key_is_another_object_and_bad_or_absent_ones_are_refused() {
     target.backup(1, &[1]).await;
     let draft = target.archive.begin(CELL, 2).await.unwrap();
     let (known, bytes) = object(1);
-    let reused = ObjectRef { committed_at_ms: 2, ..known };
+    let reused = ObjectRef {
+        committed_at_ms: 2,
+        ..known
+    };
     assert!(draft.has(&known) && !draft.has(&reused));
     for bad in [bytes.slice(1..), object(2).1] {
         let refused = draft.put(&reused, bad).await;
-        assert!(matches!(refused, Err(ArchiveError::BadSource { .. })), "{refused:?}");
+        assert!(
+            matches!(refused, Err(ArchiveError::BadSource { .. })),
+            "{refused:?}"
+        );
     }
     let rows = draft.put_rows(&state()).await.unwrap();
     let refused = draft.commit(rows, BTreeSet::from([reused]), 2).await;
-    assert!(matches!(refused, Err(ArchiveError::Missing { .. })), "{refused:?}");
+    assert!(
+        matches!(refused, Err(ArchiveError::Missing { .. })),
+        "{refused:?}"
+    );
     assert_eq!(target.whole().await, [1]);
 }
 
@@ -164,21 +190,33 @@ async fn a_target_belongs_to_one_cell_and_must_begin_empty() {
     target.backup(1, &[1]).await;
     for _ in ["with the marker", "without it"] {
         let refused = target.archive.begin(CELL + 1, 2).await;
-        assert!(matches!(refused, Err(ArchiveError::OtherCell { found: CELL, .. })));
+        assert!(matches!(
+            refused,
+            Err(ArchiveError::OtherCell { found: CELL, .. })
+        ));
         target.store.delete("cell").await.unwrap();
     }
     target.backup(2, &[1]).await;
 
     let used = Target::new();
-    used.store.create("zone", &Payload::from(Bytes::new())).await.unwrap();
-    assert!(matches!(used.archive.begin(CELL, 1).await, Err(ArchiveError::NotEmpty { .. })));
+    used.store
+        .create("zone", &Payload::from(Bytes::new()))
+        .await
+        .unwrap();
+    assert!(matches!(
+        used.archive.begin(CELL, 1).await,
+        Err(ArchiveError::NotEmpty { .. })
+    ));
     assert_eq!(used.keys("").await, ["zone"]);
 }
 
 #[tokio::test]
 async fn a_backup_is_chosen_by_order_and_time_and_never_silently_past_a_damaged_one() {
     let target = Target::new();
-    assert!(matches!(target.archive.choose(None).await, Err(ArchiveError::NoBackup)));
+    assert!(matches!(
+        target.archive.choose(None).await,
+        Err(ArchiveError::NoBackup)
+    ));
     let mut last = None;
     // The clock was ahead for the second.
     for began_ms in [10, 9000, 30] {
@@ -188,10 +226,21 @@ async fn a_backup_is_chosen_by_order_and_time_and_never_silently_past_a_damaged_
         assert_eq!(target.archive.choose(at_ms).await.unwrap().began_ms, began_ms);
     }
     let refused = target.archive.choose(Some(9)).await;
-    assert!(matches!(refused, Err(ArchiveError::NoBackupThen { oldest_ms: 10, .. })));
+    assert!(matches!(
+        refused,
+        Err(ArchiveError::NoBackupThen { oldest_ms: 10, .. })
+    ));
     let key = Control::Manifest(last.unwrap()).to_string();
     target.damage(&key).await;
-    assert!(target.archive.choose(None).await.unwrap_err().to_string().contains(&key));
+    assert!(
+        target
+            .archive
+            .choose(None)
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains(&key)
+    );
     assert_eq!(target.archive.choose(Some(10)).await.unwrap().began_ms, 10);
 }
 
@@ -202,16 +251,26 @@ async fn prune_deletes_exactly_what_no_kept_backup_needs() {
     target.backup(20, &[2, 3]).await;
     target.backup(30, &[3, 4]).await;
     let stray = "objects/not-ours";
-    target.store.create(stray, &Payload::from(Bytes::new())).await.unwrap();
+    target
+        .store
+        .create(stray, &Payload::from(Bytes::new()))
+        .await
+        .unwrap();
     let before = target.keys("").await;
-    let dry_run = PruneOptions { dry_run: true, ..options(10, 30) };
+    let dry_run = PruneOptions {
+        dry_run: true,
+        ..options(10, 30)
+    };
     let planned = prune(&target.archive, dry_run).await.unwrap();
     assert_eq!(target.keys("").await, before);
     // A clock that is far ahead removes no more.
     let pruned = target.prune(10, 1000 * DAY_MS).await;
     for it in [planned, pruned] {
         // Object 1, and the first backup's list of objects.
-        assert_eq!((it.removed.len(), it.kept, it.files, it.object_bytes), (1, 2, 2, object(1).0.len));
+        assert_eq!(
+            (it.removed.len(), it.kept, it.files, it.object_bytes),
+            (1, 2, 2, object(1).0.len)
+        );
     }
     assert_eq!(target.whole().await, [20, 30]);
     target.prune(0, 1000 * DAY_MS).await;
@@ -280,7 +339,13 @@ async fn a_backup_copies_again_what_a_suspended_prune_has_condemned() {
     target.backup(30, &[1]).await;
     // Another prune must leave the first one's list in place.
     target.prune(0, 1000).await;
-    assert!(target.keys("backups/").await.iter().any(|key| key.ends_with(".prune")));
+    assert!(
+        target
+            .keys("backups/")
+            .await
+            .iter()
+            .any(|key| key.ends_with(".prune"))
+    );
     target.backup(40, &[1]).await;
     gate.open();
     pruning.await.unwrap();
@@ -334,6 +399,10 @@ async fn a_manifest_that_may_arrive_again_leaves_a_tombstone_when_it_is_pruned()
     target.backup(20, &[2]).await;
     target.prune(0, 30).await;
     let key = Control::Manifest(first.id).to_string();
-    target.archive.create(&key, Content::Manifest(first)).await.unwrap();
+    target
+        .archive
+        .create(&key, Content::Manifest(first))
+        .await
+        .unwrap();
     assert_eq!(target.whole().await, [20]);
 }

@@ -50,7 +50,10 @@ impl Content {
             Self::Manifest(manifest) => pb::Content::Manifest(manifest_message(&manifest)),
             Self::Tombstone => pb::Content::Tombstone(true),
             Self::Part(Part { section, rows }) => {
-                let rows = rows.into_iter().map(|(key, value)| pb::Row { key, value }).collect();
+                let rows = rows
+                    .into_iter()
+                    .map(|(key, value)| pb::Row { key, value })
+                    .collect();
                 pb::Content::Part(pb::Part { section, rows })
             }
             Self::Condemned(files) => {
@@ -76,7 +79,9 @@ impl Content {
         if format != FORMAT {
             return Err(FormatError::TooNew(format));
         }
-        let content = pb::File::decode(message).ok().and_then(|file| content_of(file.content?));
+        let content = pb::File::decode(message)
+            .ok()
+            .and_then(|file| content_of(file.content?));
         let content = content.ok_or(FormatError::Damaged("it cannot be decoded"))?;
         Ok((content, PartHash(*checksum)))
     }
@@ -103,9 +108,11 @@ fn content_of(content: pb::Content) -> Option<Content> {
             let rows = rows.into_iter().map(|row| (row.key, row.value)).collect();
             Content::Part(Part { section, rows })
         }
-        pb::Content::Condemned(pb::Condemned { keys }) => {
-            Content::Condemned(keys.iter().map(|key| FileKey::parse(key)).collect::<Option<_>>()?)
-        }
+        pb::Content::Condemned(pb::Condemned { keys }) => Content::Condemned(
+            keys.iter()
+                .map(|key| FileKey::parse(key))
+                .collect::<Option<_>>()?,
+        ),
     })
 }
 
@@ -132,7 +139,8 @@ fn manifest_message(manifest: &Manifest) -> pb::Manifest {
 fn manifest_of(message: pb::Manifest) -> Option<Manifest> {
     let split = |joined: &[u8]| -> Option<Vec<PartHash>> {
         let (parts, rest) = joined.as_chunks::<32>();
-        rest.is_empty().then(|| parts.iter().copied().map(PartHash).collect())
+        rest.is_empty()
+            .then(|| parts.iter().copied().map(PartHash).collect())
     };
     Some(Manifest {
         id: BackupId {

@@ -179,7 +179,11 @@ impl fmt::Display for Name {
             Self::Object(object) => {
                 let key = object.id.to_string();
                 let path = &key[SEGMENT_PREFIX.len()..];
-                write!(f, "{OBJECTS_PREFIX}{path}.{}.{}", object.len, object.committed_at_ms)
+                write!(
+                    f,
+                    "{OBJECTS_PREFIX}{path}.{}.{}",
+                    object.len, object.committed_at_ms
+                )
             }
             Self::Part(PartHash(hash)) => {
                 f.write_str(PARTS_PREFIX)?;

@@ -31,7 +31,10 @@ fn golden() -> Vec<(&'static [u8], Content)> {
     }
     let began_ms = 1_700_000_000_000;
     let manifest = Manifest {
-        id: BackupId { number: 7, nonce: 0xabc },
+        id: BackupId {
+            number: 7,
+            nonce: 0xabc,
+        },
         cell: 0x0102,
         version: Version(3),
         log_index: 900,
@@ -50,8 +53,14 @@ fn golden() -> Vec<(&'static [u8], Content)> {
         rows: vec![(b"a".to_vec(), b"one".to_vec()), (b"b".to_vec(), Vec::new())],
     };
     let condemned = vec![
-        FileKey { name: Name::Object(OBJECT), copy: 0xff },
-        FileKey { name: Name::Part(PartHash([1; 32])), copy: 1 },
+        FileKey {
+            name: Name::Object(OBJECT),
+            copy: 0xff,
+        },
+        FileKey {
+            name: Name::Part(PartHash([1; 32])),
+            copy: 1,
+        },
     ];
     vec![
         (file_of!("cell"), Content::Cell(0x0102)),
@@ -69,7 +78,10 @@ fn the_bytes_and_keys_of_format_1_do_not_change() {
         assert_eq!(Content::decode(bytes).unwrap().0, content);
         assert_eq!(content.encode().0.to_vec(), bytes.to_vec());
     }
-    let id = BackupId { number: 7, nonce: 0xabc };
+    let id = BackupId {
+        number: 7,
+        nonce: 0xabc,
+    };
     for (control, key) in [
         (Control::Started(id), "backups/000007-0000000000000abc.started"),
         (Control::Manifest(id), "backups/000007-0000000000000abc.manifest"),
@@ -128,7 +140,10 @@ fn a_key_that_parses_is_a_valid_key_with_one_spelling() {
         } else {
             Name::Part(PartHash(rng.random()))
         };
-        let file = FileKey { name, copy: rng.random() };
+        let file = FileKey {
+            name,
+            copy: rng.random(),
+        };
         let mut key = file.to_string();
         assert_eq!((FileKey::parse(&key), check_key(&key)), (Some(file), Ok(())));
         let at = rng.random_range(0..key.len());
@@ -138,14 +153,23 @@ fn a_key_that_parses_is_a_valid_key_with_one_spelling() {
             assert_eq!((parsed.to_string(), check_key(&key)), (key, Ok(())));
         }
     }
-    for hostile in ["objects/../../etc/passwd.1.1", "/objects/a.1.1", "parts/../cell", "parts/"] {
+    for hostile in [
+        "objects/../../etc/passwd.1.1",
+        "/objects/a.1.1",
+        "parts/../cell",
+        "parts/",
+    ] {
         assert_eq!(Name::parse(hostile), None, "{hostile}");
     }
 }
 
 fn cut(rows: &[(Vec<u8>, Vec<u8>)]) -> Vec<Part> {
     let mut cutter = Cutter::new("streams");
-    let mut parts: Vec<Part> = rows.iter().cloned().filter_map(|(key, row)| cutter.push(key, row)).collect();
+    let mut parts: Vec<Part> = rows
+        .iter()
+        .cloned()
+        .filter_map(|(key, row)| cutter.push(key, row))
+        .collect();
     parts.extend(cutter.finish());
     parts
 }
@@ -157,7 +181,11 @@ fn an_inserted_changed_or_removed_row_changes_few_parts() {
     let rows: Vec<_> = (0..3000).map(|number| row(2 * number)).collect();
     let parts = cut(&rows);
     assert!((20..100).contains(&parts.len()), "{} parts", parts.len());
-    assert!(parts.iter().all(|part| part.rows.len() * 1004 < PART_BYTES_MAX + 1004));
+    assert!(
+        parts
+            .iter()
+            .all(|part| part.rows.len() * 1004 < PART_BYTES_MAX + 1004)
+    );
     assert!(parts.iter().flat_map(|part| &part.rows).eq(&rows));
     let before: BTreeSet<_> = parts.into_iter().map(|part| part.rows).collect();
     for round in 0..9 {
@@ -167,7 +195,9 @@ fn an_inserted_changed_or_removed_row_changes_few_parts() {
             1 => changed[at].1.push(8),
             _ => drop(changed.remove(at)),
         }
-        let new = cut(&changed).into_iter().filter(|part| !before.contains(&part.rows));
+        let new = cut(&changed)
+            .into_iter()
+            .filter(|part| !before.contains(&part.rows));
         assert!(new.count() <= 2, "round {round}");
     }
 }

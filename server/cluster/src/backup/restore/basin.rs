@@ -18,8 +18,8 @@ use millrace_raft::query::{BasinRecord, ChainLink, ManifestRecord, StreamEntry, 
 use millrace_raft::record::Security;
 use millrace_raft::record::segment::{ChainRow, SegmentObjectRow};
 use millrace_raft::state::table::{
-    AppliedTable, BasinIds, Basins, Channels, ReadTable, SecurityTable, SegmentObjects, Segments, StreamCounts,
-    StreamNames, Streams, Table, TrimmedStreams, VersionTable,
+    AppliedTable, BasinIds, Basins, Channels, ReadTable, SecurityTable, SegmentObjects, Segments,
+    StreamCounts, StreamNames, Streams, Table, TrimmedStreams, VersionTable,
 };
 use millrace_raft::state::txn::Txn;
 use millrace_wal::segment::{Run, SegmentFooter, SegmentSuffix};
@@ -35,18 +35,26 @@ const PAGE: usize = 1000;
 
 /// The rows of a cell that has only this basin, and the objects of the backup as they are.
 pub async fn select(all: &Contents, name: &BasinName, scratch: Option<&Path>) -> Result<Rows, RestoreError> {
-    let basin = all.rows.row::<Basins>(name)?.filter(|basin| basin.deleted_at_ms.is_none());
+    let basin = all
+        .rows
+        .row::<Basins>(name)?
+        .filter(|basin| basin.deleted_at_ms.is_none());
     let basin = basin.ok_or_else(|| RestoreError::NoBasin(name.clone()))?;
     let rows = empty_rows(scratch, "basin")?;
     add_basin(&all.rows, &rows, &basin)?;
     let mut after: Option<Vec<u8>> = None;
     loop {
-        let page = all.rows.rows::<StreamNames>(&basin.id.to_bytes(), after.as_deref(), PAGE)?;
-        let Some((last, _)) = page.last() else { return Ok(rows) };
+        let page = all
+            .rows
+            .rows::<StreamNames>(&basin.id.to_bytes(), after.as_deref(), PAGE)?;
+        let Some((last, _)) = page.last() else {
+            return Ok(rows);
+        };
         after = Some(StreamNames::key(last));
         for (_, entry) in page {
             let stream = all.rows.row::<Streams>(&entry.id)?;
-            let stream = stream.ok_or_else(|| corrupt(format!("stream {} has a name but no row", entry.id)))?;
+            let stream =
+                stream.ok_or_else(|| corrupt(format!("stream {} has a name but no row", entry.id)))?;
             if stream.deletion.is_none() {
                 let segments = add_chain(all, &rows, stream.id).await?;
                 add_stream(&all.rows, &rows, &entry, stream, segments)?;
@@ -62,7 +70,13 @@ fn add_basin(all: &Rows, rows: &Rows, basin: &BasinRecord) -> Result<(), StoreEr
     copy_row::<VersionTable>(all, &mut txn, &())?;
     // A basin that needed a token still does. The audit log is another basin.
     if let Some(security) = all.row::<SecurityTable>(&())? {
-        txn.write::<SecurityTable>(&(), &Security { audit: None, ..security });
+        txn.write::<SecurityTable>(
+            &(),
+            &Security {
+                audit: None,
+                ..security
+            },
+        );
     }
     for (id, channel) in all.rows::<Channels>(&[], None, usize::MAX)? {
         txn.write::<Channels>(&id, &channel);
@@ -100,7 +114,9 @@ async fn add_chain(all: &Contents, rows: &Rows, stream: StreamId) -> Result<u64,
     let (mut count, mut from) = (0, 0);
     loop {
         let links = all.rows.reader().chain(stream, from, PAGE)?;
-        let Some(last) = links.last() else { return Ok(count) };
+        let Some(last) = links.last() else {
+            return Ok(count);
+        };
         from = last.end_seq();
         for link in links {
             let segments = match link {
@@ -133,15 +149,17 @@ fn add_segments(
     let mut txn = Txn::new(rows);
     for segment in segments {
         let object = objects.find(segment.object)?;
-        let mut row = txn.row::<SegmentObjects>(&object.id)?.unwrap_or(SegmentObjectRow {
-            len: object.len,
-            live_runs: 0,
-            live_bytes: 0,
-            packed_runs: 0,
-            packed_bytes: 0,
-            committed_at_ms: object.committed_at_ms,
-            death: None,
-        });
+        let mut row = txn
+            .row::<SegmentObjects>(&object.id)?
+            .unwrap_or(SegmentObjectRow {
+                len: object.len,
+                live_runs: 0,
+                live_bytes: 0,
+                packed_runs: 0,
+                packed_bytes: 0,
+                committed_at_ms: object.committed_at_ms,
+                death: None,
+            });
         row.live_runs += 1;
         row.live_bytes = row.live_bytes.saturating_add(segment.place.bytes());
         txn.write::<SegmentObjects>(&object.id, &row);
@@ -164,7 +182,9 @@ pub fn strip(rows: &Rows, id: SegmentObjectId, bytes: &Bytes) -> Result<Payload,
     };
     let (mut builder, mut segments) = (SegmentObjectBuilder::new(id), Vec::new());
     for run in &footer.runs {
-        let Some(segment) = segment_of(rows, id, run)? else { continue };
+        let Some(segment) = segment_of(rows, id, run)? else {
+            continue;
+        };
         let mut frames = bytes.slice(run.place.offset as usize..run.place.index_offset() as usize);
         while !frames.is_empty() {
             let frame = Frame::decode(&frames).map_err(unreadable)?;

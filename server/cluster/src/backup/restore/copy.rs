@@ -24,8 +24,12 @@ pub async fn needed(contents: &Contents) -> Result<Vec<ObjectRef>, RestoreError>
     let (objects, mut needed) = (&contents.objects, Vec::new());
     let mut after: Option<Vec<u8>> = None;
     loop {
-        let page = contents.rows.rows::<SegmentObjects>(&[], after.as_deref(), PAGE)?;
-        let Some((last, _)) = page.last() else { return Ok(needed) };
+        let page = contents
+            .rows
+            .rows::<SegmentObjects>(&[], after.as_deref(), PAGE)?;
+        let Some((last, _)) = page.last() else {
+            return Ok(needed);
+        };
         after = Some(SegmentObjects::key(last));
         for (id, _) in page {
             needed.push(objects.find(id)?);
@@ -51,7 +55,10 @@ pub async fn copy(
     let total: u64 = objects.iter().map(|object| object.len).sum();
     let (room, strips) = (&Semaphore::new(MIB_MAX as usize), request.basin.is_some());
     let copies = stream::iter(objects).map(move |object| async move {
-        let mib = u32::try_from(object.len >> 20).unwrap_or(MIB_MAX).min(MIB_MAX - 1) + 1;
+        let mib = u32::try_from(object.len >> 20)
+            .unwrap_or(MIB_MAX)
+            .min(MIB_MAX - 1)
+            + 1;
         let _room = room.acquire_many(mib).await.expect("it is never closed");
         let stored = copy_one(contents, object, stores, strips).await?;
         Ok::<_, RestoreError>((object.len, stored))

@@ -18,8 +18,9 @@ use millrace_raft::record::{ChannelRow, Slot, StreamRecord};
 use millrace_raft::state::keys::{Family, key_after};
 use millrace_raft::state::kv::Read;
 use millrace_raft::state::table::{
-    self, AccessTokenIds, AccessTokens, BasinHolders, CellTable, Channels, ExpiringTokens, IssuedTokens, ReadTable,
-    RootSecrets, SegmentObjects, StoredUsage, StreamCounts, Streams, Table, TokenHoldings, Usage, Zones,
+    self, AccessTokenIds, AccessTokens, BasinHolders, CellTable, Channels, ExpiringTokens, IssuedTokens,
+    ReadTable, RootSecrets, SegmentObjects, StoredUsage, StreamCounts, Streams, Table, TokenHoldings, Usage,
+    Zones,
 };
 use millrace_raft::state::txn::{Changes, Txn};
 use tokio::task::yield_now;
@@ -56,12 +57,19 @@ pub async fn detach(rows: &Rows, layout: &Layout, now_ms: u64) -> Result<(), Res
     for family in Family::ALL {
         match family {
             Family::Epochs if planted(Bug::RestoreKeepsCheckpoint) => {}
-            Family::Zones | Family::Nodes | Family::Epochs | Family::ChannelStreamlets | Family::DeadObjects => {
+            Family::Zones
+            | Family::Nodes
+            | Family::Epochs
+            | Family::ChannelStreamlets
+            | Family::DeadObjects => {
                 retain(rows, family, |_| Ok(false)).await?;
             }
             Family::System => retain(rows, family, is_kept).await?,
             Family::Channels => {
-                edit::<Channels>(rows, |txn, id, row| txn.write::<Channels>(&id, &freed(row, layout))).await?;
+                edit::<Channels>(rows, |txn, id, row| {
+                    txn.write::<Channels>(&id, &freed(row, layout))
+                })
+                .await?;
             }
             Family::Streams => edit::<Streams>(rows, |txn, _, stream| close(txn, stream, now_ms)).await?,
             Family::SegmentObjects => {
@@ -141,7 +149,9 @@ async fn retain(
     let mut from = Vec::new();
     loop {
         let page = rows.scan(family, &from, None, PAGE)?;
-        let Some((last, _)) = page.last() else { return Ok(()) };
+        let Some((last, _)) = page.last() else {
+            return Ok(());
+        };
         from = key_after(last);
         let mut changes = Changes::new();
         for (key, _) in page {
@@ -155,7 +165,10 @@ async fn retain(
 }
 
 /// Calls `change` for each row of a table that has a family to itself.
-async fn edit<T: Table>(rows: &Rows, change: impl Fn(&mut Txn<'_>, T::Key, T::Row)) -> Result<(), StoreError> {
+async fn edit<T: Table>(
+    rows: &Rows,
+    change: impl Fn(&mut Txn<'_>, T::Key, T::Row),
+) -> Result<(), StoreError> {
     let mut after: Option<Vec<u8>> = None;
     loop {
         after = edit_page::<T>(rows, after.as_deref(), &change)?;

@@ -21,7 +21,9 @@ pub enum RestoreError {
         .first.why
     )]
     Broken { first: Broken, problems: u64 },
-    #[error("the backup has no basin {0}, or it was being deleted. Check the name, or choose another backup with --at")]
+    #[error(
+        "the backup has no basin {0}, or it was being deleted. Check the name, or choose another backup with --at"
+    )]
     NoBasin(BasinName),
     #[error("the backup has a metadata row that this release cannot restore: {0}")]
     UnknownRow(String),

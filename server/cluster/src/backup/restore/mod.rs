@@ -47,7 +47,10 @@ pub struct Request<'a> {
 pub enum Step {
     Verifying(VerifyEvent),
     /// Counts bytes as they are in the backup.
-    Copying { bytes: u64, total: u64 },
+    Copying {
+        bytes: u64,
+        total: u64,
+    },
     WritingMetadata,
 }
 
@@ -92,7 +95,10 @@ impl<'a> Plan<'a> {
         if layout.has_segments_on_disks()
             && let Some(object) = objects.iter().find(|object| object.len > OBJECT_BYTES_MAX)
         {
-            return Err(RestoreError::TooLarge { id: object.id, len: object.len });
+            return Err(RestoreError::TooLarge {
+                id: object.id,
+                len: object.len,
+            });
         }
         Ok(Self {
             request,

@@ -137,7 +137,10 @@ impl Layout {
         }
         // The first store is marked first, and a node claims it when it starts. So a marker of another cell on a later
         // store may be that of a finished restore that is in use.
-        let earlier = stores.first().and_then(|first| first.marker).map(|marker| marker.cell);
+        let earlier = stores
+            .first()
+            .and_then(|first| first.marker)
+            .map(|marker| marker.cell);
         for store in &stores {
             if store.marker.is_some_and(|marker| Some(marker.cell) != earlier) {
                 return Err(store.in_use(MARKER_KEY));
@@ -173,18 +176,31 @@ impl Layout {
         let standard = self.store.clone().map(|url| (STANDARD_ZONE, Place::Url(url)));
         let express = zone_numbers(StorageClass::Express).zip(self.express.iter().cloned());
         let all = standard.into_iter().chain(express);
-        all.filter(|(_, place)| !matches!(place, Place::OtherDisk(_))).collect()
+        all.filter(|(_, place)| !matches!(place, Place::OtherDisk(_)))
+            .collect()
     }
 }
 
 impl Opened {
     /// Refuses a store with anything but what an interrupted restore of `origin` leaves.
-    async fn open(zone: u32, place: &Place, how: Use, origin: Origin<'_>, env: &Env) -> Result<Self, RestoreError> {
+    async fn open(
+        zone: u32,
+        place: &Place,
+        how: Use,
+        origin: Origin<'_>,
+        env: &Env,
+    ) -> Result<Self, RestoreError> {
         let (name, store) = match place {
-            Place::Url(url) => (redacted(url), env.stores.open_for(url, how, &LogSettings::default())),
+            Place::Url(url) => (
+                redacted(url),
+                env.stores.open_for(url, how, &LogSettings::default()),
+            ),
             Place::OwnDisk(path) => {
                 let disk = ZoneDisk::open(path, DiskOptions::default());
-                (path.display().to_string(), disk.map(|disk| Arc::new(disk) as Arc<dyn ZoneStore>))
+                (
+                    path.display().to_string(),
+                    disk.map(|disk| Arc::new(disk) as Arc<dyn ZoneStore>),
+                )
             }
             Place::OtherDisk(node) => (
                 format!("disk://{node}"),
@@ -201,11 +217,18 @@ impl Opened {
             objects: BTreeSet::new(),
             metadata: Vec::new(),
         };
-        if opened.marker.is_some_and(|marker| marker != origin.marker(marker.cell, zone)) {
+        if opened
+            .marker
+            .is_some_and(|marker| marker != origin.marker(marker.cell, zone))
+        {
             return Err(opened.in_use(MARKER_KEY));
         }
         let mut pages = Pages::new(&*store, "");
-        while let Some(page) = pages.next_page().await.map_err(|error| failed(&opened.name, error))? {
+        while let Some(page) = pages
+            .next_page()
+            .await
+            .map_err(|error| failed(&opened.name, error))?
+        {
             page.into_iter().try_for_each(|key| opened.admit(key))?;
         }
         Ok(opened)
@@ -278,5 +301,6 @@ fn failed(store: &str, cause: impl fmt::Display) -> RestoreError {
 /// Opening it would create it.
 fn is_missing_directory(url: &str) -> bool {
     let url = url::Url::parse(url).ok().filter(|url| url.scheme() == "file");
-    url.and_then(|url| url.to_file_path().ok()).is_some_and(|path| !path.exists())
+    url.and_then(|url| url.to_file_path().ok())
+        .is_some_and(|path| !path.exists())
 }

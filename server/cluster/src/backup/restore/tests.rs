@@ -8,8 +8,8 @@ use millrace_api::id::{BasinId, ChunkSeq, Epoch, NodeId, StreamId};
 use millrace_api::name::StreamName;
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 use millrace_raft::command::{
-    ActivateStream, CommitFlush, CreateBasin, CreateMode, CreateStream, FlushedObject, FlushedRecords, FlushedRun,
-    FlushedStream,
+    ActivateStream, CommitFlush, CreateBasin, CreateMode, CreateStream, FlushedObject, FlushedRecords,
+    FlushedRun, FlushedStream,
 };
 use millrace_raft::query::{Fencing, Slot};
 use millrace_wal::segment::{Manifest as ChainIndex, SegmentFooter};
@@ -80,7 +80,11 @@ impl Case {
     }
 
     async fn refusal(&self, layout: &Layout, basin: Option<&str>) -> String {
-        self.restore(layout, basin).await.map(drop).unwrap_err().to_string()
+        self.restore(layout, basin)
+            .await
+            .map(drop)
+            .unwrap_err()
+            .to_string()
     }
 
     /// The problems that `verify` finds, as text.
@@ -126,7 +130,10 @@ async fn flush_two_basins(cell: &Fixture, first_seq: u64, slot: u64) -> SegmentO
     let mut builder = SegmentObjectBuilder::new(id);
     let frame = batch(0, 1);
     builder.push(&Frame {
-        header: FrameHeader { stream: OTHER, ..frame.header },
+        header: FrameHeader {
+            stream: OTHER,
+            ..frame.header
+        },
         ..frame
     });
     builder.push(&batch(first_seq, 1));
@@ -134,11 +141,17 @@ async fn flush_two_basins(cell: &Fixture, first_seq: u64, slot: u64) -> SegmentO
     cell.store.upload(&id.to_string(), &object.payload).await.unwrap();
     let mut streams = Vec::new();
     for run in &object.runs {
-        let activate = ActivateStream { stream: run.stream, channel: CHANNEL };
+        let activate = ActivateStream {
+            stream: run.stream,
+            channel: CHANNEL,
+        };
         streams.push(FlushedStream {
             stream: run.stream,
             streamlet: meta.propose(activate).await.unwrap().streamlet,
-            records: FlushedRecords::Run(FlushedRun { part: 0, place: run.place }),
+            records: FlushedRecords::Run(FlushedRun {
+                part: 0,
+                place: run.place,
+            }),
             fencing: Fencing::default(),
             trim: 0,
             forgotten: 0,
@@ -149,8 +162,14 @@ async fn flush_two_basins(cell: &Fixture, first_seq: u64, slot: u64) -> SegmentO
         epoch: channel.epoch,
         flush_seq: id.seq,
         from: channel.checkpoint,
-        through: Slot { epoch: channel.epoch, slot: ChunkSeq(slot) },
-        objects: vec![FlushedObject { part: 0, len: object.payload.len() }],
+        through: Slot {
+            epoch: channel.epoch,
+            slot: ChunkSeq(slot),
+        },
+        objects: vec![FlushedObject {
+            part: 0,
+            len: object.payload.len(),
+        }],
         streams,
         now_ms: 1,
     };
@@ -194,7 +213,14 @@ async fn verified(filled: &Filled) -> u64 {
 }
 
 async fn footer(store: &dyn ZoneStore, id: SegmentObjectId) -> SegmentFooter {
-    verify_object(&store.get(&id.to_string(), ReadRange::Full).await.unwrap().unwrap()).unwrap()
+    verify_object(
+        &store
+            .get(&id.to_string(), ReadRange::Full)
+            .await
+            .unwrap()
+            .unwrap(),
+    )
+    .unwrap()
 }
 
 #[tokio::test]
@@ -214,7 +240,13 @@ async fn a_restored_cell_has_every_segment_and_nothing_of_the_old_nodes() {
     let channel = new.channel(CHANNEL).unwrap().unwrap();
     assert!(channel.owner.is_none() && channel.epochs.is_empty());
     assert_eq!((channel.epoch, channel.sealed_through), (Epoch(1), Epoch(1)));
-    assert_eq!(channel.checkpoint, Slot { epoch: Epoch(2), slot: ChunkSeq(0) });
+    assert_eq!(
+        channel.checkpoint,
+        Slot {
+            epoch: Epoch(2),
+            slot: ChunkSeq(0)
+        }
+    );
     assert_eq!(channel.flush_seq, case.cell.channel().flush_seq);
     let mut expected = old.stream_by_id(STREAM).unwrap().unwrap();
     expected.last_closed = expected.open.take().unwrap().streamlet;
@@ -229,7 +261,10 @@ async fn each_damaged_or_missing_file_is_named_before_anything_is_written_and_a_
     keys.extend(case.target.keys("parts/").await);
     for key in keys {
         case.target.damage(&key).await;
-        assert!(case.problems().await.iter().any(|why| why.contains(&key)), "{key}");
+        assert!(
+            case.problems().await.iter().any(|why| why.contains(&key)),
+            "{key}"
+        );
         assert!(case.refusal(&case.on_store(), None).await.contains(&key), "{key}");
         case.target.store.delete(&key).await.unwrap();
         let (name, _) = key.rsplit_once('.').unwrap();
@@ -254,7 +289,9 @@ async fn one_basin_brings_no_row_and_no_record_of_another() {
         assert_eq!(state.stream_by_id(OTHER).unwrap(), None);
         assert_eq!(state.stream_by_id(STREAM).unwrap().unwrap().segments, Some(3));
         assert!(state.manifests(None, 1).unwrap().is_empty());
-        let runs = footer(filled.stores.store.as_deref().unwrap(), case.shared).await.runs;
+        let runs = footer(filled.stores.store.as_deref().unwrap(), case.shared)
+            .await
+            .runs;
         assert_eq!(runs.iter().map(|run| run.stream).collect::<Vec<_>>(), [STREAM]);
     }
     assert_eq!(footer(&*case.cell.store, case.shared).await.runs.len(), 2);
@@ -264,12 +301,22 @@ async fn one_basin_brings_no_row_and_no_record_of_another() {
 async fn damage_in_another_basin_does_not_prevent_the_restore_of_one() {
     let case = Case::new().await;
     for key in case.target.keys("objects/").await {
-        let bytes = case.target.store.get(&key, ReadRange::Full).await.unwrap().unwrap();
+        let bytes = case
+            .target
+            .store
+            .get(&key, ReadRange::Full)
+            .await
+            .unwrap()
+            .unwrap();
         if ChainIndex::decode(&bytes).is_ok() {
             case.target.damage(&key).await;
         }
     }
-    assert!(case.refusal(&case.on_store(), Some("basin-one")).await.contains("is damaged"));
+    assert!(
+        case.refusal(&case.on_store(), Some("basin-one"))
+            .await
+            .contains("is damaged")
+    );
     let filled = case.restore(&case.on_store(), Some("basin-two")).await.unwrap();
     assert_eq!(verified(&filled).await, 1);
 }
@@ -281,15 +328,26 @@ async fn only_the_same_restore_continues_in_a_store_and_only_until_a_node_has_us
     let store = first.stores.store.clone().unwrap();
     store.delete(&case.shared.to_string()).await.unwrap();
     let again = case.restore(&case.on_store(), None).await.unwrap();
-    assert_eq!((again.stores.cell, verified(&again).await), (first.stores.cell, 4));
-    assert!(case.refusal(&case.on_store(), Some("basin-one")).await.contains("is not empty"));
+    assert_eq!(
+        (again.stores.cell, verified(&again).await),
+        (first.stores.cell, 4)
+    );
+    assert!(
+        case.refusal(&case.on_store(), Some("basin-one"))
+            .await
+            .contains("is not empty")
+    );
 
     let claim = "claims/0000000000000001/0000000000000001";
     store.upload(claim, &bytes::Bytes::new().into()).await.unwrap();
     assert!(case.refusal(&case.on_store(), None).await.contains(claim));
     store.delete(claim).await.unwrap();
     case.manifest = back_up(&case.cell, &case.target).await;
-    assert!(case.refusal(&case.on_store(), None).await.contains("is not empty"));
+    assert!(
+        case.refusal(&case.on_store(), None)
+            .await
+            .contains("is not empty")
+    );
 }
 
 #[tokio::test]
@@ -302,7 +360,11 @@ async fn the_replica_stores_of_another_restore_are_refused() {
     let filled = case.restore(&with_store("one"), None).await.unwrap();
     assert_eq!(filled.rows.reader().zones().unwrap().len(), 4);
     assert!(!case.path("a/segments").exists());
-    assert!(case.refusal(&with_store("two"), None).await.contains("is not empty"));
+    assert!(
+        case.refusal(&with_store("two"), None)
+            .await
+            .contains("is not empty")
+    );
 }
 
 #[tokio::test]
@@ -311,14 +373,20 @@ async fn without_a_store_the_own_disk_gets_the_segments_and_the_other_disks_stay
     let others = [2, 3].map(|node| Place::OtherDisk(NodeId(node)));
     let layout = Layout {
         store: None,
-        express: [Place::OwnDisk(case.path("zone"))].into_iter().chain(others).collect(),
+        express: [Place::OwnDisk(case.path("zone"))]
+            .into_iter()
+            .chain(others)
+            .collect(),
     };
     for _ in 0..2 {
         let filled = case.restore(&layout, None).await.unwrap();
         let state = filled.rows.reader();
         let zones: Vec<u32> = state.zones().unwrap().iter().map(|zone| zone.zone).collect();
         assert_eq!(zones, [0, 1]);
-        assert_eq!(state.channel(CHANNEL).unwrap().unwrap().class, StorageClass::Express);
+        assert_eq!(
+            state.channel(CHANNEL).unwrap().unwrap().class,
+            StorageClass::Express
+        );
     }
     let disk = crate::zones::disk::local::ZoneDisk::open(&case.path("zone"), Default::default()).unwrap();
     assert_eq!(disk.list("segments/", None, 10).await.unwrap().len(), 4);

@@ -32,7 +32,11 @@ pub(super) struct Seen {
 }
 
 /// Checks a manifest, and the objects that only it names.
-pub(super) async fn look_at(source: &Source, record: &ManifestRecord, repair: bool) -> Result<Seen, VerifyError> {
+pub(super) async fn look_at(
+    source: &Source,
+    record: &ManifestRecord,
+    repair: bool,
+) -> Result<Seen, VerifyError> {
     let id = record.row.object;
     let room = Arc::new(Semaphore::new(READ_MIB_MAX as usize));
     let named = Named {
@@ -113,7 +117,10 @@ async fn read_footer(
     record: &ManifestRecord,
     entry: &PackedSegment,
 ) -> Result<Looked<SegmentFooter>, VerifyError> {
-    let place = ObjectPath { area: ANY_COPY, key: entry.row.object.to_string() };
+    let place = ObjectPath {
+        area: ANY_COPY,
+        key: entry.row.object.to_string(),
+    };
     let mut looked = Looked::default();
     let mut suffix_len = FOOTER_SUFFIX;
     loop {

@@ -144,24 +144,25 @@ async fn copy<T: Send + 'static>(
         Err(error) if place.area.is_one_of_several() => return Ok(Copy::Silent(error)),
         Err(error) => return Err(error.into()),
     };
-    source.run(move || {
-        let len = bytes.len() as u64;
-        if len != object_len {
-            let has = if len > object_len {
-                "more".to_owned()
-            } else {
-                len.to_string()
-            };
-            return Copy::Bad(format!(
-                "size mismatch: the metadata says {object_len} bytes, but the object has {has}"
-            ));
-        }
-        match check(&bytes) {
-            Ok(says) => Copy::Whole { bytes, says },
-            Err(why) => Copy::Bad(why),
-        }
-    })
-    .await
+    source
+        .run(move || {
+            let len = bytes.len() as u64;
+            if len != object_len {
+                let has = if len > object_len {
+                    "more".to_owned()
+                } else {
+                    len.to_string()
+                };
+                return Copy::Bad(format!(
+                    "size mismatch: the metadata says {object_len} bytes, but the object has {has}"
+                ));
+            }
+            match check(&bytes) {
+                Ok(says) => Copy::Whole { bytes, says },
+                Err(why) => Copy::Bad(why),
+            }
+        })
+        .await
 }
 
 /// The footer of a segment object, if the bytes are those of this object.

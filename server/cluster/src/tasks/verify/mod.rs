@@ -168,7 +168,11 @@ pub async fn verify_segments(
     out: mpsc::Sender<VerifyEvent>,
 ) -> Result<Checked, VerifyError> {
     let mut report = Report::new(out);
-    let source = Source::Backup { state, store, blocking };
+    let source = Source::Backup {
+        state,
+        store,
+        blocking,
+    };
     source.objects(false, &mut report).await?;
     source.streams(false, &mut report).await?;
     Ok(report.checked)
@@ -183,7 +187,11 @@ struct Report {
 
 impl Report {
     fn new(out: mpsc::Sender<VerifyEvent>) -> Self {
-        Self { out, checked: Checked::default(), said_at: None }
+        Self {
+            out,
+            checked: Checked::default(),
+            said_at: None,
+        }
     }
 
     async fn broken(&mut self, broken: impl IntoIterator<Item = Broken>) -> Result<(), VerifyError> {

@@ -36,8 +36,8 @@ impl Source {
         report.progress(Progress { phase, done, total }).await?;
         let room = Arc::new(Semaphore::new(READ_MIB_MAX as usize));
         let source = self.clone();
-        let looks = live(self.clone())
-            .map_ok(move |object| look_at(source.clone(), object, repair, room.clone()));
+        let looks =
+            live(self.clone()).map_ok(move |object| look_at(source.clone(), object, repair, room.clone()));
         let seen = looks.try_buffer_unordered(READS);
         futures::pin_mut!(seen);
         while let Some(seen) = seen.try_next().await? {

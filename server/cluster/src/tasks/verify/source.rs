@@ -57,7 +57,10 @@ impl Source {
     }
 
     /// Runs longer work away from the threads that serve requests.
-    pub async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, VerifyError> {
+    pub async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, VerifyError> {
         match self {
             Self::Cell(_) => blocking(work).await,
             Self::Backup { blocking: pool, .. } => Ok(pool.run(move || Ok(work())).await?),
