@@ -1,6 +1,7 @@
 //! Request metrics, the access log and `millrace top`, with real clients.
 
 use std::path::Path;
+use std::process::Stdio;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -8,8 +9,8 @@ use millrace_api::proto;
 use millrace_testkit::http_client;
 use reqwest::Method;
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Instant, sleep};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::http::access_tokens::{self, issue, operator_of, with};
 use crate::http::limits;
@@ -218,4 +219,26 @@ async fn top_names_the_busy_stream_and_a_stranger_adds_no_names() {
     assert_eq!(names(&tokens), json!(["root"]));
     let clients = top(dir.path(), &["clients"], &load).await;
     assert_eq!(names(&clients), json!(["127.0.0.1"]));
+}
+
+#[tokio::test]
+async fn a_watch_repeats_until_its_reader_leaves() {
+    let dir = tempfile::tempdir().unwrap();
+    let _node = TestNode::start(|settings| settings.data_dir = Some(dir.path().to_owned()));
+    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_millrace"));
+    command
+        .args(["top", "clients", "--watch", "--json", "--data-dir"])
+        .arg(dir.path());
+    let mut child = command.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+    let watched = async {
+        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        for _ in 0..2 {
+            let line = lines.next_line().await.unwrap().expect("another line");
+            let shown: Value = serde_json::from_str(&line).unwrap();
+            assert_eq!(shown["rows"], json!([]), "the command is no client of the API");
+        }
+        drop(lines);
+        child.wait().await.unwrap()
+    };
+    assert!(timeout(PATIENCE, watched).await.expect("an exit").success());
 }

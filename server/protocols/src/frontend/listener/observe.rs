@@ -1,6 +1,6 @@
 //! What the metrics and the access log learn from the head of a request and from its response.
 
-use http::{HeaderMap, HeaderName, Method, Request, Response, StatusCode, Version};
+use http::{HeaderMap, HeaderName, Method, Request, Response, StatusCode, Version, header};
 use millrace_api::access::Operation;
 use millrace_api::error::ErrorCode;
 use millrace_api::grpc::decode_status_details;
@@ -47,7 +47,9 @@ pub(super) fn classify<B>(request: &Request<B>) -> Option<(Action, Protocol)> {
         return Some((action, Protocol::Grpc));
     }
     let is_probe = matches!(path, "/health" | "/ping" | "/readyz" | "/livez" | "/metrics");
-    if is_probe || path.starts_with("/grpc.") || method == Method::OPTIONS {
+    let is_preflight =
+        method == Method::OPTIONS && headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
+    if is_probe || is_preflight || path.starts_with("/grpc.") {
         return None;
     }
     let protocol = if grpc::is_grpc(headers) {
@@ -165,6 +167,8 @@ mod tests {
         assert_eq!(call("/made.Up/Append"), Some((Action::Other, Protocol::Grpc)));
         assert_eq!(call("/grpc.health.v1.Health/Check"), None);
         assert_eq!(of("GET", "/readyz", ""), None);
-        assert_eq!(of("OPTIONS", records, ""), None);
+        assert_eq!(of("OPTIONS", records, ""), other);
+        let preflight = Request::options(records).header(header::ACCESS_CONTROL_REQUEST_METHOD, "POST");
+        assert_eq!(classify(&preflight.body(()).unwrap()), None);
     }
 }

@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use axum::routing::{get, post};
 use bytes::Bytes;
 use futures::StreamExt;
+use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::socket::PeerAddr;
 use millrace_testkit::http_client;
 use reqwest::Version;
@@ -14,7 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::*;
-use crate::config::ConnectionLimits;
+use crate::config::{ConnectionLimits, Cors};
 use crate::env::Env;
 
 /// A server with a few telling endpoints.
@@ -349,4 +350,47 @@ async fn a_client_that_goes_away_ends_its_request() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     panic!("the response is still being written");
+}
+
+#[tokio::test]
+async fn requests_that_a_starting_node_refuses_are_counted() {
+    let listener = Env::system().network.listen(([127, 0, 0, 1], 0).into()).await;
+    let starting = crate::frontend::web::starting(Lifecycle::default(), Cors::Off);
+    let (limits, traffic) = (ConnectionLimits::default(), Traffic::new(None));
+    let server =
+        Server::start_counting(listener.unwrap(), None, starting, limits, Some(traffic.clone())).unwrap();
+    let url = |path: &str| format!("http://{}{path}", server.local_addr());
+    let (http1, records) = (http_client::new(), url("/v1/streams/s/records"));
+    let http2 = http_client::builder().http2_prior_knowledge().build().unwrap();
+    for request in [
+        http1.get(url("/readyz")),
+        http1.post(&records),
+        http1.get(&records).header("accept", "text/event-stream"),
+        http2
+            .post(url("/millrace.v1.StreamService/Append"))
+            .header("content-type", "application/grpc"),
+    ] {
+        request.send().await.unwrap().bytes().await.unwrap();
+    }
+    drop((http1, http2));
+    let mut registry = Registry::default();
+    traffic.register(&mut registry);
+    let expected = [
+        r#"{operation="append",protocol="http1",code="hot_server",status="502"} 1"#,
+        r#"{operation="append",protocol="grpc",code="unavailable",status="503"} 1"#,
+        r#"{operation="read_session",protocol="sse",code="hot_server",status="502"} 1"#,
+    ];
+    // A request counts only after its response has left.
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
+    loop {
+        let scraped = registry.encode();
+        let samples = scraped
+            .lines()
+            .filter_map(|line| line.strip_prefix("millrace_requests_total"));
+        if samples.filter(|sample| !sample.ends_with(" 0")).eq(expected) {
+            break;
+        }
+        assert!(tokio::time::Instant::now() < deadline, "{scraped}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
 }
