@@ -233,6 +233,20 @@ bugs! {
     BackupSkipsPacked => "backup-skips-packed",
     /// A backup starts from newer metadata if an object was deleted before it was copied.
     BackupSkipsGone => "backup-skips-gone",
+    /// A prune deletes files only after it has condemned them and then found no backup that could count on them.
+    PruneBesideBackup => "prune-beside-backup",
+    /// An unfinished backup is given up by a tombstone at its manifest's key, so that it cannot complete later.
+    PruneUnfenced => "prune-unfenced",
+    /// A manifest is deleted before its files.
+    PruneFilesFirst => "prune-files-first",
+    /// A backup does not count on files that a prune has condemned.
+    BackupTrustsCondemned => "backup-trusts-condemned",
+    /// A restored channel continues after its last epoch and flush, so that new objects get new keys.
+    RestoreReusesEpochs => "restore-reuses-epochs",
+    /// A restored channel has no history to replay, because a backup has no chunks.
+    RestoreKeepsCheckpoint => "restore-keeps-checkpoint",
+    /// A restore of one basin counts the live segments of each object anew.
+    RestoreBasinUncounted => "restore-basin-uncounted",
     /// A zone is not replaced by URL while an epoch that is needed has already lost another zone.
     RelocatedUnsettled => "relocated-unsettled",
     /// A zone is not replaced by URL while it holds the only copy of a segment object.
