@@ -86,9 +86,9 @@ impl Holds {
     }
 
     /// Objects that were released after this log index must not be deleted now; `None` if all may be. Nothing is kept
-    /// while appends are refused for lack of disk space: they matter more than a backup's time.
+    /// once a disk is within one reserve of refusing appends: they matter more than a backup's time.
     pub fn keep_after(&self) -> Option<u64> {
-        if self.space.shortage().is_some() {
+        if self.space.room_to_reclaim().is_some() || self.space.shortage().is_some() {
             return None;
         }
         let (state, now) = (self.state.lock(), Instant::now());

@@ -101,8 +101,6 @@ async fn a_backup_has_records_that_moved_to_another_channel_before_it_or_during_
     // A stalled flush keeps the channel from flushing the stream when the backup asks for that.
     let blocker = with_a_record(&cell, "blocker").await;
     let (id, channel) = place(&cell, &blocker).await;
-    let during = with_a_record(&cell, "during").await;
-    move_to(&cell, &during, channel).await;
     let uploads = [0, 1, 2].map(|node| stall_segments(&cell, node, Op::Upload));
     let channels = &cell.nodes[0].as_ref().unwrap().channels;
     until("a flush is under way", async || {
@@ -112,6 +110,8 @@ async fn a_backup_has_records_that_moved_to_another_channel_before_it_or_during_
         uploads.iter().any(|gate| gate.arrived() > 0)
     })
     .await;
+    let during = with_a_record(&cell, "during").await;
+    move_to(&cell, &during, channel).await;
     cell.append(0, &during, "later").await.unwrap();
     let mut running = backups(&cell, 2).start(&target.url).unwrap();
     until("the backup waits for flushes", async || {
@@ -119,13 +119,8 @@ async fn a_backup_has_records_that_moved_to_another_channel_before_it_or_during_
     })
     .await;
     sleep(Duration::from_millis(200)).await;
-    let elsewhere = other_than(&cell, channel);
-    let released = async {
-        // The move is over by then, unless the stalled flush happens to have the stream.
-        sleep(Duration::from_secs(1)).await;
-        uploads.iter().for_each(Gate::open);
-    };
-    tokio::join!(move_to(&cell, &during, elsewhere), released);
+    move_to(&cell, &during, other_than(&cell, channel)).await;
+    uploads.iter().for_each(Gate::open);
     let created = running.finish().await.unwrap();
     let restored = target.bodies(&created.manifest, &cell.basin, &during).await;
     assert_eq!(restored, ["during", "later"]);
@@ -195,6 +190,28 @@ async fn all_nodes_keep_objects_for_a_backup_across_a_change_of_leader() {
     let restored = target.bodies(&created.manifest, &cell.basin, &name).await;
     assert_eq!(restored, ["a", "b", "c"]);
     until("the hold has ended", async || dead() == 0).await;
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_stops_keeping_objects_before_a_disk_refuses_appends() {
+    let (cell, target) = (Cell::start_with(quiet).await, Target::new());
+    let name = with_a_record(&cell, "deleted").await;
+    let reads = stall_segments(&cell, 0, Op::Get);
+    let mut running = backups(&cell, 0).start(&target.url).unwrap();
+    reads.reached(1).await;
+    // Less than twice the reserve.
+    for node in 0..3 {
+        cell.world(node).set_free_bytes(60 << 20);
+    }
+    cell.node(1).delete_stream(&cell.basin, &name).await.unwrap();
+    until("the object is deleted", async || {
+        cell.store().list("segments/", None, 1).await.unwrap().is_empty()
+    })
+    .await;
+    with_a_record(&cell, "accepted").await;
+    reads.open();
+    assert_eq!(running.finish().await.unwrap().rounds, 2);
     cell.stop_all().await;
 }
 

@@ -133,7 +133,7 @@ impl Creation<'_> {
             }
             tracing::info!(
                 objects = gone.len(),
-                "objects were deleted during the backup; continuing with newer metadata"
+                "objects could not be read and may have been deleted; continuing the backup with newer metadata"
             );
             gone_before = gone;
         }

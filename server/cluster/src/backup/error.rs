@@ -37,7 +37,7 @@ pub enum BackupError {
     },
     #[error(
         "objects were deleted before they could be copied, {rounds} times in a row. This happens while a disk is \
-         full or a node runs an earlier release; retry, which continues with what is missing"
+         nearly full or a node runs an earlier release; retry, which continues with what is missing"
     )]
     Outrun { rounds: u32 },
     #[error("too many backups are waiting on this node; retry when one has finished")]

@@ -121,7 +121,7 @@ impl Backups {
         metrics.gauge("backup_running", help, |(stats, _)| {
             u64::from(stats.is_running.load(Relaxed))
         });
-        let help = "Start time of the newest complete backup that this node made or found in the scheduled target, in seconds since the Unix epoch; 0 if none";
+        let help = "Start time of the newest complete backup that this node knows of (with a schedule, in its target), in seconds since the Unix epoch; 0 if none";
         metrics.gauge("backup_newest_timestamp_seconds", help, |(stats, _)| {
             stats.newest_ms.load(Relaxed) / 1000
         });

@@ -242,7 +242,10 @@ impl Runner {
         span.record("millrace.objects", objects as i64);
         span.record("millrace.bytes", bytes as i64);
         stats.completed.inc();
-        stats.newest_ms.store(created.manifest.began_ms, Relaxed);
+        // A backup elsewhere must not hide that the scheduled ones are late.
+        if self.schedule.as_ref().is_none_or(|it| redacted(&it.url) == to) {
+            stats.newest_ms.store(created.manifest.began_ms, Relaxed);
+        }
         tracing::info!(to, %id, copied_objects = objects, copied_bytes = bytes, took = ?created.took,
             "backup complete");
         Ok(created)

@@ -15,6 +15,8 @@ pub struct OwnPlaces {
     pub stores: Vec<String>,
 }
 
+type Resolve = fn(&Path) -> PathBuf;
+
 /// A directory, or a prefix in a bucket.
 struct Place {
     /// Scheme, bucket and endpoint; empty for a directory.
@@ -26,25 +28,38 @@ impl OwnPlaces {
     /// Fails unless `target` is a URL that neither contains one of these places nor lies in one. Resolves symbolic links,
     /// so it blocks.
     pub fn check(&self, target: &str) -> Result<(), BackupError> {
+        self.check_by(target, resolved)
+    }
+
+    /// The same without a look at the file system, where the target's mount may hang.
+    pub fn check_spelling(&self, target: &str) -> Result<(), BackupError> {
+        self.check_by(target, Path::to_path_buf)
+    }
+
+    fn check_by(&self, target: &str, resolve: Resolve) -> Result<(), BackupError> {
         let refused = |why: String| BackupError::Target {
             url: redacted(target),
             why,
         };
-        let Some(place) = Place::of_url(target) else {
+        let Some(place) = Place::of_url(target, resolve) else {
             let why = "expected a URL such as file:///DIR or s3://BUCKET/PREFIX";
             return Err(refused(why.into()));
         };
         let data_dir = self.data_dir.iter().map(|path| {
             let name = format!("the data directory {}", path.display());
-            (name, Place::of_directory(path))
+            (name, Place::of_directory(resolve(path)))
         });
         let stores = self.stores.iter().filter_map(|url| {
             let name = format!("the cell's own store {}", redacted(url));
-            Some((name, Place::of_url(url)?))
+            Some((name, Place::of_url(url, resolve)?))
         });
         match data_dir.chain(stores).find(|(_, own)| own.overlaps(&place)) {
+            Some((name, _)) if place.root.is_empty() => Err(refused(format!(
+                "it overlaps {name}; choose a separate directory"
+            ))),
             Some((name, _)) => Err(refused(format!(
-                "it overlaps {name}; choose a separate directory, bucket or prefix"
+                "it overlaps {name}; choose a separate bucket or prefix, or add ?endpoint=URL if it is on another \
+                 server"
             ))),
             None => Ok(()),
         }
@@ -52,10 +67,10 @@ impl OwnPlaces {
 }
 
 impl Place {
-    fn of_url(text: &str) -> Option<Self> {
+    fn of_url(text: &str, resolve: Resolve) -> Option<Self> {
         let url = Url::parse(text).ok()?;
         if url.scheme() == "file" {
-            return Some(Self::of_directory(&url.to_file_path().ok()?));
+            return Some(Self::of_directory(resolve(&url.to_file_path().ok()?)));
         }
         let mut root = vec![url.scheme().to_owned(), url.host_str().unwrap_or("").to_owned()];
         let servers = url.query_pairs();
@@ -65,21 +80,23 @@ impl Place {
         Some(Self { root, path })
     }
 
-    /// The directory need not exist.
-    fn of_directory(path: &Path) -> Self {
-        let resolved = path.ancestors().find_map(|ancestor| {
-            let rest = path.strip_prefix(ancestor).ok()?;
-            Some(ancestor.canonicalize().ok()?.join(rest))
-        });
-        Self {
-            root: Vec::new(),
-            path: resolved.unwrap_or_else(|| path.to_owned()),
-        }
+    fn of_directory(path: PathBuf) -> Self {
+        let root = Vec::new();
+        Self { root, path }
     }
 
     fn overlaps(&self, other: &Self) -> bool {
         self.root == other.root && (self.path.starts_with(&other.path) || other.path.starts_with(&self.path))
     }
+}
+
+/// Without symbolic links. The directory need not exist.
+fn resolved(path: &Path) -> PathBuf {
+    let resolved = path.ancestors().find_map(|ancestor| {
+        let rest = path.strip_prefix(ancestor).ok()?;
+        Some(ancestor.canonicalize().ok()?.join(rest))
+    });
+    resolved.unwrap_or_else(|| path.to_owned())
 }
 
 #[cfg(test)]

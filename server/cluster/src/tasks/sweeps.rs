@@ -1,7 +1,7 @@
 //! Deletes orphans in the background: objects that nothing names and nothing can come to name. Each must be found by
 //! two sweeps in a row, so that its readers have had time to finish. The proof is in [`crate::tasks::sweep`].
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -26,6 +26,9 @@ const RETRIES: u32 = 30;
 /// Unknown objects that one sweep names in the log.
 const NAMED_MAX: u64 = 10;
 
+/// Orphans, each with a log index at which it was one already.
+type Suspects = BTreeMap<ObjectPath, u64>;
+
 /// The sweeps of this node, for the channels of its share.
 pub struct Sweeps {
     pub node: NodeId,
@@ -44,19 +47,11 @@ impl Sweeps {
     /// Runs until cancelled.
     pub async fn run(self, stop: CancellationToken) {
         stop.run_until_cancelled(async {
-            let (mut suspects, mut found_at) = (BTreeSet::new(), 0);
+            let mut suspects = Suspects::new();
             loop {
                 self.pause().await;
-                // They may have become orphans after a running backup began. This sweep finds them again.
-                if self
-                    .holds
-                    .keep_after()
-                    .is_some_and(|held_after| found_at > held_after)
-                {
-                    suspects.clear();
-                }
                 match self.sweep(&suspects).await {
-                    Ok(found) => (suspects, found_at) = (found, self.cell.meta.applied_index()),
+                    Ok(found) => suspects = found,
                     Err(error) => {
                         tracing::warn!(%error, "orphan sweep failed; will retry");
                     }
@@ -79,15 +74,16 @@ impl Sweeps {
         let _ = tokio::time::timeout(self.interval, until_full).await;
     }
 
-    /// Deletes the suspects that are still orphans. Returns the others that it found.
-    async fn sweep(&self, suspects: &BTreeSet<ObjectPath>) -> Result<BTreeSet<ObjectPath>, SweepError> {
+    /// Deletes the suspects that are still orphans, unless they may have become so after a running backup began. Returns
+    /// the others that it found.
+    async fn sweep(&self, suspects: &Suspects) -> Result<Suspects, SweepError> {
         let share = Share::of_node(self.node, &self.cell.meta.state())
             .map_err(millrace_raft::error::MetaError::from)?;
         let Some(share) = share else {
-            return Ok(BTreeSet::new());
+            return Ok(Suspects::new());
         };
         let mut sweep = Sweep::new(self.cell.clone(), Scope::Share(share));
-        let (mut found, mut removed, mut unknown) = (BTreeSet::new(), 0u64, 0u64);
+        let (mut found, mut removed, mut unknown) = (Suspects::new(), 0u64, 0u64);
         let mut failures = 0;
         loop {
             let looked = match sweep.step().await {
@@ -105,11 +101,14 @@ impl Sweeps {
                 tracing::info!(?looked.area, %error, "orphan sweep skipped a zone; will retry in a later sweep");
             }
             let mut proven = Vec::new();
+            let (applied, held_after) = (self.cell.meta.applied_index(), self.holds.keep_after());
             for it in looked.found {
+                let since = suspects.get(&it.place).copied();
+                let is_due = since.is_some_and(|since| held_after.is_none_or(|held| since <= held));
                 match it.remark {
-                    Remark::Orphan(_) if suspects.contains(&it.place) => proven.push(it.place),
+                    Remark::Orphan(_) if is_due => proven.push(it.place),
                     Remark::Orphan(_) if found.len() < ORPHANS_MAX => {
-                        found.insert(it.place);
+                        found.insert(it.place, since.unwrap_or(applied));
                     }
                     Remark::Orphan(_) => {}
                     Remark::Unknown(_) => {
@@ -161,11 +160,8 @@ mod tests {
     use super::*;
     use crate::tasks::fixture::{Fixture, NODE};
 
-    #[tokio::test]
-    async fn an_orphan_goes_when_a_second_sweep_finds_it() {
-        let fixture = Fixture::new().await;
-        let named = fixture.flush(1, 1).await;
-        let sweeps = Sweeps {
+    fn sweeps(fixture: &Fixture) -> Sweeps {
+        Sweeps {
             node: NODE,
             cell: fixture.cell.clone(),
             claims: fixture.claims(),
@@ -173,20 +169,51 @@ mod tests {
             interval: Duration::ZERO,
             interval_min: Duration::ZERO,
             space: Space::default(),
-        };
+        }
+    }
+
+    #[tokio::test]
+    async fn an_orphan_goes_when_a_second_sweep_finds_it() {
+        let fixture = Fixture::new().await;
+        let named = fixture.flush(1, 1).await;
+        let sweeps = sweeps(&fixture);
         let orphan = |part| SegmentObjectId {
             part,
             ..fixture.name(SegmentOrigin::Flush, 1)
         };
         let first = fixture.put(orphan(1), "orphan").await;
-        let found = sweeps.sweep(&BTreeSet::new()).await.unwrap();
+        let found = sweeps.sweep(&Suspects::new()).await.unwrap();
         assert_eq!(found.len(), 1);
         assert_eq!(fixture.keys().await, [named.to_string(), first]);
         let second = fixture.put(orphan(2), "orphan").await;
         let found = sweeps.sweep(&found).await.unwrap();
         assert_eq!(fixture.keys().await, [named.to_string(), second]);
         assert_eq!(found.len(), 1);
-        assert_eq!(sweeps.sweep(&found).await.unwrap(), BTreeSet::new());
+        assert_eq!(sweeps.sweep(&found).await.unwrap(), Suspects::new());
         assert_eq!(fixture.keys().await, [named.to_string()]);
+    }
+
+    #[tokio::test]
+    async fn a_backup_postpones_only_orphans_that_were_found_after_it_began() {
+        let fixture = Fixture::new().await;
+        fixture.flush(1, 1).await;
+        let sweeps = sweeps(&fixture);
+        let meta = &fixture.cell.meta;
+        let first = sweeps.holds.hold(meta.applied_index());
+        fixture.flush(1, 2).await;
+        let orphan = SegmentObjectId {
+            part: 1,
+            ..fixture.name(SegmentOrigin::Flush, 1)
+        };
+        let orphan = fixture.put(orphan, "orphan").await;
+        let found = sweeps.sweep(&Suspects::new()).await.unwrap();
+        let second_began = meta.applied_index();
+        fixture.flush(1, 3).await;
+        let found = sweeps.sweep(&found).await.unwrap();
+        assert!(fixture.keys().await.contains(&orphan));
+        drop(first);
+        let _second = sweeps.holds.hold(second_began);
+        sweeps.sweep(&found).await.unwrap();
+        assert!(!fixture.keys().await.contains(&orphan));
     }
 }

@@ -27,7 +27,7 @@ pub(super) fn check(config: &NodeConfig) -> Result<(), ConfigError> {
     let Some(schedule) = &config.backup else {
         return Ok(());
     };
-    let checked = config.own_places().check(&schedule.url);
+    let checked = config.own_places().check_spelling(&schedule.url);
     checked.map_err(|error| ConfigError::Invalid(format!("invalid backup setting: {error}")))
 }
 
