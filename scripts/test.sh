@@ -84,6 +84,16 @@ has_kept_nodes() {
   [ -n "${MILLRACE_KEPT_NODES:-}" ] || [ -n "$(find -L ../shared/compat -name '*.xz' -print -quit)" ]
 }
 
+# Whether the program of every kept release is built already, and none is named in its place.
+has_released_programs() {
+  local release cache="${MILLRACE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/millrace}"
+  [ -z "${MILLRACE_RELEASE:-}" ] || return 1
+  for release in releases/*/; do
+    release=$(git rev-parse --verify --quiet "$(basename "$release")^{commit}") || return 1
+    [ -x "$cache/releases/$release/millrace" ] || return 1
+  done
+}
+
 # Whether reading an uncached temporary file counts as disk I/O.
 has_tmp_on_disk() {
   python3 - <<'PYTHON'
@@ -123,6 +133,8 @@ find_runnable() {
     a_store_that_took_objects_on_a_nearly_full_disk_does_so_after_a_restart
   needs has_tmp_on_disk "TMPDIR on a disk" replay_reads_the_disk_and_not_the_page_cache
   needs has_kept_nodes MILLRACE_KEPT_NODES larger_nodes_of_earlier_releases_open_whole
+  needs has_released_programs "the programs that \`make upgrade\` builds" \
+    a_backup_before_finalizing_has_what_earlier_releases_acknowledged
   needs has_libfaketime libfaketime \
     clocks_that_are_set_are_those_that_a_node_goes_by_until_they_are_right_again \
     clocks_that_no_process_goes_by_are_no_fault

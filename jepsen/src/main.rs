@@ -17,6 +17,7 @@ use millrace_jepsen::live::bucket;
 use millrace_jepsen::live::cluster::Plan;
 use millrace_jepsen::live::run::{Run, Until, run_dir};
 use millrace_jepsen::live::zones;
+use millrace_jepsen::measure::backup::backups;
 use millrace_jepsen::measure::balance::balance;
 use millrace_jepsen::measure::creations::creations;
 use millrace_jepsen::measure::forwarding::forwarding;
@@ -275,6 +276,14 @@ enum What {
         /// An S3 server to store on, s3://BUCKET?endpoint=http://HOST:PORT… [default: a directory, see --shape]
         #[arg(long, value_name = "URL", env = "MILLRACE_JEPSEN_STORE")]
         store: Option<String>,
+    },
+    /// Backups of one node to a directory: rate beside a plain copy, memory, append latency, and a second backup
+    Backup {
+        /// Size of the records; the disk needs three times as much
+        #[arg(long, default_value_t = 1024, value_name = "N")]
+        mib: u64,
+        #[arg(long, default_value_t = 3, value_name = "N")]
+        rounds: usize,
     },
     /// How the load of a cluster is evened out, when all streams are on one node and one has a quarter of all appends
     Balance {
@@ -556,6 +565,7 @@ impl Measure {
                     figures(resume(plan, way, who, rounds, told).await?)
                 }
                 What::Forwarding { rounds } => figures(forwarding(plan, rounds).await?),
+                What::Backup { mib, rounds } => figures(backups(plan, mib, rounds).await?),
                 What::Balance { lasts, plot } => {
                     let found = balance(plan, lasts).await?;
                     if let Some(file) = &plot {

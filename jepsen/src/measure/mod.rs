@@ -2,6 +2,7 @@
 //!
 //! Everything is on loopback: no network is cut here, and a network namespace would cost time of its own.
 
+pub mod backup;
 pub mod balance;
 pub mod creations;
 pub mod forwarding;

@@ -9,6 +9,7 @@ use millrace_testkit::collector::Collector;
 use millrace_testkit::releases::{self, Release};
 use tokio::time::{Instant, sleep};
 
+use crate::upgrade::backup::millrace;
 use crate::upgrade::keep::{CLUSTER, MEMBERS, ZONES};
 use crate::upgrade::life::Life;
 use crate::upgrade::opened::{Kept, Running, verify};
@@ -159,6 +160,22 @@ async fn nodes_say_nothing_that_earlier_releases_do_not_know() {
             everything(&members.running[0].url).await;
             sleep(Duration::from_millis(100)).await;
         }
+        members.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_says_nothing_that_earlier_releases_do_not_know() {
+    for release in releases::all() {
+        let (members, dir) = (Members::open(&release).await, tempfile::tempdir().unwrap());
+        let life = Life::new(members.urls(), "in-chunks");
+        life.go_on(1, Duration::ZERO).await.expect("appends go on");
+        let node = members.world.moved(MEMBERS[0]).expect("the first node listens");
+        let (node, target) = (node.to_string(), format!("file://{}", dir.path().display()));
+        let reach = ["--cluster", CLUSTER, "--cluster-plain", "--node", &node];
+        millrace(&[&["backup", "create", "--to", &target][..], &reach[..]].concat()).await;
+        let checked = millrace(&["backup", "verify", "--from", &target]).await;
+        assert!(checked["objects"].as_u64() > Some(0), "{checked}");
         members.stop().await;
     }
 }
