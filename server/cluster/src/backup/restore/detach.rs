@@ -67,7 +67,7 @@ pub async fn detach(rows: &Rows, layout: &Layout, now_ms: u64) -> Result<(), Res
             Family::System => retain(rows, family, is_kept).await?,
             Family::Channels => {
                 edit::<Channels>(rows, |txn, id, row| {
-                    txn.write::<Channels>(&id, &freed(row, layout))
+                    txn.write::<Channels>(&id, &freed(row, layout));
                 })
                 .await?;
             }
