@@ -69,6 +69,8 @@ pub(crate) struct Shared {
     pub(super) sources: Sources,
     options: WalOptions,
     zones: Vec<ExpressZone>,
+    /// The URLs of the standard store and of scheduled backups.
+    pub(super) reserved: OnceLock<Vec<String>>,
     /// Is told where the zones are.
     space: OnceLock<Space>,
     /// The places that were last announced. Held while the Express WAL is built.
@@ -143,10 +145,16 @@ impl ExpressZones {
                 sources,
                 options,
                 zones,
+                reserved: OnceLock::new(),
                 space: OnceLock::new(),
                 places: Mutex::new(settings.to_vec()),
             }),
         }
+    }
+
+    /// No zone is relocated into one of these stores, or around it. Call it once.
+    pub fn keep_apart_from(&self, urls: Vec<String>) {
+        self.shared.reserved.get_or_init(|| urls);
     }
 
     /// Keeps the accounting of disk space informed of where the zones are. Call it once, before [`start`](Self::start).

@@ -117,6 +117,17 @@ pub(super) fn is_same_store(a: &ExpressZone, b: &ExpressZone) -> bool {
     }
 }
 
+/// Whether one store lies within the other, so that deleting or losing the outer one takes both.
+pub(super) fn is_nested(a: &ExpressZone, b: &ExpressZone) -> bool {
+    let (ExpressZone::Url(a), ExpressZone::Url(b)) = (a, b) else {
+        return false;
+    };
+    address(a)
+        .zip(address(b))
+        .is_some_and(|(a, b)| a != b && (a.starts_with(&b) || b.starts_with(&a)))
+}
+
+/// The server and bucket, followed by the parts of the path.
 fn address(url: &str) -> Option<Vec<String>> {
     let url = Url::parse(url).ok()?;
     let options = url.query_pairs().filter_map(|(name, value)| {
@@ -124,9 +135,19 @@ fn address(url: &str) -> Option<Vec<String>> {
         let option = ADDRESS_OPTIONS.iter().find(|option| name.ends_with(**option))?;
         Some(format!("{option}={}", value.trim_end_matches('/')))
     });
-    let mut parts: Vec<String> = options.collect();
-    parts.sort();
-    parts.extend([url.scheme(), url.authority(), url.path().trim_end_matches('/')].map(str::to_owned));
+    let mut options: Vec<String> = options.collect();
+    options.sort();
+    let mut parts = vec![
+        url.scheme().to_owned(),
+        url.authority().to_owned(),
+        options.join("&"),
+    ];
+    parts.extend(
+        url.path()
+            .split('/')
+            .filter(|part| !part.is_empty())
+            .map(str::to_owned),
+    );
     Some(parts)
 }
 

@@ -25,13 +25,12 @@ impl AdminService {
             prepare_only,
         } = request.into_inner();
         let request = relocation(zone, &url, accept_loss)?;
-        if prepare_only {
-            return self
-                .on_zones(move |zones| async move { zones.prepare(&request).await })
-                .await;
-        }
         let url = request.location.to_string();
         let arguments = json!({"zone": zone, "url": url, "accept_loss": accept_loss});
+        if prepare_only {
+            let prepared = self.on_zones(move |zones| async move { zones.prepare(&request).await });
+            return audited.change("cluster-zones-prepare", arguments, prepared).await;
+        }
         let relocated = self.on_zones(move |zones| async move { zones.relocate(&request).await });
         audited
             .change("cluster-zones-replace", arguments, relocated)

@@ -740,6 +740,8 @@ async fn start_zones(
     let Some(zones) = &stores.express else {
         return Ok(());
     };
+    let backups = config.backup.iter().map(|schedule| &schedule.url);
+    zones.keep_apart_from(config.store.iter().chain(backups).cloned().collect());
     zones.report_to(&basis.space);
     zones.start(tasks, &stop.serving);
     // In a cluster nobody waits: the nodes' disks may be zones, and they may wait for this one.

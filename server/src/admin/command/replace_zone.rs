@@ -1,8 +1,11 @@
 //! `millrace cluster zones replace`: gives a zone a new store, and waits until every record has its copies again.
 
+use std::time::Duration;
+
 use anyhow::{Context, anyhow, bail};
 use futures::future::join_all;
-use tonic::Code;
+use tokio::time::Instant;
+use tonic::{Code, Status};
 
 use super::Session;
 use super::drain::lives;
@@ -10,6 +13,18 @@ use super::zones::MemberView;
 use crate::admin::client::Seen;
 use crate::admin::pb::{self, State};
 use crate::zones::location::Location;
+
+/// A node of an earlier release calls a new store blank until its next look, which is sooner than this.
+const BLANK_FOR: Duration = Duration::from_secs(15);
+/// After this long without a change, the operator is told where to look.
+const STALLED_AFTER: Duration = Duration::from_secs(120);
+
+/// The store that a zone has after the request.
+struct Accepted {
+    generation: String,
+    /// The request has replaced another one.
+    is_new: bool,
+}
 
 /// `zones replace --json`, once it is safe.
 #[derive(serde::Serialize)]
@@ -27,6 +42,8 @@ enum Standing {
         down: Option<u32>,
     },
     Waiting(String),
+    /// This node finds no marker in the store.
+    Blank(u64),
 }
 
 impl Session {
@@ -38,50 +55,73 @@ impl Session {
     ) -> anyhow::Result<bool> {
         let location = url.map(Location::parse).transpose()?;
         let seen = self.led().await?;
-        let generation = match location {
+        let Accepted { generation, is_new } = match location {
             Some(location) => {
                 let relocated = self.relocate(&seen, zone, &location, accept_loss).await;
                 relocated.with_context(|| format!("failed to replace zone {zone}"))?
             }
             None => self.replace_in_place(&seen, zone).await?,
         };
-        self.progress.note(&format!(
-            "zone {zone} has its new store (generation {generation}); do not take another zone down until \
-             this command ends"
-        ));
-        let (store, down) = loop {
-            let seen = self.led().await?;
-            match self.standing(&seen, zone, &generation).await {
-                Standing::Complete { store, down } => break (store, down),
-                Standing::Waiting(what) => self.wait(&what).await.context(
-                    "the store was replaced and copying continues in the background; run the command again \
-                     to wait for it",
-                )?,
-            }
+        if is_new {
+            self.progress.note(&format!(
+                "zone {zone} has a new store (generation {generation}); do not take another zone down until \
+                 this command ends"
+            ));
+        }
+        let (store, down) = self.wait_for_copies(zone, &generation).await?;
+        let outcome = if is_new {
+            format!("zone {zone} was replaced")
+        } else {
+            format!("zone {zone} already uses {store}, which has every record")
+        };
+        let text = match down {
+            None => format!("{outcome}; it is safe to lose one zone again\n"),
+            Some(down) => format!("{outcome}; zone {down} still has to be restored or replaced\n"),
         };
         let done = Replaced {
             zone,
             generation,
             store,
         };
-        let text = match down {
-            None => format!("zone {zone} was replaced; it is safe to lose one zone again\n"),
-            Some(down) => {
-                format!("zone {zone} was replaced; zone {down} still has to be restored or replaced\n")
-            }
-        };
         self.print(&done, &text)?;
         Ok(true)
     }
 
-    /// Records another location for the zone. Returns the generation of the store there.
+    /// Returns the fields of [`Standing::Complete`].
+    async fn wait_for_copies(
+        &mut self,
+        zone: u32,
+        generation: &str,
+    ) -> anyhow::Result<(String, Option<u32>)> {
+        let (mut last, mut since) = (String::new(), Instant::now());
+        loop {
+            let seen = self.led().await?;
+            let (mut what, is_blank) = match self.standing(&seen, zone, generation).await {
+                Standing::Complete { store, down } => return Ok((store, down)),
+                Standing::Waiting(what) => (what, false),
+                Standing::Blank(node) => (format!("node {node} finds the store of zone {zone} blank"), true),
+            };
+            if what != last {
+                (last, since) = (what.clone(), Instant::now());
+            } else if is_blank && since.elapsed() >= BLANK_FOR {
+                bail!("{what}; if it was emptied, run the command again to replace it");
+            } else if since.elapsed() >= STALLED_AFTER {
+                what += "; if this does not change, check the nodes' logs and run `millrace storage verify`";
+            }
+            self.wait(&what)
+                .await
+                .context("the work continues in the background; run the command again to wait for it")?;
+        }
+    }
+
+    /// Records another location for the zone.
     async fn relocate(
         &mut self,
         seen: &Seen,
         zone: u32,
         location: &Location,
         accept_loss: bool,
-    ) -> anyhow::Result<String> {
+    ) -> anyhow::Result<Accepted> {
         let request = |prepare_only| pb::RelocateZoneRequest {
             zone,
             url: location.to_string(),
@@ -103,7 +143,17 @@ impl Session {
             };
             self.check_everywhere(seen, &check).await?;
         }
-        self.ask_to_relocate(node, &address, request(false)).await
+        let before = self.client.look_at(seen.address(), async |mut admin| {
+            admin.list_zones(pb::ListZonesRequest::default()).await
+        });
+        // It only decides the wording.
+        let before = before.await.map(|answer| answer.zones).unwrap_or_default();
+        let generation = self.ask_to_relocate(node, &address, request(false)).await?;
+        self.progress.note(&format!(
+            "zone {zone} is at {location}, which the metadata records and which overrides the express setting"
+        ));
+        let is_new = !before.iter().any(|view| view.r#gen == generation);
+        Ok(Accepted { generation, is_new })
     }
 
     /// The cluster address of a node whose disk is to hold a zone.
@@ -182,15 +232,18 @@ impl Session {
         Ok(())
     }
 
-    /// Accepts the empty store at the zone's current location. Returns its generation.
-    async fn replace_in_place(&mut self, seen: &Seen, zone: u32) -> anyhow::Result<String> {
+    /// Accepts the empty store at the zone's current location.
+    async fn replace_in_place(&mut self, seen: &Seen, zone: u32) -> anyhow::Result<Accepted> {
         let answers = self.ask_members(seen).await?;
         let address = match find_empty(&answers, zone)? {
             Found::Empty { address } => address,
             Found::InUse { generation, store } => {
                 // An earlier run may have been interrupted.
-                if self.copying(seen, zone).await.is_some() {
-                    return Ok(generation);
+                if let Ok(Some(_)) = self.copying(seen, zone).await {
+                    return Ok(Accepted {
+                        generation,
+                        is_new: false,
+                    });
                 }
                 bail!(
                     "nothing to replace: zone {zone} still uses its registered store, {store}. To move it, pass \
@@ -203,7 +256,10 @@ impl Session {
             .client
             .ask(&address, async |mut admin| admin.replace_zone(request).await);
         match asked.await {
-            Ok(replaced) => Ok(replaced.r#gen),
+            Ok(replaced) => Ok(Accepted {
+                generation: replaced.r#gen,
+                is_new: true,
+            }),
             Err(status) => bail!(
                 "failed to replace zone {zone}: {address}: {}",
                 self.client.why(&status)
@@ -235,6 +291,7 @@ impl Session {
                 Ok(Some(view)) if view.r#gen != generation => {
                     format!("it has generation {} at {}", view.r#gen, view.store)
                 }
+                Ok(Some(view)) if view.state == "blank" => return Standing::Blank(node),
                 Ok(Some(view)) if view.state != "ok" => format!("it reports it as {}", described(&view)),
                 Ok(Some(view)) => {
                     store = view.store;
@@ -244,30 +301,28 @@ impl Session {
             behind = Some(format!("node {node} does not use the new store yet: {why}"));
         }
         if behind.is_none() {
-            behind = self.copying(seen, zone).await;
+            let copying = self.copying(seen, zone).await;
+            behind = copying.unwrap_or_else(|status| Some(client.why(&status)));
         }
         behind.map_or(Standing::Complete { store, down }, Standing::Waiting)
     }
 
     /// What still lacks a copy, according to the leader; `None` if nothing does.
-    async fn copying(&self, seen: &Seen, zone: u32) -> Option<String> {
+    async fn copying(&self, seen: &Seen, zone: u32) -> Result<Option<String>, Status> {
         let asked = self.client.ask(seen.address(), async |mut admin| {
             let count_segments_of = Some(zone);
             admin.list_zones(pb::ListZonesRequest { count_segments_of }).await
         });
-        let answer = match asked.await {
-            Ok(answer) => answer,
-            Err(status) => return Some(self.client.why(&status)),
-        };
-        match (answer.unsettled_channels, answer.lacking_segments) {
+        let answer = asked.await?;
+        Ok(match (answer.unsettled_channels, answer.lacking_segments) {
             (0, 0) => None,
             (0, objects) => Some(format!(
                 "copying segment objects to zone {zone}: at least {objects} left"
             )),
             (channels, _) => Some(format!(
-                "flushing records that were written to the previous store of zone {zone} (channels left: {channels})"
+                "flushing records that were written to the previous store of a zone (channels left: {channels})"
             )),
-        }
+        })
     }
 }
 

@@ -25,10 +25,10 @@ use millrace_wal::{Marker, ZoneStore, preflight, read_marker};
 use super::copies::{CLAIM_PREFIX, Remaining, within};
 use super::disk::local::TWO_LOGS_KEY;
 use super::express::{ExpressZones, ZoneState};
-use super::is_given_up;
-use super::location::{Location, is_same_store};
+use super::location::{Location, is_nested, is_same_store};
 use super::look::Looking;
 use super::replace::{ReplaceError, written_without};
+use super::{is_given_up, redacted};
 use crate::config::{ExpressZone, STANDARD_ZONE, zone_numbers};
 
 const PROBE_PREFIX: &str = "probe/";
@@ -124,6 +124,7 @@ impl ExpressZones {
                 return Ok(command(registered, Vec::new()));
             }
         }
+        self.must_be_apart(request, &place)?;
         // Nothing can be lost with a store that was given up already.
         let is_needed = !is_given_up(zone, registered);
         let (others, remaining) = self.remaining(request, &place, is_needed).await?;
@@ -166,6 +167,32 @@ impl ExpressZones {
             Some(_) => return Ok(()),
         };
         Err(request.unusable(why))
+    }
+
+    /// Refuses a place that would be lost or deleted together with another store, the zone's previous one included.
+    fn must_be_apart(&self, request: &Relocation, place: &ExpressZone) -> Result<(), ReplaceError> {
+        let overlap = |name: String| {
+            request.unusable(format_args!(
+                "it overlaps {name}; choose a separate directory, bucket or prefix"
+            ))
+        };
+        for url in self.shared.reserved.get().into_iter().flatten() {
+            let reserved = ExpressZone::Url(url.clone());
+            if is_same_store(place, &reserved) || is_nested(place, &reserved) {
+                return Err(overlap(redacted(url)));
+            }
+        }
+        for zone in zone_numbers(StorageClass::Express) {
+            if let Some(looking) = self.looking_at(zone)?
+                && is_nested(place, &looking.place)
+            {
+                return Err(overlap(format!(
+                    "{}, the store of zone {zone}",
+                    looking.source.name()
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// The generations and stores of the other two zones, if those can seal and replay every epoch that is needed.

@@ -190,7 +190,12 @@ async fn only_an_empty_store_is_accepted() {
     create_marker(&*scene.stores.at("test://copy"), &own)
         .await
         .unwrap();
+    zones.keep_apart_from(vec!["test://backups/daily".into()]);
     for (url, reason) in [
+        ("test://3/new", "overlaps test://3,"),
+        ("test://1/new", "the store of zone 1"),
+        ("test://backups", "overlaps test://backups/daily"),
+        ("test://backups/daily", "overlaps test://backups/daily"),
         ("test://used", "photos/1"),
         ("test://foreign", "another cell"),
         ("test://copy", "or a copy of it"),
