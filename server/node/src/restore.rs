@@ -20,6 +20,8 @@ pub struct Restored {
     pub cell: u128,
     pub objects: u64,
     pub bytes: u64,
+    /// Streams with records that are older than their retention, and that the node will delete.
+    pub expired_streams: u64,
     /// Nodes whose disks are replica stores, and that have to join.
     pub awaited_disks: Vec<NodeId>,
 }
@@ -54,6 +56,7 @@ pub async fn restore(config: &NodeConfig, env: &Env, request: Request<'_>) -> Re
         cell: filled.stores.cell,
         objects: filled.objects,
         bytes: filled.bytes,
+        expired_streams: filled.expired_streams,
         awaited_disks: layout.other_disks(),
     })
 }

@@ -98,6 +98,13 @@ async fn run_to_end(args: &RestoreArgs, config: &NodeConfig, env: &Env) -> anyho
              another directory or prefix",
         );
     }
+    if restored.expired_streams > 0 {
+        console.note(&format!(
+            "warning: retention will delete old records of {} soon after the start. To keep them, start every node \
+             with --housekeeping-interval 24h, raise the streams' retention, and restart without that setting",
+            count(restored.expired_streams, "stream")
+        ));
+    }
     let awaited: Vec<u64> = restored.awaited_disks.iter().map(|node| node.0).collect();
     let basin = args.basin.as_ref().map(ToString::to_string);
     let text = format!(
@@ -114,7 +121,7 @@ async fn run_to_end(args: &RestoreArgs, config: &NodeConfig, env: &Env) -> anyho
     let object = json!({
         "id": manifest.id.to_string(), "began_at": Rfc3339(manifest.began_ms), "basin": basin,
         "cell": format!("{:032x}", restored.cell), "objects": restored.objects, "object_bytes": restored.bytes,
-        "awaited_disks": awaited,
+        "awaited_disks": awaited, "expired_streams": restored.expired_streams,
     });
     console.print(&object, &text)
 }

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use millrace_testkit::http_client;
+use millrace_wal::zone::documented::{Cloud, DocumentedStore, Weather};
+use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
@@ -147,5 +149,184 @@ async fn backups_are_listed_verified_repaired_restored_by_time_and_basin_and_pru
     assert_eq!(succeed(&prune).await?["removed"], planned["removed"]);
     assert_eq!(succeed(&list).await?["backups"].as_array().map(Vec::len), Some(1));
     succeed(&verify).await?;
+    Ok(())
+}
+
+const ROOT: &str = "the-root-token-of-the-original-cell";
+/// The bytes 0 to 31.
+const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
+const SECRET_BASIN: &str = "secret-basin";
+
+/// Requests with one access token.
+struct Caller<'a>(&'a Server, &'a str);
+
+impl Caller<'_> {
+    fn request(&self, method: Method, basin: &str, path: &str) -> RequestBuilder {
+        let request = http_client::new().request(method, format!("{}/v1/{path}", self.0.url()));
+        request.bearer_auth(self.1).header("s2-basin", basin)
+    }
+
+    fn read(&self, basin: &str, stream: &str) -> RequestBuilder {
+        self.request(Method::GET, basin, &format!("streams/{stream}/records?seq_num=0"))
+    }
+
+    fn append(&self, basin: &str, stream: &str, batch: &Value) -> RequestBuilder {
+        self.request(Method::POST, basin, &format!("streams/{stream}/records"))
+            .json(batch)
+    }
+}
+
+async fn answer(request: RequestBuilder) -> Result<Value> {
+    let response = request.send().await?;
+    let (status, text) = (response.status(), response.text().await?);
+    assert!(status.is_success(), "{status}: {text}");
+    Ok(serde_json::from_str(&text).unwrap_or_default())
+}
+
+async fn status(request: RequestBuilder) -> Result<u16> {
+    Ok(request.send().await?.status().as_u16())
+}
+
+fn with_tokens(dir: &Path, name: &str) -> Node {
+    let mut node = Node::local(dir, name);
+    node.args.extend(["--auth", "tokens"].map(Into::into));
+    node
+}
+
+async fn restore_to(node: &Node, from: &str, more: &[&str]) -> Result<Server> {
+    let data_dir = node.data_dir.display().to_string();
+    let restore = [
+        "restore",
+        "--from",
+        from,
+        "--data-dir",
+        &data_dir,
+        "--store",
+        &node.store,
+    ];
+    succeed(&[&restore[..], more].concat()).await?;
+    node.start().await
+}
+
+#[tokio::test]
+async fn tokens_fences_encryption_and_imports_come_back_from_a_bucket() -> Result<()> {
+    let scratch = Scratch::new("backup-bucket")?;
+    let weather = Weather {
+        page_len: 5,
+        ..Weather::FAIR
+    };
+    let bucket = DocumentedStore::start(Cloud::S3, weather).await;
+    let (dir, target, plain) = (scratch.path(), bucket.url("backups"), BASINS[0]);
+    let mut original = with_tokens(dir, "original");
+    fs::write(dir.join("root"), ROOT)?;
+    original
+        .args
+        .extend(["--root-token-file".into(), dir.join("root").into_os_string()]);
+    let server = original.start().await?;
+    let root = Caller(&server, ROOT);
+    for (basin, config) in [
+        (plain, json!({"create_stream_on_append": true})),
+        (
+            SECRET_BASIN,
+            json!({"create_stream_on_append": true, "stream_cipher": "aegis-256"}),
+        ),
+    ] {
+        let ensure = root.request(Method::PUT, basin, &format!("basins/{basin}"));
+        answer(ensure.json(&json!({"config": config}))).await?;
+    }
+    let mut secrets = Vec::new();
+    for id in ["valid", "revoked"] {
+        let scope = json!({"basins": {"exact": plain}, "streams": {"prefix": ""}, "ops": ["read"]});
+        let issue = root.request(Method::POST, plain, "access-tokens");
+        let issued = answer(issue.json(&json!({"id": id, "scope": scope}))).await?;
+        secrets.push(issued["access_token"].as_str().unwrap().to_owned());
+    }
+    answer(root.request(Method::DELETE, plain, "access-tokens/revoked")).await?;
+    let fence = json!({"records": [{"headers": [["", "fence"]], "body": "owner"}]});
+    answer(root.append(plain, "fenced", &fence)).await?;
+    let secret = json!({"records": [{"body": "a secret record"}]});
+    answer(
+        root.append(SECRET_BASIN, "s", &secret)
+            .header("s2-encryption-key", KEY),
+    )
+    .await?;
+    let begin = json!({"origin": "source", "start": {"seq_num": 100, "timestamp": 5}});
+    let begun = answer(
+        root.request(Method::PUT, plain, "streams/copied/import")
+            .json(&begin),
+    )
+    .await?;
+    let import = begun["import"]["id"].as_str().unwrap();
+    let imported =
+        |seq_num: u64| json!({"records": [{"timestamp": 5, "body": "x"}], "match_seq_num": seq_num});
+    answer(
+        root.append(plain, "copied", &imported(100))
+            .header("millrace-import", import),
+    )
+    .await?;
+    let data_dir = original.data_dir.display().to_string();
+    succeed(&["backup", "create", "--to", &target, "--data-dir", &data_dir]).await?;
+    server.kill().await?;
+    assert_eq!(
+        succeed(&["backup", "prune", "--from", &target, "--keep", "0s"]).await?["files"],
+        0
+    );
+
+    // Without the file of the root token.
+    let restored = with_tokens(dir, "restored");
+    let server = restore_to(&restored, &target, &[]).await?;
+    let root = Caller(&server, ROOT);
+    let valid = Caller(&server, &secrets[0]);
+    assert_eq!(status(valid.read(plain, "fenced")).await?, 200);
+    assert_eq!(
+        status(valid.read(SECRET_BASIN, "s").header("s2-encryption-key", KEY)).await?,
+        403
+    );
+    assert_eq!(
+        status(Caller(&server, &secrets[1]).read(plain, "fenced")).await?,
+        401
+    );
+    for (token, expected) in [("former", 412), ("owner", 200)] {
+        let batch = json!({"records": [{"body": "x"}], "fencing_token": token});
+        assert_eq!(
+            status(root.append(plain, "fenced", &batch)).await?,
+            expected,
+            "{token}"
+        );
+    }
+    let read = answer(root.read(SECRET_BASIN, "s").header("s2-encryption-key", KEY)).await?;
+    assert_eq!(read["records"][0]["body"], "a secret record");
+    assert!(!contains(&dir.join("restored-store"), "a secret record"));
+    assert_eq!(status(root.append(plain, "copied", &imported(101))).await?, 502);
+    answer(
+        root.append(plain, "copied", &imported(101))
+            .header("millrace-import", import),
+    )
+    .await?;
+    let end = json!({"tail": {"seq_num": 102, "timestamp": 5}, "fencing_token": ""});
+    let ending = root.request(Method::POST, plain, "streams/copied/import/end");
+    answer(ending.json(&end).header("millrace-import", import)).await?;
+    let read = answer(root.read(plain, "copied")).await?;
+    assert_eq!(
+        [&read["records"][0]["seq_num"], &read["records"][1]["seq_num"]],
+        [100, 101]
+    );
+    server.terminate().await?;
+
+    // One basin gets a root token of its own, and its rewritten object still decrypts.
+    let part = with_tokens(dir, "part");
+    let server = restore_to(&part, &target, &["--basin", SECRET_BASIN]).await?;
+    let read = |token: &str| {
+        Caller(&server, token)
+            .read(SECRET_BASIN, "s")
+            .header("s2-encryption-key", KEY)
+    };
+    assert_eq!(status(read(ROOT)).await?, 401);
+    let new_root = fs::read_to_string(part.data_dir.join("root-token"))?;
+    assert_eq!(
+        answer(read(new_root.trim())).await?["records"][0]["body"],
+        "a secret record"
+    );
+    server.terminate().await?;
     Ok(())
 }

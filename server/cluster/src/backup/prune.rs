@@ -23,10 +23,11 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
 use millrace_api::bug::{Bug, planted};
+use tokio::task::coop::consume_budget;
 
 use super::archive::files::Files;
 use super::archive::{Archive, ArchiveError, Outcome, REQUESTS};
-use super::format::{BackupId, Content, Control, FileKey, Manifest, Name};
+use super::format::{BackupId, Content, Control, FileKey, Manifest, Name, PartHash};
 
 /// An unfinished backup is given up after this long, even if no later one has completed.
 const UNFINISHED_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
@@ -77,9 +78,7 @@ pub async fn prune(archive: &Archive, options: PruneOptions) -> Result<Pruned, A
         others.push((prune, archive.condemned(prune).await?));
     }
     let mut files = Files::list(archive).await?;
-    let mut garbage = run
-        .unneeded(&files, files.keys.iter().copied().collect(), &kept)
-        .await?;
+    let mut garbage = run.unneeded(&files, files.keys.clone(), &kept).await?;
     let running = listing
         .unfinished
         .iter()
@@ -155,31 +154,36 @@ impl Run<'_> {
     async fn unneeded(
         &self,
         files: &Files,
-        mut candidates: Vec<FileKey>,
+        mut candidates: BTreeSet<FileKey>,
         backups: &[Manifest],
-    ) -> Result<Vec<FileKey>, ArchiveError> {
-        let mut needed = BTreeSet::new();
+    ) -> Result<BTreeSet<FileKey>, ArchiveError> {
+        // Backups share most of their parts.
+        let mut seen: BTreeSet<PartHash> = BTreeSet::new();
         for backup in backups {
-            // Backups share most of their parts.
             let mut unread = backup.object_parts.clone();
-            unread.retain(|part| !needed.contains(&Name::Part(*part)));
-            match files.listed(unread).await {
-                Ok(objects) => needed.extend(objects.into_iter().map(Name::Object)),
+            unread.retain(|part| !seen.contains(part));
+            let objects = match files.listed(unread.clone()).await {
+                Ok(objects) => objects,
                 Err(error) => match self.archive.outcome(backup.id).await? {
                     Outcome::Complete(_) => return Err(error),
                     // Another prune has removed it.
                     Outcome::Abandoned | Outcome::Absent => continue,
                 },
+            };
+            for object in objects {
+                spare(&mut candidates, Name::Object(object)).await;
             }
-            let parts = backup.row_parts.iter().chain(&backup.object_parts);
-            needed.extend(parts.copied().map(Name::Part));
+            for part in backup.row_parts.iter().chain(&unread) {
+                spare(&mut candidates, Name::Part(*part)).await;
+            }
+            seen.extend(unread);
         }
-        candidates.retain(|file| !needed.contains(&file.name));
         Ok(candidates)
     }
 
     /// Returns the keys of the lists.
-    async fn condemn(&self, garbage: &[FileKey]) -> Result<Vec<String>, ArchiveError> {
+    async fn condemn(&self, garbage: &BTreeSet<FileKey>) -> Result<Vec<String>, ArchiveError> {
+        let garbage: Vec<FileKey> = garbage.iter().copied().collect();
         let mut lists = Vec::new();
         for files in garbage.chunks(CONDEMNED_MAX) {
             let key = Control::Prune(self.archive.random()).to_string();
@@ -237,6 +241,14 @@ impl Run<'_> {
     }
 }
 
-fn keys(files: &[FileKey]) -> Vec<String> {
+async fn spare(candidates: &mut BTreeSet<FileKey>, name: Name) {
+    while let Some(file) = candidates.range(FileKey::copies(name)).next().copied() {
+        candidates.remove(&file);
+    }
+    // A scheduled prune runs on a thread that also serves appends.
+    consume_budget().await;
+}
+
+fn keys(files: &BTreeSet<FileKey>) -> Vec<String> {
     files.iter().map(ToString::to_string).collect()
 }

@@ -6,11 +6,11 @@ use anyhow::{anyhow, bail};
 use millrace_api::json::Rfc3339;
 use serde_json::json;
 use tokio::time::timeout_at;
-use tonic::{Code, Status};
+use tonic::{Code, Status, Streaming};
 
 use super::console::{Console, count, size};
 use crate::admin::args::ReachArgs;
-use crate::admin::client::NO_TIMEOUT;
+use crate::admin::client::{Client, NO_TIMEOUT};
 use crate::admin::pb;
 use crate::admin::pb::backup_event::Event;
 use crate::env::Env;
@@ -19,14 +19,30 @@ use crate::zones::redacted;
 pub async fn run(url: &str, reach: &ReachArgs, env: Env) -> anyhow::Result<()> {
     let console = Console::new(reach.json);
     let client = reach.client(env, NO_TIMEOUT)?;
-    let address = client.first().await?;
+    let first = client.first().await?;
+    let mut address = first.clone();
+    // On the leader it waits for a scheduled backup, whose prune could otherwise give it up. A directory is on the node
+    // that the operator named.
+    if !url.starts_with("file:") {
+        let seen = client.look().await?;
+        if seen.has_leader() {
+            address = seen.address().to_owned();
+        }
+    }
+    let mut started = start(&client, &address, url).await;
+    if address != first
+        && started
+            .as_ref()
+            .is_err_and(|status| status.code() == Code::Unimplemented)
+    {
+        address = first;
+        started = start(&client, &address, url).await;
+    }
     let failed = |status: Status| match status.code() {
         Code::Unimplemented => anyhow!("{address}: this node's release cannot take backups; upgrade it"),
         _ => anyhow!("{address}: {}", client.why(&status)),
     };
-    let request = pb::CreateBackupRequest { url: url.to_owned() };
-    let call = async |mut admin: pb::admin_client::AdminClient<_>| admin.create_backup(request).await;
-    let mut events = client.ask(&address, call).await.map_err(failed)?;
+    let mut events = started.map_err(failed)?;
     loop {
         let Ok(event) = timeout_at(client.deadline, events.message()).await else {
             bail!("timed out, which cancels the backup; increase --timeout");
@@ -47,6 +63,12 @@ pub async fn run(url: &str, reach: &ReachArgs, env: Env) -> anyhow::Result<()> {
             None => {}
         }
     }
+}
+
+async fn start(client: &Client, address: &str, url: &str) -> Result<Streaming<pb::BackupEvent>, Status> {
+    let request = pb::CreateBackupRequest { url: url.to_owned() };
+    let call = async |mut admin: pb::admin_client::AdminClient<_>| admin.create_backup(request).await;
+    client.ask(address, call).await
 }
 
 fn progress_line(progress: &pb::BackupProgress) -> String {

@@ -26,7 +26,7 @@ use crate::upgrade::then::Then;
 /// Longer than all of it takes, and shorter than any record is kept.
 const LATER: Duration = Duration::from_secs(3600);
 /// What was being deleted still is.
-const GRACE: Duration = Duration::from_secs(365 * 24 * 3600);
+pub const GRACE: Duration = Duration::from_secs(365 * 24 * 3600);
 
 pub struct Running {
     pub url: String,

@@ -14,8 +14,8 @@ use millrace_raft::state::kv::Read;
 use millrace_raft::version::Version;
 use millrace_wal::{Payload, StoreError};
 use parking_lot::Mutex;
+use tokio::task::coop::consume_budget;
 
-use super::files::Files;
 use super::requests::{check_fit, patiently};
 use super::{Archive, ArchiveError, Outcome, REQUESTS};
 use crate::backup::format::{
@@ -91,11 +91,14 @@ impl Archive {
         if planted(Bug::BackupTrustsCondemned) {
             condemned.clear();
         }
-        let files = Files::list(self).await?.keys.into_iter();
-        Ok(files
-            .filter(|file| !condemned.contains(file))
-            .map(|file| file.name)
-            .collect())
+        let mut present = BTreeSet::new();
+        let note = |file: FileKey| {
+            if !condemned.contains(&file) {
+                present.insert(file.name);
+            }
+        };
+        self.for_each_file(note).await?;
+        Ok(present)
     }
 
     async fn claim(&self, cell: u128) -> Result<(), ArchiveError> {
@@ -174,7 +177,6 @@ impl Draft {
                 for (key, value) in page {
                     parts.add(cutter.push(key, value)).await?;
                 }
-                tokio::task::yield_now().await;
             }
             parts.add(cutter.finish()).await?;
             // Each queue of deletions comes after its family.
@@ -313,6 +315,8 @@ impl<'a> Parts<'a> {
     }
 
     async fn add(&mut self, part: Option<Part>) -> Result<(), StoreError> {
+        // Called for each row, on a thread that also serves appends.
+        consume_budget().await;
         let Some(part) = part else { return Ok(()) };
         let (bytes, hash) = Content::Part(part).encode();
         self.hashes.push(hash);

@@ -7,6 +7,7 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use millrace_api::segment::SegmentOrigin;
 use millrace_wal::segment::Manifest as ChainIndex;
 use millrace_wal::{ReadRange, StoreError, verify_object};
+use tokio::task::coop::consume_budget;
 
 use super::requests::{Pages, patiently};
 use super::{Archive, ArchiveError, REQUESTS};
@@ -24,12 +25,11 @@ pub struct Files {
 impl Files {
     pub async fn list(archive: &Archive) -> Result<Self, StoreError> {
         let mut keys = BTreeSet::new();
-        for prefix in [OBJECTS_PREFIX, PARTS_PREFIX] {
-            let mut pages = Pages::new(&*archive.store, prefix);
-            while let Some(page) = pages.next_page().await? {
-                keys.extend(page.iter().filter_map(|key| FileKey::parse(key)));
-            }
-        }
+        archive
+            .for_each_file(|file| {
+                keys.insert(file);
+            })
+            .await?;
         Ok(Self {
             archive: archive.clone(),
             keys,
@@ -37,8 +37,7 @@ impl Files {
     }
 
     pub fn copies(&self, name: Name) -> Vec<FileKey> {
-        let (first, last) = (FileKey { name, copy: 0 }, FileKey { name, copy: u64::MAX });
-        self.keys.range(first..=last).copied().collect()
+        self.keys.range(FileKey::copies(name)).copied().collect()
     }
 
     /// Reads the first copy that still exists: a prune may have deleted one that it condemned earlier. Checks nothing.
@@ -94,6 +93,22 @@ impl Files {
 }
 
 impl Archive {
+    /// Lists the objects and parts, without keeping them in memory.
+    pub(super) async fn for_each_file(&self, mut each: impl FnMut(FileKey)) -> Result<(), StoreError> {
+        for prefix in [OBJECTS_PREFIX, PARTS_PREFIX] {
+            let mut pages = Pages::new(&*self.store, prefix);
+            while let Some(page) = pages.next_page().await? {
+                for key in page {
+                    if let Some(file) = FileKey::parse(&key) {
+                        each(file);
+                    }
+                    consume_budget().await;
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// The files of a backup that the target lacks. Reads no object.
     pub async fn missing(&self, manifest: &Manifest) -> Result<Vec<Name>, ArchiveError> {
         let files = Files::list(self).await?;

@@ -9,8 +9,9 @@
 //! | `parts/HASH.COPY` | metadata rows, or a piece of a backup's list of objects |
 //! | `objects/CHANNEL/EPOCH/NAME.LENGTH.COMMITTED.COPY` | a segment object, unchanged |
 //!
-//! A manifest refers to a file by its [`Name`], and any copy with that name will do. `COPY` is random, so no key is
-//! written twice and a late delete cannot hit a newer file. A new copy also repairs older backups.
+//! A manifest refers to a file by its [`Name`], and readers use the first copy with that name that exists. `COPY` is
+//! random, so no key is written twice and a late delete cannot hit a newer file. Once a damaged copy is deleted, a new one
+//! also repairs older backups.
 
 mod codec;
 mod cut;
@@ -18,6 +19,7 @@ mod cut;
 mod tests;
 
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use millrace_api::segment::{SEGMENT_PREFIX, SegmentObjectId};
 use millrace_raft::version::Version;
@@ -145,6 +147,11 @@ impl Name {
 }
 
 impl FileKey {
+    /// The keys that copies with this name can have.
+    pub fn copies(name: Name) -> RangeInclusive<Self> {
+        Self { name, copy: 0 }..=Self { name, copy: u64::MAX }
+    }
+
     pub fn parse(key: &str) -> Option<Self> {
         let (name, copy) = key.rsplit_once('.')?;
         let file = Self {

@@ -11,6 +11,7 @@ mod basin;
 mod copy;
 mod detach;
 mod error;
+mod expired;
 mod stores;
 #[cfg(test)]
 mod tests;
@@ -69,6 +70,8 @@ pub struct Filled {
     pub stores: Marked,
     pub objects: u64,
     pub bytes: u64,
+    /// Streams with records that are older than their retention.
+    pub expired_streams: u64,
 }
 
 impl<'a> Plan<'a> {
@@ -115,7 +118,9 @@ impl<'a> Plan<'a> {
         let objects = self.objects.len() as u64;
         let bytes = copy::copy(&self.contents, self.objects, &stores, self.request).await?;
         detach::attach(&self.contents.rows, &stores)?;
+        let expired_streams = expired::count(&self.contents.rows.reader(), self.env.now_ms()).await?;
         Ok(Filled {
+            expired_streams,
             rows: self.contents.rows,
             stores,
             objects,

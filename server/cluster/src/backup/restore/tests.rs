@@ -276,6 +276,19 @@ async fn each_damaged_or_missing_file_is_named_before_anything_is_written_and_a_
 }
 
 #[tokio::test]
+async fn streams_with_records_beyond_their_retention_are_counted() {
+    let case = Case::new().await;
+    // The records were appended in 1970, and are kept for a week.
+    let filled = case.restore(&case.on_store(), None).await.unwrap();
+    assert_eq!(filled.expired_streams, 2);
+    let six_days_ms = 6 * 24 * 3600 * 1000;
+    assert_eq!(
+        expired::count(&filled.rows.reader(), six_days_ms).await.unwrap(),
+        0
+    );
+}
+
+#[tokio::test]
 async fn one_basin_brings_no_row_and_no_record_of_another() {
     let case = Case::new().await;
     let refused = case.refusal(&case.on_store(), Some("basin-three")).await;

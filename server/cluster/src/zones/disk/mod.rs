@@ -15,8 +15,9 @@ pub mod serve;
 #[cfg(test)]
 mod tests;
 
-/// The longest object that is taken from another node.
-pub const OBJECT_BYTES_MAX: u64 = 64 << 20;
+/// The longest object that is taken from another node. Nodes write far smaller ones to disks, but a restore can bring those
+/// of a standard store, where a compaction adds a run of 64 MiB to an object of almost 64 MiB.
+pub const OBJECT_BYTES_MAX: u64 = 144 << 20;
 /// The longest piece of an object.
 const PIECE_LEN_MAX: usize = 1 << 20;
 /// Keys in one answer.

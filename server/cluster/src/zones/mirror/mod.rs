@@ -33,7 +33,7 @@ use crate::channel::wals::Wals;
 use crate::config::EXPRESS_ZONES;
 
 /// An object in the replica stores is closed at this size. It is smaller than elsewhere, because objects on their way
-/// to three stores at a time are in memory, and another node's disk takes no more than 64 MiB at once.
+/// to three stores at a time are in memory.
 pub const OBJECT_BYTES: u64 = 16 << 20;
 /// Objects on their way to one store at a time.
 const UPLOADS_PER_ZONE: usize = 2;
