@@ -253,6 +253,20 @@ bugs! {
     RelocatedOnlyCopy => "relocated-only-copy",
     /// The recorded location of a zone overrides the `express` setting.
     LocationIgnored => "location-ignored",
+    /// A forced recovery fences the lost nodes, in the store and in the metadata.
+    RecoveryUnfenced => "recovery-unfenced",
+    /// A running node that misses a member looks for the fence of a forced recovery.
+    FenceUnwatched => "fence-unwatched",
+    /// After a forced recovery, channels continue beyond every epoch in the stores.
+    RecoveryEpochsReused => "recovery-epochs-reused",
+    /// A forced recovery reads the chunks of epochs that the survivor does not know.
+    RecoveryEpochsUnread => "recovery-epochs-unread",
+    /// A forced recovery uses the segment objects that the survivor does not know.
+    RecoveryFlushesUnread => "recovery-flushes-unread",
+    /// A forced recovery keeps the log entries that the survivor does not know to be committed.
+    RecoveryTailDropped => "recovery-tail-dropped",
+    /// A forced recovery ignores the chunks behind a seal.
+    RecoveryPastSeal => "recovery-past-seal",
 }
 
 /// Whether the rule is broken in this process. Never, without the feature `bugs`.

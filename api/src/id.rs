@@ -104,6 +104,8 @@ random_id! {
 impl Incarnation {
     /// The id of no start.
     pub const NONE: Self = Self(0);
+    /// Recorded for a node that a forced recovery has removed. No data directory knows it.
+    pub const FENCED: Self = Self(u128::MAX);
 }
 
 random_id! {

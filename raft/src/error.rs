@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::identity::Fenced;
 use crate::refused::Refused;
 use crate::version::TooNew;
 
@@ -64,6 +65,12 @@ pub enum MetaError {
     Unusable(Arc<str>),
     #[error(transparent)]
     Store(#[from] StoreError),
+}
+
+impl From<Fenced> for MetaError {
+    fn from(fenced: Fenced) -> Self {
+        Self::Unusable(fenced.to_string().into())
+    }
 }
 
 impl MetaError {

@@ -101,6 +101,23 @@ pub struct Introduction {
     pub incarnation: Option<Incarnation>,
 }
 
+impl Introduction {
+    /// Whether it says that a forced recovery has removed this member.
+    pub fn fences(&self, member: &Identity) -> bool {
+        let is_fence =
+            |known: &Known| known.node == member.node && known.incarnation == Some(Incarnation::FENCED);
+        self.identity.cluster == member.cluster && self.known.iter().any(is_fence)
+    }
+}
+
+/// A forced recovery has removed this node from its cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "node {0} was removed by `millrace recover`, and the cluster has continued without it: add this machine \
+     again with a new node ID and an empty data directory"
+)]
+pub struct Fenced(pub NodeId);
+
 /// What a member knows about another member's past.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Known {

@@ -34,6 +34,7 @@ use millrace_copy::CopyArgs;
 use millrace_server::admin;
 use millrace_server::admin::args::ClusterArgs;
 use millrace_server::admin::backup::args::BackupArgs;
+use millrace_server::admin::recover::RecoverArgs;
 use millrace_server::admin::restore::RestoreArgs;
 use millrace_server::admin::storage::args::StorageArgs;
 use millrace_server::admin::token::args::TokenArgs;
@@ -86,6 +87,7 @@ enum Command {
     Storage(Box<StorageArgs>),
     Backup(Box<BackupArgs>),
     Restore(Box<RestoreArgs>),
+    Recover(Box<RecoverArgs>),
     Token(Box<TokenArgs>),
     Usage(Box<UsageArgs>),
     Top(Box<TopArgs>),
@@ -143,6 +145,7 @@ fn run(cli: Cli) -> ExitCode {
             Err(error) => Err(error),
         },
         Command::Restore(args) => run_restore(&args),
+        Command::Recover(args) => run_recover(&args),
         Command::Token(args) => run_operator(admin::token::run(*args, Env::system())),
         Command::Usage(args) => run_operator(admin::usage::run(*args, Env::system())),
         Command::Top(args) => match run_operator(admin::top::run(*args, Env::system())) {
@@ -208,6 +211,12 @@ fn run_restore(args: &RestoreArgs) -> anyhow::Result<()> {
     let settings = server::with_file(&args.settings, args.config.as_deref())?;
     let config = serve::resolve(settings, serve::Mode::Server)?;
     run_operator(admin::restore::run(args, &config, Env::system()))
+}
+
+fn run_recover(args: &RecoverArgs) -> anyhow::Result<()> {
+    let settings = server::with_file(&args.settings, args.config.as_deref())?;
+    let config = serve::resolve(settings, serve::Mode::Server)?;
+    run_operator(admin::recover::run(args, config, serve::surroundings()))
 }
 
 fn run_operator<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {

@@ -20,6 +20,8 @@ use millrace_api::id::{Incarnation, NodeId};
 use crate::zone::StoreError;
 
 pub const CLAIM_MAGIC: [u8; 8] = *b"MRCLAIM\0";
+pub const CLAIMS_PREFIX: &str = "claims/";
+const FENCE_NUMBER: u64 = 1 << 62;
 const CLAIM_LEN: usize = 48;
 const VERSION: u16 = 1;
 const CRC_AT: usize = 44;
@@ -35,9 +37,24 @@ pub struct Claim {
 }
 
 impl Claim {
+    /// The claim that a forced recovery makes for a lost node. It is higher than any other, and no directory knows it.
+    pub fn fence(node: NodeId) -> Self {
+        Self {
+            node,
+            number: FENCE_NUMBER,
+            incarnation: Incarnation::FENCED,
+        }
+    }
+
+    /// The node in the key of a claim.
+    pub fn node_of(key: &str) -> Option<NodeId> {
+        let (node, _) = key.strip_prefix(CLAIMS_PREFIX)?.split_once('/')?;
+        u64::from_str_radix(node, 16).ok().map(NodeId)
+    }
+
     /// The directory of a node's claims, which sort by their numbers.
     pub fn prefix(node: NodeId) -> String {
-        format!("claims/{:016x}/", node.0)
+        format!("{CLAIMS_PREFIX}{:016x}/", node.0)
     }
 
     pub fn key(&self) -> String {
@@ -95,6 +112,9 @@ mod tests {
     #[test]
     fn a_claim_keeps_its_key_and_its_bytes() {
         assert_eq!(CLAIM.key(), "claims/0000000000000001/0000000000000203");
+        let fence = Claim::fence(NodeId(1)).key();
+        assert_eq!(fence, "claims/0000000000000001/4000000000000000");
+        assert_eq!(Claim::node_of(&fence), Some(NodeId(1)));
         let expected =
             "4d52434c41494d00010000000000000000000001000000000000020300000000000000000000000000000405";
         let bytes = CLAIM.encode();

@@ -16,6 +16,8 @@
 //! | `tokens` | access tokens |
 //! | `quotas` | the counts behind limits on tokens, basins and streams |
 //! | `usage` | what was used, for bills |
+//!
+//! [`rewrite`] has no commands: it has the changes that a forced recovery makes outside the log.
 
 mod basin;
 mod cell;
@@ -29,6 +31,7 @@ mod objects;
 mod placement;
 mod purge;
 mod quotas;
+pub mod rewrite;
 mod seal;
 mod security;
 mod segments;

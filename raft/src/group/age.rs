@@ -15,11 +15,13 @@ use std::time::Duration;
 use futures::future::join_all;
 use millrace_api::id::NodeId;
 
+use super::Meta;
 use crate::codec::forward;
 use crate::error::MetaError;
-use crate::identity::{Identity, Introduction};
+use crate::identity::{Fenced, Identity, Introduction};
 use crate::network::{Call, Peer, Transport};
 use crate::store::incarnations::Incarnations;
+use crate::store::machine::Machine;
 
 /// Time for the other members to answer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -36,27 +38,21 @@ pub struct Own<'a> {
 ///
 /// # Errors
 ///
-/// [`MetaError::Unusable`] if one of them knows more about this member than its directory does.
+/// [`MetaError::Unusable`] if one of them knows more about this member than its directory does, or says that
+/// a forced recovery has removed it.
 pub async fn check(
     own: Own<'_>,
     members: impl Iterator<Item = (NodeId, String)>,
     transport: Arc<dyn Transport>,
+    machine: &Machine,
 ) -> Result<(), MetaError> {
     let node = own.identity.node;
-    let others = members.filter(|(id, _)| *id != node);
-    let asked = others.map(|(node, address)| {
-        let peer = Peer {
-            node,
-            address,
-            directory: None,
-        };
-        let transport = &transport;
-        async move {
-            let answer = transport.call(&peer, Call::Identify, Vec::new(), ASK_TIMEOUT);
-            forward::decode_introduction(&answer.await.ok()?).ok()
-        }
-    });
-    for answer in join_all(asked).await.into_iter().flatten() {
+    let answers = ask(members.filter(|(id, _)| *id != node), &*transport).await;
+    if answers.iter().any(|answer| answer.fences(&own.identity)) {
+        machine.fence()?;
+        return Err(Fenced(node).into());
+    }
+    for answer in answers {
         if let Some(why) = objection(&own, &answer) {
             return Err(MetaError::Unusable(
                 format!(
@@ -69,6 +65,39 @@ pub async fn check(
         }
     }
     Ok(())
+}
+
+/// Asks these nodes at once who they are, whatever directory they have. Returns the answers that arrive in time.
+pub async fn ask(
+    nodes: impl Iterator<Item = (NodeId, String)>,
+    transport: &dyn Transport,
+) -> Vec<Introduction> {
+    let asked = nodes.map(|(node, address)| async move {
+        let peer = Peer {
+            node,
+            address,
+            directory: None,
+        };
+        let answer = transport.call(&peer, Call::Identify, Vec::new(), ASK_TIMEOUT);
+        forward::decode_introduction(&answer.await.ok()?).ok()
+    });
+    join_all(asked).await.into_iter().flatten().collect()
+}
+
+impl Meta {
+    /// Asks these members whether a forced recovery has removed this one. If so, its directory never opens again.
+    pub async fn is_fenced_by(&self, members: Vec<(NodeId, String)>) -> Result<bool, MetaError> {
+        let answers = ask(members.into_iter(), &*self.router()?.transport).await;
+        let is_fenced = answers.iter().any(|answer| answer.fences(&self.shared.identity));
+        if is_fenced {
+            let machine = self.shared.machine.clone();
+            // The node has to stop either way, and its next start asks again.
+            if let Err(error) = self.shared.blocking.run(move || machine.fence()).await {
+                tracing::warn!(%error, "failed to record that this node was fenced");
+            }
+        }
+        Ok(is_fenced)
+    }
 }
 
 /// Why this directory is an old copy, according to one answer; `None` if nothing speaks for it.

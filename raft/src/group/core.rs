@@ -197,7 +197,7 @@ async fn start(options: MetaOptions) -> Result<Parts, MetaError> {
         .nodes()
         .map(|(id, member)| (NodeId(*id), member.address.clone()))
         .collect();
-    age::check(own, members.into_iter(), options.transport.clone()).await?;
+    age::check(own, members.into_iter(), options.transport.clone(), &machine).await?;
     let (book, followed) = (Book::default(), Followed::start());
     let network = Network {
         transport: options.transport.clone(),

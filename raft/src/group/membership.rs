@@ -19,7 +19,7 @@ use crate::codec::forward;
 use crate::command::change::Change;
 use crate::command::outcome::Undone;
 use crate::error::MetaError;
-use crate::identity::{DirectoryId, Introduction, Member};
+use crate::identity::{DirectoryId, Fenced, Introduction, Member};
 use crate::network::{Call, Peer, TransportError};
 use crate::record::MemberNode;
 use crate::refused::Refused;
@@ -199,6 +199,9 @@ impl Meta {
             && known.address == address
         {
             return Ok(());
+        }
+        if self.has_fenced(node) {
+            return Err(invalid(Fenced(node).to_string()));
         }
         let peer = Peer {
             node,

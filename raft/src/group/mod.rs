@@ -21,7 +21,7 @@
 //! - **Threads.** Consensus has its own (`runtime`), so that the load of requests cannot starve heartbeats. Every
 //!   method may be called from any runtime.
 
-mod age;
+pub(crate) mod age;
 mod batcher;
 mod core;
 mod formation;

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use millrace_api::id::NodeId;
+use millrace_api::id::{Incarnation, NodeId};
 use tokio::time::Instant;
 
 use super::Meta;
@@ -13,7 +13,7 @@ use crate::command::change::Change;
 use crate::command::outcome::Decided;
 use crate::command::outcome::Undone;
 use crate::error::MetaError;
-use crate::identity::{Caller, Introduction, Known};
+use crate::identity::{Caller, Fenced, Introduction, Known};
 use crate::network::{self, Call, IncomingSnapshot};
 use crate::refused::Refused;
 
@@ -143,6 +143,7 @@ impl Meta {
     /// Whether a caller may ask for this.
     ///
     /// - A member whose directory was replaced is refused: it lost the entries that it promised to keep.
+    /// - So is a node that a forced recovery has removed.
     /// - Only members may propose, read and change the membership.
     /// - The consensus itself also admits senders that this member does not know, because this member may be behind.
     ///   But a fresh member listens only to callers that name its directory. Others mean an earlier directory of the
@@ -169,6 +170,11 @@ impl Meta {
                 caller.node
             ))),
             Call::Append | Call::Vote | Call::PreVote | Call::TransferLeader
+                if known.is_none() && self.has_fenced(caller.node) =>
+            {
+                Err(refused(Fenced(caller.node).to_string()))
+            }
+            Call::Append | Call::Vote | Call::PreVote | Call::TransferLeader
                 if members.is_empty() && !caller.names_directory =>
             {
                 Err(refused(
@@ -178,6 +184,12 @@ impl Meta {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Whether a forced recovery has removed the node.
+    pub(super) fn has_fenced(&self, node: NodeId) -> bool {
+        let record = self.state().node(node).ok().flatten();
+        record.is_some_and(|record| record.incarnation == Incarnation::FENCED)
     }
 
     /// Who this member is.

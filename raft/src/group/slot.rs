@@ -27,6 +27,13 @@ impl std::fmt::Debug for MemberSlot {
 }
 
 impl MemberSlot {
+    /// For calls in the name of a member that does not run.
+    pub fn of_stopped(identity: Identity) -> Self {
+        let slot = Self::default();
+        slot.introduce(identity);
+        slot
+    }
+
     /// The slot of a member that has started.
     pub fn of(meta: &Meta) -> Self {
         let slot = Self::default();

@@ -17,7 +17,7 @@ use crate::record::{LogPosition, MemberNode, Members};
 use crate::state::table::ReadTable;
 use crate::state::txn::Txn;
 use crate::store::blocking::Blocking;
-use crate::store::dir::{MetaDir, Owner, names_in, remove_if_there, sync_parent};
+use crate::store::dir::{MetaDir, Owner, beside, names_in, remove_if_there, sync_parent};
 use crate::store::log::LogStore;
 use crate::store::machine::Machine;
 use crate::version::VERSION_MAX;
@@ -39,7 +39,7 @@ impl Draft {
             let why = format!("cannot write metadata to {}: it is not empty", dir.display());
             return Err(MetaError::Unusable(why.into()));
         }
-        let part = dir.with_extension("part");
+        let part = beside(dir, ".part");
         remove_if_there(&part)?;
         self.fill(&part, founder)?;
         std::fs::rename(&part, dir).map_err(|error| StoreError::io("move the metadata into place", error))?;

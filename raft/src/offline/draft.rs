@@ -10,7 +10,7 @@ use crate::error::{MetaError, StoreError};
 use crate::query::StateReader;
 use crate::state::keys::Family;
 use crate::state::kv::{Pair, Read};
-use crate::state::txn::Changes;
+use crate::state::txn::{Changes, Txn};
 use crate::store::cache;
 use crate::store::state::StateDb;
 
@@ -36,6 +36,14 @@ impl Draft {
 
     pub fn commit(&self, changes: Changes) -> Result<(), StoreError> {
         self.state.commit(changes)
+    }
+
+    /// Commits what `edit` writes, unless it fails.
+    pub fn edit<T>(&self, edit: impl FnOnce(&mut Txn<'_>) -> Result<T, StoreError>) -> Result<T, StoreError> {
+        let mut txn = Txn::new(self);
+        let result = edit(&mut txn)?;
+        self.commit(txn.into_changes())?;
+        Ok(result)
     }
 
     pub fn reader(&self) -> StateReader {

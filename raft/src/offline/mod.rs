@@ -8,8 +8,12 @@
 
 mod directory;
 mod draft;
+mod survivor;
+#[cfg(test)]
+mod tests;
 
 pub use self::directory::Founder;
 pub use self::draft::Draft;
+pub use self::survivor::Survivor;
 pub use crate::bucket::{Cursor, Section};
 pub use crate::store::state::Moment;

@@ -4,6 +4,7 @@
 //! lock            held by the process that uses the directory
 //! identity        whose directory it is, and which releases can use it
 //! lives           incarnations that were registered from this directory
+//! fenced          present once the node has learned that a forced recovery removed it
 //! log/            vote and log
 //! current         name of the state in use
 //! state-N/        a state; any but the current one is a left-over
@@ -17,13 +18,14 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use crate::error::{MetaError, StoreError};
-use crate::identity::Identity;
+use crate::identity::{Fenced, Identity};
 use crate::store::identity_file::IdentityFile;
 use crate::version::Version;
 
 pub use crate::store::identity_file::Owner;
 
 const LOCK: &str = "lock";
+const FENCED: &str = "fenced";
 const CURRENT: &str = "current";
 const STATE_PREFIX: &str = "state-";
 
@@ -38,10 +40,16 @@ pub struct MetaDir {
 impl MetaDir {
     /// Locks a directory, which must be fresh or belong to this node.
     pub fn open(path: &Path, owner: impl Into<Owner>) -> Result<Self, MetaError> {
+        finish_replacement(path)?;
         let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
         created.map_err(|error| StoreError::io("create data directory", error))?;
         let lock = lock(path)?;
         let identity = IdentityFile::open(path, owner.into())?;
+        if path.join(FENCED).exists() {
+            return Err(Fenced(identity.identity().node).into());
+        }
+        // Left by a forced recovery that was interrupted before it replaced this directory.
+        remove_if_there(&replacement(path))?;
         let dir = Self {
             path: path.to_owned(),
             identity,
@@ -72,6 +80,13 @@ impl MetaDir {
     /// [`StoreError::TooNew`] if this program does not know it either.
     pub fn raise(&self, version: Version) -> Result<(), StoreError> {
         self.identity.raise(version)
+    }
+
+    /// Makes every later [`MetaDir::open`] fail. Durable on `Ok`. Blocks.
+    pub fn fence(&self) -> Result<(), StoreError> {
+        let why = format!("{}\n", Fenced(self.identity().node));
+        write_durably(&self.path.join(FENCED), why.as_bytes())
+            .map_err(|error| StoreError::io("mark the data directory as fenced", error))
     }
 
     pub fn log(&self) -> PathBuf {
@@ -137,6 +152,29 @@ impl MetaDir {
             .filter(|name| state_number(name).is_some())
             .collect())
     }
+}
+
+/// The path with `suffix` added to its last component.
+pub fn beside(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.file_name().unwrap_or_default().to_owned();
+    name.push(suffix);
+    path.with_file_name(name)
+}
+
+/// Where a forced recovery puts the complete directory that replaces this one.
+pub fn replacement(path: &Path) -> PathBuf {
+    beside(path, ".recovered")
+}
+
+/// Moves the replacement into place if the original has already been moved aside.
+pub fn finish_replacement(path: &Path) -> Result<(), StoreError> {
+    let ready = replacement(path);
+    if path.exists() || !ready.exists() {
+        return Ok(());
+    }
+    std::fs::rename(ready, path)
+        .map_err(|error| StoreError::io("move the recovered metadata into place", error))?;
+    sync_parent(path)
 }
 
 fn state_number(name: &str) -> Option<u64> {

@@ -147,6 +147,16 @@ impl LogStore {
         self.inner.db.write(batch)
     }
 
+    /// All entries after this index.
+    pub(crate) fn entries_after(&self, index: u64) -> Result<Vec<Entry>, StoreError> {
+        self.entries(index + 1, u64::MAX, usize::MAX)
+    }
+
+    /// Index of the last entry that is known to be committed. After a crash it may be an earlier one.
+    pub(crate) fn committed_index(&self) -> Result<u64, StoreError> {
+        Ok(self.log_id(COMMITTED, "committed")?.map_or(0, |last| last.index))
+    }
+
     /// Makes a new log begin after an entry of this node that the state already has. Durable on `Ok`.
     pub(crate) fn begin_after(&self, last: LogId) -> Result<(), StoreError> {
         let vote = Vote::new(last.leader_id.term, last.leader_id.node_id);

@@ -122,6 +122,11 @@ impl Machine {
         self.dir.as_ref().ok_or_else(none)
     }
 
+    /// See [`MetaDir::fence`].
+    pub fn fence(&self) -> Result<(), StoreError> {
+        self.dir()?.fence()
+    }
+
     pub fn state(&self) -> Arc<StateDb> {
         self.current.read().clone()
     }

@@ -3,6 +3,7 @@
 pub mod backup;
 pub mod cluster;
 pub mod holds;
+pub mod recover;
 pub mod tasks;
 pub mod zones;
 

@@ -23,6 +23,7 @@ pub mod command;
 pub mod endpoint;
 pub mod inspect;
 pub(crate) mod progress;
+pub mod recover;
 mod render;
 pub mod restore;
 pub mod storage;

@@ -8,6 +8,7 @@ mod in_store;
 mod monitoring;
 mod operate;
 mod port;
+mod recover;
 mod start;
 mod storage;
 mod supervised;

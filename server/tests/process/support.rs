@@ -155,16 +155,21 @@ impl Process {
         }
     }
 
-    /// SIGTERM, then waits until it ends, at most [`EXIT_WITHIN`].
-    pub async fn terminate(mut self) -> Result<ExitStatus> {
+    async fn signal(&self, name: &str) -> Result<()> {
         let pid = self.child.id().context("it ended already")?;
         let status = Command::new("kill")
-            .args(["-TERM", &pid.to_string()])
+            .args([format!("-{name}"), pid.to_string()])
             .status()
             .await?;
         if !status.success() {
-            bail!("kill -TERM {pid}: {status}");
+            bail!("kill -{name} {pid}: {status}");
         }
+        Ok(())
+    }
+
+    /// SIGTERM, then waits until it ends, at most [`EXIT_WITHIN`].
+    pub async fn terminate(mut self) -> Result<ExitStatus> {
+        self.signal("TERM").await?;
         self.exit().await
     }
 }
@@ -185,6 +190,11 @@ impl Server {
     /// What this process printed so far.
     pub fn log_text(&self) -> String {
         self.process.log_text()
+    }
+
+    /// Sends a signal, such as `STOP`.
+    pub async fn signal(&self, name: &str) -> Result<()> {
+        self.process.signal(name).await
     }
 
     /// SIGKILL, then waits until it is gone.

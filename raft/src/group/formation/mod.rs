@@ -20,7 +20,7 @@ use super::core::failed;
 use super::options::Fresh;
 use super::{Meta, MetaOptions};
 use crate::error::MetaError;
-use crate::identity::{Introduction, PeerAddress};
+use crate::identity::{Fenced, Introduction, PeerAddress};
 use crate::network::Peer;
 use crate::record::MemberNode;
 
@@ -168,6 +168,9 @@ fn verdict(
         }
         if found.identity.cluster != own.identity.cluster {
             return unusable(format!("node {peer} belongs to another cluster"));
+        }
+        if found.fences(&own.identity) {
+            return Err(Fenced(node).into());
         }
         if found.initialized {
             let me = found.members.iter().find(|member| member.node == node);

@@ -638,28 +638,41 @@ async fn read_commands(
         let mut commands = Vec::new();
         for frame in frames {
             let stream = frame.header.stream;
-            let batch =
-                proto::ReadBatch::decode(frame.body()).map_err(|error| RecoveryError::Inconsistent {
-                    stream,
-                    what: format!(
-                        "chunk {} contains a frame that is not a valid batch: {error}",
-                        chunk.key()
-                    ),
-                })?;
-            for record in batch.records {
-                let headers = record
-                    .headers
-                    .iter()
-                    .map(|header| (&header.name[..], &header.value[..]));
-                // Only valid commands are ever stored.
-                if let Ok(Some(command)) = Command::of(headers, &record.body) {
-                    commands.push((stream, record.seq_num, command));
-                }
-            }
+            let found = commands_in(&frame).map_err(|error| RecoveryError::Inconsistent {
+                stream,
+                what: format!(
+                    "chunk {} contains a frame that is not a valid batch: {error}",
+                    chunk.key()
+                ),
+            })?;
+            commands.extend(
+                found
+                    .into_iter()
+                    .map(|(seq_num, command)| (stream, seq_num, command)),
+            );
         }
         Ok::<_, RecoveryError>(commands)
     });
     stream::iter(reads).buffered(COMMAND_READS).try_concat().await
+}
+
+/// The command records of a frame, with their sequence numbers.
+pub fn commands_in(frame: &Frame) -> Result<Vec<(SeqNum, Command)>, prost::DecodeError> {
+    let mut commands = Vec::new();
+    if !frame.header.flags.has_commands() {
+        return Ok(commands);
+    }
+    for record in proto::ReadBatch::decode(frame.body())?.records {
+        let headers = record
+            .headers
+            .iter()
+            .map(|header| (&header.name[..], &header.value[..]));
+        // Only valid commands are ever stored.
+        if let Ok(Some(command)) = Command::of(headers, &record.body) {
+            commands.push((record.seq_num, command));
+        }
+    }
+    Ok(commands)
 }
 
 #[cfg(test)]

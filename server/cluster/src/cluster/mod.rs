@@ -210,7 +210,8 @@ async fn wait_for_group(meta: &Meta) -> Result<(), MetaError> {
                 condition = NO_LEASE.name,
                 %error,
                 "this node cannot start without a quorum (a majority of the voters): start the other \
-                 voters, or fix the network between them"
+                 voters, or fix the network between them. If the majority is gone for good, see `millrace \
+                 recover --help`"
             );
             warned = true;
         }

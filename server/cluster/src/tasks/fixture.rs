@@ -302,6 +302,12 @@ impl Fixture {
         claims_apart(self.dir.path())
     }
 
+    /// Stops the metadata, which are under `meta` in the directory.
+    pub async fn stop(self) -> tempfile::TempDir {
+        self.cell.meta.shutdown().await;
+        self.dir
+    }
+
     /// Every key of the store.
     pub async fn keys(&self) -> Vec<String> {
         self.store.list("", None, usize::MAX).await.unwrap()

@@ -10,6 +10,7 @@ pub mod in_store;
 pub mod init_file;
 mod membership;
 mod port;
+pub mod recover;
 mod space;
 mod storage;
 mod upkeep;
@@ -27,7 +28,9 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, NodeId};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
+use millrace_raft::identity::Fenced;
 use millrace_raft::version::TooNew;
+use millrace_server_cluster::recover::fence;
 use millrace_wal::{LogSettings, Zone};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
@@ -217,6 +220,7 @@ impl Node {
             Some(path) => Some(lock_with_retry(path).await?.unless_restoring()?),
             None => None,
         };
+        recover::refuse_fenced(&config, &env).await?;
         let port = Port::open(&config, certificates.clients.clone(), &env).await?;
         let space = Space::new(&config.space());
         let monitor = Monitor::start(space.clone(), env.clone()).await;
@@ -359,6 +363,16 @@ impl Node {
         tasks.spawn(limits.run(stop.tasks.clone()));
         tasks.spawn(follow_version(meta.left_behind(), lifecycle.clone()));
         start_zones(&stores, &config, &basis, &mut tasks, &stop).await?;
+        if basis.in_cluster && !membership.is_frontend() {
+            if storage.claims.finds_fence().await {
+                return Err(ClaimError::from(Fenced(basis.node)).into());
+            }
+            tasks.spawn(fence::watch(
+                meta.clone(),
+                storage.claims.clone(),
+                channels.clone(),
+            ));
+        }
         if !membership.is_frontend() {
             // Whoever takes a channel over waits for it; the first to do so may be in a hurry. What comes of it is known there.
             let claims = storage.claims.clone();

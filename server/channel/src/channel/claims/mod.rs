@@ -17,13 +17,15 @@
 //! - Keeping every claim chunk would not do: a process that is refused has drawn an epoch, and its next start draws a
 //!   free one.
 //!
+//! A forced recovery leaves a [fence](Claim::fence) for each lost node. One store that has it is enough.
+//!
 //! Left out: two processes of which neither has deleted anything. They meet in the WAL ([`recovery`](super::recovery)).
 
 mod judge;
 #[cfg(test)]
 mod tests;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,6 +35,7 @@ use futures::stream::FuturesUnordered;
 use millrace_api::config::StorageClass;
 use millrace_api::id::{Incarnation, NodeId};
 use millrace_raft::error::StoreError as DirectoryError;
+use millrace_raft::identity::Fenced;
 use millrace_raft::store::incarnations::Incarnations;
 use millrace_wal::{Claim, Payload, ReadRange, StoreError, Wal, ZoneStore};
 use tokio::sync::{Mutex, watch};
@@ -49,6 +52,8 @@ const FILE: &str = "claims";
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the other replica stores are waited for once enough have answered.
 const PATIENCE: Duration = Duration::from_millis(500);
+/// How long a store is waited for when it is asked for a fence.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Before a store is asked again.
 const PAUSE: Duration = Duration::from_millis(200);
 /// Keys asked for in one listing.
@@ -63,8 +68,12 @@ pub enum ClaimError {
          recently used data directory, and delete this one"
     )]
     OldCopy(String),
+    #[error(transparent)]
+    Fenced(#[from] Fenced),
     #[error("failed to write this node's claim to the store: {0}")]
     Store(StoreError),
+    #[error("failed to read this node's claim from the store: {0}")]
+    Unread(StoreError),
     #[error("failed to record the claim in the data directory: {0}")]
     Directory(String),
 }
@@ -129,9 +138,12 @@ impl Claims {
     ///
     /// # Errors
     ///
-    /// [`ClaimError::OldCopy`] is for good: this process must write and delete nothing more.
+    /// [`ClaimError::OldCopy`] and [`ClaimError::Fenced`] are for good: this process must write and delete nothing more.
     pub async fn renew(&self, age: Duration) -> Result<(), ClaimError> {
         let Some(shared) = &self.shared else { return Ok(()) };
+        if let Some(error @ ClaimError::Fenced(_)) = shared.lost.borrow().clone() {
+            return Err(error);
+        }
         let asked = Instant::now();
         let is_enough = || {
             let begun = *shared.begun.borrow();
@@ -152,7 +164,7 @@ impl Claims {
                 Ok(())
             }
             Err(error) => {
-                if let ClaimError::OldCopy(_) = error {
+                if let ClaimError::OldCopy(_) | ClaimError::Fenced(_) = error {
                     shared.lost.send_replace(Some(error.clone()));
                 }
                 Err(error)
@@ -160,7 +172,23 @@ impl Claims {
         }
     }
 
-    /// Resolves when the directory has turned out to be an old copy.
+    /// Whether a store that answers at once has a fence for this node. Writes nothing.
+    pub async fn finds_fence(&self) -> bool {
+        let Some(shared) = &self.shared else { return false };
+        let Some(wal) = shared.wals.of_class(shared.class()) else {
+            return false;
+        };
+        has_fence(&wal.stores(), shared.node).await
+    }
+
+    /// This node is fenced: no claim counts any more, and [`Claims::lost`] resolves.
+    pub fn give_up(&self) {
+        if let Some(shared) = &self.shared {
+            shared.lost.send_replace(Some(Fenced(shared.node).into()));
+        }
+    }
+
+    /// Resolves when the directory has turned out to be an old copy, or the node to be fenced.
     pub async fn lost(&self) -> ClaimError {
         let Some(shared) = &self.shared else {
             return std::future::pending().await;
@@ -185,6 +213,7 @@ impl Shared {
             let looks = stores.iter().map(|store| look(&**store, self.node));
             let (seen, error) = gather(looks, quorum).await;
             let newest: Vec<_> = seen.iter().map(|seen| seen.newest).collect();
+            refuse_fenced(self.node, &newest)?;
             let known = self.incarnations(|_| Ok(())).await?;
             let number = match judge(&newest, stores.len(), quorum, |incarnation| {
                 known.knows(incarnation)
@@ -228,13 +257,17 @@ impl Shared {
         }
     }
 
-    /// The stores that decide: those that have the segments.
-    async fn wal(&self) -> Wal {
-        let class = if self.wals.has_standard() {
+    /// The class of the stores that decide: those that have the segments.
+    fn class(&self) -> StorageClass {
+        if self.wals.has_standard() {
             StorageClass::Standard
         } else {
             StorageClass::Express
-        };
+        }
+    }
+
+    async fn wal(&self) -> Wal {
+        let class = self.class();
         let mut changed = self.wals.changed();
         loop {
             if let Some(wal) = self.wals.of_class(class) {
@@ -256,6 +289,45 @@ impl Shared {
             Ok(incarnations)
         });
         changed.await
+    }
+}
+
+/// Whether one of these stores answers at once that it has a fence for the node.
+pub async fn has_fence(stores: &[Arc<dyn ZoneStore>], node: NodeId) -> bool {
+    let key = Claim::fence(node).key();
+    let reads = stores
+        .iter()
+        .map(|store| timeout(FENCE_TIMEOUT, store.get(&key, ReadRange::Full)));
+    let answers = join_all(reads).await;
+    answers.iter().any(|answer| matches!(answer, Ok(Ok(Some(_)))))
+}
+
+/// Checks the data directory of a stopped node against these stores, as its start would. Writes nothing. Blocks briefly.
+pub async fn check_stopped(
+    node: NodeId,
+    directory: &Path,
+    stores: &[Arc<dyn ZoneStore>],
+) -> Result<(), ClaimError> {
+    let mut newest = Vec::new();
+    for store in stores {
+        newest.push(look(&**store, node).await.map_err(ClaimError::Unread)?.newest);
+    }
+    refuse_fenced(node, &newest)?;
+    let known = Incarnations::open(directory.join(FILE))?;
+    let quorum = stores.len() / 2 + 1;
+    match judge(&newest, stores.len(), quorum, |incarnation| {
+        known.knows(incarnation)
+    }) {
+        Verdict::OldCopy => Err(ClaimError::OldCopy(directory.display().to_string())),
+        Verdict::Newest { .. } | Verdict::Unclear => Ok(()),
+    }
+}
+
+fn refuse_fenced(node: NodeId, newest: &[Option<Claim>]) -> Result<(), Fenced> {
+    if newest.contains(&Some(Claim::fence(node))) {
+        Err(Fenced(node))
+    } else {
+        Ok(())
     }
 }
 

@@ -56,7 +56,7 @@ impl Watch {
         };
         format!(
             "{why}; tail checks and reads near the tail are blocked until a quorum of voters is running \
-             and can reach this node"
+             and can reach this node. If the majority is gone for good, see `millrace recover --help`"
         )
     }
 

@@ -1,0 +1,179 @@
+//! The changes that a forced recovery makes to rows outside the log. They keep the invariants that commands keep, and
+//! write nothing that cluster version 1 does not know.
+
+use std::collections::BTreeSet;
+
+use millrace_api::config::StorageClass;
+use millrace_api::id::{ChannelId, ChunkSeq, Epoch, FlushSeq, Incarnation, NodeId, StreamId};
+use millrace_api::position::{SeqNum, StreamPosition};
+use millrace_api::segment::{RunPlace, SegmentObjectId};
+
+use super::objects::{At, release};
+use super::segments;
+use crate::error::StoreError;
+use crate::record::segment::{ChainRow, SegmentObjectRow, SegmentRow};
+use crate::record::{ChannelRow, Fencing, NodeRecord, Slot, StreamRecord};
+use crate::state::table::{
+    AppliedTable, ChannelStreamlets, Channels, Epochs, Nodes, ReadTable, SegmentObjects, Segments, Streams,
+};
+use crate::state::txn::Txn;
+
+/// Streams that [`close_streams`] closes at a time.
+const CLOSED_AT_A_TIME: usize = 1024;
+
+/// A run that becomes a segment. Its object has no row yet, or got it from another such run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NewSegment {
+    pub object: SegmentObjectId,
+    pub object_len: u64,
+    pub place: RunPlace,
+}
+
+/// What changes in a stream. The caller sees to it that the segments tile the stream afterwards.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StreamChange {
+    pub stream: StreamId,
+    /// The ends of the segments that go.
+    pub removed: Vec<SeqNum>,
+    pub added: Vec<NewSegment>,
+    pub fencing: Fencing,
+    pub trim: SeqNum,
+}
+
+/// The highest numbers that a channel is known to have used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ChannelEnd {
+    pub class: StorageClass,
+    pub epoch: Epoch,
+    pub flush_seq: FlushSeq,
+    pub merge_seq: FlushSeq,
+    pub pack_seq: FlushSeq,
+}
+
+pub fn change_stream(txn: &mut Txn<'_>, change: &StreamChange, now_ms: u64) -> Result<(), StoreError> {
+    let mut stream = stream(txn, change.stream)?;
+    let applied = txn.row::<AppliedTable>(&())?.unwrap_or_default();
+    let index = applied.last.unwrap_or_default().index;
+    for end in &change.removed {
+        let key = (stream.id, end - 1);
+        let Some(row) = txn.row::<Segments>(&key)?.and_then(ChainRow::into_segment) else {
+            let why = format_args!("no segment of stream {} ends at {end}", stream.id);
+            return Err(StoreError::corrupt("segments", why));
+        };
+        txn.remove::<Segments>(&key);
+        release(txn, row.object, row.place.bytes(), At { now_ms, index })?;
+    }
+    for new in &change.added {
+        add(txn, stream.id, new, now_ms)?;
+        if new.place.end_seq > stream.tail.seq_num {
+            stream.tail = StreamPosition::new(new.place.end_seq, new.place.last_timestamp);
+            stream.empty_since_ms = None;
+        }
+    }
+    segments::count(
+        txn,
+        &mut stream,
+        change.added.len() as u64,
+        change.removed.len() as u64,
+    )?;
+    stream.fencing = std::mem::take(&mut stream.fencing).merge(change.fencing.clone());
+    stream.trim = stream.trim.max(change.trim);
+    write_dormant(txn, stream, now_ms)
+}
+
+fn add(txn: &mut Txn<'_>, stream: StreamId, new: &NewSegment, now_ms: u64) -> Result<(), StoreError> {
+    let mut object = txn
+        .row::<SegmentObjects>(&new.object)?
+        .unwrap_or(SegmentObjectRow {
+            len: new.object_len,
+            live_runs: 0,
+            live_bytes: 0,
+            packed_runs: 0,
+            packed_bytes: 0,
+            committed_at_ms: now_ms,
+            death: None,
+        });
+    object.live_runs += 1;
+    object.live_bytes += new.place.bytes();
+    txn.write::<SegmentObjects>(&new.object, &object);
+    let row = SegmentRow {
+        object: new.object,
+        place: new.place,
+        appended_before_ms: now_ms,
+        marks: Vec::new(),
+    };
+    segments::write(txn, stream, row);
+    Ok(())
+}
+
+/// Closes some of the open streams at their flushed tails. Returns `false` when none was left.
+pub fn close_streams(txn: &mut Txn<'_>, now_ms: u64) -> Result<bool, StoreError> {
+    let open = txn.rows::<ChannelStreamlets>(&[], None, CLOSED_AT_A_TIME)?;
+    for (key, _) in &open {
+        let stream = stream(txn, key.1)?;
+        txn.remove::<ChannelStreamlets>(key);
+        write_dormant(txn, stream, now_ms)?;
+    }
+    Ok(!open.is_empty())
+}
+
+fn write_dormant(txn: &mut Txn<'_>, mut stream: StreamRecord, now_ms: u64) -> Result<(), StoreError> {
+    if let Some(open) = stream.open.take() {
+        stream.last_closed = open.streamlet;
+        txn.remove::<ChannelStreamlets>(&(open.channel, stream.id));
+    }
+    // Segments do not say which writer sent a batch.
+    stream.forgotten = stream.tail.seq_num;
+    segments::note_empty(&mut stream, now_ms);
+    txn.write::<Streams>(&stream.id, &stream);
+    segments::note_trimmed(txn, &stream)
+}
+
+fn stream(txn: &Txn<'_>, id: StreamId) -> Result<StreamRecord, StoreError> {
+    let missing = || StoreError::corrupt("streams", format_args!("stream {id} is missing"));
+    txn.row::<Streams>(&id)?.ok_or_else(missing)
+}
+
+/// Creates or rewrites a channel so that it has no owner and no history, and continues after `end`.
+pub fn restart_channel(txn: &mut Txn<'_>, channel: ChannelId, end: &ChannelEnd) -> Result<(), StoreError> {
+    for (key, _) in txn.rows::<Epochs>(&channel.0.to_be_bytes(), None, usize::MAX)? {
+        txn.remove::<Epochs>(&key);
+    }
+    let row = ChannelRow {
+        class: end.class,
+        owner: None,
+        epoch: end.epoch,
+        sealed_through: end.epoch,
+        checkpoint: Slot {
+            epoch: Epoch(end.epoch.0 + 1),
+            slot: ChunkSeq(0),
+        },
+        flush_seq: end.flush_seq,
+        merge_seq: end.merge_seq,
+        pack_seq: end.pack_seq,
+    };
+    txn.write::<Channels>(&channel, &row);
+    Ok(())
+}
+
+/// Ends every registration, and gives the lost nodes one that none of their directories knows.
+pub fn fence_nodes(txn: &mut Txn<'_>, lost: &BTreeSet<NodeId>, now_ms: u64) -> Result<(), StoreError> {
+    for (node, mut record) in txn.rows::<Nodes>(&[], None, usize::MAX)? {
+        record.expired = true;
+        txn.write::<Nodes>(&node, &record);
+    }
+    for node in lost {
+        let record = NodeRecord {
+            node: *node,
+            incarnation: Incarnation::FENCED,
+            zone: String::new(),
+            address: String::new(),
+            registered_at_ms: now_ms,
+            expired: true,
+            former: Vec::new(),
+            frontend: false,
+        };
+        txn.write::<Nodes>(node, &record);
+    }
+    Ok(())
+}

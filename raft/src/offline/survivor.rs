@@ -1,0 +1,179 @@
+//! The metadata of a stopped member whose group has lost its majority.
+//!
+//! Entries that the member has, but does not know to be committed, are applied too: the leader may have answered them
+//! once this member had them. If the group overwrote them instead, their callers were told that the outcome is unknown.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use millrace_api::bug::{Bug, planted};
+use millrace_api::id::{BasinId, NodeId};
+use openraft::EntryPayload;
+
+use super::directory::Founder;
+use super::draft::{Draft, copy_rows};
+use crate::codec::log::position_of;
+use crate::command::Command;
+use crate::error::{MetaError, StoreError};
+use crate::group::age;
+use crate::identity::{Identity, Introduction};
+use crate::network::Transport;
+use crate::query::{ChannelRecord, View};
+use crate::record::{Applied, LogPosition, Members};
+use crate::state::table::AppliedTable;
+use crate::store::blocking::Blocking;
+use crate::store::cache;
+use crate::store::dir::{MetaDir, beside, finish_replacement, remove_if_there, replacement, sync_parent};
+use crate::store::log::LogStore;
+use crate::store::machine::Machine;
+use crate::types::Entry;
+use crate::version::VERSION_MAX;
+
+pub struct Survivor {
+    pub identity: Identity,
+    /// A copy of the rows, with every entry of the log applied.
+    pub draft: Draft,
+    /// According to the last entry.
+    pub members: Members,
+    pub last: LogPosition,
+    /// Index of the last entry that is known to be committed.
+    pub committed: u64,
+    /// The channels as of that entry.
+    pub committed_channels: Vec<ChannelRecord>,
+    /// The basins that were being deleted as of that entry.
+    pub committed_deletions: Vec<BasinId>,
+    dir: PathBuf,
+    // Declared after the draft, whose directory it removes.
+    _scratch: Scratch,
+}
+
+struct Scratch(PathBuf);
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        if let Err(error) = remove_if_there(&self.0) {
+            tracing::warn!(path = %self.0.display(), %error, "failed to remove a copy of the metadata");
+        }
+    }
+}
+
+impl Survivor {
+    /// Reads the metadata directory of `node`. Its vote, log and rows stay as they are. The caller keeps other processes
+    /// away from it. Blocks.
+    pub fn open(dir: &Path, node: NodeId) -> Result<Self, MetaError> {
+        finish_replacement(dir)?;
+        if !dir.exists() {
+            let why = format!("there is no metadata in {}: check --data-dir", dir.display());
+            return Err(MetaError::Unusable(why.into()));
+        }
+        let opened = MetaDir::open(dir, node)?;
+        let identity = opened.identity();
+        let log = LogStore::open(&opened.log(), Blocking::Inline)?;
+        let original = Machine::open(opened, Blocking::Inline, None)?;
+        finish_install(&original)?;
+
+        let scratch = Scratch(beside(dir, ".draft"));
+        let copy = Machine::without_directory(cache::open(Some(&scratch.0))?, VERSION_MAX, None)?;
+        let state = copy.state();
+        copy_rows(&*original.state(), &state)?;
+        let mut entries = continuation(&log, state.applied()?.last.unwrap_or_default())?;
+        let known = log.committed_index()?;
+        let unconfirmed = entries.split_off(entries.partition_point(|entry| entry.log_id.index <= known));
+        copy.apply_all(&entries)?;
+        let committed = state.applied()?.last.unwrap_or_default().index;
+        let committed_channels = View::new(&*state).channels()?;
+        let deleting = View::new(&*state).deleting_basins()?;
+        if !planted(Bug::RecoveryTailDropped) {
+            let unconfirmed: Vec<Entry> = unconfirmed.into_iter().map(without_rearranging).collect();
+            copy.apply_all(&unconfirmed)?;
+        }
+        let applied = state.applied()?;
+        Ok(Self {
+            identity,
+            draft: Draft { state },
+            members: applied.membership,
+            last: applied.last.unwrap_or_default(),
+            committed,
+            committed_channels,
+            committed_deletions: deleting.iter().map(|it| it.basin.id).collect(),
+            dir: dir.to_owned(),
+            _scratch: scratch,
+        })
+    }
+
+    /// The answers of the other members that are running.
+    pub async fn ask_members(&self, transport: &dyn Transport) -> Vec<Introduction> {
+        let members = self.members.nodes.iter();
+        let others: Vec<_> = members
+            .map(|(node, member)| (NodeId(*node), member.address.clone()))
+            .filter(|(node, _)| *node != self.identity.node)
+            .collect();
+        age::ask(others.into_iter(), transport).await
+    }
+
+    /// Replaces the directory by one with the rows of the draft, whose log continues after `index` at least. Returns the
+    /// path of the original, which ends in `suffix`. After a crash the next open finds the original or the new one. Blocks.
+    pub fn replace(self, founder: &Founder, index: u64, suffix: &str) -> Result<PathBuf, MetaError> {
+        let applied = Applied {
+            last: Some(LogPosition {
+                index: index.max(self.last.index),
+                ..self.last
+            }),
+            ..Applied::default()
+        };
+        self.draft.edit(|txn| {
+            txn.write::<AppliedTable>(&(), &applied);
+            Ok(())
+        })?;
+        self.draft.write_directory(&replacement(&self.dir), founder)?;
+        let aside = beside(&self.dir, suffix);
+        std::fs::rename(&self.dir, &aside)
+            .map_err(|error| StoreError::io("move the original metadata aside", error))?;
+        sync_parent(&aside)?;
+        finish_replacement(&self.dir)?;
+        Ok(aside)
+    }
+}
+
+/// Installs a snapshot that had arrived just before a crash, as the member's next start would.
+fn finish_install(machine: &Arc<Machine>) -> Result<(), StoreError> {
+    let applied = machine.state().applied()?.last;
+    match machine.newest().filter(|snapshot| snapshot.last() > applied) {
+        Some(snapshot) => {
+            let meta = snapshot
+                .meta()
+                .map_err(|error| error.in_store("snapshot manifest"))?;
+            machine.install(&meta, &snapshot)
+        }
+        None => Ok(()),
+    }
+}
+
+/// The entries of the log that follow `applied`.
+fn continuation(log: &LogStore, applied: LogPosition) -> Result<Vec<Entry>, StoreError> {
+    let entries = log.entries_after(applied.index)?;
+    match entries.first().map(|first| position_of(&first.log_id)) {
+        // A snapshot has replaced this log, which was not truncated before the crash.
+        Some(first) if first < applied => Ok(Vec::new()),
+        Some(first) if first.index != applied.index + 1 => Err(StoreError::corrupt(
+            "log",
+            format_args!(
+                "it begins at entry {}, but the state ends at {}",
+                first.index, applied.index
+            ),
+        )),
+        _ => Ok(entries),
+    }
+}
+
+/// Leaves out a compaction or a manifest. If the group overwrote the entry, the new object may have been swept, and
+/// applying it would release the only copy. If it was committed, the recovery finds the object in the store.
+fn without_rearranging(mut entry: Entry) -> Entry {
+    // The leader's checksum would not match once an entry is left out.
+    if let EntryPayload::Normal(Command::CommitMerge(_) | Command::PackChain(_) | Command::CheckState(_)) =
+        entry.payload
+    {
+        entry.payload = EntryPayload::Blank;
+    }
+    entry
+}

@@ -1,0 +1,184 @@
+use std::path::Path;
+use std::sync::Arc;
+
+use millrace_api::config::BasinConfig;
+use millrace_api::id::{NodeId, StreamId};
+use millrace_wal::MemoryStore;
+use openraft::EntryPayload;
+
+use super::draft::copy_rows;
+use super::*;
+use crate::bucket::{Clock, StoreLog, Thresholds};
+use crate::codec::log::log_id_at;
+use crate::group::{Blocking, Log, Meta, MetaOptions, StandaloneOptions};
+use crate::identity::DirectoryId;
+use crate::record::LogPosition;
+use crate::store::dir::{MetaDir, replacement};
+use crate::store::log::LogStore;
+use crate::tests::harness::{create_basin, create_stream};
+use crate::types::Entry;
+
+const NODE: NodeId = NodeId(3);
+
+fn founder() -> Founder {
+    Founder {
+        node: NODE,
+        cluster: None,
+        directory: Some(DirectoryId(7)),
+        address: "here:1".into(),
+    }
+}
+
+async fn open(dir: &Path) -> Meta {
+    Meta::open(MetaOptions::new(dir, NODE)).await.unwrap()
+}
+
+/// A group of one with stream 1.
+async fn used(dir: &Path) -> Meta {
+    let meta = open(dir).await;
+    meta.propose(create_basin(BasinConfig::default())).await.unwrap();
+    meta.propose(create_stream("one", 1)).await.unwrap();
+    meta
+}
+
+async fn stop(meta: Meta) {
+    meta.shutdown().await;
+}
+
+fn has(meta: &Meta, stream: u128) -> bool {
+    meta.state().stream_by_id(StreamId(stream)).unwrap().is_some()
+}
+
+/// The rows with stream 1, of a moment after which stream 2 was created.
+async fn draft(dir: &Path) -> Draft {
+    let meta = used(dir).await;
+    let draft = Draft::in_memory().unwrap();
+    {
+        let reader = meta.state();
+        let moment = reader.moment();
+        meta.propose(create_stream("two", 2)).await.unwrap();
+        copy_rows(&moment, &draft.state).unwrap();
+    }
+    stop(meta).await;
+    draft
+}
+
+#[tokio::test]
+async fn the_rows_of_a_moment_become_a_group_of_one_whose_log_continues() {
+    let root = tempfile::tempdir().unwrap();
+    let (draft, dir) = (draft(&root.path().join("old")).await, root.path().join("new"));
+    draft.write_directory(&dir, &founder()).unwrap();
+    let refused = draft.write_directory(&dir, &founder()).unwrap_err();
+    assert!(refused.to_string().contains("not empty"), "{refused}");
+
+    let meta = open(&dir).await;
+    assert!(has(&meta, 1) && !has(&meta, 2));
+    assert!(meta.applied_index() > draft.reader().applied_index().unwrap());
+    assert_eq!(meta.members()[0].directory, Some(DirectoryId(7)));
+    meta.propose(create_stream("three", 3)).await.unwrap();
+    stop(meta).await;
+    let meta = open(&dir).await;
+    assert!(has(&meta, 1) && has(&meta, 3));
+    stop(meta).await;
+}
+
+struct Still;
+
+impl Clock for Still {
+    fn boot(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
+
+    fn now_ms(&self) -> u64 {
+        0
+    }
+}
+
+#[tokio::test]
+async fn rows_become_the_log_of_a_store_that_has_none() {
+    let root = tempfile::tempdir().unwrap();
+    let (draft, store) = (
+        draft(&root.path().join("old")).await,
+        Arc::new(MemoryStore::new()),
+    );
+    draft.write_to_store(store.clone(), 1).await.unwrap();
+    let refused = draft.write_to_store(store.clone(), 2).await.unwrap_err();
+    assert!(
+        refused.to_string().contains("already holds metadata"),
+        "{refused}"
+    );
+
+    let log = Log::Store(StoreLog {
+        store: store.clone(),
+        clock: Arc::new(Still),
+        process: 3,
+        thresholds: Thresholds::default(),
+    });
+    let meta = Meta::open_standalone(StandaloneOptions::new(NODE, log))
+        .await
+        .unwrap();
+    meta.propose(create_stream("three", 3)).await.unwrap();
+    stop(meta).await;
+    let options = StandaloneOptions::new(NODE, Log::ReadOnly(store));
+    let meta = Meta::open_standalone(options).await.unwrap();
+    assert!(has(&meta, 1) && !has(&meta, 2) && has(&meta, 3));
+    stop(meta).await;
+}
+
+#[tokio::test]
+async fn a_survivor_keeps_entries_that_it_does_not_know_to_be_committed() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("meta");
+    stop(used(&dir).await).await;
+    let last = Survivor::open(&dir, NODE).unwrap().last;
+    let entry = Entry {
+        log_id: log_id_at(LogPosition {
+            index: last.index + 1,
+            ..last
+        }),
+        payload: EntryPayload::Normal(create_stream("two", 2).into()),
+    };
+    let log = LogStore::open(&dir.join("log"), Blocking::Inline).unwrap();
+    log.append_unsynced([entry]).unwrap();
+    drop(log);
+
+    let survivor = Survivor::open(&dir, NODE).unwrap();
+    assert_eq!(
+        (survivor.committed, survivor.last.index),
+        (last.index, last.index + 1)
+    );
+    let original = survivor.replace(&founder(), 1000, "-before").unwrap();
+    let meta = open(&dir).await;
+    assert!(has(&meta, 1) && has(&meta, 2));
+    assert!(meta.applied_index() > 1000);
+    stop(meta).await;
+    assert_eq!(Survivor::open(&original, NODE).unwrap().committed, last.index);
+}
+
+#[tokio::test]
+async fn an_interrupted_replacement_leaves_the_original_or_the_new_directory() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("meta");
+    let draft = draft(&dir).await;
+    draft.write_directory(&replacement(&dir), &founder()).unwrap();
+    let meta = open(&dir).await;
+    assert!(has(&meta, 2) && !replacement(&dir).exists());
+    stop(meta).await;
+
+    draft.write_directory(&replacement(&dir), &founder()).unwrap();
+    std::fs::rename(&dir, root.path().join("aside")).unwrap();
+    let meta = open(&dir).await;
+    assert!(has(&meta, 1) && !has(&meta, 2));
+    stop(meta).await;
+}
+
+#[test]
+fn a_fenced_directory_never_opens_again() {
+    let root = tempfile::tempdir().unwrap();
+    MetaDir::open(root.path(), NODE).unwrap().fence().unwrap();
+    let refused = MetaDir::open(root.path(), NODE).unwrap_err();
+    assert!(
+        refused.to_string().contains("was removed by `millrace recover`"),
+        "{refused}"
+    );
+}

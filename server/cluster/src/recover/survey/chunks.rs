@@ -1,0 +1,225 @@
+//! Reads the chunks from the committed checkpoints on, also those of epochs and channels that the survivor does not know.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use millrace_api::bug::{Bug, planted};
+use millrace_api::config::StorageClass;
+use millrace_api::id::{ChannelId, ChunkSeq, Epoch};
+use millrace_raft::offline::Survivor;
+use millrace_wal::format::decode_chunk;
+use millrace_wal::{ChunkId, DecodedChunk, Frame, FrameHeader, FrameKind, StoreError};
+
+use super::{Commands, Survey, commands};
+use crate::recover::stores::{Content, Copies, read};
+use crate::recover::{Loss, RecoverError, fence};
+use crate::zones::EXPRESS_QUORUM;
+
+/// Slots that are read at a time.
+const READS: usize = 16;
+
+/// A frame of records, without its body.
+pub struct Batch {
+    pub header: FrameHeader,
+    pub commands: Commands,
+    pub source: Source,
+    /// It lies behind a write that never finished, so it was not acknowledged.
+    pub is_in_doubt: bool,
+    /// Its epoch may have been sealed before it, in stores that cannot be read.
+    pub may_be_late: bool,
+}
+
+pub enum Source {
+    /// The frame at this index of the chunk.
+    Chunk(StorageClass, ChunkId, usize),
+    Metadata(Box<Frame>),
+}
+
+/// What may count of one epoch.
+pub struct Extent {
+    pub channel: ChannelId,
+    pub epoch: Epoch,
+    pub start: u64,
+    /// The committed end, if there is one.
+    pub end: Option<u64>,
+    pub is_known: bool,
+    /// The slots with an object, in order, including those before `start`.
+    pub slots: Vec<u64>,
+}
+
+enum Slot {
+    Chunk {
+        chunk: DecodedChunk,
+        stores: usize,
+        has_seal: bool,
+    },
+    Seal,
+    Damaged,
+    Empty,
+}
+
+impl Extent {
+    pub fn id(&self, slot: u64) -> ChunkId {
+        ChunkId::new(self.channel, self.epoch, ChunkSeq(slot))
+    }
+}
+
+/// The epochs of a class that may hold unflushed records, in order of channel and epoch.
+pub fn extents(survivor: &Survivor, class: StorageClass, listed: &BTreeSet<ChunkId>) -> Vec<Extent> {
+    let mut extents = BTreeMap::new();
+    let mut first_epochs = BTreeMap::new();
+    let unknown = |channel, epoch| Extent {
+        channel,
+        epoch,
+        start: 0,
+        end: None,
+        is_known: false,
+        slots: Vec::new(),
+    };
+    for known in survivor
+        .committed_channels
+        .iter()
+        .filter(|known| known.class == class)
+    {
+        let checkpoint = known.checkpoint;
+        first_epochs.insert(known.channel, checkpoint.epoch);
+        for (epoch, state) in &known.epochs {
+            let extent = Extent {
+                start: if *epoch == checkpoint.epoch {
+                    checkpoint.slot.0
+                } else {
+                    0
+                },
+                end: state.seal.map(|seal| seal.end.0),
+                is_known: true,
+                ..unknown(known.channel, *epoch)
+            };
+            extents.insert((known.channel, *epoch), extent);
+        }
+    }
+    for id in listed {
+        if first_epochs
+            .get(&id.channel)
+            .is_none_or(|first| id.epoch >= *first)
+        {
+            let entry = extents.entry((id.channel, id.epoch));
+            let extent = entry.or_insert_with(|| unknown(id.channel, id.epoch));
+            extent.slots.push(id.slot.0);
+        }
+    }
+    extents.into_values().collect()
+}
+
+impl Survey {
+    /// Adds the batches of an epoch, up to its seal. Returns `false` if chunks that were durable are missing.
+    pub(super) async fn read_epoch(
+        &mut self,
+        copies: &Copies,
+        class: StorageClass,
+        extent: &Extent,
+        window: u64,
+    ) -> Result<bool, RecoverError> {
+        if !extent.is_known && planted(Bug::RecoveryEpochsUnread) {
+            return Ok(true);
+        }
+        let counts = |slot: &u64| *slot >= extent.start && extent.end.is_none_or(|end| *slot < end);
+        let slots: Vec<u64> = extent.slots.iter().copied().filter(counts).collect();
+        let mut reads = stream::iter(slots)
+            .map(|slot| read_slot(copies, extent.id(slot)))
+            .buffered(READS);
+        let (mut chunks, mut stores_max) = (Vec::new(), 0);
+        let mut late_from = if copies.is_complete { u64::MAX } else { 0 };
+        while let Some((id, slot)) = reads.try_next().await? {
+            match slot {
+                Slot::Chunk {
+                    chunk,
+                    stores,
+                    has_seal,
+                } => {
+                    if has_seal {
+                        late_from = late_from.min(id.slot.0);
+                    }
+                    stores_max = stores_max.max(stores);
+                    chunks.push((id.slot.0, batches(class, &chunk)?));
+                }
+                // What a former owner wrote behind it was never acknowledged, and its numbers may have been reused.
+                Slot::Seal if extent.end.is_none() && !planted(Bug::RecoveryPastSeal) => break,
+                Slot::Damaged => self.losses.push(Loss::Damaged { key: id.key() }),
+                Slot::Seal | Slot::Empty => {}
+            }
+        }
+        self.may_lack_a_zone |= !extent.is_known && copies.stores.len() == EXPRESS_QUORUM && stores_max == 1;
+        let last = chunks.last().map_or(0, |(slot, _)| *slot);
+        let mut has_earlier = extent.slots.first().is_some_and(|first| *first < extent.start);
+        let (mut next, mut is_whole, mut is_in_doubt) = (extent.start, true, false);
+        for (slot, batches) in chunks {
+            if slot > next {
+                // Deletions take the oldest chunks. A gap near the end is a write that was in flight.
+                if extent.end.is_none() && has_earlier && last - next < window {
+                    is_in_doubt = copies.is_complete;
+                } else {
+                    is_whole = false;
+                }
+            }
+            (next, has_earlier) = (slot + 1, true);
+            let may_be_late = extent.end.is_none() && slot >= late_from;
+            for batch in batches {
+                let found = self.streams.entry(batch.header.stream).or_default();
+                found.batches.push(Batch {
+                    is_in_doubt,
+                    may_be_late,
+                    ..batch
+                });
+            }
+        }
+        Ok(is_whole && extent.end.is_none_or(|end| next >= end))
+    }
+}
+
+fn batches(class: StorageClass, chunk: &DecodedChunk) -> Result<Vec<Batch>, RecoverError> {
+    let mut batches = Vec::new();
+    for (index, frame) in chunk.frames.iter().enumerate() {
+        if frame.header.kind == FrameKind::Records {
+            batches.push(Batch {
+                header: frame.header.clone(),
+                commands: commands(frame)?,
+                source: Source::Chunk(class, chunk.meta().id, index),
+                is_in_doubt: false,
+                may_be_late: false,
+            });
+        }
+    }
+    Ok(batches)
+}
+
+/// The object of this slot, if it is whole.
+pub fn decode(id: ChunkId, bytes: Bytes) -> Option<DecodedChunk> {
+    decode_chunk(bytes).ok().filter(|chunk| chunk.meta().id == id)
+}
+
+/// A chunk in any store counts, unless enough seals prove that it never became durable.
+async fn read_slot(copies: &Copies, id: ChunkId) -> Result<(ChunkId, Slot), StoreError> {
+    let (key, mut chunk, mut seals, mut is_damaged) = (id.key(), None, 0, false);
+    let mut stores = 0;
+    for store in &copies.stores {
+        match read(&**store, &key, |bytes| decode(id, bytes)).await? {
+            Content::Whole(found) if found.meta().kind == fence::SEAL => {}
+            Content::Whole(found) if found.meta().kind.is_seal() => seals += 1,
+            Content::Whole(found) => (chunk, stores) = (Some(found), stores + 1),
+            Content::Damaged => is_damaged = true,
+            Content::Absent => {}
+        }
+    }
+    let slot = match chunk {
+        Some(chunk) if seals < EXPRESS_QUORUM => Slot::Chunk {
+            chunk,
+            stores,
+            has_seal: seals > 0,
+        },
+        _ if seals > 0 => Slot::Seal,
+        _ if is_damaged => Slot::Damaged,
+        _ => Slot::Empty,
+    };
+    Ok((id, slot))
+}

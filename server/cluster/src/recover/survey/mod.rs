@@ -1,0 +1,161 @@
+//! Reads what the stores hold beyond the survivor's committed metadata: chunks, and objects that it does not name.
+
+mod chunks;
+mod objects;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use millrace_api::command::Command;
+use millrace_api::config::StorageClass;
+use millrace_api::id::{ChannelId, Epoch, FlushSeq, StreamId};
+use millrace_api::position::SeqNum;
+use millrace_api::segment::{SEGMENT_PREFIX, SegmentObjectId, SegmentOrigin};
+use millrace_raft::apply::rewrite::ChannelEnd;
+use millrace_raft::offline::Survivor;
+use millrace_wal::Frame;
+use tokio::time::Instant;
+
+pub use self::chunks::{Batch, Source, decode, extents};
+pub use self::objects::{FoundRun, ObjectCache};
+use super::stores::Reachable;
+use super::{Loss, RecoverError, Setup};
+use crate::channel::brought::Brought;
+use crate::channel::recovery::commands_in;
+
+pub const CLASSES: [StorageClass; 2] = [StorageClass::Standard, StorageClass::Express];
+
+pub type Commands = Vec<(SeqNum, Command)>;
+
+#[derive(Default)]
+pub struct Survey {
+    pub streams: BTreeMap<StreamId, Found>,
+    /// Every channel that the metadata or the stores know of.
+    pub channels: BTreeMap<ChannelId, ChannelEnd>,
+    /// Every segment object and manifest in the stores.
+    pub objects: BTreeSet<SegmentObjectId>,
+    /// Two replica stores are read, and an unknown epoch is in only one. The other may have been replaced since.
+    pub may_lack_a_zone: bool,
+    pub losses: Vec<Loss>,
+}
+
+/// The records of one stream that no committed segment has.
+#[derive(Default)]
+pub struct Found {
+    /// Those of one streamlet are in the order in which they were written.
+    pub batches: Vec<Batch>,
+    pub runs: Vec<FoundRun>,
+}
+
+impl Survey {
+    pub async fn read(
+        setup: &Setup,
+        survivor: &Survivor,
+        stores: &Reachable,
+        cache: &mut ObjectCache,
+    ) -> Result<Self, RecoverError> {
+        let mut survey = Self::default();
+        survey.read_metadata(survivor)?;
+        let mut incomplete = BTreeSet::new();
+        for class in CLASSES {
+            let copies = stores.of_class(class);
+            let ids = copies.chunk_ids().await?;
+            for id in &ids {
+                survey.see(id.channel, class, id.epoch);
+            }
+            for extent in extents(survivor, class, &ids) {
+                (setup.progress)(&format!("reading the chunks of channel {}", extent.channel));
+                if !survey.read_epoch(copies, class, &extent, setup.window).await? {
+                    incomplete.insert(extent.channel);
+                }
+            }
+        }
+        // After the chunks: one that was deleted meanwhile is in an object by now.
+        (setup.progress)("listing the segment objects");
+        let parse = |key: &str| key.parse::<SegmentObjectId>().ok();
+        survey.objects = stores.segments().list(SEGMENT_PREFIX, parse).await?;
+        survey.see_objects(stores);
+        survey.read_objects(setup, survivor, stores, cache).await?;
+        for channel in incomplete {
+            let mut committed = survivor.committed_channels.iter();
+            let flushed = committed.find(|known| known.channel == channel);
+            if survey.channels[&channel].flush_seq == flushed.map_or(FlushSeq(0), |known| known.flush_seq) {
+                survey.losses.push(Loss::Chunks { channel });
+            }
+        }
+        Ok(survey)
+    }
+
+    /// The channels, and the records that moved streams have in their rows.
+    fn read_metadata(&mut self, survivor: &Survivor) -> Result<(), RecoverError> {
+        let state = survivor.draft.reader();
+        for channel in state.channels()? {
+            let end = ChannelEnd {
+                class: channel.class,
+                epoch: channel.epoch,
+                flush_seq: channel.flush_seq,
+                merge_seq: channel.merge_seq,
+                pack_seq: channel.pack_seq,
+            };
+            self.channels.insert(channel.channel, end);
+            for open in state.open_streamlets(channel.channel)? {
+                let stream = open.stream;
+                let brought = Brought::of_metadata(open.frames, open.forgotten, Instant::now());
+                let brought =
+                    brought.map_err(|error| RecoverError::Unusable(format!("stream {stream}: {error}")))?;
+                for frame in brought.records {
+                    let batch = Batch {
+                        header: frame.header.clone(),
+                        commands: commands(&frame)?,
+                        source: Source::Metadata(Box::new(frame)),
+                        is_in_doubt: false,
+                        may_be_late: false,
+                    };
+                    self.streams.entry(stream).or_default().batches.push(batch);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes an epoch that is in a store. `class` counts only for a channel that is not known yet.
+    fn see(&mut self, channel: ChannelId, class: StorageClass, epoch: Epoch) -> &mut ChannelEnd {
+        let end = self.channels.entry(channel).or_insert(ChannelEnd {
+            class,
+            epoch: Epoch(0),
+            flush_seq: FlushSeq(0),
+            merge_seq: FlushSeq(0),
+            pack_seq: FlushSeq(0),
+        });
+        end.epoch = end.epoch.max(epoch);
+        end
+    }
+
+    fn see_objects(&mut self, stores: &Reachable) {
+        // The chunks of such a channel are in none of the stores that can be read.
+        let class = if stores.zones.is_empty() {
+            StorageClass::Standard
+        } else {
+            StorageClass::Express
+        };
+        let objects = std::mem::take(&mut self.objects);
+        for id in &objects {
+            let end = self.see(id.channel, class, id.epoch);
+            let seq = match id.origin {
+                SegmentOrigin::Flush => &mut end.flush_seq,
+                SegmentOrigin::Merge => &mut end.merge_seq,
+                SegmentOrigin::Index => &mut end.pack_seq,
+            };
+            *seq = id.seq.max(*seq);
+        }
+        self.objects = objects;
+    }
+}
+
+fn commands(frame: &Frame) -> Result<Commands, RecoverError> {
+    commands_in(frame).map_err(|error| {
+        let (stream, seq_num) = (frame.header.stream, frame.header.first_seq);
+        RecoverError::Unusable(format!(
+            "the batch at {seq_num} of stream {stream} is invalid: {error}"
+        ))
+    })
+}

@@ -1,0 +1,137 @@
+//! Reads the segment objects of flushes and compactions that the survivor does not know.
+//!
+//! Committed or not, such an object holds only records that were durable, under their final numbers.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use millrace_api::bug::{Bug, planted};
+use millrace_api::id::{FlushSeq, StreamId, StreamletId};
+use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
+use millrace_raft::apply::rewrite::NewSegment;
+use millrace_raft::offline::Survivor;
+use millrace_raft::query::ChannelRecord;
+use millrace_wal::{Frame, verify_object};
+
+use super::{Commands, Survey};
+use crate::channel::recovery::commands_in;
+use crate::recover::stores::{Content, Reachable};
+use crate::recover::{Loss, RecoverError, Setup};
+
+/// The runs of the objects that were read already. Objects never change.
+pub type ObjectCache = BTreeMap<SegmentObjectId, Vec<FoundRun>>;
+
+#[derive(Clone)]
+pub struct FoundRun {
+    pub stream: StreamId,
+    /// Of its last frame.
+    pub streamlet: StreamletId,
+    pub segment: NewSegment,
+    pub commands: Commands,
+    /// If the records just before it are in no store, they were deleted, which takes a trim or an expiry.
+    pub explains_gap: bool,
+}
+
+impl Survey {
+    pub(super) async fn read_objects(
+        &mut self,
+        setup: &Setup,
+        survivor: &Survivor,
+        stores: &Reachable,
+        cache: &mut ObjectCache,
+    ) -> Result<(), RecoverError> {
+        let state = survivor.draft.reader();
+        let committed: BTreeMap<_, _> = survivor
+            .committed_channels
+            .iter()
+            .map(|it| (it.channel, it))
+            .collect();
+        let mut unknown = Vec::new();
+        for id in &self.objects {
+            if is_later(id, committed.get(&id.channel).copied()) && state.segment_object(*id)?.is_none() {
+                unknown.push(*id);
+            }
+        }
+        if planted(Bug::RecoveryFlushesUnread) {
+            unknown.clear();
+        }
+        for (done, id) in unknown.iter().copied().enumerate() {
+            (setup.progress)(&format!(
+                "reading segment object {} of {}",
+                done + 1,
+                unknown.len()
+            ));
+            let key = id.to_string();
+            let runs = match cache.remove(&id) {
+                Some(runs) => runs,
+                None => match stores.segments().first(&key, |bytes| runs(id, &bytes)).await? {
+                    Content::Whole(runs) => runs,
+                    Content::Damaged => {
+                        self.losses.push(Loss::Damaged { key });
+                        continue;
+                    }
+                    Content::Absent => continue,
+                },
+            };
+            let explains_gap = self.explains_gap(id, stores);
+            for run in runs.iter().cloned() {
+                let found = self.streams.entry(run.stream).or_default();
+                found.runs.push(FoundRun { explains_gap, ..run });
+            }
+            cache.insert(id, runs);
+        }
+        Ok(())
+    }
+
+    /// An interrupted flush may have uploaded only its later objects. The records before them are then in chunks, which
+    /// may be in no readable store.
+    fn explains_gap(&self, id: SegmentObjectId, stores: &Reachable) -> bool {
+        let next = SegmentObjectId {
+            seq: FlushSeq(id.seq.0.saturating_add(1)),
+            part: 0,
+            ..id
+        };
+        let later = self.objects.range(next..).next();
+        let was_committed =
+            later.is_some_and(|it| (it.channel, it.epoch, it.origin) == (id.channel, id.epoch, id.origin));
+        let has_chunks = stores.of_class(self.channels[&id.channel].class).is_complete;
+        stores.segments().is_complete && (id.origin == SegmentOrigin::Merge || was_committed || has_chunks)
+    }
+}
+
+/// Whether it holds records and has a number that the committed metadata has not reached.
+fn is_later(id: &SegmentObjectId, channel: Option<&ChannelRecord>) -> bool {
+    match id.origin {
+        SegmentOrigin::Flush => channel.is_none_or(|channel| id.seq > channel.flush_seq),
+        SegmentOrigin::Merge => channel.is_none_or(|channel| id.seq > channel.merge_seq),
+        SegmentOrigin::Index => false,
+    }
+}
+
+/// `None` unless the bytes are the whole object.
+fn runs(id: SegmentObjectId, bytes: &Bytes) -> Option<Vec<FoundRun>> {
+    let footer = verify_object(bytes).ok().filter(|footer| footer.id == id)?;
+    let mut runs = Vec::new();
+    for run in &footer.runs {
+        let (mut streamlet, mut commands) = (StreamletId(0), Vec::new());
+        let mut frames = bytes.slice(run.place.offset as usize..run.place.index_offset() as usize);
+        while !frames.is_empty() {
+            let frame = Frame::decode(&frames).ok()?;
+            frames = frames.split_off(frame.bytes.len());
+            streamlet = frame.header.streamlet;
+            commands.extend(commands_in(&frame).ok()?);
+        }
+        runs.push(FoundRun {
+            stream: run.stream,
+            streamlet,
+            segment: NewSegment {
+                object: id,
+                object_len: footer.len,
+                place: run.place,
+            },
+            commands,
+            explains_gap: false,
+        });
+    }
+    Some(runs)
+}
