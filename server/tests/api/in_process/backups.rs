@@ -46,7 +46,8 @@ fn stall(faults: &Faults, op: Op, prefix: &'static str) -> Gate {
 async fn a_backup_has_unflushed_records_and_the_next_copies_only_new_ones() {
     for metadata in [MetadataMode::Disk, MetadataMode::Store] {
         let (dir, target, name) = (tempfile::tempdir().unwrap(), Target::new(), stream("s"));
-        let node = Running::start_in(&dir.path().join("data"), Env::system(), |settings| {
+        let data_dir = dir.path().join("data");
+        let node = Running::start_in(&data_dir, Env::system(), |settings| {
             no_flushes(settings);
             settings.metadata = Some(metadata);
             settings.store = Some(format!("file://{}/store", dir.path().display()));
