@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
+use tokio::time::Instant;
 
 use crate::history::{Append, Event, Finish, Phase, Start};
 
@@ -18,6 +19,7 @@ pub struct Recorder(Arc<Mutex<Inner>>);
 #[derive(Debug, Default)]
 struct Inner {
     events: Vec<Event>,
+    times: Vec<Instant>,
     next_client: u64,
     next_op: u64,
 }
@@ -118,6 +120,11 @@ impl Recorder {
         events
     }
 
+    /// When each of [`events`](Self::events) was recorded. The finishes that are added for open operations have no time.
+    pub fn times(&self) -> Vec<Instant> {
+        self.lock().times.clone()
+    }
+
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.0.lock()
     }
@@ -142,7 +149,7 @@ impl Client {
             self.id = inner.client();
             return;
         }
-        inner.events.push(Event {
+        inner.push(Event {
             event: Phase::Finish(finish),
             client_id: open.client_id,
             op_id: open.op_id,
@@ -151,6 +158,11 @@ impl Client {
 }
 
 impl Inner {
+    fn push(&mut self, event: Event) {
+        self.events.push(event);
+        self.times.push(Instant::now());
+    }
+
     fn client(&mut self) -> u64 {
         self.next_client += 1;
         self.next_client
@@ -158,7 +170,7 @@ impl Inner {
 
     fn start(&mut self, client_id: u64, start: Start) -> u64 {
         self.next_op += 1;
-        self.events.push(Event {
+        self.push(Event {
             event: Phase::Start(start),
             client_id,
             op_id: self.next_op,

@@ -38,6 +38,8 @@ struct Setup {
     /// Whether others than those of the workload look at tokens, limits and usage.
     tenants: bool,
     goes_wrong: GoesWrong,
+    /// Further options, each after a space.
+    besides: &'static str,
     /// Mean pause of clients, if it is not the usual one.
     pause_ms: Option<u64>,
     /// When clients give up, if it is not as usual.
@@ -156,6 +158,7 @@ impl Setup {
             class,
             haste,
             tenants,
+            besides,
             ..
         } = self;
         let place = if self.standalone {
@@ -163,7 +166,7 @@ impl Setup {
         } else {
             format!("--class {class}")
         };
-        format!("--workload {workload} {place} --haste {haste} --tenants {tenants} {faults} {which}")
+        format!("--workload {workload} {place} --haste {haste} --tenants {tenants} {faults} {which}{besides}")
     }
 
     /// Settings of clients that may not be the usual ones.
@@ -346,6 +349,28 @@ fn place(bug: Bug) -> Setup {
         | Bug::BucketLeaseNotAwaited
         | Bug::BucketStoppedEarly
         | Bug::BucketReadsWithoutLease => ("watched", Series("succession")),
+        Bug::BackupUnflushed
+        | Bug::BackupSkipsPacked
+        | Bug::RestoreReusesEpochs
+        | Bug::RestoreKeepsCheckpoint
+        | Bug::RestoreBasinUncounted => ("plain", Drawn("none")),
+        Bug::BackupFromStaleReplica => ("resting", Drawn("lag,hold")),
+        Bug::BackupForgetsMoved => ("mixed", Drawn("move")),
+        Bug::BackupSkipsGone => ("retention", Drawn("hold,membership")),
+        Bug::PruneBesideBackup | Bug::PruneUnfenced | Bug::PruneFilesFirst | Bug::BackupTrustsCondemned => {
+            ("retention", Drawn("none"))
+        }
+        Bug::RelocatedUnsettled | Bug::RelocatedOnlyCopy => {
+            ("plain", Drawn("zone-relocated,zone-dark,crash"))
+        }
+        Bug::LocationIgnored => ("plain", Drawn("zone-relocated")),
+        Bug::RecoveryUnfenced
+        | Bug::FenceUnwatched
+        | Bug::RecoveryEpochsReused
+        | Bug::RecoveryEpochsUnread
+        | Bug::RecoveryFlushesUnread
+        | Bug::RecoveryTailDropped
+        | Bug::RecoveryPastSeal => ("many", Drawn("none")),
         Bug::SealIsStale
         | Bug::SealInOneZone
         | Bug::AdoptNothing
@@ -361,6 +386,7 @@ fn place(bug: Bug) -> Setup {
                 haste: false,
                 tenants: false,
                 goes_wrong: Drawn(""),
+                besides: "",
                 pause_ms: None,
                 patience_ms: None,
             };
@@ -369,7 +395,10 @@ fn place(bug: Bug) -> Setup {
     Setup {
         workload: Some(workload),
         class: match bug {
-            Bug::DurableBelowQuorum => "express",
+            Bug::DurableBelowQuorum
+            | Bug::RelocatedUnsettled
+            | Bug::RelocatedOnlyCopy
+            | Bug::LocationIgnored => "express",
             _ => "standard",
         },
         standalone: bug.name().starts_with("bucket-"),
@@ -384,6 +413,12 @@ fn place(bug: Bug) -> Setup {
                 | Bug::DeletedUnlessEmpty
                 | Bug::OneVoterCounts
                 | Bug::GoneUntold
+                | Bug::BackupSkipsPacked
+                | Bug::BackupSkipsGone
+                | Bug::PruneBesideBackup
+                | Bug::PruneUnfenced
+                | Bug::PruneFilesFirst
+                | Bug::BackupTrustsCondemned
         ),
         tenants: matches!(
             bug,
@@ -398,8 +433,15 @@ fn place(bug: Bug) -> Setup {
                 | Bug::ImportEndedAnywhere
                 | Bug::ImportEndedActive
                 | Bug::ImporterAfterEnd
+                | Bug::RestoreBasinUncounted
         ),
         goes_wrong,
+        besides: match bug.name().split('-').next() {
+            _ if bug == Bug::RelocatedOnlyCopy => " --layout zones",
+            Some("backup" | "prune" | "restore") => " --backups true",
+            Some("recovery" | "fence") => " --recover true",
+            _ => "",
+        },
         pause_ms: match bug {
             // Streams that are first used while a node does not hear of it, or that nobody uses for a while.
             Bug::DormantUnconfirmed | Bug::RestUnflushed => Some(400),
@@ -494,6 +536,8 @@ const INVARIANTS: [&str; 18] = [
 fn judge(finding: &str) -> &'static str {
     let has = |text: &str| finding.contains(text);
     match () {
+        () if finding.starts_with("backup:") => "backups",
+        () if finding.starts_with("recover:") => "recovery",
         () if has("not linearizable") => "history",
         () if has("lost:") || has("duplicate:") || has("torn:") || has("should not be there") => "records",
         () if has("show different") || has("tail is") || has("comes record") => "records",

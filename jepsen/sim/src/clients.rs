@@ -19,9 +19,10 @@ use crate::cluster::{HTTP_PORT, World, host};
 use crate::invariant::{objects, timestamps};
 use crate::network::Wires;
 use crate::tenants::{self, Tenants};
+use crate::trace;
 
 /// All streams of a run are in it.
-const BASIN: &str = "sim-basin";
+pub const BASIN: &str = "sim-basin";
 /// From the start of the nodes until they serve.
 const STARTS_WITHIN: Duration = Duration::from_secs(60);
 /// From the end of the last fault until every node serves again.
@@ -57,6 +58,8 @@ pub struct Seen {
     pub tracks: Vec<(Track, Vec<FinalRead>)>,
     /// From the end of the last fault until every node served.
     pub healed_after: Duration,
+    /// One moment by the clients' clock, and in the time of the run.
+    pub began: Option<(Instant, Duration)>,
 }
 
 /// What clients need.
@@ -84,6 +87,7 @@ pub struct Clients {
 impl Clients {
     /// From the first request to the last. What is wrong is among the findings.
     pub async fn run(self) {
+        self.seen.borrow_mut().began = Some((Instant::now(), trace::now()));
         if let Err(error) = self.work().await {
             self.world.findings.add(format!("{error:#}"));
         }
@@ -236,18 +240,29 @@ impl Clients {
 
     /// Through one node, whatever answers say of who might know better.
     fn basin(&self, node: u64, name: &str) -> Result<Basin, Error> {
-        let wires = self.world.wires.clone();
-        let address = format!("{}:{HTTP_PORT}", host(node));
-        let builder = Client::builder()
-            .endpoints([format!("http://{address}")])
-            .connector(move |_| connect(wires.clone(), address.clone()));
-        let builder = match self.access_token() {
-            Some(token) => builder.access_token(token),
-            None => builder,
-        };
-        let client = workload::client(builder, self.patience, self.seed.wrapping_add(node))?;
-        client.basin(name)
+        let (token, seed) = (self.access_token(), self.seed.wrapping_add(node));
+        client(&self.world.wires, &host(node), token, self.patience, seed)?.basin(name)
     }
+}
+
+/// A client of the node on this host alone.
+pub fn client(
+    wires: &Wires,
+    host: &str,
+    token: Option<&str>,
+    patience: Duration,
+    seed: u64,
+) -> Result<Client, Error> {
+    let wires = wires.clone();
+    let address = format!("{host}:{HTTP_PORT}");
+    let builder = Client::builder()
+        .endpoints([format!("http://{address}")])
+        .connector(move |_| connect(wires.clone(), address.clone()));
+    let builder = match token {
+        Some(token) => builder.access_token(token),
+        None => builder,
+    };
+    workload::client(builder, patience, seed)
 }
 
 async fn connect(wires: Wires, address: String) -> std::io::Result<crate::network::Wire> {

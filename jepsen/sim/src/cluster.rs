@@ -23,11 +23,14 @@ use tokio::sync::Notify;
 use turmoil::Sim;
 
 use crate::ambient::Machine;
+use crate::backups::{Plan, Requests};
 use crate::disk;
 use crate::findings::Findings;
 use crate::haste::Haste;
+use crate::layout::Layout;
 use crate::network::Wires;
 use crate::operator::Orders;
+use crate::recovery::Recovery;
 use crate::releases::Releases;
 use crate::standalone::{self, Balancer, Standalone};
 use crate::store::{Store, StoresOf};
@@ -53,12 +56,15 @@ pub struct World {
     pub store: Store,
     /// Of Express streams; there are none if there is no Express.
     pub zones: Zones,
+    /// Of backups, if any are taken.
+    pub target: Option<Store>,
     pub trace: Trace,
     pub findings: Findings,
     /// What machines have installed, if the cluster is being upgraded.
     pub releases: Option<Releases>,
     /// Where machines without a process send clients.
     pub balancer: Balancer,
+    pub recovery: Recovery,
 }
 
 impl World {
@@ -66,6 +72,24 @@ impl World {
     pub fn stores(&self, mut f: impl FnMut(&Store)) {
         self.zones.each(&mut f);
         f(&self.store);
+        self.target.iter().for_each(f);
+    }
+
+    /// The surroundings of a process on the machine of this number.
+    pub fn env(&self, number: u64, machine: &Machine) -> Env {
+        Env {
+            ambient: Arc::new(machine.clone()),
+            network: Arc::new(self.wires.clone()),
+            stores: Arc::new(StoresOf {
+                standard: self.store.of(number),
+                zones: self.zones.clone(),
+                target: self.target.clone(),
+            }),
+            blocking: Blocking::Inline,
+            release: Release::default(),
+            knowledge: None,
+            process: Default::default(),
+        }
     }
 }
 
@@ -88,6 +112,9 @@ pub struct Shape {
     pub tenants: bool,
     /// `None`: the nodes form a cluster.
     pub standalone: Option<Standalone>,
+    pub layout: Layout,
+    /// `None`: nobody takes backups.
+    pub backups: Option<Plan>,
 }
 
 /// One node.
@@ -107,6 +134,7 @@ pub struct SimNode {
     stop: Rc<Notify>,
     /// What else it is asked for.
     pub orders: Orders,
+    pub backups: Requests,
     /// The Express zones that its process was started with.
     express: Rc<RefCell<Option<String>>>,
     disk: PathBuf,
@@ -148,27 +176,18 @@ impl SimNode {
         let shown = Rc::new(RefCell::new(None));
         let ended = Rc::new(Cell::new(false));
         let stop = Rc::new(Notify::new());
-        let env = Env {
-            ambient: Arc::new(machine.clone()),
-            network: Arc::new(world.wires.clone()),
-            stores: Arc::new(StoresOf {
-                standard: world.store.of(number),
-                zones: world.zones.clone(),
-            }),
-            blocking: Blocking::Inline,
-            release: Release::default(),
-            knowledge: None,
-            process: Default::default(),
-        };
+        let env = world.env(number, &machine);
         let (shows, world, over) = (shown.clone(), world.clone(), ended.clone());
         let orders = Orders::default();
         let (asked, ordered, disk) = (stop.clone(), orders.clone(), dir.clone());
+        let backups = Requests::default();
+        let requested = backups.clone();
         let express = Rc::new(RefCell::new(None));
         let started_with = express.clone();
         let idle = Rc::new(Cell::new(false));
         let is_idle = idle.clone();
         sim.host(host(number), move || {
-            let urls = world.zones.urls();
+            let urls = shape.layout.disks().or_else(|| world.zones.urls());
             started_with.replace(urls.clone());
             let process = Process {
                 express: urls,
@@ -183,6 +202,7 @@ impl SimNode {
                 idle: is_idle.clone(),
                 stop: asked.clone(),
                 orders: ordered.clone(),
+                backups: requested.clone(),
                 world: world.clone(),
             };
             let over = over.clone();
@@ -207,6 +227,7 @@ impl SimNode {
             is_standalone: shape.standalone.is_some(),
             stop,
             orders,
+            backups,
             express,
             disk,
             state: State::Up,
@@ -323,6 +344,7 @@ struct Process {
     idle: Rc<Cell<bool>>,
     stop: Rc<Notify>,
     orders: Orders,
+    backups: Requests,
     /// The URLs of its Express zones.
     express: Option<String>,
     world: World,
@@ -334,6 +356,13 @@ impl Process {
             Ok(config) => config,
             Err(error) => return self.wrong(&format!("is not configured: {error}")),
         };
+        let recovered = self
+            .world
+            .recovery
+            .run(self.number, &config, &self.env, &self.world.trace);
+        if let Err(error) = recovered.await {
+            return self.wrong(&format!("was not recovered: {error}"));
+        }
         let node = match Node::start(config, self.env.clone()).await {
             Ok(node) => node,
             Err(error) if self.has_no_way_back(&error.to_string()) => return,
@@ -357,11 +386,15 @@ impl Process {
         let orders = self
             .orders
             .carry_out(meta, node.channels().clone(), express, &self.world);
+        let backups = self
+            .backups
+            .carry_out(node.backups().clone(), self.number, &self.world.trace);
         let running = node.run(self.stop.notified());
         let ended = tokio::select! {
             biased;
             ended = running => ended,
             () = orders => return,
+            () = backups => return,
         };
         self.shown.take();
         match ended {
@@ -388,9 +421,11 @@ impl Process {
         refused
     }
 
-    /// Whether it ended because a newer process of a standalone node has taken over. Then the machine stays idle.
+    /// Whether it ended because a newer process of a standalone node has taken over, or the survivor of a cluster. Then the
+    /// machine stays idle.
     fn gives_way(&self, why: &str) -> bool {
         let is_superseded = self.shape.standalone.is_some() && standalone::is_superseded(why);
+        let is_superseded = is_superseded || self.world.recovery.has_fenced(self.number, why);
         if is_superseded {
             self.idle.set(true);
             self.world
@@ -405,31 +440,17 @@ impl Process {
     }
 
     fn config(&self) -> Result<NodeConfig, millrace_server::config::ConfigError> {
-        let peers: Vec<String> = (1..=self.shape.nodes)
-            .map(|node| format!("{node}={}:{CLUSTER_PORT}", host(node)))
-            .collect();
-        let any = |port: u16| Some(([0, 0, 0, 0], port).into());
-        let in_haste = Haste::settings(self.shape.haste);
+        let members: Vec<_> = (1..=self.shape.nodes).map(|node| (node, host(node))).collect();
+        let in_haste = Haste::settings(self.shape.haste, member_settings(self.number, &members));
         let settings = Settings {
-            node_id: Some(self.number),
             cluster: Some("sim".into()),
-            peers: Some(peers.join(",")),
-            cluster_addr: any(CLUSTER_PORT),
-            cluster_plain: Some(true),
-            forward_addr: any(FORWARD_PORT),
-            forward_advertise: Some(format!("{}:{FORWARD_PORT}", host(self.number))),
-            http_addr: any(HTTP_PORT),
-            zone: Some(format!("zone-{}", self.number)),
-            election_timeout: Some(ELECTION_TIMEOUT),
             data_dir: Some(self.dir.clone()),
-            store: Some("sim://store".into()),
+            store: Some(self.shape.layout.store()),
             express: self.express.clone(),
             channels: Some(self.shape.channels),
             linger: Some(self.shape.linger),
             idle_timeout: Some(self.shape.idle_timeout),
             flush_interval: Some(self.shape.flush_interval),
-            // Little enough to fetch pages again, and to see readers whose objects were deleted.
-            cache_bytes: Some(bytesize::ByteSize::mib(1)),
             reader_grace: Some(Duration::from_secs(1)),
             housekeeping_interval: Some(Duration::from_secs(1)),
             deletion_grace: Some(Duration::from_millis(100)),
@@ -446,6 +467,10 @@ impl Process {
             tenants::configure(settings)
         } else {
             settings
+        };
+        let settings = match self.shape.backups {
+            Some(plan) => plan.configure(settings),
+            None => settings,
         };
         let settings = match self.shape.standalone {
             Some(_) => Standalone::settings(settings),
@@ -465,6 +490,29 @@ impl Process {
             .tight
             .into_iter()
             .fold(config, |config, tight| tight.limit(config)))
+    }
+}
+
+/// The settings that give a node its place among these members, who are given with their hosts.
+pub fn member_settings(number: u64, members: &[(u64, String)]) -> Settings {
+    let peers = members
+        .iter()
+        .map(|(node, host)| format!("{node}={host}:{CLUSTER_PORT}"));
+    let own = members.iter().find(|(node, _)| *node == number);
+    let any = |port: u16| Some(([0, 0, 0, 0], port).into());
+    Settings {
+        node_id: Some(number),
+        peers: Some(peers.collect::<Vec<_>>().join(",")),
+        cluster_addr: any(CLUSTER_PORT),
+        cluster_plain: Some(true),
+        forward_addr: any(FORWARD_PORT),
+        forward_advertise: own.map(|(_, host)| format!("{host}:{FORWARD_PORT}")),
+        http_addr: any(HTTP_PORT),
+        zone: Some(format!("zone-{number}")),
+        election_timeout: Some(ELECTION_TIMEOUT),
+        // Little enough to fetch pages again, and to see readers whose objects were deleted.
+        cache_bytes: Some(bytesize::ByteSize::mib(1)),
+        ..Settings::default()
     }
 }
 

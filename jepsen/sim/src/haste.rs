@@ -51,10 +51,10 @@ impl Haste {
         })
     }
 
-    /// What a node is configured with; everything else is as it would be.
-    pub fn settings(haste: Option<Self>) -> Settings {
+    /// What a node is configured with; everything else is as in `usual`.
+    pub fn settings(haste: Option<Self>, usual: Settings) -> Settings {
         let Some(haste) = haste else {
-            return Settings::default();
+            return usual;
         };
         Settings {
             flush_bytes: Some(ByteSize::b(haste.flush_bytes)),
@@ -66,7 +66,7 @@ impl Haste {
             channel_load: Some(ByteSize::b(haste.channel_load)),
             // As many as there are processors otherwise, on whichever machine this is.
             channels_max: Some(3),
-            ..Settings::default()
+            ..usual
         }
     }
 }

@@ -1,6 +1,7 @@
 //! `millrace-sim`: the whole cluster in one thread. See [`run`].
 
 mod ambient;
+mod backups;
 mod bank;
 #[cfg(any(test, feature = "bugs"))]
 #[cfg_attr(
@@ -17,10 +18,12 @@ mod haste;
 mod invariant;
 mod jobs;
 mod known;
+mod layout;
 mod limit;
 mod log;
 mod network;
 mod operator;
+mod recovery;
 mod releases;
 mod replacement;
 mod run;
@@ -52,6 +55,7 @@ use rand_of_mad_turmoil::SeedableRng;
 
 use crate::faults::{Kind, Series};
 use crate::findings::Findings;
+use crate::layout::Layout;
 use crate::log::LogRun;
 use crate::run::{Outcome, Run};
 use crate::trace::Trace;
@@ -235,6 +239,20 @@ struct RunArgs {
     #[arg(long)]
     tight: Option<bool>,
 
+    /// Whether backups are taken and pruned beside the faults, and verified and restored afterwards [default: drawn from
+    /// the seed, unless the faults are given]
+    #[arg(long)]
+    backups: Option<bool>,
+
+    /// Where a cluster keeps its segments [default: drawn from the seed; `store` if the class or the faults are given]
+    #[arg(long)]
+    layout: Option<Layout>,
+
+    /// Whether all nodes but one are lost after the other faults, and that one is recovered by force [default: drawn from
+    /// the seed, unless the workload or the faults are given]
+    #[arg(long)]
+    recover: Option<bool>,
+
     /// Nodes of the cluster, or machines for the processes of a standalone node
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(2..=9))]
     nodes: u64,
@@ -333,6 +351,9 @@ fn run(seed: u64, args: RunArgs) -> anyhow::Result<bool> {
         haste: args.haste,
         tenants: args.tenants,
         tight: args.tight,
+        backups: args.backups,
+        layout: args.layout,
+        recover: args.recover,
         nodes: args.nodes,
         pause: Duration::from_millis(args.pause_ms),
         patience: Duration::from_millis(args.patience_ms),
@@ -447,6 +468,15 @@ impl RunArgs {
         }
         if let Some(tight) = self.tight {
             add("--tight", tight.to_string());
+        }
+        if let Some(backups) = self.backups {
+            add("--backups", backups.to_string());
+        }
+        if let Some(recover) = self.recover {
+            add("--recover", recover.to_string());
+        }
+        if let Some(name) = self.layout.and_then(|layout| layout.to_possible_value()) {
+            add("--layout", name.get_name().to_owned());
         }
         #[cfg(feature = "bugs")]
         if let Some(bug) = self.bug {
@@ -583,7 +613,7 @@ fn show(seed: u64, outcome: &Outcome) {
     }
     let _ = writeln!(
         to,
-        "seed {seed}: {}, {:?}, {} operations, {:.1} s simulated, healed after {:.1} s, {} events, hash {:016x}",
+        "seed {seed}: {}, {:?}, {} operations, {} backups, {:.1} s simulated, healed after {:.1} s, {} events, hash {:016x}",
         if outcome.findings.is_empty() {
             "ok"
         } else {
@@ -591,6 +621,7 @@ fn show(seed: u64, outcome: &Outcome) {
         },
         outcome.workload,
         outcome.operations,
+        outcome.backups,
         outcome.simulated.as_secs_f64(),
         outcome.healed_after.as_secs_f64(),
         outcome.events,

@@ -13,6 +13,8 @@ use millrace_raft::query::ChannelRecord;
 use millrace_raft::version::VERSION_MAX;
 use millrace_server::peer::channels::Channels;
 use millrace_server::zones::express::ExpressZones;
+use millrace_server::zones::location::Location;
+use millrace_server::zones::relocate::Relocation;
 use millrace_server::zones::replace::ReplaceError;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -31,8 +33,10 @@ const PAUSE: Duration = Duration::from_millis(200);
 enum Change {
     Voters(BTreeSet<NodeId>),
     Leader(NodeId),
-    /// Another store for an Express zone; told when it is accepted.
-    Zone(u32, Rc<Cell<bool>>),
+    /// Another store for an Express zone: the one at this URL, or that of the settings. Told when it is accepted.
+    Zone(u32, Option<String>, Rc<Cell<bool>>),
+    /// Told if nothing of an Express zone's former store is missing any more.
+    Settled(u32, Rc<Cell<bool>>),
     /// An upgrade is finalised.
     Finalize,
     /// A command that the earlier release does not know.
@@ -88,16 +92,26 @@ impl Orders {
                             }
                         }
                     }
-                    Change::Zone(number, accepted) => match replace(express.as_ref(), *number).await {
-                        Ok(()) => {
-                            accepted.set(true);
-                            true
+                    Change::Settled(number, confirmed) => {
+                        if let Some(express) = &express
+                            && express.is_settled(*number).await.unwrap_or(false)
+                        {
+                            confirmed.set(true);
                         }
-                        Err(why) => {
-                            trace.line(&format!("not replaced: {why}"));
-                            false
+                        confirmed.get()
+                    }
+                    Change::Zone(number, url, accepted) => {
+                        match replace(express.as_ref(), *number, url.as_deref()).await {
+                            Ok(()) => {
+                                accepted.set(true);
+                                true
+                            }
+                            Err(why) => {
+                                trace.line(&format!("not replaced: {why}"));
+                                false
+                            }
                         }
-                    },
+                    }
                 }
             };
             let is_done = timeout(PATIENCE, doing).await.unwrap_or(false);
@@ -106,10 +120,17 @@ impl Orders {
         }
     }
 
-    /// Has the node accept the store that it has for the zone, and tells when it did.
-    pub fn replace_zone(&self, number: u32, accepted: Rc<Cell<bool>>) {
+    /// Has the node accept the store at `url`, or else the one that it has for the zone, and tells when it did.
+    pub fn replace_zone(&self, number: u32, url: Option<String>, accepted: Rc<Cell<bool>>) {
         if self.0.waiting.borrow().is_empty() {
-            self.add(Change::Zone(number, accepted));
+            self.add(Change::Zone(number, url, accepted));
+        }
+    }
+
+    /// Asks the node whether the replacement of the zone is complete, and tells if it is.
+    pub fn confirm_zone(&self, number: u32, confirmed: Rc<Cell<bool>>) {
+        if self.0.waiting.borrow().is_empty() {
+            self.add(Change::Settled(number, confirmed));
         }
     }
 
@@ -169,8 +190,17 @@ async fn probe(meta: &Meta, world: &World) -> bool {
     probed.is_ok()
 }
 
-async fn replace(express: Option<&ExpressZones>, number: u32) -> Result<(), String> {
+async fn replace(express: Option<&ExpressZones>, number: u32, url: Option<&str>) -> Result<(), String> {
     let express = express.ok_or("there is no Express")?;
+    if let Some(url) = url {
+        let relocation = Relocation {
+            zone: number,
+            location: Location::parse(url).map_err(|error| error.to_string())?,
+            accept_loss: false,
+        };
+        let relocated = express.relocate(&relocation).await;
+        return relocated.map(drop).map_err(|error| error.to_string());
+    }
     match express.replace(number).await {
         // An attempt that was given up has succeeded after all.
         Ok(_) | Err(ReplaceError::InUse(_)) => Ok(()),

@@ -1,5 +1,5 @@
-//! The store of an Express zone is replaced by an empty one, as an operator does it: every node is restarted with the
-//! new URL, one after the other, and then the new store is accepted.
+//! The store of an Express zone is replaced by an empty one, in either of the ways that an operator has. One node is
+//! told the new URL; or every node is restarted with it, one after the other, and then the new store is accepted.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -21,7 +21,13 @@ pub struct Replacement {
     /// Number of the zone, from 1 on.
     number: u32,
     former: Store,
+    /// `None`: the nodes get it with their settings.
+    url: Option<String>,
+    /// The former store takes requests until nothing needs it any more.
+    lingers: bool,
     accepted: Rc<Cell<bool>>,
+    /// A node has said that it is safe to lose another zone.
+    confirmed: Rc<Cell<bool>>,
     /// Nothing is done before that.
     next: Duration,
     /// When a node was last asked to stop.
@@ -37,12 +43,29 @@ impl Replacement {
         Self {
             number,
             former,
+            url: None,
+            lingers: false,
             accepted: Rc::default(),
+            confirmed: Rc::default(),
             next: now,
             asked: None,
             turn: 0,
             is_settled: false,
         }
+    }
+
+    /// The same without restarts.
+    pub fn by_url(self, url: String, lingers: bool) -> Self {
+        Self {
+            url: Some(url),
+            lingers,
+            ..self
+        }
+    }
+
+    /// Of the zone, from 1 on.
+    pub fn number(&self) -> u32 {
+        self.number
     }
 
     /// Does what is due.
@@ -52,8 +75,14 @@ impl Replacement {
         }
         self.next = now + PAUSE;
         if self.accepted.get() {
-            self.former.lose();
-            self.look(nodes, world);
+            if self.url.is_some() && !self.confirmed.get() {
+                self.ask(nodes);
+            } else {
+                self.look(nodes, world);
+            }
+            if self.is_settled || !self.lingers {
+                self.former.lose();
+            }
             return;
         }
         let urls = world.zones.urls();
@@ -79,8 +108,14 @@ impl Replacement {
         self.turn += 1;
         let asked = nodes.iter().filter(|node| node.meta().is_some());
         let asked: Vec<_> = asked.collect();
-        if let Some(node) = asked.get(self.turn % asked.len().max(1)) {
-            node.orders.replace_zone(self.number, self.accepted.clone());
+        let Some(node) = asked.get(self.turn % asked.len().max(1)) else {
+            return;
+        };
+        if self.accepted.get() {
+            node.orders.confirm_zone(self.number, self.confirmed.clone());
+        } else {
+            let url = self.url.clone();
+            node.orders.replace_zone(self.number, url, self.accepted.clone());
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use millrace_api::config::StorageClass;
 use millrace_jepsen::live::judge::judge;
-use millrace_jepsen::workload::Workload;
+use millrace_jepsen::workload::{Workload, retention};
 use millrace_raft::group::Meta;
 use millrace_server::config::{EXPRESS_ZONES, MetadataMode};
 use millrace_server::env::Ambient;
@@ -18,13 +18,16 @@ use tokio::sync::watch;
 use turmoil::{Builder, Sim};
 
 use crate::ambient::Machine;
+use crate::backups::{Audit, Backups, Expiry, Oracle, Plan};
 use crate::clients::{Clients, Phase, Seen};
 use crate::cluster::{HTTP_PORT, Shape, SimNode, World, host};
 use crate::faults::{CLIENTS, Faults, Kind, Series};
 use crate::findings::Findings;
 use crate::haste::Haste;
 use crate::invariant::{Invariants, objects};
+use crate::layout::Layout;
 use crate::network::Wires;
+use crate::recovery::{self, Disaster, Recovery};
 use crate::releases::{self, Releases};
 use crate::schedule::Schedule;
 use crate::standalone::{self, Balancer, Standalone};
@@ -52,6 +55,8 @@ const DRIFT_PPM: i64 = 9_900;
 const ZONES_SEED: u64 = 0x5a4f_4e45;
 /// Mixed into the seed for the choice of a run with handovers.
 const HANDOVER_SEED: u64 = 0x4841_4e44;
+/// Mixed into the seed for the choice of a run in which zones are replaced by URL.
+const RELOCATION_SEED: u64 = 0x5245_4c4f_4341;
 /// Beyond the time for faults: no run takes longer than this.
 const ENDS_WITHIN: Duration = Duration::from_secs(600);
 
@@ -81,6 +86,12 @@ pub struct Run {
     pub tenants: Option<bool>,
     /// Whether nodes have tiny limits. `None`: drawn, if the faults are.
     pub tight: Option<bool>,
+    /// Whether backups are taken. `None`: drawn, if the faults are.
+    pub backups: Option<bool>,
+    /// `None`: drawn, if the class and the faults are.
+    pub layout: Option<Layout>,
+    /// Whether a majority is lost after the other faults; see [`recovery`]. `None`: drawn, if the faults and the workload are.
+    pub recover: Option<bool>,
     pub nodes: u64,
     /// Mean pause of a client between two operations.
     pub pause: Duration,
@@ -97,6 +108,8 @@ pub struct Run {
 pub struct Outcome {
     pub workload: Workload,
     pub operations: u64,
+    /// That were finished, and so verified and restored.
+    pub backups: usize,
     pub findings: Vec<String>,
     /// Of streams with something wrong.
     pub histories: Vec<PathBuf>,
@@ -116,6 +129,7 @@ impl Run {
         let draws_faults = self.faults.is_none() && self.schedule.is_none();
         let standalone = Standalone::draw(self.seed, self.wants_standalone()?);
         let is_cluster = standalone.is_none();
+        let must_recover = self.recover == Some(true);
         // One ordinary run in three has an operator at work. Most of those have the workload that resends the most.
         let mut of_handovers = SmallRng::seed_from_u64(self.seed ^ HANDOVER_SEED);
         let hands_over =
@@ -124,6 +138,10 @@ impl Run {
         let series = hands_over.then_some(handover).or(self.series);
         let mixed = (hands_over && of_handovers.random_ratio(2, 3)).then_some(Workload::Mixed);
         let workload = self.workload.or(mixed).unwrap_or_else(|| draw_workload(&mut rng));
+        let workload = match self.workload {
+            None if must_recover && !recovery::suits(workload) => Workload::Many,
+            _ => workload,
+        };
         let wants_tight = match series {
             Some(series) if series.is_handover() => Some(of_handovers.random_ratio(7, 8)),
             _ => (!draws_faults).then_some(false),
@@ -136,13 +154,14 @@ impl Run {
         // Drawn apart, so that a run over one store does not depend on there being zones.
         let mut of_zones = SmallRng::seed_from_u64(self.seed ^ ZONES_SEED);
         let class = self.class.or(standalone.map(|_| StorageClass::Standard));
+        let class = class.or(self.lacks_a_store().then_some(StorageClass::Express));
         let class = class.unwrap_or_else(|| self.draw_class(&mut of_zones));
         let series = series.or_else(|| match standalone {
             _ if !draws_faults => None,
             Some(_) => Series::draw_standalone(&mut drawn),
             None => Series::draw(workload, &mut drawn),
         });
-        let kinds = self.faults.clone().unwrap_or_else(|| {
+        let mut kinds = self.faults.clone().unwrap_or_else(|| {
             if !is_cluster {
                 return draw_kinds(Kind::STANDALONE.to_vec(), series, &mut drawn);
             }
@@ -151,7 +170,8 @@ impl Run {
                 let zones = Kind::of_zones();
                 kinds.push(zones[of_zones.random_range(0..zones.len())]);
             }
-            if self.schedule.is_none() && releases::draw(self.seed) {
+            if self.schedule.is_none() && releases::draw(self.seed) && !must_recover && !self.lacks_a_store()
+            {
                 kinds.push(Kind::Release);
             }
             kinds
@@ -160,8 +180,34 @@ impl Run {
             Some(_) => self.has_planned(Kind::Release),
             None => kinds.contains(&Kind::Release),
         };
+        // An earlier release may know neither a cell without a standard store nor the URL of a zone.
+        let draws_zones = class == StorageClass::Express && draws_faults && !is_upgraded;
+        let layout = self.layout.unwrap_or(match self.class {
+            None if draws_zones => Layout::draw(self.seed),
+            _ => Layout::Store,
+        });
+        if draws_zones {
+            draw_relocation(self.seed, layout, &mut kinds);
+        }
+        let has = |kind| kinds.contains(&kind) || self.has_planned(kind);
+        self.check_zones(class, layout, has)?;
         // The earlier release asks for no tokens.
-        let has_tenants = !is_upgraded && tenants::draw(self.seed, self.tenants);
+        let has_tenants =
+            !is_upgraded && tenants::draw(self.seed, self.tenants.or(must_recover.then_some(false)));
+        // A recovery may undo the revocation of a token, and on own disks it needs new nodes.
+        let can_recover = is_cluster
+            && self.nodes >= 3
+            && layout != Layout::Disks
+            && recovery::suits(workload)
+            && !is_upgraded
+            && !has_tenants;
+        ensure!(
+            can_recover || !must_recover,
+            "--recover requires a cluster of at least 3 nodes without own disks, tenants or an upgrade, and a workload that removes nothing"
+        );
+        let draws_recovery = draws_faults && self.workload.is_none() && recovery::draw(self.seed);
+        let recovers = can_recover && self.recover.unwrap_or(draws_recovery);
+        let mut disaster = recovers.then(|| Disaster::draw(self.seed, self.nodes));
         if has_tenants {
             tenants::prepare()?;
         }
@@ -189,6 +235,8 @@ impl Run {
             tight,
             tenants: has_tenants,
             standalone,
+            layout,
+            backups: Plan::draw(self.seed, self.backups.or((!draws_faults).then_some(false))),
         };
         trace.line(&format!(
             "seed {}, {workload:?}, {class:?}, {shape:?}, faults {kinds:?} and {series:?}",
@@ -202,14 +250,17 @@ impl Run {
             store: Store::new(rng.random(), trace.clone()),
             zones: match class {
                 StorageClass::Standard => Zones::default(),
+                StorageClass::Express if layout == Layout::Disks => Zones::default(),
                 StorageClass::Express => {
                     Zones::new((0..EXPRESS_ZONES).map(|_| Store::new(of_zones.random(), trace.clone())))
                 }
             },
+            target: shape.backups.map(|plan| plan.target(trace)),
             trace: trace.clone(),
             findings: findings.clone(),
             releases: is_upgraded.then(|| Releases::new(self.seed, self.nodes, findings.clone())),
             balancer: Balancer::default(),
+            recovery: Recovery::default(),
         };
         let mut nodes = (1..=self.nodes)
             .map(|number| {
@@ -224,7 +275,12 @@ impl Run {
         let ready = Rc::new(Cell::new(class == StorageClass::Standard));
         let (phase, mut phases) = watch::channel(Phase::Starting);
         let seen = Rc::new(RefCell::new(Seen::default()));
-        let left = haste.map(|_| objects::Left::default());
+        // Nobody looks into the nodes' disks.
+        let sees_stores = layout != Layout::Disks;
+        // Sweeps may rest for days after a recovery.
+        let left = haste
+            .filter(|_| sees_stores && !recovers)
+            .map(|_| objects::Left::default());
         let clocks_agree = !self.has_planned(Kind::ClockStep) && !kinds.contains(&Kind::ClockStep);
         let appends = Rc::new(Appends::default());
         let door = |node| Door::new(world.wires.clone(), format!("{}:{HTTP_PORT}", host(node)));
@@ -252,6 +308,8 @@ impl Run {
             Ok(())
         });
 
+        let backups = shape.backups.zip(world.target.clone());
+        let mut backups = backups.map(|(plan, target)| Backups::new(plan, &mut sim, &world, target));
         let mut faults: Option<Faults> = None;
         let mut invariants = Invariants::default();
         let mut looked = Duration::ZERO;
@@ -264,7 +322,7 @@ impl Run {
             let now = sim.elapsed();
             trace::set_step(now);
             world.stores(|store| store.step(now));
-            if over {
+            if over && !backups.as_ref().is_some_and(Backups::are_pending) {
                 break;
             }
             for node in &mut nodes {
@@ -295,10 +353,19 @@ impl Run {
                 && *phase.borrow() == Phase::Working
             {
                 faults.step(now, &mut sim, &mut nodes, &world);
-                if faults.are_over(now) {
+                if let Some(disaster) = disaster.as_mut().filter(|_| faults.are_over(now))
+                    && disaster.step(now, &mut sim, &mut nodes, &world)
+                {
+                    invariants.begin_anew();
+                }
+                if faults.are_over(now) && disaster.as_ref().is_none_or(Disaster::is_over) {
                     trace.line("no fault any more");
                     phase.send_replace(Phase::Healed);
                 }
+            }
+            if let Some(backups) = &mut backups {
+                let phase = *phase.borrow();
+                backups.step(now, phase, &mut sim, &nodes, &world);
             }
             if now >= looked + LOOKS_EVERY {
                 looked = now;
@@ -315,12 +382,14 @@ impl Run {
                 }
                 if class == StorageClass::Express {
                     ready.set(ready.get() || has_express(&serving));
+                }
+                if class == StorageClass::Express && sees_stores {
                     invariants.check_zones(now, &serving, &world.zones.all(), findings);
                 }
             }
             if let Some(left) = left.as_ref().filter(|_| now >= compared + COMPARES_EVERY) {
                 compared = now;
-                invariants.check_objects(&serving(&nodes), &world, left);
+                invariants.check_objects(&serving(&nodes), &world, layout, left);
             }
             if now >= marked + MARKS_EVERY {
                 marked = now;
@@ -332,7 +401,7 @@ impl Run {
         } else if invariants.comparisons() == 0 {
             findings.add("replicas were never compared".into());
         }
-        if class == StorageClass::Express && !invariants.zones_were_used() {
+        if class == StorageClass::Express && sees_stores && !invariants.zones_were_used() {
             findings.add("nothing was written to the Express zones".into());
         }
         if has_tenants {
@@ -345,9 +414,29 @@ impl Run {
                 node.crash(&mut sim);
             }
         }
+        let mut seen = seen.take();
+        let operations: u64 = seen.tracks.iter().map(|(track, _)| track.recorder.len()).sum();
+        if operations == 0 {
+            findings.add("clients did nothing".into());
+        }
+        if world.recovery.has_losses() {
+            trace.line("histories are not judged, for the recovery has reported a loss");
+            seen.tracks.clear();
+        }
+        let backups = match backups {
+            Some(backups) => {
+                let audit = Audit {
+                    oracle: oracle(&seen, workload, clocks_agree)?,
+                    has_tenants,
+                    has_express: class == StorageClass::Express,
+                    clocks_agree,
+                };
+                backups.audit(audit, &mut sim, &nodes, &world)?
+            }
+            None => 0,
+        };
         drop(sim);
-        let seen = seen.take();
-        let (operations, histories) = self.judged(&seen, findings)?;
+        let histories = self.judged(&seen, findings)?;
         trace.line(&format!(
             "{operations} operations, {} objects, {} comparisons of replicas",
             world.store.objects(),
@@ -356,6 +445,7 @@ impl Run {
         Ok(Outcome {
             workload,
             operations,
+            backups,
             findings: findings.list(),
             histories,
             simulated,
@@ -374,7 +464,12 @@ impl Run {
             || self.series.is_some_and(Series::needs_standalone);
         if !is_needed && self.metadata != Some(MetadataMode::Store) {
             let has_faults = self.faults.is_some() || self.schedule.is_some() || self.series.is_some();
-            return Ok((has_faults || self.class.is_some() || self.metadata.is_some()).then_some(false));
+            return Ok((has_faults
+                || self.class.is_some()
+                || self.metadata.is_some()
+                || self.lacks_a_store()
+                || self.recover == Some(true))
+            .then_some(false));
         }
         ensure!(
             self.metadata != Some(MetadataMode::Disk),
@@ -384,6 +479,7 @@ impl Run {
             self.class != Some(StorageClass::Express),
             "--class express requires --metadata disk"
         );
+        ensure!(!self.lacks_a_store(), "this --layout requires --metadata disk");
         if let Some(kind) = kinds.iter().find(|kind| !Kind::STANDALONE.contains(kind)) {
             bail!("the fault {kind:?} requires --metadata disk");
         }
@@ -394,6 +490,32 @@ impl Run {
             bail!("the series {series:?} requires --metadata disk");
         }
         Ok(Some(true))
+    }
+
+    fn lacks_a_store(&self) -> bool {
+        self.layout.is_some_and(|layout| layout != Layout::Store)
+    }
+
+    /// Refuses options about zones that do not go together. `has` tells the kinds of fault of the run.
+    fn check_zones(
+        &self,
+        class: StorageClass,
+        layout: Layout,
+        has: impl Fn(Kind) -> bool,
+    ) -> anyhow::Result<()> {
+        ensure!(
+            layout == Layout::Store || class == StorageClass::Express,
+            "this --layout requires --class express"
+        );
+        ensure!(
+            layout != Layout::Disks || self.nodes >= EXPRESS_ZONES as u64,
+            "--layout disks requires at least {EXPRESS_ZONES} nodes"
+        );
+        ensure!(
+            !has(Kind::ZoneReplaced) || (layout == Layout::Store && !has(Kind::ZoneRelocated)),
+            "the fault zone-replaced requires --layout store, and cannot be combined with zone-relocated"
+        );
+        Ok(())
     }
 
     fn has_planned(&self, kind: Kind) -> bool {
@@ -412,14 +534,13 @@ impl Run {
         }
     }
 
-    /// Judges every stream; how many operations there were, and the histories of those with something wrong.
-    fn judged(&self, seen: &Seen, findings: &Findings) -> anyhow::Result<(u64, Vec<PathBuf>)> {
+    /// Judges every stream; the histories of those with something wrong.
+    fn judged(&self, seen: &Seen, findings: &Findings) -> anyhow::Result<Vec<PathBuf>> {
         std::fs::create_dir_all(&self.out).with_context(|| format!("cannot make {}", self.out.display()))?;
-        let (mut operations, mut histories) = (0, Vec::new());
+        let mut histories = Vec::new();
         for (number, (track, reads)) in seen.tracks.iter().enumerate() {
             let path = self.out.join(format!("history-{}-{number}", self.seed));
             let judged = judge(track, reads, &path)?;
-            operations += judged.operations;
             for text in &judged.findings {
                 findings.add(format!("{}: {text}", judged.stream));
             }
@@ -430,10 +551,7 @@ impl Run {
                 histories.push(history);
             }
         }
-        if operations == 0 {
-            findings.add("clients did nothing".into());
-        }
-        Ok((operations, histories))
+        Ok(histories)
     }
 }
 
@@ -463,6 +581,27 @@ fn has_express(serving: &[(u64, Meta)]) -> bool {
         .filter_map(|(_, meta)| meta.state().channels().ok());
     let mut channels = channels.flatten();
     channels.any(|channel| channel.class == StorageClass::Express && channel.activated)
+}
+
+/// What the clients' histories demand of a backup.
+fn oracle(seen: &Seen, workload: Workload, clocks_agree: bool) -> anyhow::Result<Oracle> {
+    let (instant, began) = seen.began.context("clients never began")?;
+    let expiry = match workload {
+        Workload::Retention if clocks_agree => Expiry::After(retention::STAYS),
+        Workload::Retention => Expiry::After(Duration::ZERO),
+        _ => Expiry::Never,
+    };
+    let tracks = seen.tracks.iter().map(|(track, _)| track);
+    Oracle::new(tracks, expiry, |at| began + (at - instant))
+}
+
+/// Has zones replaced by URL in one run in four. Such a run replaces none by restarts, nor does one without a store.
+fn draw_relocation(seed: u64, layout: Layout, kinds: &mut Vec<Kind>) {
+    let drawn = SmallRng::seed_from_u64(seed ^ RELOCATION_SEED).random_ratio(1, 4);
+    if drawn || (layout != Layout::Store && kinds.contains(&Kind::ZoneReplaced)) {
+        kinds.retain(|kind| *kind != Kind::ZoneReplaced);
+        kinds.push(Kind::ZoneRelocated);
+    }
 }
 
 fn draw_workload(rng: &mut StdRng) -> Workload {

@@ -7,6 +7,7 @@ use std::fmt;
 pub struct Speed {
     pub simulated_seconds: f64,
     pub operations: f64,
+    pub backups: f64,
 }
 
 impl Speed {
@@ -20,6 +21,7 @@ impl Speed {
         if let (Some(operations), Some(seconds)) = (before(" operations"), before(" s simulated")) {
             self.operations += operations;
             self.simulated_seconds += seconds;
+            self.backups += before(" backups").unwrap_or(0.0);
         }
     }
 }
@@ -37,7 +39,11 @@ pub fn children_seconds() -> Option<f64> {
 impl fmt::Display for Speed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let simulated = self.simulated_seconds;
-        write!(f, "{simulated:.0} simulated s")?;
+        write!(
+            f,
+            "{:.0} backups restored; {simulated:.0} simulated s",
+            self.backups
+        )?;
         if simulated > 0.0 && self.operations > 0.0 {
             write!(f, ", {:.0} operations in each", self.operations / simulated)?;
         }
@@ -58,13 +64,14 @@ mod tests {
     fn runs_add_up() {
         let mut speed = Speed::default();
         speed.add(
-            "WRONG: 9 operations\nseed 3: ok, Plain, 120 operations, 30.5 s simulated, healed after 1.0 s",
+            "WRONG: 9 operations\nseed 3: ok, Plain, 120 operations, 3 backups, 30.5 s simulated, healed after 1.0 s",
         );
         speed.add("seed 4: ok, 7 owners, 9 recoveries, 20 records acknowledged, 19.5 s simulated, hash 00");
         speed.add("nothing of that");
         let both = Speed {
             simulated_seconds: 30.5,
             operations: 120.0,
+            backups: 3.0,
         };
         assert_eq!(speed, both);
     }

@@ -21,6 +21,7 @@ use rand::{Rng, SeedableRng};
 use tokio::sync::oneshot;
 use twox_hash::XxHash3_64;
 
+use crate::backups::TARGET_URL;
 use crate::standalone::LOG_PREFIX;
 use crate::trace::{self, Trace};
 use crate::zones::Zones;
@@ -93,6 +94,19 @@ pub struct ExitReason {
     pub lies: bool,
 }
 
+/// An object was created or deleted.
+#[derive(Debug, Clone)]
+pub struct Change {
+    pub at: Duration,
+    pub key: String,
+    /// `None` for a deletion.
+    pub bytes: Option<Bytes>,
+}
+
+/// All changes of a store, in the order in which they took effect. Clones share it.
+#[derive(Clone, Default)]
+struct Journal(Option<Arc<Mutex<Vec<Change>>>>);
+
 /// The store of a run. Clones share it.
 #[derive(Clone)]
 pub struct Store(Arc<Mutex<Inner>>);
@@ -115,6 +129,9 @@ struct Inner {
     cut_off: Vec<u64>,
     /// Nobody ever reaches it again.
     is_lost: bool,
+    /// See [`Store::delay`].
+    delay: Option<(&'static str, Duration)>,
+    journal: Journal,
     trace: Trace,
 }
 
@@ -123,6 +140,8 @@ pub struct StoresOf {
     pub standard: StoreOf,
     /// Of Express.
     pub zones: Zones,
+    /// Where backups go.
+    pub target: Option<Store>,
 }
 
 /// The store as one node reaches it.
@@ -147,8 +166,34 @@ impl Store {
             trouble: ExitReason::default(),
             cut_off: Vec::new(),
             is_lost: false,
+            delay: None,
+            journal: Journal::default(),
             trace,
         })))
+    }
+
+    /// The same store, holding these objects and no others.
+    pub fn holding(self, objects: BTreeMap<String, Bytes>) -> Self {
+        self.lock().objects = objects;
+        self
+    }
+
+    /// The same store, which remembers its [`changes`](Self::changes) from now on.
+    pub fn journaled(self) -> Self {
+        self.lock().journal = Journal(Some(Arc::default()));
+        self
+    }
+
+    /// Everything that has taken effect, if the store is [`journaled`](Self::journaled).
+    pub fn changes(&self) -> Vec<Change> {
+        let journal = self.lock().journal.0.clone();
+        journal.map(|changes| changes.lock().clone()).unwrap_or_default()
+    }
+
+    /// Each request of one kind (`create`, `get`, `list` or `delete`) arrives late by up to so much, so that others
+    /// overtake it. `None` ends that.
+    pub fn delay(&self, delay: Option<(&'static str, Duration)>) {
+        self.lock().delay = delay;
     }
 
     /// As the node reaches it.
@@ -183,6 +228,11 @@ impl Store {
     /// It is gone for good. What is under way may still take effect, which nobody will see.
     pub fn lose(&self) {
         self.lock().is_lost = true;
+    }
+
+    /// Whether it is [gone](Self::lose).
+    pub fn is_lost(&self) -> bool {
+        self.lock().is_lost
     }
 
     /// From now on nothing gets through between the node and the store, in either direction; it is late, and not lost.
@@ -253,6 +303,18 @@ impl Store {
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.0.lock()
+    }
+}
+
+impl Journal {
+    fn note(&self, key: &str, bytes: Option<&Bytes>) {
+        if let Some(changes) = &self.0 {
+            changes.lock().push(Change {
+                at: trace::now(),
+                key: key.to_owned(),
+                bytes: bytes.cloned(),
+            });
+        }
     }
 }
 
@@ -331,7 +393,10 @@ impl StoreOf {
         // The last one lands at once.
         let is_log = is_log && !is_last;
         let from = |act: Act| Coming { node, is_log, act };
-        let (there, back) = (inner.way(), inner.way());
+        let (mut there, back) = (inner.way(), inner.way());
+        if let Some((_, most)) = inner.delay.filter(|(kind, _)| what.starts_with(kind)) {
+            there += most.mul_f64(inner.rng.random());
+        }
         let (arrives, answers) = (trace::now() + there, trace::now() + there + back);
         let draw: f64 = inner.rng.random();
         let ExitReason {
@@ -379,8 +444,9 @@ impl fmt::Debug for StoreOf {
 
 impl Stores for StoresOf {
     fn open(&self, url: &str) -> Result<Arc<dyn ZoneStore>, StoreError> {
-        Ok(Arc::new(match self.zones.at(url) {
-            Some(zone) => zone.of(self.standard.node),
+        let target = self.target.clone().filter(|_| url == TARGET_URL);
+        Ok(Arc::new(match target.or_else(|| self.zones.at(url)) {
+            Some(store) => store.of(self.standard.node),
             None => self.standard.clone(),
         }))
     }
@@ -391,8 +457,10 @@ impl ZoneStore for StoreOf {
     async fn create(&self, key: &str, payload: &Payload) -> Result<CreateOutcome, StoreError> {
         let (name, bytes) = (key.to_owned(), payload.to_bytes());
         let lies = self.store.lock().trouble.lies;
+        let journal = self.store.lock().journal.clone();
         let create = move |objects: &mut Objects| match objects.entry(name) {
             Entry::Vacant(entry) => {
+                journal.note(entry.key(), Some(&bytes));
                 entry.insert(bytes);
                 CreateOutcome::Created
             }
@@ -438,7 +506,12 @@ impl ZoneStore for StoreOf {
 
     async fn delete(&self, key: &str) -> Result<(), StoreError> {
         let name = key.to_owned();
-        let delete = move |objects: &mut Objects| drop(objects.remove(&name));
+        let journal = self.store.lock().journal.clone();
+        let delete = move |objects: &mut Objects| {
+            if objects.remove(&name).is_some() {
+                journal.note(&name, None);
+            }
+        };
         self.ask(format!("delete {key}"), delete).await
     }
 }

@@ -1,6 +1,7 @@
 //! The stores of the Express zones. One that is replaced is followed by an empty one, under another URL; whoever has not
 //! heard of it still uses the former.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -11,7 +12,11 @@ const URL: &str = "sim://zone-";
 
 /// Clones share them.
 #[derive(Clone, Default)]
-pub struct Zones(Arc<Mutex<Vec<Lives>>>);
+pub struct Zones {
+    lives: Arc<Mutex<Vec<Lives>>>,
+    /// By zone: which of its stores the nodes' settings name, if not the first.
+    configured: Arc<Mutex<BTreeMap<usize, usize>>>,
+}
 
 /// The stores that a zone has had: the last one is in use.
 pub type Lives = Vec<Store>;
@@ -20,16 +25,17 @@ impl Zones {
     /// These, in the order of their numbers.
     pub fn new(stores: impl IntoIterator<Item = Store>) -> Self {
         let zones = stores.into_iter().map(|store| vec![store]).collect();
-        Self(Arc::new(Mutex::new(zones)))
+        Self {
+            lives: Arc::new(Mutex::new(zones)),
+            configured: Arc::default(),
+        }
     }
 
     /// What nodes are to be configured with from now on; `None` if there is no Express.
     pub fn urls(&self) -> Option<String> {
         let zones = self.lock();
-        let urls = zones
-            .iter()
-            .enumerate()
-            .map(|(zone, lives)| format!("{URL}{zone}-{}", lives.len() - 1));
+        let configured = self.configured.lock();
+        let urls = (0..zones.len()).map(|zone| url(zone, configured.get(&zone).copied().unwrap_or(0)));
         if zones.is_empty() {
             None
         } else {
@@ -44,11 +50,18 @@ impl Zones {
         self.lock().get(zone)?.get(life).cloned()
     }
 
-    /// Puts an empty store behind those that the zone has had.
+    /// Puts an empty store behind those that the zone has had, and into the settings.
     pub fn replace(&self, zone: usize, store: Store) {
-        if let Some(lives) = self.lock().get_mut(zone) {
-            lives.push(store);
-        }
+        self.configured.lock().insert(zone, self.of(zone).len());
+        self.add(zone, store);
+    }
+
+    /// The same without a change of the settings. Returns the store's URL, or `None` if there is no such zone.
+    pub fn add(&self, zone: usize, store: Store) -> Option<String> {
+        let mut zones = self.lock();
+        let lives = zones.get_mut(zone)?;
+        lives.push(store);
+        Some(url(zone, lives.len() - 1))
     }
 
     /// All stores that the zone has had; none if there is no such zone.
@@ -67,8 +80,12 @@ impl Zones {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Lives>> {
-        self.0.lock()
+        self.lives.lock()
     }
+}
+
+fn url(zone: usize, life: usize) -> String {
+    format!("{URL}{zone}-{life}")
 }
 
 #[cfg(test)]
@@ -93,5 +110,8 @@ mod tests {
         assert_eq!(zones.at(&urls(&before)[1]).expect("the former").objects(), 0);
         assert_eq!(zones.of(1).len(), 2);
         assert!(Zones::default().urls().is_none());
+        let added = zones.add(1, store()).expect("there is such a zone");
+        assert!(zones.at(&added).is_some() && !after.contains(&added));
+        assert_eq!(zones.urls(), Some(after));
     }
 }

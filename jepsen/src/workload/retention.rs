@@ -27,7 +27,7 @@ const AGE_SECS: u64 = 2;
 /// A stream goes when it was empty for so long.
 const EMPTY_SECS: u64 = 1;
 /// A record that is not older than this is there: clocks of nodes are never quite the same.
-const STAYS: Duration = Duration::from_millis(1_200);
+pub const STAYS: Duration = Duration::from_millis(1_200);
 
 /// See the module.
 pub async fn run(setting: Setting) -> Result<Vec<Track>, Error> {

@@ -54,6 +54,8 @@ pub enum Kind {
     ZoneHold,
     /// The store of an Express zone is lost or given up, and replaced by an empty one.
     ZoneReplaced,
+    /// The same by its URL alone: no setting changes, and no node is restarted.
+    ZoneRelocated,
     /// A wall clock is set.
     ClockStep,
     /// The leader of the metadata group hands over, or a node has no vote for a while.
@@ -107,14 +109,15 @@ impl Kind {
         matches!(self, Self::Takeover | Self::LogHold | Self::LogCut)
     }
 
-    /// Those of Express zones.
+    /// Those of Express zones, but for `ZoneRelocated`, which is drawn apart.
     pub fn of_zones() -> Vec<Self> {
         let all = <Self as clap::ValueEnum>::value_variants().iter().copied();
-        all.filter(|kind| kind.is_of_zones()).collect()
+        all.filter(|kind| kind.is_of_zones() && *kind != Self::ZoneRelocated)
+            .collect()
     }
 
     pub fn is_of_zones(self) -> bool {
-        self == Self::ZoneReplaced || self.area() == Self::ZoneDark.area()
+        self.area() == Self::ZoneReplaced.area() || self.area() == Self::ZoneDark.area()
     }
 
     /// Whether it is about a zone, whatever node asks it.
@@ -155,7 +158,7 @@ impl Kind {
             | Self::ZoneFlaky
             | Self::ZoneHold => 8,
             // Another one may be dark meanwhile.
-            Self::ZoneReplaced => 9,
+            Self::ZoneReplaced | Self::ZoneRelocated => 9,
             Self::Lag => 10,
             Self::Move => 11,
             Self::Drain => 12,

@@ -193,10 +193,19 @@ impl Faults {
                     .line("fault: none, for a zone that was replaced is not settled yet");
                 continue;
             }
+            if fault.kind == Kind::ZoneRelocated && is_early {
+                // The cluster has to refuse it for as long as it needs the store, so that one is still there.
+                fault.step_ms = fault.step_ms.abs();
+                let is_same = |it: &Replacement| !it.is_settled() && it.number() as usize == fault.zone + 1;
+                if self.replacements.iter().any(is_same) {
+                    world.trace.line("fault: none, for this zone is being replaced");
+                    continue;
+                }
+            }
             fault.choose(nodes, &mut self.hit);
             world.trace.line(&format!("fault: {}", fault.text()));
             fault.install(sim, nodes, world);
-            if fault.kind == Kind::ZoneReplaced {
+            if matches!(fault.kind, Kind::ZoneReplaced | Kind::ZoneRelocated) {
                 self.replacements.extend(fault.replace(now, world));
             }
             self.installed.push(fault);
@@ -246,7 +255,7 @@ impl Fault {
             rng.random_range(1_500..10_000)
         };
         // Nothing lasts but a start.
-        let lasts = if matches!(kind, Kind::Release | Kind::Takeover) {
+        let lasts = if matches!(kind, Kind::Release | Kind::Takeover | Kind::ZoneRelocated) {
             lasts / 5
         } else {
             lasts
@@ -371,6 +380,7 @@ impl Fault {
             Kind::StoreDown => "nobody reaches the store".into(),
             Kind::ZoneDark => format!("nobody reaches {}", self.zone_name()),
             Kind::ZoneReplaced => format!("{} is replaced, {}", self.zone_name(), self.farewell()),
+            Kind::ZoneRelocated => format!("{} is replaced by URL, {}", self.zone_name(), self.farewell()),
             Kind::ZonesDark => format!("nobody reaches any zone but {}", self.zone_name()),
             Kind::ZoneCut => format!("node {node} does not reach {}", self.zone_name()),
             Kind::ZoneSlow | Kind::ZoneFlaky => format!("{} has {:?}", self.zone_name(), self.trouble),
@@ -434,7 +444,7 @@ impl Fault {
                 .for_each(|node| world.store.cut_off(node.number, true)),
             Kind::ZoneDark | Kind::ZonesDark | Kind::ZoneCut => self.cut_zones(world, nodes, true),
             // That takes its time.
-            Kind::ZoneReplaced => {}
+            Kind::ZoneReplaced | Kind::ZoneRelocated => {}
             Kind::ZoneSlow | Kind::ZoneFlaky => {
                 self.zone(world)
                     .iter()
@@ -503,7 +513,7 @@ impl Fault {
                 .for_each(|node| world.store.cut_off(node.number, false)),
             Kind::ZoneDark | Kind::ZonesDark | Kind::ZoneCut => self.cut_zones(world, nodes, false),
             // It goes on by itself.
-            Kind::ZoneReplaced => {}
+            Kind::ZoneReplaced | Kind::ZoneRelocated => {}
             Kind::ZoneSlow | Kind::ZoneFlaky => {
                 let zone = self.zone(world);
                 zone.iter()
@@ -589,8 +599,13 @@ impl Fault {
             former.lose();
         }
         let store = Store::new(self.draw, world.trace.clone());
+        let replacement = Replacement::new(self.zone as u32 + 1, former, now);
+        if self.kind == Kind::ZoneRelocated {
+            let url = world.zones.add(self.zone, store)?;
+            return Some(replacement.by_url(url, self.draw.is_multiple_of(2)));
+        }
         world.zones.replace(self.zone, store);
-        Some(Replacement::new(self.zone as u32 + 1, former, now))
+        Some(replacement)
     }
 
     /// Takes zones away from whom it is about, or gives them back.

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::id::ChannelId;
+use millrace_api::segment::SEGMENT_PREFIX;
 use millrace_raft::error::StoreError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::ChannelRecord;
@@ -30,6 +31,8 @@ use millrace_server::peer::channels::Owned;
 
 use crate::cluster::World;
 use crate::findings::Findings;
+use crate::layout::Layout;
+use crate::store::Store;
 use crate::tenants::usage::Appends;
 use crate::trace::Trace;
 use crate::zones::Lives;
@@ -158,7 +161,13 @@ impl Invariants {
     }
 
     /// Compares what the stores hold with the metadata of the node that has applied most, and says what is left over.
-    pub fn check_objects(&mut self, nodes: &[(u64, Meta)], world: &World, left: &objects::Left) {
+    pub fn check_objects(
+        &mut self,
+        nodes: &[(u64, Meta)],
+        world: &World,
+        layout: Layout,
+        left: &objects::Left,
+    ) {
         let Some((_, newest)) = nodes.iter().max_by_key(|(_, meta)| meta.applied_index()) else {
             return;
         };
@@ -168,8 +177,12 @@ impl Invariants {
             .iter()
             .filter_map(|lives| lives.last().cloned())
             .collect();
+        let store = match layout {
+            Layout::Store => world.store.clone(),
+            Layout::Zones | Layout::Disks => segments_of_zones(world),
+        };
         let state = newest.state();
-        match state.at_once(|view| self.objects.check(&view, &world.store, &zones)) {
+        match state.at_once(|view| self.objects.check(&view, &store, &zones)) {
             Ok(None) => {}
             Ok(found) => *left.borrow_mut() = found,
             Err(wrong) => world.findings.add(wrong.to_string()),
@@ -213,6 +226,13 @@ impl Invariants {
         Ok(())
     }
 
+    /// Forgets the metadata that were seen: after a forced recovery, the log goes on from an earlier entry.
+    pub fn begin_anew(&mut self) {
+        let before = std::mem::take(self);
+        self.replicas.comparisons = before.replicas.comparisons;
+        self.zones.any_written = before.zones.any_written;
+    }
+
     /// Whether the Express zones were ever used: a run in which they were not has shown nothing of them.
     pub fn zones_were_used(&self) -> bool {
         self.zones.any_written
@@ -222,4 +242,16 @@ impl Invariants {
     pub fn comparisons(&self) -> u64 {
         self.replicas.comparisons
     }
+}
+
+/// One store with the segment objects of all replica stores that are not lost.
+fn segments_of_zones(world: &World) -> Store {
+    let mut all = BTreeMap::new();
+    for store in world.zones.all().iter().flatten().filter(|it| !it.is_lost()) {
+        store.look(|objects| {
+            let segments = objects.iter().filter(|(key, _)| key.starts_with(SEGMENT_PREFIX));
+            all.extend(segments.map(|(key, bytes)| (key.clone(), bytes.clone())));
+        });
+    }
+    Store::new(0, world.trace.clone()).holding(all)
 }

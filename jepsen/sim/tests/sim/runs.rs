@@ -43,6 +43,61 @@ fn two_seeds_are_two_runs() {
 fn a_few_seeds_find_nothing_wrong() {
     let bank = simulator(&["bank", "--seeds", "1..7", "--seconds", "8", "--metadata", "disk"]);
     assert!(bank.status.success(), "{}", printed(&bank));
+    assert!(
+        reported(&bank, " backups restored") > Some(0),
+        "{}",
+        printed(&bank)
+    );
+}
+
+/// The number before `what` in the last line that has it.
+fn reported(output: &Output, what: &str) -> Option<u64> {
+    let printed = printed(output);
+    let (before, _) = printed.rsplit_once(what)?;
+    before.rsplit(' ').next()?.parse().ok()
+}
+
+#[test]
+fn backups_finish_and_are_restored_in_every_kind_of_deployment() {
+    for deployment in [
+        ["--class", "standard"],
+        ["--layout", "zones"],
+        ["--metadata", "store"],
+    ] {
+        let args = [
+            "run",
+            "--seed",
+            "3",
+            "--seconds",
+            "6",
+            "--backups",
+            "true",
+            "--faults",
+            "crash",
+            "--quiet",
+        ];
+        let run = simulator(&[&args[..], &deployment].concat());
+        assert!(run.status.success(), "{}", printed(&run));
+        // One of them is taken after the last fault.
+        assert!(reported(&run, " backups, ") > Some(1), "{}", printed(&run));
+    }
+}
+
+#[test]
+fn one_seed_is_one_run_with_backups_and_a_recovery() {
+    let args = [
+        "meta",
+        "--seed",
+        "7",
+        "--seconds",
+        "3",
+        "--faults",
+        "none",
+        "--layout",
+        "zones",
+    ];
+    let twice = simulator(&[&args[..], &["--backups", "true", "--recover", "true"]].concat());
+    assert!(twice.status.success(), "{}", printed(&twice));
 }
 
 #[test]

@@ -209,6 +209,29 @@ fn a_zone_that_is_lost_and_replaced_while_owners_come_and_go_loses_nothing() {
     );
 }
 
+/// The second one is refused until the first one is complete.
+#[test]
+fn two_zones_are_replaced_by_url_without_a_restart_and_without_a_standard_store() {
+    let schedule = "zone-relocated:1:2-2.1,zone-relocated:2:2.2-8";
+    let trace = trace_with(&["--layout", "zones"], 12, "plain", schedule);
+    assert_eq!(
+        count(&trace, "nothing is left in its former store"),
+        2,
+        "{}",
+        tail(&trace)
+    );
+    assert_eq!(disturbed(&trace, "has stopped"), 0, "a node was restarted");
+}
+
+#[test]
+fn the_survivor_of_a_lost_majority_has_every_record_and_the_others_refuse_to_start() {
+    let args = ["--class", "standard", "--recover", "true"];
+    let trace = trace_with(&args, 2, "sessions", "crash:owner:1-2");
+    assert_eq!(count(&trace, " is recovered"), 1, "{}", tail(&trace));
+    assert_eq!(count(&trace, "recover reports a loss"), 0, "{}", tail(&trace));
+    assert_eq!(count(&trace, " was superseded"), 2, "{}", tail(&trace));
+}
+
 /// With the metadata in the store. Its next slot holds the takeover, and the slots around that are gone.
 #[test]
 fn a_process_that_wakes_after_its_successor_has_cleaned_up_ends_as_superseded() {

@@ -1,0 +1,258 @@
+//! A majority is lost for good, and one survivor is made the whole cluster by `millrace recover`.
+//!
+//! ```text
+//!  other faults end ─► the survivor falls behind ─► the others die, or ─► recovery, perhaps ─► the others start,
+//!                      (or not)                     stay cut off         killed and repeated   and must refuse
+//! ```
+//!
+//! The machines of the fenced nodes then forward connections to the survivor, and the run is judged as any other. Only if
+//! the recovery reports a loss of records, the histories are not judged.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use millrace_jepsen::workload::Workload;
+use millrace_server::config::NodeConfig;
+use millrace_server::env::Env;
+use millrace_server::node::recover::{RecoverError, look};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use turmoil::Sim;
+
+use crate::cluster::{SimNode, World, host};
+use crate::operator::restore_membership;
+use crate::trace::Trace;
+
+/// Mixed into the seed, so that these draws change no others.
+const SEED: u64 = 0x5245_434f_5645;
+/// One in so many ordinary runs that can have a recovery has one.
+const ONE_IN: u32 = 4;
+/// The time for each stage.
+const WITHIN: Duration = Duration::from_secs(90);
+/// Between two requests to give every node its vote back.
+const AGAIN_AFTER: Duration = Duration::from_secs(5);
+/// In the error of a fenced node.
+const FENCED: &str = "was removed by `millrace recover`";
+
+/// Whether an ordinary run has a recovery, if it can have one.
+pub fn draw(seed: u64) -> bool {
+    SmallRng::seed_from_u64(seed ^ SEED).random_ratio(1, ONE_IN)
+}
+
+/// A recovery may undo creations and deletions that the survivor has not heard of, and bring back a tail that was trimmed.
+pub fn suits(workload: Workload) -> bool {
+    !matches!(
+        workload,
+        Workload::Recreate | Workload::Retention | Workload::Trims
+    )
+}
+
+/// What the processes of a run know of its recovery. Clones share it.
+#[derive(Clone, Default)]
+pub struct Recovery(Rc<Inner>);
+
+#[derive(Default)]
+struct Inner {
+    /// From the loss of the majority on.
+    survivor: Cell<Option<u64>>,
+    is_done: Cell<bool>,
+    losses: RefCell<Vec<String>>,
+}
+
+impl Recovery {
+    /// Runs `millrace recover --accept-loss` before the node starts, if it is the survivor and that is still to be done.
+    ///
+    /// # Errors
+    /// Why it failed or was refused.
+    pub async fn run(
+        &self,
+        node: u64,
+        config: &NodeConfig,
+        env: &Env,
+        trace: &Trace,
+    ) -> Result<(), RecoverError> {
+        if self.0.survivor.get() != Some(node) || self.0.is_done.get() {
+            return Ok(());
+        }
+        let lines = trace.clone();
+        let progress = Arc::new(move |step: &str| lines.line(&format!("recover: {step}")));
+        if let Some(recovery) = look(config, env, None, progress).await? {
+            self.note(&recovery.report().losses, trace);
+            let report = recovery.carry_out(true).await?;
+            self.note(&report.losses, trace);
+        }
+        trace.line(&format!("node {node} is recovered"));
+        self.0.is_done.set(true);
+        Ok(())
+    }
+
+    /// Whether the process of this node has ended with `why` because it is fenced.
+    pub fn has_fenced(&self, node: u64, why: &str) -> bool {
+        self.0.survivor.get().is_some_and(|survivor| survivor != node) && why.contains(FENCED)
+    }
+
+    /// Whether the operator was told that records are lost.
+    pub fn has_losses(&self) -> bool {
+        !self.0.losses.borrow().is_empty()
+    }
+
+    fn note(&self, losses: &[impl ToString], trace: &Trace) {
+        for loss in losses.iter().map(ToString::to_string) {
+            trace.line(&format!("recover reports a loss: {loss}"));
+            self.0.losses.borrow_mut().push(loss);
+        }
+    }
+}
+
+/// The loss of the majority, and what follows.
+pub struct Disaster {
+    survivor: u64,
+    /// For how long the survivor hears nothing before the others are lost.
+    lag: Option<Duration>,
+    /// The others are not dead, but only out of the survivor's reach.
+    others_live: bool,
+    /// When the first attempt at a recovery is killed.
+    killed_after: Option<Duration>,
+    stage: Stage,
+    /// When the stage began.
+    since: Option<Duration>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// Until the survivor is a voter that knows all that the others know.
+    Settling {
+        asked: Duration,
+    },
+    Lagging,
+    Recovering,
+    /// The others are started again.
+    Fencing,
+    Over,
+}
+
+impl Disaster {
+    pub fn draw(seed: u64, nodes: u64) -> Self {
+        let mut rng = SmallRng::seed_from_u64(seed ^ !SEED);
+        let (lag, killed_after) = (rng.random_range(100..9_000), rng.random_range(0..15_000));
+        let others_live = rng.random_ratio(1, 4);
+        Self {
+            survivor: rng.random_range(1..=nodes),
+            lag: (others_live || rng.random_ratio(2, 3)).then_some(Duration::from_millis(lag)),
+            others_live,
+            killed_after: rng
+                .random_ratio(1, 3)
+                .then_some(Duration::from_millis(killed_after)),
+            stage: Stage::Settling {
+                asked: Duration::ZERO,
+            },
+            since: None,
+        }
+    }
+
+    /// Whether the survivor serves, and the others have given up.
+    pub fn is_over(&self) -> bool {
+        self.stage == Stage::Over
+    }
+
+    /// Does what is due. Returns `true` once: when the survivor serves with metadata that do not continue all that was seen.
+    pub fn step(&mut self, now: Duration, sim: &mut Sim<'_>, nodes: &mut [SimNode], world: &World) -> bool {
+        let elapsed = now - *self.since.get_or_insert(now);
+        let next = self.next(elapsed, sim, nodes, world).unwrap_or_else(|wrong| {
+            world.findings.add(format!("recover: {wrong}"));
+            Some(Stage::Over)
+        });
+        let Some(next) = next else { return false };
+        let was_recovering = self.stage == Stage::Recovering;
+        (self.stage, self.since) = (next, Some(now));
+        was_recovering
+    }
+
+    /// The next stage, if this one is over after `elapsed`.
+    fn next(
+        &mut self,
+        elapsed: Duration,
+        sim: &mut Sim<'_>,
+        nodes: &mut [SimNode],
+        world: &World,
+    ) -> anyhow::Result<Option<Stage>> {
+        let (survivor, at) = (self.survivor, self.survivor as usize - 1);
+        let others: Vec<u64> = nodes
+            .iter()
+            .map(|it| it.number)
+            .filter(|it| *it != survivor)
+            .collect();
+        let is_serving = |node: &SimNode| node.number != survivor && node.meta().is_some();
+        match self.stage {
+            Stage::Over => return Ok(None),
+            Stage::Settling { .. } if is_settled(nodes) => {
+                if let Some(lag) = self.lag {
+                    world
+                        .trace
+                        .line(&format!("node {survivor} falls behind for {lag:?}"));
+                    others
+                        .iter()
+                        .for_each(|other| sim.partition(host(survivor), host(*other)));
+                }
+                return Ok(Some(Stage::Lagging));
+            }
+            Stage::Settling { asked } if elapsed >= asked + AGAIN_AFTER => {
+                restore_membership(nodes);
+                self.stage = Stage::Settling { asked: elapsed };
+            }
+            Stage::Lagging if self.lag.is_none_or(|lag| elapsed >= lag) => {
+                let fate = if self.others_live { "cut off" } else { "dead" };
+                world.trace.line(&format!("nodes {others:?} are {fate} for good"));
+                let ended = nodes
+                    .iter_mut()
+                    .filter(|it| it.number == survivor || !self.others_live);
+                ended.for_each(|node| node.crash(sim));
+                world.recovery.0.survivor.set(Some(survivor));
+                nodes[at].start(sim);
+                return Ok(Some(Stage::Recovering));
+            }
+            Stage::Recovering if nodes[at].meta().is_some() => {
+                if self.lag.is_none() && world.recovery.has_losses() {
+                    let wrong = "recover: it reports a loss, although the survivor was not behind";
+                    world.findings.add(wrong.into());
+                }
+                for other in &others {
+                    sim.repair(host(survivor), host(*other));
+                    world
+                        .wires
+                        .reset((sim.lookup(host(survivor)), sim.lookup(host(*other))));
+                }
+                nodes
+                    .iter_mut()
+                    .filter(|it| !it.is_on())
+                    .for_each(|node| node.start(sim));
+                return Ok(Some(Stage::Fencing));
+            }
+            Stage::Recovering if self.killed_after.is_some_and(|after| elapsed >= after) => {
+                world.trace.line("the recovery is killed");
+                self.killed_after = None;
+                nodes[at].start_anew(sim);
+            }
+            Stage::Fencing if nodes.iter().any(is_serving) => bail!("a lost node serves beside the survivor"),
+            Stage::Fencing if nodes.iter().all(|it| it.number == survivor || it.is_idle()) => {
+                return Ok(Some(Stage::Over));
+            }
+            Stage::Settling { .. } | Stage::Lagging | Stage::Recovering | Stage::Fencing => {}
+        }
+        ensure!(elapsed < WITHIN, "it is still {:?} after {WITHIN:?}", self.stage);
+        Ok(None)
+    }
+}
+
+/// Whether all nodes serve, vote and have applied the same.
+fn is_settled(nodes: &[SimNode]) -> bool {
+    let Some(all) = nodes.iter().map(SimNode::meta).collect::<Option<Vec<_>>>() else {
+        return false;
+    };
+    all.iter().all(|meta| {
+        meta.metrics().voters.len() == nodes.len() && meta.applied_index() == all[0].applied_index()
+    })
+}
