@@ -8,7 +8,7 @@
 //! The machines of the fenced nodes then forward connections to the survivor, and the run is judged as any other. Only if
 //! the recovery reports a loss of records, the histories are not judged.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +59,7 @@ struct Inner {
     /// From the loss of the majority on.
     survivor: Cell<Option<u64>>,
     is_done: Cell<bool>,
-    losses: RefCell<Vec<String>>,
+    has_losses: Cell<bool>,
 }
 
 impl Recovery {
@@ -80,9 +80,11 @@ impl Recovery {
         let lines = trace.clone();
         let progress = Arc::new(move |step: &str| lines.line(&format!("recover: {step}")));
         if let Some(recovery) = look(config, env, None, progress).await? {
-            self.note(&recovery.report().losses, trace);
-            let report = recovery.carry_out(true).await?;
-            self.note(&report.losses, trace);
+            // Only the last report counts: before the fence, nodes that still write are a possible loss.
+            for loss in recovery.carry_out(true).await?.losses {
+                trace.line(&format!("recover reports a loss: {loss}"));
+                self.0.has_losses.set(true);
+            }
         }
         trace.line(&format!("node {node} is recovered"));
         self.0.is_done.set(true);
@@ -96,14 +98,7 @@ impl Recovery {
 
     /// Whether the operator was told that records are lost.
     pub fn has_losses(&self) -> bool {
-        !self.0.losses.borrow().is_empty()
-    }
-
-    fn note(&self, losses: &[impl ToString], trace: &Trace) {
-        for loss in losses.iter().map(ToString::to_string) {
-            trace.line(&format!("recover reports a loss: {loss}"));
-            self.0.losses.borrow_mut().push(loss);
-        }
+        self.0.has_losses.get()
     }
 }
 
