@@ -67,20 +67,27 @@ pub async fn check(
     Ok(())
 }
 
-/// Asks these nodes at once who they are, whatever directory they have. Returns the answers that arrive in time.
-pub async fn ask(
-    nodes: impl Iterator<Item = (NodeId, String)>,
+/// Asks a node who it is, whatever directory it has. The error says why there is no answer.
+pub async fn ask_one(
+    node: NodeId,
+    address: String,
     transport: &dyn Transport,
-) -> Vec<Introduction> {
-    let asked = nodes.map(|(node, address)| async move {
-        let peer = Peer {
-            node,
-            address,
-            directory: None,
-        };
-        let answer = transport.call(&peer, Call::Identify, Vec::new(), ASK_TIMEOUT);
-        forward::decode_introduction(&answer.await.ok()?).ok()
-    });
+) -> Result<Introduction, String> {
+    let peer = Peer {
+        node,
+        address,
+        directory: None,
+    };
+    let answer = transport
+        .call(&peer, Call::Identify, Vec::new(), ASK_TIMEOUT)
+        .await;
+    let answer = answer.map_err(|error| error.to_string())?;
+    forward::decode_introduction(&answer).map_err(|error| error.to_string())
+}
+
+/// Asks these nodes at once. Returns the answers that arrive in time.
+async fn ask(nodes: impl Iterator<Item = (NodeId, String)>, transport: &dyn Transport) -> Vec<Introduction> {
+    let asked = nodes.map(|(node, address)| ask_one(node, address, transport));
     join_all(asked).await.into_iter().flatten().collect()
 }
 

@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures::future::join_all;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{BasinId, NodeId};
 use openraft::EntryPayload;
@@ -101,14 +102,19 @@ impl Survivor {
         })
     }
 
-    /// The answers of the other members that are running.
-    pub async fn ask_members(&self, transport: &dyn Transport) -> Vec<Introduction> {
-        let members = self.members.nodes.iter();
-        let others: Vec<_> = members
-            .map(|(node, member)| (NodeId(*node), member.address.clone()))
-            .filter(|(node, _)| *node != self.identity.node)
-            .collect();
-        age::ask(others.into_iter(), transport).await
+    /// The answer of each other member, or why there is none.
+    pub async fn ask_members(
+        &self,
+        transport: &dyn Transport,
+    ) -> Vec<(NodeId, Result<Introduction, String>)> {
+        let mut asked = Vec::new();
+        for (node, member) in &self.members.nodes {
+            let (node, address) = (NodeId(*node), member.address.clone());
+            if node != self.identity.node {
+                asked.push(async move { (node, age::ask_one(node, address, transport).await) });
+            }
+        }
+        join_all(asked).await
     }
 
     /// Replaces the directory by one with the rows of the draft, whose log continues after `index` at least. Returns the

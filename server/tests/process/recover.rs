@@ -19,6 +19,14 @@ use crate::support::{Node, READY_WITHIN, Scratch, Server, program};
 const BASIN: &str = "lost-majority";
 const FENCED: &str = "was removed by `millrace recover`";
 
+/// Runs a command whose standard input is a terminal, at which its first argument is typed.
+const TYPING: &str = "
+import os, pty, subprocess, sys
+keyboard, terminal = pty.openpty()
+os.write(keyboard, sys.argv[1].encode() + b'\\n')
+sys.exit(subprocess.call(sys.argv[2:], stdin=terminal))
+";
+
 /// A sequence number and a body.
 type Record = (u64, String);
 
@@ -79,6 +87,24 @@ impl Cluster {
         let mut command = Command::new(program());
         command.args(["recover", "--json", "--store", &node.store, "--data-dir"]);
         run(command.arg(&node.data_dir).args(&node.args).args(args)).await
+    }
+
+    /// Recovers node 3, and types `answer` at the prompt. Returns whether it succeeded, and all that it printed.
+    async fn recover_typing(&self, answer: &str) -> (bool, String) {
+        let node = &self.nodes[2];
+        let mut python = Command::new("python3");
+        python.args(["-c", TYPING, answer]).arg(program());
+        python.args(["recover", "--store", &node.store, "--data-dir"]);
+        python
+            .arg(&node.data_dir)
+            .args(&node.args)
+            .env_remove("MILLRACE_CONFIG");
+        let output = python.output().await.expect("python3 is installed");
+        let printed = [output.stdout, output.stderr].concat();
+        (
+            output.status.success(),
+            String::from_utf8_lossy(&printed).into_owned(),
+        )
     }
 
     /// An operator's command at node 3.
@@ -214,9 +240,17 @@ async fn nothing_acknowledged_is_lost_and_the_killed_majority_refuses_to_start()
         "this cluster's name is",
     );
     assert_says(cluster.recover(2, &[]).await.1, "pass --yes");
-    let (report, error) = cluster.recover(2, &["--yes", "streams"]).await;
-    assert_eq!((error, &report["losses"]), (None, &json!([])));
-    assert_eq!(report["lost_nodes"], json!([1, 2]));
+    let (succeeded, printed) = cluster.recover_typing("stream").await;
+    assert!(!succeeded && printed.contains("nothing was changed"), "{printed}");
+    let (succeeded, printed) = cluster.recover_typing("streams").await;
+    assert!(succeeded, "{printed}");
+    for text in [
+        "no loss of acknowledged records",
+        "(nodes 1, 2) must be off",
+        "Recovered: node 3",
+    ] {
+        assert!(printed.contains(text), "{printed}");
+    }
     let again = cluster.recover(2, &["--yes", "streams"]).await;
     assert_eq!(again, (json!({"outcome": "not_needed"}), None));
 
@@ -265,10 +299,9 @@ async fn a_survivor_that_was_behind_gets_the_records_and_stops_a_majority_that_w
     let (report, error) = cluster.recover(2, &["--yes", "streams"]).await;
     assert_says(error, "--accept-loss");
     let losses = report["losses"].as_array().unwrap();
-    assert!(
-        losses.iter().any(|loss| loss["kind"] == "unknown_stream"),
-        "{report}"
-    );
+    for kind in ["listening", "unknown_stream"] {
+        assert!(losses.iter().any(|loss| loss["kind"] == kind), "{report}");
+    }
     let (report, error) = cluster.recover(2, &["--yes", "streams", "--accept-loss"]).await;
     assert_eq!((error, &report["behind"]), (None, &json!(true)));
     assert!(report["kept_objects"].as_u64() > Some(0), "{report}");

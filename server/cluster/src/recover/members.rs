@@ -1,6 +1,7 @@
 //! Makes sure that the majority is gone, as far as this machine can see.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use millrace_api::id::NodeId;
 use millrace_raft::group::{Blocking, GroupRuntime, MemberSlot};
@@ -8,12 +9,25 @@ use millrace_raft::grpc::GrpcTransport;
 use millrace_raft::identity::{Fenced, Identity, Introduction};
 use millrace_raft::offline::Survivor;
 use millrace_raft::record::Members;
+use tokio::time::timeout;
 
-use super::{RecoverError, Setup};
+use super::{Loss, RecoverError, Setup};
 use crate::cluster::{Connector, read_tls};
 
-/// The other members that are running, unless they make a recovery wrong.
-pub async fn without_majority(setup: &Setup, survivor: &Survivor) -> Result<BTreeSet<NodeId>, RecoverError> {
+/// Time for a voter's address to accept a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What the other members do.
+#[derive(Default)]
+pub struct Others {
+    pub running: BTreeSet<NodeId>,
+    /// The voters that do not answer, with the reason.
+    pub silent: BTreeMap<NodeId, String>,
+    pub doubts: Vec<Loss>,
+}
+
+/// Fails if the answers of the other members make a recovery wrong.
+pub async fn without_majority(setup: &Setup, survivor: &Survivor) -> Result<Others, RecoverError> {
     let tls = setup.cluster.tls.as_ref().map(read_tls).transpose()?;
     let transport = GrpcTransport::new(
         Connector(setup.env.clone()),
@@ -21,8 +35,30 @@ pub async fn without_majority(setup: &Setup, survivor: &Survivor) -> Result<BTre
         MemberSlot::of_stopped(survivor.identity),
         GroupRuntime::start(Blocking::Inline)?,
     );
-    let answers = survivor.ask_members(&transport).await;
-    judge(&survivor.identity, &survivor.members, &answers)
+    let members = &survivor.members;
+    let (mut answers, mut others) = (Vec::new(), Others::default());
+    for (node, answer) in survivor.ask_members(&transport).await {
+        match answer {
+            Ok(answer) => answers.push(answer),
+            Err(why) if members.configs.iter().any(|voters| voters.contains(&node.0)) => {
+                others.silent.insert(node, why);
+            }
+            Err(_) => {}
+        }
+    }
+    others.running = judge(&survivor.identity, members, &answers)?;
+    // A healthy voter does not answer either if it rejects this node's certificate.
+    for (node, why) in &others.silent {
+        let connected = timeout(
+            CONNECT_TIMEOUT,
+            setup.env.network.connect(&members.nodes[&node.0].address),
+        );
+        if matches!(connected.await, Ok(Ok(_))) {
+            let (node, why) = (*node, why.clone());
+            others.doubts.push(Loss::Listening { node, why });
+        }
+    }
+    Ok(others)
 }
 
 fn judge(

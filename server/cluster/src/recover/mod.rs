@@ -93,7 +93,7 @@ impl Recovery {
             return Ok(None);
         }
         (setup.progress)("asking the other nodes");
-        let running = members::without_majority(&setup, &survivor).await?;
+        let others = members::without_majority(&setup, &survivor).await?;
         (setup.progress)("opening the stores");
         let stores = Reachable::open(&setup, &survivor).await?;
         check_stopped(node, &setup.data_dir, &stores.segments().stores).await?;
@@ -104,7 +104,8 @@ impl Recovery {
             last_index: survivor.last.index,
             unconfirmed_entries: survivor.last.index - survivor.committed,
             lost_nodes: lost_nodes(&survivor, &stores).await?,
-            running,
+            running: others.running,
+            silent: others.silent,
             zones: stores.zones.clone(),
             has_shared_store: stores.has_shared_fence,
             ..Report::default()
@@ -119,9 +120,19 @@ impl Recovery {
         };
         recovery.plan().await?;
         sleep(WATCH_FOR).await;
+        let mut losses = others.doubts;
         if !recovery.stores.chunk_ids().await?.is_subset(&before) {
-            recovery.report.losses.insert(0, Loss::StillWriting);
+            losses.insert(0, Loss::StillWriting);
         }
+        let Self { survivor, report, .. } = &mut recovery;
+        for node in report.lost_nodes.iter().copied() {
+            if !survivor.members.nodes.contains_key(&node.0) && survivor.draft.reader().node(node)?.is_none()
+            {
+                losses.push(Loss::Unasked { node });
+            }
+        }
+        losses.append(&mut report.losses);
+        report.losses = losses;
         Ok(Some(recovery))
     }
 

@@ -1,6 +1,6 @@
 //! What a forced recovery has found.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::PathBuf;
 
@@ -21,6 +21,8 @@ pub struct Report {
     pub lost_nodes: BTreeSet<NodeId>,
     /// Members that answer, but make no majority.
     pub running: BTreeSet<NodeId>,
+    /// Voters that do not answer, with the reason.
+    pub silent: BTreeMap<NodeId, String>,
     pub zones: Vec<ZoneReport>,
     /// The lost nodes cannot work without a store that gets their fences.
     pub has_shared_store: bool,
@@ -54,6 +56,19 @@ pub struct StreamLabel {
 pub enum Loss {
     /// Chunks were written while the recovery looked.
     StillWriting,
+    /// A voter's address accepts connections, but the voter does not answer there.
+    Listening {
+        node: NodeId,
+        why: String,
+    },
+    /// Only the store knows this node, so the survivor has no address to ask it at.
+    Unasked {
+        node: NodeId,
+    },
+    /// Flushes after the survivor's last entry have no objects any more.
+    Flushes {
+        channel: ChannelId,
+    },
     /// Too few replica stores can be read to see every acknowledged Express record.
     Zones,
     /// An open Express stream, while that is so.
@@ -71,6 +86,8 @@ pub enum Loss {
     Skipped {
         stream: StreamLabel,
         first: SeqNum,
+        /// Readable records before `first` that are deleted with this.
+        dropped: u64,
     },
     /// The metadata names objects that are in no store.
     Unreadable {
@@ -100,6 +117,9 @@ impl Loss {
     pub fn kind(&self) -> &'static str {
         match self {
             Self::StillWriting => "still_writing",
+            Self::Listening { .. } => "listening",
+            Self::Unasked { .. } => "unasked",
+            Self::Flushes { .. } => "flushes",
             Self::Zones => "zones",
             Self::Uncertain { .. } => "uncertain",
             Self::Cut { .. } => "cut",
@@ -120,6 +140,9 @@ impl Loss {
             | Self::Deleted { stream }
             | Self::Unreadable { stream, .. } => Some(stream),
             Self::StillWriting
+            | Self::Listening { .. }
+            | Self::Unasked { .. }
+            | Self::Flushes { .. }
             | Self::Zones
             | Self::UnknownStream { .. }
             | Self::Chunks { .. }
@@ -149,10 +172,30 @@ impl fmt::Display for Loss {
                 f,
                 "{stream} continues at {tail}, although it had reached {found}: records in between are missing"
             ),
-            Self::Skipped { stream, first } => write!(
+            Self::Skipped {
+                stream,
+                first,
+                dropped,
+            } => write!(
                 f,
-                "{stream} now begins at {first}: earlier records have left the store, as after a trim or \
-                 expiry, and any fence command among them is lost"
+                "{stream} now begins at {first}: the records just before that have left the store, as after a \
+                 trim or expiry, and any fence command among them is lost. Older records that are still \
+                 readable and will be deleted: {dropped}"
+            ),
+            Self::Listening { node, why } => write!(
+                f,
+                "the address of node {node} accepts connections ({why}): the node may be healthy, and would be \
+                 stopped. Check this node's certificates and cluster-plain"
+            ),
+            Self::Unasked { node } => write!(
+                f,
+                "node {node} joined after this node's last entry and could not be asked: the cluster may be \
+                 running elsewhere, and would be stopped"
+            ),
+            Self::Flushes { channel } => write!(
+                f,
+                "later flushes of channel {channel} have no objects any more: a stream whose new records were \
+                 all trimmed or expired returns to an earlier tail and fencing token"
             ),
             Self::Unreadable { stream, first, end } => write!(
                 f,

@@ -23,7 +23,7 @@ use crate::zones::mirror::OBJECT_BYTES;
 const UNRECOVERED: &str = "unrecovered/";
 /// Channels skip so many epochs, so that no key is used again: lost nodes may have written to stores that cannot be read,
 /// and may begin more epochs before they notice their fence.
-const EPOCHS_SKIPPED: u64 = 1 << 20;
+pub const EPOCHS_SKIPPED: u64 = 1 << 20;
 /// Chunks that are read at a time.
 const READS: usize = 16;
 

@@ -308,7 +308,7 @@ async fn later_flushes_and_compactions_stand_in_for_what_was_deleted() {
     scene
         .chunk(at(1, 40), vec![command(5, b"trim", &1u64.to_be_bytes())])
         .await;
-    assert!(scene.recover().await.is_empty());
+    assert_eq!(scene.recover().await, ["flushes"], "flush 2 has no object");
     assert_eq!(scene.segments().await, [(0, 4), (4, 5), (5, 6)]);
     let stream = scene.stream();
     assert_eq!(
@@ -331,7 +331,12 @@ async fn a_stream_continues_behind_what_was_trimmed_and_deleted() {
         }
         let scene = Scene::after(fixture).await;
         scene.object(SegmentOrigin::Flush, 9, &[batch(50, 5)]).await;
-        assert_eq!(scene.recover().await, ["skipped"]);
+        let losses = scene.plan().await.losses;
+        assert!(
+            matches!(losses[1], Loss::Skipped { dropped: 3, .. }),
+            "{losses:?}"
+        );
+        assert_eq!(scene.recover().await, ["flushes", "skipped"]);
         assert_eq!(
             (scene.stream().trim, scene.segments().await),
             (50, vec![(50, 55)])
@@ -343,6 +348,29 @@ async fn a_stream_continues_behind_what_was_trimmed_and_deleted() {
                 .all(|pair| pair[0].end_seq() == pair[1].first_seq())
         );
     }
+}
+
+#[tokio::test]
+async fn a_damaged_object_is_not_taken_for_a_trim() {
+    let fixture = Fixture::new().await;
+    fixture.flush(2, 2).await;
+    fixture
+        .put(fixture.name(SegmentOrigin::Flush, 2), "damaged")
+        .await;
+    let scene = Scene::after(fixture).await;
+    scene.object(SegmentOrigin::Flush, 3, &[batch(5, 1)]).await;
+    assert_eq!(scene.recover().await, ["damaged", "cut"]);
+    assert_eq!(scene.segments().await, [(0, 2)]);
+}
+
+#[tokio::test]
+async fn a_flush_explains_only_the_oldest_missing_chunks() {
+    let scene = Scene::after(Fixture::new().await).await;
+    scene.object(SegmentOrigin::Flush, 1, &[batch(0, 1)]).await;
+    scene.chunk(at(1, 1), vec![batch(1, 1)]).await;
+    assert!(scene.plan().await.losses.is_empty());
+    scene.chunk(at(1, 2 + WINDOW), Vec::new()).await;
+    assert_eq!(scene.recover().await, ["chunks"]);
 }
 
 #[tokio::test]

@@ -44,6 +44,9 @@ pub fn findings(report: &Report) -> String {
             nodes(&report.running)
         ));
     }
+    for (node, why) in &report.silent {
+        lines.push(format!("No answer:    node {node}, {why}"));
+    }
     for zone in &report.zones {
         let state = match &zone.unreadable {
             None => "can be read".to_owned(),
@@ -142,6 +145,10 @@ fn next_steps(report: &Report) -> Vec<String> {
 
 pub fn json(report: &Report, outcome: Outcome) -> String {
     let ids = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|node| node.0).collect::<Vec<_>>();
+    let silent = report
+        .silent
+        .iter()
+        .map(|(node, why)| json!({"node": node.0, "error": why}));
     let zones = report.zones.iter();
     let zones = zones.map(|it| json!({"zone": it.zone, "store": it.store, "unreadable": it.unreadable}));
     let outcome = match outcome {
@@ -158,6 +165,7 @@ pub fn json(report: &Report, outcome: Outcome) -> String {
         "behind": report.is_behind,
         "lost_nodes": ids(&report.lost_nodes),
         "running_nodes": ids(&report.running),
+        "silent_nodes": silent.collect::<Vec<_>>(),
         "zones": zones.collect::<Vec<_>>(),
         "shared_store": report.has_shared_store,
         "records": report.records,

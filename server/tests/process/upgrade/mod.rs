@@ -5,6 +5,7 @@ mod keep;
 mod life;
 mod members;
 mod opened;
+mod recover;
 mod restore;
 mod sent;
 mod shown;

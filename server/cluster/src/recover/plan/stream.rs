@@ -167,7 +167,18 @@ impl Plan {
         if first > chain.start.seq_num {
             if first > change.trim.min(record.tail.seq_num) {
                 let stream = label()?;
-                self.losses.push(Loss::Skipped { stream, first });
+                let named = chain.segments.iter().filter(|span| span.kind == Kind::Named);
+                let readable = named.map(|span| {
+                    span.end_seq
+                        .min(first)
+                        .saturating_sub(span.first_seq.max(change.trim))
+                });
+                let dropped = readable.sum::<u64>() + chain.start.seq_num.saturating_sub(change.trim);
+                self.losses.push(Loss::Skipped {
+                    stream,
+                    first,
+                    dropped,
+                });
             }
             change.trim = change.trim.max(first);
             if chain.has_manifests {

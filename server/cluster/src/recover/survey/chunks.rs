@@ -48,6 +48,15 @@ pub struct Extent {
     pub slots: Vec<u64>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Missing {
+    None,
+    /// They are deleted after a flush.
+    Oldest,
+    /// Older ones are still there.
+    Others,
+}
+
 enum Slot {
     Chunk {
         chunk: DecodedChunk,
@@ -112,16 +121,16 @@ pub fn extents(survivor: &Survivor, class: StorageClass, listed: &BTreeSet<Chunk
 }
 
 impl Survey {
-    /// Adds the batches of an epoch, up to its seal. Returns `false` if chunks that were durable are missing.
+    /// Adds the batches of an epoch, up to its seal. Returns which durable chunks are missing.
     pub(super) async fn read_epoch(
         &mut self,
         copies: &Copies,
         class: StorageClass,
         extent: &Extent,
         window: u64,
-    ) -> Result<bool, RecoverError> {
+    ) -> Result<Missing, RecoverError> {
         if !extent.is_known && planted(Bug::RecoveryEpochsUnread) {
-            return Ok(true);
+            return Ok(Missing::None);
         }
         let counts = |slot: &u64| *slot >= extent.start && extent.end.is_none_or(|end| *slot < end);
         let slots: Vec<u64> = extent.slots.iter().copied().filter(counts).collect();
@@ -152,14 +161,21 @@ impl Survey {
         self.may_lack_a_zone |= !extent.is_known && copies.stores.len() == EXPRESS_QUORUM && stores_max == 1;
         let last = chunks.last().map_or(0, |(slot, _)| *slot);
         let mut has_earlier = extent.slots.first().is_some_and(|first| *first < extent.start);
-        let (mut next, mut is_whole, mut is_in_doubt) = (extent.start, true, false);
+        let (mut next, mut missing, mut is_in_doubt) = (extent.start, Missing::None, false);
+        let gap = |has_earlier: bool| {
+            if has_earlier {
+                Missing::Others
+            } else {
+                Missing::Oldest
+            }
+        };
         for (slot, batches) in chunks {
             if slot > next {
                 // Deletions take the oldest chunks. A gap near the end is a write that was in flight.
                 if extent.end.is_none() && has_earlier && last - next < window {
                     is_in_doubt = copies.is_complete;
                 } else {
-                    is_whole = false;
+                    missing = missing.max(gap(has_earlier));
                 }
             }
             (next, has_earlier) = (slot + 1, true);
@@ -173,7 +189,10 @@ impl Survey {
                 });
             }
         }
-        Ok(is_whole && extent.end.is_none_or(|end| next >= end))
+        if extent.end.is_some_and(|end| next < end) {
+            missing = missing.max(gap(has_earlier));
+        }
+        Ok(missing)
     }
 }
 

@@ -15,8 +15,10 @@ use millrace_raft::offline::Survivor;
 use millrace_wal::Frame;
 use tokio::time::Instant;
 
+use self::chunks::Missing;
 pub use self::chunks::{Batch, Source, decode, extents};
 pub use self::objects::{FoundRun, ObjectCache};
+use super::rewrite::EPOCHS_SKIPPED;
 use super::stores::Reachable;
 use super::{Loss, RecoverError, Setup};
 use crate::channel::brought::Brought;
@@ -55,7 +57,7 @@ impl Survey {
     ) -> Result<Self, RecoverError> {
         let mut survey = Self::default();
         survey.read_metadata(survivor)?;
-        let mut incomplete = BTreeSet::new();
+        let mut gaps = Vec::new();
         for class in CLASSES {
             let copies = stores.of_class(class);
             let ids = copies.chunk_ids().await?;
@@ -64,9 +66,8 @@ impl Survey {
             }
             for extent in extents(survivor, class, &ids) {
                 (setup.progress)(&format!("reading the chunks of channel {}", extent.channel));
-                if !survey.read_epoch(copies, class, &extent, setup.window).await? {
-                    incomplete.insert(extent.channel);
-                }
+                let missing = survey.read_epoch(copies, class, &extent, setup.window).await?;
+                gaps.push((extent.channel, extent.epoch, missing));
             }
         }
         // After the chunks: one that was deleted meanwhile is in an object by now.
@@ -75,14 +76,65 @@ impl Survey {
         survey.objects = stores.segments().list(SEGMENT_PREFIX, parse).await?;
         survey.see_objects(stores);
         survey.read_objects(setup, survivor, stores, cache).await?;
-        for channel in incomplete {
-            let mut committed = survivor.committed_channels.iter();
-            let flushed = committed.find(|known| known.channel == channel);
-            if survey.channels[&channel].flush_seq == flushed.map_or(FlushSeq(0), |known| known.flush_seq) {
-                survey.losses.push(Loss::Chunks { channel });
+        survey.judge_gaps(survivor, &gaps)?;
+        // Damage is no trim: skipping what it has cost would delete everything before it.
+        if survey
+            .losses
+            .iter()
+            .any(|loss| matches!(loss, Loss::Damaged { .. }))
+        {
+            for run in survey.streams.values_mut().flat_map(|found| &mut found.runs) {
+                run.explains_gap = false;
             }
         }
         Ok(survey)
+    }
+
+    /// Reports missing chunks that no flush has taken, and later flushes whose objects are gone.
+    fn judge_gaps(
+        &mut self,
+        survivor: &Survivor,
+        gaps: &[(ChannelId, Epoch, Missing)],
+    ) -> Result<(), RecoverError> {
+        let committed = survivor.committed_channels.iter();
+        let committed: BTreeMap<_, _> = committed.map(|it| (it.channel, it.flush_seq)).collect();
+        let mut later: BTreeMap<ChannelId, Vec<SegmentObjectId>> = BTreeMap::new();
+        for id in self.objects.iter().filter(|id| id.origin == SegmentOrigin::Flush) {
+            if committed.get(&id.channel).is_none_or(|seq| id.seq > *seq) {
+                later.entry(id.channel).or_default().push(*id);
+            }
+        }
+        let mut lacking = BTreeSet::new();
+        for (channel, epoch, missing) in gaps {
+            // The objects of an interrupted recovery are of a much later epoch.
+            let epochs = epoch.0..epoch.0.saturating_add(EPOCHS_SKIPPED);
+            let mut flushes = later.get(channel).into_iter().flatten();
+            match missing {
+                Missing::None => {}
+                Missing::Oldest if flushes.any(|id| epochs.contains(&id.epoch.0)) => {}
+                Missing::Oldest | Missing::Others => {
+                    lacking.insert(*channel);
+                }
+            }
+        }
+        self.losses
+            .extend(lacking.into_iter().map(|channel| Loss::Chunks { channel }));
+        let state = survivor.draft.reader();
+        for (channel, flushes) in later {
+            let known = state.channel(channel)?.map_or(0, |it| it.flush_seq.0);
+            let numbers: BTreeSet<u64> = flushes
+                .iter()
+                .map(|id| id.seq.0)
+                .filter(|seq| *seq > known)
+                .collect();
+            if numbers
+                .last()
+                .is_some_and(|last| last - known > numbers.len() as u64)
+            {
+                self.losses.push(Loss::Flushes { channel });
+            }
+        }
+        Ok(())
     }
 
     /// The channels, and the records that moved streams have in their rows.

@@ -1,0 +1,95 @@
+//! Forced recovery of the clusters of earlier releases. They have a shared store, and Express on the nodes' disks.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::future::join_all;
+use millrace_raft::version::VERSION_MAX;
+use millrace_server::config::{NodeConfig, Settings};
+use millrace_server::env::{BoxedIo, Env, Listener, Network};
+use millrace_server::node::{Node, recover};
+use millrace_testkit::releases::{self, Release};
+
+use crate::upgrade::backup::millrace;
+use crate::upgrade::keep::{CLUSTER, MEMBERS, ZONES};
+use crate::upgrade::life::Life;
+use crate::upgrade::opened::{Kept, Running};
+use crate::upgrade::sent::Tap;
+
+/// The other machines are gone.
+struct Nobody;
+
+#[async_trait]
+impl Network for Nobody {
+    async fn listen(&self, _: SocketAddr) -> io::Result<Box<dyn Listener>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    async fn connect(&self, _: &str) -> io::Result<BoxedIo> {
+        Err(io::ErrorKind::ConnectionRefused.into())
+    }
+}
+
+async fn recover_from_the_first_node(release: &Release) {
+    let dir = tempfile::tempdir().unwrap();
+    releases::unpack(&release.path("cluster.tar.zst"), dir.path());
+    let kept = Kept::read(&release.path("cluster.json"));
+    let world = kept.world(Tap::default());
+    let url = |name: &str| format!("file://{}", dir.path().join(name).display());
+    let member = |number: usize| Settings {
+        node_id: Some(number as u64),
+        cluster: Some(CLUSTER.into()),
+        peers: Some(format!("1={},2={},3={}", MEMBERS[0], MEMBERS[1], MEMBERS[2])),
+        cluster_addr: Some(MEMBERS[number - 1].parse().expect("an address")),
+        cluster_plain: Some(true),
+        election_timeout: Some(Duration::from_secs(1)),
+        express: Some(ZONES.into()),
+        store: Some(url("store")),
+        data_dir: Some(dir.path().join(format!("node-{number}"))),
+        ..Settings::default()
+    };
+    let config = |number| NodeConfig::resolve(member(number)).expect("a valid configuration");
+    let alone = Env {
+        network: Arc::new(Nobody),
+        ..world.env()
+    };
+    let looked = recover::look(&config(1), &alone, Some(1), Arc::new(|_: &str| {})).await;
+    let recovery = looked.unwrap().expect("it is one of three voters");
+    assert!(recovery.check(false).is_err(), "two zones are lost");
+    let report = recovery.carry_out(true).await.unwrap();
+    assert!(report.records > 0, "some were only in chunks");
+    let refused = Node::start(config(2), alone).await.err().expect("no start");
+    assert!(refused.to_string().contains("millrace recover"), "{refused}");
+
+    let node = Running::start(member(1), &world).await;
+    assert!(
+        node.meta.version().unwrap() < VERSION_MAX,
+        "a recovery does not finalize"
+    );
+    node.meta.finalize().await.unwrap();
+    let address = world.moved(MEMBERS[0]).expect("the node listens").to_string();
+    let reach = ["--cluster", CLUSTER, "--cluster-plain", "--node", &address];
+    millrace(
+        &[
+            &["cluster", "zones", "replace", "2", &url("zone-2")][..],
+            &reach[..],
+        ]
+        .concat(),
+    )
+    .await;
+    // The third node had stopped, so the first one's disk had every unflushed Express record.
+    kept.assert_shown_by(&node.url).await;
+    for name in ["flushed", "in-chunks"] {
+        let life = Life::new([node.url.as_str()], name);
+        life.go_on(1, Duration::ZERO).await.expect("appends go on");
+    }
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_node_of_an_earlier_release_recovers_everything_from_the_store_and_its_own_disk() {
+    join_all(releases::all().iter().map(recover_from_the_first_node)).await;
+}
