@@ -259,7 +259,7 @@ async fn without_the_seal_a_former_owners_batch_does_not_continue_a_later_flush(
     let mut scene = Scene::after(Fixture::new().await).await;
     scene.chunk(at(1, 0), vec![batch(0, 1), batch(1, 1)]).await;
     let moved = changed(&batch(0, 1), b"the second batch again", |it| {
-        it.streamlet = StreamletId(900)
+        it.streamlet = StreamletId(900);
     });
     scene.object(SegmentOrigin::Flush, 1, &[moved]).await;
     scene.stores.standard.is_complete = false;
