@@ -76,7 +76,7 @@ async fn run_to_end(args: &RestoreArgs, config: &NodeConfig, env: &Env) -> anyho
     let report = |step: Step| match step {
         Step::Verifying(event) => console.verifying(&event),
         Step::Copying { bytes, total } => {
-            console.progress(&format!("copied {} of {}", size(bytes), size(total)))
+            console.progress(&format!("copied {} of {}", size(bytes), size(total)));
         }
         Step::WritingMetadata => console.progress("writing the metadata"),
     };
