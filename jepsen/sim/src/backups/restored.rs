@@ -304,7 +304,7 @@ async fn patiently<T, F: Future<Output = Result<T, Error>>>(ask: impl Fn() -> F)
     loop {
         match ask().await {
             Err(error) if error.retryable() && Instant::now() < deadline => {
-                sleep(Duration::from_millis(100)).await
+                sleep(Duration::from_millis(100)).await;
             }
             answer => return answer,
         }
