@@ -9,7 +9,8 @@ use http::Uri;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::sync::Mutex;
-use tokio::time::Instant;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::body::Body;
 
 use super::connect::{Connect, Io};
@@ -71,14 +72,16 @@ struct Inner {
     link: Mutex<Link>,
 }
 
+type Attempt = JoinHandle<Result<SendRequest<Body>, String>>;
+
 /// The state of the connection. It is locked while a connection is made, so that later callers wait for that one.
 #[derive(Default)]
 struct Link {
     sender: Option<SendRequest<Body>>,
     /// The last attempt failed, for this reason. There is no new one before this time.
     failed: Option<(Lost, Instant)>,
-    /// The last attempt has no outcome, because its caller gave up. The next one waits until this time.
-    abandoned: Option<Instant>,
+    /// The attempt under way. If its caller gives up, later callers wait for it until this time, and then begin another.
+    attempt: Option<(Attempt, Instant)>,
     pause: Duration,
     /// The last failure that was logged, so that it is not logged again.
     said: Option<String>,
@@ -121,22 +124,7 @@ impl Inner {
         {
             return Err(why.clone());
         }
-        // An abandoned attempt says nothing about the peer, so it delays this caller instead of failing it.
-        if let Some(until) = link.abandoned {
-            tokio::time::sleep_until(until).await;
-        }
-        let pause = (link.pause * 2).clamp(BACK_OFF_MIN, BACK_OFF_MAX);
-        link.pause = pause;
-        link.abandoned = Some(Instant::now() + pause);
-        let inner = self.clone();
-        let connecting = async move { tokio::time::timeout(CONNECT_TIMEOUT, inner.connect()).await };
-        let connected = match self.shared.runtime.handle().spawn(connecting).await {
-            Ok(Ok(connected)) => connected,
-            Ok(Err(_)) => Err("connection timed out".into()),
-            Err(_) => Err("this node is stopping".into()),
-        };
-        link.abandoned = None;
-        match connected {
+        match self.attempt(&mut link).await {
             Ok(sender) => {
                 if link.said.take().is_some() {
                     tracing::info!(peer = %self.signer, "reconnected to a peer");
@@ -152,10 +140,34 @@ impl Inner {
                     link.said = Some(why.clone());
                 }
                 let lost = Lost::not_sent(why);
-                link.failed = Some((lost.clone(), Instant::now() + pause));
+                link.failed = Some((lost.clone(), Instant::now() + link.pause));
                 Err(lost)
             }
         }
+    }
+
+    async fn attempt(self: &Arc<Self>, link: &mut Link) -> Result<SendRequest<Body>, String> {
+        // That a caller gave up says nothing about the peer, and its attempt may yet succeed.
+        if let Some((abandoned, until)) = &mut link.attempt {
+            let outcome = timeout_at(*until, abandoned).await;
+            link.attempt = None;
+            if let Ok(Ok(Ok(sender))) = outcome
+                && !sender.is_closed()
+            {
+                return Ok(sender);
+            }
+        }
+        link.pause = (link.pause * 2).clamp(BACK_OFF_MIN, BACK_OFF_MAX);
+        let inner = self.clone();
+        let connecting = self.shared.runtime.handle().spawn(async move {
+            let connected = timeout(CONNECT_TIMEOUT, inner.connect()).await;
+            connected.unwrap_or_else(|_| Err("connection timed out".into()))
+        });
+        let until = Instant::now() + link.pause;
+        let (attempt, _) = link.attempt.insert((connecting, until));
+        let outcome = attempt.await;
+        link.attempt = None;
+        outcome.unwrap_or_else(|_| Err("this node is stopping".into()))
     }
 
     async fn connect(&self) -> Result<SendRequest<Body>, String> {

@@ -631,3 +631,17 @@ async fn a_caller_that_gives_up_while_connecting_does_not_fail_the_next_one() {
     assert!(futures::FutureExt::now_or_never(channel.ready()).is_none());
     channel.ready().await.expect("the node is reachable");
 }
+
+#[tokio::test]
+async fn callers_that_all_give_up_early_get_a_connection_in_the_end() {
+    let cluster = Cluster::new(1).await;
+    let _members = cluster.start_all().await;
+    let channel = cluster.operator(None, "test").channel(&cluster.address(1));
+    let connected = async {
+        while !matches!(futures::FutureExt::now_or_never(channel.ready()), Some(Ok(()))) {
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    let connected = tokio::time::timeout(Duration::from_secs(60), connected).await;
+    connected.expect("an abandoned attempt is used");
+}
