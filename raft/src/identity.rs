@@ -113,8 +113,9 @@ impl Introduction {
 /// A forced recovery has removed this node from its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "node {0} was removed by `millrace recover`, and the cluster has continued without it: add this machine \
-     again with a new node ID and an empty data directory"
+    "node {0} was removed by `millrace recover`. If the recovered cluster is in use, add this machine again \
+     with a new node ID and an empty data directory. If that recovery was not finished, keep this directory \
+     and see \"Lost majority\" in the manual"
 )]
 pub struct Fenced(pub NodeId);
 

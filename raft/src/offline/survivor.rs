@@ -3,6 +3,7 @@
 //! Entries that the member has, but does not know to be committed, are applied too: the leader may have answered them
 //! once this member had them. If the group overwrote them instead, their callers were told that the outcome is unknown.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -67,6 +68,7 @@ impl Survivor {
             let why = format!("there is no metadata in {}: check --data-dir", dir.display());
             return Err(MetaError::Unusable(why.into()));
         }
+        must_be_movable(dir)?;
         let opened = MetaDir::open(dir, node)?;
         let identity = opened.identity();
         let log = LogStore::open(&opened.log(), Blocking::Inline)?;
@@ -139,6 +141,22 @@ impl Survivor {
         finish_replacement(&self.dir)?;
         Ok(aside)
     }
+}
+
+/// The directory is replaced by renames within its parent, and that must not fail after the other nodes are fenced.
+fn must_be_movable(dir: &Path) -> Result<(), MetaError> {
+    let unreadable = |error: std::io::Error| StoreError::io("inspect the metadata directory", error);
+    let own = std::fs::symlink_metadata(dir).map_err(unreadable)?;
+    let parent = std::fs::metadata(dir.join("..")).map_err(unreadable)?;
+    if own.is_dir() && own.dev() == parent.dev() {
+        return Ok(());
+    }
+    let why = format!(
+        "{} is a symbolic link or a mount point, which a recovery cannot replace: put its content into an \
+         ordinary directory of that name",
+        dir.display()
+    );
+    Err(MetaError::Unusable(why.into()))
 }
 
 /// Installs a snapshot that had arrived just before a crash, as the member's next start would.

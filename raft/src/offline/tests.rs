@@ -173,6 +173,16 @@ async fn an_interrupted_replacement_leaves_the_original_or_the_new_directory() {
 }
 
 #[test]
+fn a_directory_that_cannot_be_replaced_is_refused_at_once() {
+    let root = tempfile::tempdir().unwrap();
+    let link = root.path().join("meta");
+    std::fs::create_dir(root.path().join("elsewhere")).unwrap();
+    std::os::unix::fs::symlink("elsewhere", &link).unwrap();
+    let refused = Survivor::open(&link, NODE).err().unwrap();
+    assert!(refused.to_string().contains("symbolic link"), "{refused}");
+}
+
+#[test]
 fn a_fenced_directory_never_opens_again() {
     let root = tempfile::tempdir().unwrap();
     MetaDir::open(root.path(), NODE).unwrap().fence().unwrap();

@@ -9,6 +9,8 @@ use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 use millrace_raft::command::DeleteStream;
 use millrace_raft::group::Timing;
 use millrace_raft::query::StreamRecord;
+use millrace_raft::record::StreamletRow;
+use millrace_raft::state::table::{ChannelStreamlets, Streams};
 use millrace_wal::{
     Chunk, ChunkBuilder, ChunkId, ChunkKind, ChunkMeta, CreateOutcome, Frame, FrameFlags, FrameHeader,
     FrameWriter, MemoryStore, ReadRange, SegmentObjectBuilder, ZoneStore, verify_object,
@@ -99,9 +101,19 @@ impl Scene {
     }
 
     async fn object(&self, origin: SegmentOrigin, seq: u64, frames: &[Frame]) -> SegmentObjectId {
+        self.object_in(Epoch(1), origin, seq, frames).await
+    }
+
+    async fn object_in(
+        &self,
+        epoch: Epoch,
+        origin: SegmentOrigin,
+        seq: u64,
+        frames: &[Frame],
+    ) -> SegmentObjectId {
         let id = SegmentObjectId {
             channel: CHANNEL,
-            epoch: Epoch(1),
+            epoch,
             origin,
             seq: FlushSeq(seq),
             part: 0,
@@ -409,6 +421,40 @@ async fn a_recovery_that_wrote_its_objects_can_be_repeated() {
     assert_eq!(scene.stream().tail.seq_num, 0, "the original is unchanged");
     assert!(scene.recover().await.is_empty());
     assert_eq!(scene.segments().await, [(0, 3)]);
+}
+
+#[tokio::test]
+async fn a_recovery_from_one_zone_that_wrote_only_its_first_object_loses_nothing_when_repeated() {
+    let mut scene = Scene::after(Fixture::new().await).await;
+    scene.stores.standard.is_complete = false;
+    scene.chunk(at(1, 0), vec![batch(0, 1), batch(1, 1)]).await;
+    let epoch = Epoch(1 + rewrite::EPOCHS_SKIPPED);
+    scene
+        .object_in(epoch, SegmentOrigin::Flush, 1, &[batch(0, 1)])
+        .await;
+    assert!(scene.recover().await.is_empty());
+    assert_eq!(scene.segments().await, [(0, 1), (1, 2)]);
+}
+
+#[tokio::test]
+async fn a_move_that_may_have_been_overwritten_does_not_continue_a_later_flush() {
+    let scene = Scene::after(Fixture::new().await).await;
+    let streamlet = StreamletId(scene.survivor.committed + 1);
+    let mut stream = scene.stream();
+    stream.open.as_mut().unwrap().streamlet = streamlet;
+    let frames = [batch(0, 1).bytes, batch(1, 1).bytes].concat();
+    let moved = scene.survivor.draft.edit(|txn| {
+        txn.write::<Streams>(&STREAM, &stream);
+        txn.write::<ChannelStreamlets>(&(CHANNEL, STREAM), &StreamletRow { streamlet, frames });
+        Ok(())
+    });
+    moved.unwrap();
+    assert_eq!(scene.plan().await.records, 2);
+    scene
+        .object_in(Epoch(2), SegmentOrigin::Flush, 1, &[batch(0, 1)])
+        .await;
+    assert_eq!(scene.recover().await, ["cut"]);
+    assert_eq!(scene.segments().await, [(0, 1)]);
 }
 
 #[tokio::test]

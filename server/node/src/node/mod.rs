@@ -220,8 +220,8 @@ impl Node {
             Some(path) => Some(lock_with_retry(path).await?.unless_restoring()?),
             None => None,
         };
-        recover::refuse_fenced(&config, &env).await?;
         let port = Port::open(&config, certificates.clients.clone(), &env).await?;
+        recover::refuse_fenced(&config, &env).await?;
         let space = Space::new(&config.space());
         let monitor = Monitor::start(space.clone(), env.clone()).await;
         let stop = Stops::default();

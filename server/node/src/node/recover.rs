@@ -9,6 +9,7 @@ use crate::channel::claims::{ClaimError, has_fence};
 use crate::config::NodeConfig;
 use crate::data_dir::DataDir;
 use crate::env::Env;
+use crate::zones::redacted;
 
 /// A recovery that has changed nothing yet. It keeps the data directory locked.
 pub struct Recovery {
@@ -68,7 +69,8 @@ pub(super) async fn refuse_fenced(config: &NodeConfig, env: &Env) -> Result<(), 
     };
     let opened = env.stores.open_for(url, Use::ReadOnly, &LogSettings::default());
     if has_fence(opened.ok().as_slice(), cluster.node).await {
-        return Err(Fenced(cluster.node).into());
+        let (store, fenced) = (redacted(url), Fenced(cluster.node));
+        return Err(ClaimError::FencedIn { store, fenced });
     }
     Ok(())
 }

@@ -70,6 +70,8 @@ pub enum ClaimError {
     OldCopy(String),
     #[error(transparent)]
     Fenced(#[from] Fenced),
+    #[error("according to store {store}, if that is this cell's store: {fenced}")]
+    FencedIn { store: String, fenced: Fenced },
     #[error("failed to write this node's claim to the store: {0}")]
     Store(StoreError),
     #[error("failed to read this node's claim from the store: {0}")]

@@ -13,6 +13,7 @@ use millrace_wal::FrameHeader;
 use millrace_wal::segment::Manifest;
 
 use super::{Filler, PAGE, Plan};
+use crate::recover::rewrite::EPOCHS_SKIPPED;
 use crate::recover::stores::{Content, Copies};
 use crate::recover::survey::{Batch, Commands, Found, FoundRun, Source};
 use crate::recover::tiling::{Begins, Kind, Span, tile};
@@ -230,16 +231,22 @@ fn newest(mut batches: Vec<Batch>) -> Vec<Batch> {
     kept.into_values().collect()
 }
 
-/// Whether a batch that may lie behind a seal would continue what a later owner has flushed. That owner may have taken the
+/// Whether a batch that may never have counted would continue what a later owner has flushed. That owner may have taken the
 /// same append again, under other numbers.
 fn is_superseded(batch: &Batch, runs: &[FoundRun]) -> bool {
-    let (Source::Chunk(_, id, _), true) = (&batch.source, batch.may_be_late) else {
+    if !batch.may_be_late {
         return false;
-    };
+    }
     let is_later = |run: &&FoundRun| {
         let object = run.segment.object;
-        let is_flush_here = object.origin == SegmentOrigin::Flush && object.channel == id.channel;
-        run.streamlet > batch.header.streamlet || (is_flush_here && object.epoch > id.epoch)
+        let is_of_later_epoch = match &batch.source {
+            Source::Chunk(_, id, _) => object.channel == id.channel && object.epoch > id.epoch,
+            Source::Metadata(_) => run.epochs_ahead > 0,
+        };
+        // What an interrupted recovery has written is no later owner's.
+        run.epochs_ahead < EPOCHS_SKIPPED
+            && (run.streamlet > batch.header.streamlet
+                || (object.origin == SegmentOrigin::Flush && is_of_later_epoch))
     };
     let end = runs
         .iter()

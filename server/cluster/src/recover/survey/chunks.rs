@@ -26,7 +26,7 @@ pub struct Batch {
     pub source: Source,
     /// It lies behind a write that never finished, so it was not acknowledged.
     pub is_in_doubt: bool,
-    /// Its epoch may have been sealed before it, in stores that cannot be read.
+    /// Its epoch may have been sealed before it in stores that cannot be read, or its move may have been overwritten.
     pub may_be_late: bool,
 }
 

@@ -160,7 +160,7 @@ impl Survey {
                         commands: commands(&frame)?,
                         source: Source::Metadata(Box::new(frame)),
                         is_in_doubt: false,
-                        may_be_late: false,
+                        may_be_late: open.streamlet.0 > survivor.committed,
                     };
                     self.streams.entry(stream).or_default().batches.push(batch);
                 }

@@ -30,6 +30,8 @@ pub struct FoundRun {
     pub commands: Commands,
     /// If the records just before it are in no store, they were deleted, which takes a trim or an expiry.
     pub explains_gap: bool,
+    /// How far its object's epoch is beyond the last committed one of that channel.
+    pub epochs_ahead: u64,
 }
 
 impl Survey {
@@ -74,9 +76,15 @@ impl Survey {
                 },
             };
             let explains_gap = self.explains_gap(id, stores);
+            let known = committed.get(&id.channel).map_or(0, |channel| channel.epoch.0);
+            let epochs_ahead = id.epoch.0.saturating_sub(known);
             for run in runs.iter().cloned() {
                 let found = self.streams.entry(run.stream).or_default();
-                found.runs.push(FoundRun { explains_gap, ..run });
+                found.runs.push(FoundRun {
+                    explains_gap,
+                    epochs_ahead,
+                    ..run
+                });
             }
             cache.insert(id, runs);
         }
@@ -131,6 +139,7 @@ fn runs(id: SegmentObjectId, bytes: &Bytes) -> Option<Vec<FoundRun>> {
             },
             commands,
             explains_gap: false,
+            epochs_ahead: 0,
         });
     }
     Some(runs)
