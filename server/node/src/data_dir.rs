@@ -62,7 +62,7 @@ impl DataDir {
 
     /// The directory of the metadata.
     pub fn metadata(&self) -> PathBuf {
-        self.path.join("meta")
+        metadata_in(&self.path)
     }
 
     /// The directory of a disposable copy of metadata that is kept in the store.
@@ -119,6 +119,11 @@ impl DataDir {
 /// Creates a directory and its missing parents for their owner alone. Existing ones keep their mode.
 pub fn create_private(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+/// The metadata of the node that uses this data directory.
+pub fn metadata_in(data_dir: &Path) -> PathBuf {
+    data_dir.join("meta")
 }
 
 /// The replica store of the node that uses this data directory.

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use millrace_api::id::NodeId;
@@ -11,7 +12,7 @@ pub use millrace_server_cluster::backup::restore::{Request, RestoreError, Step};
 
 use crate::backup::restore::{Layout, Place, Plan};
 use crate::config::{ClusterConfig, ExpressZone, MetadataMode, NodeConfig};
-use crate::data_dir::{DataDir, RESTORING, zone_in};
+use crate::data_dir::{DataDir, RESTORING, metadata_in, zone_in};
 use crate::env::Env;
 
 /// A cell that is ready to start.
@@ -103,6 +104,15 @@ fn founder(cluster: Option<&ClusterConfig>, env: &Env) -> Founder {
 /// Accepts a directory that is missing, empty, or was left by an interrupted restore. Empty directories in it may be
 /// mount points.
 fn must_be_unused(path: &Path) -> Result<(), RestoreError> {
+    // The metadata is built beside its directory and then renamed.
+    let device = |path: &Path| fs::metadata(path).ok().map(|found| found.dev());
+    let metadata = metadata_in(path);
+    if metadata.is_symlink() || device(&metadata).is_some_and(|own| Some(own) != device(path)) {
+        return Err(RestoreError::Directory(format!(
+            "{} is a mount point or a link. Restore without it, then move the metadata there",
+            metadata.display()
+        )));
+    }
     if !path.exists() || path.join(RESTORING).exists() {
         return Ok(());
     }
