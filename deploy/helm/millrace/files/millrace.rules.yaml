@@ -85,7 +85,7 @@ groups:
         annotations:
           summary: The newest backup of {{ $labels.job }} is older than two intervals
           description: Check the log of the leader. If a backup takes longer than backup-every, raise that setting.
-          runbook: docs/operate/monitoring.md#alerts
+          runbook: docs/operate/backup.md#schedule
 
       - alert: MillraceUpgradeNotFinalized
         expr: |
@@ -304,4 +304,4 @@ groups:
         annotations:
           summary: The last scheduled backup or prune failed on {{ $labels.instance }}
           description: Read the reason in /readyz, and check the backup target and its credentials.
-          runbook: docs/operate/troubleshooting.md#conditions
+          runbook: docs/operate/backup.md#schedule
