@@ -111,7 +111,7 @@ impl StatusJson {
             (
                 "voters",
                 format!(
-                    "{} of {} reachable: {}",
+                    "{} of {} reachable (all: {})",
                     self.voters_answering,
                     self.voters.len(),
                     list(&self.voters)
@@ -122,7 +122,7 @@ impl StatusJson {
                 match self.learners.len() {
                     0 => "none".to_owned(),
                     all => format!(
-                        "{} of {all} reachable: {}",
+                        "{} of {all} reachable (all: {})",
                         self.learners_answering,
                         list(&self.learners)
                     ),
@@ -576,7 +576,7 @@ mod tests {
         let status = StatusJson::new(&seen, &verdict).unwrap();
         let text = status.text(&verdict);
         assert_eq!(text.lines().next(), Some("degraded: node 3 is silent"));
-        assert!(text.contains("voters    1 of 1 reachable: 2"), "{text}");
+        assert!(text.contains("voters    1 of 1 reachable (all: 2)"), "{text}");
         let json = serde_json::to_value(&status).unwrap();
         assert_eq!((&json["healthy"], &json["leader"]), (&false.into(), &2.into()));
     }
