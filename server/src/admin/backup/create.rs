@@ -17,6 +17,9 @@ use crate::env::Env;
 use crate::zones::redacted;
 
 pub async fn run(url: &str, reach: &ReachArgs, env: Env) -> anyhow::Result<()> {
+    if url.starts_with('/') {
+        bail!("--to must be a URL; for this directory, use file://{url}");
+    }
     let console = Console::new(reach.json);
     let client = reach.client(env, NO_TIMEOUT)?;
     let first = client.first().await?;
@@ -40,9 +43,11 @@ pub async fn run(url: &str, reach: &ReachArgs, env: Env) -> anyhow::Result<()> {
     }
     let failed = |status: Status| match status.code() {
         Code::Unimplemented => anyhow!("{address}: this node's release cannot take backups; upgrade it"),
+        _ if client.is_standalone() => anyhow!("{}", client.why(&status)),
         _ => anyhow!("{address}: {}", client.why(&status)),
     };
     let mut events = started.map_err(failed)?;
+    let mut waits = 0;
     loop {
         let Ok(event) = timeout_at(client.deadline, events.message()).await else {
             bail!("timed out, which cancels the backup; increase --timeout");
@@ -51,6 +56,13 @@ pub async fn run(url: &str, reach: &ReachArgs, env: Env) -> anyhow::Result<()> {
             bail!("the node did not report the end of the backup; check `millrace backup list`");
         };
         match event.event {
+            Some(Event::Progress(progress)) if progress.phase == "waiting" => {
+                waits += 1;
+                // Every backup is waiting when its first event is sent.
+                if waits == 2 {
+                    console.note("waiting for another backup on the node to finish");
+                }
+            }
             Some(Event::Progress(progress)) => console.progress(&progress_line(&progress)),
             Some(Event::Created(created)) => {
                 let mut place = redacted(url);
@@ -73,7 +85,7 @@ async fn start(client: &Client, address: &str, url: &str) -> Result<Streaming<pb
 
 fn progress_line(progress: &pb::BackupProgress) -> String {
     match progress.phase.as_str() {
-        "waiting" => "waiting for another backup to finish".to_owned(),
+        "preparing" => "reading the target".to_owned(),
         "flushing" => format!("flushing {}", count(progress.streams_unflushed, "stream")),
         "metadata" => "copying the metadata".to_owned(),
         "copying" => {
