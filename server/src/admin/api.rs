@@ -181,6 +181,8 @@ impl Api {
                 let response = request.body(body).send().await.map_err(|error| {
                     let why = if error.is_connect() && error.is_timeout() {
                         format!("timed out connecting to {target} after {CONNECT_TIMEOUT:?}")
+                    } else if error.is_connect() && base.starts_with("https:") {
+                        format!("{unreachable} (if the node has no TLS, use http://; for a private CA, pass --tls-ca)")
                     } else {
                         unreachable.clone()
                     };

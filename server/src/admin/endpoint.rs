@@ -27,7 +27,7 @@ pub struct EndpointArgs {
     pub reach: ReachArgs,
 
     /// HTTP address of a node, to connect to its API with an access token
-    #[arg(long, value_name = "URL", global = true)]
+    #[arg(long, value_name = "URL", global = true, value_parser = http_url)]
     url: Option<Url>,
 
     /// Access token for the HTTP address
@@ -81,6 +81,9 @@ impl EndpointArgs {
     fn route(&self, fallback: Fallback, can_open: impl Fn(&Path) -> bool) -> anyhow::Result<Route> {
         let reach = &self.reach;
         if let Some(url) = &self.url {
+            if reach.data_dir.is_some() || !reach.nodes.is_empty() {
+                output::note("millrace: warning: with --url, --data-dir and --node are ignored\n");
+            }
             return Ok(Route::Url(url.clone()));
         }
         if let Some(dir) = &reach.data_dir {
@@ -112,6 +115,12 @@ impl EndpointArgs {
             _ => own_url(&file).map(Route::Url),
         }
     }
+}
+
+fn http_url(text: &str) -> Result<Url, String> {
+    let url = Url::parse(text).ok();
+    let url = url.filter(|url| matches!(url.scheme(), "http" | "https"));
+    url.ok_or_else(|| "expected http://HOST:PORT or https://HOST:PORT".to_owned())
 }
 
 /// The API of a node on this machine that has these settings.
@@ -172,6 +181,14 @@ mod tests {
             with("metadata = 'store'\nhttp-addr = '0.0.0.0:81'\ntls-self = true"),
             [own(), own()]
         );
+    }
+
+    #[test]
+    fn a_url_needs_an_http_scheme() {
+        assert!(http_url("https://a.example").is_ok());
+        for bad in ["127.0.0.1:8080", "localhost:8080", ""] {
+            assert!(http_url(bad).unwrap_err().contains("http://HOST"), "{bad}");
+        }
     }
 
     #[test]
