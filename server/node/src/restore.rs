@@ -116,6 +116,11 @@ fn must_be_unused(path: &Path) -> Result<(), RestoreError> {
     if !path.exists() || path.join(RESTORING).exists() {
         return Ok(());
     }
+    if fs::read_dir(&metadata).is_ok_and(|mut entries| entries.next().is_some()) {
+        return Err(RestoreError::HoldsNode {
+            path: path.to_owned(),
+        });
+    }
     for entry in fs::read_dir(path).map_err(|cause| unusable(path, &cause))? {
         let entry = entry.map_err(|cause| unusable(path, &cause))?;
         let name = entry.file_name().to_string_lossy().into_owned();

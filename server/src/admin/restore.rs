@@ -2,15 +2,16 @@
 
 use std::path::PathBuf;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use clap::{Arg, Args};
 use millrace_api::json::Rfc3339;
 use millrace_api::name::BasinName;
 use serde_json::json;
 
-use super::backup::args::{Target, time_ms};
+use super::backup::args::{At, Target};
 use super::backup::console::{Console, Scratch, count, size, until_interrupted};
 use super::backup::{choose, open};
+use crate::backup::BackupError;
 use crate::config::{NodeConfig, Settings};
 use crate::env::Env;
 use crate::restore::{Request, Restored, Step, restore};
@@ -29,9 +30,10 @@ use crate::zones::redacted;
 pub struct RestoreArgs {
     #[command(flatten)]
     pub target: Target,
-    /// Restore the newest backup that began at or before this time, such as 2026-01-31T12:00:00Z [default: the newest]
-    #[arg(long, value_name = "TIME", value_parser = time_ms)]
-    pub at: Option<u64>,
+    /// Restore the backup with this ID, or the newest that began at or before this time, such as
+    /// 2026-01-31T12:00:00Z [default: the newest]
+    #[arg(long, value_name = "TIME|ID", value_parser = At::parse)]
+    pub at: Option<At>,
     /// Restore only this basin, without access tokens and usage
     #[arg(long, value_name = "NAME", value_parser = basin_name)]
     pub basin: Option<BasinName>,
@@ -69,6 +71,9 @@ pub async fn run(args: &RestoreArgs, config: &NodeConfig, env: Env) -> anyhow::R
 async fn run_to_end(args: &RestoreArgs, config: &NodeConfig, env: &Env) -> anyhow::Result<()> {
     let (from, console) = (redacted(&args.target.from), Console::new(args.target.json));
     let archive = open(&args.target.from, env).with_context(|| from.clone())?;
+    if let Err(BackupError::Target { why, .. }) = config.own_places().check(&args.target.from) {
+        bail!("cannot restore from {from}: {why}");
+    }
     let manifest = choose(&archive, args.at, &console)
         .await
         .with_context(|| from.clone())?;

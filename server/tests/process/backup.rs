@@ -116,6 +116,15 @@ async fn backups_are_listed_verified_repaired_restored_by_time_and_basin_and_pru
         "--store",
         &restored.store,
     ];
+    let inside = format!("{}/backups/node", dir.display());
+    let refused = run(&["restore", "--from", &target, "--data-dir", &inside]).await?;
+    assert!(
+        !refused.is_ok && refused.text.contains("overlaps"),
+        "{}",
+        refused.text
+    );
+    let by_id = [&verify[..], &["--at", first["id"].as_str().unwrap()]].concat();
+    assert_eq!(succeed(&by_id).await?["id"], first["id"]);
     fs::write(&object, "damaged")?;
     for command in [&verify[..], &whole[..]] {
         let refused = run(command).await?;

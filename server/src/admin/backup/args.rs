@@ -7,6 +7,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::admin::args::ReachArgs;
+use crate::backup::format::BackupId;
 
 /// Take, list, verify and prune backups
 ///
@@ -48,10 +49,10 @@ pub enum BackupCommand {
     Verify {
         #[command(flatten)]
         target: Target,
-        /// Verify the newest backup that began at or before this time, such as 2026-01-31T12:00:00Z [default: the
-        /// newest]
-        #[arg(long, value_name = "TIME", value_parser = time_ms)]
-        at: Option<u64>,
+        /// Verify the backup with this ID, or the newest that began at or before this time, such as
+        /// 2026-01-31T12:00:00Z [default: the newest]
+        #[arg(long, value_name = "TIME|ID", value_parser = At::parse)]
+        at: Option<At>,
     },
     /// Delete old backups, and the files that no remaining backup needs
     ///
@@ -79,11 +80,23 @@ pub struct Target {
     pub json: bool,
 }
 
-/// Milliseconds since the Unix epoch.
-pub fn time_ms(text: &str) -> Result<u64, String> {
-    let time = OffsetDateTime::parse(text, &Rfc3339).ok();
-    let ms = time.and_then(|time| u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok());
-    ms.ok_or_else(|| "expected a time with its UTC offset, such as 2026-01-31T12:00:00Z".into())
+/// Selects a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum At {
+    /// Milliseconds since the Unix epoch.
+    Time(u64),
+    Id(BackupId),
+}
+
+impl At {
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let time = OffsetDateTime::parse(text, &Rfc3339).ok();
+        let ms = time.and_then(|time| u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok());
+        let id = BackupId::parse(text).filter(|id| id.to_string() == text);
+        ms.map(Self::Time).or(id.map(Self::Id)).ok_or_else(|| {
+            "expected a backup ID, or a time with its UTC offset such as 2026-01-31T12:00:00Z".into()
+        })
+    }
 }
 
 #[cfg(test)]
@@ -91,17 +104,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_listed_time_selects_its_backup_and_a_time_without_offset_is_refused() {
+    fn a_listed_time_or_id_selects_its_backup_and_a_time_without_offset_is_refused() {
         let ms = 1_769_860_800_123;
-        assert_eq!(time_ms(&millrace_api::json::Rfc3339(ms).to_string()), Ok(ms));
-        assert_eq!(time_ms("2026-01-31T13:00:00.123+01:00"), Ok(ms));
+        assert_eq!(
+            At::parse(&millrace_api::json::Rfc3339(ms).to_string()),
+            Ok(At::Time(ms))
+        );
+        assert_eq!(At::parse("2026-01-31T13:00:00.123+01:00"), Ok(At::Time(ms)));
+        let id = BackupId {
+            number: 7,
+            nonce: 0xabc,
+        };
+        assert_eq!(At::parse(&id.to_string()), Ok(At::Id(id)));
         for bad in [
             "2026-01-31",
             "2026-01-31T12:00:00",
             "1969-01-01T00:00:00Z",
             "yesterday",
+            "2026-01",
         ] {
-            assert!(time_ms(bad).is_err(), "{bad}");
+            assert!(At::parse(bad).is_err(), "{bad}");
         }
     }
 }

@@ -1,6 +1,8 @@
 //! What `millrace backup` and `millrace restore` share: output, Ctrl-C and a temporary directory.
 
-use std::io::IsTerminal;
+use std::fs::{self, File};
+use std::io::{self, IsTerminal};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -114,29 +116,75 @@ pub async fn until_interrupted<T>(
     bail!("interrupted; {remedy}")
 }
 
-/// A private directory that is removed when this is dropped.
-pub struct Scratch(PathBuf);
+/// A private directory that is removed when this is dropped, or by a later command if the process is killed.
+pub struct Scratch {
+    path: PathBuf,
+    _lock: File,
+}
 
 impl Scratch {
+    const PREFIX: &str = "millrace-backup-metadata-";
+    const LOCK: &str = "lock";
+
     pub fn new(env: &Env) -> anyhow::Result<Self> {
-        let path = std::env::temp_dir().join(format!("millrace-{:032x}", env.random_u128()));
-        let created = create_private(&path);
-        created.with_context(|| {
+        let parent = std::env::temp_dir();
+        Self::under(&parent, env.random_u128()).with_context(|| {
             format!(
-                "failed to create {}; set TMPDIR to a writable directory",
-                path.display()
+                "failed to create a directory in {}; set TMPDIR to a writable one",
+                parent.display()
             )
-        })?;
-        Ok(Self(path))
+        })
+    }
+
+    fn under(parent: &Path, nonce: u128) -> io::Result<Self> {
+        let path = parent.join(format!("{}{nonce:032x}", Self::PREFIX));
+        create_private(&path)?;
+        // It gets its name once it is locked, so that no other command takes the directory for abandoned.
+        let unnamed = path.join("lock.new");
+        let lock = File::create(&unnamed)?;
+        lock.lock()?;
+        fs::rename(unnamed, path.join(Self::LOCK))?;
+        let owner = lock.metadata()?.uid();
+        for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+            let is_ours = entry.file_name().to_string_lossy().starts_with(Self::PREFIX)
+                && entry
+                    .metadata()
+                    .is_ok_and(|found| found.is_dir() && found.uid() == owner);
+            if is_ours && File::open(entry.path().join(Self::LOCK)).is_ok_and(|lock| lock.try_lock().is_ok())
+            {
+                let _ = fs::remove_dir_all(entry.path());
+            }
+        }
+        Ok(Self { path, _lock: lock })
     }
 
     pub fn path(&self) -> &Path {
-        &self.0
+        &self.path
     }
 }
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
+        let _ = fs::remove_dir_all(&self.path);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_scratch_directory_of_a_killed_command_is_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let running = Scratch::under(dir.path(), 1).unwrap();
+        let [killed, other] =
+            [format!("{}2", Scratch::PREFIX), "other".into()].map(|name| dir.path().join(name));
+        for path in [&killed, &other] {
+            fs::create_dir(path).unwrap();
+            File::create(path.join(Scratch::LOCK)).unwrap();
+        }
+        let next = Scratch::under(dir.path(), 3).unwrap();
+        assert!(running.path().exists() && next.path().exists() && other.exists());
+        assert!(!killed.exists());
     }
 }

@@ -6,12 +6,12 @@ mod create;
 
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use millrace_api::json::Rfc3339;
 use millrace_wal::Use;
 use serde_json::{Value, json};
 
-use self::args::{BackupArgs, BackupCommand, Target};
+use self::args::{At, BackupArgs, BackupCommand, Target};
 use self::console::{Console, Scratch, count, size, until_interrupted};
 use super::table::table;
 use crate::backup::archive::Archive;
@@ -58,22 +58,32 @@ pub async fn run(args: BackupArgs, env: Env) -> anyhow::Result<bool> {
 
 /// Opens a target without creating it.
 pub(super) fn open(url: &str, env: &Env) -> anyhow::Result<Archive> {
+    let parsed = url::Url::parse(url).ok().filter(|url| url.scheme() == "file");
+    let path = parsed.and_then(|url| url.to_file_path().ok());
+    if path.is_some_and(|path| matches!(path.try_exists(), Ok(false))) {
+        bail!("the directory does not exist; check --from");
+    }
     Ok(Archive::new(env.stores.open_backup(url, Use::ReadOnly)?, env))
 }
 
-/// The newest backup, or the newest that began by `at_ms`.
-pub(super) async fn choose(
-    archive: &Archive,
-    at_ms: Option<u64>,
-    console: &Console,
-) -> anyhow::Result<Manifest> {
+/// The newest backup, or the one that `at` selects.
+pub(super) async fn choose(archive: &Archive, at: Option<At>, console: &Console) -> anyhow::Result<Manifest> {
     let listing = archive.list().await?;
     let skipped: Vec<String> = listing
         .unreadable
         .iter()
         .map(|(_, error)| error.to_string())
         .collect();
-    let chosen = listing.choose(at_ms)?;
+    let chosen = match at {
+        None => listing.choose(None)?,
+        Some(At::Time(ms)) => listing.choose(Some(ms))?,
+        Some(At::Id(id)) => {
+            let found = listing.backups.into_iter().find(|backup| backup.id == id);
+            found.with_context(|| {
+                format!("no complete, readable backup has the ID {id}; see `millrace backup list`")
+            })?
+        }
+    };
     for why in skipped {
         console.note(&format!("warning: {why}"));
     }
@@ -110,10 +120,10 @@ async fn run_list(target: &Target, env: &Env) -> anyhow::Result<bool> {
     Ok(listing.unreadable.is_empty())
 }
 
-async fn run_verify(target: &Target, at_ms: Option<u64>, env: &Env) -> anyhow::Result<bool> {
+async fn run_verify(target: &Target, at: Option<At>, env: &Env) -> anyhow::Result<bool> {
     let console = Console::new(target.json);
     let archive = open(&target.from, env)?;
-    let backup = choose(&archive, at_ms, &console).await?;
+    let backup = choose(&archive, at, &console).await?;
     let scratch = Scratch::new(env)?;
     let report = |event: VerifyEvent| console.verifying(&event);
     let checked = verify::verify(&archive, &backup, Some(scratch.path()), &report).await?;
@@ -124,13 +134,13 @@ async fn run_verify(target: &Target, at_ms: Option<u64>, env: &Env) -> anyhow::R
     let verdict = match checked.broken {
         0 => "all checks passed".to_owned(),
         broken => format!(
-            "{} FAILED. Delete each damaged file from the target and take a new backup: it copies again what the \
-             cell still has, which also repairs earlier backups",
+            "{} FAILED. Take a new backup, after deleting any file that is reported as not whole: it copies the \
+             missing files again if the cell still has them, which also repairs earlier backups",
             count(broken, "check")
         ),
     };
     let text = format!(
-        "checked {} and {} ({})\n{verdict}\n",
+        "checked {} and {} ({} intact)\n{verdict}\n",
         count(checked.streams, "stream"),
         count(checked.objects, "object"),
         size(checked.object_bytes)

@@ -108,7 +108,7 @@ pub struct Part {
 }
 
 impl BackupId {
-    fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let (number, nonce) = text.split_once('-')?;
         Some(Self {
             number: number.parse().ok()?,

@@ -43,6 +43,12 @@ pub enum RestoreError {
     TooLarge { id: SegmentObjectId, len: u64 },
     #[error("data directory {} is not empty: it contains {name:?}. Restore to an empty directory", .path.display())]
     DirectoryInUse { path: PathBuf, name: String },
+    #[error(
+        "data directory {} is not empty: it holds a node's metadata, from a finished restore or an existing cell. \
+         Start that node, or restore to another directory",
+        .path.display()
+    )]
+    HoldsNode { path: PathBuf },
     #[error("{0}")]
     Directory(String),
     #[error("metadata: {0}")]
