@@ -457,6 +457,20 @@ async fn a_zone_in_use_moves_to_another_directory_under_load() {
     nodes.assert_holds(&acked).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_node_of_a_second_zone_is_not_removed() {
+    let disks = |_: &Path| "disk://1,disk://2,disk://3".to_owned();
+    let nodes = Nodes::start(disks, PACKING).await;
+    nodes.until_healthy().await;
+    // It keeps running, and its disk keeps answering.
+    nodes.must(&["remove", "3"]).await;
+    nodes
+        .assert_refused(&["remove", "2"], "only one zone would be left")
+        .await;
+    let listed = nodes.must(&["zones"]).await;
+    assert!(listed.contains("node 3 is not a member"), "{listed}");
+}
+
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }

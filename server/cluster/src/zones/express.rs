@@ -229,7 +229,7 @@ impl ExpressZones {
                 number: zone.number,
                 store: zone.source().name(),
                 zone_gen,
-                state: zone.state_of(zone_gen),
+                state: self.shared.reported(zone, zone_gen),
                 lagging_bytes: lagging.get(at).copied().unwrap_or(0),
                 backlog: zone.backlog.load(Relaxed) + zone.segment_backlog.load(Relaxed),
                 repaired: zone.repaired.load(Relaxed),
@@ -348,6 +348,22 @@ impl Shared {
 
     fn registered(&self, zone: &ExpressZone) -> Option<ZoneGen> {
         self.row(zone).map(|row| row.gen_id)
+    }
+
+    /// The state for operators. The disk of a removed node is used while it answers, but it is about to go.
+    fn reported(&self, zone: &ExpressZone, zone_gen: Option<ZoneGen>) -> ZoneState {
+        let place = zone.current.lock().0.clone();
+        match (zone.state_of(zone_gen), place) {
+            (ZoneState::Ok | ZoneState::Dark(_), Place::Disk(node))
+                if zone_gen.is_some() && !self.meta.members().iter().any(|member| member.node == node) =>
+            {
+                ZoneState::Dark(format!(
+                    "node {node} is not a member of the cluster; run `millrace cluster zones replace {} disk://NODE`",
+                    zone.number
+                ))
+            }
+            (state, _) => state,
+        }
     }
 
     fn is_ok(&self, zone: &ExpressZone) -> bool {

@@ -119,7 +119,7 @@ impl Session {
         if voter && let Some(why) = too_few_without(&seen.best().nodes, node) {
             bail!("cannot remove node {node}: {why}");
         }
-        let zone = self.zone_on_disk(&seen, node).await;
+        let warning = self.may_lose_disk(&seen, node).await?;
         let is_alive = lives(&seen, node);
         if is_alive && let Err(error) = self.empty(node).await {
             // A node that has expired meanwhile does not have to be drained.
@@ -137,11 +137,8 @@ impl Session {
             Err(error) if is_alive => bail!("{error:#}. {}", may_be_drained(node)),
             Err(error) => return Err(error),
         }
-        if let Some(zone) = zone {
-            self.progress.note(&format!(
-                "the disk of node {node} is Express zone {zone}: the cluster tolerates no further zone failure \
-                 until you run `millrace cluster zones replace {zone} disk://NODE` with another node"
-            ));
+        if let Some(warning) = warning {
+            self.progress.note(&warning);
         }
         let text = format!(
             "node {node} was removed from the cluster. Stop its process if it is still running, and do not \
@@ -149,16 +146,6 @@ impl Session {
         );
         self.print(&json!({"node": node, "member": false, "voter": false}), &text)?;
         Ok(true)
-    }
-
-    /// The Express zone that is on the node's disk. `None` also if the leader does not say, which must not prevent a
-    /// removal.
-    async fn zone_on_disk(&self, seen: &Seen, node: u64) -> Option<u32> {
-        let listed = self.client.look_at(seen.address(), async |mut admin| {
-            admin.list_zones(pb::ListZonesRequest::default()).await
-        });
-        let (zones, disk) = (listed.await.ok()?.zones, format!("disk://{node}"));
-        zones.iter().find(|zone| zone.store == disk).map(|zone| zone.zone)
     }
 
     pub(super) async fn transfer_leader(&mut self, to: Option<u64>) -> anyhow::Result<bool> {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use futures::future::join_all;
+use millrace_api::config::StorageClass;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
@@ -12,7 +13,9 @@ use super::drain::lives;
 use super::zones::MemberView;
 use crate::admin::client::Seen;
 use crate::admin::pb::{self, State};
+use crate::config::zone_numbers;
 use crate::zones::location::Location;
+use crate::zones::replace::ReplaceError;
 
 /// A node of an earlier release calls a new store blank until its next look, which is sooner than this.
 const BLANK_FOR: Duration = Duration::from_secs(15);
@@ -53,6 +56,9 @@ impl Session {
         url: Option<&str>,
         accept_loss: bool,
     ) -> anyhow::Result<bool> {
+        if !zone_numbers(StorageClass::Express).contains(&zone) {
+            return Err(ReplaceError::NoZone(zone).into());
+        }
         let location = url.map(Location::parse).transpose()?;
         let seen = self.led().await?;
         let Accepted { generation, is_new } = match location {
@@ -308,7 +314,7 @@ impl Session {
     }
 
     /// What still lacks a copy, according to the leader; `None` if nothing does.
-    async fn copying(&self, seen: &Seen, zone: u32) -> Result<Option<String>, Status> {
+    pub(super) async fn copying(&self, seen: &Seen, zone: u32) -> Result<Option<String>, Status> {
         let asked = self.client.ask(seen.address(), async |mut admin| {
             let count_segments_of = Some(zone);
             admin.list_zones(pb::ListZonesRequest { count_segments_of }).await

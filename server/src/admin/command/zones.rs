@@ -4,6 +4,7 @@ use anyhow::bail;
 use futures::future::join_all;
 
 use super::Session;
+use super::drain::lives;
 use crate::admin::client::Seen;
 use crate::admin::pb;
 use crate::admin::render::{self, ZoneJson};
@@ -30,6 +31,48 @@ impl Session {
             ));
         }
         Ok(true)
+    }
+
+    /// Before a node is removed: fails if it runs and its disk is one of the last two zones, and waits until the other
+    /// zones have their copies. Returns a warning if its disk is a zone. A leader that does not list the zones prevents
+    /// no removal.
+    pub(super) async fn may_lose_disk(&mut self, seen: &Seen, node: u64) -> anyhow::Result<Option<String>> {
+        let listed = self.client.look_at(seen.address(), async |mut admin| {
+            admin.list_zones(pb::ListZonesRequest::default()).await
+        });
+        let zones = listed.await.map(|answer| answer.zones).unwrap_or_default();
+        let disk = format!("disk://{node}");
+        let Some(zone) = zones.iter().find(|it| it.store == disk).map(|it| it.zone) else {
+            return Ok(None);
+        };
+        let others = || zones.iter().filter(|other| other.zone != zone);
+        let holds = format!("the disk of node {node} is Express zone {zone}");
+        match (others().find(|other| other.state != "ok"), lives(seen, node)) {
+            (Some(down), true) => bail!(
+                "cannot remove node {node}: its disk is Express zone {zone}, and zone {0} is {1}, so only one \
+                 zone would be left. Restore or replace zone {0} first",
+                down.zone,
+                down.state
+            ),
+            (Some(down), false) => {
+                return Ok(Some(format!(
+                    "{holds}, and zone {} is {}: Express needs two zones, so keep the disks of both",
+                    down.zone, down.state
+                )));
+            }
+            (None, true) => {
+                for other in others() {
+                    while let Ok(Some(what)) = self.copying(seen, other.zone).await {
+                        self.wait(&format!("{holds}; {what}")).await?;
+                    }
+                }
+            }
+            (None, false) => {}
+        }
+        Ok(Some(format!(
+            "{holds}: the cluster tolerates no further zone failure until you run \
+             `millrace cluster zones replace {zone} disk://NODE` with another node"
+        )))
     }
 
     /// The answers of the members that gave one. All are asked at once, so that one that is down delays no other.

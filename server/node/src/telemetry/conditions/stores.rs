@@ -70,7 +70,10 @@ fn see_zone(zone: &ZoneView, refusal: Option<String>, accept: &str) -> Option<Si
         (ZoneState::Ok, Some(why)) => (&ZONE_REFUSES, format!("is failing writes: {why}")),
         (ZoneState::Ok, None) if zone.backlog > 0 => (
             &ZONE_LACKS,
-            format!("is missing {} objects that other zones have", zone.backlog),
+            match zone.backlog {
+                1 => "is missing 1 object that other zones have".to_owned(),
+                backlog => format!("is missing {backlog} objects that other zones have"),
+            },
         ),
         (ZoneState::Ok, None) => return None,
     };
