@@ -263,10 +263,6 @@ bugs! {
     RecoveryEpochsUnread => "recovery-epochs-unread",
     /// A forced recovery uses the segment objects that the survivor does not know.
     RecoveryFlushesUnread => "recovery-flushes-unread",
-    /// A forced recovery keeps the log entries that the survivor does not know to be committed.
-    RecoveryTailDropped => "recovery-tail-dropped",
-    /// A forced recovery ignores the chunks behind a seal.
-    RecoveryPastSeal => "recovery-past-seal",
 }
 
 /// Whether the rule is broken in this process. Never, without the feature `bugs`.

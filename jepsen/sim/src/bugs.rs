@@ -12,6 +12,8 @@
 //!   flush brings no former fencing token back.
 //! - Some of those for moves of streams take an order of steps within milliseconds that no seed hits. `millrace-model moves`
 //!   has every order of them.
+//! - Two of a forced recovery have unit tests: that it keeps unconfirmed log entries, which matters only for changes of
+//!   metadata that no run with a recovery makes, and that it ignores chunks behind a seal.
 //! - One takes more entries than a run has: that a snapshot of the metadata names the version of its state.
 
 use std::fmt;
@@ -356,7 +358,7 @@ fn place(bug: Bug) -> Setup {
         | Bug::RestoreBasinUncounted => ("plain", Drawn("none")),
         Bug::BackupFromStaleReplica => ("resting", Drawn("lag,hold")),
         Bug::BackupForgetsMoved => ("mixed", Drawn("move")),
-        Bug::BackupSkipsGone => ("retention", Drawn("hold,membership")),
+        Bug::BackupSkipsGone => ("retention", Drawn("none")),
         Bug::PruneBesideBackup | Bug::PruneUnfenced | Bug::PruneFilesFirst | Bug::BackupTrustsCondemned => {
             ("retention", Drawn("none"))
         }
@@ -368,9 +370,7 @@ fn place(bug: Bug) -> Setup {
         | Bug::FenceUnwatched
         | Bug::RecoveryEpochsReused
         | Bug::RecoveryEpochsUnread
-        | Bug::RecoveryFlushesUnread
-        | Bug::RecoveryTailDropped
-        | Bug::RecoveryPastSeal => ("many", Drawn("none")),
+        | Bug::RecoveryFlushesUnread => ("many", Drawn("none")),
         Bug::SealIsStale
         | Bug::SealInOneZone
         | Bug::AdoptNothing

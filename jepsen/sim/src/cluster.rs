@@ -244,6 +244,12 @@ impl SimNode {
         self.shown.borrow().as_ref().map(|shown| shown.channels.owned())
     }
 
+    /// Whether it has a process that serves and has not begun to stop.
+    pub fn takes_requests(&self) -> bool {
+        let shown = self.shown.borrow();
+        shown.as_ref().is_some_and(|shown| !shown.lifecycle.is_draining())
+    }
+
     /// Whether its process, if there is one, was started with these Express zones.
     pub fn has_express(&self, urls: Option<&str>) -> bool {
         self.state != State::Up || self.express.borrow().as_deref() == urls

@@ -23,6 +23,7 @@ use rand::{Rng, SeedableRng};
 use turmoil::Sim;
 
 use crate::cluster::{SimNode, World, host};
+use crate::faults::CLIENTS;
 use crate::operator::restore_membership;
 use crate::trace::Trace;
 
@@ -109,6 +110,8 @@ pub struct Disaster {
     lag: Option<Duration>,
     /// The others are not dead, but only out of the survivor's reach.
     others_live: bool,
+    /// The others live, and no client reaches them either. So they delete nothing, which would show them their fence.
+    others_idle: bool,
     /// When the first attempt at a recovery is killed.
     killed_after: Option<Duration>,
     stage: Stage,
@@ -133,7 +136,7 @@ impl Disaster {
     pub fn draw(seed: u64, nodes: u64) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed ^ !SEED);
         let (lag, killed_after) = (rng.random_range(100..9_000), rng.random_range(0..15_000));
-        let others_live = rng.random_ratio(1, 4);
+        let others_live = rng.random_ratio(1, 3);
         Self {
             survivor: rng.random_range(1..=nodes),
             lag: (others_live || rng.random_ratio(2, 3)).then_some(Duration::from_millis(lag)),
@@ -141,6 +144,7 @@ impl Disaster {
             killed_after: rng
                 .random_ratio(1, 3)
                 .then_some(Duration::from_millis(killed_after)),
+            others_idle: others_live && rng.random(),
             stage: Stage::Settling {
                 asked: Duration::ZERO,
             },
@@ -180,7 +184,7 @@ impl Disaster {
             .map(|it| it.number)
             .filter(|it| *it != survivor)
             .collect();
-        let is_serving = |node: &SimNode| node.number != survivor && node.meta().is_some();
+        let is_serving = |node: &SimNode| node.number != survivor && node.takes_requests();
         match self.stage {
             Stage::Over => return Ok(None),
             Stage::Settling { .. } if is_settled(nodes) => {
@@ -191,6 +195,9 @@ impl Disaster {
                     others
                         .iter()
                         .for_each(|other| sim.partition(host(survivor), host(*other)));
+                }
+                for other in others.iter().filter(|_| self.others_idle) {
+                    sim.hold(host(*other), CLIENTS);
                 }
                 return Ok(Some(Stage::Lagging));
             }
@@ -215,6 +222,7 @@ impl Disaster {
                     world.findings.add(wrong.into());
                 }
                 for other in &others {
+                    sim.release(host(*other), CLIENTS);
                     sim.repair(host(survivor), host(*other));
                     world
                         .wires

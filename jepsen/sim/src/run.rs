@@ -308,8 +308,11 @@ impl Run {
             Ok(())
         });
 
+        // The end of an isolation would also end the partition that a recovery counts on.
+        let may_isolate = is_cluster && !recovers;
         let backups = shape.backups.zip(world.target.clone());
-        let mut backups = backups.map(|(plan, target)| Backups::new(plan, &mut sim, &world, target));
+        let mut backups =
+            backups.map(|(plan, target)| Backups::new(plan, may_isolate, &mut sim, &world, target));
         let mut faults: Option<Faults> = None;
         let mut invariants = Invariants::default();
         let mut looked = Duration::ZERO;

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::join_all;
-use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{BasinId, NodeId};
 use openraft::EntryPayload;
 
@@ -86,10 +85,8 @@ impl Survivor {
         let committed = state.applied()?.last.unwrap_or_default().index;
         let committed_channels = View::new(&*state).channels()?;
         let deleting = View::new(&*state).deleting_basins()?;
-        if !planted(Bug::RecoveryTailDropped) {
-            let unconfirmed: Vec<Entry> = unconfirmed.into_iter().map(without_rearranging).collect();
-            copy.apply_all(&unconfirmed)?;
-        }
+        let unconfirmed: Vec<Entry> = unconfirmed.into_iter().map(without_rearranging).collect();
+        copy.apply_all(&unconfirmed)?;
         let applied = state.applied()?;
         Ok(Self {
             identity,

@@ -10,7 +10,6 @@ use millrace_raft::group::Meta;
 use millrace_server::backup::format::OBJECTS_PREFIX;
 use turmoil::Sim;
 
-use super::operator::PATIENT;
 use super::pruner::{Prune, Pruner, Remains};
 use crate::cluster::SimNode;
 use crate::store::Store;
@@ -111,7 +110,7 @@ impl Last {
         if now >= self.again && !serving.is_empty() {
             self.turn += 1;
             self.again = now + AGAIN_AFTER;
-            serving[self.turn % serving.len()].backups.ask(PATIENT);
+            serving[self.turn % serving.len()].backups.ask();
         }
     }
 

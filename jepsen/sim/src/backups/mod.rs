@@ -87,6 +87,7 @@ impl Plan {
 /// The backups of a run.
 pub struct Backups {
     rng: SmallRng,
+    may_isolate: bool,
     stage: Stage,
     target: Store,
     pruner: Pruner,
@@ -103,11 +104,13 @@ enum Stage {
 }
 
 impl Backups {
-    pub fn new(plan: Plan, sim: &mut Sim<'_>, world: &World, target: Store) -> Self {
+    /// With `may_isolate`, a node may be cut off from the others while it takes a backup.
+    pub fn new(plan: Plan, may_isolate: bool, sim: &mut Sim<'_>, world: &World, target: Store) -> Self {
         let mut rng = SmallRng::seed_from_u64(plan.seed);
         Self {
             pruner: Pruner::new(sim, rng.random(), world, &target),
             rng,
+            may_isolate,
             stage: Stage::Starting,
             target,
             clocks: Vec::new(),
@@ -128,12 +131,12 @@ impl Backups {
             (Stage::Starting, Phase::Working | Phase::Healed) => {
                 let rng = SmallRng::seed_from_u64(self.rng.random());
                 let (target, pruner) = (self.target.clone(), self.pruner.clone());
-                let operator = Operator::new(rng, now, target, pruner, world.trace.clone());
+                let operator = Operator::new(rng, self.may_isolate, now, target, pruner, world.trace.clone());
                 self.stage = Stage::Disturbed(Box::new(operator));
             }
             (Stage::Disturbed(operator), Phase::Working) => operator.step(now, sim, nodes),
             (Stage::Disturbed(operator), Phase::Healed) => {
-                operator.mend(now);
+                operator.end(now, sim, nodes);
                 nodes.iter().for_each(|node| node.backups.withdraw());
                 let turn = self.rng.random_range(0..nodes.len());
                 let last = Last::new(now, turn, nodes, self.target.clone(), self.pruner.clone());

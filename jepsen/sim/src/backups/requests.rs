@@ -4,10 +4,9 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use millrace_server::backup::Backups;
 use millrace_server::backup::format::BackupId;
-use tokio::sync::Notify;
-use tokio::time::timeout;
+use millrace_server::backup::{Backups, Created, Phase, Progress};
+use tokio::sync::{Notify, watch};
 
 use super::TARGET_URL;
 use crate::trace::{self, Trace};
@@ -26,24 +25,40 @@ pub struct Requests(Rc<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    /// The next request: after how long the operator cancels it.
-    next: Cell<Option<Duration>>,
+    is_asked: Cell<bool>,
     news: Notify,
+    canceled: Notify,
+    /// Of the backup that was last asked for, once it has begun.
+    progress: RefCell<Option<watch::Receiver<Progress>>>,
     confirmed: RefCell<Vec<Confirmed>>,
     /// Why the last backup failed.
     failure: RefCell<Option<String>>,
 }
 
 impl Requests {
-    /// Asks for a backup, after the one that is under way. It is canceled if it takes longer than `patience`.
-    pub fn ask(&self, patience: Duration) {
-        self.0.next.set(Some(patience));
+    /// Asks for a backup, after the one that is under way.
+    pub fn ask(&self) {
+        self.0.is_asked.set(true);
+        self.0.progress.take();
         self.0.news.notify_one();
     }
 
     /// Withdraws a request that was not begun.
     pub fn withdraw(&self) {
-        self.0.next.take();
+        self.0.is_asked.set(false);
+    }
+
+    /// Cancels the backup that is under way.
+    pub fn cancel(&self) {
+        self.0.canceled.notify_waiters();
+    }
+
+    /// Whether the backup that was last asked for has come so far.
+    pub fn has_reached(&self, phase: Phase) -> bool {
+        let progress = self.0.progress.borrow();
+        progress
+            .as_ref()
+            .is_some_and(|it| it.borrow().phase as u8 >= phase as u8)
     }
 
     /// Of all processes that the machine has had.
@@ -58,26 +73,35 @@ impl Requests {
     /// Takes the backups that are asked for, as long as the process lives.
     pub async fn carry_out(&self, backups: Backups, node: u64, trace: &Trace) {
         loop {
-            let Some(patience) = self.0.next.take() else {
+            if !self.0.is_asked.take() {
                 self.0.news.notified().await;
                 continue;
-            };
+            }
             let began = trace::now();
             trace.line(&format!("node {node} begins a backup"));
-            let failure = match timeout(patience, backups.create(TARGET_URL)).await {
-                Ok(Ok(created)) => {
-                    let (id, copied) = (created.manifest.id, created.copied_objects);
+            match self.create(&backups).await {
+                Ok(created) => {
+                    let (id, copied, rounds) = (created.manifest.id, created.copied_objects, created.rounds);
                     trace.line(&format!(
-                        "node {node} finished backup {id}: {copied} objects copied"
+                        "node {node} finished backup {id}: {copied} objects copied in {rounds} rounds"
                     ));
                     self.0.confirmed.borrow_mut().push(Confirmed { id, began });
-                    continue;
                 }
-                Ok(Err(error)) => error.to_string(),
-                Err(_) => format!("canceled after {patience:?}"),
-            };
-            trace.line(&format!("node {node} finished no backup: {failure}"));
-            self.0.failure.replace(Some(failure));
+                Err(failure) => {
+                    trace.line(&format!("node {node} finished no backup: {failure}"));
+                    self.0.failure.replace(Some(failure));
+                }
+            }
+        }
+    }
+
+    async fn create(&self, backups: &Backups) -> Result<Created, String> {
+        let mut running = backups.start(TARGET_URL).map_err(|error| error.to_string())?;
+        self.0.progress.replace(Some(running.progress.clone()));
+        tokio::select! {
+            biased;
+            created = running.finish() => created.map_err(|error| error.to_string()),
+            () = self.0.canceled.notified() => Err("the operator has canceled it".into()),
         }
     }
 }

@@ -1,11 +1,13 @@
-//! Faults of the backup target, one at a time, beside those of the cluster.
+//! Faults of the backup target, beside those of the cluster.
 
 use std::time::Duration;
 
 use rand::Rng;
 use rand::rngs::SmallRng;
+use turmoil::Sim;
 
 use super::pruner::PRUNER;
+use crate::cluster::{SimNode, host};
 use crate::store::{ExitReason, Store};
 
 /// What is wrong with the target. A party is a node's number, or the pruner's.
@@ -19,6 +21,8 @@ pub enum Trouble {
     Held(u64),
     /// This party does not reach it.
     Cut(u64),
+    /// The same as `Held` for a node, which the other nodes do not hear either. So they forget what its backup holds.
+    Forgotten(u64),
 }
 
 impl Trouble {
@@ -37,7 +41,7 @@ impl Trouble {
         }
     }
 
-    pub fn install(self, target: &Store) {
+    pub fn install(self, target: &Store, sim: &Sim<'_>, nodes: &[SimNode]) {
         match self {
             Self::Flaky(chance) => target.set_trouble(ExitReason {
                 fails: chance,
@@ -47,15 +51,29 @@ impl Trouble {
             Self::Late(kind, by) => target.delay(Some((kind, by))),
             Self::Held(party) => target.hold(party),
             Self::Cut(party) => target.cut_off(party, true),
+            Self::Forgotten(node) => {
+                target.hold(node);
+                others(node, nodes).for_each(|other| sim.hold(host(node), other));
+            }
         }
     }
 
-    pub fn remove(self, target: &Store, now: Duration) {
+    pub fn remove(self, target: &Store, sim: &Sim<'_>, nodes: &[SimNode]) {
+        let now = sim.elapsed();
         match self {
             Self::Flaky(_) => target.set_trouble(ExitReason::default()),
             Self::Late(..) => target.delay(None),
             Self::Held(party) => target.release(party, now),
             Self::Cut(party) => target.cut_off(party, false),
+            Self::Forgotten(node) => {
+                target.release(node, now);
+                others(node, nodes).for_each(|other| sim.release(host(node), other));
+            }
         }
     }
+}
+
+fn others(node: u64, nodes: &[SimNode]) -> impl Iterator<Item = String> {
+    let numbers = nodes.iter().map(|it| it.number);
+    numbers.filter(move |other| *other != node).map(host)
 }

@@ -153,7 +153,7 @@ impl Survey {
                     chunks.push((id.slot.0, batches(class, &chunk)?));
                 }
                 // What a former owner wrote behind it was never acknowledged, and its numbers may have been reused.
-                Slot::Seal if extent.end.is_none() && !planted(Bug::RecoveryPastSeal) => break,
+                Slot::Seal if extent.end.is_none() => break,
                 Slot::Damaged => self.losses.push(Loss::Damaged { key: id.key() }),
                 Slot::Seal | Slot::Empty => {}
             }
