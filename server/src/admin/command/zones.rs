@@ -33,7 +33,7 @@ impl Session {
         Ok(true)
     }
 
-    /// Before a node is removed: fails if it runs and its disk is one of the last two zones, and waits until the other
+    /// Before a node is removed: fails if its disk is one of the last two zones, and waits until the other
     /// zones have their copies. Returns a warning if its disk is a zone. A leader that does not list the zones prevents
     /// no removal.
     pub(super) async fn may_lose_disk(&mut self, seen: &Seen, node: u64) -> anyhow::Result<Option<String>> {
@@ -47,27 +47,22 @@ impl Session {
         };
         let others = || zones.iter().filter(|other| other.zone != zone);
         let holds = format!("the disk of node {node} is Express zone {zone}");
-        match (others().find(|other| other.state != "ok"), lives(seen, node)) {
-            (Some(down), true) => bail!(
+        // Also if the node is down: it may return, but not once it is removed.
+        if let Some(down) = others().find(|other| other.state != "ok") {
+            bail!(
                 "cannot remove node {node}: its disk is Express zone {zone}, and zone {0} is {1}, so only one \
-                 zone would be left. Restore or replace zone {0} first",
+                 zone would be left. Restore or replace zone {0} first. If both are lost for good, stop all \
+                 nodes and see `millrace recover --help` for --zones-from",
                 down.zone,
                 down.state
-            ),
-            (Some(down), false) => {
-                return Ok(Some(format!(
-                    "{holds}, and zone {} is {}: Express needs two zones, so keep the disks of both",
-                    down.zone, down.state
-                )));
-            }
-            (None, true) => {
-                for other in others() {
-                    while let Ok(Some(what)) = self.copying(seen, other.zone).await {
-                        self.wait(&format!("{holds}; {what}")).await?;
-                    }
+            );
+        }
+        if lives(seen, node) {
+            for other in others() {
+                while let Ok(Some(what)) = self.copying(seen, other.zone).await {
+                    self.wait(&format!("{holds}; {what}")).await?;
                 }
             }
-            (None, false) => {}
         }
         Ok(Some(format!(
             "{holds}: the cluster tolerates no further zone failure until you run \
