@@ -485,7 +485,11 @@ impl Fold {
             writer if folded.table.is_some() => folded.since.push((writer, header.number, done)),
             writer => folded.writers.recovered(writer, header.number, done, self.now),
         }
-        // Already in segments: such a frame only tells what its writer has sent.
+        // Also of a frame in segments: an unfinished flush of an earlier release committed records without their commands.
+        if header.flags.has_commands() {
+            self.commands.push((chunk, footer.clone(), index));
+        }
+        // Already in segments: such a frame adds no record.
         if end.seq_num <= folded.start.flushed.seq_num {
             return Ok(());
         }
@@ -508,9 +512,6 @@ impl Fold {
         folded.index.note(start, position);
         folded.start.tail = end;
         self.bytes += header.frame_len();
-        if header.flags.has_commands() {
-            self.commands.push((chunk, footer.clone(), index));
-        }
         Ok(())
     }
 
@@ -524,10 +525,11 @@ impl Fold {
                 Command::Fence(_) if planted(Bug::TokenForgotten) => {}
                 Command::Trim(_) if planted(Bug::TrimForgotten) => {}
                 Command::Fence(token) => {
-                    folded.start.fencing = Fencing {
+                    let set = Fencing {
                         token,
                         seq_num: Some(seq_num),
                     };
+                    folded.start.fencing = std::mem::take(&mut folded.start.fencing).merge(set);
                 }
                 Command::Trim(point) => folded.start.trim = folded.start.trim.max(point.min(seq_num + 1)),
             }
@@ -758,6 +760,15 @@ mod tests {
         let fold = found(true);
         assert!(fold.broken.is_none(), "{:?}", fold.broken);
         assert_eq!(fold.finish().deleting, [(stream, streamlet)]);
+
+        // An unfinished flush has committed the frame, perhaps without its commands.
+        let mut flushed = open(false);
+        flushed.flushed = StreamPosition::new(3, 1);
+        let mut footer = Footer::clone(&footer);
+        footer.entries[0].header.flags = FrameFlags::HAS_COMMANDS;
+        let mut fold = Fold::new(vec![flushed], Instant::now());
+        fold.chunk(id, &Arc::new(footer));
+        assert_eq!((fold.commands.len(), fold.bytes), (1, 0));
     }
 
     #[test]

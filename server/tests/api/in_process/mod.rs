@@ -17,6 +17,7 @@ mod flood;
 mod in_store;
 mod live_read;
 mod logged;
+mod portions;
 mod recoveries;
 mod segments;
 mod sorting;

@@ -1,0 +1,83 @@
+//! A flush of a large backlog takes several commits, and may end between them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use millrace_api::batch::AppendBatch;
+use millrace_api::proto;
+use millrace_server::config::Settings;
+use millrace_server::env::Env;
+use millrace_wal::fault::{Faults, Op, Rule};
+
+use crate::in_process::fixture::{Running, stream};
+use crate::in_process::segments::{read_all, trim};
+use crate::stored::Stored;
+
+fn no_flushes(settings: &mut Settings) {
+    settings.flush_interval = Some(Duration::from_secs(3600));
+}
+
+fn one(record: proto::AppendRecord, fencing_token: Option<&str>) -> AppendBatch {
+    let input = proto::AppendInput {
+        records: vec![record],
+        match_seq_num: None,
+        fencing_token: fencing_token.map(Into::into),
+    };
+    AppendBatch::from_proto(input).expect("a batch")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fence_and_a_trim_in_the_committed_part_of_an_unfinished_flush_stay_in_force() {
+    let (dir, name) = (tempfile::tempdir().unwrap(), stream("s"));
+    let node = Running::start(dir.path(), no_flushes).await;
+    node.create(&name).await.unwrap();
+    let fence = proto::AppendRecord {
+        timestamp: None,
+        headers: vec![proto::Header {
+            name: "".into(),
+            value: "fence".into(),
+        }],
+        body: "owner".into(),
+    };
+    node.frontend
+        .append(&node.basin, &name, one(fence, None))
+        .await
+        .unwrap();
+    trim(&node, &name, 1).await;
+    for _ in 0..20 {
+        node.append(&name, &[b"later"]).await.unwrap();
+    }
+    node.stop().await;
+
+    let faults = Faults::new(1);
+    let uploads = Rule::default()
+        .op(Op::Upload)
+        .key(|key| key.starts_with("segments/"));
+    let second_portion = faults.stall(uploads.skip(1), false);
+    let env = Env {
+        stores: Arc::new(Stored(faults)),
+        ..Env::system()
+    };
+    let node = Running::start_in(dir.path(), env, |settings| {
+        settings.flush_bytes = Some(ByteSize::b(1))
+    })
+    .await;
+    second_portion.reached(1).await;
+    let record = {
+        let state = node.meta.state();
+        let basin = state.basin(&node.basin).unwrap().unwrap();
+        state.stream(basin.id, &name).unwrap().unwrap()
+    };
+    assert!((2..22).contains(&record.tail.seq_num), "{record:?}");
+    // A backup or a forced recovery has only this row.
+    assert_eq!((record.fencing.seq_num, record.trim), (Some(0), 1));
+    node.stop().await;
+
+    let node = Running::start(dir.path(), no_flushes).await;
+    let unfenced = one(proto::AppendRecord::default(), Some(""));
+    let refused = node.frontend.append(&node.basin, &name, unfenced).await;
+    assert_eq!(refused.unwrap_err().kind(), "fencing_token_mismatch");
+    assert_eq!(read_all(&node, &name).await[0].0, 1);
+    node.stop().await;
+}
