@@ -285,9 +285,11 @@ impl Ownership {
 
     /// Tells the group that the channels have no owner. What becomes of it does not matter here: they have stopped for
     /// good, and without a release they are free when the lease has run out.
-    async fn release(&self, channels: Vec<ReleasedChannel>) {
+    ///
+    /// `false` if the group did not answer in time.
+    async fn release(&self, channels: Vec<ReleasedChannel>) -> bool {
         if channels.is_empty() {
-            return;
+            return true;
         }
         let command = ReleaseChannels {
             node: self.registration.owner.node,
@@ -301,8 +303,10 @@ impl Ownership {
             }
             Err(_) => {
                 tracing::warn!("timed out releasing channels; they stay unavailable until the lease expires");
+                return false;
             }
         }
+        true
     }
 
     /// Waits for every channel to stop, and gives them back in one command.
@@ -321,9 +325,12 @@ impl Ownership {
             }
         }
         // A standalone node does this too: with the recorded ends, its next start notices chunks that are lost.
-        self.release(stopped).await;
+        let is_answered = self.release(stopped).await;
         self.running.clear();
-        self.release_strays(&BTreeSet::new()).await;
+        // Without a quorum, this would wait as long again for the same channels.
+        if is_answered {
+            self.release_strays(&BTreeSet::new()).await;
+        }
     }
 }
 
