@@ -362,7 +362,10 @@ async fn operators_of_other_clusters_are_turned_away_and_none_speaks_as_a_node()
     let nodes = Nodes::start().await;
     let foreign = nodes.run(1, &["status", "--cluster", "another"]).await;
     let said = text(&foreign.stderr);
-    assert!(!foreign.status.success() && said.contains("cluster"), "{said}");
+    assert!(
+        !foreign.status.success() && said.contains("name with --cluster"),
+        "{said}"
+    );
 
     let wrong_port = Command::new(env!("CARGO_BIN_EXE_millrace"))
         .args(["cluster", "status", "--cluster-plain", "--node"])

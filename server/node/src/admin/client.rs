@@ -261,7 +261,8 @@ impl Client {
                 format!(" (--cluster is {:?})", self.reach.cluster)
             }
             Code::Unimplemented if self.is_standalone() => {
-                " (the node is a member of a cluster, or its release does not support this command)".into()
+                return "the node is a member of a cluster, or its release does not support this command"
+                    .into();
             }
             _ if self.is_standalone() => String::new(),
             Code::Unimplemented => {
@@ -289,7 +290,9 @@ impl Client {
             .iter()
             .map(|(address, why)| format!("\n  {address}: {why}"))
             .collect();
-        let remedy = if self.is_standalone() {
+        let remedy = if silent.values().any(|why| why.contains("(--cluster is ")) {
+            "Pass the cluster's name with --cluster, or a node's --config."
+        } else if self.is_standalone() {
             "For a standalone node, pass its --config or --data-dir and run this command as the node's user; \
              the node must be running and have a data directory. For a cluster, pass a node's --config, or \
              its cluster address with --node."
