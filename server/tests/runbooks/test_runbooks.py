@@ -4,8 +4,10 @@ Records that were appended before must be readable through every node afterwards
 `make runbooks` runs this.
 """
 
+import argparse
 import http.client
 import json
+import multiprocessing
 import re
 import signal
 import socket
@@ -154,7 +156,7 @@ def trial(title: str | None) -> Iterator[Trial]:
             raise
         assert not run.blocks, f"{title}: the test has not run {run.blocks}"
         if title:
-            print(f"\n{title}: {run.seconds:.1f} s", *run.report, sep="\n", file=sys.stderr)
+            sys.stderr.write("\n".join([f"\n{title}: {run.seconds:.1f} s", *run.report, ""]))
 
 
 ABC = {1: "a", 2: "b", 3: "c"}
@@ -294,11 +296,34 @@ class Runbooks(unittest.TestCase):
         assert run.read("b") == run.written
 
 
-if __name__ == "__main__":
-    # Unwind on SIGTERM too, so that no node outlives this process.
+def passes(name: str) -> bool:
+    result = unittest.TestResult()
+    Runbooks(name).run(result)
+    for _, trace in result.failures + result.errors:
+        sys.stderr.write(f"\nFAILED: {name}\n{trace}")
+    return result.wasSuccessful()
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("-k", default="", metavar="TEXT", help="run only the tests whose name contains this")
+    parser.add_argument("--jobs", type=int, default=3, help="tests that run at a time; they mostly wait")
+    args = parser.parse_args()
+    names = [name for name in unittest.TestLoader().getTestCaseNames(Runbooks) if args.k in name]
+    if not names:
+        parser.error(f"no test's name contains {args.k!r}")
+    # The longest ones first.
+    names.sort(key=lambda name: "majority" not in name)
+    # Unwind on SIGTERM too, so that no node outlives its test. The workers inherit this.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    result = unittest.main(exit=False).result
-    failed = len(result.failures) + len(result.errors)
+    with multiprocessing.get_context("fork").Pool(args.jobs) as pool:
+        results = pool.map(passes, names, chunksize=1)
+        pool.close()
+        pool.join()
     # In the form that scripts/test.sh counts.
-    print(f"test result: {result.testsRun - failed} passed; {failed} failed")
-    sys.exit(failed > 0)
+    print(f"test result: {results.count(True)} passed; {results.count(False)} failed")
+    return 0 if all(results) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
