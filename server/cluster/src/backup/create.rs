@@ -94,7 +94,7 @@ impl Creation<'_> {
 
     async fn fill(&self, draft: &Draft) -> Result<Content, BackupError> {
         let runner = self.runner;
-        self.enter(Phase::Flushing);
+        self.enter(Phase::Confirming);
         let flush = Flush {
             cell: &runner.cell,
             channels: &runner.channels,

@@ -40,6 +40,11 @@ pub enum BackupError {
          nearly full or a node runs an earlier release; retry, which continues with what is missing"
     )]
     Outrun { rounds: u32 },
+    #[error(
+        "this node holds no lease, so it cannot know what was acknowledged: the majority of the voters is down or cut \
+         off, or the store that holds the metadata does not answer. See `millrace cluster status`"
+    )]
+    NoLease,
     #[error("too many backups are waiting on this node; retry when one has finished")]
     Busy,
     #[error("the backup was canceled because the node is stopping")]

@@ -22,7 +22,7 @@ use millrace_raft::query::StreamRecord;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{BackupError, Progress};
+use super::{BackupError, Phase, Progress};
 use crate::channel::message::Refusal;
 use crate::peer::channels::Channels;
 use crate::tasks::cell::Cell;
@@ -31,6 +31,8 @@ use crate::tasks::cell::Cell;
 const PAGE: usize = 1000;
 /// Requests to owners at a time. They share the channels' queues with appends.
 const ASKED_AT_ONCE: usize = 128;
+/// Longer than an election takes.
+const NO_LEASE_MAX: Duration = Duration::from_secs(8);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A stream may have changed owners before its flush, so its owner is asked again this often.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(2);
@@ -62,9 +64,15 @@ type Troubles = BTreeMap<ChannelId, String>;
 impl Flush<'_> {
     pub async fn run(&self) -> Result<(), BackupError> {
         if !planted(Bug::BackupFromStaleReplica) {
-            self.cell.linearize().await?;
+            tokio::select! {
+                biased;
+                confirmed = self.cell.linearize() => confirmed?,
+                () = self.without_lease() => return Err(BackupError::NoLease),
+            }
         }
         let mut pending = self.active_streams().await?;
+        self.progress
+            .send_modify(|progress| progress.phase = Phase::Flushing);
         let (mut pause, mut troubles) = (PAUSE_MIN, Troubles::new());
         let (mut asked_again_at, mut advanced_at) = (Instant::now(), Instant::now());
         while let Some(first) = pending.first().copied() {
@@ -92,6 +100,17 @@ impl Flush<'_> {
         self.progress
             .send_modify(|progress| progress.streams_unflushed = 0);
         Ok(())
+    }
+
+    /// Resolves when this node has had no lease for [`NO_LEASE_MAX`].
+    async fn without_lease(&self) {
+        let mut leased_at = Instant::now();
+        while leased_at.elapsed() < NO_LEASE_MAX {
+            sleep(PAUSE_MAX).await;
+            if self.channels.may_answer() {
+                leased_at = Instant::now();
+            }
+        }
     }
 
     /// In order of their ids, not by channel: a stream that moves meanwhile is still met.

@@ -11,6 +11,8 @@ pub enum Phase {
     Waiting,
     /// Finding out what the target has.
     Preparing,
+    /// Waiting for the leader to confirm this node's metadata.
+    Confirming,
     Flushing,
     Metadata,
     Copying,
@@ -22,6 +24,7 @@ impl Phase {
         match self {
             Self::Waiting => "waiting",
             Self::Preparing => "preparing",
+            Self::Confirming => "confirming",
             Self::Flushing => "flushing",
             Self::Metadata => "metadata",
             Self::Copying => "copying",

@@ -76,6 +76,7 @@ fn status(error: BackupError) -> Status {
         | BackupError::Unflushed { .. }
         | BackupError::Unreadable { .. }
         | BackupError::Outrun { .. }
+        | BackupError::NoLease
         | BackupError::Canceled => Status::unavailable(text),
         BackupError::Archive(_) => Status::failed_precondition(text),
     }

@@ -647,7 +647,7 @@ pub struct Settings {
     /// How long backups in the scheduled target are kept [default: 30d]
     ///
     /// Older ones are pruned after each scheduled backup, including those made by hand. The newest is always
-    /// kept. Requires --backup.
+    /// kept. To keep all, set 100y. Requires --backup.
     #[arg(long, value_name = "DURATION", env = "MILLRACE_BACKUP_KEEP",
           value_parser = humantime::parse_duration, help_heading = "Backup", hide_short_help = true)]
     #[serde(default, with = "humantime_serde::option")]

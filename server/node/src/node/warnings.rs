@@ -20,6 +20,7 @@ pub(super) fn log(config: &NodeConfig, requires_tokens: bool) {
 fn warnings_for(config: &NodeConfig, requires_tokens: bool) -> Vec<String> {
     let mut warnings = open_ports(config, requires_tokens);
     warnings.extend(backup_directory(config));
+    warnings.extend(backup_history(config));
     if !requires_tokens {
         warnings.extend(unused_token_settings(config));
         if matches!(config.cors, Cors::AnyOrigin | Cors::Mirror) {
@@ -31,6 +32,16 @@ fn warnings_for(config: &NodeConfig, requires_tokens: bool) -> Vec<String> {
         }
     }
     warnings
+}
+
+fn backup_history(config: &NodeConfig) -> Option<String> {
+    let schedule = config.backup.as_ref().filter(|it| it.keep < it.every)?;
+    Some(format!(
+        "backup-keep ({}) is shorter than backup-every ({}): each backup deletes all earlier ones. For a month, \
+         write 30d",
+        humantime::format_duration(schedule.keep),
+        humantime::format_duration(schedule.every)
+    ))
 }
 
 fn backup_directory(config: &NodeConfig) -> Option<String> {

@@ -52,6 +52,16 @@ pub async fn run(url: &str, reach: &ReachArgs, env: Env) -> anyhow::Result<()> {
         let Ok(event) = timeout_at(client.deadline, events.message()).await else {
             bail!("timed out, which cancels the backup; increase --timeout");
         };
+        // A node reports the failures of a backup with other codes.
+        if let Err(status) = &event
+            && matches!(status.code(), Code::Unknown | Code::Internal | Code::Cancelled)
+        {
+            bail!(
+                "lost the connection to the node ({}), so the backup is probably incomplete; run the command \
+                 again, which reuses what was copied",
+                status.message()
+            );
+        }
         let Some(event) = event.map_err(failed)? else {
             bail!("the node did not report the end of the backup; check `millrace backup list`");
         };
@@ -86,6 +96,7 @@ async fn start(client: &Client, address: &str, url: &str) -> Result<Streaming<pb
 fn progress_line(progress: &pb::BackupProgress) -> String {
     match progress.phase.as_str() {
         "preparing" => "reading the target".to_owned(),
+        "confirming" => "waiting for the leader".to_owned(),
         "flushing" => format!("flushing {}", count(progress.streams_unflushed, "stream")),
         "metadata" => "copying the metadata".to_owned(),
         "copying" => {
