@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 /// Lowest first.
 const RAFT: &[&str] = &[
     "pb", "version", "identity", "record", "refused", "error", "command", "types", "codec", "state", "apply",
-    "store", "bucket", "query", "network", "group", "grpc",
+    "store", "bucket", "query", "network", "group", "offline", "grpc",
 ];
 
 #[test]

@@ -45,7 +45,7 @@ pub struct ZoneReport {
     pub unreadable: Option<String>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamLabel {
     pub basin: String,
     pub stream: String,
@@ -65,7 +65,7 @@ pub enum Loss {
     Unasked {
         node: NodeId,
     },
-    /// Flushes after the survivor's last entry have no objects any more.
+    /// Chunks or objects that were written after the survivor's last entry have been deleted again.
     Flushes {
         channel: ChannelId,
     },
@@ -194,8 +194,9 @@ impl fmt::Display for Loss {
             ),
             Self::Flushes { channel } => write!(
                 f,
-                "later flushes of channel {channel} have no objects any more: a stream whose new records were \
-                 all trimmed or expired returns to an earlier tail and fencing token"
+                "channel {channel} has flushed and deleted data since this node's last entry: a stream whose new \
+                 records were all trimmed or expired, or that moved and then stayed idle, may return to an \
+                 earlier tail and fencing token"
             ),
             Self::Unreadable { stream, first, end } => write!(
                 f,

@@ -223,6 +223,9 @@ impl Reachable {
             (None, _) => return Ok(()),
             (Some(given), [only]) if given == *only => return Ok(()),
             (Some(given), [only]) => (given, format!("the zone that can be read is zone {only}")),
+            (Some(given), []) if self.zones.is_empty() => {
+                (given, "this cluster has no Express zones".to_owned())
+            }
             (Some(given), []) => (given, "no zone can be read; leave the flag out".to_owned()),
             (Some(given), _) => (given, "enough zones can be read; leave the flag out".to_owned()),
         };

@@ -371,7 +371,7 @@ async fn a_damaged_object_is_not_taken_for_a_trim() {
         .await;
     let scene = Scene::after(fixture).await;
     scene.object(SegmentOrigin::Flush, 3, &[batch(5, 1)]).await;
-    assert_eq!(scene.recover().await, ["damaged", "cut"]);
+    assert_eq!(scene.recover().await, ["damaged", "flushes", "cut"]);
     assert_eq!(scene.segments().await, [(0, 2)]);
 }
 
@@ -380,7 +380,7 @@ async fn a_flush_explains_only_the_oldest_missing_chunks() {
     let scene = Scene::after(Fixture::new().await).await;
     scene.object(SegmentOrigin::Flush, 1, &[batch(0, 1)]).await;
     scene.chunk(at(1, 1), vec![batch(1, 1)]).await;
-    assert!(scene.plan().await.losses.is_empty());
+    assert_eq!(scene.plan().await.losses, [Loss::Flushes { channel: CHANNEL }]);
     scene.chunk(at(1, 2 + WINDOW), Vec::new()).await;
     assert_eq!(scene.recover().await, ["chunks"]);
 }
@@ -453,8 +453,29 @@ async fn a_move_that_may_have_been_overwritten_does_not_continue_a_later_flush()
     scene
         .object_in(Epoch(2), SegmentOrigin::Flush, 1, &[batch(0, 1)])
         .await;
+    assert_eq!(scene.recover().await, ["flushes", "cut"]);
+    assert_eq!(scene.segments().await, [(0, 1)]);
+}
+
+#[tokio::test]
+async fn chunks_of_an_epoch_without_a_seal_do_not_continue_a_later_compaction() {
+    let scene = Scene::after(Fixture::new().await).await;
+    scene.chunk(at(2, 0), vec![batch(0, 1), batch(1, 1)]).await;
+    scene
+        .object_in(Epoch(3), SegmentOrigin::Merge, 1, &[batch(0, 1)])
+        .await;
     assert_eq!(scene.recover().await, ["cut"]);
     assert_eq!(scene.segments().await, [(0, 1)]);
+}
+
+#[tokio::test]
+async fn a_command_counts_although_its_record_was_flushed_without_it() {
+    let fixture = Fixture::new().await;
+    fixture.flush(1, 0).await;
+    let scene = Scene::after(fixture).await;
+    scene.chunk(at(1, 0), vec![command(0, b"fence", b"writer")]).await;
+    assert!(scene.recover().await.is_empty());
+    assert_eq!(scene.stream().fencing.seq_num, Some(0));
 }
 
 #[tokio::test]

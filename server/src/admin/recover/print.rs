@@ -121,6 +121,10 @@ fn next_steps(report: &Report) -> Vec<String> {
             "Zone {zone} needs a store: `millrace cluster zones replace {zone} URL`."
         ));
     }
+    let readable = report.zones.iter().filter(|zone| zone.unreadable.is_none());
+    if !report.zones.is_empty() && readable.count() < 2 {
+        lines.push("Express streams are not served until two zones are in use again.".into());
+    }
     if !report.has_shared_store {
         lines.push(
             "No shared store can fence the lost nodes: until they reach this node, they could still form a \

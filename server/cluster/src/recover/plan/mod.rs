@@ -112,6 +112,7 @@ impl Plan {
                 )?;
             }
         }
+        plan.losses.sort_by_cached_key(|loss| loss.stream().cloned());
         // The others were purged, unless an entry that the survivor lacks has opened them.
         for (id, found) in &survey.streams {
             if last_streamlet(found).0 > survivor.committed {

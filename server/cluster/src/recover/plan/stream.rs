@@ -100,9 +100,12 @@ impl Plan {
         mut found: Found,
         is_uncertain: bool,
     ) -> Result<(), StoreError> {
-        let (late, batches): (Vec<_>, Vec<_>) = newest(found.batches)
+        let batches = newest(found.batches);
+        let first_late = batches.iter().find(|batch| batch.may_be_late);
+        let first_late = first_late.map_or(SeqNum::MAX, |batch| batch.header.first_seq);
+        let (late, batches): (Vec<_>, Vec<_>) = batches
             .into_iter()
-            .partition(|batch| is_superseded(batch, &found.runs));
+            .partition(|batch| is_superseded(batch, first_late, &found.runs));
         found.batches = batches;
         let (first_run, first_batch) = (chain.segments.len(), chain.segments.len() + found.runs.len());
         let mut spans = chain.segments.clone();
@@ -151,8 +154,11 @@ impl Plan {
             self.keep_from(&late, tail);
         }
         for (at, batch) in (first_batch..).zip(found.batches) {
-            if is_chosen.contains(&at) {
+            // An earlier release may have flushed its records without its commands.
+            if is_chosen.contains(&at) || batch.header.end_seq() <= record.tail.seq_num {
                 obey(&mut change, &batch.commands);
+            }
+            if is_chosen.contains(&at) {
                 self.batches.push(batch);
             }
         }
@@ -198,7 +204,8 @@ impl Plan {
             let (stream, first, end) = (label()?, first.start, last.end);
             self.losses.push(Loss::Unreadable { stream, first, end });
         }
-        if chosen.iter().any(|at| *at >= first_run) {
+        let has_commands = change.fencing != record.fencing || change.trim != record.trim;
+        if has_commands || chosen.iter().any(|at| *at >= first_run) {
             self.records += tail - record.tail.seq_num.max(first);
             self.changes.insert(record.id, change);
         }
@@ -209,7 +216,9 @@ impl Plan {
 /// The batches without those that a later owner has numbered anew, in order. Owners also write the same batch again, after
 /// a takeover or a move.
 fn newest(mut batches: Vec<Batch>) -> Vec<Batch> {
-    batches.sort_by_key(|batch| batch.header.streamlet);
+    // The frames of a move that may have been overwritten give way to any chunk.
+    let comes_later = |batch: &Batch| !batch.may_be_late || matches!(batch.source, Source::Chunk(..));
+    batches.sort_by_key(|batch| (comes_later(batch), batch.header.streamlet));
     let content = |it: &FrameHeader| (it.record_count, it.first_timestamp, it.body_len, it.body_crc);
     let mut kept: BTreeMap<SeqNum, Batch> = BTreeMap::new();
     for batch in batches {
@@ -233,7 +242,7 @@ fn newest(mut batches: Vec<Batch>) -> Vec<Batch> {
 
 /// Whether a batch that may never have counted would continue what a later owner has flushed. That owner may have taken the
 /// same append again, under other numbers.
-fn is_superseded(batch: &Batch, runs: &[FoundRun]) -> bool {
+fn is_superseded(batch: &Batch, first_late: SeqNum, runs: &[FoundRun]) -> bool {
     if !batch.may_be_late {
         return false;
     }
@@ -243,10 +252,11 @@ fn is_superseded(batch: &Batch, runs: &[FoundRun]) -> bool {
             Source::Chunk(_, id, _) => object.channel == id.channel && object.epoch > id.epoch,
             Source::Metadata(_) => run.epochs_ahead > 0,
         };
+        // A compaction of older records says nothing about these.
+        let is_new = object.origin == SegmentOrigin::Flush || run.segment.place.end_seq > first_late;
         // What an interrupted recovery has written is no later owner's.
         run.epochs_ahead < EPOCHS_SKIPPED
-            && (run.streamlet > batch.header.streamlet
-                || (object.origin == SegmentOrigin::Flush && is_of_later_epoch))
+            && (run.streamlet > batch.header.streamlet || (is_new && is_of_later_epoch))
     };
     let end = runs
         .iter()

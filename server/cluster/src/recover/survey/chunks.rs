@@ -26,7 +26,7 @@ pub struct Batch {
     pub source: Source,
     /// It lies behind a write that never finished, so it was not acknowledged.
     pub is_in_doubt: bool,
-    /// Its epoch may have been sealed before it in stores that cannot be read, or its move may have been overwritten.
+    /// Its epoch may have ended before it, or its move may have been overwritten.
     pub may_be_late: bool,
 }
 
@@ -138,7 +138,7 @@ impl Survey {
             .map(|slot| read_slot(copies, extent.id(slot)))
             .buffered(READS);
         let (mut chunks, mut stores_max) = (Vec::new(), 0);
-        let mut late_from = if copies.is_complete { u64::MAX } else { 0 };
+        let (mut first_contested, mut is_sealed) = (u64::MAX, false);
         while let Some((id, slot)) = reads.try_next().await? {
             match slot {
                 Slot::Chunk {
@@ -147,18 +147,30 @@ impl Survey {
                     has_seal,
                 } => {
                     if has_seal {
-                        late_from = late_from.min(id.slot.0);
+                        first_contested = first_contested.min(id.slot.0);
                     }
                     stores_max = stores_max.max(stores);
                     chunks.push((id.slot.0, batches(class, &chunk)?));
                 }
                 // What a former owner wrote behind it was never acknowledged, and its numbers may have been reused.
-                Slot::Seal if extent.end.is_none() => break,
+                Slot::Seal if extent.end.is_none() => {
+                    is_sealed = true;
+                    break;
+                }
                 Slot::Damaged => self.losses.push(Loss::Damaged { key: id.key() }),
                 Slot::Seal | Slot::Empty => {}
             }
         }
-        self.may_lack_a_zone |= !extent.is_known && copies.stores.len() == EXPRESS_QUORUM && stores_max == 1;
+        self.may_lack_a_zone |= !extent.is_known && copies.stores.len() >= EXPRESS_QUORUM && stores_max == 1;
+        if !chunks.is_empty() {
+            self.epochs_with_chunks.insert((extent.channel, extent.epoch));
+        }
+        // An epoch that was never active ends without a seal.
+        let late_from = if is_sealed && copies.is_complete {
+            first_contested
+        } else {
+            0
+        };
         let last = chunks.last().map_or(0, |(slot, _)| *slot);
         let mut has_earlier = extent.slots.first().is_some_and(|first| *first < extent.start);
         let (mut next, mut missing, mut is_in_doubt) = (extent.start, Missing::None, false);

@@ -35,9 +35,10 @@ pub struct Survey {
     pub channels: BTreeMap<ChannelId, ChannelEnd>,
     /// Every segment object and manifest in the stores.
     pub objects: BTreeSet<SegmentObjectId>,
-    /// Two replica stores are read, and an unknown epoch is in only one. The other may have been replaced since.
+    /// An unknown epoch is in only one of the replica stores that are read. The others may have been replaced since.
     pub may_lack_a_zone: bool,
     pub losses: Vec<Loss>,
+    epochs_with_chunks: BTreeSet<(ChannelId, Epoch)>,
 }
 
 /// The records of one stream that no committed segment has.
@@ -90,7 +91,8 @@ impl Survey {
         Ok(survey)
     }
 
-    /// Reports missing chunks that no flush has taken, and later flushes whose objects are gone.
+    /// Reports missing chunks that no flush has taken, and channels whose later history has partly been deleted. The
+    /// stores can then no longer show every record: one may have been trimmed, or have moved by way of a lost entry.
     fn judge_gaps(
         &mut self,
         survivor: &Survivor,
@@ -104,14 +106,16 @@ impl Survey {
                 later.entry(id.channel).or_default().push(*id);
             }
         }
-        let mut lacking = BTreeSet::new();
+        let (mut lacking, mut deleted) = (BTreeSet::new(), BTreeSet::new());
         for (channel, epoch, missing) in gaps {
             // The objects of an interrupted recovery are of a much later epoch.
             let epochs = epoch.0..epoch.0.saturating_add(EPOCHS_SKIPPED);
             let mut flushes = later.get(channel).into_iter().flatten();
             match missing {
                 Missing::None => {}
-                Missing::Oldest if flushes.any(|id| epochs.contains(&id.epoch.0)) => {}
+                Missing::Oldest if flushes.any(|id| epochs.contains(&id.epoch.0)) => {
+                    deleted.insert(*channel);
+                }
                 Missing::Oldest | Missing::Others => {
                     lacking.insert(*channel);
                 }
@@ -121,19 +125,26 @@ impl Survey {
             .extend(lacking.into_iter().map(|channel| Loss::Chunks { channel }));
         let state = survivor.draft.reader();
         for (channel, flushes) in later {
-            let known = state.channel(channel)?.map_or(0, |it| it.flush_seq.0);
+            let (known, epoch) = state
+                .channel(channel)?
+                .map_or((0, 0), |it| (it.flush_seq.0, it.epoch.0));
+            let lacks_chunks = |id: &SegmentObjectId| {
+                id.epoch.0 < epoch + EPOCHS_SKIPPED && !self.epochs_with_chunks.contains(&(channel, id.epoch))
+            };
             let numbers: BTreeSet<u64> = flushes
                 .iter()
                 .map(|id| id.seq.0)
                 .filter(|seq| *seq > known)
                 .collect();
-            if numbers
+            let lacks_objects = numbers
                 .last()
-                .is_some_and(|last| last - known > numbers.len() as u64)
-            {
-                self.losses.push(Loss::Flushes { channel });
+                .is_some_and(|last| last - known > numbers.len() as u64);
+            if lacks_objects || flushes.iter().any(lacks_chunks) {
+                deleted.insert(channel);
             }
         }
+        self.losses
+            .extend(deleted.into_iter().map(|channel| Loss::Flushes { channel }));
         Ok(())
     }
 
