@@ -73,6 +73,8 @@ bugs! {
     TokenForgotten => "token-forgotten",
     /// The trim point is found again by a recovery.
     TrimForgotten => "trim-forgotten",
+    /// Every commit of a flush has the effect of the fences and trims among its records.
+    PortionWithoutCommands => "portion-without-commands",
     /// A trim is in force when its record is durable.
     TrimBeforeDurable => "trim-before-durable",
     /// Timestamps of a stream never decrease, whatever the clocks of its owners do.

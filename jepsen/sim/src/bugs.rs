@@ -286,6 +286,11 @@ fn place(bug: Bug) -> Setup {
         Bug::UnknownAsRefused => ("many", Planned(ANSWERS_ARE_LOST)),
         Bug::TokenForgotten => ("fenced", Drawn("crash")),
         Bug::TrimForgotten => ("trims", Drawn("crash")),
+        // It shows at a takeover whose last portion has no fence.
+        Bug::PortionWithoutCommands => (
+            "fenced",
+            Planned("crash:owner:2-3,crash:owner:6-7,crash:owner:10-11,crash:owner:14-15"),
+        ),
         // The owner ends, and its successor is there before the store hears of what it wrote.
         Bug::TrimBeforeDurable => (
             "trims",
@@ -438,6 +443,7 @@ fn place(bug: Bug) -> Setup {
         goes_wrong,
         besides: match bug.name().split('-').next() {
             _ if bug == Bug::RelocatedOnlyCopy => " --layout zones",
+            _ if bug == Bug::PortionWithoutCommands => " --tight true",
             Some("backup" | "prune" | "restore") => " --backups true",
             Some("recovery" | "fence") => " --recover true",
             _ => "",
@@ -467,6 +473,11 @@ fn note(bug: Bug) -> Option<&'static str> {
         Bug::RestUnflushed => Some(
             "Breaks two rules, because one alone shows nothing: the owner waits for the flush, and metadata \
              refuse to deactivate a stream that is not flushed.",
+        ),
+        Bug::PortionWithoutCommands => Some(
+            "Breaks two rules, as earlier releases did: each commit has the effect of its commands, and a takeover \
+             applies those of flushed records too. An invariant finds it: clients notice only if the owner ends \
+             between two commits.",
         ),
         Bug::SealIsStale => Some(
             "Breaks two rules, because one alone shows nothing: only the current owner ends an epoch, and an \

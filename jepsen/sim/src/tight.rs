@@ -1,9 +1,10 @@
 //! Tiny limits for appends. With the defaults, a run never has more chunks than may be in flight, never runs out of room
-//! for appends, and its clients give up long before a node does. The code for those cases would never run.
+//! for appends, never has a backlog that takes several commits to flush, and its clients give up long before a node does.
+//! The code for those cases would never run.
 
 use std::time::Duration;
 
-use millrace_server::config::{AppendLimits, NodeConfig};
+use millrace_server::config::{AppendLimits, FlushLimits, NodeConfig};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
@@ -22,6 +23,8 @@ pub struct Tight {
     append_timeout: Duration,
     /// Clients wait this many times as long as usual.
     pub patience_factor: u32,
+    /// Of a flush that reads chunks back, as after a takeover. Half of the runs keep the usual size.
+    portion_bytes: u64,
 }
 
 impl Tight {
@@ -47,6 +50,11 @@ impl Tight {
             append_bytes: 1 << rng.random_range(room_bits),
             append_timeout: Duration::from_millis(rng.random_range(timeout_ms)),
             patience_factor: if is_short && rng.random_ratio(1, 4) { 1 } else { 7 },
+            portion_bytes: if rng.random() {
+                1 << rng.random_range(10..13)
+            } else {
+                u64::MAX
+            },
         })
     }
 
@@ -58,6 +66,10 @@ impl Tight {
             appends: AppendLimits {
                 bytes_in_flight: self.append_bytes,
                 timeout: self.append_timeout,
+            },
+            flush: FlushLimits {
+                portion_bytes_max: self.portion_bytes,
+                ..config.flush
             },
             ..config
         }

@@ -1,5 +1,5 @@
 //! The streamlets of a stream tile it: the open one begins where the last one ended, that end never moves back, and no
-//! streamlet is on two channels (I4, I2, as far as metadata says).
+//! streamlet is on two channels (I4, I2, as far as metadata says). A fence is in the stream's row as soon as its record is.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +16,8 @@ pub struct Streams {
     rested: BTreeMap<String, (u64, u64, u64)>,
     /// By stream: the channel that has it, or had it last.
     channels: BTreeMap<String, ChannelId>,
+    /// By stream: where the fence stood in the state that `rested` is from.
+    fences: BTreeMap<String, Option<u64>>,
     /// Streams that changed their channel while they rested, for the trace.
     pub moved: Vec<String>,
 }
@@ -62,6 +64,15 @@ impl Streams {
                         "I2: on node {node} stream {name} went from tail {tail_before} and trim {trim_before} back to \
                          {tail} and {trim}"
                     );
+                    let fence = stream.fencing.seq_num;
+                    let is_new = fence > self.fences.insert(name.clone(), fence).flatten();
+                    // The end of an import sets a token without a record.
+                    if let Some(fence) = fence.filter(|_| is_new && stream.import.is_none()) {
+                        ensure!(
+                            fence >= tail_before,
+                            "I2: stream {name} was flushed to {tail_before} without its fence at {fence}"
+                        );
+                    }
                     if let Some(channel) = stream.open.map(|open| open.channel) {
                         let before = self.channels.insert(name.clone(), channel);
                         let moved = before.filter(|before| *before != channel);
@@ -118,6 +129,26 @@ mod tests {
             .expect("a replica that is behind has an older tail");
         replica.forge(|stream| stream.tail = at(4));
         assert!(streams.check(1, &replica.view(), |_| Ok(())).is_err());
+    }
+
+    #[test]
+    fn a_fence_that_comes_after_its_record_is_found() {
+        let mut streams = Streams::default();
+        let mut replica = Replica::new();
+        for (tail, fence, is_sound) in [
+            (5, 2, true),
+            (8, 2, true),
+            (9, 8, true),
+            (12, 8, true),
+            (14, 11, false),
+        ] {
+            replica.forge(|stream| {
+                stream.tail = at(tail);
+                stream.fencing.seq_num = Some(fence);
+            });
+            let seen = streams.check(1, &replica.view(), |_| Ok(()));
+            assert_eq!(seen.is_ok(), is_sound, "tail {tail}: {seen:?}");
+        }
     }
 
     #[test]

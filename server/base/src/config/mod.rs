@@ -52,6 +52,9 @@ pub struct FlushLimits {
     /// Appends are refused while so many bytes of frames wait for a flush, the one under way included. Also bounds what
     /// the channel's next owner has to replay.
     pub unflushed_bytes_max: u64,
+    /// Replaces `bytes`, if it is less, for a backlog that is read back from chunks: the size of its portions, and the
+    /// size above which a takeover flushes it at once. Only the simulator lowers it.
+    pub portion_bytes_max: u64,
 }
 
 impl FlushLimits {
@@ -62,6 +65,7 @@ impl FlushLimits {
             bytes,
             interval,
             unflushed_bytes_max: UNFLUSHED_FLUSHES_MAX * bytes,
+            portion_bytes_max: u64::MAX,
         }
     }
 }

@@ -133,6 +133,7 @@ impl Unflushed {
     pub fn new(start: FlushStart, log: &ChunkLog, streams: Vec<StreamId>, limits: FlushLimits) -> Self {
         let end = log.end();
         let chunks = log.chunks(start.checkpoint, end).len();
+        let is_large = chunks > TAKEN_OVER_CHUNKS_MAX || start.bytes > limits.portion_bytes_max;
         Self {
             limits,
             checkpoint: start.checkpoint,
@@ -140,7 +141,7 @@ impl Unflushed {
             log_index: start.log_index,
             under_way: None,
             bytes: start.bytes,
-            at_once: start.at_once || chunks > TAKEN_OVER_CHUNKS_MAX,
+            at_once: start.at_once || is_large,
             since: None,
             streams,
             frames: Vec::new(),
@@ -261,7 +262,7 @@ impl Unflushed {
             log: log.clone(),
             buffered_from: std::mem::replace(&mut self.buffered_from, through),
             frames: std::mem::take(&mut self.frames),
-            portion_bytes: self.limits.bytes,
+            portion_bytes: self.limits.bytes.min(self.limits.portion_bytes_max),
         }
     }
 

@@ -485,12 +485,13 @@ impl Fold {
             writer if folded.table.is_some() => folded.since.push((writer, header.number, done)),
             writer => folded.writers.recovered(writer, header.number, done, self.now),
         }
+        let is_flushed = end.seq_num <= folded.start.flushed.seq_num;
         // Also of a frame in segments: an unfinished flush of an earlier release committed records without their commands.
-        if header.flags.has_commands() {
+        if header.flags.has_commands() && !(is_flushed && planted(Bug::PortionWithoutCommands)) {
             self.commands.push((chunk, footer.clone(), index));
         }
         // Already in segments: such a frame adds no record.
-        if end.seq_num <= folded.start.flushed.seq_num {
+        if is_flushed {
             return Ok(());
         }
         if header.first_seq != tail.seq_num || header.first_timestamp < tail.timestamp {

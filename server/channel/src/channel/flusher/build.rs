@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 use std::ops::Range;
 
+use millrace_api::bug::{Bug, planted};
 use millrace_api::command::Command;
 use millrace_api::id::StreamId;
 use millrace_api::position::SeqNum;
@@ -93,6 +94,8 @@ fn flushed(records: &StreamRecords, part: u32, run: &Run) -> FlushedStream {
     let (cut, place) = (&records.cut, run.place);
     let (fencing, trim) = if place.end_seq == cut.tail.seq_num {
         (cut.fencing.clone(), cut.trim)
+    } else if planted(Bug::PortionWithoutCommands) {
+        (Fencing::default(), 0)
     } else {
         commanded(&records.frames, place.first_seq..place.end_seq)
     };
