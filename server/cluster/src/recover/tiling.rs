@@ -72,7 +72,8 @@ impl Way {
     }
 }
 
-/// The indexes of the chosen spans, in order. The first begins at `start`, or later if its [`Begins`] allows that.
+/// The indexes of the chosen spans, in order. The first begins at `start`, or later if the [`Begins`] of a span
+/// there allows that.
 pub fn tile(start: StreamPosition, spans: &[Span]) -> Vec<usize> {
     let mut order: Vec<usize> = (0..spans.len()).collect();
     order.retain(|at| spans[*at].first_seq >= start.seq_num);
@@ -213,8 +214,10 @@ mod tests {
             let chosen: Vec<_> = tiled(&spans).into_iter().map(|at| spans[at]).collect();
             assert!(chosen.windows(2).all(|pair| pair[0].2 == pair[1].1), "{spans:?}");
             assert!(chosen.last().map_or(0, |last| last.2) >= tail, "{spans:?}");
-            if let Some((kind, first, _)) = chosen.first() {
-                assert!(*first == 0 || [FLUSH, MERGE].contains(kind), "{spans:?}");
+            if let Some((_, first, _)) = chosen.first() {
+                let proves =
+                    |(kind, from, _): &(Kind, u64, u64)| from == first && [FLUSH, MERGE].contains(kind);
+                assert!(*first == 0 || spans.iter().any(proves), "{spans:?}");
             }
         }
     }
