@@ -362,14 +362,20 @@ fn place(bug: Bug) -> Setup {
         | Bug::RestoreKeepsCheckpoint
         | Bug::RestoreBasinUncounted => ("plain", Drawn("none")),
         Bug::BackupFromStaleReplica => ("resting", Drawn("lag,hold")),
-        Bug::BackupForgetsMoved => ("mixed", Drawn("move")),
+        Bug::BackupForgetsMoved => ("plain", Drawn("store-slow,store-hold")),
         Bug::BackupSkipsGone => ("retention", Drawn("none")),
         Bug::PruneBesideBackup | Bug::PruneUnfenced | Bug::PruneFilesFirst | Bug::BackupTrustsCondemned => {
             ("retention", Drawn("none"))
         }
-        Bug::RelocatedUnsettled | Bug::RelocatedOnlyCopy => {
-            ("plain", Drawn("zone-relocated,zone-dark,crash"))
-        }
+        // The second one comes before the owner's successor has ended its epoch, or before the third zone is repaired.
+        Bug::RelocatedUnsettled => (
+            "plain",
+            Planned("crash:owner:1.9-6,zone-relocated:1:2-2.1,zone-relocated:2:2.3-2.4"),
+        ),
+        Bug::RelocatedOnlyCopy => (
+            "plain",
+            Planned("zone-dark:3:0.5-6,zone-relocated:1:5.9-6,zone-relocated:2:6.1-6.2"),
+        ),
         Bug::LocationIgnored => ("plain", Drawn("zone-relocated")),
         Bug::RecoveryUnfenced
         | Bug::FenceUnwatched

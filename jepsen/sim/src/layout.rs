@@ -19,10 +19,11 @@ pub enum Layout {
 }
 
 impl Layout {
-    /// For a cluster with Express.
-    pub fn draw(seed: u64) -> Self {
-        match SmallRng::seed_from_u64(seed ^ SEED).random_range(0..3) {
+    /// For a cluster with Express, of so many nodes.
+    pub fn draw(seed: u64, nodes: u64) -> Self {
+        match SmallRng::seed_from_u64(seed ^ SEED).random_range(0..4) {
             0 => Self::Zones,
+            1 if nodes >= EXPRESS_ZONES as u64 => Self::Disks,
             _ => Self::Store,
         }
     }

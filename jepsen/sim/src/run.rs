@@ -183,7 +183,7 @@ impl Run {
         // An earlier release may know neither a cell without a standard store nor the URL of a zone.
         let draws_zones = class == StorageClass::Express && draws_faults && !is_upgraded;
         let layout = self.layout.unwrap_or(match self.class {
-            None if draws_zones => Layout::draw(self.seed),
+            None if draws_zones => Layout::draw(self.seed, self.nodes),
             _ => Layout::Store,
         });
         if draws_zones {

@@ -450,6 +450,11 @@ impl Stores for StoresOf {
             None => self.standard.clone(),
         }))
     }
+
+    /// The machines' disks are in memory, and small files are filled and reclaimed within a run.
+    fn disk_file_bytes(&self) -> u64 {
+        256 << 10
+    }
 }
 
 #[async_trait]

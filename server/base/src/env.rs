@@ -11,7 +11,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use millrace_raft::group::Blocking;
 use millrace_raft::version::{Knowledge, Release};
-use millrace_wal::{LogSettings, StoreEnvOptions, StoreError, Use, ZoneStore, open_url};
+use millrace_wal::{DiskOptions, LogSettings, StoreEnvOptions, StoreError, Use, ZoneStore, open_url};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::process::Process;
@@ -81,6 +81,10 @@ pub trait Stores: Send + Sync {
     /// The same for a store of backups, which may have its own credentials.
     fn open_backup(&self, url: &str, _how: Use) -> Result<Arc<dyn ZoneStore>, StoreError> {
         self.open(url)
+    }
+    /// The size of the log files of a replica store on this node's disk.
+    fn disk_file_bytes(&self) -> u64 {
+        DiskOptions::default().file_bytes
     }
 }
 

@@ -91,7 +91,7 @@ impl Cell {
             world,
             target,
             layout: if audit.has_express {
-                Layout::draw(rng.random())
+                Layout::draw(rng.random(), 1)
             } else {
                 Layout::Store
             },

@@ -117,6 +117,8 @@ impl Faults {
                 coming.push(fault);
             }
         }
+        let next: Vec<_> = coming.iter().filter_map(Fault::next_relocation).collect();
+        coming.extend(next);
         coming.sort_by_key(|fault| fault.from);
         Self {
             coming,
@@ -306,6 +308,19 @@ impl Fault {
             draw,
             zone: draw as usize % EXPRESS_ZONES,
         }
+    }
+
+    /// Every other replacement by URL is followed by one of another zone, before it can be complete.
+    fn next_relocation(&self) -> Option<Self> {
+        let draw = self.draw >> 8;
+        let later = Duration::from_millis(draw % 700);
+        (self.kind == Kind::ZoneRelocated && (draw >> 16).is_multiple_of(2)).then(|| Self {
+            zone: (self.zone + 1) % EXPRESS_ZONES,
+            from: self.from + later,
+            until: self.until + later,
+            draw,
+            ..self.clone()
+        })
     }
 
     fn choose(&mut self, nodes: &[SimNode], hit: &mut BTreeMap<usize, u64>) {

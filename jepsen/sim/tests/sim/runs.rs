@@ -62,6 +62,7 @@ fn backups_finish_and_are_restored_in_every_kind_of_deployment() {
     for deployment in [
         ["--class", "standard"],
         ["--layout", "zones"],
+        ["--layout", "disks"],
         ["--metadata", "store"],
     ] {
         let args = [

@@ -85,6 +85,7 @@ impl Source for UrlSource {
 struct OwnDisk {
     disks: Disks,
     blocking: Blocking,
+    file_bytes: u64,
     opened: Mutex<Option<ZoneDisk>>,
     served: parking_lot::Mutex<Option<ZoneGen>>,
 }
@@ -106,6 +107,7 @@ impl Source for OwnDisk {
         let options = DiskOptions {
             log: self.disks.log.clone(),
             blocking: self.blocking,
+            file_bytes: self.file_bytes,
             ..DiskOptions::default()
         };
         // Opening reads the files on the disk.
@@ -232,6 +234,7 @@ impl Sources {
         let own = |disks| OwnDisk {
             disks,
             blocking: blocking(env),
+            file_bytes: env.stores.disk_file_bytes(),
             opened: Mutex::default(),
             served: parking_lot::Mutex::default(),
         };
