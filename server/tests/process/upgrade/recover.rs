@@ -41,6 +41,7 @@ async fn recover_from_the_first_node(release: &Release) {
     let url = |name: &str| format!("file://{}", dir.path().join(name).display());
     let member = |number: usize| Settings {
         node_id: Some(number as u64),
+        http_addr: Some(([127, 0, 0, 1], 0).into()),
         cluster: Some(CLUSTER.into()),
         peers: Some(format!("1={},2={},3={}", MEMBERS[0], MEMBERS[1], MEMBERS[2])),
         cluster_addr: Some(MEMBERS[number - 1].parse().expect("an address")),
@@ -61,7 +62,7 @@ async fn recover_from_the_first_node(release: &Release) {
     assert!(recovery.check(false).is_err(), "two zones are lost");
     let report = recovery.carry_out(true).await.unwrap();
     assert!(report.records > 0, "some were only in chunks");
-    let refused = Node::start(config(2), alone).await.err().expect("no start");
+    let refused = Node::start(config(2), world.env()).await.err().expect("no start");
     assert!(refused.to_string().contains("millrace recover"), "{refused}");
 
     let node = Running::start(member(1), &world).await;
