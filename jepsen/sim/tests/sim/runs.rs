@@ -79,8 +79,13 @@ fn backups_finish_and_are_restored_in_every_kind_of_deployment() {
         ];
         let run = simulator(&[&args[..], &deployment].concat());
         assert!(run.status.success(), "{}", printed(&run));
-        // One of them is taken after the last fault.
-        assert!(reported(&run, " backups, ") > Some(1), "{}", printed(&run));
+        // One of them is taken after the last fault. The crashes keep a standalone node from serving until then.
+        let at_least = if deployment[0] == "--metadata" { 1 } else { 2 };
+        assert!(
+            reported(&run, " backups, ") >= Some(at_least),
+            "{}",
+            printed(&run)
+        );
     }
 }
 
