@@ -194,7 +194,7 @@ impl fmt::Display for Loss {
             ),
             Self::Flushes { channel } => write!(
                 f,
-                "channel {channel} has flushed and deleted data since this node's last entry: a stream whose new \
+                "channel {channel} may have flushed and deleted data since this node's last entry: a stream whose new \
                  records were all trimmed or expired, or that moved and then stayed idle, may return to an \
                  earlier tail and fencing token"
             ),

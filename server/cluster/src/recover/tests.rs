@@ -88,11 +88,15 @@ impl Scene {
     }
 
     async fn chunk(&self, id: ChunkId, frames: Vec<Frame>) {
+        self.chunk_of(ChunkKind::Chunk, id, frames).await;
+    }
+
+    async fn chunk_of(&self, kind: ChunkKind, id: ChunkId, frames: Vec<Frame>) {
         let mut builder = ChunkBuilder::new();
         frames.into_iter().for_each(|frame| builder.push(frame));
         let meta = ChunkMeta {
             id,
-            ..meta(0, 0, ChunkKind::Chunk)
+            ..meta(0, 0, kind)
         };
         self.store
             .upload(&id.key(), &builder.finish(meta).payload)
@@ -458,9 +462,24 @@ async fn a_move_that_may_have_been_overwritten_does_not_continue_a_later_flush()
 }
 
 #[tokio::test]
-async fn chunks_of_an_epoch_without_a_seal_do_not_continue_a_later_compaction() {
+async fn a_released_epoch_continues_the_next_owners_partial_flush() {
     let scene = Scene::after(Fixture::new().await).await;
-    scene.chunk(at(2, 0), vec![batch(0, 1), batch(1, 1)]).await;
+    scene.chunk(at(1, 0), vec![batch(0, 1), batch(1, 1)]).await;
+    scene.chunk(at(2, 0), vec![batch(2, 1)]).await;
+    scene
+        .object_in(Epoch(2), SegmentOrigin::Flush, 1, &[batch(0, 1)])
+        .await;
+    assert!(scene.recover().await.is_empty());
+    assert_eq!(scene.segments().await, [(0, 1), (1, 3)]);
+}
+
+#[tokio::test]
+async fn chunks_of_an_epoch_that_was_never_active_do_not_continue_a_later_compaction() {
+    let scene = Scene::after(Fixture::new().await).await;
+    let adopted = ChunkKind::Adopted { source: at(1, 0) };
+    scene
+        .chunk_of(adopted, at(2, 0), vec![batch(0, 1), batch(1, 1)])
+        .await;
     scene
         .object_in(Epoch(3), SegmentOrigin::Merge, 1, &[batch(0, 1)])
         .await;

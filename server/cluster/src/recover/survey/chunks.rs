@@ -9,7 +9,7 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, ChunkSeq, Epoch};
 use millrace_raft::offline::Survivor;
 use millrace_wal::format::decode_chunk;
-use millrace_wal::{ChunkId, DecodedChunk, Frame, FrameHeader, FrameKind, StoreError};
+use millrace_wal::{ChunkId, ChunkKind, DecodedChunk, Frame, FrameHeader, FrameKind, StoreError};
 
 use super::{Commands, Survey, commands};
 use crate::recover::stores::{Content, Copies, read};
@@ -138,7 +138,7 @@ impl Survey {
             .map(|slot| read_slot(copies, extent.id(slot)))
             .buffered(READS);
         let (mut chunks, mut stores_max) = (Vec::new(), 0);
-        let (mut first_contested, mut is_sealed) = (u64::MAX, false);
+        let (mut first_contested, mut is_sealed, mut was_active) = (u64::MAX, false, false);
         while let Some((id, slot)) = reads.try_next().await? {
             match slot {
                 Slot::Chunk {
@@ -149,6 +149,7 @@ impl Survey {
                     if has_seal {
                         first_contested = first_contested.min(id.slot.0);
                     }
+                    was_active |= chunk.meta().kind == ChunkKind::Chunk;
                     stores_max = stores_max.max(stores);
                     chunks.push((id.slot.0, batches(class, &chunk)?));
                 }
@@ -165,8 +166,9 @@ impl Survey {
         if !chunks.is_empty() {
             self.epochs_with_chunks.insert((extent.channel, extent.epoch));
         }
-        // An epoch that was never active ends without a seal.
-        let late_from = if is_sealed && copies.is_complete {
+        // A takeover seals an active epoch, and an owner that releases one leaves no late chunks. An epoch that has only
+        // adopted chunks may have been closed unread.
+        let late_from = if (is_sealed || was_active) && copies.is_complete {
             first_contested
         } else {
             0
