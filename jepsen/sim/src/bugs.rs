@@ -425,7 +425,6 @@ fn place(bug: Bug) -> Setup {
                 | Bug::OneVoterCounts
                 | Bug::GoneUntold
                 | Bug::BackupSkipsPacked
-                | Bug::BackupSkipsGone
                 | Bug::PruneBesideBackup
                 | Bug::PruneUnfenced
                 | Bug::PruneFilesFirst
@@ -457,6 +456,7 @@ fn place(bug: Bug) -> Setup {
         pause_ms: match bug {
             // Streams that are first used while a node does not hear of it, or that nobody uses for a while.
             Bug::DormantUnconfirmed | Bug::RestUnflushed => Some(400),
+            Bug::BackupSkipsGone => Some(200),
             Bug::OwnerReplaced
             | Bug::ExpireEarly
             | Bug::CondemnedGranted

@@ -97,6 +97,11 @@ impl Recovery {
         self.0.survivor.get().is_some_and(|survivor| survivor != node) && why.contains(FENCED)
     }
 
+    /// Whether the cluster has gone on without this node, whose process may still be stopping with the former metadata.
+    pub fn has_left_behind(&self, node: u64) -> bool {
+        self.0.is_done.get() && self.0.survivor.get() != Some(node)
+    }
+
     /// Whether the operator was told that records are lost.
     pub fn has_losses(&self) -> bool {
         self.0.has_losses.get()

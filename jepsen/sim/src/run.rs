@@ -372,7 +372,8 @@ impl Run {
             }
             if now >= looked + LOOKS_EVERY {
                 looked = now;
-                let serving = serving(&nodes);
+                let mut serving = serving(&nodes);
+                serving.retain(|(number, _)| !world.recovery.has_left_behind(*number));
                 let clock = |number| {
                     let node = nodes.iter().find(|node| node.number == number && clocks_agree)?;
                     Some(node.machine.now_ms())
