@@ -17,6 +17,16 @@ pub struct Epochs {
 }
 
 impl Epochs {
+    /// What still holds after a forced recovery: no epoch gets another owner. A channel's first epoch may, because a channel
+    /// that never wrote anything is unknown to a survivor that was behind.
+    pub fn after_recovery(mut self) -> Self {
+        self.owners.retain(|(_, epoch), _| *epoch > 1);
+        Self {
+            owners: self.owners,
+            ..Self::default()
+        }
+    }
+
     pub fn check(&mut self, node: u64, view: &View<'_>) -> anyhow::Result<()> {
         let index = view.applied_index()?;
         for channel in view.channels()? {

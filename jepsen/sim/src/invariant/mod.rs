@@ -229,6 +229,7 @@ impl Invariants {
     /// Forgets the metadata that were seen: after a forced recovery, the log goes on from an earlier entry.
     pub fn begin_anew(&mut self) {
         let before = std::mem::take(self);
+        self.epochs = before.epochs.after_recovery();
         self.replicas.comparisons = before.replicas.comparisons;
         self.zones.any_written = before.zones.any_written;
     }

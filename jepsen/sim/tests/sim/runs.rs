@@ -60,32 +60,16 @@ fn reported(output: &Output, what: &str) -> Option<u64> {
 #[test]
 fn backups_finish_and_are_restored_in_every_kind_of_deployment() {
     for deployment in [
-        ["--class", "standard"],
-        ["--layout", "zones"],
-        ["--layout", "disks"],
-        ["--metadata", "store"],
+        "--faults crash --class standard",
+        "--faults crash --layout zones",
+        "--faults crash --layout disks",
+        "--faults store-flaky --metadata store",
     ] {
-        let args = [
-            "run",
-            "--seed",
-            "3",
-            "--seconds",
-            "6",
-            "--backups",
-            "true",
-            "--faults",
-            "crash",
-            "--quiet",
-        ];
-        let run = simulator(&[&args[..], &deployment].concat());
+        let args = format!("run --seed 3 --seconds 6 --backups true --quiet {deployment}");
+        let run = simulator(&args.split(' ').collect::<Vec<_>>());
         assert!(run.status.success(), "{}", printed(&run));
-        // One of them is taken after the last fault. The crashes keep a standalone node from serving until then.
-        let at_least = if deployment[0] == "--metadata" { 1 } else { 2 };
-        assert!(
-            reported(&run, " backups, ") >= Some(at_least),
-            "{}",
-            printed(&run)
-        );
+        // One of them is taken after the last fault.
+        assert!(reported(&run, " backups, ") > Some(1), "{}", printed(&run));
     }
 }
 
