@@ -563,6 +563,7 @@ mod tests {
     fn the_first_line_of_the_status_is_the_verdict() {
         let answer = pb::DescribeResponse {
             cluster: "eu".into(),
+            cluster_id: "5f".into(),
             node: 2,
             leader: Some(2),
             leads: true,

@@ -60,7 +60,7 @@ async fn a_fence_and_a_trim_in_the_committed_part_of_an_unfinished_flush_stay_in
         ..Env::system()
     };
     let node = Running::start_in(dir.path(), env, |settings| {
-        settings.flush_bytes = Some(ByteSize::b(1))
+        settings.flush_bytes = Some(ByteSize::b(1));
     })
     .await;
     second_portion.reached(1).await;
