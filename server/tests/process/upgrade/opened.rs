@@ -9,6 +9,7 @@ use millrace_api::name::AccessTokenId;
 use millrace_raft::group::Meta;
 use millrace_server::config::{AuthMode, NodeConfig, Settings};
 use millrace_server::node::{Ended, Node};
+use millrace_server::zones::express::ExpressZones;
 use millrace_testkit::http_client;
 use millrace_testkit::releases;
 use serde_json::{Value, json};
@@ -31,6 +32,7 @@ pub const GRACE: Duration = Duration::from_secs(365 * 24 * 3600);
 pub struct Running {
     pub url: String,
     pub meta: Meta,
+    pub express: Option<ExpressZones>,
     stop: oneshot::Sender<()>,
     ended: JoinHandle<Ended>,
 }
@@ -45,18 +47,20 @@ impl Running {
         let config = NodeConfig::resolve(settings).expect("a valid configuration");
         let node = Node::start(config, world.env()).await.expect("the node starts");
         let (url, meta) = (format!("http://{}", node.http_addr()), node.meta().clone());
+        let express = node.express().cloned();
         let (stop, stopped) = oneshot::channel();
         let ended = tokio::spawn(node.run(async { drop(stopped.await) }));
         Self {
             url,
             meta,
+            express,
             stop,
             ended,
         }
     }
 
     pub async fn stop(self) {
-        drop((self.stop, self.meta));
+        drop((self.stop, self.meta, self.express));
         let ended = self.ended.await.expect("the node does not panic");
         assert!(matches!(ended, Ended::Stopped), "{ended:?}");
     }

@@ -11,9 +11,10 @@ use millrace_raft::version::VERSION_MAX;
 use millrace_server::config::{NodeConfig, Settings};
 use millrace_server::env::{BoxedIo, Env, Listener, Network};
 use millrace_server::node::{Node, recover};
+use millrace_server::zones::location::Location;
+use millrace_server::zones::relocate::Relocation;
 use millrace_testkit::releases::{self, Release};
 
-use crate::upgrade::backup::millrace;
 use crate::upgrade::keep::{CLUSTER, MEMBERS, ZONES};
 use crate::upgrade::life::Life;
 use crate::upgrade::opened::{Kept, Running};
@@ -71,16 +72,17 @@ async fn recover_from_the_first_node(release: &Release) {
         "a recovery does not finalize"
     );
     node.meta.finalize().await.unwrap();
-    let address = world.moved(MEMBERS[0]).expect("the node listens").to_string();
-    let reach = ["--cluster", CLUSTER, "--cluster-plain", "--node", &address];
-    millrace(
-        &[
-            &["cluster", "zones", "replace", "2", &url("zone-2")][..],
-            &reach[..],
-        ]
-        .concat(),
-    )
-    .await;
+    // Not the command: it would dial the recorded address, which only this test's network translates.
+    let express = node.express.as_ref().expect("the cluster has zones");
+    let relocation = Relocation {
+        zone: 2,
+        location: Location::parse(&url("zone-2")).unwrap(),
+        accept_loss: false,
+    };
+    express.relocate(&relocation).await.unwrap();
+    while !express.is_settled(2).await.is_ok_and(|settled| settled) {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
     // The third node had stopped, so the first one's disk had every unflushed Express record.
     kept.assert_shown_by(&node.url).await;
     for name in ["flushed", "in-chunks"] {
