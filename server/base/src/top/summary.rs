@@ -3,9 +3,9 @@
 //! A key without a counter takes over the smallest one, and inherits its count as the possible error. So a count is never
 //! too low, and no error exceeds the total divided by the number of counters.
 
-use std::collections::HashMap;
 use std::fmt::Display;
-use std::hash::{BuildHasherDefault, Hasher};
+
+use rustc_hash::FxHashMap;
 
 use super::estimates::{Bounds, Estimates};
 
@@ -15,7 +15,7 @@ pub(super) struct Summary<K> {
     /// A binary min-heap of counts, each with the index of its counter.
     heap: Vec<(u64, usize)>,
     /// The index of a counter by the hash of its key.
-    index: HashMap<u64, usize, BuildHasherDefault<Prehashed>>,
+    index: FxHashMap<u64, usize>,
     total: u64,
     has_evicted: bool,
 }
@@ -35,7 +35,7 @@ impl<K: Display> Summary<K> {
             capacity,
             counters: Vec::new(),
             heap: Vec::new(),
-            index: HashMap::default(),
+            index: FxHashMap::default(),
             total: 0,
             has_evicted: false,
         }
@@ -115,25 +115,5 @@ impl<K: Display> Summary<K> {
         for place in [a, b] {
             self.counters[self.heap[place].1].place = place;
         }
-    }
-}
-
-/// For keys that are hashes already.
-#[derive(Default)]
-struct Prehashed(u64);
-
-impl Hasher for Prehashed {
-    fn write(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            self.0 = self.0.rotate_left(8) ^ u64::from(*byte);
-        }
-    }
-
-    fn write_u64(&mut self, hash: u64) {
-        self.0 = hash;
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
     }
 }
