@@ -113,7 +113,7 @@ pub struct Shape {
     /// `None`: the nodes form a cluster.
     pub standalone: Option<Standalone>,
     pub layout: Layout,
-    /// `None`: nobody takes backups.
+    /// `None` in a run without backups.
     pub backups: Option<Plan>,
 }
 

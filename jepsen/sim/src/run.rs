@@ -275,7 +275,7 @@ impl Run {
         let ready = Rc::new(Cell::new(class == StorageClass::Standard));
         let (phase, mut phases) = watch::channel(Phase::Starting);
         let seen = Rc::new(RefCell::new(Seen::default()));
-        // Nobody looks into the nodes' disks.
+        // The invariants cannot read `disk://` stores.
         let sees_stores = layout != Layout::Disks;
         // Sweeps may rest for days after a recovery.
         let left = haste

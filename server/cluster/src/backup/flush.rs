@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_channel_that_nobody_serves_is_named() {
+    async fn a_channel_without_an_owner_is_named() {
         let fixture = Fixture::new().await;
         let flush = Flush {
             cell: &fixture.cell,

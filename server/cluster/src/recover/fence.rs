@@ -41,8 +41,8 @@ pub(super) fn noticed_within(lease: &LeaseTiming) -> Duration {
     lease.expires_after() + 2 * WATCH_INTERVAL
 }
 
-/// Runs on every member that is no frontend. Resolves once it has found this node fenced, which ends the node. Asks
-/// nobody while all members are alive.
+/// Runs on every member that is no frontend. Resolves once it has found this node fenced, which ends the node. Sends
+/// no requests while all members are alive.
 pub async fn watch(meta: Meta, claims: Claims, channels: Channels) {
     loop {
         sleep(WATCH_INTERVAL).await;

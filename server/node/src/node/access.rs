@@ -120,7 +120,7 @@ pub async fn begin(
     Ok((Auth::Tokens(tokens), follower))
 }
 
-/// Serves `api`, which asks for no token, at a socket in the data directory: whoever can open the socket could read the
+/// Serves `api`, which asks for no token, at a socket in the data directory: any user who can open it could read the
 /// metadata, too. A standalone node serves its admin service there as well. `None` if there can be no socket.
 pub async fn listen_for_owner(
     config: &NodeConfig,

@@ -170,7 +170,7 @@ impl Archive {
         decoded.map_err(|error| ArchiveError::undecodable(key, error))
     }
 
-    /// Creates a file unless the key is taken. Afterwards the key holds this content or that of whoever was first.
+    /// Creates a file unless the key is taken. Afterwards the key holds this content or that of the first writer.
     pub(super) async fn create(&self, key: &str, content: Content) -> Result<(), StoreError> {
         let payload = Payload::from(content.encode().0);
         patiently(payload.len(), || self.create_once(key, &payload))

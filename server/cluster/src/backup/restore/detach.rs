@@ -32,8 +32,8 @@ use crate::zones::standard::NO_STORE;
 /// Rows that are read and changed at a time.
 const PAGE: usize = 1000;
 
-/// How the keys begin that stay in the `system` family. A key in neither list is refused, so that whoever adds a kind
-/// of row has to decide.
+/// Prefixes of the keys that stay in the `system` family. A key in neither list is refused, so a new kind of row must
+/// be added to one.
 const KEPT: [&[u8]; 15] = [
     table::APPLIED,
     table::CELL,
