@@ -1,5 +1,6 @@
 //! The options of a node in a cluster.
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -80,15 +81,49 @@ impl Default for LeaseTiming {
     }
 }
 
+/// What a node is in its cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Role {
+    /// A regular member, which serves clients and owns channels
+    #[default]
+    Node,
+    /// Serves clients but owns no channels; joins and leaves automatically
+    Frontend,
+    /// Serves clients and owns channels but never votes; joins and leaves automatically
+    Worker,
+    /// Caches reads from the store for its availability zone; joins and leaves automatically
+    Cache,
+}
+
+impl Role {
+    /// Whether a node of this role joins by itself, under a new ID at each start.
+    pub fn is_transient(self) -> bool {
+        self != Self::Node
+    }
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Node => "node",
+            Self::Frontend => "frontend",
+            Self::Worker => "worker",
+            Self::Cache => "cache",
+        })
+    }
+}
+
 /// What makes a node one of several.
 #[derive(Debug, Clone)]
 pub struct ClusterConfig {
     pub name: String,
     pub node: NodeId,
+    pub role: Role,
     pub zone: String,
     /// The members that form the group; empty to wait until a leader adds this node.
     pub peers: Vec<PeerAddress>,
-    /// Set on a frontend: members that it asks to be added.
+    /// Set if the role is transient: the members through which the node joins.
     pub joins: Option<Vec<String>>,
     /// Where this node listens for members of the group, and how they reach it.
     pub cluster_addr: SocketAddr,
@@ -107,7 +142,7 @@ pub struct ClusterConfig {
 
 impl ClusterConfig {
     pub fn is_frontend(&self) -> bool {
-        self.joins.is_some()
+        self.role == Role::Frontend
     }
 }
 

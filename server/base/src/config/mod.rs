@@ -10,7 +10,7 @@ use std::time::Duration;
 use axum::http::HeaderValue;
 use url::Url;
 
-pub use self::cluster::{Balance, BalanceConfig, ClusterConfig, LeaseTiming, TlsFiles};
+pub use self::cluster::{Balance, BalanceConfig, ClusterConfig, LeaseTiming, Role, TlsFiles};
 pub use self::express::{EXPRESS_ZONES, ExpressConfig, ExpressZone, STANDARD_ZONE, zone_numbers};
 pub use self::finalize::FinalizeAfter;
 

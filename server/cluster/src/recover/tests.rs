@@ -44,6 +44,7 @@ impl Scene {
             node: NODE,
             zone: String::new(),
             peers: Vec::new(),
+            role: crate::config::Role::Node,
             joins: None,
             cluster_addr: address,
             cluster_advertise: String::new(),

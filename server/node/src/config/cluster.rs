@@ -10,23 +10,11 @@ use millrace_api::id::NodeId;
 use millrace_raft::group::Timing;
 use millrace_raft::identity::PeerAddress;
 use millrace_raft::query::FRONTENDS_FROM;
-use serde::Deserialize;
 
-use super::{BalanceConfig, ClusterConfig, ConfigError, LeaseTiming, Settings, TlsFiles};
+use super::{BalanceConfig, ClusterConfig, ConfigError, LeaseTiming, Role, Settings, TlsFiles};
 
 const BALANCE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const CHANNEL_LOAD_MIN: u64 = 64 << 10;
-
-/// What a node is in its cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Role {
-    /// A regular member, which serves clients and owns channels
-    #[default]
-    Node,
-    /// Serves clients but owns no channels; joins and leaves automatically
-    Frontend,
-}
 
 /// The cluster of nodes that name none.
 pub const NAME_DEFAULT: &str = "millrace";
@@ -36,14 +24,15 @@ const HEARTBEAT_PART: u32 = 10;
 
 /// `None` where nothing asks for other nodes.
 pub(super) fn resolve(settings: &Settings) -> Result<Option<ClusterConfig>, ConfigError> {
-    let is_frontend = settings.role == Some(Role::Frontend);
+    let role = settings.role.unwrap_or_default();
+    let is_transient = role.is_transient();
     let (node, cluster_addr) = match (settings.node_id, settings.cluster_addr) {
-        (None, None) if settings.peers.is_none() && !is_frontend => return Ok(None),
-        (None, Some(addr)) if is_frontend => (fresh_number(), addr),
-        _ if is_frontend => {
-            return Err(invalid(
-                "a frontend requires cluster-addr and must not set node-id: its ID is generated at startup",
-            ));
+        (None, None) if settings.peers.is_none() && !is_transient => return Ok(None),
+        (None, Some(addr)) if is_transient => (fresh_number(), addr),
+        _ if is_transient => {
+            return Err(invalid(format!(
+                "a {role} requires cluster-addr and must not set node-id: its ID is generated at startup"
+            )));
         }
         (Some(node), Some(addr)) => (NodeId(node), addr),
         _ => {
@@ -54,11 +43,11 @@ pub(super) fn resolve(settings: &Settings) -> Result<Option<ClusterConfig>, Conf
     };
     let peers = settings.peers.as_deref().map_or(Ok(Vec::new()), parse_peers)?;
     let own = peers.iter().find(|peer| peer.node == node).cloned();
-    let (peers, joins) = match is_frontend {
+    let (peers, joins) = match is_transient {
         true if peers.is_empty() => {
-            return Err(invalid(
-                "a frontend requires peers: list the cluster members to join through",
-            ));
+            return Err(invalid(format!(
+                "a {role} requires peers: list the cluster members to join through"
+            )));
         }
         true => (
             Vec::new(),
@@ -89,10 +78,10 @@ pub(super) fn resolve(settings: &Settings) -> Result<Option<ClusterConfig>, Conf
             humantime::format_duration(lease.ttl)
         )));
     }
-    if is_frontend && settings.store.is_none() && settings.express.is_none() {
-        return Err(invalid(
-            "a frontend requires store or express: use the same values as the cluster's nodes",
-        ));
+    if is_transient && settings.store.is_none() && settings.express.is_none() {
+        return Err(invalid(format!(
+            "a {role} requires store or express: use the same values as the cluster's nodes"
+        )));
     }
     let defaults = BalanceConfig::default();
     let balance = BalanceConfig {
@@ -122,6 +111,7 @@ pub(super) fn resolve(settings: &Settings) -> Result<Option<ClusterConfig>, Conf
             .clone()
             .unwrap_or_else(|| NAME_DEFAULT.to_owned()),
         node,
+        role,
         zone: settings.zone.clone().unwrap_or_default(),
         peers,
         joins,
@@ -144,7 +134,7 @@ pub(super) fn resolve(settings: &Settings) -> Result<Option<ClusterConfig>, Conf
     }))
 }
 
-/// The number of a frontend for one run. It is above all that people give, and below what JSON's readers take for whole.
+/// The number of a transient node for one run. It is above all that people give, and below what JSON's readers take for whole.
 fn fresh_number() -> NodeId {
     NodeId(FRONTENDS_FROM + rand::random_range(0..FRONTENDS_FROM))
 }

@@ -27,7 +27,7 @@ impl Settings {
             ("cluster-advertise", self.cluster_advertise.is_some(), cluster),
             ("forward-addr", self.forward_addr.is_some(), cluster),
             ("forward-advertise", self.forward_advertise.is_some(), cluster),
-            ("role", self.role == Some(Role::Frontend), cluster),
+            ("role", self.role.is_some_and(Role::is_transient), cluster),
             (
                 "balance",
                 self.balance.is_some_and(|mode| mode != Balance::Off),
@@ -40,7 +40,7 @@ impl Settings {
                 "cluster-addr",
                 self.cluster_addr.is_some(),
                 (
-                    all.node_id.is_some() || all.role == Some(Role::Frontend),
+                    all.node_id.is_some() || all.role.is_some_and(Role::is_transient),
                     "--node-id",
                 ),
             ),

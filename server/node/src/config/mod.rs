@@ -31,7 +31,7 @@ mod traces;
 
 pub use self::auth::{AuthConfig, AuthMode};
 pub use self::cluster::NAME_DEFAULT as CLUSTER_NAME_DEFAULT;
-pub use self::cluster::{Role, parse_peers, tls_files};
+pub use self::cluster::{parse_peers, tls_files};
 pub use self::metadata::MetadataMode;
 pub use self::traces::{RATIO_DEFAULT as TRACE_RATIO_DEFAULT, collector as otlp_collector};
 pub use millrace_server_base::config::*;
@@ -285,8 +285,8 @@ pub struct Settings {
     /// Initial members: 1=HOST:PORT,2=HOST:PORT,3=HOST:PORT
     ///
     /// List 1, 3 or 5 members, identically on all of them. Only read when the data directory is new. A new
-    /// node that is not listed waits to be added with `millrace cluster add`. On a frontend, lists the members
-    /// to join through.
+    /// node that is not listed waits to be added with `millrace cluster add`. With any other --role, lists
+    /// the members to join through.
     #[arg(long, value_name = "LIST", env = "MILLRACE_PEERS", help_heading = "Cluster")]
     pub peers: Option<String>,
 
@@ -299,8 +299,8 @@ pub struct Settings {
 
     /// Role of this node in the cluster [default: node]
     ///
-    /// A frontend joins automatically through the members in --peers and leaves no membership record behind.
-    /// It must not have a --node-id.
+    /// A frontend, worker or cache joins automatically through the members in --peers and leaves no
+    /// membership record behind. It must not have a --node-id.
     #[arg(long, value_name = "ROLE", env = "MILLRACE_ROLE", help_heading = "Cluster", hide_short_help = true)]
     pub role: Option<Role>,
 

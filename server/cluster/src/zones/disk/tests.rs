@@ -58,6 +58,7 @@ impl Served {
                 mode: Balance::Off,
                 ..BalanceConfig::default()
             },
+            role: crate::config::Role::Node,
             joins: None,
         };
         let slot = MemberSlot::default();
