@@ -155,6 +155,14 @@ bugs! {
     FlushBeyondDurable => "flush-beyond-durable",
     /// Chunks are let go of when metadata name the segments that have their records.
     ChunksGoBeforeCommit => "chunks-go-before-commit",
+    /// An own flush leaves the checkpoint where it is: the chunks behind it have the records of other streams.
+    OwnFlushMovesCheckpoint => "own-flush-moves-checkpoint",
+    /// A channel has one flush under way at a time: its number names its objects.
+    FlushesSideBySide => "flushes-side-by-side",
+    /// A flush of records that were not durable yet is committed when their chunks are.
+    CommitBeforeChunks => "commit-before-chunks",
+    /// What a flush of heavy streams leaves behind stays counted, so that a takeover has a bound.
+    WaitingUncounted => "waiting-uncounted",
     /// A flush is taken from the owner in the current epoch, and from no earlier one.
     FlushOfAnyEpoch => "flush-of-any-epoch",
     /// A sweep leaves the seals that ended an epoch.

@@ -25,9 +25,12 @@ pub struct SegmentObjectId {
     pub epoch: Epoch,
     pub origin: SegmentOrigin,
     pub seq: FlushSeq,
-    /// Number of the object among those of the same flush or compaction, from 0.
+    /// Number of the object among those of the same flush or compaction, from 0 or from [`TENTATIVE_PART`].
     pub part: u32,
 }
+
+/// The first part of a flush whose objects are [tentative](SegmentObjectId::is_tentative).
+pub const TENTATIVE_PART: u32 = 1 << 28;
 
 /// Most marks of one segment. With these, a manifest of 1,024 segments still fits into a page of 1 MiB.
 pub const AGE_MARKS_MAX: usize = 32;
@@ -109,6 +112,12 @@ impl SegmentObjectId {
     /// The common prefix of the segment objects of a channel, with its last slash.
     pub fn prefix(channel: ChannelId) -> String {
         format!("{SEGMENT_PREFIX}{:08x}/", channel.0)
+    }
+
+    /// Whether the object was written before all records of its flush were durable. Unless that flush was committed,
+    /// their sequence numbers may have gone to other records.
+    pub fn is_tentative(&self) -> bool {
+        self.origin == SegmentOrigin::Flush && self.part >= TENTATIVE_PART
     }
 }
 

@@ -369,6 +369,12 @@ impl Allowance {
         used_up
     }
 
+    /// Whether data appends of so many bytes would still be admitted.
+    pub fn has_room_for(&self, bytes: u64) -> bool {
+        let shared = &*self.space.0;
+        shared.admitted.load(Relaxed).saturating_add(bytes) <= shared.limits[self.class].0.load(Relaxed)
+    }
+
     /// Counts the bytes against the free space, or refuses them. It takes no lock, so channels that call it at the same
     /// moment may exceed the limit by a batch each.
     fn admit(&self, bytes: u64) -> bool {

@@ -6,18 +6,28 @@
 //!      └──────────── the next flush takes all ─────────┘
 //! ```
 //!
-//! - One flush is under way at a time. It takes everything that is durable when it begins: the flush snapshot.
+//! | Kind | Takes | Checkpoint |
+//! |---|---|---|
+//! | Ordinary | Everything that is durable when it begins: the flush snapshot | Moves |
+//! | Heavy | The streams that have most of `flush-bytes`; the many light ones cost no metadata entry | Stays |
+//! | Own | The streams that a move names | Stays |
+//!
+//! - One flush of any kind is under way at a time, because its number names its objects.
 //! - Frames behind `buffered_from` are kept in memory until a flush takes them. Those before it are read back. So a
 //!   flush seldom reads, and its memory is bounded.
+//! - What a flush leaves behind stays counted, and so do the frames of an own flush: they are in memory and in chunks
+//!   until the next flush of another kind.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use millrace_api::bug::{Bug, planted};
-use millrace_api::id::{FlushSeq, StreamId, StreamletId};
+use millrace_api::id::{ChunkSeq, FlushSeq, StreamId, StreamletId};
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_raft::query::Fencing;
 use millrace_wal::Frame;
+use rustc_hash::FxHashMap;
 use tokio::time::Instant;
 
 use super::log::{ChunkLog, LogPosition};
@@ -36,6 +46,50 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// On a full disk, so much is flushed without waiting for `flush-interval`.
 const EARLY_FLUSH_BYTES_MIN: u64 = 1 << 20;
 
+/// The size at which an own flush closes an object. Small objects, written side by side, are stored soonest.
+pub const OWN_OBJECT_BYTES: u64 = 2 << 20;
+/// Own flushes that may go before a flush that is due.
+const OWN_FLUSHES_AHEAD_MAX: u32 = 4;
+
+/// A stream is heavy if it has one part in so many of `flush-bytes`: 256 KiB by default.
+const HEAVY_PART: u64 = 128;
+/// The checkpoint moves when the chunks behind it hold so many times `flush-bytes`. A takeover reads them back.
+const LOGGED_FLUSHES_MAX: u64 = 8;
+
+/// See the head of this module.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FlushKind {
+    Ordinary,
+    Heavy,
+    Own,
+}
+
+impl FlushKind {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ordinary => "ordinary",
+            Self::Heavy => "heavy",
+            Self::Own => "own",
+        }
+    }
+}
+
+/// How far an own flush takes its streams.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    Durable,
+    /// Also what is on its way to chunks. The commit waits for these.
+    Assigned,
+}
+
+/// What a heavy flush does with a frame in memory.
+pub enum Fate {
+    Taken,
+    Waits,
+    /// It is in a segment, or its streamlet is gone.
+    Unneeded,
+}
+
 /// The flush snapshot of one stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamSnapshot {
@@ -53,20 +107,24 @@ pub struct StreamSnapshot {
 
 /// A flush that is about to be carried out.
 pub struct FlushPlan {
+    pub kind: FlushKind,
     /// The number of its first commit.
     pub seq: FlushSeq,
-    /// The first chunk that it flushes.
+    /// The checkpoint before it.
     pub from: LogPosition,
-    /// Behind the last chunk that it flushes.
+    /// The checkpoint after it.
     pub through: LogPosition,
     /// In any order.
     pub streams: Vec<StreamSnapshot>,
-    /// Tells which chunks lie between the two.
+    /// Tells which chunks lie between two positions.
     pub log: Arc<ChunkLog>,
-    /// Chunks before it have to be read back.
+    /// Chunks from here up to `buffered_from` have to be read back.
+    pub read_from: LogPosition,
     pub buffered_from: LogPosition,
-    /// The frames of the chunks behind `buffered_from`, in their order.
+    /// The frames behind `buffered_from`, those of each stream in their order.
     pub frames: Vec<Frame>,
+    /// Some of the frames are not durable yet. They are when the chunk in this slot is acknowledged.
+    pub awaits: Option<ChunkSeq>,
     /// Bytes of frames that are read back at a time.
     pub portion_bytes: u64,
 }
@@ -94,16 +152,22 @@ pub struct Unflushed {
     /// A log index at which the metadata have it.
     log_index: u64,
     under_way: Option<UnderWay>,
-    /// Bytes that became durable since the last flush began.
+    /// Bytes that are durable, and that no ordinary or heavy flush has taken.
     bytes: u64,
-    /// The next flush does not wait for its time or size.
+    /// Bytes that became durable since the last ordinary flush began.
+    logged: u64,
+    /// The next flush does not wait for its time or size, and is an ordinary one.
     at_once: bool,
-    /// Since when there is something to flush.
+    /// Since when there is something for an ordinary flush.
     since: Option<Instant>,
-    /// Streams with frames since the last flush began.
-    streams: Vec<StreamId>,
-    /// Frames since `buffered_from`.
+    /// Own flushes that went before the flush that is due.
+    own_ahead: u32,
+    /// Streams with frames since the last ordinary flush began, and their bytes since any flush took the stream.
+    streams: FxHashMap<StreamId, u64>,
+    /// Frames since `buffered_from`, but for those that a heavy flush has taken or dropped.
     frames: Vec<Frame>,
+    /// The first so many of them were left by a heavy flush, and have buffers of their own.
+    left: usize,
     /// Memory that `frames` take.
     frames_bytes: u64,
     /// Chunks before it have to be read back by the next flush.
@@ -112,7 +176,10 @@ pub struct Unflushed {
 
 /// The flush that is being carried out.
 struct UnderWay {
+    kind: FlushKind,
     through: LogPosition,
+    /// The end of the log when it began.
+    end: LogPosition,
     bytes: u64,
     /// Frames that the flusher keeps in memory; 0 if others were dropped between them and the newest.
     frames: usize,
@@ -125,6 +192,8 @@ pub struct Flushed {
     pub from: LogPosition,
     /// Behind the last chunk that is not needed any more.
     pub through: LogPosition,
+    /// What `streams` have in chunks before it is in segments.
+    pub end: LogPosition,
     pub streams: Vec<StreamId>,
 }
 
@@ -141,10 +210,13 @@ impl Unflushed {
             log_index: start.log_index,
             under_way: None,
             bytes: start.bytes,
+            logged: start.bytes,
             at_once: start.at_once || is_large,
             since: None,
-            streams,
+            own_ahead: 0,
+            streams: streams.into_iter().map(|stream| (stream, 0)).collect(),
             frames: Vec::new(),
+            left: 0,
             frames_bytes: 0,
             buffered_from: end,
         }
@@ -155,21 +227,21 @@ impl Unflushed {
         self.log_index
     }
 
-    /// A frame is durable. `first` if it is the stream's first since the last flush began.
-    pub fn push(&mut self, frame: &Frame, first: bool) {
+    /// A frame is durable.
+    pub fn push(&mut self, frame: &Frame) {
         let bytes = frame.bytes.len() as u64;
         self.bytes += bytes;
+        self.logged += bytes;
         self.frames_bytes += bytes + size_of::<Frame>() as u64;
         self.frames.push(frame.clone());
-        if first {
-            self.streams.push(frame.header.stream);
-        }
+        *self.streams.entry(frame.header.stream).or_default() += bytes;
     }
 
     /// All frames of the chunks before `end` were pushed. Drops them if they take too much memory.
     pub fn end_of_chunk(&mut self, end: LogPosition) {
         if self.frames_bytes > 2 * self.limits.bytes {
             self.frames = Vec::new();
+            self.left = 0;
             self.frames_bytes = 0;
             self.buffered_from = end;
             if let Some(flush) = &mut self.under_way {
@@ -179,9 +251,9 @@ impl Unflushed {
         }
     }
 
-    /// How many frames are kept for flushes, including the one under way. They are the newest of the channel.
+    /// How many of the channel's newest frames are kept for flushes, including the one under way.
     pub fn frames(&self) -> usize {
-        self.frames.len() + self.under_way.as_ref().map_or(0, |flush| flush.frames)
+        self.frames.len() - self.left + self.under_way.as_ref().map_or(0, |flush| flush.frames)
     }
 
     /// Bytes that wait for a flush, or are in the one under way.
@@ -217,7 +289,7 @@ impl Unflushed {
     /// An append was refused for lack of disk space. Chunks give theirs back only after a flush, so begin one, unless there
     /// is too little to gain.
     pub fn disk_is_full(&mut self) {
-        self.at_once |= self.bytes >= EARLY_FLUSH_BYTES_MIN;
+        self.at_once |= self.logged >= EARLY_FLUSH_BYTES_MIN;
     }
 
     /// When the next flush has to begin; `None` while one is under way, or if there is nothing to flush.
@@ -234,9 +306,63 @@ impl Unflushed {
         }
     }
 
-    /// The streams that the next flush has to look at.
+    /// The kind of the flush under way.
+    pub fn under_way(&self) -> Option<FlushKind> {
+        self.under_way.as_ref().map(|flush| flush.kind)
+    }
+
+    /// Whether a flush is due that has let enough own flushes go first.
+    pub fn has_waited_enough(&self) -> bool {
+        self.own_ahead >= OWN_FLUSHES_AHEAD_MAX
+    }
+
+    /// Bytes of the stream that became durable since a flush last took it.
+    pub fn bytes_of(&self, stream: StreamId) -> u64 {
+        self.streams.get(&stream).copied().unwrap_or(0)
+    }
+
+    /// Whether memory has the frames of this chunk and of all later ones, as far as they are in no segment.
+    pub fn is_buffered(&self, chunk: LogPosition) -> bool {
+        chunk >= self.buffered_from
+    }
+
+    /// The streams that an ordinary flush has to look at.
     pub fn take_streams(&mut self) -> Vec<StreamId> {
-        std::mem::take(&mut self.streams)
+        std::mem::take(&mut self.streams).into_keys().collect()
+    }
+
+    /// The most that heavy flushes add to the chunks that are kept.
+    pub fn logged_max(&self) -> u64 {
+        self.limits.bytes.saturating_mul(LOGGED_FLUSHES_MAX)
+    }
+
+    /// The streams for a heavy flush. There are none if it has to be an ordinary one, or would not halve the entries.
+    pub fn heavy_streams(&self, log: &ChunkLog, now: Instant) -> Vec<StreamId> {
+        let is_old = self
+            .since
+            .is_some_and(|since| now >= since + self.limits.interval);
+        if self.at_once || is_old || self.bytes < self.limits.bytes || self.buffered_from != self.checkpoint {
+            return Vec::new();
+        }
+        let (mut heavy, mut light, mut light_bytes) = (Vec::new(), 0, 0);
+        for (stream, bytes) in self.streams.iter().filter(|(_, bytes)| **bytes > 0) {
+            if *bytes >= self.limits.bytes / HEAVY_PART {
+                heavy.push(*stream);
+            } else {
+                light += 1;
+                light_bytes += *bytes;
+            }
+        }
+        // Buffered chunks are of the current epoch.
+        let chunks = log.end().slot.0.saturating_sub(self.checkpoint.slot.0);
+        let is_bounded = light_bytes <= self.limits.bytes / 2
+            && self.logged < self.logged_max()
+            && chunks <= TAKEN_OVER_CHUNKS_MAX as u64;
+        if light >= heavy.len() && (is_bounded || planted(Bug::WaitingUncounted)) {
+            heavy
+        } else {
+            Vec::new()
+        }
     }
 
     /// Begins a flush of everything durable, which is what the snapshots in `cuts` say.
@@ -245,23 +371,105 @@ impl Unflushed {
         if planted(Bug::FlushBeyondDurable) {
             through.slot.0 += 1;
         }
-        self.under_way = Some(UnderWay {
-            through,
-            bytes: std::mem::take(&mut self.bytes),
-            frames: self.frames.len(),
-            streams: cuts.iter().map(|cut| cut.stream).collect(),
-        });
-        self.since = None;
-        self.at_once = false;
-        self.frames_bytes = 0;
+        let (bytes, newest) = (self.bytes, self.frames());
+        let frames = std::mem::take(&mut self.frames);
+        let plan = self.plan(FlushKind::Ordinary, log, through, cuts, frames);
+        self.under_way = Some(UnderWay::of(&plan, bytes, newest));
+        (self.bytes, self.logged, self.frames_bytes, self.left) = (0, 0, 0, 0);
+        (self.since, self.at_once, self.own_ahead) = (None, false, 0);
+        self.buffered_from = through;
+        plan
+    }
+
+    /// Begins a flush of [heavy streams](Self::heavy_streams).
+    pub fn begin_heavy(
+        &mut self,
+        log: &Arc<ChunkLog>,
+        cuts: Vec<StreamSnapshot>,
+        fate: impl Fn(&Frame) -> Fate,
+    ) -> FlushPlan {
+        let newest = self.frames();
+        let (mut taken, mut copies) = (Vec::new(), 0);
+        for (at, frame) in std::mem::take(&mut self.frames).into_iter().enumerate() {
+            match fate(&frame) {
+                Fate::Taken => taken.push(frame),
+                Fate::Waits => {
+                    copies += usize::from(at < self.left);
+                    self.frames.push(frame);
+                }
+                Fate::Unneeded => {}
+            }
+        }
+        copy_out(&mut self.frames[copies..]);
+        self.left = self.frames.len();
+        let waits = len_of(&self.frames);
+        self.frames_bytes = waits + (self.left * size_of::<Frame>()) as u64;
+        let plan = self.plan(FlushKind::Heavy, log, self.checkpoint, cuts, taken);
+        self.under_way = Some(UnderWay::of(&plan, self.bytes.saturating_sub(waits), newest));
+        (self.bytes, self.own_ahead) = (waits, 0);
+        if planted(Bug::WaitingUncounted) {
+            (self.bytes, self.frames_bytes, self.since) = (0, 0, None);
+        }
+        plan
+    }
+
+    /// Begins an own flush. No chunk before `read_from` has records of it. `is_due` if it goes before another flush.
+    pub fn begin_own(
+        &mut self,
+        log: &Arc<ChunkLog>,
+        cuts: Vec<StreamSnapshot>,
+        read_from: LogPosition,
+        is_due: bool,
+    ) -> FlushPlan {
+        let firsts: FxHashMap<_, _> = cuts.iter().map(|cut| (cut.stream, cut.first_seq)).collect();
+        let is_wanted = |frame: &&Frame| {
+            let first = firsts.get(&frame.header.stream);
+            first.is_some_and(|first| frame.header.first_seq >= *first)
+        };
+        let frames = self.frames.iter().filter(is_wanted).cloned().collect();
+        let through = if planted(Bug::OwnFlushMovesCheckpoint) {
+            log.end()
+        } else {
+            self.checkpoint
+        };
+        let plan = FlushPlan {
+            read_from,
+            ..self.plan(FlushKind::Own, log, through, cuts, frames)
+        };
+        self.own_ahead += u32::from(is_due);
+        let own = UnderWay::of(&plan, 0, 0);
+        match &mut self.under_way {
+            Some(other) if planted(Bug::FlushesSideBySide) => other.streams.extend(own.streams),
+            under_way => *under_way = Some(own),
+        }
+        plan
+    }
+
+    fn plan(
+        &mut self,
+        kind: FlushKind,
+        log: &Arc<ChunkLog>,
+        through: LogPosition,
+        cuts: Vec<StreamSnapshot>,
+        frames: Vec<Frame>,
+    ) -> FlushPlan {
+        // They stay listed: the flush that lets their chunks go writes the tables of their writers.
+        for cut in &cuts {
+            if let Some(bytes) = self.streams.get_mut(&cut.stream) {
+                *bytes = 0;
+            }
+        }
         FlushPlan {
+            kind,
             seq: FlushSeq(self.seq.0 + 1),
             from: self.checkpoint,
             through,
             streams: cuts,
             log: log.clone(),
-            buffered_from: std::mem::replace(&mut self.buffered_from, through),
-            frames: std::mem::take(&mut self.frames),
+            read_from: self.checkpoint,
+            buffered_from: self.buffered_from,
+            frames,
+            awaits: None,
             portion_bytes: self.limits.bytes.min(self.limits.portion_bytes_max),
         }
     }
@@ -275,7 +483,34 @@ impl Unflushed {
         Some(Flushed {
             from,
             through: flush.through,
+            end: flush.end,
             streams: flush.streams,
         })
+    }
+}
+
+impl UnderWay {
+    fn of(plan: &FlushPlan, bytes: u64, frames: usize) -> Self {
+        Self {
+            kind: plan.kind,
+            through: plan.through,
+            end: plan.log.end(),
+            bytes,
+            frames,
+            streams: plan.streams.iter().map(|cut| cut.stream).collect(),
+        }
+    }
+}
+
+fn len_of(frames: &[Frame]) -> u64 {
+    frames.iter().map(|frame| frame.bytes.len() as u64).sum()
+}
+
+/// Moves frames into one new buffer. Otherwise each would keep the buffer alive that it shares with flushed frames.
+fn copy_out(frames: &mut [Frame]) {
+    let mut buffer = BytesMut::with_capacity(len_of(frames) as usize);
+    for frame in frames {
+        buffer.extend_from_slice(&frame.bytes);
+        frame.bytes = buffer.split().freeze();
     }
 }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use millrace_api::id::ChannelId;
 use parking_lot::Mutex;
 
+use super::flush::FlushKind;
 use super::loads::Loads;
 use super::message::ReadReply;
 use crate::metrics::{Counter, Registry};
@@ -20,6 +21,8 @@ pub struct ChannelStats {
     pub chunk_bytes: Counter,
     pub chunk_retries: Counter,
     pub flushes: Counter,
+    pub heavy_flushes: Counter,
+    pub own_flushes: Counter,
     /// Chunks whose records are in segments.
     pub chunks_flushed: Counter,
     /// Reads that were answered with frames in memory.
@@ -46,8 +49,10 @@ impl ChannelStats {
         self.chunk_bytes.inc_by(bytes);
     }
 
-    pub fn flushed(&self, chunks: usize) {
+    pub fn flushed(&self, kind: FlushKind, chunks: usize) {
         self.flushes.inc();
+        self.heavy_flushes.inc_by(u64::from(kind == FlushKind::Heavy));
+        self.own_flushes.inc_by(u64::from(kind == FlushKind::Own));
         self.chunks_flushed.inc_by(chunks as u64);
     }
 
@@ -101,6 +106,11 @@ impl AllStats {
         metrics.counter("wal_chunk_retries", help, |all| all.sum(|s| &s.chunk_retries));
         let help = "Committed channel flushes";
         metrics.counter("flushes", help, |all| all.sum(|s| &s.flushes));
+        let help =
+            "Committed flushes that took only a channel's busiest streams and left its chunks in place";
+        metrics.counter("heavy_flushes", help, |all| all.sum(|s| &s.heavy_flushes));
+        let help = "Committed flushes that took only streams about to move to another channel";
+        metrics.counter("own_flushes", help, |all| all.sum(|s| &s.own_flushes));
         let help = "WAL chunks flushed to segments";
         metrics.counter("flushed_chunks", help, |all| all.sum(|s| &s.chunks_flushed));
         let help = "Reads served from channel memory";

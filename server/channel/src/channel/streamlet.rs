@@ -38,7 +38,7 @@ use crate::config::TrimGrace;
 
 /// The open streamlet of a stream.
 ///
-/// - `flushed ≤ cut ≤ durable ≤ assigned`, and none moves back.
+/// - `flushed ≤ cut ≤ durable ≤ assigned`, and none moves back. Only the last own flush of a move cuts beyond `durable`.
 /// - `recent` holds the newest durable frames, without gap up to `durable`.
 pub struct Streamlet {
     pub id: StreamletId,
@@ -243,7 +243,7 @@ impl Streamlet {
 
     /// Whether the next flush has nothing of the stream.
     pub fn is_cut(&self) -> bool {
-        self.cut == self.durable
+        self.cut.seq_num >= self.durable.seq_num
     }
 
     /// Takes the stream's part of a flush snapshot.
@@ -265,10 +265,27 @@ impl Streamlet {
         }
     }
 
+    /// As [`cut`](Self::cut), with the records that are not durable yet. `None` if a flush has taken all of them.
+    pub fn cut_assigned(&mut self, stream: StreamId) -> Option<StreamSnapshot> {
+        if self.cut.seq_num == self.assigned.seq_num {
+            return None;
+        }
+        let snapshot = StreamSnapshot {
+            tail: self.assigned,
+            fencing: self.fencing.clone(),
+            trim: self.trim_assigned,
+            forgotten: self.writers.end().min(self.assigned.seq_num),
+            ..self.cut(stream)
+        };
+        self.cut = self.assigned;
+        Some(snapshot)
+    }
+
     /// The flush that was under way is in the metadata. Chunks before `released` are not looked at any more.
     pub fn cut_is_flushed(&mut self, released: LogPosition) {
         debug_assert!(
-            self.flushed.seq_num <= self.cut.seq_num && self.cut.seq_num <= self.durable.seq_num,
+            (self.flushed.seq_num..=self.durable.seq_num).contains(&self.cut.seq_num)
+                || planted(Bug::CommitBeforeChunks),
             "I2: what is flushed was durable"
         );
         self.flushed = self.cut;

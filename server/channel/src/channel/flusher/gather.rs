@@ -96,7 +96,7 @@ impl Gathering {
         Self {
             channel,
             wanted: FrameFilter::new(std::mem::take(&mut plan.streams)),
-            chunks: plan.log.chunks(plan.from, plan.buffered_from).into(),
+            chunks: plan.log.chunks(plan.read_from, plan.buffered_from).into(),
             buffered: std::mem::take(&mut plan.frames),
             portion_bytes: plan.portion_bytes,
         }

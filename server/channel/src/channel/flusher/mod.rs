@@ -10,6 +10,8 @@
 //! - The same commit is proposed again until the group has answered: a lost answer is no reason for another flush.
 //! - A flush of many streams takes several commits, of which only the last moves the checkpoint: a replay passes over
 //!   what is in segments.
+//! - An own flush waits for no turn and writes small objects. It may upload records that are not durable yet, under
+//!   [tentative](SegmentObjectId::is_tentative) names, but commits only when they are: a replay must meet their inputs.
 //! - If a node dies before the commit, the next owner flushes the same records again.
 //! - While the metadata group cannot be reached nothing is flushed, and channels throttle appends at eight times
 //!   `flush-bytes`.
@@ -23,7 +25,7 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use millrace_api::id::{ChannelId, Epoch, FlushSeq};
-use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
+use millrace_api::segment::{SegmentObjectId, SegmentOrigin, TENTATIVE_PART};
 use millrace_raft::command::{CommitFlush, FlushedObject};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
@@ -31,11 +33,12 @@ use millrace_raft::query::Slot;
 use millrace_raft::refused::Refused;
 use millrace_wal::segment::SegmentObject;
 use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, Span, info_span};
 
 use self::build::Built;
 use self::gather::{Gathering, Records};
-use crate::channel::flush::FlushPlan;
+use crate::channel::flush::{FlushKind, FlushPlan, OWN_OBJECT_BYTES};
 use crate::channel::log::LogPosition;
 use crate::channel::wals::Wals;
 use crate::clock::CellClock;
@@ -47,6 +50,8 @@ use crate::traces::{Traced, WORK, fail};
 const AT_A_TIME: usize = 2;
 /// Objects of one flush that are written at a time.
 const UPLOADS: usize = 4;
+/// The same for an own flush.
+const OWN_UPLOADS: usize = 16;
 /// The first wait between attempts. Each following one is twice as long.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// The longest wait between attempts.
@@ -97,6 +102,7 @@ impl Flusher {
     }
 
     /// Flushes what the plan says, as the owner of the channel in `epoch`. `Ok` means that the metadata name all of it.
+    /// Nothing is committed before `durable` has fired.
     ///
     /// Dropping the future leaves the outcome unknown, because a commit may be under way. The epoch's owner must not
     /// begin another flush then.
@@ -105,6 +111,7 @@ impl Flusher {
         channel: ChannelId,
         epoch: Epoch,
         mut plan: FlushPlan,
+        durable: CancellationToken,
     ) -> Result<Done, FlushError> {
         let mut done = Done {
             seq: plan.seq,
@@ -112,14 +119,18 @@ impl Flusher {
         };
         let mut gathering = Gathering::new(channel, &mut plan);
         loop {
-            let turn = self.turns.acquire().instrument(info_span!(target: WORK, "wait"));
-            let turn = turn.await.expect("it is never closed");
+            let turn = if plan.kind == FlushKind::Own {
+                None
+            } else {
+                let turn = self.turns.acquire().instrument(info_span!(target: WORK, "wait"));
+                Some(turn.await.expect("it is never closed"))
+            };
             let span = info_span!(target: WORK, "gather");
             match gathering.next(&self.wals).instrument(span.clone()).await {
                 Ok(records) => {
                     drop(span);
                     let is_last = records.is_last;
-                    self.write((channel, epoch), &plan, records, &mut done, turn)
+                    self.write((channel, epoch), &plan, records, &mut done, turn, &durable)
                         .await?;
                     if is_last {
                         return Ok(done);
@@ -142,9 +153,14 @@ impl Flusher {
         plan: &FlushPlan,
         records: Records,
         done: &mut Done,
-        turn: SemaphorePermit<'_>,
+        mut turn: Option<SemaphorePermit<'_>>,
+        durable: &CancellationToken,
     ) -> Result<(), FlushError> {
-        let mut turn = Some(turn);
+        let (object_bytes, uploads) = match plan.kind {
+            FlushKind::Own => (self.to.object_bytes.min(OWN_OBJECT_BYTES), OWN_UPLOADS),
+            FlushKind::Ordinary | FlushKind::Heavy => (self.to.object_bytes, UPLOADS),
+        };
+        let first_part = plan.awaits.map_or(0, |_| TENTATIVE_PART);
         let is_last = records.is_last;
         let mut shares = records.shares().peekable();
         while let Some(mut share) = shares.next() {
@@ -158,23 +174,29 @@ impl Flusher {
                         .await
                 }
             };
-            let id = |part| SegmentObjectId {
+            let id = |part: u32| SegmentObjectId {
                 channel,
                 epoch,
                 origin: SegmentOrigin::Flush,
                 seq: done.seq,
-                part,
+                part: first_part + part,
             };
-            let Built { objects, streams } = info_span!(target: WORK, "build")
-                .in_scope(|| build::objects(share, self.to.object_bytes, id));
+            let Built { objects, streams } =
+                info_span!(target: WORK, "build").in_scope(|| build::objects(share, object_bytes, id));
             let bytes: u64 = objects.iter().map(|object| object.payload.len()).sum();
             let span = info_span!(target: WORK, "upload", millrace.objects = objects.len() as i64,
                 millrace.bytes = bytes as i64);
             stream::iter(&objects)
-                .for_each_concurrent(UPLOADS, |object| self.upload(object))
+                .for_each_concurrent(uploads, |object| self.upload(object))
                 .instrument(span)
                 .await;
             drop(room);
+            if !durable.is_cancelled() {
+                durable
+                    .cancelled()
+                    .instrument(info_span!(target: WORK, "wait"))
+                    .await;
+            }
             let objects = objects.iter().map(|object| FlushedObject {
                 part: object.id.part,
                 len: object.payload.len(),

@@ -18,20 +18,22 @@
 //! record, which are the same three answers again. Under load answers grow, because everything that came while a reader
 //! was busy comes in one of them.
 
+mod flushes;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::config::ResolvedStreamConfig;
-use millrace_api::id::{ChunkSeq, Epoch, FlushSeq, StreamId, StreamletId};
+use millrace_api::id::{ChunkSeq, Epoch, StreamId, StreamletId};
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::read::Seek;
-use millrace_wal::{ChunkBuilder, ChunkId, Frame, PutWatch};
+use millrace_wal::{ChunkBuilder, Frame, PutWatch};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::brought;
-use super::flush::{FlushPlan, FlushStart, Flushed, Unflushed};
+use super::flush::{FlushStart, Unflushed};
 use super::gate::Backlog;
 use super::loads::Loads;
 use super::log::{ChunkLog, LogPosition};
@@ -76,10 +78,6 @@ pub struct Leaving {
     /// Reads that wait for its next record.
     pub waiting: Vec<Read>,
 }
-
-/// Bytes of writer tables that one flush writes. A session whose writer finds no room, and whose owner crashes before
-/// the next flush, may have to tell its client that an outcome is unknown.
-const WRITER_TABLES_BYTES_MAX: usize = 16 << 20;
 
 /// Frames that are dropped from memory in one step. A flush can leave hundreds of thousands that nobody needs: dropped
 /// at once, they would hold up appends for milliseconds.
@@ -451,7 +449,7 @@ impl ChannelState {
                 streamlet.load.appended(frame.header.metered_bytes);
             }
             self.recent.push(stream, &frame);
-            self.unflushed.push(&frame, streamlet.is_cut());
+            self.unflushed.push(&frame);
             streamlet.advance(frame, commanded, now, self.limits.trims);
             if !streamlet.waiting.is_empty() && to_wake.last() != Some(&stream) {
                 to_wake.push(stream);
@@ -574,18 +572,6 @@ impl ChannelState {
         }
     }
 
-    /// The durable tail, or a refusal. If no flush has taken the stream up to there, the next one begins as soon as it can.
-    pub fn flush_through_tail(&mut self, stream: StreamId) -> Result<StreamPosition, Refusal> {
-        let streamlet = self.streams.get(&stream).ok_or(Refusal::NotHere { applied: 0 })?;
-        if streamlet.closing {
-            return Err(Refusal::Deleting);
-        }
-        if !streamlet.is_cut() {
-            self.unflushed.flush_soon();
-        }
-        Ok(streamlet.tail())
-    }
-
     /// Takes over the stream's configuration and trim point from the metadata.
     pub fn refresh(&mut self, stream: StreamId, config: ResolvedStreamConfig, trim: SeqNum) {
         if let Some(streamlet) = self.streams.get_mut(&stream) {
@@ -679,13 +665,6 @@ impl ChannelState {
         }
     }
 
-    /// What is in no segment of the stream is flushed as soon as that can be: by the flush under way, if it has the stream.
-    pub fn flush_soon(&mut self, stream: StreamId) {
-        if !self.streamlet(stream).is_some_and(Streamlet::is_being_flushed) {
-            self.unflushed.flush_soon();
-        }
-    }
-
     fn remove(&mut self, stream: StreamId) -> Option<Box<Streamlet>> {
         self.streams.remove(&stream)
     }
@@ -710,61 +689,6 @@ impl ChannelState {
         for streamlet in self.streams.values_mut() {
             streamlet.writers.forget_idle(now);
         }
-    }
-
-    /// When the next flush has to begin; `None` while none may begin, or when there is nothing to flush.
-    pub fn flush_deadline(&mut self, now: Instant) -> Option<Instant> {
-        if self.is_leaving {
-            None
-        } else {
-            self.unflushed.deadline(&self.log, now)
-        }
-    }
-
-    /// Takes the flush snapshot: everything durable. Only when no flush is under way.
-    ///
-    /// A replay from behind the snapshot meets none of the inputs in it, so the tables of their writers are written
-    /// into the WAL anew.
-    pub fn begin_flush(&mut self, now: Instant) -> FlushPlan {
-        let mut cuts = Vec::new();
-        let mut room = WRITER_TABLES_BYTES_MAX;
-        for stream in self.unflushed.take_streams() {
-            // Streams that are being deleted are not worth a segment. One that has left and come back is named twice.
-            let is_due = |it: &&mut Box<Streamlet>| !it.closing && !it.is_cut();
-            let Some(streamlet) = self.streams.get_mut(&stream).filter(is_due) else {
-                continue;
-            };
-            cuts.push(streamlet.cut(stream));
-            let Some(table) = streamlet.writers.table().filter(|_| room > 0) else {
-                continue;
-            };
-            let frame = self.buffer.encode_writers(stream, streamlet, &table);
-            room = room.saturating_sub(frame.bytes.len());
-            self.pipeline.push_alone(frame, self.limits.chunk_bytes, now);
-        }
-        self.unflushed.begin(&self.log, cuts)
-    }
-
-    /// The flush that was under way is in the metadata, as its commits up to `seq`, at `log_index`. Returns its chunks,
-    /// which nothing points to any more.
-    pub fn flushed(&mut self, seq: FlushSeq, log_index: u64) -> Vec<ChunkId> {
-        let Some(Flushed {
-            from,
-            through,
-            streams,
-        }) = self.unflushed.done(seq, log_index)
-        else {
-            return Vec::new();
-        };
-        for stream in streams {
-            if let Some(streamlet) = self.streams.get_mut(&stream) {
-                streamlet.cut_is_flushed(through);
-            }
-        }
-        self.evict();
-        let released = self.log.chunks(from, through);
-        Arc::make_mut(&mut self.log).release(through);
-        released
     }
 
     /// Whether every chunk is acknowledged and nothing waits to be written.

@@ -3,7 +3,7 @@
 use millrace_api::read::Seek;
 
 use super::*;
-use crate::channel::flush::{TAKEN_OVER_CHUNKS_MAX, Unflushed};
+use crate::channel::flush::{FlushPlan, TAKEN_OVER_CHUNKS_MAX, Unflushed};
 use crate::channel::log::Extent;
 use crate::channel::message::AppendAck;
 use crate::config::FlushLimits;

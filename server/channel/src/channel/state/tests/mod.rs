@@ -4,13 +4,14 @@ mod brought;
 mod distant_chunks;
 mod flush;
 mod import;
+mod partial_flush;
 mod traced;
 
 use std::time::Duration;
 
 use millrace_api::batch::AppendBatch;
 use millrace_api::config::{Cipher, ResolvedStreamConfig, TimestampingMode};
-use millrace_api::id::{BasinId, ChannelId, WriterId};
+use millrace_api::id::{BasinId, ChannelId, FlushSeq, WriterId};
 use millrace_api::name::FencingToken;
 use millrace_api::proto;
 use millrace_api::read::Seek;
