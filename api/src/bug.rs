@@ -257,6 +257,16 @@ bugs! {
     RestoreKeepsCheckpoint => "restore-keeps-checkpoint",
     /// A restore of one basin counts the live segments of each object anew.
     RestoreBasinUncounted => "restore-basin-uncounted",
+    /// A channel does not retire while a stream is open on it.
+    RetiredWithStreams => "retired-with-streams",
+    /// A retired channel keeps its epoch and counters for when it is reopened.
+    ReopenedAsNew => "reopened-as-new",
+    /// The seals of a retired channel stay.
+    RetiredSealsSwept => "retired-seals-swept",
+    /// The objects of a retired channel are compacted by the owner of its heir.
+    RetiredWithoutHeir => "retired-without-heir",
+    /// Retired channels are reopened before any is created.
+    CreatedBesideRetired => "created-beside-retired",
     /// A zone is not replaced by URL while an epoch that is needed has already lost another zone.
     RelocatedUnsettled => "relocated-unsettled",
     /// A zone is not replaced by URL while it holds the only copy of a segment object.

@@ -73,7 +73,9 @@ pub enum Refused {
     },
     #[error("channel {channel} is in epoch {epoch}")]
     EpochMoved { channel: ChannelId, epoch: Epoch },
-    #[error("channel {0} is not accepting streams: it has no owner, or its epoch is not activated")]
+    #[error(
+        "channel {0} is not accepting streams: it is closing, has no owner, or its epoch is not activated"
+    )]
     ChannelInactive(ChannelId),
     #[error("the oldest unsealed epoch of channel {channel} is {oldest}")]
     SealOutOfOrder { channel: ChannelId, oldest: Epoch },

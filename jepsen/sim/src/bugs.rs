@@ -334,6 +334,11 @@ fn place(bug: Bug) -> Setup {
         Bug::FlushOfAnyEpoch => ("plain", Planned(OWNER_COMES_BACK)),
         Bug::UnnamedSwept => ("plain", Planned(COMMITS_ARE_LATE)),
         Bug::SealsSwept => ("watched", Planned(OWNER_WAKES_LATE)),
+        Bug::RetiredWithStreams
+        | Bug::ReopenedAsNew
+        | Bug::RetiredWithoutHeir
+        | Bug::CreatedBesideRetired => ("many", Drawn("retire")),
+        Bug::RetiredSealsSwept => ("watched", Drawn("retire,pause")),
         Bug::PackedSwept => ("plain", Drawn("none")),
         Bug::RetainedTooShort | Bug::DeletedUnlessEmpty => ("retention", Drawn("none")),
         Bug::StreamIdReused => ("recreate", Drawn("hold,crash")),
@@ -422,6 +427,8 @@ fn place(bug: Bug) -> Setup {
             Bug::FlushBeyondDurable
                 | Bug::ChunksGoBeforeCommit
                 | Bug::SealsSwept
+                | Bug::RetiredSealsSwept
+                | Bug::RetiredWithoutHeir
                 | Bug::UnnamedSwept
                 | Bug::PackedSwept
                 | Bug::RetainedTooShort

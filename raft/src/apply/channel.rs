@@ -9,7 +9,7 @@ use crate::command::{
     Response,
 };
 use crate::error::StoreError;
-use crate::record::{ChannelRow, EpochState, Owner, Seal, Slot};
+use crate::record::{ChannelPhase, ChannelRow, EpochState, Owner, Seal, Slot};
 use crate::refused::Refused;
 use crate::state::table::{Channels, Epochs, Nodes, ReadTable, Table, Zones};
 use crate::state::txn::Txn;
@@ -27,6 +27,7 @@ pub fn create(txn: &mut Txn<'_>, c: &CreateChannel) -> Outcome<Response> {
         None => {
             let row = ChannelRow {
                 class: c.class,
+                phase: ChannelPhase::Open,
                 owner: None,
                 epoch: Epoch(0),
                 sealed_through: Epoch(0),
@@ -52,6 +53,9 @@ pub fn assign(txn: &mut Txn<'_>, c: &AssignChannel) -> Outcome<Response> {
     };
     must_be_alive(txn, owner)?;
     must_be_registered(txn, c)?;
+    if row.phase.is_retired() {
+        return Err(Refused::ChannelInactive(c.channel).into());
+    }
     if let Some(other) = row.owner.filter(|other| *other != owner)
         && !planted(Bug::OwnerReplaced)
     {
@@ -183,7 +187,17 @@ pub fn epoch(txn: &Txn<'_>, channel: ChannelId, epoch: Epoch) -> Result<EpochSta
         .ok_or_else(|| StoreError::corrupt("epochs", format_args!("channel {channel} has no epoch {epoch}")))
 }
 
-/// The channel, if streams can be activated on it.
+/// Refuses to give a further stream to a channel that is closing. The refusal is not final: the channel may be reopened
+/// in the same epoch.
+pub fn must_be_open(id: ChannelId, row: &ChannelRow) -> Outcome<()> {
+    if row.phase.is_open() {
+        Ok(())
+    } else {
+        Err(Refused::ChannelInactive(id).into())
+    }
+}
+
+/// The channel, if its owner has recovered it.
 pub fn active(txn: &Txn<'_>, id: ChannelId) -> Outcome<ChannelRow> {
     let row = channel(txn, id)?;
     if is_active(txn, id, &row)? {

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `cell` | the cell, its stores, its nodes and its version |
 //! | `channel`, `seal` | owners and epochs |
+//! | `retire` | channels that close, retire and open again |
 //! | `basin`, `stream`, `purge` | names: creation, settings, deletion |
 //! | `import` | streams that are copied from another server |
 //! | `placement` | which channel a stream is open on: activation, deactivation, moves |
@@ -31,6 +32,7 @@ mod objects;
 mod placement;
 mod purge;
 mod quotas;
+mod retire;
 pub mod rewrite;
 mod seal;
 mod security;
@@ -122,6 +124,9 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::AssignChannel(c) => channel::assign(txn, c),
         Command::ReleaseChannels(c) => channel::release(txn, c, index),
         Command::ActivateChannel(c) => channel::activate(txn, c),
+        Command::CloseChannel(c) => retire::close(txn, c),
+        Command::RetireChannel(c) => retire::retire(txn, c),
+        Command::ReopenChannel(c) => retire::reopen(txn, c),
         Command::SealEpoch(c) => seal::seal(txn, c, index),
         Command::CreateBasin(c) => basin::create(txn, c),
         Command::ReconfigureBasin(c) => basin::reconfigure(txn, c),

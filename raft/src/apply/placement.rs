@@ -24,6 +24,7 @@ pub fn activate(txn: &mut Txn<'_>, c: &ActivateStream, index: u64) -> Outcome<Re
         return answer(Did::Noop, stream, open, &row);
     }
     let row = channel::active(txn, c.channel)?;
+    channel::must_be_open(c.channel, &row)?;
     let open = open_on(txn, &mut stream, c.channel, index, Vec::new());
     answer(Did::Created, stream, open, &row)
 }

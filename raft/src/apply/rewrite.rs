@@ -12,7 +12,7 @@ use super::objects::{At, release};
 use super::segments;
 use crate::error::StoreError;
 use crate::record::segment::{ChainRow, SegmentObjectRow, SegmentRow};
-use crate::record::{ChannelRow, Fencing, NodeRecord, Slot, StreamRecord};
+use crate::record::{ChannelPhase, ChannelRow, Fencing, NodeRecord, Slot, StreamRecord};
 use crate::state::table::{
     AppliedTable, ChannelStreamlets, Channels, Epochs, Nodes, ReadTable, SegmentObjects, Segments, Streams,
 };
@@ -134,13 +134,14 @@ fn stream(txn: &Txn<'_>, id: StreamId) -> Result<StreamRecord, StoreError> {
     txn.row::<Streams>(&id)?.ok_or_else(missing)
 }
 
-/// Creates or rewrites a channel so that it has no owner and no history, and continues after `end`.
+/// Creates or rewrites a channel so that it is open, has no owner and no history, and continues after `end`.
 pub fn restart_channel(txn: &mut Txn<'_>, channel: ChannelId, end: &ChannelEnd) -> Result<(), StoreError> {
     for (key, _) in txn.rows::<Epochs>(&channel.0.to_be_bytes(), None, usize::MAX)? {
         txn.remove::<Epochs>(&key);
     }
     let row = ChannelRow {
         class: end.class,
+        phase: ChannelPhase::Open,
         owner: None,
         epoch: end.epoch,
         sealed_through: end.epoch,

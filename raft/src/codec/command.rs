@@ -88,6 +88,15 @@ fn encode_kind(command: &Command) -> Kind {
             channel: c.channel.0,
             epoch: c.epoch.0,
         }),
+        Command::CloseChannel(c) => Kind::CloseChannel(pb::CloseChannel {
+            channel: c.channel.0,
+            pinned: c.pinned,
+        }),
+        Command::RetireChannel(c) => Kind::RetireChannel(pb::RetireChannel {
+            channel: c.channel.0,
+            epoch: c.epoch.0,
+        }),
+        Command::ReopenChannel(c) => Kind::ReopenChannel(pb::ReopenChannel { channel: c.channel.0 }),
         Command::CreateBasin(c) => Kind::CreateBasin(create_basin_message(c)),
         Command::CreateBasinBy(c) => Kind::CreateBasinBy(pb::CreateBasinBy {
             create: Some(create_basin_message(&c.create)),
@@ -353,6 +362,20 @@ pub fn decode(command: pb::Command) -> Result<Command, DecodeError> {
         Kind::ActivateChannel(c) => ActivateChannel {
             channel: ChannelId(c.channel),
             epoch: Epoch(c.epoch),
+        }
+        .into(),
+        Kind::CloseChannel(c) => CloseChannel {
+            channel: ChannelId(c.channel),
+            pinned: c.pinned,
+        }
+        .into(),
+        Kind::RetireChannel(c) => RetireChannel {
+            channel: ChannelId(c.channel),
+            epoch: Epoch(c.epoch),
+        }
+        .into(),
+        Kind::ReopenChannel(c) => ReopenChannel {
+            channel: ChannelId(c.channel),
         }
         .into(),
         Kind::CreateBasin(c) => create_basin(c)?.into(),

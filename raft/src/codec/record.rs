@@ -67,11 +67,21 @@ pub fn channel_message(channel: &ChannelRow) -> pb::Channel {
         flush_seq: channel.flush_seq.0,
         merge_seq: channel.merge_seq.0,
         pack_seq: channel.pack_seq.0,
+        closing: channel.phase.is_closing(),
+        retired: channel.phase.is_retired(),
+        pinned: channel.phase.is_pinned(),
     }
 }
 
 pub fn channel(message: pb::Channel) -> Result<ChannelRow, DecodeError> {
+    let phase = match (message.closing, message.retired, message.pinned) {
+        (false, false, false) => ChannelPhase::Open,
+        (true, false, pinned) => ChannelPhase::Closing { pinned },
+        (false, true, pinned) => ChannelPhase::Retired { pinned },
+        flags => return Err(DecodeError::unknown("channel phase", format!("{flags:?}"))),
+    };
     Ok(ChannelRow {
+        phase,
         class: required(storage_class(message.class)?, "storage class")?,
         owner: message.owner.map(owner).transpose()?,
         epoch: Epoch(message.epoch),

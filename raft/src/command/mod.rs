@@ -12,6 +12,7 @@ pub(crate) mod outcome;
 #[cfg(any(test, feature = "probe"))]
 mod probe;
 mod quotas;
+mod retire;
 mod security;
 mod segments;
 mod tokens;
@@ -36,6 +37,7 @@ pub use self::moves::*;
 #[cfg(any(test, feature = "probe"))]
 pub use self::probe::*;
 pub use self::quotas::*;
+pub use self::retire::*;
 pub use self::security::*;
 pub use self::segments::*;
 pub use self::tokens::*;
@@ -85,6 +87,9 @@ macro_rules! commands {
                         | Command::AssignChannel(_)
                         | Command::ReleaseChannels(_)
                         | Command::ActivateChannel(_)
+                        | Command::CloseChannel(_)
+                        | Command::RetireChannel(_)
+                        | Command::ReopenChannel(_)
                 )
             }
         }
@@ -145,6 +150,9 @@ commands! {
     ReleaseChannels since 1 => ChannelsReleased, Response::ChannelsReleased(reply) => reply;
     SealEpoch since 1 => EpochSealed, Response::EpochSealed(reply) => reply;
     ActivateChannel since 1 => (), Response::Done => ();
+    CloseChannel since 3 => (), Response::Done => ();
+    RetireChannel since 3 => (), Response::Done => ();
+    ReopenChannel since 3 => (), Response::Done => ();
     CreateBasin since 1 and CreateBasin::fields_need => BasinProvisioned, Response::Basin(reply) => reply;
     ReconfigureBasin since 1 and ReconfigureBasin::fields_need => BasinProvisioned, Response::Basin(reply) => reply;
     DeleteBasin since 1 => BasinProvisioned, Response::Basin(reply) => reply;

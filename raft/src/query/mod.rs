@@ -34,9 +34,9 @@ pub use crate::record::segment::{
 };
 pub use crate::record::usage::{Counts, Holder, Reading, Readings, Span, UsageRow};
 pub use crate::record::{
-    AccessTokenRecord, BasinRecord, ChannelRecord, ChannelStreamlet, Deletion, EpochState, FRONTENDS_FROM,
-    Fencing, Issuer, NodeRecord, OpenStreamlet, Owner, Seal, Slot, StreamEntry, StreamRecord, ZoneRecord,
-    ZoneRow, is_frontend,
+    AccessTokenRecord, BasinRecord, ChannelPhase, ChannelRecord, ChannelStreamlet, Deletion, EpochState,
+    FRONTENDS_FROM, Fencing, Issuer, NodeRecord, OpenStreamlet, Owner, Seal, Slot, StreamEntry, StreamRecord,
+    ZoneRecord, ZoneRow, heir, is_frontend,
 };
 
 /// One page of a listing, in byte order of the names.
@@ -216,7 +216,19 @@ impl<'a> View<'a> {
         Ok(row.and_then(|row| row.owner))
     }
 
-    /// Every channel, in order of the numbers.
+    /// `None` if the channel is missing.
+    pub fn channel_phase(&self, channel: ChannelId) -> Result<Option<ChannelPhase>, StoreError> {
+        Ok(self.state.row::<Channels>(&channel)?.map(|row| row.phase))
+    }
+
+    /// The first `limit` streams that are open on a channel, deleting ones included, in order of their ids.
+    pub fn open_streams(&self, channel: ChannelId, limit: usize) -> Result<Vec<StreamId>, StoreError> {
+        let prefix = channel.0.to_be_bytes();
+        let rows = self.state.rows::<ChannelStreamlets>(&prefix, None, limit)?;
+        Ok(rows.into_iter().map(|((_, stream), _)| stream).collect())
+    }
+
+    /// Every channel, retired ones included, in order of the numbers.
     pub fn channels(&self) -> Result<Vec<ChannelRecord>, StoreError> {
         // Epochs have the same order, so one pass over both is enough.
         let mut epochs = self.all::<Epochs>(&[])?.into_iter().peekable();
@@ -387,6 +399,7 @@ fn channel_record(
     ChannelRecord {
         channel,
         class: row.class,
+        phase: row.phase,
         owner: row.owner,
         epoch: row.epoch,
         activated: current.is_some_and(|state| state.activated && state.seal.is_none()),
@@ -482,6 +495,11 @@ impl StateReader {
         View::new(&*self.db).channel_owner(channel)
     }
 
+    /// The latest row, without a snapshot: one get.
+    pub fn channel_phase(&self, channel: ChannelId) -> Result<Option<ChannelPhase>, StoreError> {
+        View::new(&*self.db).channel_phase(channel)
+    }
+
     /// The latest value, without a snapshot: one get.
     pub fn cell_id(&self) -> Result<Option<u128>, StoreError> {
         View::new(&*self.db).cell_id()
@@ -505,6 +523,7 @@ at_one_moment! {
     channel(channel: ChannelId) -> Option<ChannelRecord>;
     has_counted_streams(basin: &BasinName) -> bool;
     channels() -> Vec<ChannelRecord>;
+    open_streams(channel: ChannelId, limit: usize) -> Vec<StreamId>;
     open_streamlets(channel: ChannelId) -> Vec<ChannelStreamlet>;
     open_streamlet(channel: ChannelId, stream: StreamId) -> Option<ChannelStreamlet>;
     open_streamlets_count(channel: ChannelId) -> usize;

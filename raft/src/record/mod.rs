@@ -1,6 +1,7 @@
 //! The records of the state, in the types of the rest of the program.
 
 mod import;
+mod phase;
 mod quota;
 mod security;
 pub mod segment;
@@ -20,6 +21,7 @@ use millrace_api::position::{SeqNum, StreamPosition};
 use crate::identity::DirectoryId;
 
 pub use self::import::Import;
+pub use self::phase::{ChannelPhase, heir};
 pub use self::quota::{Holdings, StreamCount};
 pub use self::security::Security;
 pub use self::token::{AccessTokenRecord, Issuer, SecretKey, secret_key};
@@ -114,10 +116,12 @@ pub struct Slot {
 /// The row of a channel.
 ///
 /// - Every epoch up to `sealed_through` is sealed, every later one is not.
-/// - `sealed_through < epoch`, unless the owner sealed its own epoch as it gave the channel back. Then both are equal.
+/// - `sealed_through < epoch`, unless the owner sealed its own epoch as it gave the channel back, or the
+///   channel has retired. Then both are equal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChannelRow {
     pub class: StorageClass,
+    pub phase: ChannelPhase,
     pub owner: Option<Owner>,
     /// 0 before the first assignment.
     pub epoch: Epoch,
@@ -163,6 +167,7 @@ pub struct EpochState {
 pub struct ChannelRecord {
     pub channel: ChannelId,
     pub class: StorageClass,
+    pub phase: ChannelPhase,
     pub owner: Option<Owner>,
     /// 0 before the first assignment.
     pub epoch: Epoch,

@@ -21,6 +21,7 @@ async fn a_corrupt_state_stops_the_member() {
         let temp = tempfile::tempdir().unwrap();
         // An owned channel whose epoch is nowhere.
         let row = ChannelRow {
+            phase: crate::record::ChannelPhase::Open,
             class: StorageClass::Standard,
             owner: Some(Owner {
                 node: NodeId(1),

@@ -26,6 +26,7 @@ mod random_segments;
 mod random_tokens;
 mod random_usage;
 mod replicas;
+mod retire;
 mod security;
 mod segments;
 mod streams;

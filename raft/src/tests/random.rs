@@ -221,7 +221,7 @@ pub fn command() -> BoxedStrategy<Command> {
     prop_oneof![
         10 => naming(), 8 => owning(), 8 => placing(), 3 => random_moves::moving(), 12 => random_segments::flushing(),
         1 => random_tokens::tokens(), 2 => random_usage::usage(), 2 => super::random_quotas::quotas(),
-        1 => super::security::commands(), 3 => super::import::commands()
+        1 => super::security::commands(), 3 => super::import::commands(), 2 => super::retire::commands()
     ]
     .boxed()
 }
@@ -334,6 +334,9 @@ fn leave_out_later(version: Version, command: &mut Command) {
         | Command::ForgetFrontend(_) => {
             *command = CompareState {}.into();
         }
+        Command::CloseChannel(_) | Command::RetireChannel(_) | Command::ReopenChannel(_) => {
+            *command = CompareState {}.into();
+        }
         Command::RelocateZone(_) => *command = CompareState {}.into(),
         Command::RaiseSecurity(_) | Command::SetSecurity(_) => *command = CompareState {}.into(),
         Command::BeginImport(_)
@@ -393,6 +396,7 @@ pub fn steer(model: &mut Model, mut command: Command) -> Command {
             c.epoch = channel(c.channel).map_or(c.epoch, |channel| channel.epoch);
         }
         Command::MoveStream(c) => random_moves::steer(view, c),
+        Command::RetireChannel(c) => super::retire::steer(view, c),
         Command::IssueToken(c) => super::random_quotas::steer(view, c),
         other => random_segments::steer(view, &mut model.written, other),
     }
@@ -594,6 +598,7 @@ proptest! {
             let answer = model.run(command.clone());
             let after = check(&model);
             check_step(&before, &after);
+            super::retire::check(&after);
             if let Ok(answer) = answer {
                 random_moves::check_step(&command, &before, &after);
                 random_moves::check_copy(&mut model, &command, &answer);
@@ -629,7 +634,7 @@ fn random_commands_reach_deep_states() {
             }
         }
     }
-    assert_eq!(accepted.len(), 52, "every command was tried: {accepted:?}");
+    assert_eq!(accepted.len(), 55, "every command was tried: {accepted:?}");
     assert!(
         accepted.values().all(|count| *count > 0),
         "every command was accepted: {accepted:?}"

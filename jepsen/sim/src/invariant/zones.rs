@@ -121,6 +121,7 @@ mod tests {
         };
         ChannelRecord {
             channel: ChannelId(1),
+            phase: millrace_raft::query::ChannelPhase::Open,
             class: StorageClass::Express,
             owner: None,
             epoch: Epoch(2),

@@ -14,6 +14,7 @@ use serde::Deserialize;
 const BALANCE_INTERVAL_DEFAULT: Duration = Duration::from_secs(10);
 /// About half of what keeps a processor busy: 16,000 small appends a second, or 256 MiB in large ones.
 const CHANNEL_LOAD_DEFAULT: u64 = 256 << 20;
+const SCALE_DOWN_AFTER_DEFAULT: Duration = Duration::from_secs(15 * 60);
 
 /// Whether streams change their channels so that all nodes carry about as much.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum, Deserialize)]
@@ -37,6 +38,10 @@ pub struct BalanceConfig {
     pub channel_load: u64,
     /// Of each class, for each node: no more are created because the others are full.
     pub channels_max: usize,
+    /// Of each class: streams are spread over at least so many channels, if there are that many.
+    pub channels_in_use_min: usize,
+    /// How long load must stay low before fewer channels are used.
+    pub scale_down_after: Duration,
 }
 
 impl Default for BalanceConfig {
@@ -47,6 +52,8 @@ impl Default for BalanceConfig {
             channel_load: CHANNEL_LOAD_DEFAULT,
             // A channel keeps one processor busy at most. Other nodes are taken to have as many as this one.
             channels_max: std::thread::available_parallelism().map_or(1, usize::from),
+            channels_in_use_min: 1,
+            scale_down_after: SCALE_DOWN_AFTER_DEFAULT,
         }
     }
 }

@@ -689,6 +689,7 @@ mod tests {
     fn record(epoch: u64) -> ChannelRecord {
         ChannelRecord {
             channel: ChannelId(1),
+            phase: millrace_raft::query::ChannelPhase::Open,
             class: StorageClass::Standard,
             owner: None,
             epoch: Epoch(epoch),

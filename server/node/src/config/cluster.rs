@@ -15,6 +15,7 @@ use super::{BalanceConfig, ClusterConfig, ConfigError, LeaseTiming, Role, Settin
 
 const BALANCE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const CHANNEL_LOAD_MIN: u64 = 64 << 10;
+const SCALE_DOWN_AFTER_MIN: Duration = Duration::from_secs(1);
 
 /// The cluster of nodes that name none.
 pub const NAME_DEFAULT: &str = "millrace";
@@ -91,7 +92,20 @@ pub(super) fn resolve(settings: &Settings) -> Result<Option<ClusterConfig>, Conf
             .channel_load
             .map_or(defaults.channel_load, |it| it.as_u64()),
         channels_max: settings.channels_max.unwrap_or(defaults.channels_max),
+        channels_in_use_min: settings
+            .channels_in_use_min
+            .unwrap_or(defaults.channels_in_use_min),
+        scale_down_after: settings.scale_down_after.unwrap_or(defaults.scale_down_after),
     };
+    if balance.channels_in_use_min == 0 {
+        return Err(invalid("channels-in-use-min must be at least 1 (got 0)"));
+    }
+    if balance.scale_down_after < SCALE_DOWN_AFTER_MIN {
+        return Err(invalid(format!(
+            "scale-down-after must be at least {SCALE_DOWN_AFTER_MIN:?} (got {})",
+            humantime::format_duration(balance.scale_down_after)
+        )));
+    }
     if balance.interval < BALANCE_INTERVAL_MIN {
         return Err(invalid(format!(
             "balance-interval must be at least {BALANCE_INTERVAL_MIN:?} (got {})",

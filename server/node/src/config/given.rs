@@ -36,6 +36,8 @@ impl Settings {
             ("balance-interval", self.balance_interval.is_some(), cluster),
             ("channel-load", self.channel_load.is_some(), cluster),
             ("channels-max", self.channels_max.is_some(), cluster),
+            ("channels-in-use-min", self.channels_in_use_min.is_some(), cluster),
+            ("scale-down-after", self.scale_down_after.is_some(), cluster),
             (
                 "cluster-addr",
                 self.cluster_addr.is_some(),

@@ -384,7 +384,8 @@ pub struct Settings {
 
     /// How often the leader checks node load for balancing [default: 10s]
     ///
-    /// At least 100ms. A stream that was moved is not moved again for 60 intervals.
+    /// At least 100ms, and shortened to 1/15 of --scale-down-after. A stream that was moved stays for 60
+    /// intervals, or for 6 if a busy node has a nearly idle one beside it.
     #[arg(long, value_name = "DURATION", env = "MILLRACE_BALANCE_INTERVAL",
           value_parser = humantime::parse_duration, help_heading = "Cluster", hide_short_help = true)]
     #[serde(default, with = "humantime_serde::option")]
@@ -393,9 +394,9 @@ pub struct Settings {
     /// Throughput per second at which a channel counts as full [default: 256MiB]
     ///
     /// Each append counts as its size plus 16 KiB. The default is about half of what one CPU core can handle.
-    /// Streams are moved away from full channels, and a channel is added if all channels of a storage class
-    /// are full for 30 intervals of --balance-interval. Loads below 1/64 of this value are not rebalanced. At
-    /// least 64 KiB.
+    /// One more channel is used for each quarter of this value, and a channel is added if all channels of a
+    /// storage class are full for 30 intervals of --balance-interval. A surplus channel retires if the others
+    /// would stay below 60% of it. Loads below 1/64 of it are not rebalanced. At least 64 KiB.
     #[arg(long, value_name = "SIZE", env = "MILLRACE_CHANNEL_LOAD", help_heading = "Cluster",
           hide_short_help = true)]
     pub channel_load: Option<ByteSize>,
@@ -404,6 +405,24 @@ pub struct Settings {
     #[arg(long, value_name = "N", env = "MILLRACE_CHANNELS_MAX", help_heading = "Cluster",
           hide_short_help = true)]
     pub channels_max: Option<usize>,
+
+    /// Minimum number of channels per storage class that streams are spread over [default: 1]
+    ///
+    /// Streams are placed on only as many channels as their load needs, so that the others make no store
+    /// requests. A higher value spreads streams before the load arrives, and limits how many a node's failure
+    /// affects. It creates no channels: a value above their number uses all of them. At least 1.
+    #[arg(long, value_name = "N", env = "MILLRACE_CHANNELS_IN_USE_MIN", help_heading = "Cluster",
+          hide_short_help = true)]
+    pub channels_in_use_min: Option<usize>,
+
+    /// How long load must stay low before the cluster uses fewer channels and retires surplus ones
+    /// [default: 15m]
+    ///
+    /// millrace_workers_wanted falls by at most one per third of this time. At least 1s.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_SCALE_DOWN_AFTER",
+          value_parser = humantime::parse_duration, help_heading = "Cluster", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub scale_down_after: Option<Duration>,
 
     /// Time after the most recent node start at which an upgrade is finalized automatically, or `never`
     /// [default: 72h]
