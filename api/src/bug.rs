@@ -105,6 +105,18 @@ bugs! {
     AnsweredAfterMove => "answered-after-move",
     /// An owner that does not know whether a stream has moved waits until it does.
     MoveForgotten => "move-forgotten",
+    /// A takeover replays speculative frames only if their streamlet was opened.
+    VoidFramesReplayed => "void-frames-replayed",
+    /// A move does not complete after its offer was withdrawn.
+    WithdrawnOfferCompleted => "withdrawn-offer-completed",
+    /// A move completes only while the old owner's epoch is current.
+    CompletedFromAnyEpoch => "completed-from-any-epoch",
+    /// A move completes only while the new owner's epoch is current.
+    CompletedToAnyEpoch => "completed-to-any-epoch",
+    /// A completed move leaves the table of writers in the metadata, for the new owner's successor.
+    CompletedWithoutWriters => "completed-without-writers",
+    /// Only an owner whose epoch is current is told what became of an offer.
+    WithdrawnInAnyEpoch => "withdrawn-in-any-epoch",
     /// The next owner has the records that came along in a chunk.
     BroughtUnwritten => "brought-unwritten",
     /// It writes them once, whoever opened the stream before it.

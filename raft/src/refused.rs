@@ -92,6 +92,10 @@ pub enum Refused {
 
     #[error("streamlet {0} is not open on that channel")]
     StreamletNotOpen(StreamletId),
+    #[error("the offer of streamlet {0} was withdrawn or replaced")]
+    OfferVoid(StreamletId),
+    #[error("the cluster was upgraded during the move; retry")]
+    MoveOutdated,
     #[error("the stream has unflushed records")]
     NotFlushed,
     /// Somebody may still answer for the stream.
@@ -165,6 +169,8 @@ impl Refused {
             | Refused::AlreadySealed { .. }
             | Refused::EarlierEpochUnsealed { .. }
             | Refused::StreamletNotOpen(_)
+            | Refused::OfferVoid(_)
+            | Refused::MoveOutdated
             | Refused::NotFlushed
             | Refused::StreamletOpen { .. }
             | Refused::BasinNotEmpty(_)

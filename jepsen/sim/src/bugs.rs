@@ -311,6 +311,12 @@ fn place(bug: Bug) -> Setup {
         Bug::BroughtTwice => ("sessions", Planned(NEXT_OWNER_DIES)),
         Bug::AnsweredOnArrival => ("plain", Drawn("move,store-slow")),
         Bug::BroughtUntimed => ("plain", Planned(NEXT_OWNER_IS_BEHIND)),
+        Bug::VoidFramesReplayed
+        | Bug::WithdrawnOfferCompleted
+        | Bug::CompletedFromAnyEpoch
+        | Bug::CompletedToAnyEpoch
+        | Bug::CompletedWithoutWriters
+        | Bug::WithdrawnInAnyEpoch => ("sessions", Series("handover")),
         Bug::DeletedStaysOpen => ("recreate", Drawn("none")),
         Bug::SealSkipped => ("plain", Drawn("hold,partition")),
         Bug::ExistsIsLanded => ("plain", Drawn("hold,partition")),

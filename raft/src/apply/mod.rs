@@ -11,6 +11,7 @@
 //! | `basin`, `stream`, `purge` | names: creation, settings, deletion |
 //! | `import` | streams that are copied from another server |
 //! | `placement` | which channel a stream is open on: activation, deactivation, moves |
+//! | `offers` | speculative moves |
 //! | `flush`, `merge`, `chain` | segments: new ones, compacted ones, those in manifests |
 //! | `segments`, `objects`, `marks` | retention, and dead objects |
 //! | `security` | the security settings of the cluster |
@@ -29,6 +30,7 @@ mod import;
 mod marks;
 mod merge;
 mod objects;
+mod offers;
 mod placement;
 mod purge;
 mod quotas;
@@ -141,6 +143,9 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::ActivateStream(c) => placement::activate(txn, c, index),
         Command::DeactivateStream(c) => placement::deactivate(txn, c),
         Command::MoveStream(c) => placement::move_stream(txn, c, index),
+        Command::OfferStream(c) => offers::offer(txn, c, index),
+        Command::CompleteMove(c) => offers::complete(txn, c, index),
+        Command::WithdrawOffer(c) => offers::withdraw(txn, c, index),
         Command::CommitFlush(c) => flush::commit(txn, c, index),
         Command::CommitMerge(c) => merge::commit(txn, c, index),
         Command::PackChain(c) => chain::pack(txn, c, index),

@@ -6,8 +6,8 @@ use millrace_api::id::{ChannelId, StreamletId};
 use super::Outcome;
 use super::{channel, segments};
 use crate::command::{
-    ActivateStream, Activation, DeactivateStream, MOVED_FRAMES_BYTES_MAX, MoveStream, Outcome as Did,
-    Response, StreamMoved,
+    ActivateStream, Activation, DeactivateStream, MOVED_FRAMES_BYTES_MAX, MoveStream, OfferStream,
+    Outcome as Did, Response, StreamMoved,
 };
 use crate::record::{ChannelRow, OpenStreamlet, StreamRecord, StreamletRow};
 use crate::refused::Refused;
@@ -25,24 +25,24 @@ pub fn activate(txn: &mut Txn<'_>, c: &ActivateStream, index: u64) -> Outcome<Re
     }
     let row = channel::active(txn, c.channel)?;
     channel::must_be_open(c.channel, &row)?;
-    let open = open_on(txn, &mut stream, c.channel, index, Vec::new());
+    let open = open_on(txn, &mut stream, c.channel, StreamletId(index), Vec::new());
     answer(Did::Created, stream, open, &row)
 }
 
-/// Opens a streamlet where the flushed part of the stream ends. Its id is the index of the entry, so no other opening
-/// has it.
-fn open_on(
+/// Opens a streamlet where the flushed part of the stream ends. Its id is the index of the entry that opens or offers it,
+/// so no other opening has it.
+pub(super) fn open_on(
     txn: &mut Txn<'_>,
     stream: &mut StreamRecord,
     channel: ChannelId,
-    index: u64,
+    streamlet: StreamletId,
     frames: Vec<u8>,
 ) -> OpenStreamlet {
-    let streamlet = StreamletId(index);
     let open = OpenStreamlet {
         channel,
         streamlet,
         start: stream.tail,
+        offer: None,
     };
     stream.open = Some(open);
     txn.write::<Streams>(&stream.id, stream);
@@ -81,7 +81,7 @@ pub fn deactivate(txn: &mut Txn<'_>, c: &DeactivateStream) -> Outcome<Response> 
 }
 
 /// Closes the open streamlet, and answers the row of its channel. The caller writes the stream's record.
-fn close(
+pub(super) fn close(
     txn: &mut Txn<'_>,
     stream: &mut StreamRecord,
     open: OpenStreamlet,
@@ -111,6 +111,10 @@ pub fn move_stream(txn: &mut Txn<'_>, c: &MoveStream, index: u64) -> Outcome<Res
         Some(open) if stream.last_closed == c.streamlet && open.channel == c.to => return Ok(moved(open)),
         _ => return Err(Refused::StreamletNotOpen(c.streamlet).into()),
     };
+    // The entry may have lost its frames on its way into the log: see `Meta::without_outdated_records`.
+    if txn.version()? >= OfferStream::SINCE {
+        return Err(Refused::MoveOutdated.into());
+    }
     let from = close(txn, &mut stream, open, &leaving(c))?;
     let to = channel::owned(txn, c.to, c.to_epoch)?;
     if from.class != to.class {
@@ -120,7 +124,7 @@ pub fn move_stream(txn: &mut Txn<'_>, c: &MoveStream, index: u64) -> Outcome<Res
         );
         return Err(Refused::Invalid(why).into());
     }
-    let open = open_on(txn, &mut stream, c.to, index, c.frames.clone());
+    let open = open_on(txn, &mut stream, c.to, StreamletId(index), c.frames.clone());
     segments::note_trimmed(txn, &stream)?;
     Ok(moved(open))
 }

@@ -214,6 +214,32 @@ fn encode_kind(command: &Command) -> Kind {
             forgotten: c.forgotten,
             frames: c.frames.clone(),
         }),
+        Command::OfferStream(c) => Kind::OfferStream(pb::OfferStream {
+            stream: id_bytes(c.stream.0),
+            streamlet: c.streamlet.0,
+            from: c.from.0,
+            from_epoch: c.from_epoch.0,
+            to: c.to.0,
+            to_epoch: c.to_epoch.0,
+        }),
+        Command::CompleteMove(c) => Kind::CompleteMove(pb::CompleteMove {
+            stream: id_bytes(c.stream.0),
+            streamlet: c.streamlet.0,
+            offer: c.offer.0,
+            from: c.from.0,
+            from_epoch: c.from_epoch.0,
+            tail: position_message(c.tail),
+            fencing: fencing_message(&c.fencing),
+            trim: c.trim,
+            forgotten: c.forgotten,
+            writers: c.writers.clone(),
+        }),
+        Command::WithdrawOffer(c) => Kind::WithdrawOffer(pb::WithdrawOffer {
+            stream: id_bytes(c.stream.0),
+            offer: c.offer.0,
+            channel: c.channel.0,
+            epoch: c.epoch.0,
+        }),
         Command::CommitFlush(c) => Kind::CommitFlush(segments::flush_message(c)),
         Command::DropSegments(c) => Kind::DropSegments(pb::DropSegments {
             stream: id_bytes(c.stream.0),
@@ -513,6 +539,35 @@ pub fn decode(command: pb::Command) -> Result<Command, DecodeError> {
             trim: c.trim,
             forgotten: c.forgotten,
             frames: c.frames,
+        }
+        .into(),
+        Kind::OfferStream(c) => OfferStream {
+            stream: stream_id(&c.stream)?,
+            streamlet: StreamletId(c.streamlet),
+            from: ChannelId(c.from),
+            from_epoch: Epoch(c.from_epoch),
+            to: ChannelId(c.to),
+            to_epoch: Epoch(c.to_epoch),
+        }
+        .into(),
+        Kind::CompleteMove(c) => CompleteMove {
+            stream: stream_id(&c.stream)?,
+            streamlet: StreamletId(c.streamlet),
+            offer: StreamletId(c.offer),
+            from: ChannelId(c.from),
+            from_epoch: Epoch(c.from_epoch),
+            tail: position(c.tail)?,
+            fencing: fencing(c.fencing)?,
+            trim: c.trim,
+            forgotten: c.forgotten,
+            writers: c.writers,
+        }
+        .into(),
+        Kind::WithdrawOffer(c) => WithdrawOffer {
+            stream: stream_id(&c.stream)?,
+            offer: StreamletId(c.offer),
+            channel: ChannelId(c.channel),
+            epoch: Epoch(c.epoch),
         }
         .into(),
         Kind::CommitFlush(c) => segments::flush(c)?.into(),

@@ -203,6 +203,12 @@ pub fn stream_message(stream: &StreamRecord) -> pb::Stream {
             channel: open.channel.0,
             streamlet: open.streamlet.0,
             start: position_message(open.start),
+            offer: open.offer.map(|offer| pb::Offer {
+                streamlet: offer.streamlet.0,
+                from_epoch: offer.from_epoch.0,
+                to: offer.to.0,
+                to_epoch: offer.to_epoch.0,
+            }),
         }),
         last_closed: stream.last_closed.0,
         deletion: stream.deletion.map(|deletion| pb::Deletion {
@@ -228,6 +234,12 @@ pub fn stream(key: StreamId, message: pb::Stream) -> Result<StreamRecord, Decode
             channel: ChannelId(open.channel),
             streamlet: StreamletId(open.streamlet),
             start: position(open.start)?,
+            offer: open.offer.map(|offer| Offer {
+                streamlet: StreamletId(offer.streamlet),
+                from_epoch: Epoch(offer.from_epoch),
+                to: ChannelId(offer.to),
+                to_epoch: Epoch(offer.to_epoch),
+            }),
         })
     };
     Ok(StreamRecord {

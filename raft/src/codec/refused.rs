@@ -150,6 +150,11 @@ fn fill(refused: &Refused, m: &mut pb::Refusal) -> Reason {
             m.streamlet = streamlet.0;
             Reason::StreamletNotOpen
         }
+        Refused::OfferVoid(streamlet) => {
+            m.streamlet = streamlet.0;
+            Reason::OfferVoid
+        }
+        Refused::MoveOutdated => Reason::MoveOutdated,
         Refused::StreamletOpen {
             channel,
             streamlet,
@@ -254,6 +259,8 @@ pub fn decode(m: pb::Refusal) -> Result<Refused, DecodeError> {
             oldest: epoch,
         },
         Reason::StreamletNotOpen => Refused::StreamletNotOpen(StreamletId(m.streamlet)),
+        Reason::OfferVoid => Refused::OfferVoid(StreamletId(m.streamlet)),
+        Reason::MoveOutdated => Refused::MoveOutdated,
         Reason::NotFlushed => Refused::NotFlushed,
         Reason::StreamletOpen => Refused::StreamletOpen {
             channel,

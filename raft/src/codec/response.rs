@@ -93,6 +93,12 @@ fn kind(response: &Response) -> Kind {
         }),
         Response::ChainUnpacked(r) => Kind::ChainUnpacked(r.segments),
         Response::StreamMoved(r) => Kind::StreamMoved(r.streamlet.0),
+        Response::StreamOffered(offer) => Kind::StreamOffered(offer.0),
+        Response::MoveCompleted(r) => Kind::MoveCompleted(r.log_index),
+        Response::OfferWithdrawn(r) => Kind::OfferWithdrawn(m::OfferWithdrawn {
+            open: r.open.map(|open| open.0),
+            log_index: r.log_index,
+        }),
         Response::TokensRevoked(r) => Kind::TokensRevoked(m::TokensRevoked {
             ids: tokens::id_texts(&r.ids),
             done: r.done,
@@ -187,6 +193,12 @@ pub fn decode(message: pb::Response) -> Result<Response, DecodeError> {
         Kind::TokensRevoked(m) => Response::TokensRevoked(TokensRevoked {
             ids: tokens::ids(&m.ids)?,
             done: m.done,
+        }),
+        Kind::StreamOffered(offer) => Response::StreamOffered(StreamletId(offer)),
+        Kind::MoveCompleted(log_index) => Response::MoveCompleted(MoveCompleted { log_index }),
+        Kind::OfferWithdrawn(m) => Response::OfferWithdrawn(OfferWithdrawn {
+            open: m.open.map(StreamletId),
+            log_index: m.log_index,
         }),
         Kind::StreamMoved(streamlet) => Response::StreamMoved(StreamMoved {
             streamlet: StreamletId(streamlet),

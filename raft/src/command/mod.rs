@@ -8,6 +8,7 @@ pub(crate) mod change;
 mod fields;
 mod import;
 mod moves;
+mod offers;
 pub(crate) mod outcome;
 #[cfg(any(test, feature = "probe"))]
 mod probe;
@@ -34,6 +35,7 @@ use crate::version::Version;
 pub use self::chain::*;
 pub use self::import::*;
 pub use self::moves::*;
+pub use self::offers::*;
 #[cfg(any(test, feature = "probe"))]
 pub use self::probe::*;
 pub use self::quotas::*;
@@ -188,6 +190,9 @@ commands! {
     RaiseSecurity since 3 => (), Response::Done => ();
     SetSecurity since 3 => (), Response::Done => ();
     MoveStream since 2 => StreamMoved, Response::StreamMoved(reply) => reply;
+    OfferStream since 3 => StreamletId, Response::StreamOffered(offer) => offer;
+    CompleteMove since 3 => MoveCompleted, Response::MoveCompleted(reply) => reply;
+    WithdrawOffer since 3 => OfferWithdrawn, Response::OfferWithdrawn(reply) => reply;
     RevokeTokenTree since 3 => TokensRevoked, Response::TokensRevoked(reply) => reply;
     ForgetExpiredTokens since 3 => (), Response::Done => ();
     CreateBasinBy since 3 => BasinProvisioned, Response::Basin(reply) => reply;
@@ -526,6 +531,9 @@ pub enum Response {
     ChainPacked(ChainPacked),
     ChainUnpacked(ChainUnpacked),
     StreamMoved(StreamMoved),
+    StreamOffered(StreamletId),
+    MoveCompleted(MoveCompleted),
+    OfferWithdrawn(OfferWithdrawn),
     TokensRevoked(TokensRevoked),
 }
 

@@ -1,4 +1,4 @@
-//! The command that moves a stream from one channel to another while clients write and read it.
+//! The command that moves a stream from one channel to another while clients write and read it, at cluster version 2.
 
 use millrace_api::id::{ChannelId, Epoch, StreamId, StreamletId};
 use millrace_api::position::{SeqNum, StreamPosition};
@@ -37,6 +37,7 @@ pub const MOVED_FRAMES_BYTES_MAX: usize = 1 << 20;
 /// |---|---|
 /// | `StreamGone`, `StreamDeletionPending` | the stream was purged, or is to be deleted |
 /// | `StreamletNotOpen` | `streamlet` is not open on `from` |
+/// | `MoveOutdated` | the cluster is at version 3, where [`OfferStream`](super::OfferStream) begins a move |
 /// | `EpochMoved`, `ChannelInactive` | one of the two epochs is over, or that of `from` is not activated |
 /// | `NotFlushed` | segments end before `tail` |
 /// | `Invalid` | segments end behind `tail`, or the rest of the state does not fit it |

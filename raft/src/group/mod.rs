@@ -275,6 +275,7 @@ impl Meta {
     /// Hands a command to the batcher and waits until the log has decided it.
     async fn submit(&self, command: Command, deadline: Instant, forwarded: bool) -> Result<Decided, Undone> {
         let name = command.name();
+        let command = self.without_outdated_records(command)?;
         let bytes = encoded_len(&command);
         if bytes > COMMAND_BYTES_MAX {
             let why = format!("a command must be at most {COMMAND_BYTES_MAX} bytes (got {bytes})");

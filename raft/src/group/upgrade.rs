@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Meta;
 use crate::command::outcome::Undone;
-use crate::command::{Command, SetVersion};
+use crate::command::{Command, OfferStream, SetVersion};
 use crate::error::MetaError;
 use crate::identity::{Introduction, Member};
 use crate::network::Peer;
@@ -200,6 +200,17 @@ impl Meta {
              finalize`. For a standalone node, restart it with --finalize-after 0s"
         );
         Err(refused(why))
+    }
+
+    /// Keeps the records of a move that began before the upgrade to version 3 out of the log. The command itself has to get
+    /// there, because only the log can say whether an earlier copy applied. It is refused whatever it carries.
+    pub(super) fn without_outdated_records(&self, mut command: Command) -> Result<Command, MetaError> {
+        if let Command::MoveStream(c) = &mut command
+            && self.version()? >= OfferStream::SINCE
+        {
+            c.frames = Vec::new();
+        }
+        Ok(command)
     }
 
     /// Follows whether the group has gone on to a version that this member does not know. It takes no entries then until

@@ -5,6 +5,7 @@
 //! first. For several queries over the same moment there is [`StateReader::at_once`].
 
 mod chain;
+mod offers;
 mod security;
 mod segments;
 mod tokens;
@@ -35,8 +36,8 @@ pub use crate::record::segment::{
 pub use crate::record::usage::{Counts, Holder, Reading, Readings, Span, UsageRow};
 pub use crate::record::{
     AccessTokenRecord, BasinRecord, ChannelPhase, ChannelRecord, ChannelStreamlet, Deletion, EpochState,
-    FRONTENDS_FROM, Fencing, Issuer, NodeRecord, OpenStreamlet, Owner, Seal, Slot, StreamEntry, StreamRecord,
-    ZoneRecord, ZoneRow, heir, is_frontend,
+    FRONTENDS_FROM, Fencing, Issuer, NodeRecord, Offer, OpenStreamlet, Owner, Seal, Slot, StreamEntry,
+    StreamRecord, ZoneRecord, ZoneRow, heir, is_frontend,
 };
 
 /// One page of a listing, in byte order of the names.

@@ -260,6 +260,19 @@ pub struct OpenStreamlet {
     pub channel: ChannelId,
     pub streamlet: StreamletId,
     pub start: StreamPosition,
+    /// The newest offer, unless it was withdrawn. It may be void all the same: see
+    /// [`View::standing_offer`](crate::query::View::standing_offer).
+    pub offer: Option<Offer>,
+}
+
+/// The streamlet that follows the open one if a speculative move completes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Offer {
+    pub streamlet: StreamletId,
+    /// The epoch of the open streamlet's channel.
+    pub from_epoch: Epoch,
+    pub to: ChannelId,
+    pub to_epoch: Epoch,
 }
 
 /// The row of an open streamlet in the list of its channel.
@@ -340,6 +353,7 @@ pub struct ChannelStreamlet {
     pub forgotten: SeqNum,
     /// What came with the stream from another channel, see [`MoveStream::frames`](crate::command::MoveStream::frames).
     /// They begin at `flushed`, and come before all that the channel's chunks have of the stream.
+    /// After a speculative move, only the table of writers.
     ///
     /// Empty if the stream did not move here, or if a flush has taken records of it since: then segments have the
     /// records, and the channel's own chunks the rest.

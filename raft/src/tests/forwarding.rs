@@ -117,6 +117,8 @@ fn every_refusal_arrives_as_it_was() {
         },
         Refused::StreamletNotOpen(streamlet),
         Refused::NotFlushed,
+        Refused::OfferVoid(StreamletId(3)),
+        Refused::MoveOutdated,
         Refused::StreamletOpen {
             channel,
             streamlet,

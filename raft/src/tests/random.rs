@@ -9,7 +9,7 @@ use millrace_api::position::StreamPosition;
 use proptest::prelude::*;
 
 use super::harness::*;
-use super::{random_moves, random_segments, random_tokens, random_usage};
+use super::{random_moves, random_offers, random_segments, random_tokens, random_usage};
 use crate::command::*;
 use crate::query::View;
 use crate::record::*;
@@ -221,7 +221,8 @@ pub fn command() -> BoxedStrategy<Command> {
     prop_oneof![
         10 => naming(), 8 => owning(), 8 => placing(), 3 => random_moves::moving(), 12 => random_segments::flushing(),
         1 => random_tokens::tokens(), 2 => random_usage::usage(), 2 => super::random_quotas::quotas(),
-        1 => super::security::commands(), 3 => super::import::commands(), 2 => super::retire::commands()
+        1 => super::security::commands(), 3 => super::import::commands(), 2 => super::retire::commands(),
+        5 => random_offers::commands()
     ]
     .boxed()
 }
@@ -337,6 +338,9 @@ fn leave_out_later(version: Version, command: &mut Command) {
         Command::CloseChannel(_) | Command::RetireChannel(_) | Command::ReopenChannel(_) => {
             *command = CompareState {}.into();
         }
+        Command::OfferStream(_) | Command::CompleteMove(_) | Command::WithdrawOffer(_) => {
+            *command = CompareState {}.into();
+        }
         Command::RelocateZone(_) => *command = CompareState {}.into(),
         Command::RaiseSecurity(_) | Command::SetSecurity(_) => *command = CompareState {}.into(),
         Command::BeginImport(_)
@@ -363,6 +367,7 @@ pub fn steer(model: &mut Model, mut command: Command) -> Command {
     let view = View::new(&model.state);
     leave_out_later(view.version().unwrap(), &mut command);
     super::import::steer(view, &mut command);
+    random_offers::steer(view, &mut command);
     let open = |stream| view.stream_by_id(stream).unwrap().and_then(|stream| stream.open);
     let channel = |channel| view.channel(channel).unwrap();
     match &mut command {
@@ -601,6 +606,7 @@ proptest! {
             super::retire::check(&after);
             if let Ok(answer) = answer {
                 random_moves::check_step(&command, &before, &after);
+                random_offers::check_step(&command, &answer, &before, &after);
                 random_moves::check_copy(&mut model, &command, &answer);
             }
             before = after;
@@ -634,7 +640,7 @@ fn random_commands_reach_deep_states() {
             }
         }
     }
-    assert_eq!(accepted.len(), 55, "every command was tried: {accepted:?}");
+    assert_eq!(accepted.len(), 58, "every command was tried: {accepted:?}");
     assert!(
         accepted.values().all(|count| *count > 0),
         "every command was accepted: {accepted:?}"

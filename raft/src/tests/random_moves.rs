@@ -106,7 +106,11 @@ pub fn check_step(command: &Command, before: &Seen, after: &Seen) {
         }
         _ => false,
     };
-    let open = |seen: &Seen, id| seen.streams.get(id).and_then(|stream| stream.open);
+    let open = |seen: &Seen, id| {
+        seen.streams
+            .get(id)
+            .and_then(|stream| Some(stream.open?.streamlet))
+    };
     for (id, frames) in &before.frames {
         if open(before, id) == open(after, id) && !named(id) {
             assert_eq!(

@@ -298,6 +298,7 @@ fn frame_at(bytes: &Bytes, offset: u64, header: &FrameHeader) -> Part {
         what: match header.kind {
             FrameKind::Records => "records",
             FrameKind::Open => "open",
+            FrameKind::Cut => "cut",
         },
         object: None,
         offset,

@@ -2,9 +2,9 @@
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
-//! | 0 | 1 | kind: 1 records, 2 open |
+//! | 0 | 1 | kind: 1 records, 2 open, 3 cut |
 //! | 1 | 1 | zero |
-//! | 2 | 2 | flags: bit 0 has commands |
+//! | 2 | 2 | flags: bit 0 has commands, bit 1 speculative |
 //! | 4 | 4 | record count |
 //! | 8 | 16 | stream id, big-endian |
 //! | 24 | 8 | streamlet id |
@@ -39,6 +39,8 @@ pub enum FrameKind {
     Records = 1,
     /// A table of the stream's writers, without records.
     Open = 2,
+    /// Says where the speculative frames after it continue the stream, without records. From cluster version 3 on.
+    Cut = 3,
 }
 
 /// Facts about a frame's body that readers want without decoding it.
@@ -49,7 +51,9 @@ impl FrameFlags {
     pub const NONE: Self = Self(0);
     /// At least one record is a command.
     pub const HAS_COMMANDS: Self = Self(1);
-    const KNOWN: u16 = Self::HAS_COMMANDS.0;
+    /// Numbered before the move that opens its streamlet was decided. From cluster version 3 on.
+    pub const SPECULATIVE: Self = Self(2);
+    const KNOWN: u16 = Self::HAS_COMMANDS.0 | Self::SPECULATIVE.0;
 
     pub const fn contains(self, other: Self) -> bool {
         self.0 & other.0 == other.0
@@ -153,6 +157,7 @@ impl FrameHeader {
         let kind = match bytes[0] {
             1 => FrameKind::Records,
             2 => FrameKind::Open,
+            3 => FrameKind::Cut,
             value => return Err(FormatError::UnknownKind { what: "frame", value }),
         };
         if bytes[1] != 0 {

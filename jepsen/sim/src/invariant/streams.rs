@@ -112,6 +112,7 @@ mod tests {
                 channel: ChannelId(1),
                 streamlet: StreamletId(9),
                 start: at(1),
+                offer: None,
             });
         });
         assert!(Streams::default().check(1, &replica.view(), |_| Ok(())).is_err());
@@ -161,6 +162,7 @@ mod tests {
                     channel: ChannelId(channel),
                     streamlet: StreamletId(9),
                     start: at(0),
+                    offer: None,
                 });
             });
             streams.check(1, &replica.view(), |_| Ok(())).unwrap();

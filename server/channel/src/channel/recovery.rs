@@ -38,8 +38,8 @@ use millrace_raft::group::Meta;
 use millrace_raft::query::{ChannelRecord, ChannelStreamlet, Fencing, Slot};
 use millrace_raft::refused::Refused;
 use millrace_wal::{
-    ChannelHistory, ChunkBuilder, ChunkId, EpochWriter, FencedBy, Footer, FooterEntry, Frame, FrameKind,
-    Judge, JudgeError, SealedEpoch, UnsealedEpoch, Wal, WriteEvent,
+    ChannelHistory, ChunkBuilder, ChunkId, EpochWriter, FencedBy, Footer, FooterEntry, Frame, FrameFlags,
+    FrameKind, Judge, JudgeError, SealedEpoch, UnsealedEpoch, Wal, WriteEvent,
 };
 use prost::Message;
 use tokio::sync::mpsc;
@@ -463,7 +463,10 @@ impl Fold {
         };
         // Frames of another streamlet say nothing about this one. A stream that is being deleted is only closed, and flushes have
         // passed over it: what is left of it may begin anywhere.
-        if header.streamlet != folded.start.id || folded.deleting {
+        // This also leaves out the frames of void offers, whose streamlets were never opened.
+        let counts = header.streamlet == folded.start.id
+            || (planted(Bug::VoidFramesReplayed) && header.flags.contains(FrameFlags::SPECULATIVE));
+        if !counts || folded.deleting || header.kind == FrameKind::Cut {
             return Ok(());
         }
         let tail = folded.start.tail;
@@ -682,7 +685,7 @@ pub fn commands_in(frame: &Frame) -> Result<Vec<(SeqNum, Command)>, prost::Decod
 mod tests {
     use millrace_api::config::{ResolvedStreamConfig, StorageClass};
     use millrace_api::id::{BasinId, FlushSeq, Nonce, StreamletId};
-    use millrace_wal::{ChunkKind, ChunkMeta, FrameFlags, FrameHeader};
+    use millrace_wal::{ChunkKind, ChunkMeta, FrameHeader};
 
     use super::*;
 
