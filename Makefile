@@ -8,7 +8,7 @@ SHELL := /bin/bash
 PROFILE ?= quick
 # Further arguments: make run ARGS="--http-addr 127.0.0.1:9000", make test ARGS="-p millrace-wal"
 ARGS ?=
-# The binary that `make dist` packages, and `make chart` and `make monitoring` run; empty to build it.
+# The binary that `make dist` packages, and `make chart`, `monitoring`, `scale` and `moves` run; empty to build it.
 PROGRAM ?=
 # Kills per store of `make crash`, and of `make bucket`.
 ROUNDS ?= 200
@@ -19,6 +19,8 @@ stores: ROUNDS := 3
 RELEASE ?= $(notdir $(wildcard releases/*))
 upgrade: ROUNDS := 2
 ROLLS ?= 10
+# Where `make scale` draws its run.
+PLOT ?= scale.svg
 # Seeds of `make sim`: the first, and the one behind the last; empty for the runs in jepsen/sim/bank.
 SEEDS ?=
 # Of `make night`.
@@ -31,6 +33,9 @@ CARGO := scripts/env.sh cargo
 NAMED = MILLRACE_COMMIT="$$(git describe --always --dirty --abbrev=7 --exclude='*')"
 # The two programs of the live fault tests.
 BUILD_FAULTS = $(NAMED) $(CARGO) build --locked --profile faults -p millrace-server --bin millrace -p millrace-jepsen --bin millrace-jepsen
+# The same, or only the harness if there is a PROGRAM.
+BUILD_HARNESS = $(if $(PROGRAM),$(CARGO) build --locked --profile faults -p millrace-jepsen --bin millrace-jepsen,$(BUILD_FAULTS))
+HARNESS = source scripts/env.sh; MILLRACE_BIN="$(or $(PROGRAM),$$CARGO_TARGET_DIR/faults/millrace)" "$$CARGO_TARGET_DIR/faults/millrace-jepsen"
 # Put before a command: prints a heading, and the command's wall time when it ends.
 timed = printf '\n== %s\n' '$(1)'; TIMEFORMAT='-- $(1): %0R s'; time
 
@@ -133,6 +138,17 @@ hostile: deps ## Run misbehaving clients beside a well-behaved tenant, under a m
 	$(BUILD_FAULTS)
 	@scripts/env.sh bash -c 'MILLRACE_BIN="$$CARGO_TARGET_DIR/faults/millrace" "$$CARGO_TARGET_DIR/faults/millrace-jepsen" hostile $(ARGS)'
 
+.PHONY: scale
+scale: deps ## Autoscale a live cell from 3 to 8 to 3 nodes under load and kills, and draw PLOT; ARGS=--no-kills (jepsen/README.md)
+	$(BUILD_HARNESS)
+	@$(HARNESS) scale --plot "$(PLOT)" $(ARGS)
+
+.PHONY: moves
+moves: deps ## Measure a writer's pauses over 100 moves of its stream: ARGS="--rate 20" in MiB/s (docs/internals/benchmarks.md)
+	$(BUILD_HARNESS)
+	@$(HARNESS) measure hot-moves $(ARGS)
+
+# Streams move throughout, except beside 030deb2, which cannot move them.
 .PHONY: upgrade
 upgrade: deps ## Test rolling upgrades and rollbacks under load, from each earlier release or from RELEASE (docs/internals/contributing.md)
 	$(BUILD_FAULTS)
@@ -140,8 +156,9 @@ upgrade: deps ## Test rolling upgrades and rollbacks under load, from each earli
 	  export MILLRACE_BIN="$$built/millrace"; \
 	  for release in $(RELEASE); do \
 	    old=$$(scripts/release.sh $$release); \
-	    "$$built/millrace-jepsen" live --also "$$old" --nemesis release --workload followers,sessions --rounds $(ROUNDS) $(ARGS); \
-	    "$$built/millrace-jepsen" measure upgrade --also "$$old" --rolls $(ROLLS); \
+	    case $$release in 030deb2*) moves= ;; *) moves=--moves ;; esac; \
+	    "$$built/millrace-jepsen" live --also "$$old" --nemesis release --workload followers,sessions --rounds $(ROUNDS) $$moves $(ARGS); \
+	    "$$built/millrace-jepsen" measure upgrade --also "$$old" --rolls $(ROLLS) $$moves; \
 	  done
 
 .PHONY: sim

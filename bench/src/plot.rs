@@ -60,28 +60,45 @@ pub fn draw(report: &Report) -> Result<String> {
         for (area, (title, lines, logarithmic)) in
             root.split_evenly((panels.len().max(1), 1)).iter().zip(&panels)
         {
-            panel(area, title, lines, *logarithmic)?;
+            panel(area, title, lines, *logarithmic, &[])?;
         }
         root.present().map_err(failed)?;
     }
     Ok(svg)
 }
 
+/// Named lines over seconds.
+pub struct Panel<'a> {
+    /// Written above it.
+    pub title: &'a str,
+    /// Each with its name.
+    pub lines: Vec<(String, Vec<(f64, f64)>)>,
+}
+
 /// One panel with lines over seconds, each with its name.
 pub fn over_time(title: &str, lines: Vec<(String, Vec<(f64, f64)>)>) -> Result<String> {
-    let lines = lines.into_iter().zip(COLOURS.iter().step_by(3).cycle());
-    let lines: Vec<_> = lines
-        .map(|((name, points), colour)| Line {
-            name,
-            colour: *colour,
-            points,
-        })
-        .collect();
+    stacked(vec![Panel { title, lines }], &[])
+}
+
+/// Panels above one another. Each mark is a labelled vertical line at its second.
+pub fn stacked(panels: Vec<Panel<'_>>, marks: &[(f64, String)]) -> Result<String> {
+    let rows = panels.len().max(1);
     let mut svg = String::new();
     {
-        let root = SVGBackend::with_string(&mut svg, (WIDTH, PANEL_HEIGHT)).into_drawing_area();
+        let size = (WIDTH, PANEL_HEIGHT * rows as u32);
+        let root = SVGBackend::with_string(&mut svg, size).into_drawing_area();
         root.fill(&WHITE).map_err(failed)?;
-        panel(&root, title, &lines, false)?;
+        for (area, Panel { title, lines }) in root.split_evenly((rows, 1)).iter().zip(panels) {
+            let lines = lines.into_iter().zip(COLOURS.iter().step_by(3).cycle());
+            let lines: Vec<_> = lines
+                .map(|((name, points), colour)| Line {
+                    name,
+                    colour: *colour,
+                    points,
+                })
+                .collect();
+            panel(area, title, &lines, false, marks)?;
+        }
         root.present().map_err(failed)?;
     }
     Ok(svg)
@@ -153,10 +170,11 @@ fn panel(
     title: &str,
     lines: &[Line],
     logarithmic: bool,
+    marks: &[(f64, String)],
 ) -> Result<()> {
     let all = || lines.iter().flat_map(|line| &line.points);
     let right = all().map(|point| point.0).fold(0.0, f64::max).max(1e-3);
-    let top = all().map(|point| point.1).fold(0.0, f64::max) * 1.1;
+    let top = all().map(|point| point.1).fold(0.0, f64::max).max(1e-3) * 1.1;
     let bottom = all().map(|point| point.1).fold(top, f64::min) / 1.2;
     let mut builder = ChartBuilder::on(area);
     builder
@@ -168,7 +186,20 @@ fn panel(
     macro_rules! draw_on {
         ($chart:expr) => {{
             let mut chart = $chart;
-            chart.configure_mesh().x_desc("s").draw().map_err(failed)?;
+            chart
+                .configure_mesh()
+                .max_light_lines(1)
+                .x_desc("s")
+                .draw()
+                .map_err(failed)?;
+            for (number, (second, label)) in marks.iter().enumerate() {
+                let rule = PathElement::new([(*second, 0.0), (*second, top)], BLACK.mix(0.5).stroke_width(1));
+                chart.draw_series([rule]).map_err(failed)?;
+                // Neighboring labels stand at different heights.
+                let height = top * (0.06 + 0.06 * (number % 3) as f64);
+                let text = Text::new(label.clone(), (*second, height), ("sans-serif", 13).into_font());
+                chart.draw_series([text]).map_err(failed)?;
+            }
             for line in lines {
                 let colour = line.colour;
                 chart

@@ -16,12 +16,15 @@ use millrace_jepsen::hostile;
 use millrace_jepsen::live::bucket;
 use millrace_jepsen::live::cluster::Plan;
 use millrace_jepsen::live::run::{Run, Until, run_dir};
+use millrace_jepsen::live::scale;
 use millrace_jepsen::live::zones;
 use millrace_jepsen::measure::backup::backups;
 use millrace_jepsen::measure::balance::balance;
 use millrace_jepsen::measure::creations::creations;
 use millrace_jepsen::measure::forwarding::forwarding;
+use millrace_jepsen::measure::hot_moves::{self, hot_moves};
 use millrace_jepsen::measure::moves::moves;
+use millrace_jepsen::measure::replica::replica;
 use millrace_jepsen::measure::restart::restart;
 use millrace_jepsen::measure::resume::{Way, Who, resume};
 use millrace_jepsen::measure::upgrade::upgrades;
@@ -53,6 +56,8 @@ enum Command {
     Live(Live),
     /// Kill and supersede a standalone node that has its metadata in the store, and judge what its clients saw
     Bucket(Bucket),
+    /// Let an autoscaler grow a cell from three nodes to eight and shrink it again, and judge what its clients saw
+    Scale(Scale),
     /// Run misbehaving clients beside a well-behaved tenant, on nodes under a memory cap
     Hostile(Hostile),
     /// Judge the history of one stream
@@ -182,6 +187,45 @@ struct Bucket {
     json: bool,
 }
 
+/// The load of sessions, unary appends and followers rises and falls. Workers are started and stopped as
+/// millrace_workers_wanted says, beside two caches. Two workers, a cache and twice the leader are killed.
+///
+/// The status is 1 if a client sees an error that no kill explains, a record is lost, doubled or reordered, the cell does
+/// not reach eight nodes with appends on every worker, or it does not return to its first numbers of nodes and channels.
+#[derive(Args)]
+struct Scale {
+    /// The program to test [default: the `millrace` beside this one]
+    #[arg(long, value_name = "PATH", env = "MILLRACE_BIN")]
+    millrace: Option<PathBuf>,
+    /// Kill nothing, so that any client error fails the run
+    #[arg(long)]
+    no_kills: bool,
+    /// Draw nodes, channels and load over time
+    #[arg(long, value_name = "FILE.svg")]
+    plot: Option<PathBuf>,
+    /// How slow the store is, as in a store's URL: standard, express, or 45/250,25/150
+    #[arg(long, default_value = "standard", value_name = "SHAPE")]
+    shape: String,
+    /// Use Express streams, on the disks of the voters
+    #[arg(long)]
+    express: bool,
+    /// Longest election; a lease is twice as long
+    #[arg(long, default_value = "1s", value_parser = humantime::parse_duration, value_name = "DURATION")]
+    election_timeout: Duration,
+    /// Decides all choices, though not their timing [default: random, and printed]
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Directory for data, logs and histories, which is kept after a finding [default: a new temporary one]
+    #[arg(long)]
+    dir: Option<PathBuf>,
+    /// Print the report as JSON
+    #[arg(long)]
+    json: bool,
+    /// Further arguments for the voters and workers
+    #[arg(last = true)]
+    further: Vec<String>,
+}
+
 /// Clients stall, flood, idle and never read, in every protocol: without a token, with a read-only token, and with one that
 /// may append to their own basin. They connect only to the nodes that this command starts on loopback. Needs Linux.
 ///
@@ -301,6 +345,18 @@ enum What {
         #[arg(long, default_value_t = 100, value_name = "N")]
         times: usize,
     },
+    /// How long a fast writer waits when its stream moves between busy channels
+    ///
+    /// The default of --shape is `standard` here. The status is 1 if a writer saw an error or a record is wrong.
+    HotMoves(hot_moves::Options),
+    /// What a stream costs every replica of the metadata, in processor time and bytes
+    Replica {
+        #[arg(long, default_value_t = 50_000, value_name = "N")]
+        streams: usize,
+        /// How often each stream is flushed after its first append
+        #[arg(long, default_value_t = 4, value_name = "N")]
+        rounds: usize,
+    },
     /// What clients notice while a cluster changes to another release and back, node by node
     ///
     /// The status is 1 if one of them saw an error, missed a record, or waited for too long.
@@ -314,6 +370,9 @@ enum What {
         /// Longest pause of a client that is no failure. What is promised is less, and a busy machine takes longer
         #[arg(long, default_value = "10s", value_parser = humantime::parse_duration, value_name = "DURATION")]
         pause_max: Duration,
+        /// Have the streams change their channels all the time; the earlier release must support that
+        #[arg(long)]
+        moves: bool,
     },
 }
 
@@ -336,6 +395,7 @@ fn main() -> ExitCode {
     let said = match Cli::parse().command {
         Command::Live(live) => live.run(),
         Command::Bucket(bucket) => bucket.run(),
+        Command::Scale(scale) => scale.run(),
         Command::Hostile(hostile) => hostile.run(),
         Command::Check(check) => check.run(),
         Command::Measure(measure) => measure.run(),
@@ -490,6 +550,48 @@ impl Bucket {
     }
 }
 
+impl Scale {
+    fn run(self) -> anyhow::Result<u8> {
+        let seed = self.seed.unwrap_or_else(drawn);
+        // Below --dir, because it is removed afterwards.
+        let dir = run_dir(self.dir.map(|dir| dir.join(format!("scale-{seed:016x}"))), seed);
+        ensure!(
+            !dir.exists(),
+            "{} is left from an earlier run: remove it",
+            dir.display()
+        );
+        let run = scale::Run {
+            plan: Plan {
+                program: millrace(self.millrace)?,
+                also: None,
+                dir: dir.clone(),
+                nodes: scale::VOTERS,
+                election_timeout: self.election_timeout,
+                store: Some(format!("shape={}", self.shape)),
+                zones: self.express.then_some(zones::Kind::Disks),
+                clocks: false,
+                channels: 1,
+                further: self.further,
+            },
+            kills: !self.no_kills,
+            seed,
+        };
+        eprintln!("seed {seed}, files in {}", dir.display());
+        let report = until_signal(run.run(|change| eprintln!("{change}")))?;
+        let (text, json) = figures(&report)?;
+        println!("{}", if self.json { json } else { text });
+        if let Some(file) = &self.plot {
+            report.plot(file)?;
+            eprintln!("plot in {}", file.display());
+        }
+        if !report.is_good() {
+            return Ok(BROKEN);
+        }
+        std::fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display()))?;
+        Ok(GOOD)
+    }
+}
+
 impl Hostile {
     fn run(self) -> anyhow::Result<u8> {
         let seed = self.seed.unwrap_or_else(drawn);
@@ -578,13 +680,24 @@ impl Measure {
                     good = found.is_good();
                     figures(found)
                 }
+                What::HotMoves(options) => {
+                    let found = hot_moves(plan, options, |line| eprintln!("{line}")).await?;
+                    good = found.is_good();
+                    figures(found)
+                }
+                What::Replica { streams, rounds } => figures(replica(plan, streams, rounds).await?),
                 What::Creations { streams } => figures(creations(plan, streams).await?),
                 What::Restart { streams, store } => {
                     let store = plan.store.clone().or(store);
                     figures(restart(Plan { store, ..plan }, streams).await?)
                 }
-                What::Upgrade { rolls, pause_max, .. } => {
-                    let found = upgrades(plan, rolls, |pass| eprintln!("{pass}")).await?;
+                What::Upgrade {
+                    rolls,
+                    pause_max,
+                    moves,
+                    ..
+                } => {
+                    let found = upgrades(plan, rolls, moves, |pass| eprintln!("{pass}")).await?;
                     good = found.is_good(pause_max);
                     figures(found)
                 }

@@ -45,6 +45,22 @@ pub struct Plan {
     pub further: Vec<String>,
 }
 
+impl Plan {
+    /// Adds each of these flags with its value, unless it is among the further arguments already.
+    pub fn with_defaults(mut self, settings: &[(&str, &str)]) -> Self {
+        for &(flag, value) in settings {
+            if !self
+                .further
+                .iter()
+                .any(|given| given.split('=').next() == Some(flag))
+            {
+                self.further.extend([flag.to_owned(), value.to_owned()]);
+            }
+        }
+        self
+    }
+}
+
 /// The nodes of one run. They die with it.
 #[derive(Debug)]
 pub struct Cluster {
@@ -186,14 +202,10 @@ impl Cluster {
     /// The same with this release.
     pub fn start_as(&mut self, node: usize, release: Release) -> anyhow::Result<()> {
         ensure!(self.nodes[node].process.is_none(), "node {} runs", node + 1);
-        let peers: Vec<String> = (1..)
-            .zip(&self.nodes)
-            .map(|(id, node)| format!("{id}={}", node.cluster))
-            .collect();
         let it = &self.nodes[node];
         let mut command = self.command(release, node, node, it.cluster)?;
         if !self.is_standalone {
-            command.args(["--peers", &peers.join(",")]);
+            command.args(["--peers", &self.peers()]);
         }
         let process = command
             .args(["--http-addr", &it.http.to_string()])
@@ -203,6 +215,52 @@ impl Cluster {
         self.nodes[node].process = Some(process);
         self.nodes[node].paused = false;
         Ok(())
+    }
+
+    fn peers(&self) -> String {
+        let peers = (1..)
+            .zip(&self.nodes)
+            .map(|(id, node)| format!("{id}={}", node.cluster));
+        peers.collect::<Vec<_>>().join(",")
+    }
+
+    /// A process on loopback that joins by itself in this role, in the zone of node `zone`. Its files are named `name`.
+    pub fn joiner(
+        &self,
+        role: &str,
+        name: &str,
+        zone: usize,
+        http: SocketAddr,
+        cluster: SocketAddr,
+    ) -> anyhow::Result<tokio::process::Command> {
+        let output = append_to(&self.plan.dir.join(format!("{name}.log")))?;
+        let timeout = humantime::format_duration(self.plan.election_timeout);
+        let mut command = tokio::process::Command::new(&self.plan.program);
+        command
+            .args(["server", "--role", role, "--cluster-plain"])
+            .args(["--peers", &self.peers()])
+            .args(["--http-addr", &http.to_string()])
+            .args(["--cluster-addr", &cluster.to_string()])
+            .args(["--zone", &format!("zone-{}", zone + 1)])
+            .args(["--election-timeout", &timeout.to_string()])
+            .args(["--store", &self.store.url(zone)])
+            .args(["--log", "info,openraft=warn", "--log-format", "json"])
+            .stdin(Stdio::null())
+            .stdout(output.try_clone()?)
+            .stderr(output)
+            .kill_on_drop(true);
+        if let Some(zones) = self.zones.urls(zone) {
+            command.args(["--express", &zones]);
+        }
+        // A cache refuses the settings that it has no use for.
+        if role != "cache" {
+            command
+                .arg("--data-dir")
+                .arg(self.plan.dir.join(name))
+                .args(["--channels", &self.plan.channels.to_string()])
+                .args(&self.plan.further);
+        }
+        Ok(command)
     }
 
     /// The node of this index, to stand at `place`.
@@ -388,6 +446,14 @@ impl Cluster {
         let processes = self.nodes.iter().filter_map(|node| node.process.as_ref()?.id());
         let ticks = processes.map(cpu_ticks).sum::<anyhow::Result<u64>>()?;
         Ok(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
+    }
+
+    /// The same of one node.
+    pub fn cpu_seconds_of(&self, node: usize) -> anyhow::Result<f64> {
+        let pid = self
+            .pid(node)
+            .with_context(|| format!("node {} does not run", node + 1))?;
+        Ok(cpu_ticks(pid)? as f64 / rustix::param::clock_ticks_per_second() as f64)
     }
 
     /// SIGKILL to all that run.

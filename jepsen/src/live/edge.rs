@@ -70,6 +70,14 @@ pub async fn get(node: SocketAddr, path: &str, within: Duration) -> io::Result<S
     }
 }
 
+/// The value of a metric without labels, in the body of `/metrics`.
+pub fn metric(metrics: &str, name: &str) -> Option<f64> {
+    let mut values = metrics
+        .lines()
+        .filter_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    values.next()?.trim().parse().ok()
+}
+
 /// Milliseconds that the wall clock of whoever answers is ahead of this machine's; negative if it is behind. Answers
 /// tell it in whole seconds, rounded down, and what they take on their way counts as ahead. A clock that was set back is told to stand still until it has caught up.
 pub async fn ahead_ms(node: SocketAddr, within: Duration) -> io::Result<i64> {
@@ -117,6 +125,13 @@ async fn ask(node: SocketAddr, path: &str, within: Duration) -> io::Result<(Stri
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_metric_is_found_by_its_whole_name() {
+        let metrics = "# HELP a_b text\na_b_total 7\na_b 2.5\n";
+        assert_eq!(metric(metrics, "a_b"), Some(2.5));
+        assert_eq!(metric(metrics, "a"), None);
+    }
 
     #[test]
     fn the_date_of_an_answer_is_found_whatever_its_case() {

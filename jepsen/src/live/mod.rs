@@ -14,6 +14,7 @@ pub mod programs;
 pub mod proxy;
 pub mod report;
 pub mod run;
+pub mod scale;
 pub mod store;
 pub mod target;
 pub mod upgrade;

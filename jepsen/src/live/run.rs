@@ -210,6 +210,9 @@ impl Run {
         if let Err(error) = healed {
             findings.push(format!("not whole after the fault was over: {error:#}"));
         }
+        if self.moves && nemesis == Nemesis::Release && fault.state == "installed" && moved == 0 {
+            findings.push("no stream moved during the upgrade".to_owned());
+        }
         let tracks = match tracks.context("clients did not end")? {
             Ok(tracks) => tracks,
             Err(error) => {

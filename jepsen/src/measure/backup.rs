@@ -48,10 +48,11 @@ pub struct Backups {
 
 /// What `millrace backup create --json` prints.
 #[derive(Debug, Serialize, Deserialize)]
-struct Created {
+pub(super) struct Created {
     took_ms: u64,
     copied_objects: u64,
     copied_bytes: u64,
+    pub(super) metadata_bytes: u64,
     metadata_bytes_written: u64,
 }
 
@@ -125,7 +126,7 @@ async fn fill(cluster: &Cluster, mib: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn create(cluster: &Cluster, target: &Path) -> anyhow::Result<Created> {
+pub(super) async fn create(cluster: &Cluster, target: &Path) -> anyhow::Result<Created> {
     let mut command = Command::new(&cluster.plan().program);
     command
         .args(["backup", "create", "--cluster-plain", "--json"])

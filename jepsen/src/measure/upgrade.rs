@@ -4,11 +4,15 @@ use std::fmt;
 use std::time::Duration;
 
 use anyhow::ensure;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
 use serde::Serialize;
 
 use super::steady::{By, Noticed, Pair};
 use super::{Distribution, start};
+use crate::live::admin::Operator;
 use crate::live::cluster::Plan;
+use crate::live::moves::keep_moving;
 use crate::live::programs::Release;
 use crate::live::upgrade::restart_as;
 
@@ -27,13 +31,21 @@ pub struct Pass {
     to: Release,
     /// For each node, what every client noticed.
     nodes: Vec<Vec<Noticed>>,
+    /// Streams that changed their channel meanwhile.
+    moves: u64,
 }
 
-/// Rolls a fresh cluster of the earlier release to the later one and back, so many times. `told` hears of each pass.
+/// Rolls a fresh cluster of the earlier release to the later one and back, so many times. With `moves`, the streams
+/// change their channels all the time. `told` hears of each pass.
 ///
 /// # Errors
 /// The cluster could not be set up.
-pub async fn upgrades(plan: Plan, rolls: usize, mut told: impl FnMut(&Pass)) -> anyhow::Result<Upgrades> {
+pub async fn upgrades(
+    plan: Plan,
+    rolls: usize,
+    moves: bool,
+    mut told: impl FnMut(&Pass),
+) -> anyhow::Result<Upgrades> {
     ensure!(plan.also.is_some(), "there is no earlier release");
     ensure!(plan.nodes > 2, "with fewer than three nodes nothing goes on");
     let mut cluster = start(plan).await?;
@@ -41,24 +53,36 @@ pub async fn upgrades(plan: Plan, rolls: usize, mut told: impl FnMut(&Pass)) -> 
         Pair::begin(&cluster, By::Calls).await?,
         Pair::begin(&cluster, By::Session).await?,
     ];
+    let (operator, mut rng) = (Operator::of(&cluster), SmallRng::seed_from_u64(0));
     let mut passes = Vec::new();
     let mut wrong = Vec::new();
     for (roll, to) in (1..=rolls).flat_map(|roll| [(roll, Release::Later), (roll, Release::Earlier)]) {
-        let mut nodes = Vec::new();
+        let (mut nodes, mut moved) = (Vec::new(), 0);
         for node in 0..cluster.len() {
-            let restarted = restart_as(&mut cluster, node, to).await;
+            let restarted = tokio::select! {
+                restarted = restart_as(&mut cluster, node, to) => restarted,
+                () = keep_moving(&operator, &mut rng, &mut moved), if moves => unreachable!("it does not end"),
+            };
             nodes.push(pairs.iter().flat_map(Pair::notice).collect());
             if let Err(error) = restarted {
                 wrong.push(format!("node {} did not come back: {error:#}", node + 1));
                 break;
             }
         }
-        let pass = Pass { roll, to, nodes };
+        let pass = Pass {
+            roll,
+            to,
+            nodes,
+            moves: moved,
+        };
         told(&pass);
         passes.push(pass);
         if !wrong.is_empty() {
             break;
         }
+    }
+    if moves && passes.iter().all(|pass| pass.moves == 0) {
+        wrong.push("no stream moved".to_owned());
     }
     for pair in pairs {
         wrong.extend(pair.end().await?);
@@ -88,6 +112,9 @@ impl fmt::Display for Pass {
             let pauses = nodes().map(|(node, noticed)| (noticed[at].pause_ms, node));
             let (pause_ms, node) = pauses.max().unwrap_or((0, 0));
             write!(f, "  {client} {pause_ms:>4} ms (node {node})")?;
+        }
+        if self.moves > 0 {
+            write!(f, "  {} moves", self.moves)?;
         }
         for (node, Noticed { client, errors, .. }) in
             nodes().flat_map(|(node, noticed)| noticed.iter().map(move |it| (node, it)))
@@ -136,6 +163,7 @@ mod tests {
             roll: 1,
             to: Release::Later,
             nodes,
+            moves: 0,
         };
         Upgrades {
             passes: vec![pass],

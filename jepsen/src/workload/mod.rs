@@ -14,7 +14,7 @@ pub mod plain;
 pub mod recreate;
 pub mod resting;
 pub mod retention;
-mod samples;
+pub(crate) mod samples;
 pub mod sessions;
 pub mod trims;
 pub mod watched;
