@@ -2,7 +2,8 @@
 //! order of every step can be looked at.
 //!
 //! [`seal`] is the end of an epoch over three zones, [`lease`] who may answer for a channel while its owner changes,
-//! [`moves`] how a stream gets from one channel to another, [`bucket`] a standalone node's metadata log in a bucket.
+//! [`moves`] and [`speculation`] how a stream gets from one channel to another at cluster versions 2 and 3,
+//! [`bucket`] a standalone node's metadata log in a bucket.
 //! [`explore`] visits all states of a model, breadth first, so that a counterexample is as short as can be.
 //!
 //! The explorer is our own. `stateright` (MIT, last released in July 2025) was looked at: what would be used of it is
@@ -17,3 +18,4 @@ pub mod lease;
 pub mod moves;
 mod rules;
 pub mod seal;
+pub mod speculation;

@@ -9,6 +9,7 @@ use millrace_model::explore::{Explored, Model, Outcome, explore};
 use millrace_model::lease::{self, LeaseModel};
 use millrace_model::moves::{self, Bounds, MovesModel, RECORDS_MAX};
 use millrace_model::seal::{self, SealModel};
+use millrace_model::speculation::{self, SpeculationModel};
 
 /// Looks at every state that the protocols can come to.
 ///
@@ -44,7 +45,15 @@ enum Command {
         #[arg(long, value_name = "RULE")]
         drop: Vec<lease::Rule>,
     },
-    /// How a stream gets from one channel to another.
+    /// The speculative move of a stream at cluster version 3.
+    Speculation {
+        /// Leave a rule out; may be given more than once.
+        #[arg(long, value_name = "RULE")]
+        drop: Vec<speculation::Rule>,
+        #[command(flatten)]
+        bounds: SpeculationArgs,
+    },
+    /// The move of a stream at cluster version 2.
     Moves {
         /// Leave a rule out; may be given more than once.
         #[arg(long, value_name = "RULE")]
@@ -82,6 +91,20 @@ struct BoundsArgs {
     /// Nobody deletes the stream.
     #[arg(long)]
     no_deletion: bool,
+}
+
+/// How much happens during a speculative move.
+#[derive(Args)]
+struct SpeculationArgs {
+    /// Records of the stream.
+    #[arg(long, value_name = "N", default_value_t = speculation::Bounds::DEFAULT.records, value_parser = at_most(speculation::RECORDS_MAX))]
+    records: u8,
+    /// Offers that are applied.
+    #[arg(long, value_name = "N", default_value_t = speculation::Bounds::DEFAULT.offers, value_parser = at_most(speculation::OFFERS_MAX))]
+    offers: u8,
+    /// Epochs of each channel that end.
+    #[arg(long, value_name = "N", default_value_t = speculation::Bounds::DEFAULT.ends, value_parser = at_most(6))]
+    ends: u8,
 }
 
 /// How much happens in the bucket.
@@ -126,6 +149,10 @@ fn main() -> ExitCode {
         };
         tell("moves", &model, states_max)
     };
+    let speculation = |drop: &[speculation::Rule], bounds| {
+        let rules = speculation::Rules::without(drop);
+        tell("speculation", &SpeculationModel { rules, bounds }, states_max)
+    };
     let bucket = |drop: &[bucket::Rule], bounds| {
         let rules = bucket::Rules::without(drop);
         tell("bucket", &BucketModel { rules, bounds }, states_max)
@@ -138,6 +165,9 @@ fn main() -> ExitCode {
             }
             if status == 0 {
                 status = moves(&[], true, Bounds::DEFAULT);
+            }
+            if status == 0 {
+                status = speculation(&[], speculation::Bounds::DEFAULT);
             }
             if status == 0 {
                 status = bucket(&[], bucket::Bounds::DEFAULT);
@@ -163,6 +193,14 @@ fn main() -> ExitCode {
             };
             moves(&drop, !safety_only, bounds)
         }
+        Some(Command::Speculation { drop, bounds }) => {
+            let bounds = speculation::Bounds {
+                records: bounds.records,
+                offers: bounds.offers,
+                ends: bounds.ends,
+            };
+            speculation(&drop, bounds)
+        }
         Some(Command::Bucket { drop, bounds }) => {
             let bounds = bucket::Bounds {
                 commands: bounds.commands,
@@ -180,6 +218,15 @@ fn main() -> ExitCode {
             }
             for rule in moves::Rule::ALL {
                 list("moves", rule.name(), rule.says(), rule.promise(), rule.how());
+            }
+            for rule in speculation::Rule::ALL {
+                list(
+                    "speculation",
+                    rule.name(),
+                    rule.says(),
+                    rule.promise(),
+                    rule.how(),
+                );
             }
             for rule in bucket::Rule::ALL {
                 list("bucket", rule.name(), rule.says(), rule.promise(), rule.how());

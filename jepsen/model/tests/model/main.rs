@@ -4,3 +4,4 @@ mod bucket;
 mod lease;
 mod moves;
 mod seal;
+mod speculation;
