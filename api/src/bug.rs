@@ -295,6 +295,12 @@ bugs! {
     RecoveryEpochsUnread => "recovery-epochs-unread",
     /// A forced recovery uses the segment objects that the survivor does not know.
     RecoveryFlushesUnread => "recovery-flushes-unread",
+    /// A forced recovery leaves out the speculative frames of a move that did not complete.
+    RecoveryAdoptsVoid => "recovery-adopts-void",
+    /// A forced recovery keeps the speculative frames of a move that may have completed.
+    RecoveryDropsSpeculative => "recovery-drops-speculative",
+    /// A forced recovery prefers a later owner's records to those of a tentative flush.
+    RecoveryTrustsTentative => "recovery-trusts-tentative",
 }
 
 /// Whether the rule is broken in this process. Never, without the feature `bugs`.

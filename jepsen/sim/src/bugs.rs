@@ -396,6 +396,9 @@ fn place(bug: Bug) -> Setup {
         | Bug::FenceUnwatched
         | Bug::RecoveryEpochsReused
         | Bug::RecoveryEpochsUnread
+        | Bug::RecoveryAdoptsVoid
+        | Bug::RecoveryDropsSpeculative
+        | Bug::RecoveryTrustsTentative
         | Bug::RecoveryFlushesUnread => ("many", Drawn("none")),
         Bug::SealIsStale
         | Bug::SealInOneZone

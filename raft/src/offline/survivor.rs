@@ -3,12 +3,13 @@
 //! Entries that the member has, but does not know to be committed, are applied too: the leader may have answered them
 //! once this member had them. If the group overwrote them instead, their callers were told that the outcome is unknown.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::join_all;
-use millrace_api::id::{BasinId, NodeId};
+use millrace_api::id::{BasinId, NodeId, StreamletId};
 use openraft::EntryPayload;
 
 use super::directory::Founder;
@@ -43,6 +44,8 @@ pub struct Survivor {
     pub committed_channels: Vec<ChannelRecord>,
     /// The basins that were being deleted as of that entry.
     pub committed_deletions: Vec<BasinId>,
+    /// The offered streamlets whose moves were undecided as of that entry.
+    pub committed_offers: BTreeSet<StreamletId>,
     dir: PathBuf,
     // Declared after the draft, whose directory it removes.
     _scratch: Scratch,
@@ -85,6 +88,7 @@ impl Survivor {
         let committed = state.applied()?.last.unwrap_or_default().index;
         let committed_channels = View::new(&*state).channels()?;
         let deleting = View::new(&*state).deleting_basins()?;
+        let committed_offers = standing_offers(View::new(&*state))?;
         let unconfirmed: Vec<Entry> = unconfirmed.into_iter().map(without_rearranging).collect();
         copy.apply_all(&unconfirmed)?;
         let applied = state.applied()?;
@@ -96,6 +100,7 @@ impl Survivor {
             committed,
             committed_channels,
             committed_deletions: deleting.iter().map(|it| it.basin.id).collect(),
+            committed_offers,
             dir: dir.to_owned(),
             _scratch: scratch,
         })
@@ -137,6 +142,20 @@ impl Survivor {
         sync_parent(&aside)?;
         finish_replacement(&self.dir)?;
         Ok(aside)
+    }
+}
+
+fn standing_offers(view: View<'_>) -> Result<BTreeSet<StreamletId>, StoreError> {
+    let (mut offers, mut after) = (BTreeSet::new(), None);
+    loop {
+        let page = view.streams_after(after, 0)?;
+        let Some(last) = page.last() else {
+            return Ok(offers);
+        };
+        after = Some(last.id);
+        for stream in &page {
+            offers.extend(view.standing_offer_of(stream)?.map(|offer| offer.streamlet));
+        }
     }
 }
 

@@ -688,6 +688,8 @@ mod tests {
     use millrace_wal::{ChunkKind, ChunkMeta, FrameHeader};
 
     use super::*;
+    use crate::channel::cut_mark::CutMark;
+    use crate::channel::fixture::{STREAM, batch, meta};
 
     fn record(epoch: u64) -> ChannelRecord {
         ChannelRecord {
@@ -774,6 +776,53 @@ mod tests {
         let mut fold = Fold::new(vec![flushed], Instant::now());
         fold.chunk(id, &Arc::new(footer));
         assert_eq!((fold.commands.len(), fold.bytes), (1, 0));
+    }
+
+    /// The stream was offered to this channel twice. The first offer was void, and an own flush has taken record 2.
+    #[test]
+    fn only_the_opened_streamlet_is_replayed_from_where_segments_end() {
+        let (void, opened) = (StreamletId(8), StreamletId(9));
+        let open = ChannelStreamlet {
+            stream: STREAM,
+            basin: BasinId(1),
+            streamlet: opened,
+            flushed: StreamPosition::new(3, 1002),
+            fencing: Fencing::default(),
+            trim: 0,
+            forgotten: 0,
+            frames: Vec::new(),
+            config: ResolvedStreamConfig::default(),
+            cipher: None,
+            deleting: false,
+            importing: false,
+        };
+        let mark = CutMark {
+            streamlet: StreamletId(7),
+            epoch: Epoch(1),
+        };
+        let mut headers = Vec::new();
+        for (streamlet, end) in [(void, 6), (opened, 4)] {
+            headers.push(mark.frame(STREAM, streamlet, StreamPosition::new(2, 1001)).header);
+            headers.extend((2..end).map(|seq_num| FrameHeader {
+                streamlet,
+                flags: FrameFlags::SPECULATIVE,
+                ..batch(seq_num, 1).header
+            }));
+        }
+        let entries = headers
+            .into_iter()
+            .map(|header| FooterEntry { offset: 0, header });
+        let footer = Arc::new(Footer {
+            meta: meta(1, 0, ChunkKind::Chunk),
+            len: 0,
+            entries: entries.collect(),
+        });
+        let mut fold = Fold::new(vec![open], Instant::now());
+        fold.chunk(footer.meta.id, &footer);
+        assert!(fold.broken.is_none(), "{:?}", fold.broken);
+        assert_eq!(fold.streams[&STREAM].start.tail.seq_num, 4);
+        assert_eq!(fold.bytes, batch(3, 1).header.frame_len());
+        assert!(fold.writer_tables().is_empty(), "a mark is no table");
     }
 
     #[test]

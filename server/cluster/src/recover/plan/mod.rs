@@ -1,5 +1,6 @@
 //! Decides what becomes of every stream, and what is lost. Changes nothing.
 
+mod speculation;
 mod stream;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -86,7 +87,7 @@ impl Plan {
             let Some(last) = page.last() else { break };
             after = Some(last.id);
             for record in &page {
-                let found = survey.streams.remove(&record.id).unwrap_or_default();
+                let mut found = survey.streams.remove(&record.id).unwrap_or_default();
                 let is_unconfirmed = match record.deletion {
                     Some(deletion) => deletion.log_index > survivor.committed,
                     None => deleting.iter().any(|it| it.basin.id == record.basin),
@@ -100,6 +101,7 @@ impl Plan {
                 if record.deletion.is_some() {
                     continue;
                 }
+                speculation::settle(survivor, record, &mut found);
                 let chain = stream::Chain::read(&state, stores.segments(), &survey.objects, record).await?;
                 let class = record.open.and_then(|open| plan.channels.get(&open.channel));
                 let is_express = class.is_some_and(|end| end.class == StorageClass::Express);

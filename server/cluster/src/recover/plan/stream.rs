@@ -141,15 +141,14 @@ impl Plan {
             .chain(&late)
             .filter(|batch| !batch.is_in_doubt);
         let ends = counted.map(|batch| batch.header.end_seq());
-        let reached = ends
-            .chain(found.runs.iter().map(|run| run.segment.place.end_seq))
-            .max();
+        let runs = found.runs.iter().filter(|run| !run.is_in_doubt);
+        let reached = ends.chain(runs.map(|run| run.segment.place.end_seq)).max();
         let reached = reached.filter(|reached| *reached > tail);
         if reached.is_some() {
             self.keep_from(&found, tail);
             let late = Found {
                 batches: late,
-                runs: Vec::new(),
+                ..Found::default()
             };
             self.keep_from(&late, tail);
         }

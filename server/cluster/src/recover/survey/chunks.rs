@@ -6,12 +6,14 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use millrace_api::bug::{Bug, planted};
 use millrace_api::config::StorageClass;
-use millrace_api::id::{ChannelId, ChunkSeq, Epoch};
+use millrace_api::id::{ChannelId, ChunkSeq, Epoch, StreamletId};
+use millrace_api::position::SeqNum;
 use millrace_raft::offline::Survivor;
 use millrace_wal::format::decode_chunk;
 use millrace_wal::{ChunkId, ChunkKind, DecodedChunk, Frame, FrameHeader, FrameKind, StoreError};
 
 use super::{Commands, Survey, commands};
+use crate::channel::cut_mark::CutMark;
 use crate::recover::stores::{Content, Copies, read};
 use crate::recover::{Loss, RecoverError, fence};
 use crate::zones::EXPRESS_QUORUM;
@@ -24,10 +26,19 @@ pub struct Batch {
     pub header: FrameHeader,
     pub commands: Commands,
     pub source: Source,
-    /// It lies behind a write that never finished, so it was not acknowledged.
+    /// Its chunk repeats one of an earlier epoch.
+    pub is_adopted: bool,
+    /// It lies behind a write that never finished, or its move may not have completed. Leaving it out is no loss.
     pub is_in_doubt: bool,
     /// Its epoch may have ended before it, or its move may have been overwritten.
     pub may_be_late: bool,
+}
+
+/// Where the speculative frames of an offered streamlet continue a stream.
+pub struct Cut {
+    pub offer: StreamletId,
+    pub tail: SeqNum,
+    pub mark: CutMark,
 }
 
 pub enum Source {
@@ -152,6 +163,7 @@ impl Survey {
                     was_active |= chunk.meta().kind == ChunkKind::Chunk;
                     stores_max = stores_max.max(stores);
                     chunks.push((id.slot.0, batches(class, &chunk)?));
+                    self.note_cuts(&chunk)?;
                 }
                 // What a former owner wrote behind it was never acknowledged, and its numbers may have been reused.
                 Slot::Seal if extent.end.is_none() => {
@@ -208,6 +220,22 @@ impl Survey {
         }
         Ok(missing)
     }
+
+    fn note_cuts(&mut self, chunk: &DecodedChunk) -> Result<(), RecoverError> {
+        for frame in chunk.frames.iter().filter(|it| it.header.kind == FrameKind::Cut) {
+            let header = &frame.header;
+            let mark = CutMark::of(frame).map_err(|error| {
+                let key = chunk.meta().id.key();
+                RecoverError::Unusable(format!("chunk {key} has an invalid mark of a move: {error}"))
+            })?;
+            self.streams.entry(header.stream).or_default().cuts.push(Cut {
+                offer: header.streamlet,
+                tail: header.first_seq,
+                mark,
+            });
+        }
+        Ok(())
+    }
 }
 
 fn batches(class: StorageClass, chunk: &DecodedChunk) -> Result<Vec<Batch>, RecoverError> {
@@ -218,6 +246,7 @@ fn batches(class: StorageClass, chunk: &DecodedChunk) -> Result<Vec<Batch>, Reco
                 header: frame.header.clone(),
                 commands: commands(frame)?,
                 source: Source::Chunk(class, chunk.meta().id, index),
+                is_adopted: chunk.meta().kind != ChunkKind::Chunk,
                 is_in_doubt: false,
                 may_be_late: false,
             });

@@ -16,7 +16,8 @@ use millrace_wal::Frame;
 use tokio::time::Instant;
 
 use self::chunks::Missing;
-pub use self::chunks::{Batch, Source, decode, extents};
+pub use self::chunks::{Batch, Cut, Source, decode, extents};
+use self::objects::is_later;
 pub use self::objects::{FoundRun, ObjectCache};
 use super::rewrite::EPOCHS_SKIPPED;
 use super::stores::Reachable;
@@ -47,6 +48,7 @@ pub struct Found {
     /// Those of one streamlet are in the order in which they were written.
     pub batches: Vec<Batch>,
     pub runs: Vec<FoundRun>,
+    pub cuts: Vec<Cut>,
 }
 
 impl Survey {
@@ -99,10 +101,10 @@ impl Survey {
         gaps: &[(ChannelId, Epoch, Missing)],
     ) -> Result<(), RecoverError> {
         let committed = survivor.committed_channels.iter();
-        let committed: BTreeMap<_, _> = committed.map(|it| (it.channel, it.flush_seq)).collect();
+        let committed: BTreeMap<_, _> = committed.map(|it| (it.channel, it)).collect();
         let mut later: BTreeMap<ChannelId, Vec<SegmentObjectId>> = BTreeMap::new();
         for id in self.objects.iter().filter(|id| id.origin == SegmentOrigin::Flush) {
-            if committed.get(&id.channel).is_none_or(|seq| id.seq > *seq) {
+            if is_later(id, committed.get(&id.channel).copied()) {
                 later.entry(id.channel).or_default().push(*id);
             }
         }
@@ -170,6 +172,7 @@ impl Survey {
                         header: frame.header.clone(),
                         commands: commands(&frame)?,
                         source: Source::Metadata(Box::new(frame)),
+                        is_adopted: false,
                         is_in_doubt: false,
                         may_be_late: open.streamlet.0 > survivor.committed,
                     };

@@ -1,6 +1,7 @@
 //! Reads the segment objects of flushes and compactions that the survivor does not know.
 //!
-//! Committed or not, such an object holds only records that were durable, under their final numbers.
+//! Committed or not, such an object holds only records that were durable, under their final numbers. The exception is a
+//! tentative object, which a move writes at the same time as the chunks of its records.
 
 use std::collections::BTreeMap;
 
@@ -32,6 +33,8 @@ pub struct FoundRun {
     pub explains_gap: bool,
     /// How far its object's epoch is beyond the last committed one of that channel.
     pub epochs_ahead: u64,
+    /// Its object is tentative and not known to have been committed.
+    pub is_in_doubt: bool,
 }
 
 impl Survey {
@@ -50,7 +53,10 @@ impl Survey {
             .collect();
         let mut unknown = Vec::new();
         for id in &self.objects {
-            if is_later(id, committed.get(&id.channel).copied()) && state.segment_object(*id)?.is_none() {
+            if is_later(id, committed.get(&id.channel).copied())
+                && !self.was_abandoned(*id)
+                && state.segment_object(*id)?.is_none()
+            {
                 unknown.push(*id);
             }
         }
@@ -75,7 +81,8 @@ impl Survey {
                     Content::Absent => continue,
                 },
             };
-            let explains_gap = self.explains_gap(id, stores);
+            let is_in_doubt = is_tentative(id) && !self.was_committed(id);
+            let explains_gap = !is_in_doubt && self.explains_gap(id, stores);
             let known = committed.get(&id.channel).map_or(0, |channel| channel.epoch.0);
             let epochs_ahead = id.epoch.0.saturating_sub(known);
             for run in runs.iter().cloned() {
@@ -83,6 +90,7 @@ impl Survey {
                 found.runs.push(FoundRun {
                     explains_gap,
                     epochs_ahead,
+                    is_in_doubt,
                     ..run
                 });
             }
@@ -94,22 +102,39 @@ impl Survey {
     /// An interrupted flush may have uploaded only its later objects. The records before them are then in chunks, which
     /// may be in no readable store.
     fn explains_gap(&self, id: SegmentObjectId, stores: &Reachable) -> bool {
+        let has_chunks = stores.of_class(self.channels[&id.channel].class).is_complete;
+        stores.segments().is_complete
+            && (id.origin == SegmentOrigin::Merge || self.was_committed(id) || has_chunks)
+    }
+
+    /// Whether its epoch went on to a later number.
+    fn was_committed(&self, id: SegmentObjectId) -> bool {
         let next = SegmentObjectId {
             seq: FlushSeq(id.seq.0.saturating_add(1)),
             part: 0,
             ..id
         };
         let later = self.objects.range(next..).next();
-        let was_committed =
-            later.is_some_and(|it| (it.channel, it.epoch, it.origin) == (id.channel, id.epoch, id.origin));
-        let has_chunks = stores.of_class(self.channels[&id.channel].class).is_complete;
-        stores.segments().is_complete && (id.origin == SegmentOrigin::Merge || was_committed || has_chunks)
+        later.is_some_and(|it| (it.channel, it.epoch, it.origin) == (id.channel, id.epoch, id.origin))
+    }
+
+    /// Whether it is tentative, and a later epoch has drawn its number again.
+    fn was_abandoned(&self, id: SegmentObjectId) -> bool {
+        let later = self.objects.range(id..).take_while(|it| it.channel == id.channel);
+        let mut flushes = later.filter(|it| it.origin == SegmentOrigin::Flush && it.epoch > id.epoch);
+        is_tentative(id) && flushes.any(|it| it.seq <= id.seq)
     }
 }
 
+fn is_tentative(id: SegmentObjectId) -> bool {
+    id.is_tentative() && !planted(Bug::RecoveryTrustsTentative)
+}
+
 /// Whether it holds records and has a number that the committed metadata has not reached.
-fn is_later(id: &SegmentObjectId, channel: Option<&ChannelRecord>) -> bool {
+pub(super) fn is_later(id: &SegmentObjectId, channel: Option<&ChannelRecord>) -> bool {
     match id.origin {
+        // Its epoch has ended, so it is named by the metadata or will never be.
+        _ if is_tentative(*id) && channel.is_some_and(|channel| id.epoch < channel.epoch) => false,
         SegmentOrigin::Flush => channel.is_none_or(|channel| id.seq > channel.flush_seq),
         SegmentOrigin::Merge => channel.is_none_or(|channel| id.seq > channel.merge_seq),
         SegmentOrigin::Index => false,
@@ -140,6 +165,7 @@ fn runs(id: SegmentObjectId, bytes: &Bytes) -> Option<Vec<FoundRun>> {
             commands,
             explains_gap: false,
             epochs_ahead: 0,
+            is_in_doubt: false,
         });
     }
     Some(runs)

@@ -1,5 +1,7 @@
 //! A survivor with one channel and one stream, and stores that hold more than it knows.
 
+mod speculation;
+
 use std::net::SocketAddr;
 
 use bytes::BytesMut;
