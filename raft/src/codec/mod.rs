@@ -4,7 +4,7 @@
 //! openraft is pinned to one exact alpha version, and none of its types is stored, sent, or seen outside this crate.
 //! Enumerations are matched without a catch-all, so that a change in the library fails to compile here instead of
 //! changing what is on disk. To upgrade it, read its changes, raise the version, adapt this module and
-//! [`crate::network`], and run `raft/src/tests/crash.rs` and `raft/tests/raft/cluster.rs`. The 0.9 line has no pre-vote and
+//! [`crate::network`], and run `raft/src/tests/crash.rs` and `raft/tests/raft/cluster`. The 0.9 line has no pre-vote and
 //! another storage interface.
 
 pub mod command;

@@ -14,10 +14,11 @@ use tokio::sync::watch;
 
 use super::age;
 use super::options::{self, MetaOptions};
+use super::purge::{Laggards, Purger};
 use super::runtime::GroupRuntime;
 use crate::error::{MetaError, StoreError};
 use crate::identity::Identity;
-use crate::network::{Book, Followed, Network};
+use crate::network::{Book, Followed, Network, Transfers};
 use crate::store::blocking::Blocking;
 use crate::store::dir::{MetaDir, Owner};
 use crate::store::incarnations::Incarnations;
@@ -43,6 +44,7 @@ pub struct Started {
     pub incarnations: Arc<Incarnations>,
     pub book: Book,
     pub followed: Followed,
+    pub laggards: Laggards,
 }
 
 impl Core {
@@ -54,18 +56,23 @@ impl Core {
         let started = runtime.handle().spawn(start(options)).await;
         let started = started.map_err(|error| MetaError::Closed(error.to_string().into()));
         match started.and_then(|started| started) {
-            Ok(parts) => Ok(Started {
-                core: Self {
-                    raft: parts.raft,
-                    runtime,
-                    log: parts.log,
-                },
-                machine: parts.machine,
-                identity: parts.identity,
-                incarnations: parts.incarnations,
-                book: parts.book,
-                followed: parts.followed,
-            }),
+            Ok(parts) => {
+                let laggards = parts.purger.laggards();
+                runtime.spawn(parts.purger.run());
+                Ok(Started {
+                    core: Self {
+                        raft: parts.raft,
+                        runtime,
+                        log: parts.log,
+                    },
+                    machine: parts.machine,
+                    identity: parts.identity,
+                    incarnations: parts.incarnations,
+                    book: parts.book,
+                    followed: parts.followed,
+                    laggards,
+                })
+            }
             Err(error) => {
                 runtime.end().await;
                 Err(error)
@@ -147,6 +154,7 @@ struct Parts {
     incarnations: Arc<Incarnations>,
     book: Book,
     followed: Followed,
+    purger: Purger,
     log: Held,
 }
 
@@ -199,15 +207,18 @@ async fn start(options: MetaOptions) -> Result<Parts, MetaError> {
         .collect();
     age::check(own, members.into_iter(), options.transport.clone(), &machine).await?;
     let (book, followed) = (Book::default(), Followed::start());
+    let transfers = Transfers::default();
     let network = Network {
         transport: options.transport.clone(),
         blocking,
         book: book.clone(),
         followed: followed.clone(),
+        transfers: transfers.clone(),
     };
     let node = options.node.0;
-    let raft = Raft::new(node, config, network, log, StateMachine(machine.clone())).await;
+    let raft = Raft::new(node, config, network, log.clone(), StateMachine(machine.clone())).await;
     let raft = raft.map_err(|fatal| failed("start", fatal))?;
+    let purger = Purger::new(raft.clone(), log, machine.clone(), transfers, &options);
     Ok(Parts {
         raft,
         machine,
@@ -215,6 +226,7 @@ async fn start(options: MetaOptions) -> Result<Parts, MetaError> {
         incarnations,
         book,
         followed,
+        purger,
         log: held,
     })
 }

@@ -14,7 +14,7 @@
 //!   refused. Voters come and go one at a time (`membership`). A directory that is an old copy is found at the start
 //!   (`age`).
 //! - **Beginning.** The members of a peer list found their group once, in whatever order they start (`formation`).
-//!   Later members are added.
+//!   Later members are added, and the leader keeps the log that they need to catch up (`purge`).
 //! - **Versions.** What a member of an earlier release may not know does not get into the log before the version of the
 //!   cluster allows for it (`upgrade`). Both the member that is asked and the leader see to that.
 //! - **Standalone.** A node without a persistent disk has the same handle but no consensus (`standalone`).
@@ -29,6 +29,7 @@ mod linearizer;
 mod membership;
 mod metrics;
 mod options;
+mod purge;
 mod router;
 mod runtime;
 mod sequencer;
@@ -68,6 +69,7 @@ use crate::version::{Knowledge, Release};
 pub use self::membership::PROMOTE_LAG_MAX;
 pub use self::metrics::{GroupMetrics, Role};
 pub use self::options::{Fresh, MetaOptions, Timing};
+pub use self::purge::Behind;
 pub use self::router::Leadership;
 pub use self::runtime::GroupRuntime;
 pub use self::slot::MemberSlot;
@@ -111,6 +113,7 @@ struct Consensus {
     peers: Vec<PeerAddress>,
     router: Router,
     followed: Followed,
+    laggards: purge::Laggards,
     readers: mpsc::Sender<Reader>,
     /// Reads that only the leader answers. Leases depend on them, so they do not queue behind those of clients.
     confirmers: mpsc::Sender<Reader>,
@@ -182,6 +185,7 @@ impl Meta {
             peers,
             router,
             followed: started.followed,
+            laggards: started.laggards,
             readers,
             confirmers,
         };

@@ -46,6 +46,10 @@ pub struct MetaOptions {
     pub queue: usize,
     /// Number of log entries between two snapshots.
     pub snapshot_entries: u64,
+    /// The most log that a leader keeps for a member that is catching up.
+    pub held_log_bytes: u64,
+    /// An applied entry leaves the disk within three of these, however few follow it.
+    pub erase_interval: Duration,
     /// What this member runs, as it tells others. With an earlier version than this program knows, it does as an earlier
     /// release would.
     pub release: Release,
@@ -69,6 +73,8 @@ impl MetaOptions {
             timing: Timing::default(),
             queue: QUEUE,
             snapshot_entries: 20_000,
+            held_log_bytes: 8 << 30,
+            erase_interval: Duration::from_secs(3600),
             release: Release::default(),
             knowledge: None,
         }
@@ -126,8 +132,8 @@ pub(super) fn config(options: &MetaOptions) -> Result<Config, MetaError> {
         enable_leader_restore: Some(false),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(kept),
         replication_lag_threshold: kept.saturating_mul(2),
-        max_in_snapshot_log_to_keep: kept,
-        purge_batch_size: 256,
+        // The library purges nothing by itself: see `purge`.
+        max_in_snapshot_log_to_keep: u64::MAX,
         max_payload_entries: 300,
         install_snapshot_timeout: 60_000,
         ..Config::default()

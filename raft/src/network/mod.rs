@@ -8,6 +8,7 @@
 mod followed;
 mod inbound;
 mod outbound;
+mod transfers;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,6 +28,7 @@ pub(crate) use self::followed::Followed;
 pub use self::inbound::IncomingSnapshot;
 pub(crate) use self::inbound::{receive_snapshot, serve_raft};
 pub(crate) use self::outbound::Network;
+pub(crate) use self::transfers::{Stage, Transfers};
 
 /// The address of a member, as the membership has it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -14,7 +14,7 @@ use openraft::raft::{
 };
 use openraft::{AnyError, OptionalSend};
 
-use super::{Call, Followed, Peer, Pieces, Transport, TransportError};
+use super::{Call, Followed, Peer, Pieces, Transfers, Transport, TransportError};
 use crate::codec::{DecodeError, rpc};
 use crate::network::Book;
 use crate::record::MemberNode;
@@ -36,6 +36,7 @@ pub struct Network {
     /// The current addresses. Links that were made earlier follow them, too.
     pub book: Book,
     pub followed: Followed,
+    pub transfers: Transfers,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -48,6 +49,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             transport: self.transport.clone(),
             blocking: self.blocking,
             followed: self.followed.clone(),
+            transfers: self.transfers.clone(),
         }
     }
 }
@@ -60,6 +62,7 @@ pub struct Link {
     transport: Arc<dyn Transport>,
     blocking: Blocking,
     followed: Followed,
+    transfers: Transfers,
 }
 
 impl Link {
@@ -186,11 +189,14 @@ impl RaftNetworkV2<TypeConfig> for Link {
         self.followed.follow(vote.leader_id);
         let pieces = pieces(&offered.snapshot, self.blocking);
         let to = self.peer();
+        let transfer = self.transfers.begin(to.node.0, offered.snapshot.index());
         let sending = self.transport.send_snapshot(&to, opening, pieces);
         let answer = tokio::select! {
-            answer = sending => answer.map_err(not_sent)?,
+            answer = sending => answer,
             closed = cancel => return Err(StreamingError::Closed(closed)),
         };
+        transfer.end(answer.as_ref().err().map(ToString::to_string));
+        let answer = answer.map_err(not_sent)?;
         self.followed.follow(vote.leader_id);
         Ok(rpc::decode_installed(&answer).map_err(not_understood)?)
     }

@@ -10,6 +10,7 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
 use openraft::OptionalSend;
@@ -44,6 +45,8 @@ struct Inner {
     flusher: Flusher,
     db: Arc<LogDb>,
     blocking: Blocking,
+    /// Bytes of the entries that were appended since the log was opened.
+    appended: AtomicU64,
 }
 
 /// Tells whether a store is still open, without keeping it open.
@@ -65,6 +68,7 @@ impl LogStore {
                 flusher,
                 db,
                 blocking,
+                appended: AtomicU64::new(0),
             }),
         })
     }
@@ -144,7 +148,23 @@ impl LogStore {
         for entry in entries {
             batch.put_cf(log, entry.log_id.index.to_be_bytes(), encode_entry(&entry));
         }
+        self.inner
+            .appended
+            .fetch_add(batch.size_in_bytes() as u64, Relaxed);
         self.inner.db.write(batch)
+    }
+
+    /// Bytes of the entries that were appended since the log was opened.
+    pub(crate) fn appended_bytes(&self) -> u64 {
+        self.inner.appended.load(Relaxed)
+    }
+
+    /// Drops the bytes of purged entries from all files. See [`rocks::rewrite`].
+    pub(crate) fn erase_through(&self, purged: u64, free_bytes: u64) -> Result<bool, StoreError> {
+        let end = purged.to_be_bytes();
+        // A write-ahead log is deleted only when both families are flushed.
+        Ok(rocks::rewrite(self.db(), LOG, Some(&end), free_bytes)?
+            && rocks::rewrite(self.db(), SYSTEM, None, free_bytes)?)
     }
 
     /// All entries after this index.

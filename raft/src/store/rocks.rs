@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode,
-    Env, LogLevel, Options, ReadOptions,
+    BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor,
+    CompactOptions, DB, DBCompressionType, DBRecoveryMode, Env, LogLevel, Options, ReadOptions,
 };
 
 use crate::error::StoreError;
@@ -12,6 +12,8 @@ use crate::store::footprint::{Footprint, release_preallocated};
 
 /// Memory for blocks of table files, per database.
 const CACHE_BYTES: usize = 32 << 20;
+/// Free space that a rewrite of files leaves alone: a write that fails for lack of space ends the member.
+const REWRITE_RESERVE: u64 = 128 << 20;
 
 fn options(recovery: DBRecoveryMode, footprint: Footprint) -> Options {
     let mut options = Options::default();
@@ -104,4 +106,26 @@ pub fn ordered(end: Option<&[u8]>) -> ReadOptions {
         options.set_iterate_upper_bound(end);
     }
     options
+}
+
+/// The free space on the volume of a directory; unbounded if it is not known.
+pub fn free_bytes(dir: &Path) -> u64 {
+    let volume = rustix::fs::statvfs(dir).ok().filter(|volume| volume.f_blocks > 0);
+    volume.map_or(u64::MAX, |volume| volume.f_bavail.saturating_mul(volume.f_frsize))
+}
+
+/// Rewrites the files of a family up to the key `end`, so that they hold nothing that was deleted. `false` if `free_bytes`
+/// may be too little for that. Blocks.
+pub fn rewrite(db: &DB, name: &'static str, end: Option<&[u8]>, free_bytes: u64) -> Result<bool, StoreError> {
+    let failed = |error: rocksdb::Error| StoreError::io("compact database", error);
+    let family = family(db, name)?;
+    let bytes = db.property_int_value_cf(family, "rocksdb.total-sst-files-size");
+    if free_bytes < bytes.map_err(failed)?.unwrap_or(0) + REWRITE_RESERVE {
+        return Ok(false);
+    }
+    db.flush_cf(family).map_err(failed)?;
+    let mut options = CompactOptions::default();
+    options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
+    db.compact_range_cf_opt(family, None::<&[u8]>, end, &options);
+    Ok(true)
 }

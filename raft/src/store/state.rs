@@ -105,6 +105,11 @@ impl StateDb {
             .map_err(|error| StoreError::io("checkpoint state", error))
     }
 
+    /// Drops from the table files the records that came with moves and are deleted by now. See [`rocks::rewrite`].
+    pub fn erase_moves(&self, free_bytes: u64) -> Result<bool, StoreError> {
+        rocks::rewrite(self.db(), Family::ChannelStreamlets.name(), None, free_bytes)
+    }
+
     pub fn applied(&self) -> Result<Applied, StoreError> {
         Ok(self.row::<AppliedTable>(&())?.unwrap_or_default())
     }

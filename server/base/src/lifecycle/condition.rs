@@ -100,6 +100,14 @@ pub static MEMBER_SILENT: Rule = rule(
     Unready::Never,
     Status::Known,
 );
+/// A member responds to the leader and does not catch up with its log.
+pub static MEMBER_BEHIND: Rule = rule(
+    "member_behind",
+    Level::WARN,
+    5 * MINUTE,
+    Unready::Never,
+    Status::Remark,
+);
 /// A channel has no owner, or none that has recovered it.
 pub static CHANNEL_UNSERVED: Rule = rule(
     "channel_unserved",
@@ -165,7 +173,7 @@ pub static CERTIFICATE_ENDS_SOON: Rule = rule(
 );
 
 /// Every rule.
-pub static RULES: [&Rule; 23] = [
+pub static RULES: [&Rule; 24] = [
     &STARTING,
     &STOPPING,
     &LEFT_BEHIND,
@@ -177,6 +185,7 @@ pub static RULES: [&Rule; 23] = [
     &ZONE_REFUSES,
     &ZONE_LACKS,
     &MEMBER_SILENT,
+    &MEMBER_BEHIND,
     &CHANNEL_UNSERVED,
     &UNFLUSHED,
     &DISK_LOW,

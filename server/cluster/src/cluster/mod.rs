@@ -196,9 +196,17 @@ impl Cluster {
 async fn wait_for_group(meta: &Meta) -> Result<(), MetaError> {
     let begun = Instant::now();
     let (mut told, mut warned) = (false, false);
+    let mut applied = meta.applied_index();
     while let Err(error) = meta.linearize().await {
         if !error.retryable() {
             return Err(error);
+        }
+        let before = std::mem::replace(&mut applied, meta.applied_index());
+        // A new member hears from the leader long before it has a snapshot, and with it the list of members.
+        if applied > before || (meta.members().is_empty() && meta.metrics().leader.is_some()) {
+            tracing::info!(applied, "catching up with the metadata group");
+            sleep(PAUSE).await;
+            continue;
         }
         if !told {
             tracing::info!(%error, "waiting for the metadata group");

@@ -1,13 +1,14 @@
 //! The node's place in its cluster, and what the leader sees of the others.
 
 use millrace_raft::error::StoreError;
+use millrace_raft::group::Behind;
 use millrace_raft::query::{ChannelRecord, NodeRecord};
 
 use super::Watch;
 use super::tracker::Sighting;
 use crate::cluster::leader::Control;
 use crate::lifecycle::condition::{
-    CHANNEL_UNSERVED, MEMBER_SILENT, NO_LEASE, REMOVED, SECURITY_DIFFERS, STUCK,
+    CHANNEL_UNSERVED, MEMBER_BEHIND, MEMBER_SILENT, NO_LEASE, REMOVED, SECURITY_DIFFERS, STUCK,
 };
 
 /// Channels that are named. Of more, there is only the number.
@@ -71,9 +72,12 @@ impl Watch {
             record.expired || observed.get(&record.node).is_some_and(|observed| observed.silent)
         };
         let members = self.of.meta.members();
+        let behind = self.of.meta.behind();
         let silent = members.iter().filter_map(|member| {
             let node = member.node;
             let why = match nodes.iter().find(|record| record.node == node) {
+                // It registers when it has caught up.
+                None if behind.iter().any(|it| it.node == node) => return None,
                 None => format!(
                     "node {node} was added to the cluster but has never registered; start it or remove it"
                 ),
@@ -86,8 +90,30 @@ impl Watch {
             };
             Some(Sighting::new(&MEMBER_SILENT, why).of(node.0))
         });
-        Ok(silent.chain(unserved(&channels)).collect())
+        Ok(silent
+            .chain(behind.iter().map(lagging))
+            .chain(unserved(&channels))
+            .collect())
     }
+}
+
+fn lagging(behind: &Behind) -> Sighting {
+    let Behind { node, lag, .. } = behind;
+    let cause = match &behind.failure {
+        Some(failure) => format!(
+            "sending it a snapshot failed ({}); check its log and free disk space",
+            failure.escape_debug()
+        ),
+        None if behind.is_outrun => {
+            "the log outgrew the space that the leader keeps for it; free disk space on \
+                                     the leader, speed up the member's network or disk, or reduce the load"
+                .to_owned()
+        }
+        None if behind.gets_snapshot => "it is still receiving a snapshot".to_owned(),
+        None => "check its log, network and disk".to_owned(),
+    };
+    let why = format!("node {node} is {lag} Raft log entries behind: {cause}");
+    Sighting::new(&MEMBER_BEHIND, why).of(node.0)
 }
 
 fn unserved(channels: &[ChannelRecord]) -> Option<Sighting> {

@@ -1,5 +1,7 @@
 //! Several members in one process, over a transport that hands bytes from one to another.
 
+mod joining;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -26,6 +28,8 @@ struct Members {
     /// Gets no entries of the log, but everything else.
     behind: Option<u64>,
     snapshots: u64,
+    /// Snapshots wait on their way while somebody holds it.
+    snapshot_gate: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl std::fmt::Debug for Members {
@@ -80,6 +84,8 @@ impl Transport for Wire {
         mut pieces: Pieces,
     ) -> Result<Vec<u8>, TransportError> {
         let to = self.to(peer)?;
+        let gate = self.0.lock().snapshot_gate.clone();
+        drop(gate.lock().await);
         let mut incoming = to.receive_snapshot(&opening).await.map_err(failed)?;
         while let Some(piece) = pieces.next().await {
             let piece = piece.map_err(|error| TransportError::Failed(error.to_string()))?;
