@@ -135,9 +135,9 @@ pub fn register_node(txn: &mut Txn<'_>, c: &RegisterNode) -> Outcome<Response> {
     } else {
         Vec::new()
     };
-    let registered_at_ms = match (&before, replaced) {
-        (Some(before), None) => before.registered_at_ms,
-        _ => c.now_ms,
+    let (registered_at_ms, duties) = match (&before, replaced) {
+        (Some(before), None) => (before.registered_at_ms, before.duties),
+        _ => (c.now_ms, None),
     };
     let node = NodeRecord {
         node: c.node,
@@ -148,6 +148,8 @@ pub fn register_node(txn: &mut Txn<'_>, c: &RegisterNode) -> Outcome<Response> {
         expired: false,
         former,
         frontend: false,
+        worker: false,
+        duties,
     };
     txn.write::<Nodes>(&c.node, &node);
     Ok(Response::NodeRegistered(NodeRegistered { replaced, freed }))

@@ -6,6 +6,7 @@
 //! | module | commands about |
 //! |---|---|
 //! | `cell` | the cell, its stores, its nodes and its version |
+//! | `workers` | workers, and the duties of nodes |
 //! | `channel`, `seal` | owners and epochs |
 //! | `retire` | channels that close, retire and open again |
 //! | `basin`, `stream`, `purge` | names: creation, settings, deletion |
@@ -42,6 +43,7 @@ mod segments;
 mod stream;
 mod tokens;
 mod usage;
+mod workers;
 
 use crate::command::{Command, Response, StateChecksum, TOKENS_PER_STEP};
 use crate::error::StoreError;
@@ -118,6 +120,9 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::RelocateZone(c) => cell::relocate_zone(txn, c),
         Command::RegisterNode(c) => cell::register_node(txn, c),
         Command::RegisterFrontend(c) => cell::register_frontend(txn, c),
+        Command::RegisterWorker(c) => workers::register(txn, c),
+        Command::ForgetWorker(c) => workers::forget(txn, c),
+        Command::SetDuties(c) => workers::set_duties(txn, c),
         Command::ForgetFrontend(c) => cell::forget_frontend(txn, c),
         Command::ExpireNode(c) => cell::expire_node(txn, c, at),
         Command::RaiseSecurity(c) => security::raise(txn, c),

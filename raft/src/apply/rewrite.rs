@@ -173,6 +173,8 @@ pub fn fence_nodes(txn: &mut Txn<'_>, lost: &BTreeSet<NodeId>, now_ms: u64) -> R
             expired: true,
             former: Vec::new(),
             frontend: false,
+            worker: false,
+            duties: None,
         };
         txn.write::<Nodes>(node, &record);
     }

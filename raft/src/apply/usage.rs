@@ -6,12 +6,20 @@ use millrace_api::bug::{Bug, planted};
 use millrace_api::name::BasinName;
 
 use super::Outcome;
-use crate::command::{FoldUsage, RecordUsage, Response};
+use crate::command::{FoldUsage, ForgetWorker, RecordUsage, Response};
+use crate::record::FRONTENDS_FROM;
 use crate::record::usage::{Holder, Reading, folded};
-use crate::state::table::{ReadTable, StoredUsage, Streams, Usage, UsageReports};
+use crate::state::table::{Nodes, ReadTable, StoredUsage, Streams, Usage, UsageReports};
 use crate::state::txn::Txn;
 
 pub fn record(txn: &mut Txn<'_>, c: &RecordUsage) -> Outcome<Response> {
+    // A forgotten node's report may be a copy of one that was counted, and nothing would remove its row again.
+    if c.node.0 >= FRONTENDS_FROM
+        && txn.version()? >= ForgetWorker::SINCE
+        && txn.row::<Nodes>(&c.node)?.is_none()
+    {
+        return Ok(Response::Done);
+    }
     let mut reports = txn.row::<UsageReports>(&c.node)?.unwrap_or_default();
     if !reports.take(c.incarnation, c.number) {
         return Ok(Response::Done);

@@ -6,6 +6,7 @@ use millrace_api::id::{
 };
 
 use super::common::*;
+use super::record::{duties, duties_message};
 use super::{DecodeError, required, security, segments, tokens, usage};
 use crate::command::*;
 use crate::pb;
@@ -43,6 +44,18 @@ fn encode_kind(command: &Command) -> Kind {
         Command::RegisterNode(c) => Kind::RegisterNode(register_node_message(c)),
         Command::RegisterFrontend(c) => Kind::RegisterFrontend(pb::RegisterFrontend {
             node: Some(register_node_message(&c.0)),
+        }),
+        Command::RegisterWorker(c) => Kind::RegisterWorker(pb::RegisterWorker {
+            node: Some(register_node_message(&c.0)),
+        }),
+        Command::ForgetWorker(c) => Kind::ForgetWorker(pb::ForgetWorker {
+            node: c.node.0,
+            incarnation: id_bytes(c.incarnation.0),
+        }),
+        Command::SetDuties(c) => Kind::SetDuties(pb::SetDuties {
+            node: c.node.0,
+            incarnation: id_bytes(c.incarnation.0),
+            duties: Some(duties_message(c.duties)),
         }),
         Command::ForgetFrontend(c) => Kind::ForgetFrontend(pb::ForgetFrontend {
             node: c.node.0,
@@ -335,6 +348,18 @@ pub fn decode(command: pb::Command) -> Result<Command, DecodeError> {
         .into(),
         Kind::RegisterNode(c) => register_node(c)?.into(),
         Kind::RegisterFrontend(c) => RegisterFrontend(register_node(required(c.node, "node")?)?).into(),
+        Kind::RegisterWorker(c) => RegisterWorker(register_node(required(c.node, "node")?)?).into(),
+        Kind::ForgetWorker(c) => ForgetWorker {
+            node: NodeId(c.node),
+            incarnation: incarnation(&c.incarnation)?,
+        }
+        .into(),
+        Kind::SetDuties(c) => SetDuties {
+            node: NodeId(c.node),
+            incarnation: incarnation(&c.incarnation)?,
+            duties: duties(required(c.duties, "duties")?),
+        }
+        .into(),
         Kind::ForgetFrontend(c) => ForgetFrontend {
             node: NodeId(c.node),
             incarnation: incarnation(&c.incarnation)?,

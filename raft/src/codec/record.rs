@@ -37,6 +37,8 @@ pub fn node_message(node: &NodeRecord) -> pb::Node {
         expired: node.expired,
         former: node.former.iter().map(|i| id_bytes(i.0)).collect(),
         frontend: node.frontend,
+        worker: node.worker,
+        duties: node.duties.map(duties_message),
     }
 }
 
@@ -54,7 +56,23 @@ pub fn node(key: NodeId, message: pb::Node) -> Result<NodeRecord, DecodeError> {
             .map(|i| Ok(Incarnation(id(i, "incarnation")?)))
             .collect::<Result<_, DecodeError>>()?,
         frontend: message.frontend,
+        worker: message.worker,
+        duties: message.duties.map(duties),
     })
+}
+
+pub fn duties_message(duties: Duties) -> pb::Duties {
+    pb::Duties {
+        channels: duties.channels,
+        skipped_tasks: duties.skipped_tasks,
+    }
+}
+
+pub fn duties(message: pb::Duties) -> Duties {
+    Duties {
+        channels: message.channels,
+        skipped_tasks: message.skipped_tasks,
+    }
 }
 
 pub fn channel_message(channel: &ChannelRow) -> pb::Channel {

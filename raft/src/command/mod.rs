@@ -18,6 +18,7 @@ mod security;
 mod segments;
 mod tokens;
 mod usage;
+mod workers;
 
 use millrace_api::config::{
     BasinConfig, BasinReconfiguration, Cipher, ResolvedStreamConfig, StorageClass, StreamConfig,
@@ -44,6 +45,7 @@ pub use self::security::*;
 pub use self::segments::*;
 pub use self::tokens::*;
 pub use self::usage::*;
+pub use self::workers::*;
 
 /// Most encoded bytes of one command. A larger one is refused before it gets into the log.
 pub const COMMAND_BYTES_MAX: usize = 8 << 20;
@@ -84,6 +86,7 @@ macro_rules! commands {
                     Command::RegisterZone(_)
                         | Command::RelocateZone(_)
                         | Command::RegisterNode(_)
+                        | Command::RegisterWorker(_)
                         | Command::ExpireNode(_)
                         | Command::CreateChannel(_)
                         | Command::AssignChannel(_)
@@ -187,6 +190,9 @@ commands! {
     FoldUsage since 2 => (), Response::Done => ();
     RegisterFrontend since 2 => NodeRegistered, Response::NodeRegistered(reply) => reply;
     ForgetFrontend since 2 => (), Response::Done => ();
+    RegisterWorker since 3 => NodeRegistered, Response::NodeRegistered(reply) => reply;
+    ForgetWorker since 3 => (), Response::Done => ();
+    SetDuties since 3 => (), Response::Done => ();
     RaiseSecurity since 3 => (), Response::Done => ();
     SetSecurity since 3 => (), Response::Done => ();
     MoveStream since 2 => StreamMoved, Response::StreamMoved(reply) => reply;

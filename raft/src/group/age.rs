@@ -105,6 +105,20 @@ impl Meta {
         }
         Ok(is_fenced)
     }
+
+    /// Asks these members whether a forced recovery has removed one of the voters that this member knows. Then it still
+    /// follows the cluster from before the recovery.
+    pub async fn has_lost_voters(&self, members: Vec<(NodeId, String)>) -> Result<bool, MetaError> {
+        let answers = ask(members.into_iter(), &*self.router()?.transport).await;
+        let mut voters = self.members().into_iter().filter(|member| member.voter);
+        Ok(voters.any(|voter| {
+            let identity = Identity {
+                node: voter.node,
+                ..self.shared.identity
+            };
+            answers.iter().any(|answer| answer.fences(&identity))
+        }))
+    }
 }
 
 /// Why this directory is an old copy, according to one answer; `None` if nothing speaks for it.

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use millrace_api::bug::{Bug, planted};
 use millrace_api::id::NodeId;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
@@ -21,7 +22,7 @@ use crate::command::outcome::Undone;
 use crate::error::MetaError;
 use crate::identity::{DirectoryId, Fenced, Introduction, Member};
 use crate::network::{Call, Peer, TransportError};
-use crate::record::MemberNode;
+use crate::record::{MemberNode, is_transient};
 use crate::refused::Refused;
 use crate::types::TypeConfig;
 
@@ -268,6 +269,16 @@ impl Meta {
             Some(member) if member.voter => return Ok(()),
             Some(_) => {}
             None => return Err(invalid(format!("node {node} is not a member: add it first"))),
+        }
+        let record = self
+            .state()
+            .node(node)
+            .map_err(MetaError::from)
+            .map_err(Undone::Error)?;
+        if is_transient(node, record.as_ref()) && !planted(Bug::WorkerVotes) {
+            return Err(invalid(format!(
+                "node {node} is a frontend or worker and cannot be a voter, because it may leave at any time"
+            )));
         }
         match self.lag(node) {
             Some(lag) if lag > PROMOTE_LAG_MAX => {

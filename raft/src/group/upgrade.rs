@@ -11,7 +11,7 @@ use crate::command::{Command, OfferStream, SetVersion};
 use crate::error::MetaError;
 use crate::identity::{Introduction, Member};
 use crate::network::Peer;
-use crate::record::is_frontend;
+use crate::record::is_transient;
 use crate::refused::Refused;
 use crate::version::{Release, TooNew, Version};
 
@@ -102,12 +102,12 @@ impl Meta {
             Asked { member, answer }
         });
         let mut members = join_all(asked).await;
-        // A frontend that does not answer has gone, and does not come back.
+        // A frontend or worker that does not answer has gone, and does not come back.
         let nodes = self.state().nodes()?;
         members.retain(|asked| {
             let node = asked.member.node;
             let record = nodes.iter().find(|record| record.node == node);
-            asked.answer.is_ok() || !is_frontend(node, record)
+            asked.answer.is_ok() || !is_transient(node, record)
         });
         Ok(Upgrade {
             version: self.version()?,

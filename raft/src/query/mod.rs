@@ -35,9 +35,9 @@ pub use crate::record::segment::{
 };
 pub use crate::record::usage::{Counts, Holder, Reading, Readings, Span, UsageRow};
 pub use crate::record::{
-    AccessTokenRecord, BasinRecord, ChannelPhase, ChannelRecord, ChannelStreamlet, Deletion, EpochState,
-    FRONTENDS_FROM, Fencing, Issuer, NodeRecord, Offer, OpenStreamlet, Owner, Seal, Slot, StreamEntry,
-    StreamRecord, ZoneRecord, ZoneRow, heir, is_frontend,
+    AccessTokenRecord, BasinRecord, ChannelPhase, ChannelRecord, ChannelStreamlet, Deletion, Duties,
+    EpochState, FRONTENDS_FROM, Fencing, Issuer, NodeRecord, Offer, OpenStreamlet, Owner, Seal, Slot,
+    StreamEntry, StreamRecord, ZoneRecord, ZoneRow, heir, is_transient,
 };
 
 /// One page of a listing, in byte order of the names.

@@ -89,14 +89,34 @@ pub struct NodeRecord {
     pub former: Vec<Incarnation>,
     /// See [`RegisterFrontend`](crate::command::RegisterFrontend).
     pub frontend: bool,
+    /// See [`RegisterWorker`](crate::command::RegisterWorker).
+    pub worker: bool,
+    /// `None` until this incarnation has declared them, and always below version 3.
+    pub duties: Option<Duties>,
 }
 
-/// Frontends draw their numbers from here on.
+impl NodeRecord {
+    /// Whether it is a frontend or a worker. These come and go without an operator, and keep no data.
+    pub fn is_transient(&self) -> bool {
+        self.frontend || self.worker
+    }
+}
+
+/// The work that a node's settings offer to do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Duties {
+    /// Channels of each class. With 0, the node owns channels only if no other node can.
+    pub channels: u32,
+    /// A bit for each background task that the node does not run. The server assigns the bits.
+    pub skipped_tasks: u32,
+}
+
+/// Frontends and workers draw their numbers from here on.
 pub const FRONTENDS_FROM: u64 = 1 << 48;
 
-/// Whether a node is a frontend: as it has registered, or by its number before that.
-pub fn is_frontend(node: NodeId, record: Option<&NodeRecord>) -> bool {
-    record.map_or(node.0 >= FRONTENDS_FROM, |record| record.frontend)
+/// Whether a node is a frontend or a worker: as it has registered, or by its number before that.
+pub fn is_transient(node: NodeId, record: Option<&NodeRecord>) -> bool {
+    record.map_or(node.0 >= FRONTENDS_FROM, NodeRecord::is_transient)
 }
 
 /// The owner of a channel: one process.

@@ -37,3 +37,4 @@ mod tokens;
 mod upgrade;
 mod usage;
 mod version;
+mod workers;

@@ -167,6 +167,15 @@ fn owning() -> BoxedStrategy<Command> {
         } else {
             RegisterFrontend(register(node, incarnation)).into()
         }),
+        1 => (4u64..6, 1u128..4, 0u32..3).prop_map(|(node, incarnation, kind)| {
+            let (registration, node, incarnation) = (register(node, incarnation), NodeId(node), Incarnation(incarnation));
+            let duties = crate::record::Duties { channels: 2, skipped_tasks: 5 };
+            match kind {
+                0 => RegisterWorker(registration).into(),
+                1 => ForgetWorker { node, incarnation }.into(),
+                _ => SetDuties { node, incarnation, duties }.into(),
+            }
+        }),
         1 => (owner.clone(), 1u64..3).prop_map(|((node, incarnation), term)| {
             ExpireNode { node, incarnation, term, leader: NodeId(0) }.into()
         }),
@@ -343,6 +352,9 @@ fn leave_out_later(version: Version, command: &mut Command) {
         }
         Command::RelocateZone(_) => *command = CompareState {}.into(),
         Command::RaiseSecurity(_) | Command::SetSecurity(_) => *command = CompareState {}.into(),
+        Command::RegisterWorker(_) | Command::ForgetWorker(_) | Command::SetDuties(_) => {
+            *command = CompareState {}.into();
+        }
         Command::BeginImport(_)
         | Command::SkipImport(_)
         | Command::NoteImportVerified(_)

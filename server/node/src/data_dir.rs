@@ -100,7 +100,7 @@ impl DataDir {
         self.emptied("meta-in-memory")
     }
 
-    /// An empty directory for the metadata of a frontend, which is another one at every start.
+    /// An empty directory for the metadata of a frontend or worker, which is another one at every start.
     pub fn metadata_of_a_frontend(&self) -> Result<PathBuf, DataDirError> {
         self.emptied("meta-of-frontend")
     }

@@ -68,9 +68,9 @@ fn layout(config: &NodeConfig) -> Result<Layout, RestoreError> {
             "an in-memory store would be discarded when this command ends; set store to a directory or a bucket",
         ));
     }
-    if config.cluster.as_ref().is_some_and(ClusterConfig::is_frontend) {
+    if config.cluster.as_ref().is_some_and(ClusterConfig::is_transient) {
         return Err(RestoreError::Settings(
-            "they are those of a frontend; use the settings of a voter",
+            "they are those of a frontend, worker or cache; use the settings of a voter",
         ));
     }
     let own = config.cluster.as_ref().map(|cluster| cluster.node);

@@ -63,7 +63,9 @@ pub fn verdict(seen: &Seen) -> Verdict {
 fn led(leader: &pb::DescribeResponse) -> Verdict {
     let mut reasons = Vec::new();
     let mut remarks = Vec::new();
-    for node in leader.nodes.iter().filter(|node| !node.frontend) {
+    // A worker may come and go, as long as no channel waits for it.
+    let counts = |node: &&pb::Node| !node.frontend && (!node.worker || node.channels > 0);
+    for node in leader.nodes.iter().filter(counts) {
         let number = node.node;
         match node.state() {
             State::Silent => reasons.push(format!("node {number} is not sending heartbeats")),
@@ -116,8 +118,8 @@ fn said_by_nodes(nodes: &[pb::Node]) -> (Vec<String>, Vec<String>) {
     let mut said: BTreeMap<(&str, bool), Vec<u64>> = BTreeMap::new();
     for node in nodes.iter().filter(|node| node.member) {
         for condition in &node.conditions {
-            // A cluster does without any of its frontends.
-            let degrades = condition.degrades && !node.frontend;
+            // A cluster does without any of its frontends and workers.
+            let degrades = condition.degrades && !node.frontend && !node.worker;
             let by = said.entry((&condition.why, degrades)).or_default();
             if !by.contains(&node.node) {
                 by.push(node.node);

@@ -148,8 +148,8 @@ pub struct ClusterConfig {
 }
 
 impl ClusterConfig {
-    pub fn is_frontend(&self) -> bool {
-        self.role == Role::Frontend
+    pub fn is_transient(&self) -> bool {
+        self.role.is_transient()
     }
 }
 

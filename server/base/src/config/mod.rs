@@ -3,6 +3,7 @@
 mod cluster;
 mod express;
 mod finalize;
+mod tasks;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use url::Url;
 pub use self::cluster::{Balance, BalanceConfig, ClusterConfig, LeaseTiming, Role, TlsFiles};
 pub use self::express::{EXPRESS_ZONES, ExpressConfig, ExpressZone, STANDARD_ZONE, zone_numbers};
 pub use self::finalize::FinalizeAfter;
+pub use self::tasks::{Task, Tasks};
 
 /// The text of a TOML error. For an invalid size it says what is expected, which `bytesize` does not.
 pub fn toml_error(error: &toml::de::Error) -> String {

@@ -116,6 +116,14 @@ pub static CHANNEL_UNSERVED: Rule = rule(
     Unready::Never,
     Status::Known,
 );
+/// The leader sees a background task that no live node runs.
+pub static TASK_UNASSIGNED: Rule = rule(
+    "task_unassigned",
+    Level::WARN,
+    5 * MINUTE,
+    Unready::Never,
+    Status::Remark,
+);
 /// Records of a channel wait for a flush, more than half of what it may hold before it refuses appends.
 pub static UNFLUSHED: Rule = rule(
     "unflushed",
@@ -187,6 +195,7 @@ pub static RULES: [&Rule; 24] = [
     &MEMBER_SILENT,
     &MEMBER_BEHIND,
     &CHANNEL_UNSERVED,
+    &TASK_UNASSIGNED,
     &UNFLUSHED,
     &DISK_LOW,
     &DISK_FULL,

@@ -63,6 +63,11 @@ impl Peers {
     /// A handle on a channel of another node. That node itself says whether it serves the channel.
     pub fn channel(&self, node: NodeId, channel: ChannelId) -> ChannelHandle {
         let mut links = self.shared.links.lock();
+        if !links.contains_key(&node) {
+            // Workers come and go. A link ends with its last handle.
+            let state = self.shared.meta.state();
+            links.retain(|linked, _| !matches!(state.node(*linked), Ok(None)));
+        }
         let [appends, others] = links.entry(node).or_insert_with(|| {
             std::array::from_fn(|_link| {
                 let (sender, outgoing) = mpsc::channel(QUEUED_MAX);

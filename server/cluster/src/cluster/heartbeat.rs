@@ -9,6 +9,7 @@ use millrace_raft::group::{Leadership, Meta};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
+use crate::channel::claims::VoterClaims;
 use crate::channel::lease::Lease;
 use crate::clock::{CellClock, MedianClock};
 use crate::cluster::disks;
@@ -50,6 +51,7 @@ pub struct HeartbeatTask {
     pub limits: Limits,
     pub space: Space,
     pub holds: Holds,
+    pub voter_claims: Option<VoterClaims>,
 }
 
 /// The group has expired this registration, or another process has it.
@@ -221,11 +223,18 @@ impl HeartbeatTask {
             limits: limited::digest(&self.limits, &self.meta),
             disk: disks::told(self.registration.owner.node, &self.space, &self.meta),
             hold: self.holds.own(),
+            workers_wanted: self.control.workers_wanted(),
+            claim_wanted: self.voter_claims.as_ref().and_then(VoterClaims::wanted),
+            claimed_through: self.voter_claims.as_ref().and_then(VoterClaims::claimed),
         }
     }
 
     fn act_upon(&self, granted: pb::Granted) {
         self.lifecycle.hear_tokens_required(granted.tokens_required);
+        self.control.hear_workers_wanted(granted.workers_wanted);
+        if let Some(claims) = &self.voter_claims {
+            claims.hear(granted.claim_wanted, granted.claimed_through);
+        }
         let loads: BTreeMap<ChannelId, u64> = granted
             .loads
             .iter()

@@ -9,6 +9,7 @@ pub mod identity;
 pub mod leader;
 pub mod ownership;
 pub mod registration;
+pub mod removal;
 
 use std::io;
 use std::net::SocketAddr;

@@ -7,15 +7,17 @@
 //! ```
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::id::ChannelId;
 use millrace_api::id::Incarnation;
 use millrace_api::id::NodeId;
-use millrace_raft::command::{RegisterFrontend, RegisterNode};
+use millrace_raft::command::{RegisterFrontend, RegisterNode, RegisterWorker, SetDuties};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{GroupRuntime, Meta};
+use millrace_raft::query::Duties;
 use millrace_raft::refused::Refused;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -29,6 +31,7 @@ use crate::cluster::heartbeat::HeartbeatTask;
 use crate::cluster::leader::Control;
 use crate::cluster::ownership::Ownership;
 use crate::cluster::ownership::Parts;
+use crate::config::Role;
 use crate::env::Env;
 use crate::holds::Holds;
 use crate::lifecycle::Lifecycle;
@@ -134,7 +137,8 @@ where
 pub struct Registrations {
     pub node: NodeId,
     pub zone: String,
-    pub is_frontend: bool,
+    pub role: Role,
+    pub duties: Duties,
     /// Under which other nodes reach this one.
     pub address: String,
     pub env: Env,
@@ -186,11 +190,50 @@ impl Registrations {
             now_ms: self.env.now_ms(),
             replaces: Some(incarnation_before(meta, self.node).await?),
         };
-        if self.is_frontend {
-            meta.propose(RegisterFrontend(command)).await.map(drop)
-        } else {
-            meta.propose(command).await.map(drop)
+        match self.role {
+            Role::Node => meta.propose(command).await?,
+            Role::Worker => meta.propose(RegisterWorker(command)).await?,
+            Role::Frontend | Role::Cache => meta.propose(RegisterFrontend(command)).await?,
+        };
+        // Before the first heartbeat, so that the leader never assigns channels without knowing them.
+        self.declare(incarnation).await.map(drop)
+    }
+
+    /// Records this node's duties. `false` if the cluster version does not allow that yet.
+    async fn declare(&self, incarnation: Incarnation) -> Result<bool, MetaError> {
+        let (meta, node, duties) = (&self.parts.meta, self.node, self.duties);
+        if meta.version()? < SetDuties::SINCE {
+            return Ok(false);
         }
+        if meta
+            .state()
+            .node(node)?
+            .is_some_and(|own| !own.frontend && own.duties != Some(duties))
+        {
+            let command = SetDuties {
+                node,
+                incarnation,
+                duties,
+            };
+            meta.propose(command).await?;
+        }
+        Ok(true)
+    }
+
+    /// Records the duties of a registration that began below version 3, once the upgrade is finalized.
+    async fn declare_after_upgrade(&self, incarnation: Incarnation) -> Infallible {
+        let mut declared = self.declare(incarnation).await;
+        if matches!(declared, Ok(false)) && (self.duties.channels == 0 || self.duties.skipped_tasks != 0) {
+            tracing::warn!(
+                "tasks and channels = 0 take effect at cluster version 3; until the upgrade is finalized, this node \
+                 runs all tasks and owns channels"
+            );
+        }
+        while !matches!(declared, Ok(true)) {
+            sleep(self.control.heartbeat_interval()).await;
+            declared = self.declare(incarnation).await;
+        }
+        std::future::pending().await
     }
 
     /// One registration. `true` when it ended because it was to stop.
@@ -215,6 +258,7 @@ impl Registrations {
             limits: self.limits.clone(),
             space: self.space.clone(),
             holds: self.holds.clone(),
+            voter_claims: self.parts.claims.voters().cloned(),
         };
         // The heartbeat goes on until the channels have stopped: what they still answer needs the lease.
         let (stop_owning, stop_heartbeat) = (CancellationToken::new(), CancellationToken::new());
@@ -234,6 +278,7 @@ impl Registrations {
             tokio::select! {
                 () = stop.cancelled() => {}
                 () = stop_owning.cancelled() => return,
+                never = self.declare_after_upgrade(incarnation) => match never {},
             }
             // Whatever came of it: the node stops.
             let _ = timeout(DEPARTURE_TIMEOUT, registration.departure_known()).await;

@@ -9,23 +9,29 @@
 //!
 //! Nodes that keep two replica stores on their own disks need nothing that the survivor can write. Only the last two
 //! rows hold for them.
+//!
+//! Workers get no fence of their own, which would stay in the store for good. The seals end their epochs, they cannot
+//! begin others without the lost voters, and they stop when they find the fence of one of those.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
+use millrace_api::config::StorageClass;
 use millrace_api::id::{ChunkSeq, Epoch, NodeId, Nonce};
 use millrace_raft::group::Meta;
 use millrace_raft::offline::Survivor;
-use millrace_raft::query::is_frontend;
+use millrace_raft::query::is_transient;
 use millrace_wal::{Chunk, ChunkId, ChunkKind, ChunkMeta, Claim, CreateOutcome, Payload, StoreError};
 use tokio::time::sleep;
 
 use super::RecoverError;
 use super::stores::{Copies, Reachable};
 use super::survey::{CLASSES, extents};
-use crate::channel::claims::Claims;
+use crate::channel::claims::{Claims, has_fence};
+use crate::channel::wals::Wals;
 use crate::config::LeaseTiming;
+use crate::lifecycle::Lifecycle;
 use crate::peer::channels::Channels;
 use crate::tasks::cell::retry;
 
@@ -41,7 +47,7 @@ pub(super) fn noticed_within(lease: &LeaseTiming) -> Duration {
     lease.expires_after() + 2 * WATCH_INTERVAL
 }
 
-/// Runs on every member that is no frontend. Resolves once it has found this node fenced, which ends the node. Sends
+/// Runs on every member but frontends and workers. Resolves once it has found this node fenced, which ends the node. Sends
 /// no requests while all members are alive.
 pub async fn watch(meta: Meta, claims: Claims, channels: Channels) {
     loop {
@@ -61,6 +67,33 @@ pub async fn watch(meta: Meta, claims: Claims, channels: Channels) {
     }
 }
 
+/// The same on a worker, which looks for the fences of its voters.
+pub async fn watch_voters(meta: Meta, wals: Wals, channels: Channels, lifecycle: Lifecycle) {
+    let class = if wals.has_standard() {
+        StorageClass::Standard
+    } else {
+        StorageClass::Express
+    };
+    loop {
+        sleep(WATCH_INTERVAL).await;
+        let missed = missed(&meta, &channels);
+        if missed.is_empty() || planted(Bug::FenceUnwatched) {
+            continue;
+        }
+        let stores = wals.of_class(class).map(|wal| wal.stores()).unwrap_or_default();
+        let voters = meta.members().into_iter().filter(|member| member.voter);
+        let looks: Vec<_> = voters.map(|voter| has_fence(&stores, voter.node)).collect();
+        let asked = async {
+            let answer = tokio::time::timeout(WATCH_INTERVAL / 2, meta.has_lost_voters(missed)).await;
+            matches!(answer, Ok(Ok(true)))
+        };
+        if futures::future::join_all(looks).await.contains(&true) || asked.await {
+            tracing::error!("`millrace recover` has replaced the cluster that this worker belongs to");
+            return lifecycle.leave_cluster();
+        }
+    }
+}
+
 /// The other members that may have been recovered without this node.
 fn missed(meta: &Meta, channels: &Channels) -> Vec<(NodeId, String)> {
     // A node whose metadata cannot be read stops anyway.
@@ -70,7 +103,7 @@ fn missed(meta: &Meta, channels: &Channels) -> Vec<(NodeId, String)> {
     members.retain(|member| {
         let record = records.iter().find(|record| record.node == member.node);
         let is_alive = has_lease && record.is_some_and(|record| !record.expired);
-        member.node != meta.node() && !is_frontend(member.node, record) && !is_alive
+        member.node != meta.node() && !is_transient(member.node, record) && !is_alive
     });
     members
         .into_iter()

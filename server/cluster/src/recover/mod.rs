@@ -35,7 +35,7 @@ use millrace_api::bug::{Bug, planted};
 use millrace_api::id::NodeId;
 use millrace_raft::identity::{ClusterId, DirectoryId};
 use millrace_raft::offline::{Founder, Survivor};
-use millrace_raft::query::is_frontend;
+use millrace_raft::query::is_transient;
 use millrace_wal::Claim;
 use millrace_wal::claim::CLAIMS_PREFIX;
 use tokio::time::sleep;
@@ -205,7 +205,7 @@ impl Recovery {
     }
 }
 
-/// Every other node that the metadata or the stores know of. Frontends own nothing, and draw a new ID at each start.
+/// Every other node that the metadata or the stores know of. Frontends and workers never return under the same ID.
 async fn lost_nodes(survivor: &Survivor, stores: &Reachable) -> Result<BTreeSet<NodeId>, RecoverError> {
     let records = survivor.draft.reader().nodes()?;
     let mut nodes = stores.segments().list(CLAIMS_PREFIX, Claim::node_of).await?;
@@ -213,7 +213,7 @@ async fn lost_nodes(survivor: &Survivor, stores: &Reachable) -> Result<BTreeSet<
     nodes.extend(records.iter().map(|record| record.node));
     nodes.retain(|node| {
         let record = records.iter().find(|record| record.node == *node);
-        *node != survivor.identity.node && !is_frontend(*node, record)
+        *node != survivor.identity.node && !is_transient(*node, record)
     });
     Ok(nodes)
 }

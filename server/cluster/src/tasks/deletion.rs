@@ -26,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::share::Share;
 use super::{rounds, tolerate_refusal};
+use crate::config::Task;
 use crate::env::Env;
 use crate::peer::channels::Channels;
 use crate::segments::manifest::Chains;
@@ -64,7 +65,7 @@ impl Deletion {
     }
 
     async fn round(&self) -> Result<(), MetaError> {
-        let Some(share) = Share::of_node(self.node, &self.meta.state())? else {
+        let Some(share) = Share::of_task(Task::Deletion, self.node, &self.meta.state())? else {
             return Ok(());
         };
         let untold = std::mem::take(&mut *self.untold());

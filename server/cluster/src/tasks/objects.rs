@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::share::Share;
 use super::{rounds, tolerate_refusal};
 use crate::channel::claims::Claims;
+use crate::config::Task;
 use crate::env::Env;
 use crate::holds::Holds;
 
@@ -50,7 +51,7 @@ impl DeadObjects {
 
     async fn round(&self) -> Result<(), MetaError> {
         let state = self.meta.state();
-        let Some(share) = Share::of_node(self.node, &state)? else {
+        let Some(share) = Share::of_task(Task::Gc, self.node, &state)? else {
             return Ok(());
         };
         let grace_ms = u64::try_from(self.grace.as_millis()).unwrap_or(u64::MAX);

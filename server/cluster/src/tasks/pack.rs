@@ -1,7 +1,7 @@
 //! Packs segments into manifests: when a stream has many segments, the rows of the oldest go into an object in the
 //! store. So the metadata stay small, however long the stream is. See [`crate::segments::manifest`].
 //!
-//! Nodes share the streams. Each writes manifests under the names of a channel that it owns.
+//! The nodes that own a channel share the streams, because each writes manifests under the names of one.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -13,7 +13,8 @@ use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::query::{ChainLink, PackedSegment, StreamRecord};
 use tokio_util::sync::CancellationToken;
 
-use super::share::Share;
+use super::share::{Crew, Share};
+use crate::config::Task;
 use crate::peer::channels::Channels;
 use crate::segments::manifest::{ChainError, Chains};
 
@@ -74,10 +75,14 @@ impl Packing {
     }
 
     async fn round(&mut self) -> Result<(), MetaError> {
-        let state = self.chains.meta.state();
-        let Some(share) = Share::of_node(self.node, &state)? else {
-            return Ok(());
-        };
+        let shares = Crew::read(&self.chains.meta.state())?.shares(Task::Manifests, self.node);
+        for share in shares {
+            self.walk(share).await?;
+        }
+        Ok(())
+    }
+
+    async fn walk(&mut self, share: Share) -> Result<(), MetaError> {
         let (first, end) = share.streams();
         let mut after = first.0.checked_sub(1).map(StreamId);
         loop {
@@ -116,6 +121,10 @@ impl Packing {
             return Ok(());
         }
         while self.pack(stream).await? {}
+        if self.channels.owned_epochs().is_empty() {
+            // It may have had something to pack.
+            return Ok(());
+        }
         if self.passed.len() >= PASSED_MAX {
             self.passed.clear();
         }

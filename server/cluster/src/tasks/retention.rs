@@ -21,10 +21,11 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::share::Share;
+use super::share::{Crew, Share, ranges};
 use super::young_trims::YoungTrims;
 use super::{rounds, tolerate_refusal};
 use crate::clock::CellClock;
+use crate::config::Task;
 use crate::peer::channels::Channels;
 use crate::segments::compactor::trimmed::MostlyTrimmed;
 use crate::segments::manifest::{ChainError, Chains};
@@ -67,7 +68,7 @@ impl Retention {
     }
 
     async fn drop_trimmed(&self, young: &mut YoungTrims) -> Result<(), MetaError> {
-        let Some(share) = Share::of_node(self.node, &self.meta.state())? else {
+        let Some(share) = Share::of_task(Task::Retention, self.node, &self.meta.state())? else {
             return Ok(());
         };
         let (mut after, mut all) = (None, BTreeSet::new());
@@ -93,16 +94,29 @@ impl Retention {
         Ok(())
     }
 
+    /// One walk serves this node's shares of retention and of shortening, which are the same as a rule.
     async fn walk(&self) -> Result<(), MetaError> {
-        let Some(share) = Share::of_node(self.node, &self.meta.state())? else {
-            return Ok(());
-        };
         self.clock.remember().await;
         let untold = std::mem::take(&mut *self.untold());
         for stream in untold {
             self.tell_owner(stream).await?;
         }
-        let (first, end) = share.streams();
+        let crew = Crew::read(&self.meta.state())?;
+        let retained = crew.shares(Task::Retention, self.node);
+        let shortened = crew.shares(Task::Shortening, self.node);
+        for (first, end) in ranges([retained.as_slice(), shortened.as_slice()].concat().into_iter()) {
+            self.walk_range(first, end, &retained, &shortened).await?;
+        }
+        Ok(())
+    }
+
+    async fn walk_range(
+        &self,
+        first: StreamId,
+        end: Option<StreamId>,
+        retained: &[Share],
+        shortened: &[Share],
+    ) -> Result<(), MetaError> {
         let mut after = first.0.checked_sub(1).map(StreamId);
         loop {
             let page = self.meta.state().streams_after(after, PAGE)?;
@@ -112,7 +126,15 @@ impl Retention {
                 if end.is_some_and(|end| stream.id >= end) {
                     return Ok(());
                 }
-                if stream.deletion.is_none() {
+                if stream.deletion.is_some() {
+                    continue;
+                }
+                if shortened.iter().any(|share| share.has_stream(stream.id))
+                    && let Err(error) = self.trimmed.look_at(&stream, &self.meta.state())
+                {
+                    tracing::warn!(stream = %stream.name, %error, "failed to look up the first segment of a stream");
+                }
+                if retained.iter().any(|share| share.has_stream(stream.id)) {
                     self.look_at(&stream).await?;
                 }
             }
@@ -121,9 +143,6 @@ impl Retention {
     }
 
     async fn look_at(&self, stream: &StreamRecord) -> Result<(), MetaError> {
-        if let Err(error) = self.trimmed.look_at(stream, &self.meta.state()) {
-            tracing::warn!(stream = %stream.name, %error, "failed to look up the first segment of a stream");
-        }
         if let RetentionPolicy::Age(age_secs) = stream.config.retention {
             let age_ms = if planted(Bug::RetainedTooShort) {
                 0

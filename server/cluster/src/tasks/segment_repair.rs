@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::info_span;
 
-use crate::config::{EXPRESS_ZONES, zone_numbers};
+use crate::config::{EXPRESS_ZONES, Task, zone_numbers};
 use crate::peer::channels::Channels;
 use crate::tasks::cell::{Area, Cell};
 use crate::tasks::share::Share;
@@ -104,9 +104,12 @@ impl SegmentRepair {
             return Ok(());
         }
         self.missed(zone).await?;
-        let share = Share::of_node(self.node, &self.cell.meta.state())
+        let share = Share::of_task(Task::Repair, self.node, &self.cell.meta.state())
             .map_err(millrace_raft::error::MetaError::from)?;
         let (Some((zone_gen, store)), Some(share)) = (self.store(zone), share) else {
+            *looked = None;
+            let missed = self.mirror.missed(zone).len();
+            self.zones.set_segment_backlog(zone, missed as u64);
             return Ok(());
         };
         let now = Looked { share, zone_gen };

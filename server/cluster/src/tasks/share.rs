@@ -1,12 +1,23 @@
 //! Divides background work among the nodes.
 //!
+//! Each task is divided among the live nodes that run it and are able to: see [`runs`] and [`Task::needs_channel`].
+//!
 //! Nodes may disagree for a moment, because one has heard of a third node and another has not. Then some work is done
 //! twice or a little later, and nothing worse happens.
+//!
+//! Below version 3, earlier releases may divide every task among all nodes but frontends, so the shares stay as they
+//! are there. A node with a channel then also does the shares of those without one, where a task needs it.
 
+use std::collections::BTreeSet;
+
+use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{BasinId, ChannelId, NodeId, StreamId};
 use millrace_api::segment::SegmentObjectId;
+use millrace_raft::command::SetDuties;
 use millrace_raft::error::StoreError;
-use millrace_raft::query::StateReader;
+use millrace_raft::query::{NodeRecord, StateReader};
+
+use crate::config::{Task, Tasks};
 
 /// One of several equal parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,17 +26,98 @@ pub struct Share {
     of: u64,
 }
 
+/// The nodes that work is divided among, at one moment.
+pub struct Crew {
+    /// In the order of their numbers.
+    living: Vec<NodeRecord>,
+    /// Those with an active channel.
+    owners: BTreeSet<NodeId>,
+    /// Whether nodes of an earlier release may be among them.
+    may_be_mixed: bool,
+}
+
+impl Crew {
+    pub fn read(state: &StateReader) -> Result<Self, StoreError> {
+        let active = state.channels()?.into_iter().filter(|channel| channel.activated);
+        let owners = active.filter_map(|channel| Some(channel.owner?.node));
+        Ok(Self::new(
+            state.nodes()?,
+            owners.collect(),
+            state.version()? < SetDuties::SINCE,
+        ))
+    }
+
+    fn new(mut nodes: Vec<NodeRecord>, owners: BTreeSet<NodeId>, may_be_mixed: bool) -> Self {
+        nodes.retain(|it| !it.expired && !it.frontend);
+        nodes.sort_unstable_by_key(|it| it.node);
+        Self {
+            living: nodes,
+            owners,
+            may_be_mixed,
+        }
+    }
+
+    /// The shares of the task that are the node's. There may be several only if the task needs a channel.
+    pub fn shares(&self, task: Task, node: NodeId) -> Vec<Share> {
+        let is_able = |node: NodeId| {
+            !task.needs_channel() || self.owners.contains(&node) || planted(Bug::ShareWithoutChannel)
+        };
+        let holders = self
+            .living
+            .iter()
+            .filter(|it| self.may_be_mixed || (runs(it, task) && is_able(it.node)));
+        let holders: Vec<NodeId> = holders.map(|it| it.node).collect();
+        if !holders.contains(&node) || !is_able(node) {
+            return Vec::new();
+        }
+        let of = holders.len() as u64;
+        let own = (0..of)
+            .zip(holders)
+            .filter(|(_, holder)| *holder == node || !is_able(*holder));
+        own.map(|(index, _)| Share { index, of }).collect()
+    }
+
+    /// The tasks that no node has a share of. While no channel is active, those that need one are left out.
+    pub fn unassigned(&self) -> Vec<Task> {
+        let is_unassigned = |task: &Task| {
+            let mut nodes = self.living.iter();
+            nodes.all(|it| self.shares(*task, it.node).is_empty())
+        };
+        let possible = Task::ALL
+            .into_iter()
+            .filter(|task| !task.needs_channel() || !self.owners.is_empty());
+        possible.filter(is_unassigned).collect()
+    }
+}
+
+/// Whether the node's role and its `tasks` setting include the task.
+fn runs(node: &NodeRecord, task: Task) -> bool {
+    let skipped = node.duties.map_or(0, |duties| duties.skipped_tasks);
+    let suits = !node.worker || task.suits_workers() || planted(Bug::SweepsOnWorkers);
+    suits && Tasks { skipped }.contains(task)
+}
+
+/// The ranges of stream ids that the shares cover together, in order and without overlap. See [`Share::streams`].
+pub fn ranges(shares: impl Iterator<Item = Share>) -> Vec<(StreamId, Option<StreamId>)> {
+    let mut all: Vec<_> = shares.map(Share::streams).collect();
+    all.sort_unstable();
+    let mut joined: Vec<(StreamId, Option<StreamId>)> = Vec::new();
+    for (first, end) in all {
+        match joined.last_mut() {
+            Some((_, before)) if before.is_none_or(|before| first <= before) => {
+                *before = before.zip(end).map(|(before, end)| before.max(end));
+            }
+            _ => joined.push((first, end)),
+        }
+    }
+    joined
+}
+
 impl Share {
-    /// The share of `node` among the registered nodes; `None` if it is not one of them, or a frontend.
-    pub fn of_node(node: NodeId, state: &StateReader) -> Result<Option<Self>, StoreError> {
-        let nodes = state.nodes()?.into_iter();
-        let mut living: Vec<_> = nodes.filter(|it| !it.expired && !it.frontend).collect();
-        living.sort_unstable_by_key(|it| it.node);
-        let index = living.iter().position(|it| it.node == node);
-        Ok(index.map(|index| Self {
-            index: index as u64,
-            of: living.len() as u64,
-        }))
+    /// The node's share of a task that needs no channel; `None` if it has none.
+    pub fn of_task(task: Task, node: NodeId, state: &StateReader) -> Result<Option<Self>, StoreError> {
+        debug_assert!(!task.needs_channel(), "a node may have several shares of {task}");
+        Ok(Crew::read(state)?.shares(task, node).pop())
     }
 
     #[cfg(test)]
@@ -66,7 +158,120 @@ impl Share {
 
 #[cfg(test)]
 mod tests {
+    use millrace_api::id::Incarnation;
+    use millrace_raft::query::Duties;
+
     use super::*;
+
+    fn node(node: u64) -> NodeRecord {
+        NodeRecord {
+            node: NodeId(node),
+            incarnation: Incarnation(1),
+            zone: String::new(),
+            address: String::new(),
+            registered_at_ms: 0,
+            expired: false,
+            former: Vec::new(),
+            frontend: false,
+            worker: false,
+            duties: None,
+        }
+    }
+
+    fn running(number: u64, tasks: &[Task]) -> NodeRecord {
+        let duties = Some(Duties {
+            channels: 1,
+            skipped_tasks: Tasks::only(tasks).skipped,
+        });
+        NodeRecord {
+            duties,
+            ..node(number)
+        }
+    }
+
+    fn crew(nodes: &[NodeRecord], owners: &[u64], may_be_mixed: bool) -> Crew {
+        Crew::new(
+            nodes.to_vec(),
+            owners.iter().copied().map(NodeId).collect(),
+            may_be_mixed,
+        )
+    }
+
+    /// The nodes with a share. Fails unless their shares cover every stream.
+    #[track_caller]
+    fn holders(crew: &Crew, task: Task) -> Vec<u64> {
+        let shares = |node: &u64| crew.shares(task, NodeId(*node));
+        let holders: Vec<u64> = (1..10).filter(|node| !shares(node).is_empty()).collect();
+        assert_eq!(ranges(holders.iter().flat_map(shares)), [(StreamId(0), None)]);
+        holders
+    }
+
+    #[test]
+    fn nodes_that_cannot_do_a_task_leave_no_share_undone() {
+        let nodes = [
+            node(1),
+            node(2),
+            running(3, &[Task::Sweep]),
+            NodeRecord {
+                expired: true,
+                ..node(4)
+            },
+            NodeRecord {
+                frontend: true,
+                ..node(5)
+            },
+            NodeRecord {
+                worker: true,
+                ..node(6)
+            },
+        ];
+        // Node 2 is drained.
+        let crew = crew(&nodes, &[1, 3, 6], false);
+        assert_eq!(holders(&crew, Task::Retention), [1, 2, 6]);
+        assert_eq!(holders(&crew, Task::Manifests), [1, 6]);
+        assert_eq!(holders(&crew, Task::Shortening), [1, 6]);
+        assert_eq!(holders(&crew, Task::Sweep), [1, 2, 3]);
+        assert!(crew.unassigned().is_empty());
+    }
+
+    #[test]
+    fn beside_earlier_releases_shares_stay_and_those_of_drained_nodes_are_done_too() {
+        let crew = crew(&[node(1), node(2), node(3)], &[1, 3], true);
+        let thirds = [0, 1, 2].map(|index| Share::part(index, 3));
+        assert_eq!(crew.shares(Task::Retention, NodeId(2)), [thirds[1]]);
+        // Any other node may be of an earlier release, and do only its own third.
+        assert_eq!(crew.shares(Task::Manifests, NodeId(1)), thirds[..2]);
+        assert_eq!(crew.shares(Task::Manifests, NodeId(3)), thirds[1..]);
+        assert!(crew.shares(Task::Manifests, NodeId(2)).is_empty());
+    }
+
+    #[test]
+    fn a_task_is_unassigned_if_no_node_both_runs_it_and_is_able_to() {
+        let others = [
+            Task::Retention,
+            Task::Deletion,
+            Task::Shortening,
+            Task::Gc,
+            Task::Repair,
+        ];
+        let worker = NodeRecord {
+            worker: true,
+            ..running(2, &others)
+        };
+        let nodes = [running(1, &[Task::Manifests]), worker];
+        assert_eq!(
+            crew(&nodes, &[2], false).unassigned(),
+            [Task::Manifests, Task::Sweep]
+        );
+        assert_eq!(crew(&nodes, &[], false).unassigned(), [Task::Sweep]);
+    }
+
+    #[test]
+    fn overlapping_shares_are_walked_once() {
+        let (half, last) = (Share::part(0, 2), Share::part(4, 5));
+        let shares = [last, Share::part(1, 5), half, half];
+        assert_eq!(ranges(shares.into_iter()), [half.streams(), last.streams()]);
+    }
 
     #[test]
     fn every_stream_is_in_one_share() {

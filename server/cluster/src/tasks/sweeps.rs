@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::share::Share;
 use crate::channel::claims::Claims;
+use crate::config::Task;
 use crate::holds::Holds;
 use crate::space::Space;
 use crate::tasks::cell::{Cell, ObjectPath};
@@ -77,7 +78,7 @@ impl Sweeps {
     /// Deletes the suspects that are still orphans, unless they may have become so after a running backup began. Returns
     /// the others that it found.
     async fn sweep(&self, suspects: &Suspects) -> Result<Suspects, SweepError> {
-        let share = Share::of_node(self.node, &self.cell.meta.state())
+        let share = Share::of_task(Task::Sweep, self.node, &self.cell.meta.state())
             .map_err(millrace_raft::error::MetaError::from)?;
         let Some(share) = share else {
             return Ok(Suspects::new());

@@ -81,14 +81,11 @@ impl Finalizing {
         let registered = self.meta.state().nodes()?;
         let own = self.meta.node();
         let is_settled = |asked| before_ms.is_some_and(|ms| has_run_since(asked, own, &registered, ms));
-        let is_frontend = |asked: &&Asked| {
-            let frontends = registered.iter().filter(|record| record.frontend);
-            frontends
-                .map(|record| record.node)
-                .any(|node| node == asked.member.node)
+        let comes_and_goes = |asked: &&Asked| {
+            let mut transient = registered.iter().filter(|record| record.is_transient());
+            transient.any(|record| record.node == asked.member.node)
         };
-        // Frontends come and go all the time.
-        let nodes = upgrade.members.iter().filter(|asked| !is_frontend(asked));
+        let nodes = upgrade.members.iter().filter(|asked| !comes_and_goes(asked));
         Ok(nodes.into_iter().all(is_settled))
     }
 }
@@ -155,6 +152,8 @@ mod tests {
             expired: false,
             former: Vec::new(),
             frontend: false,
+            worker: false,
+            duties: None,
         };
         let has_run = |asked: &Asked, ms| has_run_since(asked, NODE, std::slice::from_ref(&record), ms);
         let registered = answers(Some(Incarnation(7)));

@@ -16,7 +16,7 @@ use millrace_api::name::BasinName;
 use millrace_raft::command::SetSecurity;
 use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::group::{MemberSlot, Meta, Role};
-use millrace_raft::query::{View as StateView, is_frontend};
+use millrace_raft::query::{View as StateView, is_transient};
 use millrace_raft::record::Security;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
@@ -241,6 +241,11 @@ impl AdminService {
             remark,
             configured_security: Some(pb::Security::from(&self.security)),
             recorded_security: recorded.as_ref().map(pb::Security::from),
+            workers_wanted: self
+                .node
+                .parts
+                .load_full()
+                .and_then(|parts| parts.control.as_ref()?.workers_wanted()),
         })
     }
 
@@ -395,9 +400,9 @@ impl admin_server::Admin for AdminService {
             .state()
             .node(NodeId(node))
             .map_err(|error| status(error.into()))?;
-        if is_frontend(NodeId(node), record.as_ref()) {
+        if is_transient(NodeId(node), record.as_ref()) {
             let why = format!(
-                "node {node} is a frontend and cannot be a voter, because frontends may leave at any time"
+                "node {node} is a frontend or worker and cannot be a voter, because it may leave at any time"
             );
             return Err(Status::failed_precondition(why));
         }

@@ -7,7 +7,7 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, Epoch, NodeId};
 use millrace_raft::group::{Asked, Upgrade};
 use millrace_raft::identity::Member;
-use millrace_raft::query::{ChannelRecord, NodeRecord, is_frontend};
+use millrace_raft::query::{ChannelRecord, NodeRecord, is_transient};
 
 use super::pb;
 use crate::cluster::leader::observed::ObservedNode;
@@ -53,6 +53,7 @@ impl View {
         let is_silent = observed.is_some_and(|observed| observed.silent);
         let speaks = !is_silent && record.is_none_or(|record| !record.expired);
         let conditions = self.conditions.get(&node).filter(|_| speaks);
+        let worker = record.is_some_and(|record| record.worker);
         pb::Node {
             node: node.0,
             zone: record.map(|record| record.zone.clone()).unwrap_or_default(),
@@ -68,7 +69,8 @@ impl View {
             heartbeat_age_ms: observed
                 .map(|observed| u64::try_from(observed.heartbeat_age.as_millis()).unwrap_or(u64::MAX)),
             conditions: conditions.into_iter().flatten().map(condition).collect(),
-            frontend: is_frontend(node, record),
+            frontend: is_transient(node, record) && !worker,
+            worker,
         }
     }
 }
@@ -164,6 +166,8 @@ mod tests {
             expired,
             former: Vec::new(),
             frontend: false,
+            worker: false,
+            duties: None,
         }
     }
 

@@ -277,7 +277,7 @@ mod tests {
             ..three()
         };
         let config = resolve(&later).unwrap().unwrap();
-        assert!(config.peers.is_empty() && !config.is_frontend());
+        assert!(config.peers.is_empty() && !config.is_transient());
     }
 
     #[test]

@@ -27,6 +27,7 @@ mod given;
 mod metadata;
 mod secrets;
 mod store;
+mod tasks;
 mod traces;
 
 pub use self::auth::{AuthConfig, AuthMode};
@@ -521,7 +522,8 @@ pub struct Settings {
     ///
     /// Each channel sequences the appends of many streams. Increase it if one channel saturates a CPU core;
     /// each channel writes its own chunks, which adds store requests. Lowering it does not remove existing
-    /// channels. At least 1.
+    /// channels. With 0, a node in a cluster owns channels only while no other node can, which keeps voters free
+    /// for the metadata; this takes effect at cluster version 3. At least 1 on a worker or standalone node.
     #[arg(long, value_name = "N", env = "MILLRACE_CHANNELS", help_heading = "Write path",
           hide_short_help = true)]
     pub channels: Option<u32>,
@@ -579,6 +581,15 @@ pub struct Settings {
           value_parser = humantime::parse_duration, help_heading = "Background work", hide_short_help = true)]
     #[serde(default, with = "humantime_serde::option")]
     pub flush_interval: Option<Duration>,
+
+    /// Background tasks that this node takes a share of: `all`, `none` or a comma-separated list [default: all]
+    ///
+    /// The tasks are retention, deletion, manifests, shortening, gc, sweep and repair. Each is divided among the
+    /// live nodes that run it. A worker never runs sweep, and a frontend runs none. Requires a cluster, and
+    /// takes effect at cluster version 3.
+    #[arg(long, value_name = "LIST", env = "MILLRACE_TASKS", help_heading = "Background work",
+          hide_short_help = true)]
+    pub tasks: Option<String>,
 
     /// How often to check for retention, delete-on-empty, compaction and manifest work [default: 60s]
     ///
@@ -825,6 +836,8 @@ pub struct NodeConfig {
     pub disk_reserve: Option<u64>,
     pub cache_bytes: usize,
     pub trims: TrimGrace,
+    /// Of those that the role allows.
+    pub tasks: Tasks,
     pub housekeeping_interval: Duration,
     pub chain_rows: usize,
     pub sweep_interval: Duration,
@@ -854,6 +867,8 @@ impl NodeConfig {
         let metadata = metadata::resolve(&settings)?;
         let cluster = cluster::resolve(&settings)?;
         let express = express::resolve(&settings, cluster.as_ref())?;
+        let tasks = tasks::resolve(settings.tasks.as_deref(), cluster.as_ref().map(|it| it.role))?;
+        let channels_min = u32::from(cluster.as_ref().is_none_or(|it| it.role == Role::Worker));
         let cors = cors::resolve(&settings)?;
         let traces = traces::resolve(&settings)?;
         let backup = backup::resolve(&settings)?;
@@ -934,7 +949,7 @@ impl NodeConfig {
                 newcomers: connections.newcomers,
                 idle_timeout: http_idle_timeout(settings.http_idle_timeout, connections.idle_timeout)?,
             },
-            channels: at_least("channels", settings.channels.unwrap_or(1), 1)?,
+            channels: at_least("channels", settings.channels.unwrap_or(1), channels_min)?,
             inflight_chunks: at_least(
                 "inflight-chunks",
                 settings.inflight_chunks.unwrap_or(inflight_default),
@@ -965,6 +980,7 @@ impl NodeConfig {
                 readers: settings.reader_grace.unwrap_or(Duration::from_secs(60)),
                 own_batch: settings.trim_grace.unwrap_or(Duration::from_secs(5)),
             },
+            tasks,
             housekeeping_interval: settings.housekeeping_interval.unwrap_or(Duration::from_secs(60)),
             chain_rows: chain_rows(settings.chain_rows)?,
             sweep_interval: settings.sweep_interval.unwrap_or(Duration::from_secs(3600)),

@@ -13,6 +13,7 @@ use millrace_raft::command::CreateChannel;
 use millrace_raft::command::RegisterNode;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
+use millrace_raft::query::Duties;
 use tokio::sync::watch;
 use tokio::task::JoinError;
 use tokio::task::JoinHandle;
@@ -87,7 +88,7 @@ pub(super) fn parts(
     usage: &Usage,
 ) -> Parts {
     let classes = usize::from(config.store.is_some()) + usize::from(config.express.is_some());
-    let expected = classes * config.channels as usize;
+    let expected = classes * config.channels.max(1) as usize;
     let standard = ChannelLimits {
         chunk_bytes: config.chunk_bytes,
         linger: config.linger,
@@ -176,7 +177,12 @@ impl TakingOver<'_> {
     ) -> Result<(Control, Balancer, Registrations), NodeError> {
         let (cluster, peers) = (&member.cluster, &member.peers);
         let settings = cluster.config();
-        let control = Control::new(cluster.meta.clone(), settings.lease, self.config.channels);
+        let control = Control::new(
+            cluster.meta.clone(),
+            settings.lease,
+            self.config.channels,
+            settings.balance,
+        );
         let heartbeats: Arc<dyn Heartbeats> = Arc::new(control.clone());
         cluster.heartbeats.answer_with(&heartbeats);
         let answering = PeerParts {
@@ -206,7 +212,11 @@ impl TakingOver<'_> {
         let registrations = Registrations {
             node: settings.node,
             zone: settings.zone.clone(),
-            is_frontend: settings.is_frontend(),
+            role: settings.role,
+            duties: Duties {
+                channels: self.config.channels,
+                skipped_tasks: self.config.tasks.skipped,
+            },
             address,
             env: self.basis.env.clone(),
             control: control.clone(),

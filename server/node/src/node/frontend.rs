@@ -1,16 +1,16 @@
-//! Frontends: nodes that own no channels, and come and go without an operator.
+//! Frontends and workers: nodes that come and go without an operator. Only workers own channels.
 //!
 //! ```text
 //!  a fresh number ─► waits ─► a member is asked to add it ─► follows the log ─► registers, serves ─► has itself removed
 //! ```
 //!
-//! A frontend has a replica of the metadata, like every node, in a directory that is empty at each start. Of one that has
+//! Each has a replica of the metadata, like every node, in a directory that is empty at each start. Of one that has
 //! left nothing is kept: see [`Control`](crate::cluster::leader::Control).
 
 use std::time::Duration;
 
 use millrace_api::id::NodeId;
-use millrace_raft::command::RegisterFrontend;
+use millrace_raft::command::{RegisterFrontend, RegisterWorker};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use tokio::time::{sleep, timeout};
@@ -18,18 +18,18 @@ use tokio::time::{sleep, timeout};
 use crate::admin::args::Reach;
 use crate::admin::client::Client;
 use crate::admin::pb;
-use crate::config::ClusterConfig;
+use crate::config::{ClusterConfig, Role};
 use crate::env::Env;
 use crate::node::NodeError;
 
 /// Before another member is asked.
 const PAUSE: Duration = Duration::from_millis(300);
-/// How long a frontend that stops tries to leave the group. Otherwise the leader removes it later.
+/// How long a node that stops tries to leave the group. Otherwise the leader removes it later.
 const LEAVES_WITHIN: Duration = Duration::from_secs(10);
 /// Longer than any node waits for its cluster.
 const FOR_EVER: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// A frontend that is not in the group yet.
+/// A frontend or worker that is not in the group yet.
 pub struct Joining {
     client: Client,
     /// Any of them passes the request on to the leader.
@@ -72,7 +72,7 @@ impl Joining {
                 Err(status) => {
                     let why = self.client.why(&status);
                     if why != told {
-                        tracing::warn!(member, why, "frontend failed to join the cluster; will retry");
+                        tracing::warn!(member, why, "failed to join the cluster; will retry");
                         told = why;
                     }
                 }
@@ -82,25 +82,34 @@ impl Joining {
     }
 }
 
-/// Waits until a node has registered the store, then checks that the cluster supports frontends. A frontend that starts
+/// Waits until a node has registered the store, then checks that the cluster supports the role. A node that starts
 /// together with a new cluster can join before its nodes have done either.
-pub async fn must_have_a_place(meta: &Meta) -> Result<(), NodeError> {
+pub async fn must_have_a_place(meta: &Meta, role: Role) -> Result<(), NodeError> {
     while meta.state().zones().map_err(MetaError::from)?.is_empty() {
         sleep(PAUSE).await;
     }
     let version = meta.version()?;
-    if version < RegisterFrontend::SINCE {
+    let since = if role == Role::Worker {
+        RegisterWorker::SINCE
+    } else {
+        RegisterFrontend::SINCE
+    };
+    if version < since {
         return Err(NodeError::Frontend(format!(
-            "frontends require cluster version {}, but the cluster is at version {version}; run `millrace \
-             cluster upgrade` for the next steps",
-            RegisterFrontend::SINCE
+            "{role}s require cluster version {since}, but the cluster is at version {version}; run `millrace \
+             cluster upgrade` for the next steps"
         )));
     }
     Ok(())
 }
 
-/// Takes this frontend out of the group. Others may leave at the same time, and only one can at a time.
-pub async fn leave(meta: &Meta, node: NodeId) {
+/// Why a node stops that was removed.
+pub fn removed(role: Role) -> String {
+    format!("this {role} was removed from the cluster; restart it to rejoin")
+}
+
+/// Takes this node out of the group. Others may leave at the same time, and only one can at a time.
+pub async fn leave(meta: &Meta, node: NodeId, role: Role) {
     let left = async {
         while let Err(error) = meta.remove(node).await {
             if !error.retryable() {
@@ -111,11 +120,11 @@ pub async fn leave(meta: &Meta, node: NodeId) {
         Ok(())
     };
     match timeout(LEAVES_WITHIN, left).await {
-        Ok(Ok(())) => tracing::info!(%node, "frontend left the cluster"),
+        Ok(Ok(())) => tracing::info!(%node, "{role} left the cluster"),
         Ok(Err(error)) => {
-            tracing::info!(%error, "frontend failed to leave the cluster; the leader will remove it later");
+            tracing::info!(%error, "{role} failed to leave the cluster; the leader will remove it later");
         }
-        Err(_) => tracing::info!("frontend timed out leaving the cluster; the leader will remove it later"),
+        Err(_) => tracing::info!("{role} timed out leaving the cluster; the leader will remove it later"),
     }
 }
 
@@ -133,7 +142,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let options = MetaOptions::new(dir.path().join("meta"), NodeId::ALONE);
         let meta = Meta::open(options).await.unwrap();
-        let mut waiting = pin!(must_have_a_place(&meta));
+        let mut waiting = pin!(must_have_a_place(&meta, Role::Frontend));
         assert!(timeout(PAUSE, &mut waiting).await.is_err());
         meta.finalize().await.unwrap();
         standard::none(&meta).await.unwrap();

@@ -14,7 +14,7 @@ use crate::admin::pb::admin_server::AdminServer;
 use crate::admin::service::{AdminService, AdminSlot};
 use crate::clock::CellClock;
 use crate::cluster::{Cluster, ClusterError};
-use crate::config::{ClusterConfig, ConfigError, NodeConfig};
+use crate::config::{ClusterConfig, ConfigError, NodeConfig, Role};
 use crate::data_dir::DataDir;
 use crate::env::Env;
 use crate::node::NodeError;
@@ -85,9 +85,9 @@ impl Membership {
         self.member().is_some()
     }
 
-    pub fn is_frontend(&self) -> bool {
+    pub fn role(&self) -> Role {
         let member = self.member();
-        member.is_some_and(|member| member.cluster.config().is_frontend())
+        member.map_or(Role::Node, |member| member.cluster.config().role)
     }
 
     pub fn node(&self) -> NodeId {

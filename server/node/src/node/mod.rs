@@ -48,10 +48,11 @@ use crate::channel::claims::{ClaimError, Claims};
 use crate::channel::losses::{LossError, Survey};
 use crate::channel::recovery::RecoveryError;
 use crate::clock::CellClock;
-use crate::cluster::ClusterError;
+use crate::cluster::leader::Control;
 use crate::cluster::leader::balance::MoveLog;
 use crate::cluster::ownership::ExitReason;
-use crate::config::{AuthConfig, ClusterConfig, ConfigError, MetadataMode, NodeConfig};
+use crate::cluster::{ClusterError, removal};
+use crate::config::{AuthConfig, ConfigError, MetadataMode, NodeConfig, Role};
 use crate::data_dir::{DataDir, DataDirError, socket_in};
 use crate::env::Env;
 use crate::frontend::access::Entrance;
@@ -228,7 +229,7 @@ impl Node {
         let (meta, membership) = match (config.metadata, &data_dir, &config.store) {
             (MetadataMode::Disk, Some(data_dir), _) => {
                 let metadata_dir = match &config.cluster {
-                    Some(cluster) if cluster.is_frontend() => data_dir.metadata_of_a_frontend()?,
+                    Some(cluster) if cluster.is_transient() => data_dir.metadata_of_a_frontend()?,
                     _ if config.is_in_memory() => data_dir.metadata_in_memory()?,
                     _ => data_dir.metadata(),
                 };
@@ -254,19 +255,20 @@ impl Node {
             space,
             certificates,
         };
-        let frontend = membership.is_frontend().then_some(basis.node);
+        let (role, lifecycle) = (membership.role(), port.lifecycle.clone());
         let mut started = tokio::select! {
             biased;
             started = Self::start_on(config, data_dir, basis, membership, monitor, stop, port) => started,
             // Nobody waits for a group that will not answer any more.
             why = meta.failed() => Err(MetaError::Closed(why).into()),
+            () = lifecycle.left_cluster(), if role.is_transient() => Err(NodeError::Frontend(frontend::removed(role))),
         };
         if started.is_err() {
             if in_store::is_superseded(&meta).await {
                 started = Err(NodeError::Superseded);
             }
-            if let Some(node) = frontend {
-                frontend::leave(&meta, node).await;
+            if role.is_transient() && !lifecycle.has_left_cluster() {
+                frontend::leave(&meta, meta.node(), role).await;
             }
             meta.shutdown().await;
         }
@@ -288,13 +290,22 @@ impl Node {
             traffic,
         } = port;
         let Basis { env, meta, space, .. } = &basis;
-        if membership.is_frontend() {
-            let place = frontend::must_have_a_place(meta);
+        let role = membership.role();
+        if role.is_transient() {
+            let place = frontend::must_have_a_place(meta, role);
             waiting::logged("waiting for a node to open the store", Vec::new, place).await?;
         }
         let peers = membership.member().map(|member| member.peers.clone());
-        let channels = Channels::new(basis.node, meta.clone(), peers);
+        let channels = Channels::new(basis.node, meta.clone(), peers.clone());
         let mut tasks = JoinSet::new();
+        if let Some(peers) = peers.filter(|_| role.is_transient()) {
+            tasks.spawn(removal::watch(
+                meta.clone(),
+                peers,
+                channels.clone(),
+                lifecycle.clone(),
+            ));
+        }
         tasks.spawn(space::monitor(monitor, channels.clone(), meta.clone()));
         upkeep::finalizing(&basis, &config).begin().await;
         let root_before = audit::root_secret(meta)?;
@@ -363,7 +374,7 @@ impl Node {
         tasks.spawn(limits.run(stop.tasks.clone()));
         tasks.spawn(follow_version(meta.left_behind(), lifecycle.clone()));
         start_zones(&stores, &config, &basis, &mut tasks, &stop).await?;
-        if basis.in_cluster && !membership.is_frontend() {
+        if basis.in_cluster && !role.is_transient() {
             if storage.claims.finds_fence().await {
                 return Err(ClaimError::from(Fenced(basis.node)).into());
             }
@@ -372,8 +383,18 @@ impl Node {
                 storage.claims.clone(),
                 channels.clone(),
             ));
+            tasks.spawn(storage.claims.clone().renew_for_others());
         }
-        if !membership.is_frontend() {
+        if role == Role::Worker {
+            let (wals, channels) = (stores.wals.clone(), channels.clone());
+            tasks.spawn(fence::watch_voters(
+                meta.clone(),
+                wals,
+                channels,
+                lifecycle.clone(),
+            ));
+        }
+        if !role.is_transient() {
             // Whoever takes a channel over waits for it; the first to do so may be in a hurry. What comes of it is known there.
             let claims = storage.claims.clone();
             tasks.spawn(async move { drop(claims.renew(Duration::MAX).await) });
@@ -448,6 +469,7 @@ impl Node {
         if let Some(traces) = tracer.stats() {
             traces.register(&mut registry);
         }
+        Control::register(control.clone(), &mut registry);
         let watched = conditions::Sources {
             node: basis.node,
             env: env.clone(),
@@ -561,9 +583,9 @@ impl Node {
         &self.backups
     }
 
-    fn is_frontend(&self) -> bool {
+    fn role(&self) -> Role {
         let cluster = self.config.cluster.as_ref();
-        cluster.is_some_and(ClusterConfig::is_frontend)
+        cluster.map_or(Role::Node, |cluster| cluster.role)
     }
 
     /// Serves until `stop` resolves, then stops gracefully; or until the node cannot go on.
@@ -577,14 +599,13 @@ impl Node {
     }
 
     async fn run_until(mut self, stop: BoxFuture<'_, ()>) -> Ended {
+        let role = self.role();
         let failure = tokio::select! {
             () = stop => None,
             ended = &mut self.ownership => Some(channel_failure(ended)),
             lost = self.claims.lost() => Some(lost.to_string()),
             why = self.meta.failed() => Some(format!("the metadata group failed: {why}")),
-            () = self.lifecycle.left_cluster(), if self.is_frontend() => {
-                Some("this frontend was removed from the cluster; restart it to rejoin".into())
-            }
+            () = self.lifecycle.left_cluster(), if role.is_transient() => Some(frontend::removed(role)),
         };
         match failure {
             None => {
@@ -607,7 +628,8 @@ impl Node {
 
     /// Sessions end once what they accepted is answered, then channels write out what they hold, then metadata.
     async fn end(mut self, clients_timeout: Duration) {
-        let leaves = self.is_frontend() && !self.lifecycle.has_left_cluster();
+        let role = self.role();
+        let leaves = role.is_transient() && !self.lifecycle.has_left_cluster();
         self.lifecycle.drain();
         self.stop.tasks.cancel();
         // The others need not find out by themselves that their leader has gone.
@@ -641,7 +663,7 @@ impl Node {
         }
         self.usage.finish().await;
         if leaves {
-            frontend::leave(&self.meta, self.meta.node()).await;
+            frontend::leave(&self.meta, self.meta.node(), role).await;
         }
         // A canceled backup tells its target so.
         self.backups.stopped().await;

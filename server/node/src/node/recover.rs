@@ -25,10 +25,10 @@ pub async fn look(
     progress: Progress,
 ) -> Result<Option<Recovery>, RecoverError> {
     let unusable = RecoverError::Unusable;
-    let cluster = config.cluster.clone().filter(|cluster| !cluster.is_frontend());
+    let cluster = config.cluster.clone().filter(|cluster| !cluster.is_transient());
     let (Some(cluster), Some(path)) = (cluster, &config.data_dir) else {
         return Err(unusable(
-            "these are not the settings of a cluster member (a standalone node or a frontend has no \
+            "these are not the settings of a cluster member (a standalone node, frontend or worker has no \
              majority to recover): pass the --config that the surviving node runs with"
                 .into(),
         ));
@@ -63,7 +63,7 @@ pub async fn look(
 /// Ends the start of a fenced node before it looks for its group, which may never answer. If the store does not answer
 /// now, a later step of the start finds the fence.
 pub(super) async fn refuse_fenced(config: &NodeConfig, env: &Env) -> Result<(), ClaimError> {
-    let cluster = config.cluster.as_ref().filter(|cluster| !cluster.is_frontend());
+    let cluster = config.cluster.as_ref().filter(|cluster| !cluster.is_transient());
     let (Some(cluster), Some(url)) = (cluster, &config.store) else {
         return Ok(());
     };

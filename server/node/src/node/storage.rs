@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use crate::channel::chunk_reader::ChunkReader;
-use crate::channel::claims::Claims;
+use crate::channel::claims::{Claims, VoterClaims};
 use crate::channel::flusher::Flusher;
 use crate::channel::gc::{Garbage, GarbageCollector};
-use crate::config::{MetadataMode, NodeConfig};
+use crate::config::{ClusterConfig, MetadataMode, NodeConfig};
 use crate::node::Basis;
 use crate::segments::cache::zone::ZonePeers;
 use crate::segments::cache::{PageCache, PageCacheOptions};
@@ -42,12 +42,16 @@ impl Storage {
             None => PageCache::new(to.store.clone(), &options),
         };
         let (clock, meta) = (basis.clock.clone(), basis.meta.clone());
-        let claims = match (config.metadata, &config.data_dir) {
-            (MetadataMode::Disk, Some(data_dir)) => {
+        let is_transient = config.cluster.as_ref().is_some_and(ClusterConfig::is_transient);
+        let mut claims = match (config.metadata, &config.data_dir) {
+            (MetadataMode::Disk, Some(data_dir)) if !is_transient => {
                 Claims::new(basis.node, data_dir.clone(), basis.env.clone(), wals.clone())
             }
             _ => Claims::not_needed(),
         };
+        if basis.in_cluster {
+            claims = claims.with_voters(VoterClaims::new(meta.clone()));
+        }
         let (garbage, collector) = Garbage::new(wals.clone(), claims.clone(), config.trims.readers);
         let (footers, pieces) = (config.footer_cache_bytes, config.chunk_cache_bytes);
         let ahead = config.read_ahead_bytes;

@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::backup::{Orders, Runner};
-use crate::config::NodeConfig;
+use crate::config::{ClusterConfig, NodeConfig};
 use crate::node::Basis;
 use crate::node::storage::Storage;
 use crate::peer::channels::Channels;
@@ -183,7 +183,9 @@ impl Upkeep<'_> {
             interval_min: config.trims.readers.max(SWEEP_INTERVAL_MIN),
             space: basis.space.clone(),
         };
-        tasks.spawn(sweeps.run(stop.clone()));
+        if !config.cluster.as_ref().is_some_and(ClusterConfig::is_transient) {
+            tasks.spawn(sweeps.run(stop.clone()));
+        }
     }
 
     /// Gives Express zones what they lack.

@@ -24,12 +24,12 @@ impl Session {
             compared_at,
         } = compared.await?;
         let seen = self.led().await?;
-        // Frontends may be about to go.
+        // Frontends and workers may be about to go.
         let members = seen
             .best()
             .nodes
             .iter()
-            .filter(|node| node.member && !node.frontend);
+            .filter(|node| node.member && !node.frontend && !node.worker);
         let members: BTreeMap<u64, String> = members
             .map(|node| (node.node, node.cluster_address.clone()))
             .collect();

@@ -23,7 +23,9 @@ impl Session {
         let seen = self.led().await?;
         self.member(&seen, node)?;
         if !has_heir(&seen, node) {
-            bail!("cannot drain node {node}: no other live node can take over its channels");
+            bail!(
+                "cannot drain node {node}: no other live node can take over its channels (workers do not count)"
+            );
         }
         // The leader's view may be from before a restart, which ends a drain.
         if seen
@@ -110,11 +112,10 @@ pub(super) fn lives(seen: &Seen, node: u64) -> bool {
     known.is_some_and(|known| matches!(known.state(), State::Alive | State::Draining | State::Unknown))
 }
 
-/// Whether another node can take channels.
+/// Whether another node can take channels. Workers do not count, because all of them may leave.
 fn has_heir(seen: &Seen, node: u64) -> bool {
     let may_take = |other: &pb::Node| matches!(other.state(), State::Alive | State::Unknown);
-    seen.best()
-        .nodes
-        .iter()
-        .any(|other| other.node != node && other.member && !other.frontend && may_take(other))
+    seen.best().nodes.iter().any(|other| {
+        other.node != node && other.member && !other.frontend && !other.worker && may_take(other)
+    })
 }

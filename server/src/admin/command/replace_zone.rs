@@ -164,8 +164,11 @@ impl Session {
 
     /// The cluster address of a node whose disk is to hold a zone.
     fn host(&self, seen: &Seen, node: u64) -> anyhow::Result<String> {
-        if seen.node(node).is_some_and(|known| known.frontend) {
-            bail!("node {node} is a frontend, which keeps no data");
+        if seen
+            .node(node)
+            .is_some_and(|known| known.frontend || known.worker)
+        {
+            bail!("node {node} is a frontend or worker, which keeps no data");
         }
         if !seen.node(node).is_some_and(|known| known.member) {
             bail!(
@@ -227,9 +230,10 @@ impl Session {
         for (node, checked) in join_all(asked).await {
             let Err(status) = checked else { continue };
             let why = self.client.why(&status);
-            // Frontends come and go.
-            if node.frontend && status.code() != Code::FailedPrecondition {
-                let note = format!("failed to check the store from frontend {}: {why}", node.node);
+            // Frontends and workers come and go.
+            if (node.frontend || node.worker) && status.code() != Code::FailedPrecondition {
+                let role = if node.worker { "worker" } else { "frontend" };
+                let note = format!("failed to check the store from {role} {}: {why}", node.node);
                 self.progress.note(&note);
             } else {
                 bail!("node {}: {why}", node.node);

@@ -32,10 +32,13 @@ impl Session {
     }
 }
 
-/// The verdict after asking every member but frontends. Adds what they say to `seen`.
+/// The verdict after asking every member but frontends and workers. Adds what they say to `seen`.
 async fn confirmed(client: &Client, seen: &mut Seen) -> Verdict {
     let mut leader = seen.best().clone();
-    let members = leader.nodes.iter().filter(|node| node.member && !node.frontend);
+    let members = leader
+        .nodes
+        .iter()
+        .filter(|node| node.member && !node.frontend && !node.worker);
     let members: Vec<pb::Node> = members.cloned().collect();
     let asked: Vec<_> = members
         .iter()

@@ -36,6 +36,9 @@ pub struct StatusJson {
     learners_answering: usize,
     nodes: usize,
     nodes_alive: usize,
+    /// Live workers. They are among the learners and the nodes, too.
+    workers: usize,
+    workers_wanted: Option<u32>,
     channels: u32,
     channels_owned: u32,
     /// Owned channels that take appends.
@@ -80,6 +83,8 @@ impl StatusJson {
             learners_answering: answering(false),
             nodes: members().count(),
             nodes_alive: members().filter(alive).count(),
+            workers: members().filter(alive).filter(|node| node.worker).count(),
+            workers_wanted: best.workers_wanted,
             channels: best.channels,
             channels_owned: best.channels_owned,
             channels_active: best.channels_active,
@@ -130,6 +135,13 @@ impl StatusJson {
             ),
             ("nodes", nodes),
             (
+                "workers",
+                match self.workers_wanted {
+                    Some(wanted) => format!("{} alive, {wanted} wanted{last_known}", self.workers),
+                    None => format!("{} alive{last_known}", self.workers),
+                },
+            ),
+            (
                 "channels",
                 format!(
                     "{} of {} owned, {} active{last_known}",
@@ -161,6 +173,7 @@ pub struct NodeJson {
     voter: bool,
     member: bool,
     frontend: bool,
+    worker: bool,
     state: &'static str,
     cluster_address: String,
     forward_address: String,
@@ -190,6 +203,7 @@ impl NodeJson {
             voter: node.voter,
             member: node.member,
             frontend: node.frontend,
+            worker: node.worker,
             state: state(node.state()),
             cluster_address: node.cluster_address.clone(),
             forward_address: node.forward_address.clone(),
@@ -205,6 +219,7 @@ impl NodeJson {
         let role = match (self.voter, self.member) {
             (true, _) => "voter",
             (false, true) if self.frontend => "frontend",
+            (false, true) if self.worker => "worker",
             (false, true) => "learner",
             (false, false) => "-",
         };
@@ -503,6 +518,7 @@ mod tests {
                 degrades: false,
             }],
             frontend: false,
+            worker: false,
         }
     }
 
@@ -513,7 +529,8 @@ mod tests {
         assert_eq!(
             json,
             serde_json::json!([{
-                "node": 2, "zone": "b", "leader": true, "voter": true, "member": true, "frontend": false, "state": "alive",
+                "node": 2, "zone": "b", "leader": true, "voter": true, "member": true, "frontend": false,
+                "worker": false, "state": "alive",
                 "cluster_address": "b:9080", "forward_address": "b:9180", "channels": 3,
                 "bytes_per_second": 2048, "lag": null, "heartbeat_age_ms": 1234,
                 "conditions": [{"name": "disk_low", "why": "9 % free", "degrades": false}]

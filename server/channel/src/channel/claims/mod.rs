@@ -17,6 +17,8 @@
 //! - Keeping every claim chunk would not do: a process that is refused has drawn an epoch, and its next start draws a
 //!   free one.
 //!
+//! A node that does not vote also waits for claims of the voters ([`VoterClaims`]). A worker makes none of its own.
+//!
 //! A forced recovery leaves a [fence](Claim::fence) for each lost node. One store that has it is enough.
 //!
 //! Left out: two processes of which neither has deleted anything. They meet in the WAL ([`recovery`](super::recovery)).
@@ -24,6 +26,7 @@
 mod judge;
 #[cfg(test)]
 mod tests;
+mod voters;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -42,6 +45,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::judge::{Verdict, judge};
+pub use self::voters::VoterClaims;
 use crate::channel::wals::Wals;
 use crate::env::Env;
 
@@ -89,8 +93,10 @@ impl From<DirectoryError> for ClaimError {
 /// The claims of this process. Clones share them.
 #[derive(Clone)]
 pub struct Claims {
-    /// `None` if no claims are needed.
+    /// `None` if this node makes no claims.
     shared: Option<Arc<Shared>>,
+    /// `None` on a standalone node.
+    voters: Option<VoterClaims>,
 }
 
 struct Shared {
@@ -126,13 +132,32 @@ impl Claims {
                 making: Mutex::default(),
                 lost: watch::Sender::default(),
             })),
+            voters: None,
         }
     }
 
     /// For a node whose metadata is in the store, so that no copy of it can be old. A superseded process deletes only
     /// what a stored entry has released, and its successor has that entry too.
+    ///
+    /// Also for a worker, whose metadata is new at each start.
     pub fn not_needed() -> Self {
-        Self { shared: None }
+        Self {
+            shared: None,
+            voters: None,
+        }
+    }
+
+    /// The same claims on a member of a cluster.
+    pub fn with_voters(self, voters: VoterClaims) -> Self {
+        Self {
+            voters: Some(voters),
+            ..self
+        }
+    }
+
+    /// `None` on a standalone node.
+    pub fn voters(&self) -> Option<&VoterClaims> {
+        self.voters.as_ref()
     }
 
     /// `Ok` if a claim counts that was begun less than `age` ago: copies that were made before it are refused from now
@@ -142,6 +167,14 @@ impl Claims {
     ///
     /// [`ClaimError::OldCopy`] and [`ClaimError::Fenced`] are for good: this process must write and delete nothing more.
     pub async fn renew(&self, age: Duration) -> Result<(), ClaimError> {
+        self.renew_own(age).await?;
+        if let Some(voters) = &self.voters {
+            voters.wait(age).await;
+        }
+        Ok(())
+    }
+
+    async fn renew_own(&self, age: Duration) -> Result<(), ClaimError> {
         let Some(shared) = &self.shared else { return Ok(()) };
         if let Some(error @ ClaimError::Fenced(_)) = shared.lost.borrow().clone() {
             return Err(error);

@@ -17,6 +17,8 @@ pub mod leases;
 pub mod limited;
 pub mod observed;
 pub mod placement;
+mod roles;
+mod scaling;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -26,18 +28,19 @@ use async_trait::async_trait;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, Incarnation, NodeId};
-use millrace_raft::command::{CreateChannel, ExpireNode, ForgetFrontend};
+use millrace_raft::command::{CreateChannel, ExpireNode};
 use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::group::{Meta, Role};
-use millrace_raft::query::{ChannelRecord, NodeRecord, is_frontend};
+use millrace_raft::query::{ChannelRecord, NodeRecord};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use self::leases::{Leases, Registration};
 use self::placement::{Candidate, Placement, place};
+use self::scaling::Pace;
 use crate::clock::MedianClock;
-use crate::config::LeaseTiming;
+use crate::config::{BalanceConfig, LeaseTiming};
 use crate::limits::meter::Demand;
 use crate::peer::pb::{self, heartbeat_response::Answer};
 use crate::peer::serve::Heartbeats;
@@ -47,9 +50,6 @@ use crate::zones::class_is_there;
 const TICKS_PER_TTL: u32 = 6;
 /// A node gets no channels after so many missed heartbeats.
 const HEARTBEATS_MISSED_MAX: u32 = 3;
-
-/// A silent frontend is removed after so many leases: ten minutes, as a rule.
-const LEASES_UNTIL_GONE: u32 = 100;
 
 /// The storage classes. Each has channels of its own.
 const CLASSES: [StorageClass; 2] = [StorageClass::Standard, StorageClass::Express];
@@ -63,8 +63,11 @@ pub struct Control {
 struct Shared {
     meta: Meta,
     timing: LeaseTiming,
-    /// Channels of each class for each node.
+    /// This node's `channels` setting. Below version 3 it holds for every node.
     channels_per_node: u32,
+    balance: BalanceConfig,
+    /// What a leader last told this node.
+    workers_wanted: Mutex<Option<u32>>,
     term: Mutex<Option<Term>>,
 }
 
@@ -80,8 +83,10 @@ struct Term {
     /// The value of [`Meta::channels_changed`] when channels were last assigned.
     placed_at: u64,
     reports: BTreeMap<NodeId, Report>,
-    /// Of frontends that are still members.
+    /// Of frontends and workers that are still members.
     silent_since: BTreeMap<NodeId, Instant>,
+    /// `None` until the nodes have had the time to say what the last leader wanted.
+    pace: Option<Pace>,
 }
 
 /// A node's last heartbeat.
@@ -100,6 +105,10 @@ struct Report {
     disk: Option<pb::ZoneDisk>,
     /// See [`crate::holds`].
     hold: Option<u64>,
+    workers_wanted: Option<u32>,
+    /// See [`VoterClaims`](crate::channel::claims::VoterClaims).
+    claim_wanted: Option<u64>,
+    claimed_through: Option<u64>,
 }
 
 impl Report {
@@ -115,6 +124,9 @@ impl Report {
             limits: request.limits,
             disk: request.disk,
             hold: request.hold,
+            workers_wanted: request.workers_wanted,
+            claim_wanted: request.claim_wanted,
+            claimed_through: request.claimed_through,
         }
     }
 
@@ -134,12 +146,14 @@ impl Report {
 }
 
 impl Control {
-    pub fn new(meta: Meta, timing: LeaseTiming, channels_per_node: u32) -> Self {
+    pub fn new(meta: Meta, timing: LeaseTiming, channels_per_node: u32, balance: BalanceConfig) -> Self {
         Self {
             shared: Arc::new(Shared {
                 meta,
                 timing,
                 channels_per_node,
+                balance,
+                workers_wanted: Mutex::new(None),
                 term: Mutex::new(None),
             }),
         }
@@ -194,6 +208,7 @@ impl Control {
                 placed_at: 0,
                 reports: BTreeMap::new(),
                 silent_since: BTreeMap::new(),
+                pace: None,
             });
         }
         true
@@ -224,53 +239,9 @@ impl Control {
         self.create_channels(&nodes, &channels).await?;
         if let Some(term) = self.term().as_mut() {
             self.place(term)?;
+            self.count_workers(term, &nodes);
         }
-        self.let_frontends_go(&nodes).await
-    }
-
-    /// Nothing is kept of a frontend that has left the group. One that has been silent for long leaves it here, also if it
-    /// never registered.
-    async fn let_frontends_go(&self, nodes: &[NodeRecord]) -> Result<(), MetaError> {
-        let meta = &self.shared.meta;
-        let members = meta.members().into_iter().map(|member| member.node);
-        for node in members {
-            let record = nodes.iter().find(|record| record.node == node);
-            if is_frontend(node, record) && self.is_gone(node, record) {
-                tracing::info!(%node, "removing a long-unresponsive frontend from the cluster");
-                meta.remove(node).await?;
-            }
-        }
-        for node in nodes
-            .iter()
-            .filter(|node| node.frontend && !is_member(meta, node.node))
-        {
-            let forget = ForgetFrontend {
-                node: node.node,
-                incarnation: node.incarnation,
-            };
-            meta.propose(forget).await?;
-            if let Some(term) = self.term().as_mut() {
-                term.reports.remove(&node.node);
-                term.silent_since.remove(&node.node);
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether the frontend has been silent for as long as [`LEASES_UNTIL_GONE`] say, as far as this leader has seen.
-    fn is_gone(&self, node: NodeId, record: Option<&NodeRecord>) -> bool {
-        let is_silent = match record {
-            Some(record) => record.expired,
-            None => !self.shared.meta.answers(node),
-        };
-        let (now, mut term) = (Instant::now(), self.term());
-        let Some(term) = term.as_mut() else { return false };
-        if !is_silent {
-            term.silent_since.remove(&node);
-            return false;
-        }
-        let since = *term.silent_since.entry(node).or_insert(now);
-        now.duration_since(since) >= self.shared.timing.ttl * LEASES_UNTIL_GONE
+        self.let_transients_go(&nodes).await
     }
 
     /// Whether nobody has looked for silent nodes in this term.
@@ -321,11 +292,7 @@ impl Control {
         nodes: &[NodeRecord],
         channels: &[ChannelRecord],
     ) -> Result<(), MetaError> {
-        let living = nodes
-            .iter()
-            .filter(|node| !node.expired && !node.frontend)
-            .count();
-        let wanted = living.saturating_mul(self.shared.channels_per_node as usize);
+        let wanted = self.channels_floor(nodes);
         let mut last = last_of(channels);
         let zones = self.shared.meta.state().zones()?;
         for class in CLASSES {
@@ -399,6 +366,7 @@ impl Control {
             for candidate in &mut candidates {
                 candidate.avoid.retain(is_of_class);
             }
+            roles::spare_standbys(&mut candidates, &nodes);
             let before: Placement = term
                 .placement
                 .iter()
@@ -464,6 +432,7 @@ impl Control {
         let recent = term.reports.values();
         let recent = recent.filter(|report| now.duration_since(report.at) < self.shared.timing.ttl);
         let hold = recent.filter_map(|report| report.hold).min();
+        let (claim_wanted, claimed_through) = self.claims_for(node, term);
         let wanted = term.placement.get(&node).into_iter().flatten();
         Ok(Answer::Granted(pb::Granted {
             ttl_ms: u64::try_from(self.shared.timing.ttl.as_millis()).unwrap_or(u64::MAX),
@@ -486,17 +455,20 @@ impl Control {
             demands: limited::told(demands),
             disks: term.reports.values().filter_map(|report| report.disk).collect(),
             hold,
+            workers_wanted: term.pace.as_ref().map(Pace::wanted),
+            claim_wanted,
+            claimed_through,
             tokens_required: meta.state().security()?.is_some_and(|security| security.tokens),
         }))
     }
 
     /// The median of the clocks of all nodes. `None` while only one of several was heard, because that one may be
-    /// wrong.
+    /// wrong. Frontends and workers do not count: many of them may start from one image with the same wrong clock.
     fn clocks(&self, term: &Term) -> Result<Option<MedianClock>, StoreError> {
         let nodes = self.shared.meta.state().nodes()?;
         let living: Vec<_> = nodes
             .iter()
-            .filter(|node| !node.expired && !node.frontend)
+            .filter(|node| !node.expired && !node.is_transient())
             .collect();
         let reports = living.iter().filter_map(|node| term.reports.get(&node.node));
         let now = Instant::now();

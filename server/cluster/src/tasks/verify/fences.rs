@@ -23,7 +23,7 @@ impl Verify {
         }
         let cell = self.cell.meta.state().cell_id()?.unwrap_or_default();
         let mut nodes = self.cell.meta.state().nodes()?;
-        nodes.retain(|node| !node.frontend);
+        nodes.retain(|node| !node.is_transient());
         for (number, zone) in self.cell.zones() {
             let area = Area::Wal { zone: number };
             let broken = match marker_and_claims(area, &zone, cell, &nodes).await {

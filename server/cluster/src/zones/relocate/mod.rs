@@ -18,7 +18,7 @@ use millrace_api::bug::{Bug, planted};
 use millrace_api::config::StorageClass;
 use millrace_api::id::{NodeId, ZoneGen};
 use millrace_raft::command::RelocateZone;
-use millrace_raft::query::is_frontend;
+use millrace_raft::query::is_transient;
 use millrace_wal::marker::MARKER_KEY;
 use millrace_wal::{Marker, ZoneStore, preflight, read_marker};
 
@@ -160,8 +160,8 @@ impl ExpressZones {
             Some(_) if !meta.members().iter().any(|member| member.node == node) => {
                 format!("node {node} is not a member of the cluster")
             }
-            Some(_) if is_frontend(node, meta.state().node(node)?.as_ref()) => {
-                format!("node {node} is a frontend, which keeps no data")
+            Some(_) if is_transient(node, meta.state().node(node)?.as_ref()) => {
+                format!("node {node} is a frontend or worker, which keeps no data")
             }
             Some(own) if own != node => format!("the request must be sent to node {node}, not node {own}"),
             Some(_) => return Ok(()),

@@ -2,14 +2,16 @@
 
 use millrace_raft::error::StoreError;
 use millrace_raft::group::Behind;
-use millrace_raft::query::{ChannelRecord, NodeRecord};
+use millrace_raft::query::{ChannelRecord, NodeRecord, is_transient};
 
 use super::Watch;
 use super::tracker::Sighting;
 use crate::cluster::leader::Control;
+use crate::config::Task;
 use crate::lifecycle::condition::{
-    CHANNEL_UNSERVED, MEMBER_BEHIND, MEMBER_SILENT, NO_LEASE, REMOVED, SECURITY_DIFFERS, STUCK,
+    CHANNEL_UNSERVED, MEMBER_BEHIND, MEMBER_SILENT, NO_LEASE, REMOVED, SECURITY_DIFFERS, STUCK, TASK_UNASSIGNED,
 };
+use crate::tasks::share::Crew;
 
 /// Channels that are named. Of more, there is only the number.
 const NAMED_MAX: usize = 8;
@@ -76,13 +78,13 @@ impl Watch {
         let silent = members.iter().filter_map(|member| {
             let node = member.node;
             let why = match nodes.iter().find(|record| record.node == node) {
+                // It is removed soon if it does not come back.
+                record if is_transient(node, record) => return None,
                 // It registers when it has caught up.
                 None if behind.iter().any(|it| it.node == node) => return None,
                 None => format!(
                     "node {node} was added to the cluster but has never registered; start it or remove it"
                 ),
-                // It is removed soon if it does not come back.
-                Some(record) if record.frontend => return None,
                 Some(record) if is_silent(record) => {
                     format!("no heartbeat from node {node}; restart it or remove it")
                 }
@@ -90,10 +92,25 @@ impl Watch {
             };
             Some(Sighting::new(&MEMBER_SILENT, why).of(node.0))
         });
-        Ok(silent
-            .chain(behind.iter().map(lagging))
-            .chain(unserved(&channels))
-            .collect())
+        let unassigned = self.unassigned(&Crew::read(&state)?);
+        Ok(silent.chain(behind.iter().map(lagging)).chain(unserved(&channels)).chain(unassigned).collect())
+    }
+
+    fn unassigned(&self, crew: &Crew) -> Option<Sighting> {
+        // With a standard store, segments have no copies to repair.
+        let matters = |task: &Task| *task != Task::Repair || !self.of.wals.has_standard();
+        let tasks: Vec<_> = crew
+            .unassigned()
+            .into_iter()
+            .filter(matters)
+            .map(Task::name)
+            .collect();
+        let why = format!(
+            "no live node runs these background tasks: {}; add them to the tasks setting of a node (one that \
+             owns a channel, for manifests and shortening)",
+            tasks.join(", ")
+        );
+        (!tasks.is_empty()).then(|| Sighting::new(&TASK_UNASSIGNED, why))
     }
 }
 

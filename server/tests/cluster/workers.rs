@@ -1,0 +1,356 @@
+//! Workers: nodes that join by themselves, own channels, and leave no trace. And the division of background tasks.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::process::Stdio;
+use std::time::Duration;
+
+use millrace_api::id::NodeId;
+use millrace_api::name::StreamName;
+use millrace_jepsen::live::ports::Ports;
+use millrace_raft::group::Meta;
+use millrace_server::config::{FinalizeAfter, NodeConfig, Role, Settings};
+use millrace_server::env::Env;
+use millrace_server::frontend::cipher::RequestKey;
+use millrace_server::node::{Ended, Node, NodeError};
+use millrace_testkit::http_client;
+use millrace_wal::fault::Cut;
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+use tokio::process::Command;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::cell::{Cell, PATIENCE, batch, free_ports, stream};
+use crate::moves::cluster;
+use crate::wire::World;
+
+/// The place of the first worker on the wire, behind the three voters.
+const FIRST: usize = 3;
+
+/// What a worker runs on.
+struct Machine {
+    cluster_addr: SocketAddr,
+    forward_addr: SocketAddr,
+    dir: TempDir,
+    _ports: Ports,
+}
+
+impl Machine {
+    fn new(cell: &Cell, place: usize) -> Self {
+        let ports = free_ports(2);
+        let addrs = [0, 1].map(|at| SocketAddr::from(([127, 0, 0, 1], ports[at])));
+        for addr in addrs {
+            cell.wire.knows(addr, place);
+        }
+        Self {
+            cluster_addr: addrs[0],
+            forward_addr: addrs[1],
+            dir: tempfile::tempdir().unwrap(),
+            _ports: ports,
+        }
+    }
+}
+
+struct Worker {
+    node: NodeId,
+    stop: oneshot::Sender<()>,
+    ended: JoinHandle<Ended>,
+    _machine: Machine,
+}
+
+impl Worker {
+    async fn start(cell: &Cell, place: usize) -> Result<Self, NodeError> {
+        let machine = Machine::new(cell, place);
+        let settings = Settings {
+            role: Some(Role::Worker),
+            node_id: None,
+            cluster_addr: Some(machine.cluster_addr),
+            forward_addr: Some(machine.forward_addr),
+            data_dir: Some(machine.dir.path().to_owned()),
+            channels: Some(1),
+            tasks: None,
+            ..cell.settings()
+        };
+        let config = NodeConfig::resolve(settings).expect("a valid configuration");
+        let env = World::new(place, cell.wire.clone()).env(Env::system().stores);
+        let started = timeout(PATIENCE, Node::start(config, env)).await;
+        let started = started.expect("a start in time")?;
+        let (stop, stopped) = oneshot::channel();
+        Ok(Self {
+            node: started.meta().node(),
+            stop,
+            ended: tokio::spawn(started.run(async { drop(stopped.await) })),
+            _machine: machine,
+        })
+    }
+
+    async fn stop(self) {
+        drop(self.stop);
+        let ended = self.ended.await.expect("the worker does not panic");
+        assert!(matches!(ended, Ended::Stopped), "{ended:?}");
+    }
+}
+
+/// A cell at version 3 whose voters want no channels and run these tasks.
+async fn cell_of_free_voters(tasks: &'static str) -> Cell {
+    let cell = Cell::start_with(move |settings| Settings {
+        channels: Some(0),
+        tasks: Some(tasks.into()),
+        ..settings
+    })
+    .await;
+    cluster(&cell, &["upgrade", "finalize"]).await;
+    cell
+}
+
+async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + PATIENCE;
+    while !is_so().await {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// The nodes that serve channels; none unless every channel is served.
+fn owners(meta: &Meta) -> BTreeSet<NodeId> {
+    let channels = meta.state().channels().expect("channels").into_iter();
+    let owners = channels.map(|channel| channel.owner.filter(|_| channel.activated).map(|owner| owner.node));
+    owners.collect::<Option<_>>().unwrap_or_default()
+}
+
+async fn until_owned_by(cell: &Cell, workers: &[NodeId]) {
+    let workers: BTreeSet<NodeId> = workers.iter().copied().collect();
+    until("the workers own every channel", async || owners(cell.meta(0)) == workers).await;
+}
+
+async fn until_only_voters_are_known(cell: &Cell) {
+    let meta = cell.meta(0);
+    let known = || (meta.members().len(), meta.state().nodes().expect("nodes").len());
+    until("the workers are forgotten", async || known() == (3, 3)).await;
+}
+
+async fn keys(cell: &Cell, prefix: &str) -> BTreeSet<String> {
+    let listed = cell.store().list(prefix, None, usize::MAX).await;
+    listed.expect("a store that answers").into_iter().collect()
+}
+
+async fn workers_wanted(cell: &Cell, node: usize) -> Option<u64> {
+    let metrics = http_client::get(format!("http://{}/metrics", cell.http(node))).await;
+    let metrics = metrics.unwrap().text().await.unwrap();
+    let mut lines = metrics.lines();
+    let value = lines.find_map(|line| line.strip_prefix("millrace_workers_wanted "))?;
+    Some(value.parse().expect("a number"))
+}
+
+/// Appends through a session at a voter, from before `change` until after it. Fails on any error or misplaced record.
+async fn under_a_session(cell: &Cell, name: &StreamName, change: impl Future<Output = ()>) {
+    let session = cell.node(0).append_session(&cell.basin, name, &RequestKey::NONE).await;
+    let session = session.expect("a session");
+    let mut sent: Vec<String> = Vec::new();
+    let mut append_some = async || {
+        let mut pending = Vec::new();
+        for _ in 0..4 {
+            let body = sent.len().to_string();
+            let submitted = session.submit(batch(&body)).await.expect("it is taken");
+            pending.push((sent.len() as u64, submitted));
+            sent.push(body);
+        }
+        for (seq_num, submitted) in pending {
+            let ack = submitted.wait().await.expect("it is acknowledged");
+            assert_eq!(ack.start.seq_num, seq_num);
+        }
+        sleep(Duration::from_millis(20)).await;
+    };
+    append_some().await;
+    let has_changed = std::cell::Cell::new(false);
+    let changing = async {
+        change.await;
+        has_changed.set(true);
+    };
+    let appending = async {
+        while !has_changed.get() {
+            append_some().await;
+        }
+        append_some().await;
+    };
+    tokio::join!(changing, appending);
+    let mut read = Vec::new();
+    while read.len() < sent.len() {
+        read.extend(cell.bodies_from(1, name, read.len() as u64).await);
+    }
+    assert_eq!(read, sent);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn workers_take_the_channels_and_all_leave_at_once_without_a_client_error() {
+    let cell = cell_of_free_voters("all").await;
+    let name = stream("served");
+    cell.create(0, &name).await;
+    let come_and_go = async {
+        let (first, second) = tokio::join!(Worker::start(&cell, FIRST), Worker::start(&cell, FIRST + 1));
+        let (first, second) = (first.unwrap(), second.unwrap());
+        until_owned_by(&cell, &[first.node, second.node]).await;
+        let refused = cell.meta(1).promote(first.node).await.unwrap_err().to_string();
+        assert!(refused.contains("cannot be a voter"), "{refused}");
+        tokio::join!(first.stop(), second.stop());
+        until_only_voters_are_known(&cell).await;
+    };
+    under_a_session(&cell, &name, come_and_go).await;
+    let claims = keys(&cell, "claims/").await;
+    let claimants = claims.iter().filter_map(|key| millrace_wal::Claim::node_of(key));
+    assert!(claimants.map(|node| node.0).max().is_some_and(|node| node <= 3), "{claims:?}");
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_process_hands_over_at_sigterm_under_a_session() {
+    let cell = cell_of_free_voters("all").await;
+    let (machine, settings) = (Machine::new(&cell, FIRST), cell.settings());
+    let mut process = Command::new(env!("CARGO_BIN_EXE_millrace"))
+        .args(["server", "--role=worker", "--cluster-plain", "--election-timeout=1s"])
+        .arg("--http-addr=127.0.0.1:0")
+        .arg(format!("--cluster-addr={}", machine.cluster_addr))
+        .arg(format!("--forward-addr={}", machine.forward_addr))
+        .arg(format!("--peers={}", settings.peers.unwrap()))
+        .arg(format!("--store={}", settings.store.unwrap()))
+        .arg(format!("--data-dir={}", machine.dir.path().display()))
+        .env_remove("MILLRACE_CONFIG")
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .kill_on_drop(true)
+        .spawn()
+        .expect("the program starts");
+    let is_worker = |node: &NodeId| node.0 > 3;
+    until("the worker owns the channel", async || owners(cell.meta(0)).first().is_some_and(is_worker)).await;
+    let name = stream("served");
+    cell.create(0, &name).await;
+    let terminate = async {
+        let pid = Pid::from_raw(process.id().expect("it runs") as i32).expect("a process id");
+        kill_process(pid, Signal::TERM).expect("it is ours");
+        let status = timeout(PATIENCE, process.wait()).await.expect("an exit in time").unwrap();
+        assert!(status.success(), "{status}");
+        until_only_voters_are_known(&cell).await;
+    };
+    under_a_session(&cell, &name, terminate).await;
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_that_was_cut_off_returns_to_work_unless_it_was_removed() {
+    let cell = cell_of_free_voters("all").await;
+    let worker = Worker::start(&cell, FIRST).await.unwrap();
+    let name = stream("served");
+    cell.create(0, &name).await;
+    until_owned_by(&cell, &[worker.node]).await;
+    cell.append(0, &name, "first").await.unwrap();
+
+    cell.wire.isolate(FIRST, FIRST + 1);
+    let voter_serves = async || owners(cell.meta(0)).first().is_some_and(|owner| *owner != worker.node);
+    until("a voter has taken over", voter_serves).await;
+    cell.append(0, &name, "second").await.unwrap();
+    cell.wire.heal();
+    until_owned_by(&cell, &[worker.node]).await;
+
+    cell.wire.isolate(FIRST, FIRST + 1);
+    cell.meta(0).remove(worker.node).await.unwrap();
+    until_only_voters_are_known(&cell).await;
+    cell.append(0, &name, "third").await.unwrap();
+    cell.wire.heal();
+    let ended = timeout(PATIENCE, worker.ended).await.expect("it stops by itself").unwrap();
+    let said = "this worker was removed from the cluster";
+    assert!(matches!(&ended, Ended::Failed(why) if why.contains(said)), "{ended:?}");
+    assert_eq!(cell.bodies(1, &name).await, ["first", "second", "third"]);
+    until_only_voters_are_known(&cell).await;
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_deletes_chunks_only_after_a_majority_of_voters_has_claimed_the_store() {
+    let cell = cell_of_free_voters("none").await;
+    let worker = Worker::start(&cell, FIRST).await.unwrap();
+    let name = stream("flushed");
+    cell.create(0, &name).await;
+    until_owned_by(&cell, &[worker.node]).await;
+    cell.append(0, &name, "first").await.unwrap();
+
+    for voter in [1, 2] {
+        cell.faults(voter).cut(Cut::Refusing);
+    }
+    let before = keys(&cell, "wal/").await;
+    cell.append(0, &name, "second").await.unwrap();
+    let written = &keys(&cell, "wal/").await - &before;
+    assert!(!written.is_empty());
+    // Time for the flush, the readers' grace and several heartbeats.
+    sleep(Duration::from_secs(3)).await;
+    assert!(written.is_subset(&keys(&cell, "wal/").await));
+
+    cell.faults(1).heal();
+    until("a chunk is deleted", async || !written.is_subset(&keys(&cell, "wal/").await)).await;
+    cell.faults(2).heal();
+    worker.stop().await;
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_node_says_how_many_workers_are_wanted_also_across_a_leader_change() {
+    let cell = cell_of_free_voters("all").await;
+    for node in 0..3 {
+        until("a worker is wanted", async || workers_wanted(&cell, node).await == Some(1)).await;
+    }
+    let leader = cell.meta(0).metrics().leader.expect("a leader");
+    cell.meta(0).transfer_leader(NodeId(leader % 3 + 1)).await.unwrap();
+    // Longer than the new leader collects heartbeats.
+    let watched_until = Instant::now() + Duration::from_secs(2);
+    while Instant::now() < watched_until {
+        for node in 0..3 {
+            assert_eq!(workers_wanted(&cell, node).await, Some(1));
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+    let status = cluster(&cell, &["status"]).await;
+    assert_eq!((&status["workers"], &status["workers_wanted"]), (&0.into(), &1.into()));
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tasks_that_nobody_runs_are_reported_until_a_worker_takes_them() {
+    let cell = cell_of_free_voters("sweep").await;
+    let unassigned = async || {
+        let nodes = cluster(&cell, &["nodes"]).await.to_string();
+        nodes.contains("task_unassigned")
+    };
+    until("the leader reports the tasks", async || unassigned().await).await;
+    let names: Vec<_> = (0..8).map(stream).collect();
+    for name in &names {
+        cell.create(0, name).await;
+        cell.node(0).delete_stream(&cell.basin, name).await.unwrap();
+    }
+    // Two rounds of the task.
+    sleep(Duration::from_secs(1)).await;
+    let deleting = || cell.meta(0).state().deleting_streams(None, 100).unwrap().len();
+    assert_eq!(deleting(), names.len());
+
+    let worker = Worker::start(&cell, FIRST).await.unwrap();
+    until("the worker has purged every stream", async || deleting() == 0).await;
+    until("every task is run", async || !unassigned().await).await;
+    worker.stop().await;
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn below_version_3_a_worker_says_what_it_needs_and_leaves() {
+    let cell = Cell::start_with(|settings| Settings {
+        finalize_after: Some(FinalizeAfter(None)),
+        ..settings
+    })
+    .await;
+    let Err(refused) = Worker::start(&cell, FIRST).await else {
+        panic!("the worker has started");
+    };
+    let said = refused.to_string();
+    assert!(said.contains("workers require cluster version 3"), "{said}");
+    until_only_voters_are_known(&cell).await;
+    cell.stop_all().await;
+}
