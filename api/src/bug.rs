@@ -285,6 +285,16 @@ bugs! {
     RelocatedOnlyCopy => "relocated-only-copy",
     /// The recorded location of a zone overrides the `express` setting.
     LocationIgnored => "location-ignored",
+    /// A worker never becomes a voter.
+    WorkerVotes => "worker-votes",
+    /// A worker is forgotten only when it owns nothing, by its release or its expiry.
+    WorkerForgottenOwning => "worker-forgotten-owning",
+    /// A worker deletes only after a majority of the voters has claimed the store anew.
+    WorkerDeletesUnclaimed => "worker-deletes-unclaimed",
+    /// Workers have no share of the sweeps, because they may not live for two of them.
+    SweepsOnWorkers => "sweeps-on-workers",
+    /// Manifests and shortening are divided among the nodes that own a channel.
+    ShareWithoutChannel => "share-without-channel",
     /// A forced recovery fences the lost nodes, in the store and in the metadata.
     RecoveryUnfenced => "recovery-unfenced",
     /// A running node that misses a member looks for the fence of a forced recovery.

@@ -16,16 +16,21 @@ use prost_reflect::{
 
 /// What earlier releases are told all the same, though they do not know it: fields that they may ignore, as
 /// `MESSAGE.NUMBER`, and calls that they may refuse, as `/SERVICE/METHOD`.
-const HINTS: [&str; 16] = [
+const HINTS: [&str; 21] = [
     "millrace.admin.v1.DescribeResponse.30",
+    "millrace.admin.v1.DescribeResponse.50",
     "millrace.admin.v1.Node.13",
     "millrace.peer.v1.ChannelLoad.4",
     "millrace.peer.v1.ChannelLoad.5",
     "millrace.peer.v1.CheckTail.1",
     "millrace.peer.v1.Ended.1",
     "millrace.peer.v1.Granted.20",
+    "millrace.peer.v1.Granted.50",
+    "millrace.peer.v1.Granted.52",
     "millrace.peer.v1.HeartbeatRequest.7",
     "millrace.peer.v1.HeartbeatRequest.20",
+    "millrace.peer.v1.HeartbeatRequest.51",
+    "millrace.peer.v1.HeartbeatRequest.52",
     "millrace.peer.v1.LinkRequest.9",
     "millrace.peer.v1.Read.6",
     "millrace.peer.v1.View.3",

@@ -391,6 +391,11 @@ fn place(bug: Bug) -> Setup {
             "plain",
             Planned("zone-dark:3:0.5-6,zone-relocated:1:5.9-6,zone-relocated:2:6.1-6.2"),
         ),
+        Bug::WorkerVotes
+        | Bug::WorkerForgottenOwning
+        | Bug::WorkerDeletesUnclaimed
+        | Bug::SweepsOnWorkers
+        | Bug::ShareWithoutChannel => ("many", Drawn("crash,partition")),
         Bug::LocationIgnored => ("plain", Drawn("zone-relocated")),
         Bug::RecoveryUnfenced
         | Bug::FenceUnwatched

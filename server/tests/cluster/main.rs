@@ -41,3 +41,4 @@ mod traces;
 mod upgrade;
 mod usage;
 mod wire;
+mod workers;

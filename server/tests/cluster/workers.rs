@@ -116,13 +116,21 @@ async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
 /// The nodes that serve channels; none unless every channel is served.
 fn owners(meta: &Meta) -> BTreeSet<NodeId> {
     let channels = meta.state().channels().expect("channels").into_iter();
-    let owners = channels.map(|channel| channel.owner.filter(|_| channel.activated).map(|owner| owner.node));
+    let owners = channels.map(|channel| {
+        channel
+            .owner
+            .filter(|_| channel.activated)
+            .map(|owner| owner.node)
+    });
     owners.collect::<Option<_>>().unwrap_or_default()
 }
 
 async fn until_owned_by(cell: &Cell, workers: &[NodeId]) {
     let workers: BTreeSet<NodeId> = workers.iter().copied().collect();
-    until("the workers own every channel", async || owners(cell.meta(0)) == workers).await;
+    until("the workers own every channel", async || {
+        owners(cell.meta(0)) == workers
+    })
+    .await;
 }
 
 async fn until_only_voters_are_known(cell: &Cell) {
@@ -146,7 +154,10 @@ async fn workers_wanted(cell: &Cell, node: usize) -> Option<u64> {
 
 /// Appends through a session at a voter, from before `change` until after it. Fails on any error or misplaced record.
 async fn under_a_session(cell: &Cell, name: &StreamName, change: impl Future<Output = ()>) {
-    let session = cell.node(0).append_session(&cell.basin, name, &RequestKey::NONE).await;
+    let session = cell
+        .node(0)
+        .append_session(&cell.basin, name, &RequestKey::NONE)
+        .await;
     let session = session.expect("a session");
     let mut sent: Vec<String> = Vec::new();
     let mut append_some = async || {
@@ -200,7 +211,10 @@ async fn workers_take_the_channels_and_all_leave_at_once_without_a_client_error(
     under_a_session(&cell, &name, come_and_go).await;
     let claims = keys(&cell, "claims/").await;
     let claimants = claims.iter().filter_map(|key| millrace_wal::Claim::node_of(key));
-    assert!(claimants.map(|node| node.0).max().is_some_and(|node| node <= 3), "{claims:?}");
+    assert!(
+        claimants.map(|node| node.0).max().is_some_and(|node| node <= 3),
+        "{claims:?}"
+    );
     cell.stop_all().await;
 }
 
@@ -209,7 +223,12 @@ async fn a_worker_process_hands_over_at_sigterm_under_a_session() {
     let cell = cell_of_free_voters("all").await;
     let (machine, settings) = (Machine::new(&cell, FIRST), cell.settings());
     let mut process = Command::new(env!("CARGO_BIN_EXE_millrace"))
-        .args(["server", "--role=worker", "--cluster-plain", "--election-timeout=1s"])
+        .args([
+            "server",
+            "--role=worker",
+            "--cluster-plain",
+            "--election-timeout=1s",
+        ])
         .arg("--http-addr=127.0.0.1:0")
         .arg(format!("--cluster-addr={}", machine.cluster_addr))
         .arg(format!("--forward-addr={}", machine.forward_addr))
@@ -223,13 +242,19 @@ async fn a_worker_process_hands_over_at_sigterm_under_a_session() {
         .spawn()
         .expect("the program starts");
     let is_worker = |node: &NodeId| node.0 > 3;
-    until("the worker owns the channel", async || owners(cell.meta(0)).first().is_some_and(is_worker)).await;
+    until("the worker owns the channel", async || {
+        owners(cell.meta(0)).first().is_some_and(is_worker)
+    })
+    .await;
     let name = stream("served");
     cell.create(0, &name).await;
     let terminate = async {
         let pid = Pid::from_raw(process.id().expect("it runs") as i32).expect("a process id");
         kill_process(pid, Signal::TERM).expect("it is ours");
-        let status = timeout(PATIENCE, process.wait()).await.expect("an exit in time").unwrap();
+        let status = timeout(PATIENCE, process.wait())
+            .await
+            .expect("an exit in time")
+            .unwrap();
         assert!(status.success(), "{status}");
         until_only_voters_are_known(&cell).await;
     };
@@ -247,7 +272,11 @@ async fn a_worker_that_was_cut_off_returns_to_work_unless_it_was_removed() {
     cell.append(0, &name, "first").await.unwrap();
 
     cell.wire.isolate(FIRST, FIRST + 1);
-    let voter_serves = async || owners(cell.meta(0)).first().is_some_and(|owner| *owner != worker.node);
+    let voter_serves = async || {
+        owners(cell.meta(0))
+            .first()
+            .is_some_and(|owner| *owner != worker.node)
+    };
     until("a voter has taken over", voter_serves).await;
     cell.append(0, &name, "second").await.unwrap();
     cell.wire.heal();
@@ -258,9 +287,15 @@ async fn a_worker_that_was_cut_off_returns_to_work_unless_it_was_removed() {
     until_only_voters_are_known(&cell).await;
     cell.append(0, &name, "third").await.unwrap();
     cell.wire.heal();
-    let ended = timeout(PATIENCE, worker.ended).await.expect("it stops by itself").unwrap();
+    let ended = timeout(PATIENCE, worker.ended)
+        .await
+        .expect("it stops by itself")
+        .unwrap();
     let said = "this worker was removed from the cluster";
-    assert!(matches!(&ended, Ended::Failed(why) if why.contains(said)), "{ended:?}");
+    assert!(
+        matches!(&ended, Ended::Failed(why) if why.contains(said)),
+        "{ended:?}"
+    );
     assert_eq!(cell.bodies(1, &name).await, ["first", "second", "third"]);
     until_only_voters_are_known(&cell).await;
     cell.stop_all().await;
@@ -287,7 +322,10 @@ async fn a_worker_deletes_chunks_only_after_a_majority_of_voters_has_claimed_the
     assert!(written.is_subset(&keys(&cell, "wal/").await));
 
     cell.faults(1).heal();
-    until("a chunk is deleted", async || !written.is_subset(&keys(&cell, "wal/").await)).await;
+    until("a chunk is deleted", async || {
+        !written.is_subset(&keys(&cell, "wal/").await)
+    })
+    .await;
     cell.faults(2).heal();
     worker.stop().await;
     cell.stop_all().await;
@@ -297,10 +335,16 @@ async fn a_worker_deletes_chunks_only_after_a_majority_of_voters_has_claimed_the
 async fn every_node_says_how_many_workers_are_wanted_also_across_a_leader_change() {
     let cell = cell_of_free_voters("all").await;
     for node in 0..3 {
-        until("a worker is wanted", async || workers_wanted(&cell, node).await == Some(1)).await;
+        until("a worker is wanted", async || {
+            workers_wanted(&cell, node).await == Some(1)
+        })
+        .await;
     }
     let leader = cell.meta(0).metrics().leader.expect("a leader");
-    cell.meta(0).transfer_leader(NodeId(leader % 3 + 1)).await.unwrap();
+    cell.meta(0)
+        .transfer_leader(NodeId(leader % 3 + 1))
+        .await
+        .unwrap();
     // Longer than the new leader collects heartbeats.
     let watched_until = Instant::now() + Duration::from_secs(2);
     while Instant::now() < watched_until {
@@ -310,7 +354,10 @@ async fn every_node_says_how_many_workers_are_wanted_also_across_a_leader_change
         sleep(Duration::from_millis(50)).await;
     }
     let status = cluster(&cell, &["status"]).await;
-    assert_eq!((&status["workers"], &status["workers_wanted"]), (&0.into(), &1.into()));
+    assert_eq!(
+        (&status["workers"], &status["workers_wanted"]),
+        (&0.into(), &1.into())
+    );
     cell.stop_all().await;
 }
 

@@ -181,7 +181,7 @@ pub static CERTIFICATE_ENDS_SOON: Rule = rule(
 );
 
 /// Every rule.
-pub static RULES: [&Rule; 24] = [
+pub static RULES: [&Rule; 25] = [
     &STARTING,
     &STOPPING,
     &LEFT_BEHIND,

@@ -28,7 +28,7 @@ pub enum ClusterCommand {
     ///
     /// Exits with status 1 if the cluster is unhealthy: there is no leader; a member is unreachable, starting
     /// or stopping; a node is silent or expired; a channel has no owner or is still recovering; or a store is
-    /// lost, full or incomplete. Every member except frontends must itself answer the command and have caught
+    /// lost, full or incomplete. Every member except frontends and workers must itself answer the command and have caught
     /// up with the leader. Warnings that do not affect clients yet are printed after `healthy`.
     Status,
     /// List nodes with their Raft role, state and owned channels

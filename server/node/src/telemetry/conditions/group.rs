@@ -9,7 +9,8 @@ use super::tracker::Sighting;
 use crate::cluster::leader::Control;
 use crate::config::Task;
 use crate::lifecycle::condition::{
-    CHANNEL_UNSERVED, MEMBER_BEHIND, MEMBER_SILENT, NO_LEASE, REMOVED, SECURITY_DIFFERS, STUCK, TASK_UNASSIGNED,
+    CHANNEL_UNSERVED, MEMBER_BEHIND, MEMBER_SILENT, NO_LEASE, REMOVED, SECURITY_DIFFERS, STUCK,
+    TASK_UNASSIGNED,
 };
 use crate::tasks::share::Crew;
 
@@ -93,7 +94,11 @@ impl Watch {
             Some(Sighting::new(&MEMBER_SILENT, why).of(node.0))
         });
         let unassigned = self.unassigned(&Crew::read(&state)?);
-        Ok(silent.chain(behind.iter().map(lagging)).chain(unserved(&channels)).chain(unassigned).collect())
+        Ok(silent
+            .chain(behind.iter().map(lagging))
+            .chain(unserved(&channels))
+            .chain(unassigned)
+            .collect())
     }
 
     fn unassigned(&self, crew: &Crew) -> Option<Sighting> {
