@@ -25,6 +25,7 @@ mod imports;
 mod limits;
 mod moves;
 mod not_applied;
+mod own_flush;
 mod pages;
 mod paused;
 mod processes;

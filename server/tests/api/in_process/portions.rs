@@ -1,4 +1,4 @@
-//! A flush of a large backlog takes several commits, and may end between them.
+//! Commits that leave the checkpoint: the portions of a large backlog, and flushes of heavy streams.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use millrace_server::env::Env;
 use millrace_wal::fault::{Faults, Op, Rule};
 
 use crate::in_process::fixture::{Running, stream};
-use crate::in_process::segments::{read_all, trim};
+use crate::in_process::segments::{eventually, read_all, trim};
 use crate::stored::Stored;
 
 fn no_flushes(settings: &mut Settings) {
@@ -79,5 +79,35 @@ async fn a_fence_and_a_trim_in_the_committed_part_of_an_unfinished_flush_stay_in
     let refused = node.frontend.append(&node.basin, &name, unfenced).await;
     assert_eq!(refused.unwrap_err().kind(), "fencing_token_mismatch");
     assert_eq!(read_all(&node, &name).await[0].0, 1);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_light_stream_waits_for_a_later_flush_and_its_next_owner_finds_it() {
+    let settings = |settings: &mut Settings| {
+        no_flushes(settings);
+        settings.channels = Some(1);
+        settings.flush_bytes = Some(ByteSize::kib(128));
+    };
+    let (dir, heavy, light) = (tempfile::tempdir().unwrap(), stream("heavy"), stream("light"));
+    let large = vec![b'x'; 128 << 10];
+    let node = Running::start(dir.path(), settings).await;
+    node.create(&heavy).await.unwrap();
+    node.create(&light).await.unwrap();
+    for round in 1..=3 {
+        node.append(&light, &[b"small"]).await.unwrap();
+        node.append(&heavy, &[&large[..]]).await.unwrap();
+        eventually("a flush", async || node.flushed_records(&heavy) == round).await;
+        // The first flush of an epoch takes everything.
+        assert_eq!(node.flushed_records(&light), 1);
+    }
+    node.stop().await;
+
+    let node = Running::start(dir.path(), settings).await;
+    assert_eq!(node.append(&heavy, &[&large[..]]).await.unwrap().start.seq_num, 3);
+    eventually("a flush", async || node.flushed_records(&light) == 3).await;
+    let records = |body: &[u8], count| (0..count).map(|at: u64| (at, body.to_vec())).collect::<Vec<_>>();
+    assert_eq!(read_all(&node, &light).await, records(b"small", 3));
+    assert!(read_all(&node, &heavy).await == records(&large, 4));
     node.stop().await;
 }
