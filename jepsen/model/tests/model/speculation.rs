@@ -27,7 +27,7 @@ fn each_rule_is_needed() {
     for rule in Rule::ALL {
         match without(&[*rule]).outcome {
             Outcome::Broken(found) => {
-                assert_eq!(found.violation.promise, rule.promise(), "{rule:?}: {found}")
+                assert_eq!(found.violation.promise, rule.promise(), "{rule:?}: {found}");
             }
             outcome => panic!("without {rule:?} nothing was found: {outcome:?}"),
         }
