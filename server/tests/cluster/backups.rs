@@ -60,7 +60,7 @@ async fn place(cell: &Cell, name: &StreamName) -> (StreamId, ChannelId) {
     (record.id, record.open.expect("it is active").channel)
 }
 
-/// Moves the stream without telling its new owner, so that its records are only in the metadata.
+/// Moves the stream without telling its new owner, so that at version 2 its records are only in the metadata.
 async fn move_to(cell: &Cell, name: &StreamName, to: ChannelId) {
     let channels = &cell.nodes[0].as_ref().unwrap().channels;
     until("the stream has moved", async || {
@@ -90,7 +90,7 @@ fn stall_segments(cell: &Cell, node: usize, op: Op) -> Gate {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_has_records_that_moved_to_another_channel_before_it_or_during_it() {
-    let (cell, target) = (Cell::start_with(quiet).await, Target::new());
+    let (cell, target) = (Cell::start_at_version_2(quiet).await, Target::new());
     let before = with_a_record(&cell, "before").await;
     let (_, channel) = place(&cell, &before).await;
     move_to(&cell, &before, other_than(&cell, channel)).await;

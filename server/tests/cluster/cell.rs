@@ -11,11 +11,12 @@ use millrace_api::name::{BasinName, StreamName};
 use millrace_api::proto;
 use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
 use millrace_jepsen::live::ports::Ports;
+use millrace_raft::command::SetVersion;
 use millrace_raft::group::Meta;
-use millrace_raft::version::Release;
+use millrace_raft::version::{Release, Version};
 use millrace_server::backup::Backups;
 use millrace_server::channel::message::AppendAck;
-use millrace_server::config::{NodeConfig, Settings};
+use millrace_server::config::{FinalizeAfter, NodeConfig, Settings};
 use millrace_server::env::{Env, Stores};
 use millrace_server::error::ServiceError;
 use millrace_server::frontend::service::Frontend;
@@ -150,6 +151,26 @@ impl Cell {
             .await
             .unwrap();
         cell
+    }
+
+    /// The same at cluster version 2, where a move carries unflushed records through the metadata.
+    pub async fn start_at_version_2(change: impl Fn(Settings) -> Settings + Send + Sync + 'static) -> Self {
+        let cell = Self::start_with(move |settings| Settings {
+            finalize_after: Some(FinalizeAfter(None)),
+            ..change(settings)
+        })
+        .await;
+        let version = Version(2);
+        cell.meta(0).propose(SetVersion { version }).await.unwrap();
+        for node in 0..3 {
+            cell.meta(node).linearize().await.unwrap();
+        }
+        cell
+    }
+
+    /// The node's data directory.
+    pub fn data_dir(&self, node: usize) -> PathBuf {
+        self.places[node].settings().data_dir.expect("it has one")
     }
 
     pub fn node(&self, node: usize) -> &Arc<Frontend> {

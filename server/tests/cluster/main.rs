@@ -34,6 +34,7 @@ mod renewal;
 mod resend;
 mod restore;
 mod security;
+mod speculation;
 mod status;
 #[path = "../support/stored.rs"]
 mod stored;

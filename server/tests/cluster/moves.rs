@@ -1,13 +1,15 @@
 //! Streams that move from channel to channel while clients use them.
 
 use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use futures::future::{join, join_all};
+use futures::future::{join, join_all, join4};
 use millrace_api::batch::AppendBatch;
-use millrace_api::id::ChannelId;
+use millrace_api::id::{ChannelId, StreamId};
 use millrace_api::name::StreamName;
 use millrace_api::proto::{self, AppendInput, AppendRecord};
 use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
@@ -114,28 +116,63 @@ async fn follow(cell: &Cell, name: &StreamName, wanted: impl Fn() -> Option<u64>
     }
 }
 
+/// Whether any file below the directory contains the text.
+fn contains(dir: &Path, text: &str) -> bool {
+    std::fs::read_dir(dir).expect("a directory").any(|entry| {
+        let path = entry.expect("an entry").path();
+        if path.is_dir() {
+            return contains(&path, text);
+        }
+        // RocksDB may have removed it.
+        std::fs::read(path).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(text))
+    })
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_moves_and_its_clients_do_not_notice() {
     let cell = Cell::start().await;
+    wander(&cell, 3).await;
+    for node in 0..3 {
+        let dir = cell.data_dir(node);
+        assert!(contains(&dir, "wanders"), "the search finds what the log has");
+        assert!(!contains(&dir, &body(0)[..1000]), "no record is in the metadata");
+    }
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stream_moves_at_cluster_version_2() {
+    let cell = Cell::start_at_version_2(|settings| settings).await;
+    wander(&cell, 0).await;
+    cell.stop_all().await;
+}
+
+/// Moves a stream from channel to channel, under a session and a follower and beside busy neighbors.
+async fn wander(cell: &Cell, neighbors: usize) {
     let name = stream("wanders");
-    cell.create(0, &name).await;
+    let neighbors: Vec<_> = (0..neighbors)
+        .map(|it| stream(format!("neighbor-{it}")))
+        .collect();
+    for name in neighbors.iter().chain([&name]) {
+        cell.create(0, name).await;
+    }
     let channels = cell.meta(0).state().channels().expect("channels");
     let channels: Vec<_> = channels.iter().map(|it| it.channel.to_string()).collect();
     assert!(channels.len() > 1, "{channels:?}");
     let stop = AtomicBool::new(false);
-    let written = std::sync::OnceLock::new();
+    let written = OnceLock::new();
     let writing = async {
-        written.set(write(&cell, &name, &stop).await).expect("once");
+        written.set(write(cell, &name, &stop).await).expect("once");
     };
     let moving = async {
         let mut pauses = Vec::new();
         // The first append brings it to a channel.
-        while channel_of(&cell, &name).is_none() {
+        while channel_of(cell, &name).is_none() {
             sleep(Duration::from_millis(10)).await;
         }
         for to in channels.iter().cycle().take(MOVES) {
             sleep(Duration::from_millis(50)).await;
-            let moved = cluster(&cell, &["move", cell.basin.as_ref(), name.as_ref(), to]).await;
+            let moved = cluster(cell, &["move", cell.basin.as_ref(), name.as_ref(), to]).await;
             assert_eq!(moved["to"].to_string(), *to);
             pauses.push(moved["stood_still_ms"].as_f64().expect("a time"));
         }
@@ -143,17 +180,62 @@ async fn a_stream_moves_and_its_clients_do_not_notice() {
         pauses.sort_by(f64::total_cmp);
         eprintln!("appends waited for so many ms: {pauses:?}");
     };
-    let reading = follow(&cell, &name, || written.get().copied());
-    let all = futures::future::join3(writing, moving, reading);
+    let reading = follow(cell, &name, || written.get().copied());
+    let busy = join_all(neighbors.iter().map(|name| write(cell, name, &stop)));
+    let all = join4(writing, moving, reading, busy);
     timeout(PATIENCE, all).await.expect("all of it ends");
     assert!(written.get().is_some_and(|written| *written > MOVES as u64));
-    let told = cluster(&cell, &["moves"]).await;
+    let told = cluster(cell, &["moves"]).await;
     let told = told.as_array().expect("a list");
-    let last = told.last().expect("some have moved");
-    assert_eq!(
-        (&last["stream"], &last["outcome"]),
-        (&"wanders".into(), &"moved".into())
-    );
+    let last = told.iter().rfind(|it| it["stream"] == "wanders");
+    assert_eq!(last.expect("it has moved")["outcome"], "moved");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_channels_exchange_many_streams_at_once() {
+    let cell = Cell::start().await;
+    let names: Vec<_> = (0..8).map(|it| stream(format!("swapped-{it}"))).collect();
+    for name in &names {
+        cell.create(0, name).await;
+    }
+    let channels = &cell.nodes[0].as_ref().expect("it runs").channels;
+    let all = cell.meta(0).state().channels().expect("channels");
+    let id_of = |name: &StreamName| -> StreamId {
+        let state = cell.meta(0).state();
+        let basin = state.basin(&cell.basin).unwrap().unwrap();
+        state.stream(basin.id, name).unwrap().unwrap().id
+    };
+    let move_to = async |name: &StreamName, to: ChannelId| {
+        let from = channel_of(&cell, name).expect("it is in use");
+        if from != to {
+            let moved = channels.move_stream(id_of(name), from, to).await;
+            moved.expect("no move is refused");
+        }
+    };
+    let stop = AtomicBool::new(false);
+    let writing = join_all(names.iter().map(|name| write(&cell, name, &stop)));
+    let swapping = async {
+        while names.iter().any(|name| channel_of(&cell, name).is_none()) {
+            sleep(Duration::from_millis(10)).await;
+        }
+        for round in 0..5 {
+            let targets = all[..2].iter().cycle().skip(round);
+            join_all(
+                names
+                    .iter()
+                    .zip(targets)
+                    .map(|(name, to)| move_to(name, to.channel)),
+            )
+            .await;
+        }
+        stop.store(true, Ordering::Relaxed);
+    };
+    let (written, ()) = timeout(PATIENCE, join(writing, swapping))
+        .await
+        .expect("all of it ends");
+    for (name, written) in names.iter().zip(written) {
+        follow(&cell, name, || Some(written)).await;
+    }
     cell.stop_all().await;
 }
 

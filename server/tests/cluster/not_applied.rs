@@ -68,7 +68,7 @@ fn chunk_writes(fault: Fault) -> Rule {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn appends_that_a_move_takes_out_of_unsent_chunks_are_stored_once() {
     const APPENDS: u64 = 6;
-    let cell = Cell::start_with(|settings| Settings {
+    let cell = Cell::start_at_version_2(|settings| Settings {
         inflight_chunks: Some(1),
         ..settings
     })

@@ -59,6 +59,10 @@ impl FrameFlags {
         self.0 & other.0 == other.0
     }
 
+    pub const fn with(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
     pub const fn has_commands(self) -> bool {
         self.contains(Self::HAS_COMMANDS)
     }

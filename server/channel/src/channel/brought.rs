@@ -1,4 +1,5 @@
-//! What a stream brings along when it comes from another channel, by way of the metadata.
+//! What a stream brings along when it comes from another channel, by way of the metadata. From cluster version 3 on, that
+//! is only the table of its writers.
 //!
 //! ```text
 //!  0                  flushed                  durable              assigned

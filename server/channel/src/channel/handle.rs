@@ -6,7 +6,7 @@
 //! ```
 
 use millrace_api::batch::AppendBatch;
-use millrace_api::id::{ChannelId, StreamId};
+use millrace_api::id::{ChannelId, StreamId, StreamletId};
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::read::Seek;
 use tokio::sync::{mpsc, oneshot};
@@ -15,6 +15,7 @@ use super::admission::Permit;
 use super::message::{Append, Read, ReadReply, Refusal, Request, Source};
 use super::move_trace::MoveTrace;
 use super::moving::{Moved, Order};
+use super::speculation::cut::{Cut, Offered};
 use crate::channel::message::AppendAck;
 use crate::traces::{Span, Trace};
 
@@ -174,6 +175,25 @@ impl ChannelHandle {
         self.send(Request::Move(order)).await;
         // If the channel has stopped, its next owner knows where the stream is.
         pending.await.unwrap_or(Err(Refusal::Unknown))
+    }
+
+    /// Has the channel speculate from the cut on. Without a cut, asks whether it would. From cluster version 3 on.
+    pub async fn offer(
+        &self,
+        stream: StreamId,
+        offer: StreamletId,
+        cut: Option<Box<Cut>>,
+    ) -> Result<(), Refusal> {
+        let (reply, pending) = oneshot::channel();
+        let offered = Offered {
+            stream,
+            known_at: self.known_at,
+            offer,
+            cut,
+            reply,
+        };
+        self.send(Request::Offer(offered)).await;
+        pending.await.unwrap_or(Err(Refusal::Stopped))
     }
 
     async fn send(&self, request: Request) {

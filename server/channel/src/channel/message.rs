@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use millrace_api::batch::AppendBatch;
-use millrace_api::id::{StreamId, StreamletId};
+use millrace_api::id::{ChannelId, StreamId, StreamletId};
 use millrace_api::name::FencingToken;
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::proto;
@@ -15,6 +15,8 @@ use tokio::sync::oneshot;
 use super::admission::Permit;
 use super::log::{ChunkLog, LogPosition};
 use super::moving::Order;
+use super::redirect::{Redirect, RedirectSignal};
+use super::speculation::cut::Offered;
 use super::writers::WriterInput;
 use crate::traces::Span;
 
@@ -43,6 +45,8 @@ pub enum Request {
     },
     /// Hands the stream over to another channel. Answers when it is known where the stream is.
     Move(Order),
+    /// From the owner of another channel, whose stream is to move here.
+    Offer(Offered),
 }
 
 impl ReadReply {
@@ -73,6 +77,7 @@ impl Request {
             Self::Read(read) => read.stream,
             Self::CheckTail { stream, .. } | Self::Refresh { stream, .. } => *stream,
             Self::Move(order) => order.stream,
+            Self::Offer(offered) => offered.stream,
         }
     }
 
@@ -84,6 +89,7 @@ impl Request {
             Self::CheckTail { known_at, .. } => *known_at,
             Self::Refresh { applied, .. } => *applied,
             Self::Move(order) => order.known_at,
+            Self::Offer(offered) => offered.known_at,
         }
     }
 
@@ -92,7 +98,7 @@ impl Request {
         match self {
             Self::Append(_) | Self::Read(_) => true,
             Self::CheckTail { flush, .. } => !flush,
-            Self::Refresh { .. } | Self::Move(_) => false,
+            Self::Refresh { .. } | Self::Move(_) | Self::Offer(_) => false,
         }
     }
 
@@ -101,7 +107,7 @@ impl Request {
         match self {
             Self::Append(append) => append.span.as_deref(),
             Self::Read(read) => read.span.as_deref(),
-            Self::CheckTail { .. } | Self::Refresh { .. } | Self::Move(_) => None,
+            Self::CheckTail { .. } | Self::Refresh { .. } | Self::Move(_) | Self::Offer(_) => None,
         }
     }
 
@@ -110,6 +116,9 @@ impl Request {
         match self {
             Self::Append(append) => {
                 append.source.end();
+                if let Refusal::Moving { to } = refusal {
+                    append.source.redirect(to);
+                }
                 drop(append.span);
                 drop(append.reply.send(Err(refusal)));
             }
@@ -120,6 +129,7 @@ impl Request {
             Self::CheckTail { reply, .. } => drop(reply.send(Err(refusal))),
             Self::Refresh { reply, .. } => drop(reply.send(Err(refusal))),
             Self::Move(order) => drop(order.reply.send(Err(refusal))),
+            Self::Offer(offered) => drop(offered.reply.send(Err(refusal))),
         }
     }
 }
@@ -169,6 +179,14 @@ impl Source {
         }
     }
 
+    /// Tells a session that numbers its inputs that this one was refused with [`Refusal::Moving`].
+    pub fn redirect(&self, to: ChannelId) {
+        if let Self::Writer(gate, input) = self {
+            let number = input.number;
+            gate.0.redirect.send(Redirect { to, number });
+        }
+    }
+
     pub fn writer(&self) -> Option<&WriterInput> {
         match self {
             Self::Writer(_, input) => Some(input),
@@ -179,15 +197,26 @@ impl Source {
 
 /// One append session as a channel sees it: after its first refused input, every later one is refused too.
 #[derive(Clone, Default)]
-pub struct SessionGate(Arc<AtomicBool>);
+pub struct SessionGate(Arc<Signals>);
+
+#[derive(Default)]
+struct Signals {
+    is_closed: AtomicBool,
+    redirect: RedirectSignal,
+}
 
 impl SessionGate {
     pub fn is_closed(&self) -> bool {
-        self.0.load(Ordering::Acquire)
+        self.0.is_closed.load(Ordering::Acquire)
     }
 
     pub fn close(&self) {
-        self.0.store(true, Ordering::Release);
+        self.0.is_closed.store(true, Ordering::Release);
+    }
+
+    /// Resolves when an input is redirected. For one waiter at a time. Cancel safe.
+    pub fn redirected(&self) -> impl Future<Output = Redirect> + '_ {
+        self.0.redirect.received()
     }
 }
 
@@ -262,6 +291,9 @@ pub enum Refusal {
     /// the requester's own.
     #[error("this node does not serve the stream")]
     NotHere { applied: u64 },
+    /// Nothing was applied. The other channel takes appends already, although the metadata do not show the stream there yet.
+    #[error("the stream is moving to channel {to}; retry")]
+    Moving { to: ChannelId },
     #[error("the stream is being deleted")]
     Deleting,
     #[error("stream not found")]
@@ -308,6 +340,7 @@ impl Refusal {
         match self {
             Self::Unknown => true,
             Self::NotHere { .. }
+            | Self::Moving { .. }
             | Self::Deleting
             | Self::NotFound
             | Self::FencingTokenMismatch { .. }
@@ -336,7 +369,7 @@ impl Refusal {
     pub fn is_elsewhere(&self) -> bool {
         matches!(
             self,
-            Self::NotHere { .. } | Self::Stopped | Self::Unreachable | Self::NoLease
+            Self::NotHere { .. } | Self::Moving { .. } | Self::Stopped | Self::Unreachable | Self::NoLease
         )
     }
 }

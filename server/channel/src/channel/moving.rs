@@ -1,4 +1,5 @@
-//! Hands a stream over to another channel while clients use it.
+//! Takes orders to move a stream, and carries them out below cluster version 3. From then on, [`speculation`](super::speculation)
+//! does.
 //!
 //! ```text
 //!  prepare ─────────────► freeze ───────────► ask ──┬─ moved ───► whoever waits is sent to the new owner
@@ -19,9 +20,9 @@
 use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
-use millrace_api::id::{ChannelId, StreamId, StreamletId};
+use millrace_api::id::{ChannelId, Epoch, StreamId, StreamletId};
 use millrace_api::position::SeqNum;
-use millrace_raft::command::MoveStream;
+use millrace_raft::command::{MoveStream, OfferStream};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::refused::Refused;
@@ -33,10 +34,14 @@ use super::message::{Append, Refusal, Request};
 use super::move_trace::MoveTrace;
 use super::task::{ChannelTask, Ended, JobDone, RETRY_PAUSE};
 
+/// Streams that may be leaving one channel at a time, from cluster version 3 on.
+pub const MOVES_MAX: usize = 64;
 /// How long a flush may take before appends wait.
-const PREPARE_MAX: Duration = Duration::from_secs(10);
+pub(super) const PREPARE_MAX: Duration = Duration::from_secs(10);
 /// How long appends may wait before the group is asked. Writers with a window of a second hardly notice.
 const FREEZE_MAX: Duration = Duration::from_secs(1);
+
+pub(super) const NO_TARGET: &str = "the target channel has no active owner; retry later";
 
 /// A stream that moved, and for how long nobody could append to it here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,7 +61,7 @@ pub struct Order {
 }
 
 impl Order {
-    fn answer(self, outcome: Result<Moved, Refusal>) {
+    pub(super) fn answer(self, outcome: Result<Moved, Refusal>) {
         self.trace.end(&outcome);
         drop(self.reply.send(outcome));
     }
@@ -141,9 +146,14 @@ impl ChannelTask {
     /// Takes an order for a stream that is open here.
     pub(super) fn begin_move(&mut self, mut order: Order, now: Instant) {
         order.trace = MoveTrace::begin(order.stream, self.id, order.to);
-        let why = match (self.state.streamlet(order.stream), self.refuses(order.to)) {
+        let version = self.meta.version().unwrap_or(Version::FIRST);
+        let why = match (self.state.streamlet(order.stream), self.refuses(&order, version)) {
             (None, _) => Refusal::NotHere { applied: 0 },
             (Some(_), Some(why)) => not_moved(&why),
+            (Some(streamlet), None) if version >= OfferStream::SINCE => {
+                let streamlet = streamlet.id;
+                return self.depart(order, streamlet, now);
+            }
             (Some(streamlet), None) => {
                 let step = Step::Prepare {
                     until: now + PREPARE_MAX,
@@ -157,14 +167,19 @@ impl ChannelTask {
         order.answer(Err(why));
     }
 
-    /// Why no stream of this channel may go to the other one now. What is refused for good is refused here: afterwards it
+    /// Why the order cannot be carried out now. What is refused for good is refused here: afterwards it
     /// would mean that the group knows the stream otherwise than its owner.
-    fn refuses(&self, to: ChannelId) -> Option<String> {
-        let state = self.meta.state();
+    fn refuses(&self, order: &Order, version: Version) -> Option<String> {
+        let (state, to) = (self.meta.state(), order.to);
         let class = |channel| state.channel(channel).ok().flatten().map(|record| record.class);
-        let version = self.meta.version().unwrap_or(Version::FIRST);
         if self.moving.0.is_some() {
             Some("another stream on its channel is being moved; retry later".into())
+        } else if self.departures.contains(order.stream) {
+            Some("it is already being moved; retry later".into())
+        } else if self.departures.len() >= MOVES_MAX {
+            Some(format!(
+                "{MOVES_MAX} other streams on its channel are being moved; retry later"
+            ))
         } else if to == self.id {
             Some("it is already on the target channel".into())
         } else if version < MoveStream::SINCE {
@@ -178,6 +193,12 @@ impl ChannelTask {
         } else {
             None
         }
+    }
+
+    /// The epoch of a channel that has an active owner.
+    pub(super) fn active_epoch(&self, channel: ChannelId) -> Option<Epoch> {
+        let record = self.meta.state().channel(channel).ok()??;
+        (record.owner.is_some() && record.activated).then_some(record.epoch)
     }
 
     /// Takes the next step of a move, if its time has come.
@@ -247,15 +268,9 @@ impl ChannelTask {
         let Some(UnderWay { mut order, step }) = self.moving.0.take() else {
             return;
         };
-        let target = self.meta.state().channel(order.to);
-        let target = target.ok().flatten();
-        let target = target.filter(|to| to.owner.is_some() && to.activated);
-        let Some(to_epoch) = target.map(|to| to.epoch) else {
+        let Some(to_epoch) = self.active_epoch(order.to) else {
             self.moving.0 = Some(UnderWay { order, step });
-            return self.stay(
-                not_moved("the target channel has no active owner; retry later"),
-                now,
-            );
+            return self.stay(not_moved(NO_TARGET), now);
         };
         let (Step::Freeze { since, held }, Some(leaving)) = (step, self.state.leaves(order.stream)) else {
             return;
@@ -367,6 +382,6 @@ async fn propose(meta: Meta, command: MoveStream) -> JobDone {
     }
 }
 
-fn not_moved(why: &str) -> Refusal {
+pub(super) fn not_moved(why: &str) -> Refusal {
     Refusal::Invalid(format!("failed to move the stream: {why}"))
 }

@@ -47,6 +47,8 @@ struct OpenChunk {
     /// Answers that wait for the chunk.
     held: Vec<Held>,
     opened_at: Option<Instant>,
+    /// It does not linger.
+    is_urgent: bool,
 }
 
 impl OpenChunk {
@@ -57,6 +59,7 @@ impl OpenChunk {
             frames: Unsent::with_capacity(room),
             held: Vec::with_capacity(room),
             opened_at: None,
+            is_urgent: false,
         };
         std::mem::replace(self, next)
     }
@@ -149,6 +152,11 @@ impl Pipeline {
         self.close_if_full(chunk_bytes);
     }
 
+    /// The open chunk is written as soon as it has a frame and a place is free.
+    pub fn hurry(&mut self) {
+        self.open.is_urgent = true;
+    }
+
     fn close_if_full(&mut self, chunk_bytes: usize) {
         if self.open.frames.encoded_len() >= chunk_bytes as u64 {
             self.closed.push_back(self.open.close());
@@ -186,7 +194,7 @@ impl Pipeline {
     pub fn write_deadline(&self, linger: Duration) -> Option<Instant> {
         match self.closed.front() {
             Some(full) => full.opened_at,
-            None if self.in_flight.is_empty() => self.open.opened_at,
+            None if self.in_flight.is_empty() || self.open.is_urgent => self.open.opened_at,
             None => self.open.opened_at.map(|at| at + linger),
         }
     }

@@ -45,11 +45,14 @@ impl FrameBuffer {
             first_timestamp.get_or_insert(last_timestamp);
             batch.encode_record(index, start.seq_num + index as u64, last_timestamp, out.body());
         }
-        let flags = if batch.commands().is_empty() {
+        let mut flags = if batch.commands().is_empty() {
             FrameFlags::NONE
         } else {
             FrameFlags::HAS_COMMANDS
         };
+        if streamlet.is_undecided {
+            flags = flags.with(FrameFlags::SPECULATIVE);
+        }
         out.finish(FrameHeader {
             kind: FrameKind::Records,
             flags,

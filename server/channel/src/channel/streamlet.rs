@@ -32,7 +32,8 @@ use super::loads::Load;
 use super::log::LogPosition;
 use super::message::{Read, ReadView, Refusal, Source};
 use super::recent::shrink;
-use super::trims::Trims;
+use super::speculation::cut::Cut;
+use super::trims::{Spare, Trims};
 use super::writers::{Sequenced, Writers};
 use crate::config::TrimGrace;
 
@@ -60,6 +61,8 @@ pub struct Streamlet {
     fencing_durable: Fencing,
     /// The trim point as of `assigned`.
     trim_assigned: SeqNum,
+    /// See [`Commanded::spared_from`], for the batch that set `trim_assigned`.
+    spared_assigned: SeqNum,
     /// The trim point as of `durable`, and what readers see of it.
     trims: Trims,
     /// Records before it were acknowledged by the owner of another channel.
@@ -78,6 +81,10 @@ pub struct Streamlet {
     pub load: Load,
     /// The stream is being deleted: nothing more is numbered.
     pub closing: bool,
+    /// The stream was offered to this channel, and the move is not decided yet.
+    pub is_undecided: bool,
+    /// The metadata at this log index have the segments of all earlier streamlets.
+    pub opened_at: u64,
     /// Only the importer appends. An import ends while its stream is dormant, so this never changes.
     importing: bool,
 }
@@ -140,6 +147,21 @@ impl Streamlet {
         Self::with(start, trims, index, writers, now)
     }
 
+    /// An offered streamlet, which begins at the cut that `start` describes.
+    pub fn offered(
+        start: StreamletStart,
+        writers: Writers,
+        spare: Option<Spare>,
+        now: Instant,
+        grace: TrimGrace,
+    ) -> Self {
+        let trims = Trims::moved(start.trim, spare, now, grace);
+        Self {
+            is_undecided: true,
+            ..Self::with(start, trims, SlotIndex::default(), writers, now)
+        }
+    }
+
     fn with(start: StreamletStart, trims: Trims, index: SlotIndex, writers: Writers, now: Instant) -> Self {
         Self {
             id: start.id,
@@ -153,6 +175,7 @@ impl Streamlet {
             fencing: start.fencing.clone(),
             fencing_durable: start.fencing,
             trim_assigned: start.trim,
+            spared_assigned: start.trim,
             trims,
             acked_elsewhere: 0,
             last_slot: None,
@@ -163,6 +186,8 @@ impl Streamlet {
             touched_at: now,
             load: Load::default(),
             closing: false,
+            is_undecided: false,
+            opened_at: start.id.0,
             importing: start.importing,
         }
     }
@@ -210,7 +235,8 @@ impl Streamlet {
     pub fn may_deactivate(&mut self, now: Instant, grace: TrimGrace) -> bool {
         let flushed = self.flushed == self.durable || planted(Bug::RestUnflushed);
         // An importing stream has no readers to whom a trim owes a grace period.
-        self.is_durable() && flushed && !self.closing && (self.importing || self.trims.settle(now, grace))
+        let is_open = !self.closing && !self.is_undecided;
+        self.is_durable() && flushed && is_open && (self.importing || self.trims.settle(now, grace))
     }
 
     pub fn is_importing(&self) -> bool {
@@ -326,6 +352,32 @@ impl Streamlet {
             tail: self.flushed,
             forgotten: self.writers.forgotten().min(self.flushed.seq_num),
             ..self.standing()
+        }
+    }
+
+    /// The stream as of `assigned`, for the channel that it is offered to.
+    pub fn as_cut(&self, writers: Vec<u8>, now: Instant, grace: TrimGrace) -> Cut {
+        let spare = if self.trim_assigned > self.trims.point() {
+            let spare = Spare {
+                from: self.spared_assigned,
+                lasts: grace.own_batch,
+            };
+            (spare.from < self.trim_assigned && !spare.lasts.is_zero()).then_some(spare)
+        } else {
+            self.trims.spare(now, grace)
+        };
+        let (fencing, trim) = if planted(Bug::CutOfDurableState) {
+            (&self.fencing_durable, self.trims.point())
+        } else {
+            (&self.fencing, self.trim_assigned)
+        };
+        Cut {
+            tail: self.assigned,
+            fencing: fencing.clone(),
+            trim,
+            spare,
+            forgotten: self.writers.end().min(self.assigned.seq_num),
+            writers,
         }
     }
 
@@ -455,9 +507,12 @@ impl Streamlet {
         end: StreamPosition,
         slot: ChunkSeq,
     ) -> Option<Box<Commanded>> {
-        let first = self.assigned.seq_num;
+        let (first, trim_before) = (self.assigned.seq_num, self.trim_assigned);
         for (index, command) in batch.commands() {
             self.command(command, first + *index as u64);
+        }
+        if self.trim_assigned > trim_before {
+            self.spared_assigned = spared_from(batch, first, self.trim_assigned);
         }
         debug_assert!(end.seq_num > first, "I2: what is assigned moves on");
         self.assigned = end;

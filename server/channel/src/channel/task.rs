@@ -37,6 +37,8 @@ use super::flushing::{Flushing, Outcome};
 use super::gate::Gate;
 use super::message::{Append, Refusal, Request};
 use super::moving::{Decided, Moving};
+use super::speculation::departures::{Departures, Progress, Ticket};
+use super::speculation::{Router, Verdict};
 use super::state::{ChannelState, Effect};
 use super::stats::ChannelStats;
 use super::streamlet::{Streamlet, StreamletStart};
@@ -99,6 +101,8 @@ pub struct ChannelTask {
     pub usage: Usage,
     pub waiting: Waiting,
     pub moving: Moving,
+    pub departures: Departures,
+    pub router: Router,
     pub flushing: Flushing,
     /// The right to answer reads, tails and failed conditions. Acknowledgements need none, because seals fence a former
     /// owner.
@@ -129,6 +133,20 @@ impl Waiting {
         self.appends.push(append, now);
     }
 
+    /// Keeps a request until a chunk is durable, a flush ends, or a move to this channel is decided.
+    pub(super) fn until_arrival(&mut self, request: Request) {
+        self.arriving.push(request);
+    }
+
+    pub(super) fn spawn(&mut self, job: impl Future<Output = JobDone> + Send + 'static) {
+        self.jobs.spawn(job);
+    }
+
+    /// `None` at once if no job is under way. Cancel safe.
+    pub(super) async fn next_job(&mut self) -> Option<JobDone> {
+        Some(self.jobs.join_next().await?.unwrap_or(JobDone::Nothing))
+    }
+
     /// Keeps the requests for a stream, and all that come, until the job has ended.
     pub(super) fn park(
         &mut self,
@@ -153,6 +171,10 @@ pub(super) enum JobDone {
     },
     /// The group has decided the move under way.
     Moved(Decided),
+    /// A speculative move out of this channel has made progress.
+    Departure(Ticket, Progress),
+    /// One into this channel is decided.
+    Arrival(StreamId, Verdict),
     Nothing,
 }
 
@@ -226,6 +248,7 @@ impl ChannelTask {
                     if let Some(ended) = self.flushed(outcome) {
                         return self.end(ended).await;
                     }
+                    self.go_on_with_arrived(now);
                 }
                 Event::Deadline if now >= idle_at => {
                     idle_at = now + idle_looks;
@@ -245,6 +268,7 @@ impl ChannelTask {
             self.go_on(now);
             self.write_chunks(now);
             self.move_on(now);
+            self.advance_departures(now);
             self.flush_if_due(now);
             self.carry_out();
             self.stats.set_unflushed(self.state.unflushed_bytes());
@@ -263,7 +287,13 @@ impl ChannelTask {
         } else {
             self.gate.pause_ends(now)
         };
-        let others = [write, appends, self.flush_deadline(now), self.moving.deadline()];
+        let others = [
+            write,
+            appends,
+            self.flush_deadline(now),
+            self.moving.deadline(),
+            self.departures.deadline(),
+        ];
         others.into_iter().flatten().fold(idle_at, Instant::min)
     }
 
@@ -340,10 +370,21 @@ impl ChannelTask {
         }
     }
 
+    /// Takes requests that have waited, in their order.
+    pub(super) fn resume(&mut self, requests: Vec<Request>, now: Instant) {
+        let now_ms = self.clock.records_ms();
+        for request in requests {
+            self.request(request, now, now_ms);
+        }
+    }
+
     /// Serves a request for a stream that is open.
     fn serve(&mut self, request: Request, now: Instant, now_ms: u64) {
+        let Some(request) = self.departures.route(request) else {
+            return;
+        };
         if !matches!(request, Request::Append(_)) && self.state.is_arriving(request.stream()) {
-            return self.waiting.arriving.push(request);
+            return self.waiting.until_arrival(request);
         }
         match request {
             Request::Append(append) => match self.moving.hold(append) {
@@ -352,6 +393,7 @@ impl ChannelTask {
                 Some(append) => self.waiting.appends.push(append, now),
             },
             Request::Move(order) => self.begin_move(order, now),
+            Request::Offer(_) => request.refuse(Refusal::Invalid("the stream is open there already".into())),
             Request::Read(read) => self.state.read(read, now),
             Request::CheckTail {
                 stream, flush, reply, ..
@@ -455,12 +497,18 @@ impl ChannelTask {
                 if let Err(refusal) = self.open(stream, now) {
                     return refuse_all(requests, &refusal);
                 }
-                let now_ms = self.clock.records_ms();
+                self.resume(requests, now);
+            }
+            Some(_) => {
                 for request in requests {
-                    self.request(request, now, now_ms);
+                    match request {
+                        // An offer before it was accepted.
+                        _ if self.state.contains(stream) => self.resume(vec![request], now),
+                        Request::Offer(offered) => self.take_offer(offered, now),
+                        _ => request.refuse(Refusal::NotHere { applied: 0 }),
+                    }
                 }
             }
-            Some(_) => refuse_all(requests, &Refusal::NotHere { applied: 0 }),
             None if !requests.iter().any(Request::activates) => {
                 refuse_all(requests, &Refusal::NotHere { applied: 0 });
             }
@@ -482,10 +530,13 @@ impl ChannelTask {
         let has_moved = !open.frames.is_empty();
         let brought = Brought::of_metadata(std::mem::take(&mut open.frames), open.forgotten, now);
         let brought = brought.map_err(|error| unreadable(&error))?;
+        let log_index = self.meta.state().applied_index();
+        let log_index = log_index.map_err(|error| unreadable(&error))?;
         let start = StreamletStart::of_metadata(&open);
         self.state.open(stream, start, brought.writers, now);
         if has_moved {
             self.state.bring(stream, &brought.records, now);
+            self.state.moved_in_at(stream, log_index);
         }
         Ok(())
     }
@@ -520,6 +571,8 @@ impl ChannelTask {
                 refuse_all(self.waiting.parked.remove(&stream).unwrap_or_default(), &refusal);
             }
             JobDone::Moved(decided) => return self.move_decided(decided, now),
+            JobDone::Departure(ticket, progress) => return self.departure_progressed(ticket, progress, now),
+            JobDone::Arrival(stream, verdict) => return self.arrival_decided(stream, verdict, now),
             JobDone::Nothing => {}
         }
         None
@@ -534,24 +587,19 @@ impl ChannelTask {
         if !self.state.contains(stream) {
             return self.look_up(stream, requests, now);
         }
-        let now_ms = self.clock.records_ms();
-        for request in requests {
-            self.request(request, now, now_ms);
-        }
+        self.resume(requests, now);
     }
 
-    /// A chunk is durable: serves what waited for streams that may have arrived with it.
-    fn go_on_with_arrived(&mut self, now: Instant) {
+    /// Serves what [waited](Waiting::until_arrival) for streams that may have arrived by now.
+    pub(super) fn go_on_with_arrived(&mut self, now: Instant) {
         if self.waiting.arriving.is_empty() {
             return;
         }
-        let now_ms = self.clock.records_ms();
-        for request in std::mem::take(&mut self.waiting.arriving) {
-            self.request(request, now, now_ms);
-        }
+        let requests = std::mem::take(&mut self.waiting.arriving);
+        self.resume(requests, now);
     }
 
-    fn write_chunks(&mut self, now: Instant) {
+    pub(super) fn write_chunks(&mut self, now: Instant) {
         while self.writer.free_slots() > 0
             && let Some(builder) = self.state.next_chunk(now)
         {
@@ -606,7 +654,8 @@ impl ChannelTask {
     }
 
     fn deactivate_if_idle(&mut self, stream: StreamId, idle_since: Instant, now: Instant) {
-        if self.waiting.appends.holds(stream) || self.moving.is_of(stream) {
+        if self.waiting.appends.holds(stream) || self.moving.is_of(stream) || self.departures.contains(stream)
+        {
             return;
         }
         let Some(standing) = self.state.deactivate(stream, idle_since, now) else {
@@ -650,6 +699,7 @@ impl ChannelTask {
             }
             self.carry_out();
         }
+        self.settle_arrivals().await;
         let mut sealed_end = Some(self.writer.next_slot());
         if planted(Bug::ReleasedOneEarly) {
             sealed_end = sealed_end.map(|end| ChunkSeq(end.0.saturating_sub(1)));
@@ -677,6 +727,7 @@ impl ChannelTask {
                 Effect::Closed { .. } => {}
             }
         }
+        self.departures.end();
         for append in self.moving.end() {
             Request::Append(append).refuse(Refusal::Stopped);
         }

@@ -30,6 +30,15 @@ pub struct Trims {
     young: Option<Box<Young>>,
 }
 
+/// Trimmed records of a trim's own batch that new readers still get.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Spare {
+    /// Where the batch begins.
+    pub from: SeqNum,
+    /// For how much longer.
+    pub lasts: Duration,
+}
+
 /// Trims that are not in force for everybody yet.
 #[derive(Debug)]
 struct Young {
@@ -62,6 +71,17 @@ impl Trims {
     pub fn recovered(point: SeqNum, now: Instant) -> Self {
         let mut trims = Self::new(0);
         trims.trim(point, point, now, Duration::ZERO);
+        trims
+    }
+
+    /// As [`recovered`](Self::recovered), for an owner that was told what the last trim still spares.
+    pub fn moved(point: SeqNum, spare: Option<Spare>, now: Instant, grace: TrimGrace) -> Self {
+        let mut trims = Self::recovered(point, now);
+        if let (Some(young), Some(spare)) = (&mut trims.young, spare)
+            && let Some(last_at) = now.checked_sub(grace.own_batch.saturating_sub(spare.lasts))
+        {
+            (young.last_at, young.spared_from) = (last_at, spare.from);
+        }
         trims
     }
 
@@ -131,6 +151,14 @@ impl Trims {
             .as_ref()
             .filter(|young| young.spared_from < self.point)?;
         Some(young.last_at + grace.own_batch).filter(|until| now < *until)
+    }
+
+    /// What the last trim still spares of its own batch.
+    pub fn spare(&self, now: Instant, grace: TrimGrace) -> Option<Spare> {
+        Some(Spare {
+            lasts: self.spares_until(now, grace)? - now,
+            from: self.young.as_ref()?.spared_from,
+        })
     }
 
     /// Forgets what is not needed any more. Returns whether the trim point is all that is left to know.

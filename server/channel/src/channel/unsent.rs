@@ -1,7 +1,7 @@
 //! A chunk that has not been given to storage yet, and the proof that its records exist nowhere else.
 //!
 //! When a channel ends, it may answer "not applied" for an append that it has numbered only if no copy of the records has
-//! left it. They can leave in two ways: in their chunk, and in the `MoveStream` command of their stream. The fields here
+//! left it. They can leave in two ways: in their chunk, and in a copy for a move of their stream. The fields here
 //! are private, and both ways out destroy the [`NeverLeft`] that such an answer needs. A new way out has to be added here
 //! and must do the same.
 

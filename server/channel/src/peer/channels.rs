@@ -16,6 +16,7 @@ use crate::channel::handle::ChannelHandle;
 use crate::channel::lease::Lease;
 use crate::channel::message::Refusal;
 use crate::channel::moving::Moved;
+use crate::channel::speculation::Router;
 use crate::channel::stats::{AllStats, ChannelStats};
 use crate::metrics::Registry;
 use crate::peer::directory::Peers;
@@ -169,6 +170,12 @@ impl Channels {
         }
         let owner = self.shared.meta.state().channel_owner(channel)?;
         Ok(owner.and_then(|owner| self.remote(channel, owner.node)))
+    }
+
+    /// [`Self::get`] for a channel that offers streams to others. Unreadable metadata count as no owner.
+    pub fn router(&self) -> Router {
+        let channels = self.clone();
+        Box::new(move |channel| channels.get(channel).ok().flatten())
     }
 
     fn remote(&self, channel: ChannelId, owner: NodeId) -> Option<ChannelHandle> {

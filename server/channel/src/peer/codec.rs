@@ -10,6 +10,7 @@ use millrace_api::id::{ChannelId, ChunkSeq, Epoch, StreamId, StreamletId, Writer
 use millrace_api::name::FencingToken;
 use millrace_api::position::StreamPosition;
 use millrace_api::read::Seek;
+use millrace_raft::query::Fencing;
 use millrace_wal::Frame;
 use opentelemetry::trace::{SpanId, TraceId};
 
@@ -19,6 +20,8 @@ use crate::channel::log::{ChunkLog, Extent, LogPosition};
 use crate::channel::message::AppendAck;
 use crate::channel::message::{ReadReply, ReadView, Refusal, Source};
 use crate::channel::moving::Moved;
+use crate::channel::speculation::cut::Cut;
+use crate::channel::trims::Spare;
 use crate::channel::writers::WriterInput;
 use crate::rpc::messages::Malformed;
 use crate::traces::{Span, Trace, Tracer};
@@ -128,6 +131,38 @@ pub fn from_moved(moved: pb::Moved) -> Moved {
     Moved {
         stood_still: Duration::from_micros(moved.stood_still_us),
     }
+}
+
+pub fn cut(cut: Cut) -> pb::Cut {
+    pb::Cut {
+        tail: Some(position(cut.tail)),
+        fencing_token: cut.fencing.token.to_string(),
+        fenced_at: cut.fencing.seq_num,
+        trim: cut.trim,
+        spare: cut.spare.map(|spare| pb::Spare {
+            from: spare.from,
+            lasts_us: u64::try_from(spare.lasts.as_micros()).unwrap_or(u64::MAX),
+        }),
+        forgotten: cut.forgotten,
+        writers: cut.writers.into(),
+    }
+}
+
+pub fn from_cut(cut: pb::Cut) -> Result<Cut, Malformed> {
+    Ok(Cut {
+        tail: from_position(cut.tail)?,
+        fencing: Fencing {
+            token: FencingToken::new(cut.fencing_token).map_err(|_| Malformed("invalid fencing token"))?,
+            seq_num: cut.fenced_at,
+        },
+        trim: cut.trim,
+        spare: cut.spare.map(|spare| Spare {
+            from: spare.from,
+            lasts: Duration::from_micros(spare.lasts_us),
+        }),
+        forgotten: cut.forgotten,
+        writers: cut.writers.to_vec(),
+    })
 }
 
 pub fn ack(ack: pb::Ack) -> Result<AppendAck, Malformed> {
@@ -254,6 +289,7 @@ pub fn refusal_reply(refused: Refusal, applied: u64) -> Reply {
     use refusal::Refusal as Kind;
     let kind = match refused {
         Refusal::NotHere { .. } => Kind::NotHere(applied),
+        Refusal::Moving { to } => Kind::Moving(to.0),
         Refusal::Deleting => Kind::Deleting(true),
         Refusal::NotFound => Kind::NotFound(true),
         Refusal::FencingTokenMismatch { actual } => Kind::FencingTokenMismatch(actual.to_string()),
@@ -279,6 +315,7 @@ pub fn from_refusal(refused: pb::Refusal) -> Result<Refusal, Malformed> {
             .ok_or(Malformed("unknown error type, possibly from a newer release"))?
         {
             Kind::NotHere(applied) => Refusal::NotHere { applied },
+            Kind::Moving(to) => Refusal::Moving { to: ChannelId(to) },
             Kind::Deleting(_) => Refusal::Deleting,
             Kind::NotFound(_) => Refusal::NotFound,
             Kind::FencingTokenMismatch(actual) => Refusal::FencingTokenMismatch {

@@ -17,7 +17,7 @@ use axum::routing::any;
 use bytes::BytesMut;
 use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
-use millrace_api::id::{ChannelId, StreamId};
+use millrace_api::id::{ChannelId, StreamId, StreamletId};
 use millrace_raft::group::Meta;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -196,6 +196,7 @@ impl Link {
             link_request::Request::CheckTail(asked) => Ok(self.check_tail(channel, stream, asked.flush)),
             link_request::Request::Refresh(refresh) => Ok(self.refresh(channel, stream, refresh)),
             link_request::Request::MoveTo(order) => Ok(self.hand_over(channel, stream, &order)),
+            link_request::Request::Offer(offer) => self.offer(channel, stream, offer),
         }
     }
 
@@ -274,6 +275,17 @@ impl Link {
                 Err(refused) => codec::refusal_reply(refused, meta.applied_index()),
             }
         })
+    }
+
+    fn offer(&self, channel: ChannelHandle, stream: StreamId, offer: pb::Offer) -> Result<Later, Malformed> {
+        let (meta, streamlet) = (self.meta.clone(), StreamletId(offer.streamlet));
+        let cut = offer.cut.map(codec::from_cut).transpose()?.map(Box::new);
+        Ok(Box::pin(async move {
+            match channel.offer(stream, streamlet, cut).await {
+                Ok(()) => Reply::Accepted(pb::Accepted {}),
+                Err(refused) => codec::refusal_reply(refused, meta.applied_index()),
+            }
+        }))
     }
 
     fn refresh(&self, channel: ChannelHandle, stream: StreamId, refresh: pb::Refresh) -> Later {

@@ -19,6 +19,7 @@
 //! was busy comes in one of them.
 
 mod flushes;
+mod speculation;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,9 +30,11 @@ use millrace_api::id::{ChunkSeq, Epoch, StreamId, StreamletId};
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::read::Seek;
 use millrace_wal::{ChunkBuilder, Frame, PutWatch};
+use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use self::speculation::Undecided;
 use super::brought;
 use super::flush::{FlushStart, Unflushed};
 use super::gate::Backlog;
@@ -119,6 +122,7 @@ pub struct ChannelState {
     appended: Appended,
     /// Nobody knows yet whether a stream has left. A flush would name it, though it may be elsewhere.
     is_leaving: bool,
+    undecided: FxHashMap<StreamId, Undecided>,
 }
 
 impl ChannelState {
@@ -146,6 +150,7 @@ impl ChannelState {
             effects: Vec::new(),
             appended: Appended::default(),
             is_leaving: false,
+            undecided: FxHashMap::default(),
         }
     }
 
@@ -205,9 +210,12 @@ impl ChannelState {
         self.streamlet(stream)?.spares_until(now, self.limits.trims)
     }
 
-    /// Whether nothing can be answered for the stream yet, because of what it has brought.
+    /// Whether nothing can be answered for the stream yet, because of what it has brought or because its move is undecided.
     pub fn is_arriving(&self, stream: StreamId) -> bool {
-        self.streamlet(stream).is_some_and(Streamlet::is_arriving) && !planted(Bug::AnsweredOnArrival)
+        self.streamlet(stream).is_some_and(|it| {
+            (it.is_arriving() && !planted(Bug::AnsweredOnArrival))
+                || (it.is_undecided && !planted(Bug::AnsweredUndecided))
+        })
     }
 
     pub fn take_effects(&mut self) -> std::vec::Drain<'_, Effect> {
@@ -230,7 +238,6 @@ impl ChannelState {
             mut span,
             ..
         } = request;
-        let slot = self.pipeline.open_slot();
         let Some(streamlet) = self.streams.get_mut(&stream) else {
             self.effects
                 .push(Effect::Append(reply, Err(Refusal::NotHere { applied: 0 })));
@@ -246,7 +253,7 @@ impl ChannelState {
                     .filter(|_| !streamlet.is_durable() && !planted(Bug::RefusalBeforeDurable));
                 let answer = HeldAnswer::Refusal(refusal);
                 go_on(&mut span, ACKNOWLEDGEMENT, now);
-                return self.answer_with(judged_slot, Held::new(reply, answer, permit, span));
+                return self.answer_with(stream, judged_slot, Held::new(reply, answer, permit, span));
             }
         };
         if let Some(Sequenced { start, end, slot }) = again {
@@ -259,7 +266,7 @@ impl ChannelState {
                 is_repeat: true,
             };
             go_on(&mut span, ACKNOWLEDGEMENT, now);
-            return self.answer_with(slot, Held::new(reply, answer, permit, span));
+            return self.answer_with(stream, slot, Held::new(reply, answer, permit, span));
         }
         // An input that was numbered before has its answer above; this one is new.
         if self.unflushed.is_full() {
@@ -270,15 +277,20 @@ impl ChannelState {
             } else {
                 Refusal::Full
             };
-            self.effects.push(Effect::Append(reply, Err(refusal)));
-            return;
+            let answer = HeldAnswer::Refusal(refusal);
+            return self.answer_with(stream, None, Held::new(reply, answer, permit, span));
         }
         if !self.limits.disk.admit_batch(&batch) {
             source.end();
             self.unflushed.disk_is_full();
-            self.effects.push(Effect::Append(reply, Err(Refusal::DiskFull)));
-            return;
+            let answer = HeldAnswer::Refusal(Refusal::DiskFull);
+            return self.answer_with(stream, None, Held::new(reply, answer, permit, span));
         }
+        if let Some(mark) = self.undecided.get_mut(&stream).and_then(|it| it.mark.take()) {
+            self.pipeline.push_alone(mark, self.limits.chunk_bytes, now);
+            self.pipeline.hurry();
+        }
+        let slot = self.pipeline.open_slot();
         let start = streamlet.assigned();
         let frame = self
             .buffer
@@ -302,7 +314,7 @@ impl ChannelState {
             is_repeat: false,
         };
         go_on(&mut span, CHUNK, now);
-        self.answer_with(awaited, Held::new(reply, answer, permit, span));
+        self.answer_with(stream, awaited, Held::new(reply, answer, permit, span));
         if planted(Bug::ShownBeforeDurable) {
             self.show_early(stream, &frame, end, now);
         }
@@ -335,7 +347,13 @@ impl ChannelState {
     }
 
     /// Answers when the chunk in `slot` is acknowledged: at once if it is already, or if there is no slot to wait for.
-    fn answer_with(&mut self, slot: Option<ChunkSeq>, held: Held) {
+    /// An answer for an undecided stream waits for the decision first.
+    fn answer_with(&mut self, stream: StreamId, slot: Option<ChunkSeq>, held: Held) {
+        if let Some(undecided) = self.undecided.get_mut(&stream)
+            && !planted(Bug::AnsweredUndecided)
+        {
+            return undecided.answers.push((slot, held));
+        }
         let now = match slot {
             Some(slot) => self.pipeline.hold(slot, held),
             None => Some(held),
@@ -442,7 +460,9 @@ impl ChannelState {
             };
             let first = StreamPosition::new(frame.header.first_seq, frame.header.first_timestamp);
             streamlet.index.note(first, position);
-            if is_new {
+            if let Some(undecided) = self.undecided.get_mut(&stream) {
+                undecided.uncounted.push(frame.header.metered_bytes);
+            } else if is_new {
                 let class = streamlet.storage_class();
                 self.appended
                     .note(streamlet.basin, class, frame.header.metered_bytes);
@@ -702,6 +722,7 @@ impl ChannelState {
 
     /// The epoch is over. Records that have left the channel in any way have an unknown outcome; the others were not applied.
     pub fn stop(&mut self) {
+        self.abandon_undecided();
         for (held, refusal) in self.pipeline.abandon() {
             self.effects.push(Effect::Append(held.reply, Err(refusal)));
         }
@@ -749,8 +770,7 @@ fn answer_read(
     if in_segments {
         return ReadReply::Segments {
             end: flushed.seq_num,
-            // What another channel flushed was in the metadata when they opened the streamlet.
-            known_at: flushed_at.max(streamlet.id.0),
+            known_at: flushed_at.max(streamlet.opened_at),
             view,
         };
     }

@@ -27,8 +27,9 @@ use crate::channel::admission::Permit;
 use crate::channel::handle::Outgoing;
 use crate::channel::handle::ReadBounds;
 use crate::channel::message::AppendAck;
-use crate::channel::message::{Append, Read, ReadReply, Refusal, Request};
+use crate::channel::message::{Append, Read, ReadReply, Refusal, Request, Source};
 use crate::channel::moving::{Moved, Order};
+use crate::channel::speculation::cut::Offered;
 use crate::deadline::sleep_until;
 use crate::rpc::calls;
 use crate::rpc::messages::Malformed;
@@ -51,6 +52,7 @@ const LAST_ANSWERS: Duration = Duration::from_millis(500);
 enum Waiting {
     Append {
         reply: oneshot::Sender<Result<AppendAck, Refusal>>,
+        source: Source,
         /// Accounts for the batch here as long as it may be under way.
         _permit: Permit,
         /// Ends with the answer, before anybody hears of it.
@@ -64,6 +66,7 @@ enum Waiting {
     CheckTail(oneshot::Sender<Result<millrace_api::position::StreamPosition, Refusal>>),
     Refresh(oneshot::Sender<Result<(), Refusal>>),
     Move(oneshot::Sender<Result<Moved, Refusal>>),
+    Offer(oneshot::Sender<Result<(), Refusal>>),
 }
 
 /// Serves what is handed to it until every sender is gone.
@@ -195,6 +198,7 @@ impl Pending {
                 link_request::Request::Append(codec::append(&batch, &source)),
                 Waiting::Append {
                     reply,
+                    source,
                     _permit: permit,
                     span,
                 },
@@ -233,6 +237,15 @@ impl Pending {
             Request::Move(Order { to, reply, .. }) => (
                 link_request::Request::MoveTo(pb::Move { channel: to.0 }),
                 Waiting::Move(reply),
+            ),
+            Request::Offer(Offered {
+                offer, cut, reply, ..
+            }) => (
+                link_request::Request::Offer(pb::Offer {
+                    streamlet: offer.0,
+                    cut: cut.map(|cut| codec::cut(*cut)),
+                }),
+                Waiting::Offer(reply),
             ),
         };
         self.last_id += 1;
@@ -314,8 +327,18 @@ impl Waiting {
     fn answer(self, reply: Reply) -> Result<(), Malformed> {
         const OTHER: Malformed = Malformed("response does not match the request");
         match self {
-            Self::Append { reply: to, span, .. } => {
+            Self::Append {
+                reply: to,
+                source,
+                span,
+                ..
+            } => {
                 drop(span);
+                if let Reply::Refusal(refused) = &reply
+                    && let Some(pb::refusal::Refusal::Moving(channel)) = refused.refusal
+                {
+                    source.redirect(ChannelId(channel));
+                }
                 tell(to, reply, Refusal::Unknown, |reply| match reply {
                     Reply::Ack(ack) => codec::ack(ack),
                     _ => Err(OTHER),
@@ -339,6 +362,10 @@ impl Waiting {
                 Reply::Refreshed(_) => Ok(()),
                 _ => Err(OTHER),
             }),
+            Self::Offer(to) => tell(to, reply, Refusal::Unreachable, |reply| match reply {
+                Reply::Accepted(_) => Ok(()),
+                _ => Err(OTHER),
+            }),
             Self::Move(to) => tell(to, reply, Refusal::Unknown, |reply| match reply {
                 Reply::Moved(moved) => Ok(codec::from_moved(moved)),
                 _ => Err(OTHER),
@@ -358,7 +385,7 @@ impl Waiting {
             Self::Move(reply) => drop(reply.send(Err(change))),
             Self::Read { reply, .. } => drop(reply.send(Err(Refusal::Unreachable))),
             Self::CheckTail(reply) => drop(reply.send(Err(Refusal::Unreachable))),
-            Self::Refresh(reply) => drop(reply.send(Err(Refusal::Unreachable))),
+            Self::Refresh(reply) | Self::Offer(reply) => drop(reply.send(Err(Refusal::Unreachable))),
         }
     }
 }

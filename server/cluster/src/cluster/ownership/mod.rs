@@ -30,6 +30,7 @@ use crate::channel::handle::ChannelHandle;
 use crate::channel::lease::Lease;
 use crate::channel::moving::Moving;
 use crate::channel::recovery::{self, Owner, RecoveryError, TakenOver};
+use crate::channel::speculation::departures::Departures;
 use crate::channel::state::ChannelLimits;
 use crate::channel::task::{ChannelTask, Ended, Waiting};
 use crate::channel::wals::{NoWal, Wals};
@@ -376,6 +377,8 @@ async fn serve(parts: Parts, owner: Owner, channel: ChannelId, stop: Cancellatio
         writer: taken.writer,
         written: taken.written,
         moving: Moving::default(),
+        departures: Departures::new(channel, epoch),
+        router: parts.channels.router(),
         requests,
         idle_timeout: parts.idle_timeout,
         stop: stop.clone(),

@@ -274,6 +274,7 @@ fn refusal_error(refusal: Refusal) -> ServiceError {
         Refusal::SeqNumMismatch { next } => return ServiceError::SeqNumMismatch { next },
         Refusal::WriterUnknown => return ServiceError::WriterUnknown,
         Refusal::NotHere { .. }
+        | Refusal::Moving { .. }
         | Refusal::Stopped
         | Refusal::Unreachable
         | Refusal::SessionEnded

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::error::ErrorCode;
+use millrace_api::id::ChannelId;
 use millrace_api::name::{BasinName, StreamName};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -33,6 +34,8 @@ pub struct Search {
     pause: Duration,
     /// This node's metadata were looked at after a refusal that they may explain.
     looked: bool,
+    /// Set if the last refusal named the channel that the stream is moving to.
+    moving_to: Option<ChannelId>,
 }
 
 impl Search {
@@ -41,12 +44,20 @@ impl Search {
             deadline: Instant::now() + timeout,
             pause: PAUSE_MIN,
             looked: false,
+            moving_to: None,
         }
     }
 
     /// Waits before the next attempt. If the refusal was based on newer metadata than this node has, it waits for
     /// these. Returns the refusal as an error when no time is left.
     pub async fn again(&mut self, frontend: &Frontend, refused: Refusal) -> Result<(), ServiceError> {
+        let redirected_before = self.moving_to.take().is_some();
+        if let Refusal::Moving { to } = refused {
+            self.moving_to = Some(to);
+            if !redirected_before {
+                return Ok(());
+            }
+        }
         if Instant::now() + self.pause >= self.deadline || frontend.draining() {
             return Err(refusal_error(refused));
         }
@@ -69,6 +80,16 @@ impl Search {
             Ok(()) = channels.changed() => self.pause = PAUSE_MIN,
         }
         Ok(())
+    }
+
+    /// Follows the last refusal if it was a redirect. The metadata show the move only when it is decided.
+    pub(super) fn redirect(&self, frontend: &Frontend, mut resolved: Resolved) -> Resolved {
+        if let Some(to) = self.moving_to.filter(|_| resolved.dormant.is_none())
+            && let Ok(Some(channel)) = frontend.channels.get(to)
+        {
+            resolved.channel = channel;
+        }
+        resolved
     }
 }
 
@@ -99,7 +120,7 @@ impl Asking<'_> {
             } = *self;
             match frontend.resolve_settled(basin, stream, intent, key).await {
                 Err(error) if is_unowned(&error) => self.search.again(frontend, Refusal::Stopped).await?,
-                found => return found,
+                found => return found.map(|resolved| self.search.redirect(frontend, resolved)),
             }
         }
     }

@@ -5,6 +5,7 @@ mod distant_chunks;
 mod flush;
 mod import;
 mod partial_flush;
+mod speculation;
 mod traced;
 
 use std::time::Duration;

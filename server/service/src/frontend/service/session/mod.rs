@@ -6,6 +6,7 @@
 //! A node that is alone has no other owner: its own sessions go without numbers.
 
 mod attempts;
+mod redirect;
 mod under_way;
 
 use std::collections::VecDeque;
@@ -24,12 +25,11 @@ use tokio::time::Instant;
 use self::attempts::{Attempts, Next, NotApplied};
 pub use self::under_way::Writer;
 use self::under_way::{Failure, Input, Numbering, UnderWay};
-use super::append::settled;
 use super::owner::{OWNER_TIMEOUT, Search, is_unowned};
 use super::resolve::{Intent, Resolved};
 use super::{Frontend, refusal_error};
 use crate::auth::{self, Commands};
-use crate::channel::admission::{Admission, Holder};
+use crate::channel::admission::{Admission, Holder, Permit};
 use crate::channel::message::{AppendAck, Refusal, SessionGate};
 use crate::channel::writers::WriterInput;
 use crate::error::ServiceError;
@@ -389,12 +389,13 @@ impl Shared {
 
     /// What becomes of the oldest input.
     async fn oldest(&self) -> Result<Result<AppendAck, Refusal>, Failure> {
-        let next = {
+        let (next, gate) = {
             let mut under_way = self.under_way.lock().await;
-            under_way.inputs.front_mut().map(|input| input.attempts.next())
+            let next = under_way.inputs.front_mut().map(|input| input.attempts.next());
+            (next, under_way.gate.clone())
         };
         let settled = match next {
-            Some(Next::Await(reply)) => settled(reply, self.admission.timeout).await,
+            Some(Next::Await(reply)) => self.answer(reply, &gate).await,
             // There was no room to send it again together with the inputs before it.
             Some(Next::Send) => Ok(Err(Refusal::NotHere { applied: 0 })),
             Some(Next::GiveUp) | None => Err(refusal_error(Refusal::Unknown)),
@@ -479,30 +480,45 @@ impl Shared {
         if resolved.stream != self.stream {
             return Err(ServiceError::WriterUnknown);
         }
-        under_way.channel = resolved.channel;
-        let form = match self.key {
-            Some(_) => Form::Encrypted,
-            None => Form::Clear,
-        };
+        under_way.channel = search.redirect(&self.frontend, resolved).channel;
         for input in &mut under_way.inputs {
             input.attempts.supersede();
         }
         for index in 0..under_way.inputs.len() {
-            let input = &under_way.inputs[index];
-            let batch = AppendBatch::decode_as(form, input.bytes.clone()).expect("it was decoded before");
-            let batch = batch.with_importer(self.by_importer);
-            let source = under_way.source(input.number);
+            let batch = self.batch_of(&under_way.inputs[index]);
             let entry = self.audited(&batch).await;
             let permit = match self.admission.permit(self.holder, &batch).await {
                 Ok(permit) => permit,
                 Err(error) if index == 0 || planted(Bug::ResentAsRefused) => return Err(error),
                 Err(_) => break,
             };
-            let place = under_way.channel.place().await;
-            let trace = under_way.inputs[index].span.as_deref().map(Span::below);
-            let reply = place.append(self.stream, batch, source, permit, trace);
-            under_way.inputs[index].attempts.sent_again(entry.watch(reply));
+            self.send_again(under_way, index, batch, permit, entry).await;
         }
         Ok(())
+    }
+
+    fn batch_of(&self, input: &Input) -> AppendBatch {
+        let form = match self.key {
+            Some(_) => Form::Encrypted,
+            None => Form::Clear,
+        };
+        let batch = AppendBatch::decode_as(form, input.bytes.clone()).expect("it was decoded before");
+        batch.with_importer(self.by_importer)
+    }
+
+    /// Makes another attempt with the input at `index`.
+    async fn send_again(
+        &self,
+        under_way: &mut UnderWay,
+        index: usize,
+        batch: AppendBatch,
+        permit: Permit,
+        entry: Entry,
+    ) {
+        let source = under_way.source(under_way.inputs[index].number);
+        let place = under_way.channel.place().await;
+        let trace = under_way.inputs[index].span.as_deref().map(Span::below);
+        let reply = place.append(self.stream, batch, source, permit, trace);
+        under_way.inputs[index].attempts.sent_again(entry.watch(reply));
     }
 }

@@ -116,6 +116,18 @@ impl UnderWay {
         self.inputs.push_back(input);
     }
 
+    /// Turns to the stream's next channel. Returns the index of the input with this number: it and all later ones have to be
+    /// sent again. Does nothing for the oldest input, whose refusal is about to be seen.
+    pub fn redirect(&mut self, number: u64, channel: ChannelHandle) -> Option<usize> {
+        let is_it = |input: &Input| input.number.is_some_and(|it| it.number == number);
+        let first = self.inputs.iter().position(is_it).filter(|first| *first > 0)?;
+        (self.channel, self.gate) = (channel, SessionGate::default());
+        for input in self.inputs.range_mut(first..) {
+            input.attempts.supersede();
+        }
+        Some(first)
+    }
+
     pub fn acknowledged(&mut self) {
         let mut input = self.inputs.pop_front();
         if let Some(span) = input.as_mut().and_then(|input| input.span.take()) {
@@ -190,6 +202,7 @@ mod tests {
     use millrace_api::id::ChannelId;
     use tokio::sync::oneshot;
 
+    use super::super::attempts::Next;
     use super::*;
     use crate::channel::message::AppendAck;
     use crate::frontend::service::refusal_error;
@@ -222,6 +235,24 @@ mod tests {
         };
         let replies = (0..count).map(submit).collect();
         (under_way, replies)
+    }
+
+    #[test]
+    fn a_redirect_leaves_the_earlier_inputs_with_the_old_owner() {
+        let (mut under_way, _replies) = sent(3);
+        let to = || ChannelHandle::new(ChannelId(2)).0;
+        assert_eq!(under_way.redirect(1, to()), None, "the oldest");
+        assert_eq!(under_way.channel.id(), ChannelId(1));
+        under_way.gate.close();
+        assert_eq!(under_way.redirect(2, to()), Some(1));
+        assert!(under_way.channel.id() == ChannelId(2) && !under_way.gate.is_closed());
+        assert!(
+            under_way.inputs[2].attempts.not_applied().is_none(),
+            "the old owner has not answered it"
+        );
+        let awaited = under_way.inputs.iter_mut();
+        let awaited = awaited.map(|input| matches!(input.attempts.next(), Next::Await(_)));
+        assert!(awaited.eq([true, false, false]));
     }
 
     fn writer(id: u64) -> Writer {
