@@ -117,6 +117,24 @@ bugs! {
     CompletedWithoutWriters => "completed-without-writers",
     /// Only an owner whose epoch is current is told what became of an offer.
     WithdrawnInAnyEpoch => "withdrawn-in-any-epoch",
+    /// The new owner of a moving stream answers nothing for it before the move is decided.
+    AnsweredUndecided => "answered-undecided",
+    /// Appends that wait for the decision of a move have an unknown outcome when their channel ends.
+    UndecidedAsRefused => "undecided-as-refused",
+    /// The old owner numbers again after the cut only when the log says that the offer is void.
+    ResumedUndecided => "resumed-undecided",
+    /// The old owner answers no read and no tail once it has proposed to complete the move.
+    AnsweredAfterAsking => "answered-after-asking",
+    /// The new owner's checkpoint passes no frame of an undecided move.
+    CheckpointPastUndecided => "checkpoint-past-undecided",
+    /// A cut counts only for the offer that it names.
+    CutOfAnyOffer => "cut-of-any-offer",
+    /// A cut has the table of the stream's writers.
+    CutWithoutWriters => "cut-without-writers",
+    /// A cut has the fencing token and trim point as of the last numbered record, durable or not.
+    CutOfDurableState => "cut-of-durable-state",
+    /// A reader of a moved stream waits for metadata that have the old owner's last flush, not only the offer.
+    SegmentsKnownAtOffer => "segments-known-at-offer",
     /// The next owner has the records that came along in a chunk.
     BroughtUnwritten => "brought-unwritten",
     /// It writes them once, whoever opened the stream before it.

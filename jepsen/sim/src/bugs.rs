@@ -317,6 +317,15 @@ fn place(bug: Bug) -> Setup {
         | Bug::CompletedToAnyEpoch
         | Bug::CompletedWithoutWriters
         | Bug::WithdrawnInAnyEpoch => ("sessions", Series("handover")),
+        Bug::AnsweredUndecided
+        | Bug::UndecidedAsRefused
+        | Bug::ResumedUndecided
+        | Bug::AnsweredAfterAsking
+        | Bug::CheckpointPastUndecided
+        | Bug::CutOfAnyOffer
+        | Bug::CutWithoutWriters
+        | Bug::SegmentsKnownAtOffer => ("mixed", Series("handover")),
+        Bug::CutOfDurableState => ("fenced", Drawn("move,store-slow")),
         Bug::DeletedStaysOpen => ("recreate", Drawn("none")),
         Bug::SealSkipped => ("plain", Drawn("hold,partition")),
         Bug::ExistsIsLanded => ("plain", Drawn("hold,partition")),
