@@ -16,9 +16,10 @@ store: ""
 # disk, or store for a standalone node that keeps everything in the bucket and has no volume.
 metadata: disk
 
-# Further settings of `millrace server`, for nodes and frontends. Example: {audit: millrace-audit, cache-bytes: 1GiB}
+# Further settings of `millrace server`, for all pods; caches get those that apply to them.
+# Example: {audit: millrace-audit, cache-bytes: 1GiB}
 settings: {}
-# Environment of nodes and frontends, such as the store's credentials. Example: envFrom: [{secretRef: {name: bucket}}]
+# Environment of all pods, such as the store's credentials. Example: envFrom: [{secretRef: {name: bucket}}]
 env: []
 envFrom: []
 # For files that settings refer to, such as limits and init-file.
@@ -73,6 +74,37 @@ frontends:
   resources:
     requests: {cpu: "1", memory: 1Gi}
 
+workers:
+  enabled: false
+  # What follows the metric millrace_workers_wanted:
+  #   hpa: a HorizontalPodAutoscaler, which needs an adapter for external metrics
+  #   keda: a ScaledObject, which needs KEDA and prometheusUrl, and allows minReplicas: 0
+  #   none: nothing; minReplicas workers run
+  autoscaler: hpa
+  # For KEDA. Example: http://prometheus-operated.monitoring:9090
+  prometheusUrl: ""
+  minReplicas: 1
+  maxReplicas: 10
+  # Settings that differ from those of the nodes. Example: {tasks: none}
+  settings: {}
+  resources:
+    requests: {cpu: "1", memory: 1Gi}
+
+caches:
+  # Requires store.
+  enabled: false
+  # A multiple of the number of zones.
+  replicas: 3
+  # required or preferred: even spread across zones.
+  spreadZones: required
+  # Example: {cache-bytes: 3GiB}. By default, half of the memory limit is used for pages.
+  settings: {}
+  # Replaces the common envFrom, for example with read-only credentials.
+  envFrom: []
+  resources:
+    requests: {cpu: 500m, memory: 4Gi}
+    limits: {memory: 4Gi}
+
 # Of each node. See "Memory" in docs/reference/configuration.md before you set a memory limit.
 resources:
   requests: {cpu: 500m, memory: 1Gi}
@@ -109,7 +141,7 @@ grafanaDashboard:
   # For example, the folder.
   annotations: {}
 
-# Of nodes and frontends.
+# Of all pods.
 podAnnotations: {}
 podLabels: {}
 nodeSelector: {}

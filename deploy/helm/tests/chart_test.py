@@ -4,12 +4,14 @@ The API server, controllers and scheduler are real, and enforce restricted Pod S
 """
 
 import json
+import re
 import time
 import unittest
 from pathlib import Path
 from typing import Any
 
 import kube
+from adapter import external_metrics, samples
 from kube import api, run, until
 from kubelet import Kubelet, secret
 from release import CHART, Release
@@ -75,6 +77,20 @@ class Values(Case):
             "metadata=store,store=s3://b,nodes=3": "requires nodes=1",
             "frontends.enabled=true": "require a cluster",
             "frontends.minReplicas=7": "must not exceed",
+            "workers.enabled=true": "workers require a cluster",
+            "workers.minReplicas=11": "must not exceed workers.maxReplicas",
+            "workers.minReplicas=0": "does not scale to zero",
+            "workers.autoscaler=keda": "require each other",
+            "workers.prometheusUrl=http://p": "require each other",
+            "workers.autoscaler=vpa": "/workers/autoscaler",
+            "workers.settings.channels=0": "must be at least 1",
+            "workers.settings.role=node": "manages the setting role",
+            "workers.settings.lease-ttl=9s": "same in all pods",
+            "nodes=3,workers.enabled=true,settings.balance=advise": "require settings.balance=on",
+            "caches.enabled=true,store=s3://b": "caches require a cluster",
+            "nodes=3,caches.enabled=true": "caches require store",
+            "nodes=3,caches.enabled=true,store=s3://b,caches.resources.limits=null": "half of its machine",
+            "caches.settings.linger=1ms": "does not apply to a cache",
             "nodes=3,cluster.nodeIds={1,2}": "one ID for each",
             "auth.enabled=false,auth.existingSecret=s": "requires auth.enabled",
             "cluster.tls.enabled=false,cluster.tls.existingSecret=s": "requires cluster.tls.enabled",
@@ -86,6 +102,28 @@ class Values(Case):
         }.items():
             with self.subTest(values), self.assertRaisesRegex(RuntimeError, message):
                 run("helm", "template", CHART, "--set", f"image.repository=millrace,{values}")
+
+    def test_each_role_gets_its_settings(self) -> None:
+        def rendered(template: str, values: str) -> str:
+            common = "image.repository=millrace,nodes=3,store=s3://b,workers.enabled=true,caches.enabled=true"
+            return run("helm", "template", "m", CHART, "-s", f"templates/{template}.yaml", "--set", f"{common},{values}")
+
+        values = "settings.channels=0,settings.log=warn,settings.tasks=all,settings.cache-bytes=1MiB"
+        values += ",workers.settings.tasks=none,caches.settings.cache-bytes=2GiB"
+        for template, flags in {
+            "nodes": ["cache-bytes=1MiB", "channels=0", "log=warn", "tasks=all"],
+            "workers": ["cache-bytes=1MiB", "log=warn", "tasks=none"],
+            "caches": ["cache-bytes=2GiB", "log=warn"],
+        }.items():
+            self.assertEqual(re.findall(r'- "--(.*)"', rendered(template, values)), flags)
+
+        keda = rendered("workers", "workers.autoscaler=keda,workers.prometheusUrl=http://p,workers.minReplicas=0")
+        self.assertEqual(re.findall(r"^kind: (.*)", keda, re.MULTILINE), ["StatefulSet", "ScaledObject"])
+        self.assertIn(r'max(millrace_workers_wanted{namespace=\"default\",job=\"m-millrace\"})', keda)
+        self.assertNotIn("replicas:", keda)
+        fixed = rendered("workers", "workers.autoscaler=none,workers.minReplicas=0")
+        self.assertEqual(re.findall(r"^kind: (.*)", fixed, re.MULTILINE), ["StatefulSet"])
+        self.assertIn("replicas: 0", fixed)
 
 
 class Standalone(Case):
@@ -138,8 +176,9 @@ class Standalone(Case):
         labels = ",".join(f"{key}={value}" for key, value in monitor["selector"]["matchLabels"].items())
         ports = release.kubectl("get", "services", "-l", labels, "-o", "jsonpath={..ports[*].name}")
         self.assertEqual(ports, monitor["endpoints"][0]["port"])
+        self.assertEqual(monitor["selector"]["matchLabels"][monitor["jobLabel"]], "millrace")
 
-        # Every alert selects this release alone. The operator names the job after the Service.
+        # Every alert selects this release alone.
         groups = json.loads(release.kubectl("get", "prometheusrule/millrace", "-o", "json"))["spec"]["groups"]
         rules = [rule for group in groups for rule in group["rules"]]
         self.assertEqual(len(rules), Path(CHART, "files/millrace.rules.yaml").read_text().count("- alert:"))
@@ -219,6 +258,43 @@ class Cluster(Case):
         self.refused(release, "would interrupt the quorum", settings={})
         release.check()
         kubelet.held = set()
+        release.uninstall()
+
+    def test_workers_follow_the_load_beside_caches(self) -> None:
+        # One client is a high load. Caches must be spared the settings that they would refuse.
+        settings = {"channel-load": "64KiB", "scale-down-after": "6s", "flush-interval": "1s", "recent-bytes": 0}
+        values: dict[str, Any] = {"workers": {"enabled": True, "maxReplicas": 2}, "caches": {"enabled": True}}
+        values["env"] = [{"name": "MILLRACE_LINGER", "value": "10ms"}]
+        release = Release(kubelet, "elastic", nodes=3, store=bucket("elastic"), settings=settings, **values)
+
+        def caches() -> list[Any]:
+            listed = json.loads(release.operate("cluster status --json"))["caches"]
+            return [cache for cache in listed if cache["in_use"]]
+
+        def served() -> float:
+            release.check()
+            ips = [pod.ip for pod in release.pods().values() if pod.role == "cache"]
+            return sum(value for ip in ips for value in samples(ip, "millrace_cache_zone_served_bytes_total"))
+
+        self.install(release, 7)
+        self.assertEqual(sorted(cache["zone"] for cache in caches()), ["a", "b", "c"])
+        with external_metrics():
+            with release.writing():
+                until("a second worker", lambda: release.pods()["millrace-worker-1"].ready)
+                worker = release.pods()["millrace-worker-1"]
+                until("its channel", lambda: sum(samples(worker.ip, "millrace_channels_owned")))
+            until("the second worker to stop", lambda: "millrace-worker-1" not in release.pods())
+        until("reads through a cache", served)
+
+        # Killed ones come back under their names, with new numbers.
+        with release.writing():
+            for name in ["millrace-worker-0", "millrace-cache-0"]:
+                release.pods()[name].kill()
+                release.kubectl("delete", "pod", name)
+            release.wait(7)
+        until("three caches", lambda: len(caches()) == 3)
+        release.check()
+        self.healthy(release)
         release.uninstall()
 
     def test_replacing_a_lost_volume_and_growing(self) -> None:

@@ -76,7 +76,7 @@ def start() -> None:
         --bind-address=127.0.0.1 --advertise-address=10.244.0.1 --service-cluster-ip-range=10.96.0.0/16
         --service-account-issuer=test --service-account-key-file=accounts.key
         --service-account-signing-key-file=accounts.key --disable-admission-plugins=TaintNodesByCondition
-        --feature-gates=PodTopologyLabelsAdmission=true"""
+        --enable-aggregator-routing=true --feature-gates=PodTopologyLabelsAdmission=true"""
     spawn("etcd", "etcd", "--data-dir=etcd")
     spawn("apiserver", *server.split())
     until("the API server", lambda: run("kubectl", "get", "--raw=/readyz"))

@@ -29,6 +29,7 @@ class Pod:
         self.metadata, self.spec = pod["metadata"], pod["spec"]
         (self.container,) = self.spec["containers"]
         self.name, self.namespace = self.metadata["name"], self.metadata["namespace"]
+        self.role = self.metadata["labels"]["app.kubernetes.io/component"]
         self.api = f"/api/v1/namespaces/{self.namespace}"
         self.id, self.link, self.ip = f"{WORK.name}-{number}", f"pod{number}", f"10.244.0.{number}"
         self.dir = WORK / self.link

@@ -54,7 +54,9 @@ class Release:
                     counts = {status["replicas"], status["updatedReplicas"], status["readyReplicas"]}
                     if status["observedGeneration"] != item["metadata"]["generation"] or counts != {wanted}:
                         return False
-            return [pod.ready for pod in self.pods().values()] == [True] * pods and len(self.addresses()) == pods
+            running = self.pods().values()
+            serving = {pod.ip for pod in running if pod.role != "cache"}
+            return [pod.ready for pod in running] == [True] * pods and set(self.addresses()) == serving
 
         until(f"{pods} ready pods", done, 600)
 
@@ -126,7 +128,7 @@ class Release:
         def write() -> None:
             in_doubt = False
             while in_doubt or not stop.wait(0.05):
-                ready.append(sum(pod.ready for name, pod in self.pods().items() if "frontend" not in name))
+                ready.append(sum(pod.ready for pod in self.pods().values() if pod.role == "node"))
                 try:
                     self.append()
                     in_doubt = False

@@ -26,6 +26,46 @@
 {{- if gt (int .frontends.minReplicas) (int .frontends.maxReplicas) -}}
 {{- fail (printf "frontends.minReplicas (%v) must not exceed frontends.maxReplicas (%v)" .frontends.minReplicas .frontends.maxReplicas) -}}
 {{- end -}}
+{{- range $role := list "workers" "caches" -}}
+{{- $values := get $.Values $role -}}
+{{- if and $values.enabled (not $cluster) -}}
+{{- fail (printf "%s require a cluster: set nodes to 3 or 5" $role) -}}
+{{- end -}}
+{{- range keys $values.settings -}}
+{{- if has . (list "election-timeout" "lease-ttl" "express") -}}
+{{- fail (printf "move %s from %s.settings to settings: it must be the same in all pods" . $role) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- with .workers -}}
+{{- if and (ne .autoscaler "none") (gt (int .minReplicas) (int .maxReplicas)) -}}
+{{- fail (printf "workers.minReplicas (%v) must not exceed workers.maxReplicas (%v)" .minReplicas .maxReplicas) -}}
+{{- end -}}
+{{- if and (eq .autoscaler "hpa") (eq (int .minReplicas) 0) -}}
+{{- fail "workers.minReplicas=0 requires workers.autoscaler=keda: a HorizontalPodAutoscaler does not scale to zero" -}}
+{{- end -}}
+{{- if ne (eq .autoscaler "keda") (not (empty .prometheusUrl)) -}}
+{{- fail "workers.autoscaler=keda and workers.prometheusUrl require each other" -}}
+{{- end -}}
+{{- if eq (toString .settings.channels) "0" -}}
+{{- fail "workers.settings.channels must be at least 1: workers exist to own channels" -}}
+{{- end -}}
+{{- end -}}
+{{- if and .workers.enabled (has (toString .settings.balance) (list "off" "advise" "false")) -}}
+{{- fail (printf "workers require settings.balance=on (got %v): otherwise no stream moves to a new worker" .settings.balance) -}}
+{{- end -}}
+{{- if and .caches.enabled (not .store) -}}
+{{- fail "caches require store: they cannot read the nodes' volumes" -}}
+{{- end -}}
+{{- if and .caches.enabled (not ((.caches.resources).limits).memory) (not (hasKey .caches.settings "cache-bytes")) -}}
+{{- fail "set caches.resources.limits.memory or caches.settings.cache-bytes: otherwise a cache takes half of its machine's memory" -}}
+{{- end -}}
+{{- $ofCaches := concat (include "millrace.sharedWithCaches" $ | splitList " ") (list "cache-bytes" "chunk-cache-bytes" "footer-cache-bytes") -}}
+{{- range keys .caches.settings -}}
+{{- if not (has . $ofCaches) -}}
+{{- fail (printf "caches.settings.%s does not apply to a cache: remove it" .) -}}
+{{- end -}}
+{{- end -}}
 {{- if and .cluster.nodeIds (ne (len .cluster.nodeIds) (int .nodes)) -}}
 {{- fail (printf "cluster.nodeIds must list one ID for each of the %v nodes (got %d)" .nodes (len .cluster.nodeIds)) -}}
 {{- end -}}
@@ -38,7 +78,7 @@
 {{- if and $cluster (not .store) (hasKey .settings "express") -}}
 {{- fail "settings.express requires store: without one, the chart uses the disks of the first three nodes" -}}
 {{- end -}}
-{{- $names := keys .settings -}}
+{{- $names := keys .settings .workers.settings -}}
 {{- range .env -}}
 {{- if has .name (list "MILLRACE_ELECTION_TIMEOUT" "MILLRACE_LEASE_TTL") -}}
 {{- fail (printf "move %s from env to settings, where the chart checks that an upgrade does not change it" .name) -}}

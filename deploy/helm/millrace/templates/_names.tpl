@@ -8,7 +8,7 @@
 {{- end -}}
 {{- end -}}
 
-{{/* Selects nodes and frontends. */}}
+{{/* Selects all pods. */}}
 {{- define "millrace.selector" -}}
 app.kubernetes.io/name: millrace
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
@@ -33,6 +33,11 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{/* Comma-separated, in the order of the pods. */}}
 {{- define "millrace.nodeIds" -}}
 {{ .Values.cluster.nodeIds | default (untilStep 1 (int (add1 .Values.nodes)) 1) | join "," }}
+{{- end -}}
+
+{{/* The settings that a cache takes from the common ones. It refuses most others. */}}
+{{- define "millrace.sharedWithCaches" -}}
+express express-near election-timeout lease-ttl connections-max http-idle-timeout stop-timeout log log-format
 {{- end -}}
 
 {{- define "millrace.tokenSecret" -}}

@@ -1,4 +1,4 @@
-{{/* The pod template. Takes a list: the root context, and "node" or "frontend". */}}
+{{/* The pod template. Takes a list: the root context, and "node", "frontend", "worker" or "cache". */}}
 {{- define "millrace.pod" -}}
 {{- $role := index . 1 -}}
 {{- with index . 0 -}}
@@ -8,8 +8,25 @@
 {{- $any := ternary "[::]" "0.0.0.0" .Values.ipv6 -}}
 {{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.tls.existingSecret) -}}
 {{- $selector := set (include "millrace.selector" . | fromYaml) "app.kubernetes.io/component" $role -}}
+{{- $isCache := eq $role "cache" -}}
+{{- $auth := and .Values.auth.enabled (not $isCache) -}}
+{{- $own := ternary .Values (get .Values (printf "%ss" $role)) (eq $role "node") -}}
+{{- $settings := deepCopy .Values.settings -}}
+{{- $env := .Values.env -}}
+{{- if and (eq $role "worker") (eq (toString $settings.channels) "0") }}{{ $_ := unset $settings "channels" }}{{ end -}}
+{{- if $isCache -}}
+{{- $shared := include "millrace.sharedWithCaches" . | splitList " " -}}
+{{- range keys $settings }}{{ if not (has . $shared) }}{{ $_ := unset $settings . }}{{ end }}{{ end -}}
+{{- $env = list -}}
+{{- range .Values.env -}}
+{{- if or (not (hasPrefix "MILLRACE_" .name)) (has (trimPrefix "MILLRACE_" .name | lower | replace "_" "-") $shared) -}}
+{{- $env = append $env . -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- range $key, $value := $own.settings }}{{ $_ := set $settings $key $value }}{{ end -}}
 metadata:
-  labels: {{- merge (dict) $selector .Values.podLabels | toYaml | nindent 4 }}
+  labels: {{- merge (dict "millrace/serves-clients" (toString (not $isCache))) $selector .Values.podLabels | toYaml | nindent 4 }}
   {{- with .Values.podAnnotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
@@ -26,7 +43,7 @@ spec:
   {{- end }}
   {{- if $cluster }}
   {{- $hosts := and (eq $role "node") (eq .Values.cluster.spreadHosts "required") }}
-  {{- $zones := and (eq $role "node") (eq .Values.cluster.spreadZones "required") }}
+  {{- $zones := or (and (eq $role "node") (eq .Values.cluster.spreadZones "required")) (and $isCache (eq .Values.caches.spreadZones "required")) }}
   {{- if $hosts }}
   affinity:
     podAntiAffinity:
@@ -58,7 +75,7 @@ spec:
       {{- /* Flags, because a misspelled flag fails the start and a misspelled variable is ignored. */}}
       args:
         - server
-        {{- range $key, $value := .Values.settings }}
+        {{- range $key, $value := $settings }}
         - {{ printf "--%s=%s" $key (ternary $value (toJson $value) (kindIs "string" $value)) | replace "$" "$$" | quote }}
         {{- end }}
       {{- /* Variables, because the commands of `kubectl exec` read them too. */}}
@@ -71,7 +88,7 @@ spec:
         {{- if eq .Values.metadata "store" }}
         - {name: MILLRACE_METADATA, value: store}
         {{- end }}
-        {{- if .Values.auth.enabled }}
+        {{- if $auth }}
         - {name: MILLRACE_AUTH, value: tokens}
         - {name: MILLRACE_ROOT_TOKEN_FILE, value: /etc/millrace/auth/root-token}
         {{- end }}
@@ -86,10 +103,12 @@ spec:
         - name: MILLRACE_ZONE
           valueFrom:
             fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
-        - {name: MILLRACE_CONFIG, value: "/etc/millrace/members/{{ ternary "$(POD_NAME)" "frontend" (eq $role "node") }}.toml"}
+        - {name: MILLRACE_CONFIG, value: "/etc/millrace/members/{{ ternary "$(POD_NAME)" $role (eq $role "node") }}.toml"}
         - {name: MILLRACE_CLUSTER, value: {{ printf "%s.%s" $name .Release.Namespace | quote }}}
         - {name: MILLRACE_CLUSTER_ADDR, value: "{{ $any }}:9080"}
+        {{- if not $isCache }}
         - {name: MILLRACE_FORWARD_ADDR, value: "{{ $any }}:9081"}
+        {{- end }}
         - {name: MILLRACE_CLUSTER_ADVERTISE, value: "$(POD_NAME).{{ include "millrace.domain" . }}:9080"}
         {{- if $clusterTls }}
         - {name: MILLRACE_CLUSTER_TLS_CA, value: /etc/millrace/cluster-tls/ca.crt}
@@ -99,17 +118,19 @@ spec:
         - {name: MILLRACE_CLUSTER_PLAIN, value: "true"}
         {{- end }}
         {{- end }}
-        {{- with .Values.env }}
+        {{- with $env }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-      {{- with .Values.envFrom }}
+      {{- with $own.envFrom | default .Values.envFrom }}
       envFrom: {{- toYaml . | nindent 8 }}
       {{- end }}
       ports:
         - {name: http, containerPort: 8080}
         {{- if $cluster }}
         - {name: cluster, containerPort: 9080}
+        {{- if not $isCache }}
         - {name: forward, containerPort: 9081}
+        {{- end }}
         {{- end }}
       {{- /* /livez succeeds while a node recovers or waits for a quorum or its store, so no startup probe is needed. */}}
       livenessProbe:
@@ -127,20 +148,20 @@ spec:
         periodSeconds: 2
         timeoutSeconds: 2
         failureThreshold: 3
-      {{- if $cluster }}
+      {{- if and $cluster (not $isCache) }}
       {{- /* Keep serving until the Service has stopped sending new connections. */}}
       lifecycle:
         preStop:
           sleep: {seconds: 5}
       {{- end }}
       terminationMessagePolicy: FallbackToLogsOnError
-      resources: {{- ternary .Values.resources .Values.frontends.resources (eq $role "node") | toYaml | nindent 8 }}
+      resources: {{- $own.resources | toYaml | nindent 8 }}
       securityContext:
         allowPrivilegeEscalation: false
         readOnlyRootFilesystem: true
         capabilities: {drop: [ALL]}
       {{- $secrets := dict }}
-      {{- if .Values.auth.enabled }}{{ $_ := set $secrets "auth" (include "millrace.tokenSecret" .) }}{{ end }}
+      {{- if $auth }}{{ $_ := set $secrets "auth" (include "millrace.tokenSecret" .) }}{{ end }}
       {{- if $clusterTls }}{{ $_ := set $secrets "cluster-tls" (include "millrace.clusterSecret" .) }}{{ end }}
       {{- with .Values.tls.existingSecret }}{{ $_ := set $secrets "tls" . }}{{ end }}
       volumeMounts:
@@ -155,7 +176,7 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
   volumes:
-    {{- if or (eq $role "frontend") (eq .Values.metadata "store") }}
+    {{- if or (ne $role "node") (eq .Values.metadata "store") }}
     - {name: data, emptyDir: {}}
     {{- end }}
     {{- if $cluster }}

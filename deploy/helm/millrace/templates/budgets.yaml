@@ -1,6 +1,8 @@
 {{- /* A standalone node has none: it would block every drain of its machine. */}}
 {{- if include "millrace.isCluster" . }}
-{{- range $role := ternary (list "node" "frontend") (list "node") .Values.frontends.enabled }}
+{{- $roles := list "node" }}
+{{- range list "frontend" "worker" "cache" }}{{ if (get $.Values (printf "%ss" .)).enabled }}{{ $roles = append $roles . }}{{ end }}{{ end }}
+{{- range $role := $roles }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -1,19 +1,6 @@
 {{- if .Values.frontends.enabled }}
 {{- $name := include "millrace.name" . -}}
-apiVersion: apps/v1
-{{- /* Frontends keep no data. A StatefulSet gives them DNS names, which the cluster's certificate covers. */}}
-kind: StatefulSet
-metadata:
-  name: {{ $name }}-frontend
-  labels: {{- include "millrace.labels" . | nindent 4 }}
-spec:
-  serviceName: {{ $name }}-peers
-  podManagementPolicy: Parallel
-  selector:
-    matchLabels:
-      {{- include "millrace.selector" . | nindent 6 }}
-      app.kubernetes.io/component: frontend
-  template: {{- include "millrace.pod" (list . "frontend") | nindent 4 }}
+{{ include "millrace.scaled" (list . "frontend" nil) }}
 ---
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler

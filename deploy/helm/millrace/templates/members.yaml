@@ -14,7 +14,7 @@ restart would interrupt the quorum.
 {{- $peers = append $peers (printf "%s=%s.%s:9080" $id $pod (include "millrace.domain" $)) }}
 {{- if lt $ordinal 3 }}{{ $disks = append $disks (printf "disk://%s" $id) }}{{ end }}
 {{- end }}
-{{- $_ := set $own "frontend" `role = "frontend"` -}}
+{{- range list "frontend" "worker" "cache" }}{{ $_ := set $own . (printf "role = %q" .) }}{{ end -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -9,7 +9,9 @@ spec:
   selector:
     matchLabels:
       {{- include "millrace.selector" . | nindent 6 }}
-      app.kubernetes.io/component: api
+      millrace/job: {{ include "millrace.name" . }}
+  {{- /* The caches have their own Service, but belong to the same job. */}}
+  jobLabel: millrace/job
   endpoints:
     - {{ merge (dict "port" $scheme "scheme" $scheme "path" "/metrics") .Values.serviceMonitor.endpoint | toJson }}
 {{- end }}

@@ -6,12 +6,15 @@ metadata:
   labels:
     {{- include "millrace.labels" . | nindent 4 }}
     app.kubernetes.io/component: api
+    millrace/job: {{ $name }}
   {{- with .Values.service.annotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
   type: {{ .Values.service.type }}
-  selector: {{- include "millrace.selector" . | nindent 4 }}
+  selector:
+    {{- include "millrace.selector" . | nindent 4 }}
+    millrace/serves-clients: "true"
   ports:
     - {name: {{ ternary "http" "https" (empty .Values.tls.existingSecret) }}, port: {{ .Values.service.port }}, targetPort: http}
 {{- if ne .Values.metadata "store" }}
