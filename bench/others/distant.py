@@ -3,8 +3,6 @@
 import asyncio
 import sys
 
-# What S3 takes to store a small object, in the middle.
-SECONDS = 0.045
 PIECE = 1 << 18
 
 
@@ -16,14 +14,14 @@ async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, se
     loop.call_later(seconds, writer.close)
 
 
-async def serve(port: int, behind: int) -> None:
+async def serve(port: int, behind: int, seconds: float) -> None:
     async def connect(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         answers, requests = await asyncio.open_connection("127.0.0.1", behind)
-        await asyncio.gather(forward(reader, requests, 0), forward(answers, writer, SECONDS), return_exceptions=True)
+        await asyncio.gather(forward(reader, requests, 0), forward(answers, writer, seconds), return_exceptions=True)
 
     async with await asyncio.start_server(connect, "127.0.0.1", port) as server:
         await server.serve_forever()
 
 
 if __name__ == "__main__":
-    asyncio.run(serve(int(sys.argv[1]), int(sys.argv[2])))
+    asyncio.run(serve(int(sys.argv[1]), int(sys.argv[2]), float(sys.argv[3])))

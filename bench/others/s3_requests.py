@@ -23,6 +23,8 @@ BUCKET = "test"
 COUNTED = re.compile(r'^SeaweedFS_s3_request_total\{.*type="(\w+)".*\} (\S+)$', re.MULTILINE)
 # Objects are deleted free of charge.
 BILLED = ["PUT", "POST", "LIST", "GET", "HEAD"]
+# The median seconds of a small write, as `shape=standard` and `shape=express` have them.
+STANDARD_SECONDS, EXPRESS_SECONDS = 0.045, 0.006
 
 
 @dataclass(frozen=True)
@@ -44,6 +46,8 @@ LOADS = [
 @dataclass(frozen=True)
 class Bucket:
     port: int
+    # The same bucket, as near as S3 Express One Zone.
+    express_port: int
     metrics_port: int
 
     def requests(self) -> Counter[str]:
@@ -74,14 +78,17 @@ class S2Lite(s2.S2Lite):
 @contextmanager
 def s3_server() -> Iterator[Bucket]:
     """Its address and credentials are in the environment of whatever is started meanwhile."""
-    bucket = Bucket(port=free_port(), metrics_port=free_port())
+    bucket = Bucket(port=free_port(), express_port=free_port(), metrics_port=free_port())
     # It also uses ports above the one that it is given: below those that the system hands out, as do those 10000 higher.
     near = 20000 + os.getpid() % 500 * 5
     with tempfile.TemporaryDirectory(prefix="others-s3-", dir=CACHE) as directory:
         counting = os.environ | {"S3_METRICS_PORT": str(bucket.metrics_port)}
         subprocess.run([S3_SERVER, "up", directory, str(near)], env=counting, check=True)
         # Servers write again as soon as the store has answered: one that is near is asked more often.
-        way = subprocess.Popen([sys.executable, Path(__file__).with_name("distant.py"), str(bucket.port), str(near)])
+        ways = [
+            subprocess.Popen([sys.executable, Path(__file__).with_name("distant.py"), str(port), str(near), str(delay)])
+            for port, delay in [(bucket.port, STANDARD_SECONDS), (bucket.express_port, EXPRESS_SECONDS)]
+        ]
         try:
             subprocess.run([S3_SERVER, "wait", directory], check=True)
             said = subprocess.run([S3_SERVER, "env", directory], capture_output=True, text=True, check=True).stdout
@@ -89,8 +96,9 @@ def s3_server() -> Iterator[Bucket]:
             os.environ["AWS_ENDPOINT_URL_S3"] = f"http://127.0.0.1:{bucket.port}"
             yield bucket
         finally:
-            way.terminate()
-            way.wait()
+            for way in ways:
+                way.terminate()
+                way.wait()
             subprocess.run([S3_SERVER, "down", directory], check=True)
 
 
@@ -100,11 +108,11 @@ def arguments() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def appended(load: Load, port: int, seconds: int) -> int:
+def appended(load: Load, port: int, seconds: int, *further: str) -> int:
     """Bytes that a server has taken in so long."""
     size = ["--streams=100", f"--batch-records={load.batch_records}", f"--record-bytes={load.record_bytes}"]
     pace = [f"--rate={load.records_a_second}", f"--duration={seconds}s", "--warm-up=0s"]
-    written: int = s2.append(*s2.local(port), *size, *pace)["verified"]["records_written"]
+    written: int = s2.append(*s2.local(port), *size, *pace, *further)["verified"]["records_written"]
     return written * load.record_bytes
 
 

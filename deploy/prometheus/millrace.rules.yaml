@@ -15,7 +15,14 @@ groups:
           runbook: docs/operate/monitoring.md#alerts
 
       - alert: MillraceDown
-        expr: max by (namespace, job) (up{job=~".*millrace.*"}) == 0
+        # Caches, which have no Raft term, do not count: they serve no clients.
+        expr: |
+          max by (namespace, job) (
+            up{job=~".*millrace.*"} unless on (namespace, job, instance) (
+              millrace_build_info{job=~".*millrace.*"}
+                unless on (namespace, job, instance) millrace_raft_term{job=~".*millrace.*"}
+            )
+          ) == 0
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -123,7 +130,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} uses over 90% of its CPUs'
-          description: Add CPUs, nodes or frontends. "millrace top" shows who causes the load.
+          description: Add CPUs, workers or frontends. "millrace top" shows who causes the load.
           runbook: docs/operate/deploy.md#size-and-scale
 
       - alert: MillraceConnectionsNearLimit
@@ -305,3 +312,35 @@ groups:
           summary: The last scheduled backup or prune failed on {{ $labels.instance }}
           description: Read the reason in /readyz, and check the backup target and its credentials.
           runbook: docs/operate/backup.md#schedule
+
+      - alert: MillraceTaskUnassigned
+        expr: millrace_condition{job=~".*millrace.*",name="task_unassigned"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: No node of {{ $labels.job }} runs one of the background tasks
+          description: Its work piles up. Read its name in /readyz of the leader, and add it to the tasks setting of a node.
+          runbook: docs/operate/scaling.md#background-tasks
+
+      - alert: MillraceCacheUnused
+        expr: millrace_condition{job=~".*millrace.*",name="cache_unused"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: The cache {{ $labels.instance }} is not in use
+          description: Read the reason in its /readyz. Check its peers, certificate and store, and the cluster version.
+          runbook: docs/operate/troubleshooting.md#conditions
+
+      - alert: MillraceCacheStoreUnusable
+        expr: millrace_condition{job=~".*millrace.*",name="cache_store_unusable"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} reports a cache that cannot read the cell''s store'
+          description: Nodes read the store themselves meanwhile. Check the store URLs and credentials of the caches.
+          runbook: docs/operate/troubleshooting.md#conditions
+
+      - alert: MillraceMemberBehind
+        expr: millrace_condition{job=~".*millrace.*",name="member_behind"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A member of {{ $labels.job }} does not catch up with the metadata
+          description: Read the member and the cause in /readyz of the leader, and check its network, disk and CPU.
+          runbook: docs/operate/troubleshooting.md#conditions

@@ -44,7 +44,12 @@ class Handler(BaseHTTPRequestHandler):
             items = [item | {"value": f"{max(values):.0f}"}] if values else []
             body = {"kind": "ExternalMetricValueList", "apiVersion": f"{GROUP}/{VERSION}", "items": items}
         elif url.path == ROOT:
-            body = {"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": f"{GROUP}/{VERSION}", "resources": []}
+            body = {
+                "kind": "APIResourceList",
+                "apiVersion": "v1",
+                "groupVersion": f"{GROUP}/{VERSION}",
+                "resources": [],
+            }
         else:
             self.send_error(404)
             return

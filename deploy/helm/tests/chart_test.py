@@ -84,6 +84,8 @@ class Values(Case):
             "workers.prometheusUrl=http://p": "require each other",
             "workers.autoscaler=vpa": "/workers/autoscaler",
             "workers.settings.channels=0": "must be at least 1",
+            "workers.settings.tasks=sweep": "only nodes run it",
+            "env[0].name=MILLRACE_TASKS": "adapts it to each role",
             "workers.settings.role=node": "manages the setting role",
             "workers.settings.lease-ttl=9s": "same in all pods",
             "nodes=3,workers.enabled=true,settings.balance=advise": "require settings.balance=on",
@@ -106,20 +108,22 @@ class Values(Case):
     def test_each_role_gets_its_settings(self) -> None:
         def rendered(template: str, values: str) -> str:
             common = "image.repository=millrace,nodes=3,store=s3://b,workers.enabled=true,caches.enabled=true"
-            return run("helm", "template", "m", CHART, "-s", f"templates/{template}.yaml", "--set", f"{common},{values}")
+            common += f",frontends.enabled=true,{values}"
+            return run("helm", "template", "m", CHART, "-s", f"templates/{template}.yaml", "--set", common)
 
-        values = "settings.channels=0,settings.log=warn,settings.tasks=all,settings.cache-bytes=1MiB"
-        values += ",workers.settings.tasks=none,caches.settings.cache-bytes=2GiB"
+        values = r"settings.channels=0,settings.log=warn,settings.tasks=gc\,sweep,settings.cache-bytes=1MiB"
+        values += ",workers.settings.log=info,caches.settings.cache-bytes=2GiB"
         for template, flags in {
-            "nodes": ["cache-bytes=1MiB", "channels=0", "log=warn", "tasks=all"],
-            "workers": ["cache-bytes=1MiB", "log=warn", "tasks=none"],
+            "nodes": ["cache-bytes=1MiB", "channels=0", "log=warn", "tasks=gc,sweep"],
+            "frontends": ["cache-bytes=1MiB", "log=warn"],
+            "workers": ["cache-bytes=1MiB", "log=info", "tasks=gc"],
             "caches": ["cache-bytes=2GiB", "log=warn"],
         }.items():
             self.assertEqual(re.findall(r'- "--(.*)"', rendered(template, values)), flags)
 
         keda = rendered("workers", "workers.autoscaler=keda,workers.prometheusUrl=http://p,workers.minReplicas=0")
         self.assertEqual(re.findall(r"^kind: (.*)", keda, re.MULTILINE), ["StatefulSet", "ScaledObject"])
-        self.assertIn(r'max(millrace_workers_wanted{namespace=\"default\",job=\"m-millrace\"})', keda)
+        self.assertIn(r"max(millrace_workers_wanted{namespace=\"default\",job=\"m-millrace\"})", keda)
         self.assertNotIn("replicas:", keda)
         fixed = rendered("workers", "workers.autoscaler=none,workers.minReplicas=0")
         self.assertEqual(re.findall(r"^kind: (.*)", fixed, re.MULTILINE), ["StatefulSet"])

@@ -25,6 +25,10 @@ tests:
       - {series: 'millrace_condition{job="millrace",name="security_differs"}', values: 0x18 1 0x30}
       - {series: 'millrace_condition{job="millrace",name="certificate_ends"}', values: 0x19 1 0x30}
       - {series: 'millrace_condition{job="millrace",name="backup_failing"}', values: 0x20 1 0x30}
+      - {series: 'millrace_condition{job="millrace",name="task_unassigned"}', values: 0x21 1 0x30}
+      - {series: 'millrace_condition{job="millrace",name="cache_unused"}', values: 0x22 1 0x30}
+      - {series: 'millrace_condition{job="millrace",name="cache_store_unusable"}', values: 0x23 1 0x30}
+      - {series: 'millrace_condition{job="millrace",name="member_behind"}', values: 0x24 1 0x30}
     promql_expr_test:
       - {expr: ALERTS, eval_time: 0m, exp_samples: []}
       - expr: &firing sum by (alertname, severity) (ALERTS{alertstate="firing"})
@@ -90,4 +94,16 @@ tests:
       - expr: *firing
         eval_time: 21m
         exp_samples: [{labels: '{alertname="MillraceBackupFailing",severity="warning"}', value: 1}]
-      - {expr: ALERTS, eval_time: 22m, exp_samples: []}
+      - expr: *firing
+        eval_time: 22m
+        exp_samples: [{labels: '{alertname="MillraceTaskUnassigned",severity="warning"}', value: 1}]
+      - expr: *firing
+        eval_time: 23m
+        exp_samples: [{labels: '{alertname="MillraceCacheUnused",severity="warning"}', value: 1}]
+      - expr: *firing
+        eval_time: 24m
+        exp_samples: [{labels: '{alertname="MillraceCacheStoreUnusable",severity="warning"}', value: 1}]
+      - expr: *firing
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="MillraceMemberBehind",severity="warning"}', value: 1}]
+      - {expr: ALERTS, eval_time: 26m, exp_samples: []}

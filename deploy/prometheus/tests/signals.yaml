@@ -30,6 +30,22 @@ tests:
           - {labels: '{alertname="MillraceNodeDown",severity="warning",job="millrace",instance="b"}', value: 1}
           - {labels: '{alertname="MillraceDown",severity="critical",job="millrace-standalone"}', value: 1}
 
+  - name: a cache that is up does not hide that all nodes are down
+    interval: 1m
+    input_series:
+      - {series: 'up{job="millrace",instance="cache"}', values: 1x30}
+      - {series: 'millrace_build_info{job="millrace",instance="cache"}', values: 1x30}
+      - {series: 'up{job="millrace",instance="a"}', values: 1x9 0x20}
+      - {series: 'millrace_build_info{job="millrace",instance="a"}', values: 1x9 stale}
+      - {series: 'millrace_raft_term{job="millrace",instance="a"}', values: 1x9 stale}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m}
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{alertname="MillraceNodeDown",severity="warning",job="millrace",instance="a"}', value: 1}
+          - {labels: '{alertname="MillraceDown",severity="critical",job="millrace"}', value: 1}
+
   - name: server errors
     interval: 1m
     input_series:

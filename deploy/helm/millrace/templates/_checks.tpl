@@ -47,6 +47,9 @@
 {{- if ne (eq .autoscaler "keda") (not (empty .prometheusUrl)) -}}
 {{- fail "workers.autoscaler=keda and workers.prometheusUrl require each other" -}}
 {{- end -}}
+{{- if contains "sweep" (toString .settings.tasks) -}}
+{{- fail "remove sweep from workers.settings.tasks: only nodes run it" -}}
+{{- end -}}
 {{- if eq (toString .settings.channels) "0" -}}
 {{- fail "workers.settings.channels must be at least 1: workers exist to own channels" -}}
 {{- end -}}
@@ -82,6 +85,9 @@
 {{- range .env -}}
 {{- if has .name (list "MILLRACE_ELECTION_TIMEOUT" "MILLRACE_LEASE_TTL") -}}
 {{- fail (printf "move %s from env to settings, where the chart checks that an upgrade does not change it" .name) -}}
+{{- end -}}
+{{- if has .name (list "MILLRACE_CHANNELS" "MILLRACE_TASKS") -}}
+{{- fail (printf "move %s from env to settings, where the chart adapts it to each role" .name) -}}
 {{- end -}}
 {{- if hasPrefix "MILLRACE_" .name }}{{ $names = append $names (trimPrefix "MILLRACE_" .name | lower | replace "_" "-") }}{{ end -}}
 {{- end -}}

@@ -13,7 +13,12 @@
 {{- $own := ternary .Values (get .Values (printf "%ss" $role)) (eq $role "node") -}}
 {{- $settings := deepCopy .Values.settings -}}
 {{- $env := .Values.env -}}
-{{- if and (eq $role "worker") (eq (toString $settings.channels) "0") }}{{ $_ := unset $settings "channels" }}{{ end -}}
+{{- /* Common settings that a role would refuse are meant for the nodes. */}}
+{{- if and (ne $role "node") (eq (toString $settings.channels) "0") }}{{ $_ := unset $settings "channels" }}{{ end -}}
+{{- if eq $role "frontend" }}{{ $_ := unset $settings "tasks" }}{{ end -}}
+{{- if and (eq $role "worker") $settings.tasks -}}
+{{- $_ := set $settings "tasks" (without (toString $settings.tasks | nospace | splitList ",") "sweep" | join "," | default "none") -}}
+{{- end -}}
 {{- if $isCache -}}
 {{- $shared := include "millrace.sharedWithCaches" . | splitList " " -}}
 {{- range keys $settings }}{{ if not (has . $shared) }}{{ $_ := unset $settings . }}{{ end }}{{ end -}}
