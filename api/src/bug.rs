@@ -173,6 +173,14 @@ bugs! {
     AdoptNothing => "adopt-nothing",
     /// What is written again counts in its new place, and not where it was found.
     AdoptInPlace => "adopt-in-place",
+    /// A takeover asks no cache: a chunk that one store has counts once.
+    TakeoverAsksCache => "takeover-asks-cache",
+    /// A cache that says "absent" is not believed: the store is asked.
+    CacheAbsenceBelieved => "cache-absence-believed",
+    /// A cache reads only stores whose markers are those of its cell.
+    CacheStoreUnchecked => "cache-store-unchecked",
+    /// A seal in one store is not kept or served in place of the chunk that the others have.
+    CacheKeepsSeals => "cache-keeps-seals",
     /// All that follows a chunk that is written again is written again.
     AdoptOnlyFirst => "adopt-only-first",
     /// All that is uncertain is written again, and not its last chunk alone.

@@ -7,6 +7,7 @@ use millrace_server::config::{
     ConfigError, NodeConfig, Settings, TRACE_RATIO_DEFAULT, TlsConfig, TracesConfig,
 };
 use millrace_server::env::Env;
+use millrace_server::node::cache::Cache;
 use millrace_server::node::{Ended, Node};
 use millrace_server::{output, telemetry};
 
@@ -61,6 +62,14 @@ pub fn run(
         let env = surroundings();
         signals::reload_on_hangup(env.process.clone())?;
         let (scheme, express) = (scheme(&config.tls), config.express.is_some());
+        if config.is_cache() {
+            let cache = Cache::start(config, env)
+                .await
+                .context("failed to start the cache")?;
+            output::flush();
+            output::announce(&format!("listening {scheme}://{}", cache.http_addr()));
+            return outcome(cache.run(stop).await);
+        }
         let start = async {
             precondition.await?;
             Node::start(config, env).await.context("failed to start the node")
@@ -73,11 +82,15 @@ pub fn run(
         };
         announce(&format!("{scheme}://{}", node.http_addr()), express);
         serving(node.http_addr());
-        match node.run(stop).await {
-            Ended::Stopped => Ok(()),
-            Ended::Failed(why) => Err(anyhow::anyhow!(why)),
-        }
+        outcome(node.run(stop).await)
     })
+}
+
+fn outcome(ended: Ended) -> anyhow::Result<()> {
+    match ended {
+        Ended::Stopped => Ok(()),
+        Ended::Failed(why) => Err(anyhow::anyhow!(why)),
+    }
 }
 
 pub fn scheme(tls: &TlsConfig) -> &'static str {

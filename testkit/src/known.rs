@@ -16,7 +16,8 @@ use prost_reflect::{
 
 /// What earlier releases are told all the same, though they do not know it: fields that they may ignore, as
 /// `MESSAGE.NUMBER`, and calls that they may refuse, as `/SERVICE/METHOD`.
-const HINTS: [&str; 21] = [
+const HINTS: [&str; 22] = [
+    "/millrace.peer.v1.Peer/Announce",
     "millrace.admin.v1.DescribeResponse.30",
     "millrace.admin.v1.DescribeResponse.50",
     "millrace.admin.v1.Node.13",

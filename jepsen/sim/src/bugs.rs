@@ -264,6 +264,8 @@ fn real_time() -> Duration {
 fn place(bug: Bug) -> Setup {
     use GoesWrong::{Drawn, Planned, Series};
     let (workload, goes_wrong) = match bug {
+        Bug::CacheAbsenceBelieved | Bug::CacheStoreUnchecked => ("lagging", Drawn("crash")),
+        Bug::CacheKeepsSeals => ("followers", Drawn("hold,partition")),
         Bug::AckBeforeDurable => ("plain", Drawn("crash")),
         Bug::AckBeyondPrefix => ("sessions", Drawn("store-flaky,crash")),
         Bug::TailBeforeDurable => ("plain", Drawn("store-flaky")),
@@ -418,6 +420,7 @@ fn place(bug: Bug) -> Setup {
         | Bug::SealInOneZone
         | Bug::AdoptNothing
         | Bug::AdoptInPlace
+        | Bug::TakeoverAsksCache
         | Bug::AdoptOnlyFirst
         | Bug::AdoptOnlyLast
         | Bug::EndBeforeAdopted

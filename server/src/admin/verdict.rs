@@ -86,6 +86,11 @@ fn led(leader: &pb::DescribeResponse) -> Verdict {
     let (degrading, others) = said_by_nodes(&leader.nodes);
     reasons.extend(degrading);
     remarks.extend(others);
+    // Reads go on without any of the caches.
+    for cache in &leader.caches {
+        let said = cache.conditions.iter();
+        remarks.extend(said.map(|condition| format!("cache at {}: {}", cache.address, condition.why)));
+    }
     if !leader.serving {
         reasons.push(format!("the leader, node {}, is still starting", leader.node));
     }

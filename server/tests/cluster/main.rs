@@ -10,6 +10,7 @@ mod backups;
 mod behind;
 mod broken_disk;
 mod busy;
+mod caches;
 mod cell;
 mod certificates;
 mod clocks;

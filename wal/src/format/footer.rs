@@ -65,7 +65,8 @@ impl Footer {
         entries * FOOTER_ENTRY_LEN + HEADER_COPY_LEN + FOOTER_TRAILER_LEN
     }
 
-    pub(super) fn encode(&self) -> Bytes {
+    /// The bytes as they are stored.
+    pub fn encode(&self) -> Bytes {
         let len = Self::encoded_len(self.entries.len());
         let mut out = BytesMut::with_capacity(len);
         for entry in &self.entries {

@@ -114,6 +114,8 @@ impl<V: FnMut(ChunkId, &Arc<Footer>) + Send> Recovery<'_, V> {
             let Some((found, copies)) = self.decide_slot(walk, slot, answers?).await? else {
                 break;
             };
+            // A cache would repeat what one store told it.
+            let copies = copies + usize::from(planted(Bug::TakeoverAsksCache));
             let at_quorum = copies >= self.wal.quorum() || slot < walk.proven || planted(Bug::AdoptInPlace);
             let whole = found
                 .whole

@@ -170,6 +170,16 @@ pub static LIMITS_DIFFER: Rule = rule(
 );
 /// The last scheduled backup failed, or the prune after it.
 pub static BACKUP_FAILING: Rule = rule("backup_failing", Level::ERROR, 0, Unready::Never, Status::Remark);
+/// The leader does not name this dedicated cache to nodes.
+pub static CACHE_UNUSED: Rule = rule("cache_unused", Level::ERROR, 10, Unready::Always, Status::Known);
+/// A dedicated cache cannot read one of its stores, or reads the wrong one. Reads go on without it.
+pub static CACHE_STORE_UNUSABLE: Rule = rule(
+    "cache_store_unusable",
+    Level::ERROR,
+    10,
+    Unready::Never,
+    Status::Remark,
+);
 /// These two must not keep an operator from maintenance.
 pub static CERTIFICATE_ENDS: Rule = rule("certificate_ends", Level::WARN, 0, Unready::Never, Status::Remark);
 pub static CERTIFICATE_ENDS_SOON: Rule = rule(
@@ -181,7 +191,7 @@ pub static CERTIFICATE_ENDS_SOON: Rule = rule(
 );
 
 /// Every rule.
-pub static RULES: [&Rule; 25] = [
+pub static RULES: [&Rule; 27] = [
     &STARTING,
     &STOPPING,
     &LEFT_BEHIND,
@@ -205,6 +215,8 @@ pub static RULES: [&Rule; 25] = [
     &LIMITS_DIFFER,
     &SECURITY_DIFFERS,
     &BACKUP_FAILING,
+    &CACHE_UNUSED,
+    &CACHE_STORE_UNUSABLE,
     &CERTIFICATE_ENDS,
     &CERTIFICATE_ENDS_SOON,
 ];

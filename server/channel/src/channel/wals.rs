@@ -88,6 +88,11 @@ impl Wals {
         Self::with(None, Some(wal))
     }
 
+    /// For a process without metadata, which is told the class of each chunk and uses [`of_class`](Self::of_class).
+    pub fn without_metadata(standard: Option<Wal>) -> Self {
+        Self::with(None, standard)
+    }
+
     fn with(meta: Option<Meta>, standard: Option<Wal>) -> Self {
         Self {
             shared: Arc::new(Shared {

@@ -230,6 +230,7 @@ impl HeartbeatTask {
     }
 
     fn act_upon(&self, granted: pb::Granted) {
+        self.control.caches().hear(&granted);
         self.lifecycle.hear_tokens_required(granted.tokens_required);
         self.control.hear_workers_wanted(granted.workers_wanted);
         if let Some(claims) = &self.voter_claims {

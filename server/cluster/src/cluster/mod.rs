@@ -3,6 +3,7 @@
 //! Consensus, heartbeats and leases run on threads of their own, with a port of their own. Requests for
 //! channels go to another port, on the threads that serve clients.
 
+pub mod caches;
 mod disks;
 pub mod heartbeat;
 pub mod identity;
@@ -28,6 +29,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
+use self::caches::Caches;
 use crate::config::ClusterConfig;
 use crate::config::TlsFiles;
 use crate::env::{BoxedIo, Env, Listener};
@@ -53,6 +55,8 @@ pub enum ClusterError {
     Identity(#[from] identity::IdentityError),
     #[error("metadata: {0}")]
     Meta(#[from] MetaError),
+    #[error(transparent)]
+    Wal(#[from] millrace_wal::WalError),
 }
 
 /// The way to the other nodes of the cluster.
@@ -62,6 +66,7 @@ pub struct Cluster {
     pub disk: ZoneService,
     /// Answers heartbeats on the cluster port.
     pub heartbeats: HeartbeatService,
+    pub caches: Caches,
     /// The threads of the metadata group, which do no work for clients.
     pub runtime: GroupRuntime,
     config: ClusterConfig,
@@ -89,7 +94,9 @@ impl Cluster {
             GrpcTransport::new(Connector(env.clone()), tls.clone(), slot.clone(), runtime.clone());
         let listener = listen(&env, config.cluster_addr).await?;
         let heartbeats = HeartbeatService::default();
-        let routes = Routes::from(routes.into_axum_router().merge(heartbeats.clone().router()));
+        let caches = Caches::new(slot.clone(), config.lease.ttl);
+        let routes = routes.into_axum_router().merge(caches.clone().router());
+        let routes = Routes::from(routes.merge(heartbeats.clone().router()));
         runtime.spawn(grpc::serve(
             accepted(listener),
             routes,
@@ -124,6 +131,7 @@ impl Cluster {
             meta,
             disk: ZoneService::default(),
             heartbeats,
+            caches,
             runtime,
             config,
             env,
@@ -146,7 +154,8 @@ impl Cluster {
     pub fn cache_peers(&self, stop: CancellationToken) -> Result<ZonePeers, ClusterError> {
         let (node, zone) = (self.config.node, self.config.zone.clone());
         let transport = self.transport()?;
-        Ok(ZonePeers::new(node, zone, self.meta.clone(), transport, stop))
+        let (meta, caches) = (self.meta.clone(), self.caches.known());
+        Ok(ZonePeers::new(node, zone, meta, caches, transport, stop))
     }
 
     /// Connections of their own, driven by the threads that serve clients and not by those of consensus.

@@ -43,6 +43,7 @@ use tokio::time::sleep;
 pub use self::error::RecoverError;
 use self::plan::Plan;
 pub use self::report::{Loss, Report, StreamLabel, ZoneReport};
+pub(crate) use self::rewrite::EPOCHS_SKIPPED;
 use self::stores::Reachable;
 use self::survey::{ObjectCache, Survey};
 use crate::channel::claims::check_stopped;

@@ -26,7 +26,7 @@ use crate::space::Space;
 const OBJECT_BYTES: u64 = 64 << 20;
 
 /// A read of an Express zone that takes longer is sent to another one, too.
-const EXPRESS_HEDGE_AFTER: Duration = Duration::from_millis(50);
+pub(crate) const EXPRESS_HEDGE_AFTER: Duration = Duration::from_millis(50);
 
 #[derive(Clone)]
 pub struct Stores {

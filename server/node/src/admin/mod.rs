@@ -4,6 +4,7 @@
 pub mod args;
 mod audited;
 mod backup;
+mod caches;
 pub mod client;
 pub mod maintenance;
 mod moves;

@@ -224,7 +224,10 @@ impl AdminService {
         }
         let recorded = state.security().map_err(|error| status(error.into()))?;
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        let parts = self.node.parts.load_full().filter(|_| leads);
+        let caches = parts.and_then(|parts| Some(parts.control.as_ref()?.caches().heard(metrics.term)));
         Ok(pb::DescribeResponse {
+            caches: super::caches::described(caches.unwrap_or_default()),
             cluster: self.cluster.clone(),
             cluster_id: cluster_id(&meta),
             node: own.0,

@@ -87,7 +87,7 @@ fn state(member: bool, record: Option<&NodeRecord>, observed: Option<&ObservedNo
     }
 }
 
-fn condition(said: &Condition) -> pb::Condition {
+pub(super) fn condition(said: &Condition) -> pb::Condition {
     pb::Condition {
         name: said.name.clone(),
         why: said.why.clone(),

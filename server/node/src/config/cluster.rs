@@ -50,6 +50,8 @@ pub(super) fn resolve(settings: &Settings) -> Result<Option<ClusterConfig>, Conf
                 "a {role} requires peers: list the cluster members to join through"
             )));
         }
+        // It announces itself to them, and joins no group.
+        true if role == Role::Cache => (peers, None),
         true => (
             Vec::new(),
             Some(peers.into_iter().map(|peer| peer.address).collect()),

@@ -7,6 +7,9 @@ use super::{AuthMode, Balance, Role, Settings};
 impl Settings {
     /// What is missing to these settings, if they are given and `all` is what they come to with the file.
     pub fn lack(&self, all: &Settings) -> Option<String> {
+        if let Some(why) = super::cache::unused(self, all) {
+            return Some(why);
+        }
         if self.tls_self == Some(true) && (self.tls_cert.is_some() || self.tls_key.is_some()) {
             return Some("--tls-self cannot be combined with --tls-cert or --tls-key".into());
         }

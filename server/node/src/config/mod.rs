@@ -20,6 +20,7 @@ use crate::text_file;
 
 mod auth;
 mod backup;
+mod cache;
 mod cluster;
 mod cors;
 mod express;
@@ -48,12 +49,17 @@ macro_rules! settings {
         impl std::fmt::Debug for $Settings {
             /// Only the names of those that are set: values may be secret.
             fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                let names = [$(self.$field.is_some().then_some(stringify!($field)),)*];
-                f.debug_set().entries(names.into_iter().flatten()).finish()
+                f.debug_set().entries(self.names()).finish()
             }
         }
 
         impl $Settings {
+            /// The fields that are set.
+            fn names(&self) -> Vec<&'static str> {
+                let names = [$(self.$field.is_some().then_some(stringify!($field)),)*];
+                names.into_iter().flatten().collect()
+            }
+
             /// These settings, and where they are silent the `lower` ones.
             pub fn over(self, lower: $Settings) -> $Settings {
                 $Settings { $($field: self.$field.or(lower.$field),)* }
@@ -494,17 +500,18 @@ pub struct Settings {
     pub read_ahead_bytes: Option<ByteSize>,
 
     /// Size of the page cache for recently read or written segments [default: 32MiB with a file: or memory:
-    /// store, otherwise 256MiB]
+    /// store, otherwise 256MiB; with --role cache, half of the memory of the container or machine]
     ///
     /// Written objects are cached if they are at most half this size. Increase it if catch-up readers fetch
     /// the same pages repeatedly. Local files are already cached by the operating system. Nodes in the same
     /// availability zone download each page only once, as long as the node responsible for the page keeps it
-    /// cached. 0 is allowed.
+    /// cached. 0 is allowed. May exceed 4 GiB.
     #[arg(long, value_name = "SIZE", env = "MILLRACE_CACHE_BYTES", help_heading = "Memory",
           hide_short_help = true)]
     pub cache_bytes: Option<ByteSize>,
 
-    /// Size of the cache for recently read parts of chunks [default: 32MiB]
+    /// Size of the cache for recently read parts of chunks [default: 32MiB; with --role cache, an eighth of
+    /// --cache-bytes, from 32MiB to 2GiB]
     ///
     /// Increase it if many readers of many streams lag behind --recent-bytes. 0 is allowed.
     #[arg(long, value_name = "SIZE", env = "MILLRACE_CHUNK_CACHE_BYTES", help_heading = "Memory",
@@ -790,7 +797,7 @@ pub fn parse_toml<T: for<'a> Deserialize<'a>>(path: &Path, text: &str) -> Result
 pub struct NodeConfig {
     /// `None`: the node is alone.
     pub cluster: Option<ClusterConfig>,
-    /// `None` only with [`MetadataMode::Store`].
+    /// `None` only with [`MetadataMode::Store`], and on a cache.
     pub data_dir: Option<PathBuf>,
     pub metadata: MetadataMode,
     /// When a metadata log in the store is replaced by a state. It has no setting.
@@ -864,6 +871,7 @@ pub const DATA_DIR_DEFAULT: &str = "./millrace-data";
 impl NodeConfig {
     pub fn resolve(settings: Settings) -> Result<Self, ConfigError> {
         const MIB: u64 = 1024 * 1024;
+        let settings = cache::narrowed(settings);
         let metadata = metadata::resolve(&settings)?;
         let cluster = cluster::resolve(&settings)?;
         let express = express::resolve(&settings, cluster.as_ref())?;
@@ -914,7 +922,7 @@ impl NodeConfig {
         } else {
             (256 * MIB, 16, 4 * MIB)
         };
-        let config = Self {
+        let mut config = Self {
             cluster,
             http_addr: settings.http_addr.unwrap_or(HTTP_ADDR_DEFAULT),
             auth,
@@ -975,7 +983,8 @@ impl NodeConfig {
                 settings.flush_interval.unwrap_or(flush.interval),
             ),
             disk_reserve: settings.disk_reserve.map(|size| size.as_u64()),
-            cache_bytes: bytes("cache-bytes", settings.cache_bytes, cache_default, 0)?,
+            cache_bytes: usize::try_from(settings.cache_bytes.map_or(cache_default, |size| size.as_u64()))
+                .unwrap_or(usize::MAX),
             trims: TrimGrace {
                 readers: settings.reader_grace.unwrap_or(Duration::from_secs(60)),
                 own_batch: settings.trim_grace.unwrap_or(Duration::from_secs(5)),
@@ -997,7 +1006,15 @@ impl NodeConfig {
             express,
         };
         backup::check(&config)?;
+        cache::finish(&mut config)?;
         Ok(config)
+    }
+
+    /// Whether the process is a dedicated cache, and no node.
+    pub fn is_cache(&self) -> bool {
+        self.cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.role == Role::Cache)
     }
 
     pub fn space(&self) -> SpaceOptions {
@@ -1194,7 +1211,7 @@ mod tests {
             ("chunk-bytes", "67108865", "at most 64 MiB (got 67108865 B)"),
             ("chunk-bytes", "0", "at least 1 B (got 0 B)"),
             ("flush-bytes", "5GiB", "at most 512 MiB (got 5 GiB)"),
-            ("cache-bytes", "4GiB", "less than 4 GiB (got 4 GiB)"),
+            ("chunk-cache-bytes", "4GiB", "less than 4 GiB (got 4 GiB)"),
             ("read-ahead-bytes", "1KiB", "at least 4 MiB (got 1 KiB)"),
         ] {
             let error = resolve(&format!("{name} = '{value}'")).unwrap_err();

@@ -182,6 +182,7 @@ impl TakingOver<'_> {
             settings.lease,
             self.config.channels,
             settings.balance,
+            cluster.caches.clone(),
         );
         let heartbeats: Arc<dyn Heartbeats> = Arc::new(control.clone());
         cluster.heartbeats.answer_with(&heartbeats);
@@ -195,7 +196,11 @@ impl TakingOver<'_> {
         let mut services = PeerService::new(answering, stop.clone())
             .router()
             .merge(cluster.disk.clone().router());
-        if let Some(pages) = self.storage.cache.service(stop.clone()) {
+        if let Some(pages) = self
+            .storage
+            .cache
+            .service(self.storage.chunks.clone(), stop.clone())
+        {
             services = services.merge(pages);
         }
         let balancer = Balancer {

@@ -2,6 +2,7 @@
 
 mod access;
 mod audit;
+pub mod cache;
 pub(crate) mod certificates;
 mod channels;
 mod check;
@@ -215,6 +216,9 @@ impl Node {
     }
 
     async fn start_parts(config: NodeConfig, env: Env) -> Result<Self, NodeError> {
+        if config.is_cache() {
+            return Err(ConfigError::Invalid("role = cache starts a cache, not a node".into()).into());
+        }
         check::check_files(&config, &env)?;
         let certificates = Certificates::load(&config, &env)?;
         let data_dir = match &config.data_dir {
@@ -478,6 +482,7 @@ impl Node {
             lifecycle: lifecycle.clone(),
             channels: channels.clone(),
             wals: stores.wals.clone(),
+            pages: storage.cache.clone(),
             express: stores.express.clone(),
             control,
             policy,

@@ -6,7 +6,7 @@ use crate::channel::chunk_reader::ChunkReader;
 use crate::channel::claims::{Claims, VoterClaims};
 use crate::channel::flusher::Flusher;
 use crate::channel::gc::{Garbage, GarbageCollector};
-use crate::config::{ClusterConfig, MetadataMode, NodeConfig};
+use crate::config::{ClusterConfig, ExpressZone, MetadataMode, NodeConfig};
 use crate::node::Basis;
 use crate::segments::cache::zone::ZonePeers;
 use crate::segments::cache::{PageCache, PageCacheOptions};
@@ -55,11 +55,17 @@ impl Storage {
         let (garbage, collector) = Garbage::new(wals.clone(), claims.clone(), config.trims.readers);
         let (footers, pieces) = (config.footer_cache_bytes, config.chunk_cache_bytes);
         let ahead = config.read_ahead_bytes;
+        let mut chunks = ChunkReader::new(wals.clone(), footers, pieces, ahead);
+        if let Some(zone) = cache.zone_chunks() {
+            // A node's disk is no farther than the node that would look after its chunks, and bills no request.
+            let mut places = config.express.iter().flat_map(|express| &express.zones);
+            chunks = chunks.in_zone(zone, places.all(|place| matches!(place, ExpressZone::Url(_))));
+        }
         let storage = Self {
             flusher: Flusher::new(clock, meta, wals.clone(), to.clone(), cache.clone()),
             claims,
             garbage,
-            chunks: Arc::new(ChunkReader::new(wals.clone(), footers, pieces, ahead)),
+            chunks: Arc::new(chunks),
             segments: Arc::new(SegmentReader::new(cache.clone(), ahead)),
             cache,
         };

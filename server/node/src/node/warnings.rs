@@ -19,6 +19,9 @@ pub(super) fn log(config: &NodeConfig, requires_tokens: bool) {
 
 fn warnings_for(config: &NodeConfig, requires_tokens: bool) -> Vec<String> {
     let mut warnings = open_ports(config, requires_tokens);
+    if config.is_cache() {
+        return warnings;
+    }
     warnings.extend(backup_directory(config));
     warnings.extend(backup_history(config));
     if !requires_tokens {
@@ -58,7 +61,7 @@ fn open_ports(config: &NodeConfig, requires_tokens: bool) -> Vec<String> {
     let is_public = |addr: &SocketAddr| !addr.ip().to_canonical().is_loopback();
     let mut warnings = Vec::new();
     let addr = config.http_addr;
-    if is_public(&addr) {
+    if is_public(&addr) && !config.is_cache() {
         if !requires_tokens {
             warnings.push(format!(
                 "{}: anyone who can reach {addr} can read, write and delete all data; set auth = tokens to \
@@ -74,7 +77,8 @@ fn open_ports(config: &NodeConfig, requires_tokens: bool) -> Vec<String> {
         }
     }
     if let Some(cluster) = config.cluster.as_ref().filter(|cluster| cluster.tls.is_none()) {
-        let addrs = [cluster.cluster_addr, cluster.forward_addr];
+        let mut addrs = vec![cluster.cluster_addr];
+        addrs.extend((!config.is_cache()).then_some(cluster.forward_addr));
         warnings.extend(addrs.into_iter().filter(is_public).map(|addr| {
             format!(
                 "cluster-plain disables TLS and authentication: anyone who can reach {addr} is trusted as a \

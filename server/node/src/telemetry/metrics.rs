@@ -6,6 +6,7 @@ use millrace_raft::group::{Meta, Role};
 
 use super::{exposition, process};
 use crate::config::{NodeConfig, TlsConfig};
+use crate::env::Env;
 use crate::frontend::web::Exposition;
 use crate::metrics::{Registry, Samples};
 use crate::node::Basis;
@@ -22,9 +23,24 @@ pub(crate) fn register(basis: &Basis, config: &NodeConfig, registry: &mut Regist
             .map(|(directory, disk)| (vec![("directory", directory.name)], disk.bytes))
             .collect()
     });
+    register_certificates(&basis.certificates, config, registry);
+}
+
+/// For a dedicated cache, which has neither metadata nor disks.
+pub(crate) fn register_of_cache(
+    env: &Env,
+    certificates: &Certificates,
+    config: &NodeConfig,
+    registry: &mut Registry,
+) {
+    process::register(env, registry);
+    register_certificates(certificates, config, registry);
+}
+
+fn register_certificates(certificates: &Certificates, config: &NodeConfig, registry: &mut Registry) {
     let help =
         "Unix time at which the first certificate expires that was loaded from the file of this setting";
-    let mut certificates = registry.computed((basis.certificates.clone(), certificate_files(config)));
+    let mut certificates = registry.computed((certificates.clone(), certificate_files(config)));
     certificates.gauges(
         "certificate_expiry_time_seconds",
         help,

@@ -1,5 +1,6 @@
 //! The output of `millrace cluster`: JSON with stable names for programs, columns for people.
 
+mod caches;
 mod moves;
 mod security;
 mod upgrade;
@@ -13,6 +14,7 @@ use super::pb;
 use super::table::table;
 use super::verdict::Verdict;
 
+use self::caches::CacheJson;
 pub use self::moves::{MoveJson, moves};
 pub use self::security::SecurityJson;
 pub use self::upgrade::UpgradeJson;
@@ -47,6 +49,7 @@ pub struct StatusJson {
     answered_by: u64,
     /// The settings that are recorded for the cluster.
     security: Option<SecurityJson>,
+    caches: Vec<CacheJson>,
 }
 
 impl StatusJson {
@@ -90,6 +93,7 @@ impl StatusJson {
             channels_active: best.channels_active,
             answered_by: best.node,
             security: SecurityJson::of_cluster(best)?,
+            caches: best.caches.iter().map(CacheJson::from).collect(),
         })
     }
 
@@ -155,7 +159,7 @@ impl StatusJson {
             ),
         ];
         let lines = lines.map(|(name, value)| format!("{name:<9} {value}\n"));
-        format!("{verdict}\n\n{}", lines.concat())
+        format!("{verdict}\n\n{}{}", lines.concat(), caches::line(&self.caches))
     }
 }
 

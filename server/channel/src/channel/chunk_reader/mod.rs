@@ -11,25 +11,33 @@
 //!   lie far apart, the channel names an earlier end and is asked again there.
 //! - A chunk falls into the same pieces for every reader of a stream. So readers that follow each other fetch each
 //!   piece once. All readers that lag do so after a takeover, when the new owner's memory is empty.
+//! - In a cluster, footers and pieces come through the [zone cache](zone). Only chunks of the log that the owner names
+//!   are asked for, so whatever else a store or a cache holds is never served.
+
+mod zone;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use backon::{ExponentialBuilder, Retryable};
-use futures::future::FutureExt;
+use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use millrace_api::bug::{Bug, planted};
+use millrace_api::config::StorageClass;
 use millrace_api::id::{StreamId, StreamletId};
 use millrace_api::position::SeqNum;
 use millrace_api::read::Seek;
+use millrace_wal::format::FooterSuffix;
 use millrace_wal::joined;
-use millrace_wal::{ChunkId, Footer, FooterEntry, Frame, FrameHeader, FrameKind, Wal};
+use millrace_wal::{ChunkId, Footer, FooterEntry, Frame, FrameHeader, FrameKind, ReadRange, Wal};
 use moka::future::Cache;
 use moka::policy::EvictionPolicy;
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 
+use self::zone::InZone;
 use crate::channel::log::{ChunkLog, LogPosition};
-use crate::channel::wals::Wals;
+use crate::channel::wals::{NoWal, Wals};
 use crate::metrics::{Counter, Registry};
 use crate::read_ahead::{Part, ReadAhead, Window};
 use crate::traces::{FROM, KEY, Span, Trace};
@@ -89,6 +97,8 @@ pub struct ChunkReader {
     pieces: Cache<PieceKey, Fetched>,
     /// Bytes that all readers together may hold beyond the piece that each of them takes next.
     ahead: Arc<Semaphore>,
+    /// `None` on a standalone node and on a dedicated cache.
+    zone: Option<InZone>,
     stats: ChunkCacheStats,
 }
 
@@ -105,6 +115,12 @@ pub struct ChunkCacheStats {
     pub footer_hits: Counter,
     /// Footers that had to be fetched.
     pub footer_misses: Counter,
+    /// Footers and pieces that this node read from a store.
+    pub downloads: Counter,
+    /// Footers and pieces that another node of the availability zone gave to this one.
+    pub zone_hits: Counter,
+    /// Footers and pieces that this node gave to others.
+    pub zone_served: Counter,
 }
 
 impl ChunkCacheStats {
@@ -119,6 +135,12 @@ impl ChunkCacheStats {
         registry.counter("footer_cache_hits", help, &self.footer_hits);
         let help = "Chunk footer cache misses: footers that a reader had to wait for";
         registry.counter("footer_cache_misses", help, &self.footer_misses);
+        let help = "Chunk footers and pieces read from a store, for readers or for other nodes";
+        registry.counter("chunk_cache_downloads", help, &self.downloads);
+        let help = "Chunk footers and pieces received from other nodes in the same availability zone";
+        registry.counter("chunk_cache_zone_hits", help, &self.zone_hits);
+        let help = "Chunk footers and pieces served to other nodes in the same availability zone";
+        registry.counter("chunk_cache_zone_served", help, &self.zone_served);
     }
 }
 
@@ -161,6 +183,7 @@ impl ChunkReader {
             .weigher(|_, footer: &Arc<Footer>| {
                 u32::try_from(footer.entries.len() * size_of::<FooterEntry>() + 256).unwrap_or(u32::MAX)
             })
+            .eviction_policy(EvictionPolicy::lru())
             .max_capacity(footer_bytes as u64)
             .build();
         let pieces = Cache::builder()
@@ -176,6 +199,7 @@ impl ChunkReader {
             footers,
             pieces,
             ahead: Arc::new(Semaphore::new(read_ahead_bytes)),
+            zone: None,
             stats: ChunkCacheStats::default(),
         }
     }
@@ -212,7 +236,11 @@ impl ChunkReader {
     }
 
     /// Looks at the footer of one chunk. `None` when the walk is over.
-    async fn step(&self, range: ChunkRange, position: Option<LogPosition>) -> Result<Step, ReadError> {
+    async fn step(
+        self: &Arc<Self>,
+        range: ChunkRange,
+        position: Option<LogPosition>,
+    ) -> Result<Step, ReadError> {
         let Some(position) = position else { return Ok(None) };
         let chunk = range.log.chunk_id(position);
         let footer = self.footer(chunk, range.trace.as_ref()).await?;
@@ -226,31 +254,27 @@ impl ChunkReader {
         Ok(Some((pieces, (range, next))))
     }
 
-    async fn footer(&self, chunk: ChunkId, trace: Option<&Trace>) -> Result<Arc<Footer>, ReadError> {
+    async fn footer(
+        self: &Arc<Self>,
+        chunk: ChunkId,
+        trace: Option<&Trace>,
+    ) -> Result<Arc<Footer>, ReadError> {
         if let Some(footer) = self.footers.get(&chunk).await {
             self.stats.footer_hits.inc();
             return Ok(footer);
         }
         self.stats.footer_misses.inc();
-        let _span = trace.map(|trace| span("footer", trace, chunk));
-        let wal = self.wal(chunk)?;
-        let footer = (|| wal.footer(chunk))
-            .retry(RETRIES)
-            .sleep(tokio::time::sleep)
-            .when(millrace_wal::ReadError::retryable)
-            .await?
-            .ok_or(ReadError::Missing(chunk))?;
-        self.footers.insert(chunk, footer.clone()).await;
+        let mut span = trace.map(|trace| span("footer", trace, chunk));
+        let class = self.class(chunk)?;
+        let (footer, origin) = apart(self.clone().missing_footer(chunk, class).boxed()).await?;
+        if let Some(span) = &mut span {
+            span.say(FROM, origin.as_str());
+        }
         Ok(footer)
     }
 
     /// The frames of the piece. If it is being fetched already, waits for that. A failure is not cached.
     async fn fetch(self: Arc<Self>, piece: Piece) -> Result<Arc<[Frame]>, ReadError> {
-        let key = PieceKey {
-            chunk: piece.chunk,
-            of: piece.of,
-            start: piece.start,
-        };
         let trace = piece.trace.as_ref();
         let mut span = trace.map(|trace| span("chunk", trace, piece.chunk));
         let mut came_from = |from| {
@@ -258,38 +282,73 @@ impl ChunkReader {
                 span.say(FROM, from);
             }
         };
-        if let Some(kept) = self.pieces.get(&key).await {
+        if let Some(kept) = self.pieces.get(&piece.key()).await {
             came_from("memory");
             self.stats.hits.inc();
             self.stats.hit_bytes.inc_by(kept.bytes);
             return Ok(kept.frames);
         }
         self.stats.misses.inc();
-        came_from("store");
-        // In a task of its own it goes on while this reader is busy: others may wait for it.
-        let fetch = AbortOnDropHandle::new(tokio::spawn(async move {
-            self.pieces.try_get_with(key, self.fetch_anew(piece)).await
-        }));
-        match joined(fetch).await {
-            Some(Ok(fetched)) => Ok(fetched.frames),
-            Some(Err(error)) => Err(ReadError::clone(&error)),
-            None => Err(millrace_wal::ReadError::Retry("shutting down".into()).into()),
+        let class = self.class(piece.chunk)?;
+        let (fetched, origin) = apart(self.missing_piece(piece, class).boxed()).await?;
+        came_from(origin.as_str());
+        Ok(fetched.frames)
+    }
+
+    fn class(&self, chunk: ChunkId) -> Result<StorageClass, millrace_wal::ReadError> {
+        Ok(self.wals.class(chunk.channel)?)
+    }
+
+    fn wal(&self, chunk: ChunkId, class: StorageClass) -> Result<Wal, millrace_wal::ReadError> {
+        let missing = match class {
+            StorageClass::Standard => NoWal::NoStandard(chunk.channel),
+            StorageClass::Express => NoWal::NoExpress(chunk.channel),
+        };
+        Ok(self.wals.of_class(class).ok_or(missing)?)
+    }
+
+    /// The footer from memory or from a store, read once for all who wait. A seal is no footer and is not kept: the
+    /// other stores may have the chunk.
+    async fn stored_footer(&self, chunk: ChunkId, class: StorageClass) -> Result<Arc<Footer>, ReadError> {
+        let download = self.download_footer(chunk, class).boxed();
+        let footer = self.footers.try_get_with(chunk, download).await;
+        footer.map_err(Arc::unwrap_or_clone)
+    }
+
+    async fn download_footer(&self, chunk: ChunkId, class: StorageClass) -> Result<Arc<Footer>, ReadError> {
+        let wal = self.wal(chunk, class)?;
+        if planted(Bug::CacheKeepsSeals)
+            && let Some(seal) = any_seal(&wal, chunk).await
+        {
+            return Ok(seal);
         }
+        let footer = (|| wal.footer(chunk))
+            .retry(RETRIES)
+            .sleep(tokio::time::sleep)
+            .when(millrace_wal::ReadError::retryable)
+            .await?
+            .ok_or(ReadError::Missing(chunk))?;
+        self.stats.downloads.inc();
+        Ok(footer)
     }
 
-    fn wal(&self, chunk: ChunkId) -> Result<Wal, millrace_wal::ReadError> {
-        Ok(self.wals.of_channel(chunk.channel)?)
+    /// The piece from memory or from a store, read once for all who wait.
+    async fn stored_piece(&self, piece: &Piece, class: StorageClass) -> Result<Fetched, ReadError> {
+        let download = self.download_piece(piece, class).boxed();
+        let fetched = self.pieces.try_get_with(piece.key(), download).await;
+        fetched.map_err(Arc::unwrap_or_clone)
     }
 
-    async fn fetch_anew(&self, piece: Piece) -> Result<Fetched, ReadError> {
-        let entries = &piece.footer.entries[piece.entries];
-        let wal = self.wal(piece.chunk)?;
+    async fn download_piece(&self, piece: &Piece, class: StorageClass) -> Result<Fetched, ReadError> {
+        let entries = &piece.footer.entries[piece.entries.clone()];
+        let wal = self.wal(piece.chunk, class)?;
         let mut frames = (|| wal.frames(piece.chunk, entries))
             .retry(RETRIES)
             .sleep(tokio::time::sleep)
             .when(millrace_wal::ReadError::retryable)
             .await?;
         frames.retain(|frame| is_of(&frame.header, piece.of));
+        self.stats.downloads.inc();
         Ok(Fetched {
             frames: frames.into(),
             bytes: piece.end - piece.start,
@@ -297,11 +356,41 @@ impl ChunkReader {
     }
 }
 
+/// Runs a fetch in a task of its own, so that it goes on while this reader is busy: others may wait for it.
+async fn apart<T: Send + 'static>(fetch: BoxFuture<'static, Result<T, ReadError>>) -> Result<T, ReadError> {
+    let done = joined(AbortOnDropHandle::new(tokio::spawn(fetch))).await;
+    done.unwrap_or_else(|| Err(millrace_wal::ReadError::Retry("shutting down".into()).into()))
+}
+
+/// The seal that any store has at the slot. Only for a planted bug.
+async fn any_seal(wal: &Wal, chunk: ChunkId) -> Option<Arc<Footer>> {
+    for store in wal.stores() {
+        let suffix = ReadRange::Suffix(Footer::encoded_len(0) as u64);
+        if let Ok(Some(bytes)) = store.get(&chunk.key(), suffix).await
+            && let Ok(FooterSuffix::Whole(footer)) = Footer::decode(&bytes)
+            && footer.meta.kind.is_seal()
+        {
+            return Some(Arc::new(footer));
+        }
+    }
+    None
+}
+
 /// A read of the chunk that begins now.
 fn span(name: &'static str, trace: &Trace, chunk: ChunkId) -> Box<Span> {
     let mut span = trace.part(name);
     span.say(KEY, chunk.key());
     span
+}
+
+impl Piece {
+    fn key(&self) -> PieceKey {
+        PieceKey {
+            chunk: self.chunk,
+            of: self.of,
+            start: self.start,
+        }
+    }
 }
 
 impl Part for Piece {
@@ -332,10 +421,29 @@ impl ChunkRange {
     }
 }
 
-/// Groups the stream's entries into pieces, over small gaps of other streams' frames, and keeps those that hold
-/// something wanted. Where pieces begin and end does not depend on the range.
+/// The pieces that hold something wanted. Where pieces begin and end does not depend on the range.
 fn plan(chunk: ChunkId, footer: &Arc<Footer>, range: &ChunkRange) -> Vec<Piece> {
-    let of = (range.stream, range.streamlet);
+    let mut pieces = pieces_of(
+        chunk,
+        footer,
+        (range.stream, range.streamlet),
+        range.trace.as_ref(),
+    );
+    let holds_wanted = |piece: &Piece| {
+        let entries = &footer.entries[piece.entries.clone()];
+        entries.iter().any(|entry| range.wants(&entry.header))
+    };
+    pieces.retain(holds_wanted);
+    pieces
+}
+
+/// Groups the stream's entries into pieces, over small gaps of other streams' frames.
+fn pieces_of(
+    chunk: ChunkId,
+    footer: &Arc<Footer>,
+    of: (StreamId, StreamletId),
+    trace: Option<&Trace>,
+) -> Vec<Piece> {
     let mut pieces: Vec<Piece> = Vec::new();
     let entries = footer.entries.iter().enumerate();
     for (index, entry) in entries.filter(|(_, entry)| is_of(&entry.header, of)) {
@@ -353,15 +461,10 @@ fn plan(chunk: ChunkId, footer: &Arc<Footer>, range: &ChunkRange) -> Vec<Piece> 
                 start: entry.offset,
                 end: entry.end(),
                 of,
-                trace: range.trace.clone(),
+                trace: trace.cloned(),
             }),
         }
     }
-    let holds_wanted = |piece: &Piece| {
-        let entries = &footer.entries[piece.entries.clone()];
-        entries.iter().any(|entry| range.wants(&entry.header))
-    };
-    pieces.retain(holds_wanted);
     pieces
 }
 

@@ -40,6 +40,7 @@ use self::leases::{Leases, Registration};
 use self::placement::{Candidate, Placement, place};
 use self::scaling::Pace;
 use crate::clock::MedianClock;
+use crate::cluster::caches::Caches;
 use crate::config::{BalanceConfig, LeaseTiming};
 use crate::limits::meter::Demand;
 use crate::peer::pb::{self, heartbeat_response::Answer};
@@ -68,6 +69,7 @@ struct Shared {
     balance: BalanceConfig,
     /// What a leader last told this node.
     workers_wanted: Mutex<Option<u32>>,
+    caches: Caches,
     term: Mutex<Option<Term>>,
 }
 
@@ -146,7 +148,13 @@ impl Report {
 }
 
 impl Control {
-    pub fn new(meta: Meta, timing: LeaseTiming, channels_per_node: u32, balance: BalanceConfig) -> Self {
+    pub fn new(
+        meta: Meta,
+        timing: LeaseTiming,
+        channels_per_node: u32,
+        balance: BalanceConfig,
+        caches: Caches,
+    ) -> Self {
         Self {
             shared: Arc::new(Shared {
                 meta,
@@ -154,9 +162,14 @@ impl Control {
                 channels_per_node,
                 balance,
                 workers_wanted: Mutex::new(None),
+                caches,
                 term: Mutex::new(None),
             }),
         }
+    }
+
+    pub fn caches(&self) -> &Caches {
+        &self.shared.caches
     }
 
     /// Does the work of the leader while this node leads, until `stop`.
@@ -434,7 +447,10 @@ impl Control {
         let hold = recent.filter_map(|report| report.hold).min();
         let (claim_wanted, claimed_through) = self.claims_for(node, term);
         let wanted = term.placement.get(&node).into_iter().flatten();
+        let (caches, caches_complete) = self.shared.caches.for_node(meta, node, number)?;
         Ok(Answer::Granted(pb::Granted {
+            caches,
+            caches_complete,
             ttl_ms: u64::try_from(self.shared.timing.ttl.as_millis()).unwrap_or(u64::MAX),
             wanted: wanted.map(|channel| channel.0).collect(),
             loads: term

@@ -52,7 +52,7 @@ fn see_disk(path: &Path, disk: &Disk) -> Vec<Sighting> {
         .collect()
 }
 
-fn see_certificate(at: u64, certificate: &Certificate, now_ms: u64) -> Vec<Sighting> {
+pub(super) fn see_certificate(at: u64, certificate: &Certificate, now_ms: u64) -> Vec<Sighting> {
     let left = Duration::from_millis(certificate.ends_ms.saturating_sub(now_ms));
     let path = certificate.path.display();
     let why = || match left.as_secs() / DAY.as_secs() {

@@ -9,6 +9,7 @@
 //!
 //! [`condition`](crate::lifecycle::condition) has the rules. What takes long or may hang is asked apart from the rest.
 
+pub(crate) mod cache;
 pub(crate) mod certificate;
 mod group;
 mod limits;
@@ -16,6 +17,7 @@ mod machine;
 mod stores;
 mod tracker;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::id::NodeId;
@@ -36,6 +38,7 @@ use crate::limits::Limits;
 use crate::node::certificates::Certificates;
 use crate::peer::channels::Channels;
 use crate::security::Policy;
+use crate::segments::cache::PageCache;
 use crate::space::Space;
 use crate::zones::express::ExpressZones;
 
@@ -53,6 +56,7 @@ pub struct Sources {
     pub lifecycle: Lifecycle,
     pub channels: Channels,
     pub wals: Wals,
+    pub pages: Arc<PageCache>,
     /// `None` without Express.
     pub express: Option<ExpressZones>,
     /// `None` on a standalone node.
@@ -107,6 +111,7 @@ impl Watch {
         seen.extend(self.see_stores());
         seen.extend(self.see_machine());
         seen.extend(self.see_limits());
+        seen.extend(self.see_caches());
         let trouble = self.of.backups.trouble();
         seen.extend(trouble.map(|why| Sighting::new(&BACKUP_FAILING, why)));
         seen

@@ -5,6 +5,7 @@
 //! - Handlers read requests with `body`, `headers` and `media`, and respond with `reply` and `failure`.
 
 pub(crate) mod body;
+mod cache;
 mod compress;
 mod cors;
 pub(crate) mod failure;
@@ -22,6 +23,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use tower::util::MapResponseLayer;
 
+pub use self::cache::of_cache;
 use self::compress::CompressLayer;
 use self::failure::Failure;
 pub use self::media::Exposition;

@@ -20,11 +20,13 @@ use crate::frontend::traffic::Code;
 use crate::rpc::error::not_applied;
 use crate::rpc::reply::Refusal;
 
+const STARTING: &str = "this node is starting and did not apply the request; retry or use another node";
+
 /// The router of a node that is starting.
 pub fn starting(lifecycle: Lifecycle, cors: Cors) -> Router {
     let router = operate::probes(lifecycle.clone())
         .route("/metrics", get(|| async { StatusCode::SERVICE_UNAVAILABLE }))
-        .fallback(refuse)
+        .fallback(|method: Method, headers: HeaderMap| async move { refuse(&method, &headers, STARTING) })
         .layer(MapResponseLayer::new(reply::uncached));
     let router = match cors::layer(cors) {
         Some(cors) => router.layer(cors),
@@ -33,16 +35,16 @@ pub fn starting(lifecycle: Lifecycle, cors: Cors) -> Router {
     router.merge(grpc::health_router(lifecycle))
 }
 
-async fn refuse(method: Method, headers: HeaderMap) -> Response {
-    let message = "this node is starting and did not apply the request; retry or use another node";
-    if grpc::is_grpc(&headers) {
+/// Tells a client of any protocol that nothing was applied, so that it may try elsewhere.
+pub(super) fn refuse(method: &Method, headers: &HeaderMap, message: &'static str) -> Response {
+    if grpc::is_grpc(headers) {
         // `millrace-client` turns to another node after this code, and reads in the detail that nothing was applied.
         let error = ServiceError::new(ErrorCode::Unavailable, message);
         return Refusal::from(not_applied(&error)).into_response();
     }
     // All of S2's SDKs know that a request with this code had no effect, so they also retry appends.
     let error = ServiceError::new(ErrorCode::HotServer, message);
-    if method == Method::GET && media::read_protocol(&headers) == Protocol::EventStream {
+    if *method == Method::GET && media::read_protocol(headers) == Protocol::EventStream {
         // A browser's EventSource gives up for good after an error status. It reconnects after an error event.
         let mut event = Vec::new();
         sse::write_error(&mut event, &error_body(&error));

@@ -36,13 +36,14 @@ use std::time::Duration;
 use axum::Router;
 use bytes::{Bytes, BytesMut};
 use kept::Kept;
+use millrace_api::id::NodeId;
 use millrace_api::segment::SegmentObjectId;
 use millrace_wal::{Payload, StoreError, ZoneStore};
 use single_flight::SingleFlight;
 use source::{FromStore, Source};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
-use zone::{CachePeers, Zone};
+use zone::{CachePeers, CacheService, ChunkSource, Zone, ZoneChunks};
 
 use crate::metrics::Registry;
 
@@ -157,11 +158,32 @@ impl PageCache {
         })
     }
 
+    /// For a dedicated cache: it asks no other node, and answers through a [`CacheService`].
+    pub fn dedicated(store: Arc<dyn ZoneStore>, options: &PageCacheOptions, here: NodeId) -> Arc<Self> {
+        Self::in_zone(store, options, Arc::new(zone::peers::NoPeers(here)))
+    }
+
     /// Answers other nodes of the availability zone until `stop`; `None` on a node that is alone.
-    pub fn service(&self, stop: CancellationToken) -> Option<Router> {
-        self.zone
-            .as_ref()
-            .map(|zone| zone::service::router(zone.clone(), stop))
+    pub fn service(&self, chunks: Arc<dyn ChunkSource>, stop: CancellationToken) -> Option<Router> {
+        self.zone.as_ref()?;
+        let service = CacheService::default();
+        service.serve(self, chunks, None);
+        let closing = service.clone();
+        tokio::spawn(async move {
+            stop.cancelled().await;
+            closing.close();
+        });
+        Some(service.router())
+    }
+
+    /// Asks the availability zone for parts of chunks; `None` on a node that is alone.
+    pub fn zone_chunks(&self) -> Option<ZoneChunks> {
+        self.zone.as_deref().map(ZoneChunks::new)
+    }
+
+    /// Dedicated caches that this node has stopped using, each with the reason.
+    pub fn distrusted(&self) -> Vec<(NodeId, String)> {
+        self.zone.as_deref().map(Zone::distrusted).unwrap_or_default()
     }
 
     pub fn register(self: &Arc<Self>, registry: &mut Registry) {
@@ -170,10 +192,20 @@ impl PageCache {
         metrics.gauge("cache_bytes", "Bytes held in the page cache", |cache| {
             cache.kept_bytes()
         });
+        let help = "Bytes that the page cache can hold";
+        metrics.gauge("cache_capacity_bytes", help, |cache| cache.capacity_bytes());
+        let help = "Dedicated caches in this node's availability zone that it reads through";
+        metrics.gauge("cache_zone_caches", help, |cache| {
+            cache.zone.as_ref().map_or(0, |zone| zone.trusted_caches() as u64)
+        });
     }
 
     pub fn stats(&self) -> &CacheStats {
         &self.stats
+    }
+
+    pub fn capacity_bytes(&self) -> u64 {
+        self.kept.capacity()
     }
 
     /// Size of the pages that are kept, about.
@@ -273,7 +305,9 @@ impl PageCache {
     pub async fn forget(&self, object: SegmentObjectId, page: u32, seen: &Bytes) {
         self.store.mark_corrupt(&object.to_string());
         let key = PageKey { object, page };
-        if self.kept.forget(key, |kept| kept.as_ptr() == seen.as_ptr()).await {
+        let dropped = self.kept.forget(key, |kept| kept.as_ptr() == seen.as_ptr()).await;
+        // A node that keeps no pages must report a bad one too, or it would get the same copy again.
+        if dropped || !self.kept.fits(seen) {
             self.stats.forgotten.inc();
             if let Some(zone) = &self.zone {
                 zone.suspect(key, seen).await;

@@ -35,6 +35,8 @@ pub struct CacheStats {
     pub zone_served_bytes: Counter,
     /// Requests of other nodes that were refused because too many were under way.
     pub zone_refused: Counter,
+    /// Times that a dedicated cache was found to read the wrong store.
+    pub zone_distrusted: Counter,
 }
 
 impl CacheStats {
@@ -68,7 +70,9 @@ impl CacheStats {
         registry.counter("cache_zone_served", help, &self.zone_served);
         let help = "Bytes of pages served to other nodes in the same availability zone";
         registry.counter("cache_zone_served_bytes", help, &self.zone_served_bytes);
-        let help = "Page requests from other nodes rejected because too many were in flight";
+        let help = "Page and chunk requests from other nodes rejected because too many were in flight";
         registry.counter("cache_zone_refused", help, &self.zone_refused);
+        let help = "Times this node stopped using a dedicated cache because that cache reads the wrong store";
+        registry.counter("cache_zone_distrusted", help, &self.zone_distrusted);
     }
 }

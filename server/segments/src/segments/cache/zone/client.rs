@@ -1,7 +1,7 @@
-//! Asks one node of the availability zone for pages.
+//! Asks one node of the availability zone for pages, or for a part of a chunk.
 //!
 //! ```text
-//!  request ─► Accepted or Busy, at once, with the node's load ─► the pages in pieces, or why there are none
+//!  request ─► Accepted or Busy, at once, with the node's load ─► the bytes in pieces, or why there are none
 //! ```
 
 use std::ops::Range;
@@ -11,21 +11,24 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use http_body_util::Full;
 use millrace_api::id::NodeId;
-use millrace_api::segment::SegmentObjectId;
+use millrace_wal::FormatError;
+use millrace_wal::format::CHUNK_LEN_MAX;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
 
 use super::CachePeers;
 use super::asked::Asked;
+use super::chunks::ChunkAsked;
 use super::members::Member;
 use super::pb::{self, missing::Why, pages_reply::Reply};
 use crate::rpc::calls;
 use crate::rpc::framing::framed;
 use crate::rpc::messages::Messages;
-use crate::segments::cache::{PageError, page_range};
+use crate::segments::cache::page_range;
 
 const PAGES: &str = "http://millrace.cache/millrace.cache.v1.Cache/Pages";
+const CHUNK: &str = "http://millrace.cache/millrace.cache.v1.Cache/Chunk";
 /// A node that says nothing for this long is given up. It confirms a request at once, however long the pages take.
 const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
 /// All pages have to arrive within this time. That is enough for the node to get them from a store, and less than a
@@ -40,8 +43,17 @@ pub(super) enum PeerPages {
     NotKept,
     /// It has too much to do.
     Busy,
-    /// The pages do not exist.
-    None(PageError),
+    /// It says that the object does not exist, or ends before these pages.
+    Absent,
+}
+
+/// A node's answer to a request for a part of a chunk.
+#[derive(Debug)]
+pub(super) enum PeerChunk {
+    /// Not checked yet.
+    Bytes(Bytes),
+    Busy,
+    Absent,
 }
 
 /// Why there is no answer.
@@ -56,6 +68,10 @@ pub(super) enum Unanswered {
     /// It could not read the store.
     #[error("the node failed to read the store: {0}")]
     Failed(String),
+    #[error("its bytes failed verification: {0}")]
+    Invalid(FormatError),
+    #[error("it reads the store of another cell")]
+    OtherCell,
 }
 
 type Replies = Messages<Body, pb::PagesReply>;
@@ -66,36 +82,63 @@ pub(super) async fn ask(
     (node, member): (NodeId, &Member),
     asked: &Asked,
 ) -> Result<PeerPages, Unanswered> {
-    let begun = timeout(FIRST_ANSWER_TIMEOUT, async {
-        let mut replies = open(cache_peers, node, asked).await.map_err(Unanswered::Lost)?;
-        let first = next(&mut replies).await?;
-        Ok((first, replies))
-    });
-    let (first, replies) = begun
-        .await
-        .map_err(|_| Unanswered::Late(FIRST_ANSWER_TIMEOUT))??;
-    match first {
-        Reply::Accepted(accepted) => member.report(u64::from(accepted.under_way)),
-        Reply::Busy(busy) => {
-            member.report(u64::from(busy.under_way));
-            return Ok(PeerPages::Busy);
-        }
-        _ => {
-            return Err(Unanswered::Malformed(
-                "response does not start with an acceptance",
-            ));
-        }
-    }
-    let pages = collect(replies, asked.object, asked.object_len, asked.pages.clone());
+    let request = calls::request(PAGES, Body::new(Full::new(framed(&asked.to_message()))));
+    let Some(replies) = begin(cache_peers, (node, member), request).await? else {
+        return Ok(PeerPages::Busy);
+    };
+    let pages = collect(replies, asked.object_len, asked.pages.clone());
     timeout(PAGES_TIMEOUT, pages)
         .await
         .map_err(|_| Unanswered::Late(PAGES_TIMEOUT))?
 }
 
-async fn open(cache_peers: &dyn CachePeers, node: NodeId, asked: &Asked) -> Result<Replies, Status> {
-    let message = framed(&asked.to_message());
-    let request = calls::request(PAGES, Body::new(Full::new(message)));
-    calls::answers(cache_peers.call(node, request).await?)
+pub(super) async fn ask_for_chunk(
+    cache_peers: &dyn CachePeers,
+    (node, member): (NodeId, &Member),
+    asked: ChunkAsked,
+) -> Result<PeerChunk, Unanswered> {
+    let request = calls::request(CHUNK, Body::new(Full::new(framed(&asked.to_message()))));
+    let Some(replies) = begin(cache_peers, (node, member), request).await? else {
+        return Ok(PeerChunk::Busy);
+    };
+    timeout(PAGES_TIMEOUT, collect_chunk(replies))
+        .await
+        .map_err(|_| Unanswered::Late(PAGES_TIMEOUT))?
+}
+
+/// Sends the request, and returns the replies that follow its acceptance; `None` if the node is busy.
+async fn begin(
+    cache_peers: &dyn CachePeers,
+    (node, member): (NodeId, &Member),
+    request: http::Request<Body>,
+) -> Result<Option<Replies>, Unanswered> {
+    let begun = timeout(FIRST_ANSWER_TIMEOUT, async {
+        let response = cache_peers.call(node, request).await;
+        let mut replies: Replies = response.and_then(calls::answers).map_err(Unanswered::Lost)?;
+        let first = next(&mut replies).await?;
+        Ok::<_, Unanswered>((first, replies))
+    });
+    let (first, replies) = begun
+        .await
+        .map_err(|_| Unanswered::Late(FIRST_ANSWER_TIMEOUT))??;
+    match first {
+        Reply::Accepted(accepted) => {
+            // Checksums cannot tell another cell's object from ours. Members share the cell's metadata and name none.
+            let is_ours = |cell: u128| accepted.cell[..] == cell.to_be_bytes();
+            if !accepted.cell.is_empty() && !cache_peers.cell().is_some_and(is_ours) {
+                return Err(Unanswered::OtherCell);
+            }
+            member.report(u64::from(accepted.under_way));
+            Ok(Some(replies))
+        }
+        Reply::Busy(busy) => {
+            member.report(u64::from(busy.under_way));
+            Ok(None)
+        }
+        _ => Err(Unanswered::Malformed(
+            "response does not start with an acceptance",
+        )),
+    }
 }
 
 async fn next(replies: &mut Replies) -> Result<Reply, Unanswered> {
@@ -109,12 +152,7 @@ async fn next(replies: &mut Replies) -> Result<Reply, Unanswered> {
     ))
 }
 
-async fn collect(
-    mut replies: Replies,
-    object: SegmentObjectId,
-    object_len: u64,
-    pages: Range<u32>,
-) -> Result<PeerPages, Unanswered> {
+async fn collect(mut replies: Replies, object_len: u64, pages: Range<u32>) -> Result<PeerPages, Unanswered> {
     let mut collected = Vec::with_capacity(pages.len());
     let mut piece = Bytes::new();
     for page in pages {
@@ -126,7 +164,7 @@ async fn collect(
             if piece.is_empty() {
                 match next(&mut replies).await? {
                     Reply::Piece(more) => piece = more,
-                    Reply::Missing(missing) => return why(missing, object),
+                    Reply::Missing(missing) => return why(missing),
                     _ => return Err(Unanswered::Malformed("duplicate acceptance")),
                 }
             }
@@ -142,11 +180,26 @@ async fn collect(
     }
 }
 
-fn why(missing: pb::Missing, object: SegmentObjectId) -> Result<PeerPages, Unanswered> {
+async fn collect_chunk(mut replies: Replies) -> Result<PeerChunk, Unanswered> {
+    let len = match next(&mut replies).await? {
+        Reply::Length(len) if len <= CHUNK_LEN_MAX => len as usize,
+        Reply::Missing(missing) => return why(missing).map(|_| PeerChunk::Absent),
+        _ => return Err(Unanswered::Malformed("response has no valid length")),
+    };
+    let mut bytes = BytesMut::with_capacity(len);
+    while bytes.len() < len {
+        match next(&mut replies).await? {
+            Reply::Piece(piece) if piece.len() <= len - bytes.len() => bytes.extend_from_slice(&piece),
+            _ => return Err(Unanswered::Malformed("data does not match the announced length")),
+        }
+    }
+    Ok(PeerChunk::Bytes(bytes.freeze()))
+}
+
+fn why(missing: pb::Missing) -> Result<PeerPages, Unanswered> {
     match missing.why {
         Some(Why::NotKept(_)) => Ok(PeerPages::NotKept),
-        Some(Why::Gone(_)) => Ok(PeerPages::None(PageError::Gone(object))),
-        Some(Why::Short(end)) => Ok(PeerPages::None(PageError::Short { object, end })),
+        Some(Why::Gone(_) | Why::Short(_)) => Ok(PeerPages::Absent),
         Some(Why::Failed(why)) => Err(Unanswered::Failed(why)),
         None => Err(Unanswered::Malformed(
             "unknown failure reason, possibly from a newer release",

@@ -7,6 +7,9 @@
 //!
 //! - All nodes agree which of them looks after a [block](rendezvous) of pages. The others ask it and keep what it gives
 //!   them.
+//! - Where the zone has dedicated caches, only they look after pages, so nodes that come and go move none.
+//! - Footers and pieces of [chunks] go the same way.
+//! - Only bytes are believed. "Absent" is asked of the store, and a cache that was wrong about it is [left out](trust).
 //! - A node that is busy or does not answer is passed over. If nobody answers, this node reads the store itself. It
 //!   waits at most a few seconds for another node, and only a moment for a silent one. A node that is alone in its
 //!   availability zone reads the store at once.
@@ -19,11 +22,13 @@
 //!   whoever gave the page drops its copy too. After a second bad copy the reader's node reads the store itself.
 
 mod asked;
+mod chunks;
 mod client;
 mod members;
 pub mod peers;
 mod rendezvous;
-pub(super) mod service;
+mod service;
+mod trust;
 
 #[cfg(test)]
 mod tests;
@@ -40,20 +45,25 @@ use std::sync::Arc;
 use asked::Asked;
 use async_trait::async_trait;
 use bytes::Bytes;
-use client::PeerPages;
+use client::{PeerPages, Unanswered};
 use members::{Member, Members, with_room};
+use millrace_api::bug::{Bug, planted};
 use millrace_api::id::NodeId;
 use millrace_api::segment::SegmentObjectId;
 use moka::future::Cache;
 use rendezvous::Block;
+use trust::{DISTRUSTED_FOR, Distrusted};
 
+use super::breaker::Pass;
 use super::kept::{Kept, hash_of};
 use super::source::{Fetched, FromStore, Origin, Source};
 use super::stats::CacheStats;
 use super::{PageError, PageKey};
 use crate::segments::cache::single_flight::SingleFlight;
 
-pub use peers::{CachePeers, ZonePeers};
+pub use chunks::{ChunkAsked, ChunkPart, ChunkSource, ZoneChunks};
+pub use peers::{CachePeers, KnownCache, KnownCaches, ZonePeers};
+pub use service::CacheService;
 
 /// Nodes that are asked for the same pages, one after the other.
 const ASKED_MAX: usize = 2;
@@ -61,6 +71,16 @@ const ASKED_MAX: usize = 2;
 const SUSPECTS_MAX: u64 = 1024;
 /// After this many bad copies of a page this node reads the store itself.
 const DISTRUSTED_AFTER: u32 = 2;
+
+/// What the availability zone had to say.
+#[derive(Debug)]
+pub enum Told<T> {
+    Found(T),
+    /// This node says that there is no such object. Only the store can confirm that.
+    Absent(NodeId),
+    /// This node looks after it, or no other answered.
+    Nothing,
+}
 
 /// A page of which a bad copy was seen.
 #[derive(Debug, Clone, Copy)]
@@ -90,6 +110,7 @@ impl Zone {
         let asking = Arc::new(Asking {
             cache_peers,
             members: Members::default(),
+            distrusted: Distrusted::default(),
             stats: stats.clone(),
         });
         let origin = FromWriter {
@@ -113,6 +134,17 @@ impl Zone {
         self.suspects.insert(key, Suspect { hash, copies }).await;
     }
 
+    pub(super) fn trusted_caches(&self) -> usize {
+        self.asking
+            .distrusted
+            .others(&self.asking.cache_peers.caches())
+            .len()
+    }
+
+    pub(super) fn distrusted(&self) -> Vec<(NodeId, String)> {
+        self.asking.distrusted.among(&self.asking.cache_peers.caches())
+    }
+
     /// Drops a page if its copy has this hash.
     async fn drop_copy(&self, key: PageKey, hash: u64) {
         if self.kept.forget(key, |kept| hash_of(kept) == hash).await {
@@ -121,11 +153,11 @@ impl Zone {
         }
     }
 
-    /// The pages from the first node that answers; `None` if this node looks after them, or if no other answers.
-    async fn ask_others(&self, asked: &Asked) -> Option<Result<Arc<[Bytes]>, PageError>> {
-        let living = self.asking.cache_peers.living();
+    /// The pages from the first node that answers.
+    async fn ask_others(&self, asked: &Asked) -> Told<Arc<[Bytes]>> {
+        let keepers = self.asking.distrusted.others(&self.asking.cache_peers.keepers());
         let here = self.asking.cache_peers.here();
-        let order = rendezvous::order(&living, Block::of(asked.object, asked.pages.start));
+        let order = rendezvous::order(&keepers, Block::of(asked.object, asked.pages.start));
         let members = self.asking.members.known(&order);
         let (mut left, mut passed_over) = (ASKED_MAX, false);
         for ((node, member), has_room) in order.iter().zip(&members).zip(with_room(&members)) {
@@ -135,8 +167,8 @@ impl Zone {
             if has_room && left > 0 {
                 left -= 1;
                 match self.asking.ask((*node, member), asked).await {
-                    Some(PeerPages::Pages(pages)) => return Some(Ok(pages)),
-                    Some(PeerPages::None(why)) => return Some(Err(why)),
+                    Some(PeerPages::Pages(pages)) => return Told::Found(pages),
+                    Some(PeerPages::Absent) => return Told::Absent(*node),
                     Some(PeerPages::Busy | PeerPages::NotKept) | None => {}
                 }
             }
@@ -146,7 +178,7 @@ impl Zone {
         if passed_over {
             self.stats.zone_misses.inc_by(asked.pages.len() as u64);
         }
-        None
+        Told::Nothing
     }
 }
 
@@ -165,6 +197,7 @@ impl Source for Zone {
                 copies = suspect.copies.max(copies);
             }
         }
+        let mut said_absent = None;
         if copies < DISTRUSTED_AFTER {
             let asked = Asked {
                 object,
@@ -173,13 +206,20 @@ impl Source for Zone {
                 kept_only: false,
                 bad,
             };
-            if let Some(answer) = self.ask_others(&asked).await {
-                return answer.map(|pages| (pages, Origin::Node));
+            match self.ask_others(&asked).await {
+                Told::Found(pages) => return Ok((pages, Origin::Node)),
+                Told::Absent(_) if planted(Bug::CacheAbsenceBelieved) => return Err(PageError::Gone(object)),
+                Told::Absent(node) => said_absent = Some(node),
+                Told::Nothing => {}
             }
         }
         let _under_way = self.asking.here().begin();
         let pages: Vec<u32> = pages.collect();
         let (pages, origin) = self.origin.pages(object, object_len, &pages).await?;
+        // Memory may still hold an object that was deleted.
+        if let (Some(node), Origin::Store) = (said_absent, origin) {
+            self.asking.disprove(node, &object.to_string());
+        }
         Ok((pages.into(), origin))
     }
 
@@ -223,6 +263,7 @@ impl Source for FromWriter {
 struct Asking {
     cache_peers: Arc<dyn CachePeers>,
     members: Members,
+    distrusted: Distrusted,
     stats: Arc<CacheStats>,
 }
 
@@ -246,12 +287,36 @@ impl Asking {
                 Some(answer)
             }
             Err(error) => {
-                tracing::debug!(%node, %error, "failed to fetch a page from a node in the zone");
-                if pass.failed() {
-                    tracing::warn!(%node, %error, "page fetches from a node in the zone are failing; sending only probe requests until it recovers");
-                }
+                self.failed(node, pass, &error);
                 None
             }
+        }
+    }
+
+    fn failed(&self, node: NodeId, pass: Pass<'_>, error: &Unanswered) {
+        tracing::debug!(%node, %error, "failed to fetch from a node in the zone");
+        if matches!(error, Unanswered::OtherCell) {
+            self.distrust(node, error.to_string());
+        } else if pass.failed() {
+            tracing::warn!(%node, %error, "fetches from a node in the zone are failing; sending only probe requests until it recovers");
+        }
+    }
+
+    /// The store has an object that the node said was absent. Members have proved their stores to the metadata, so this
+    /// only counts against a dedicated cache.
+    fn disprove(&self, node: NodeId, key: &str) {
+        if self.cache_peers.caches().contains(&node) {
+            self.distrust(
+                node,
+                format!("its store lacks {key}, so it may read an outdated copy"),
+            );
+        }
+    }
+
+    fn distrust(&self, cache: NodeId, why: String) {
+        if self.distrusted.add(cache, why.clone()) {
+            self.stats.zone_distrusted.inc();
+            tracing::warn!(%cache, why, pause = ?DISTRUSTED_FOR, "not using a cache that reads the wrong store");
         }
     }
 }

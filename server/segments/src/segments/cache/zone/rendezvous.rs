@@ -5,6 +5,7 @@
 
 use millrace_api::id::NodeId;
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
+use millrace_wal::ChunkId;
 use twox_hash::XxHash3_64;
 
 /// Adjacent pages that one node looks after. A request does not cross the border between two blocks.
@@ -66,6 +67,17 @@ impl Block {
 pub(super) fn order(nodes: &[NodeId], block: Block) -> Vec<NodeId> {
     let mut order = nodes.to_vec();
     order.sort_by_cached_key(|node| (std::cmp::Reverse(block.weight_on(*node)), *node));
+    order
+}
+
+/// The nodes in the order in which they are asked for any part of the chunk.
+pub(super) fn order_of_chunk(nodes: &[NodeId], chunk: ChunkId) -> Vec<NodeId> {
+    let weight_on = |node: NodeId| {
+        let parts = [u64::from(chunk.channel.0), chunk.epoch.0, chunk.slot.0, node.0];
+        XxHash3_64::oneshot(parts.map(u64::to_le_bytes).as_flattened())
+    };
+    let mut order = nodes.to_vec();
+    order.sort_by_cached_key(|node| (std::cmp::Reverse(weight_on(*node)), *node));
     order
 }
 

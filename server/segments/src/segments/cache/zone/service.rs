@@ -1,4 +1,4 @@
-//! Gives pages to other nodes of the availability zone.
+//! Gives pages and parts of chunks to other nodes of the availability zone.
 //!
 //! `millrace.cache.v1.Cache` is served without generated code, like the service of [`crate::peer`]: pages are sent from
 //! the memory that they are in.
@@ -12,67 +12,130 @@ use axum::response::Response;
 use axum::routing::any;
 use bytes::{Bytes, BytesMut};
 use tokio::sync::Semaphore;
-use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::Zone;
 use super::asked::Asked;
+use super::chunks::{ChunkAsked, ChunkSource};
 use super::pb::{self, missing::Why, pages_reply::Reply};
 use crate::rpc::framing::{HEAD_LEN, field_len, framed, put_field_head, put_head};
 use crate::rpc::incoming::Incoming;
 use crate::rpc::output::{Broken, Output};
 use crate::rpc::reply::{self, Refusal};
-use crate::segments::cache::{PageError, PageKey};
+use crate::segments::cache::{PageCache, PageError, PageKey};
 
-/// Requests that are answered at a time. Others are refused. Each holds up to 4 MiB.
+/// Requests for pages that a node answers at a time. Others are refused. Each holds up to 4 MiB.
 const ANSWERING_MAX: usize = 32;
+/// Requests for chunks that are answered for each of those. Each holds about 1 MiB.
+const CHUNKS_PER_PAGES: usize = 2;
 const REQUEST_LEN_MAX: usize = 4 * 1024;
 /// Bytes of a page that one message has.
 const PIECE_BYTES: usize = 256 * 1024;
 /// The field number of `piece` in `cache.proto`.
 const REPLY_PIECE: u32 = 3;
 
-/// The service until `stop`. Connections may outlive that, but keep nothing of the node alive.
-pub(in crate::segments::cache) fn router(zone: Arc<Zone>, stop: CancellationToken) -> Router {
-    let zone = Arc::new(ArcSwapOption::from(Some(zone)));
-    let closing = zone.clone();
-    tokio::spawn(async move {
-        stop.cancelled().await;
-        closing.store(None);
-    });
-    let service = Service {
-        zone,
-        answering: Arc::new(Semaphore::new(ANSWERING_MAX)),
-    };
-    Router::new()
-        .route("/millrace.cache.v1.Cache/Pages", any(pages))
-        .with_state(service)
+/// The service. It refuses requests before [`serve`](Self::serve) and after [`close`](Self::close). Connections may
+/// outlive that, but keep nothing of the node alive. Clones share it.
+#[derive(Clone)]
+pub struct CacheService {
+    served: Arc<ArcSwapOption<Served>>,
+    answering_pages: Arc<Semaphore>,
+    answering_chunks: Arc<Semaphore>,
 }
 
 #[derive(Clone)]
-struct Service {
-    zone: Arc<ArcSwapOption<Zone>>,
-    answering: Arc<Semaphore>,
+struct Served {
+    zone: Arc<Zone>,
+    chunks: Arc<dyn ChunkSource>,
+    /// Empty on a member of the cluster.
+    cell: Bytes,
 }
 
-async fn pages(State(service): State<Service>, request: Request) -> Result<Response, Refusal> {
+impl Default for CacheService {
+    fn default() -> Self {
+        Self::new(ANSWERING_MAX)
+    }
+}
+
+impl CacheService {
+    /// Answers so many requests for pages at a time.
+    pub fn new(answering_max: usize) -> Self {
+        Self {
+            served: Arc::default(),
+            answering_pages: Arc::new(Semaphore::new(answering_max)),
+            answering_chunks: Arc::new(Semaphore::new(CHUNKS_PER_PAGES * answering_max)),
+        }
+    }
+
+    pub fn router(self) -> Router {
+        Router::new()
+            .route("/millrace.cache.v1.Cache/Pages", any(pages))
+            .route("/millrace.cache.v1.Cache/Chunk", any(chunk))
+            .with_state(self)
+    }
+
+    /// Answers from these from now on. A dedicated cache names the `cell` that its stores belong to.
+    pub fn serve(&self, pages: &PageCache, chunks: Arc<dyn ChunkSource>, cell: Option<u128>) {
+        let cell = cell.map_or_else(Bytes::new, |cell| Bytes::copy_from_slice(&cell.to_be_bytes()));
+        let served = pages.zone.clone().map(|zone| Served { zone, chunks, cell });
+        self.served.store(served.map(Arc::new));
+    }
+
+    pub fn close(&self) {
+        self.served.store(None);
+    }
+
+    fn served(&self) -> Result<Served, Status> {
+        let served = self.served.load_full().map(Arc::unwrap_or_clone);
+        served.ok_or_else(|| Status::unavailable("this node is starting or stopping"))
+    }
+}
+
+async fn pages(State(service): State<CacheService>, request: Request) -> Result<Response, Refusal> {
     let asked: pb::PagesRequest = Incoming::new(request, REQUEST_LEN_MAX)?.only().await?;
     let asked = Asked::from_message(asked).map_err(|why| Status::invalid_argument(why.to_string()))?;
-    let zone = service.zone.load_full();
-    let zone = zone.ok_or_else(|| Status::unavailable("this node is stopping"))?;
+    let Served { zone, cell, .. } = service.served()?;
     let here = zone.asking.here();
     let working = here.begin();
     let under_way = u32::try_from(here.under_way()).unwrap_or(u32::MAX);
-    let Ok(permit) = service.answering.clone().try_acquire_owned() else {
-        zone.stats.zone_refused.inc();
-        return Ok(reply::message(&message(Reply::Busy(pb::Busy { under_way }))));
+    let Ok(permit) = service.answering_pages.clone().try_acquire_owned() else {
+        return Ok(busy(&zone, under_way));
     };
     Ok(reply::stream(move |output| async move {
         let _answering = (permit, working);
-        send(&output, Reply::Accepted(pb::Accepted { under_way })).await?;
+        send(&output, Reply::Accepted(pb::Accepted { under_way, cell })).await?;
         answer(zone, asked, output).await?;
         Ok(Ok(()))
     }))
+}
+
+async fn chunk(State(service): State<CacheService>, request: Request) -> Result<Response, Refusal> {
+    let asked: pb::ChunkRequest = Incoming::new(request, REQUEST_LEN_MAX)?.only().await?;
+    let asked = ChunkAsked::from_message(asked);
+    let asked = asked.ok_or_else(|| Status::invalid_argument("malformed chunk request"))?;
+    let Served { zone, chunks, cell } = service.served()?;
+    let Ok(permit) = service.answering_chunks.clone().try_acquire_owned() else {
+        return Ok(busy(&zone, 0));
+    };
+    Ok(reply::stream(move |output| async move {
+        let _answering = permit;
+        send(&output, Reply::Accepted(pb::Accepted { under_way: 0, cell })).await?;
+        let found = chunks.part(asked).await;
+        match found {
+            Ok(Some(bytes)) => {
+                send(&output, Reply::Length(bytes.len() as u64)).await?;
+                send_bytes(&output, bytes).await?;
+            }
+            Ok(None) => send(&output, missing(Why::Gone(true))).await?,
+            Err(why) => send(&output, missing(Why::Failed(why))).await?,
+        }
+        Ok(Ok(()))
+    }))
+}
+
+fn busy(zone: &Zone, under_way: u32) -> Response {
+    zone.stats.zone_refused.inc();
+    reply::message(&message(Reply::Busy(pb::Busy { under_way })))
 }
 
 async fn answer(zone: Arc<Zone>, asked: Asked, output: Output) -> Result<(), Broken> {
@@ -85,14 +148,19 @@ async fn answer(zone: Arc<Zone>, asked: Asked, output: Output) -> Result<(), Bro
         Ok(None) => return send(&output, missing(Why::NotKept(true))).await,
         Err(error) => return send(&output, missing(why(error))).await,
     };
-    for mut page in pages {
+    for page in pages {
         stats.zone_served.inc();
         stats.zone_served_bytes.inc_by(page.len() as u64);
-        while !page.is_empty() {
-            let piece = page.split_to(page.len().min(PIECE_BYTES));
-            output.send(piece_head(piece.len())).await?;
-            output.send(piece).await?;
-        }
+        send_bytes(&output, page).await?;
+    }
+    Ok(())
+}
+
+async fn send_bytes(output: &Output, mut bytes: Bytes) -> Result<(), Broken> {
+    while !bytes.is_empty() {
+        let piece = bytes.split_to(bytes.len().min(PIECE_BYTES));
+        output.send(piece_head(piece.len())).await?;
+        output.send(piece).await?;
     }
     Ok(())
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use axum::Router;
 use futures::future::join_all;
+use millrace_api::config::StorageClass;
 use millrace_wal::fault::{Fault, Rule};
 use millrace_wal::{Payload, ZoneStore};
 use parking_lot::Mutex;
@@ -24,6 +25,7 @@ const OBJECT_LEN: u64 = 85 * PAGE_BYTES / 2;
 const A: NodeId = NodeId(1);
 const B: NodeId = NodeId(2);
 const C: NodeId = NodeId(3);
+const CELL: u128 = 0xce11;
 const LONG: Duration = Duration::from_secs(3600);
 
 /// How a node is reached.
@@ -39,6 +41,8 @@ enum Way {
 #[derive(Default)]
 struct Town {
     living: Mutex<BTreeMap<NodeId, Arc<[NodeId]>>>,
+    /// Dedicated caches.
+    caches: Mutex<Vec<NodeId>>,
     routers: Mutex<BTreeMap<NodeId, Router>>,
     ways: Mutex<BTreeMap<NodeId, Way>>,
     writer: Mutex<Option<NodeId>>,
@@ -56,8 +60,23 @@ impl CachePeers for At {
         self.here
     }
 
-    fn living(&self) -> Arc<[NodeId]> {
-        self.town.living.lock()[&self.here].clone()
+    fn cell(&self) -> Option<u128> {
+        Some(CELL)
+    }
+
+    fn caches(&self) -> Arc<[NodeId]> {
+        self.town.caches.lock().as_slice().into()
+    }
+
+    fn keepers(&self) -> Arc<[NodeId]> {
+        match self.caches() {
+            none if none.is_empty() => self.town.living.lock()[&self.here].clone(),
+            caches => caches,
+        }
+    }
+
+    fn chunk_keepers(&self, _: StorageClass) -> Arc<[NodeId]> {
+        self.keepers()
     }
 
     fn writer(&self, _object: SegmentObjectId) -> Option<NodeId> {
@@ -75,6 +94,16 @@ impl CachePeers for At {
         let router = self.town.routers.lock()[&node].clone();
         let answer = router.oneshot(request.map(axum::body::Body::new)).await;
         Ok(answer.unwrap().map(Body::new))
+    }
+}
+
+/// The chunk reader has the tests for chunks.
+struct NoChunks;
+
+#[async_trait]
+impl ChunkSource for NoChunks {
+    async fn part(self: Arc<Self>, _: ChunkAsked) -> Result<Option<Bytes>, String> {
+        Ok(None)
     }
 }
 
@@ -104,7 +133,7 @@ impl Cell {
             let options = PageCacheOptions::default();
             let cache = PageCache::in_zone(store.clone(), &options, Arc::new(cache_peers));
             let stop = CancellationToken::new();
-            let router = cache.service(stop.clone()).unwrap();
+            let router = cache.service(Arc::new(NoChunks), stop.clone()).unwrap();
             town.routers.lock().insert(here, router);
             town.living.lock().insert(here, nodes.into());
             caches.insert(here, cache);
@@ -116,6 +145,24 @@ impl Cell {
             caches,
             stops,
             content,
+        }
+    }
+
+    /// Adds a dedicated cache over a store of the cell with this ID.
+    fn add_cache(&self, node: NodeId, store: Arc<TestStore>, cell: u128) -> Arc<PageCache> {
+        let cache = PageCache::dedicated(store, &PageCacheOptions::default(), node);
+        let service = CacheService::default();
+        service.serve(&cache, Arc::new(NoChunks), Some(cell));
+        self.town.routers.lock().insert(node, service.router());
+        self.town.caches.lock().push(node);
+        cache
+    }
+
+    /// Reads the object page by page, and compares it.
+    async fn read_all(&self, node: NodeId) {
+        for page in 0..OBJECT_PAGES {
+            let came = self.read(node, page..page + 1).await.unwrap();
+            assert!(came[0] == self.written(page), "node {node}, page {page}");
         }
     }
 
@@ -277,7 +324,7 @@ async fn after_two_bad_copies_the_store_is_read_without_a_detour() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_not_in_the_store_is_not_looked_for_twice() {
+async fn only_the_store_can_say_that_an_object_is_absent_or_short() {
     let cell = Cell::new(&[A, B]).await;
     let lost = |seq| {
         let nodes = [A, B];
@@ -288,7 +335,7 @@ async fn what_is_not_in_the_store_is_not_looked_for_twice() {
         cell.cache(A).pages(gone, 100, 0..1).await,
         Err(PageError::Gone(gone))
     );
-    assert_eq!(cell.store.requests(), 1);
+    assert_eq!(cell.store.requests(), 2);
     let body = Payload::from(Bytes::from(vec![1; 99]));
     cell.store.create(&gone.to_string(), &body).await.unwrap();
     let short = cell.cache(A).pages(gone, 100, 0..1).await;
@@ -299,7 +346,8 @@ async fn what_is_not_in_the_store_is_not_looked_for_twice() {
             end: 99
         })
     );
-    assert_eq!(cell.store.requests(), 2);
+    assert_eq!(cell.store.requests(), 4);
+    assert_eq!(cell.sum(|stats| &stats.zone_distrusted), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -417,4 +465,90 @@ async fn a_node_alone_in_its_zone_reads_the_store() {
         cell.store.requests(),
         OBJECT_PAGES.div_ceil(rendezvous::BLOCK_PAGES) as usize
     );
+}
+
+const X: NodeId = NodeId(101);
+const Y: NodeId = NodeId(102);
+
+#[tokio::test(start_paused = true)]
+async fn where_there_are_caches_only_they_download_and_each_page_once() {
+    let cell = Cell::new(&[A, B, C]).await;
+    let caches = [X, Y].map(|node| cell.add_cache(node, cell.store.clone(), CELL));
+    tokio::join!(cell.read_all(A), cell.read_all(B));
+    // A node that knows other nodes than the rest, as one does that has just joined.
+    cell.town.living.lock().insert(C, [C].into());
+    cell.read_all(C).await;
+    let pages = cell.store.page_requests(object_id(1));
+    assert!(pages.values().all(|times| *times == 1), "{pages:?}");
+    assert_eq!(cell.sum(|stats| &stats.downloads), 0);
+    assert!(caches.iter().all(|cache| cache.stats().downloads.get() > 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_other_cache_takes_over_from_one_that_is_gone() {
+    for way in [Way::Broken, Way::Silent] {
+        let cell = Cell::new(&[A, B]).await;
+        cell.add_cache(X, cell.store.clone(), CELL);
+        let other = cell.add_cache(Y, cell.store.clone(), CELL);
+        cell.town.ways.lock().insert(X, way);
+        let began = Instant::now();
+        tokio::join!(cell.read_all(A), cell.read_all(B));
+        assert!(began.elapsed() < Duration::from_secs(3), "{:?}", began.elapsed());
+        assert_eq!(other.stats().downloaded_bytes.get(), OBJECT_LEN);
+        assert_eq!(cell.sum(|stats| &stats.downloads), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cache_that_lacks_an_object_fails_no_read_and_is_left_out_for_a_while() {
+    let cell = Cell::new(&[A]).await;
+    cell.add_cache(X, TestStore::new(), CELL);
+    cell.read_all(A).await;
+    assert_eq!(cell.town.calls.load(Relaxed), 1);
+    let distrusted = cell.cache(A).distrusted();
+    assert!(
+        matches!(&distrusted[..], [(X, why)] if why.contains("lacks segments/")),
+        "{distrusted:?}"
+    );
+    tokio::time::advance(DISTRUSTED_FOR).await;
+    assert!(cell.cache(A).distrusted().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn pages_of_another_cell_are_not_taken() {
+    let cell = Cell::new(&[A]).await;
+    let foreign = TestStore::new();
+    let same_key = Payload::from(Bytes::from(vec![9; OBJECT_LEN as usize]));
+    foreign
+        .create(&object_id(1).to_string(), &same_key)
+        .await
+        .unwrap();
+    cell.add_cache(X, foreign, CELL + 1);
+    cell.read_all(A).await;
+    assert_eq!(cell.town.calls.load(Relaxed), 1);
+    assert_eq!(cell.sum(|stats| &stats.zone_distrusted), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_keeps_no_pages_still_gets_past_a_bad_copy() {
+    let cell = Cell::new(&[A]).await;
+    let cache = cell.add_cache(X, cell.store.clone(), CELL);
+    let key = PageKey {
+        object: object_id(1),
+        page: 0,
+    };
+    cache.kept.put(key, vec![9; PAGE_BYTES as usize].into()).await;
+    let options = PageCacheOptions {
+        capacity_bytes: 0,
+        ..PageCacheOptions::default()
+    };
+    let at = At {
+        here: A,
+        town: cell.town.clone(),
+    };
+    let node = PageCache::in_zone(cell.store.clone(), &options, Arc::new(at));
+    let seen = node.pages(key.object, OBJECT_LEN, 0..1).await.unwrap().remove(0);
+    assert!(seen != cell.written(0));
+    node.forget(key.object, 0, &seen).await;
+    assert!(node.pages(key.object, OBJECT_LEN, 0..1).await.unwrap()[0] == cell.written(0));
 }

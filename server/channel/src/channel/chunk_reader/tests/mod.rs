@@ -1,3 +1,5 @@
+mod in_zone;
+
 use async_trait::async_trait;
 use bytes::{BufMut, Bytes, BytesMut};
 use millrace_api::id::{ChannelId, ChunkSeq, Epoch, Nonce, WriterId, ZoneGen};

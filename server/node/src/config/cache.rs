@@ -1,0 +1,186 @@
+//! The settings of a dedicated cache.
+//!
+//! It uses few of them. The others are ignored in the file, which other roles may share, and refused as flags or
+//! variables.
+
+use std::path::Path;
+
+use bytesize::ByteSize;
+
+use super::{ConfigError, ExpressZone, NodeConfig, Role, Settings};
+use crate::zones::EXPRESS_QUORUM;
+
+/// Assumed where the system does not say how much memory there is.
+const MEMORY_UNKNOWN: u64 = 2 << 30;
+/// Bounds of the default for pieces of chunks, which are only read until their flush.
+const CHUNK_CACHE_MIN: u64 = 32 << 20;
+const CHUNK_CACHE_MAX: u64 = 2 << 30;
+
+/// For a cache, only the settings that it uses, with its own defaults. Those of other roles stay as they are.
+pub(super) fn narrowed(settings: Settings) -> Settings {
+    if settings.role != Some(Role::Cache) {
+        return settings;
+    }
+    let mut settings = used(settings);
+    let half = || ByteSize::b(memory().unwrap_or(MEMORY_UNKNOWN) / 2);
+    let pages = settings.cache_bytes.get_or_insert_with(half).as_u64();
+    let chunks = ByteSize::b((pages / 8).clamp(CHUNK_CACHE_MIN, CHUNK_CACHE_MAX));
+    settings.chunk_cache_bytes.get_or_insert(chunks);
+    settings
+}
+
+fn used(all: Settings) -> Settings {
+    Settings {
+        role: all.role,
+        // Refused with the settings of the cluster.
+        node_id: all.node_id,
+        store: all.store,
+        express: all.express,
+        express_near: all.express_near,
+        zone: all.zone,
+        peers: all.peers,
+        cluster: all.cluster,
+        cluster_addr: all.cluster_addr,
+        cluster_advertise: all.cluster_advertise,
+        cluster_tls_ca: all.cluster_tls_ca,
+        cluster_tls_cert: all.cluster_tls_cert,
+        cluster_tls_key: all.cluster_tls_key,
+        cluster_plain: all.cluster_plain,
+        election_timeout: all.election_timeout,
+        lease_ttl: all.lease_ttl,
+        // Unused, but images and service files set it for every role.
+        data_dir: all.data_dir,
+        http_addr: all.http_addr,
+        tls_cert: all.tls_cert,
+        tls_key: all.tls_key,
+        tls_self: all.tls_self,
+        connections_max: all.connections_max,
+        http_idle_timeout: all.http_idle_timeout,
+        cache_bytes: all.cache_bytes,
+        chunk_cache_bytes: all.chunk_cache_bytes,
+        footer_cache_bytes: all.footer_cache_bytes,
+        stop_timeout: all.stop_timeout,
+        log: all.log,
+        log_format: all.log_format,
+        ..Settings::default()
+    }
+}
+
+/// Names the first of the `given` flags and variables that a cache does not use, if `all` make one.
+pub(super) fn unused(given: &Settings, all: &Settings) -> Option<String> {
+    if all.role != Some(Role::Cache) {
+        return None;
+    }
+    let used = used(given.clone()).names();
+    let name = given.names().into_iter().find(|name| !used.contains(name))?;
+    Some(format!(
+        "--{} does not apply to a cache, which serves no clients and keeps no metadata: remove the flag or its \
+         environment variable. In a config file it is ignored",
+        name.replace('_', "-")
+    ))
+}
+
+/// Refuses a cache that could read no segment, and drops its data directory.
+pub(super) fn finish(config: &mut NodeConfig) -> Result<(), ConfigError> {
+    if !config.is_cache() {
+        return Ok(());
+    }
+    config.data_dir = None;
+    let zones = config.express.iter().flat_map(|express| &express.zones);
+    let urls = zones.filter(|zone| matches!(zone, ExpressZone::Url(_))).count();
+    if config.store.is_none() && urls < EXPRESS_QUORUM {
+        return Err(ConfigError::Invalid(
+            "a cache cannot read disk:// zones: it needs store, or at least two URLs in express. The nodes of a \
+             cluster on its own disks share their page caches instead; raise their cache-bytes"
+                .into(),
+        ));
+    }
+    Ok(())
+}
+
+/// Bytes of memory that this process may use: those of the machine, or the lowest limit of its control groups.
+fn memory() -> Option<u64> {
+    memory_in(|path| std::fs::read_to_string(path).ok())
+}
+
+fn memory_in(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    let field = |file: &str, prefix: &str| {
+        let text = read(Path::new(file))?;
+        text.lines()
+            .find_map(|line| line.strip_prefix(prefix).map(str::to_owned))
+    };
+    let kib = field("/proc/meminfo", "MemTotal:");
+    let kib = kib.and_then(|text| text.trim_end_matches("kB").trim().parse::<u64>().ok());
+    let root = Path::new("/sys/fs/cgroup");
+    let group = field("/proc/self/cgroup", "0::/").unwrap_or_default();
+    let groups = Path::new(&group).ancestors();
+    let mut files: Vec<_> = groups.map(|group| root.join(group).join("memory.max")).collect();
+    files.push(root.join("memory/memory.limit_in_bytes"));
+    let limits = files
+        .iter()
+        .filter_map(|file| read(file)?.trim().parse::<u64>().ok());
+    limits.chain(kib.map(|kib| kib.saturating_mul(1024))).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CACHE: &str = "role = 'cache'\ncluster-addr = '127.0.0.1:7004'\ncluster-plain = true\n\
+                         peers = '1=a:7001,2=b:7002,3=c:7003'\n";
+
+    fn settings(more: &str) -> Settings {
+        toml::from_str(&format!("{CACHE}{more}")).unwrap()
+    }
+
+    #[test]
+    fn a_file_that_nodes_share_works_and_their_flags_do_not() {
+        let file = settings(
+            "store = 's3://bucket'\ndata-dir = '/data'\nauth = 'tokens'\nroot-token-file = '/absent'\n\
+             backup = 's3://other'\nforward-advertise = 'a:1'\ncache-bytes = '8GiB'",
+        );
+        assert_eq!(Settings::default().lack(&file), None);
+        let why = file.lack(&file).unwrap();
+        assert!(why.contains("--auth does not apply to a cache"), "{why}");
+        let config = NodeConfig::resolve(file).unwrap();
+        assert!(config.data_dir.is_none() && config.backup.is_none());
+        assert_eq!((config.cache_bytes, config.chunk_cache_bytes), (8 << 30, 1 << 30));
+        assert_eq!(config.cluster.unwrap().peers.len(), 3);
+    }
+
+    #[test]
+    fn a_cluster_on_its_own_disks_takes_no_cache() {
+        let with = |more: &str| NodeConfig::resolve(settings(more)).map(drop);
+        let disks = "express = 'disk://1,disk://2,disk://3'";
+        let why = with(disks).unwrap_err().to_string();
+        assert!(why.contains("cannot read disk://"), "{why}");
+        with(&format!("{disks}\nstore = 's3://bucket'")).unwrap();
+        with("express = 's3://a,s3://b,disk://3'").unwrap();
+    }
+
+    #[test]
+    fn the_lowest_limit_on_memory_counts() {
+        let memory = |files: &[(&str, &str)]| {
+            memory_in(|path| {
+                let file = files.iter().find(|(name, _)| Path::new(name) == path);
+                file.map(|(_, text)| (*text).to_owned())
+            })
+        };
+        assert_eq!(memory(&[]), None);
+        let machine = ("/proc/meminfo", "MemTotal:   4096 kB\nMemFree:  1 kB\n");
+        assert_eq!(memory(&[machine]), Some(4096 * 1024));
+        let service = [
+            machine,
+            ("/proc/self/cgroup", "0::/a.slice/b.service\n"),
+            ("/sys/fs/cgroup/a.slice/b.service/memory.max", "max\n"),
+            ("/sys/fs/cgroup/a.slice/memory.max", "2000\n"),
+        ];
+        assert_eq!(memory(&service), Some(2000));
+        let container = [
+            machine,
+            ("/proc/self/cgroup", "0::/\n"),
+            ("/sys/fs/cgroup/memory.max", "1000\n"),
+        ];
+        assert_eq!(memory(&container), Some(1000));
+    }
+}
