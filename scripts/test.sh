@@ -134,7 +134,8 @@ find_runnable() {
   needs has_tmp_on_disk "TMPDIR on a disk" replay_reads_the_disk_and_not_the_page_cache
   needs has_kept_nodes MILLRACE_KEPT_NODES larger_nodes_of_earlier_releases_open_whole
   needs has_released_programs "the programs that \`make upgrade\` builds" \
-    a_backup_before_finalizing_has_what_earlier_releases_acknowledged
+    a_backup_before_finalizing_has_what_earlier_releases_acknowledged \
+    a_session_does_not_notice_moves_before_during_and_after_a_rolling_upgrade
   needs has_libfaketime libfaketime \
     clocks_that_are_set_are_those_that_a_node_goes_by_until_they_are_right_again \
     clocks_that_no_process_goes_by_are_no_fault

@@ -25,7 +25,11 @@ pub async fn keep_moving(operator: &Operator, rng: &mut SmallRng, moved: &mut u6
     }
 }
 
-async fn move_one(operator: &Operator, rng: &mut SmallRng) -> anyhow::Result<bool> {
+/// Whether a stream has moved.
+///
+/// # Errors
+/// A command has failed.
+pub async fn move_one(operator: &Operator, rng: &mut SmallRng) -> anyhow::Result<bool> {
     let streams = operator.list(&["streams", BASIN], WITHIN).await?;
     let streams = streams.iter().filter(|stream| !stream["channel"].is_null());
     let Some(stream) = streams.collect::<Vec<_>>().choose(rng).copied() else {

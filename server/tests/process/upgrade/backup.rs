@@ -19,7 +19,7 @@ use crate::support::{Node, READY_WITHIN, program};
 use crate::upgrade::shown::everything;
 
 /// Builds it unless it is cached.
-async fn program_of(release: &str) -> PathBuf {
+pub async fn program_of(release: &str) -> PathBuf {
     let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/release.sh"));
     let output = script.arg(release).output().await.expect("the script runs");
     assert!(output.status.success(), "{output:?}");

@@ -4,6 +4,7 @@ mod backup;
 mod keep;
 mod life;
 mod members;
+mod moves;
 mod opened;
 mod recover;
 mod restore;
