@@ -6,6 +6,9 @@
 
 use std::fmt;
 
+use crate::command::{Command, Response};
+use crate::refused::Refused;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(pub u32);
 
@@ -59,6 +62,9 @@ pub trait Knowledge: fmt::Debug + Send + Sync {
 
     /// What it writes of a row; `None` if it knows no such row.
     fn row(&self, family: &str, key: &[u8], row: Vec<u8>) -> Option<Vec<u8>>;
+
+    /// Called for each command that the member applies, before the result is visible. The simulator times faults by it.
+    fn applied(&self, _index: u64, _command: &Command, _outcome: &Result<Response, Refused>) {}
 }
 
 impl Default for Release {

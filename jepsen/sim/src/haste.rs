@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use millrace_jepsen::workload::Workload;
 use millrace_server::config::Settings;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -49,6 +50,16 @@ impl Haste {
             balance_interval: Duration::from_millis(rng.random_range(100..1_000)),
             channel_load: 1 << rng.random_range(16..22),
         })
+    }
+
+    /// With the workload `skewed`, a flush is large enough for the trickling streams to count as light beside it, and
+    /// small enough to come several times within a `flush-interval`.
+    pub fn suit(self, workload: Workload) -> Self {
+        let flush_bytes = match workload {
+            Workload::Skewed => self.flush_bytes.clamp(48 << 10, 64 << 10),
+            _ => self.flush_bytes,
+        };
+        Self { flush_bytes, ..self }
     }
 
     /// What a node is configured with; everything else is as in `usual`.

@@ -12,6 +12,8 @@ mod bugs;
 mod clients;
 mod cluster;
 mod disk;
+mod elastic;
+mod events;
 mod faults;
 mod findings;
 mod haste;
@@ -216,7 +218,7 @@ struct RunArgs {
     series: Option<Series>,
 
     /// Faults with their times, instead of drawn ones: KIND:WHOM:FROM-UNTIL,…, with a node's number, `owner` or
-    /// `leader`, and seconds
+    /// `leader`, and seconds. KIND@MOMENT waits for a step of a move or a retirement
     #[arg(long, conflicts_with_all = ["faults", "series"])]
     schedule: Option<String>,
 
@@ -252,6 +254,16 @@ struct RunArgs {
     /// the seed, unless the workload or the faults are given]
     #[arg(long)]
     recover: Option<bool>,
+
+    /// Whether streams move, channels retire, and workers and caches come and go, beside the other faults [default: drawn
+    /// from the seed, unless the faults are given]
+    #[arg(long)]
+    elastic: Option<bool>,
+
+    /// The version that the cluster has from beginning to end [default: drawn from the seed; the newest if the faults are
+    /// given]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(2..=3))]
+    cluster_version: Option<u32>,
 
     /// Nodes of the cluster, or machines for the processes of a standalone node
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(2..=9))]
@@ -354,6 +366,8 @@ fn run(seed: u64, args: RunArgs) -> anyhow::Result<bool> {
         backups: args.backups,
         layout: args.layout,
         recover: args.recover,
+        elastic: args.elastic,
+        cluster_version: args.cluster_version,
         nodes: args.nodes,
         pause: Duration::from_millis(args.pause_ms),
         patience: Duration::from_millis(args.patience_ms),
@@ -474,6 +488,12 @@ impl RunArgs {
         }
         if let Some(recover) = self.recover {
             add("--recover", recover.to_string());
+        }
+        if let Some(elastic) = self.elastic {
+            add("--elastic", elastic.to_string());
+        }
+        if let Some(version) = self.cluster_version {
+            add("--cluster-version", version.to_string());
         }
         if let Some(name) = self.layout.and_then(|layout| layout.to_possible_value()) {
             add("--layout", name.get_name().to_owned());
@@ -613,7 +633,7 @@ fn show(seed: u64, outcome: &Outcome) {
     }
     let _ = writeln!(
         to,
-        "seed {seed}: {}, {:?}, {} operations, {} backups, {:.1} s simulated, healed after {:.1} s, {} events, hash {:016x}",
+        "seed {seed}: {}, {:?}, {} operations, {} backups, {}{:.1} s simulated, healed after {:.1} s, {} events, hash {:016x}",
         if outcome.findings.is_empty() {
             "ok"
         } else {
@@ -622,6 +642,7 @@ fn show(seed: u64, outcome: &Outcome) {
         outcome.workload,
         outcome.operations,
         outcome.backups,
+        outcome.tally,
         outcome.simulated.as_secs_f64(),
         outcome.healed_after.as_secs_f64(),
         outcome.events,

@@ -5,6 +5,8 @@
 //!                      (or not)                     stay cut off         killed and repeated   and must refuse
 //! ```
 //!
+//! In an elastic cell the others move streams while the survivor is behind, and may be lost in the middle of a move.
+//!
 //! The machines of the fenced nodes then forward connections to the survivor, and the run is judged as any other. Only if
 //! the recovery reports a loss of records, the histories are not judged.
 
@@ -23,7 +25,8 @@ use rand::{Rng, SeedableRng};
 use turmoil::Sim;
 
 use crate::cluster::{SimNode, World, host};
-use crate::faults::CLIENTS;
+use crate::events::{Event, Moment};
+use crate::faults::{CLIENTS, Faults};
 use crate::operator::restore_membership;
 use crate::trace::Trace;
 
@@ -35,6 +38,8 @@ const ONE_IN: u32 = 4;
 const WITHIN: Duration = Duration::from_secs(90);
 /// Between two requests to give every node its vote back.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
+/// The others may be lost this much earlier, if that is at a step of a move.
+const EARLY_BY: Duration = Duration::from_millis(1_500);
 /// In the error of a fenced node.
 const FENCED: &str = "was removed by `millrace recover`";
 
@@ -102,6 +107,11 @@ impl Recovery {
         self.0.is_done.get() && self.0.survivor.get() != Some(node)
     }
 
+    /// Whether the majority is lost.
+    pub fn has_begun(&self) -> bool {
+        self.0.survivor.get().is_some()
+    }
+
     /// Whether the operator was told that records are lost.
     pub fn has_losses(&self) -> bool {
         self.0.has_losses.get()
@@ -119,6 +129,11 @@ pub struct Disaster {
     others_idle: bool,
     /// When the first attempt at a recovery is killed.
     killed_after: Option<Duration>,
+    /// Draws the moves that the others make while the survivor is behind; `None` if they make none.
+    of_moves: Option<SmallRng>,
+    moves: Option<Faults>,
+    /// The step of a move at which the others are lost, if there is one near the end of the lag.
+    lost_at: Moment,
     stage: Stage,
     /// When the stage began.
     since: Option<Duration>,
@@ -138,7 +153,7 @@ enum Stage {
 }
 
 impl Disaster {
-    pub fn draw(seed: u64, nodes: u64) -> Self {
+    pub fn draw(seed: u64, nodes: u64, is_elastic: bool) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed ^ !SEED);
         let (lag, killed_after) = (rng.random_range(100..9_000), rng.random_range(0..15_000));
         let others_live = rng.random_ratio(1, 3);
@@ -150,6 +165,9 @@ impl Disaster {
                 .random_ratio(1, 3)
                 .then_some(Duration::from_millis(killed_after)),
             others_idle: others_live && rng.random(),
+            of_moves: is_elastic.then(|| SmallRng::seed_from_u64(rng.random())),
+            moves: None,
+            lost_at: [Moment::Flushed, Moment::Moved, Moment::Moved][rng.random_range(0..3)],
             stage: Stage::Settling {
                 asked: Duration::ZERO,
             },
@@ -163,8 +181,22 @@ impl Disaster {
     }
 
     /// Does what is due. Returns `true` once: when the survivor serves with metadata that do not continue all that was seen.
-    pub fn step(&mut self, now: Duration, sim: &mut Sim<'_>, nodes: &mut [SimNode], world: &World) -> bool {
+    pub fn step(
+        &mut self,
+        events: &[Event],
+        sim: &mut Sim<'_>,
+        nodes: &mut [SimNode],
+        world: &World,
+    ) -> bool {
+        let now = sim.elapsed();
         let elapsed = now - *self.since.get_or_insert(now);
+        if let Some(moves) = &mut self.moves {
+            moves.step(events, sim, nodes, world);
+            let is_due = self.lag.is_some_and(|lag| elapsed + EARLY_BY >= lag);
+            if is_due && events.iter().any(|event| event.moment == self.lost_at) {
+                self.lag = Some(elapsed);
+            }
+        }
         let next = self.next(elapsed, sim, nodes, world).unwrap_or_else(|wrong| {
             world.findings.add(format!("recover: {wrong}"));
             Some(Stage::Over)
@@ -200,6 +232,9 @@ impl Disaster {
                     others
                         .iter()
                         .for_each(|other| sim.partition(host(survivor), host(*other)));
+                    let (count, now) = (nodes.len() as u64, sim.elapsed());
+                    let draw = |rng| Faults::before_a_loss(count, now, now + lag, rng);
+                    self.moves = self.of_moves.as_mut().map(draw);
                 }
                 for other in others.iter().filter(|_| self.others_idle) {
                     sim.hold(host(*other), CLIENTS);
@@ -211,6 +246,9 @@ impl Disaster {
                 self.stage = Stage::Settling { asked: elapsed };
             }
             Stage::Lagging if self.lag.is_none_or(|lag| elapsed >= lag) => {
+                if let Some(moves) = self.moves.take() {
+                    moves.end(sim, nodes, world);
+                }
                 let fate = if self.others_live { "cut off" } else { "dead" };
                 world.trace.line(&format!("nodes {others:?} are {fate} for good"));
                 let ended = nodes

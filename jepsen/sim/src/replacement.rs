@@ -8,7 +8,7 @@ use std::time::Duration;
 use millrace_raft::group::Meta;
 use millrace_server::zones::replace::unsettled;
 
-use crate::cluster::{SimNode, World};
+use crate::cluster::{SimNode, World, members};
 use crate::store::Store;
 
 /// Between two looks at how far it is, and between two attempts to have the store accepted.
@@ -90,7 +90,7 @@ impl Replacement {
         match outdated {
             Some(node) => {
                 let waits = self.asked.is_some_and(|asked| now < asked + PATIENCE);
-                if !waits || nodes.iter().all(|node| node.meta().is_some()) {
+                if !waits || members(nodes).iter().all(|node| node.meta().is_some()) {
                     self.asked = Some(now);
                     node.ask_to_stop();
                 }
@@ -106,7 +106,7 @@ impl Replacement {
 
     fn ask(&mut self, nodes: &[SimNode]) {
         self.turn += 1;
-        let asked = nodes.iter().filter(|node| node.meta().is_some());
+        let asked = members(nodes).iter().filter(|node| node.meta().is_some());
         let asked: Vec<_> = asked.collect();
         let Some(node) = asked.get(self.turn % asked.len().max(1)) else {
             return;

@@ -5,17 +5,22 @@
 //! not lead, if there is one, or a `bystander`, who does neither; all as of the moment when the fault begins. With `A+B`
 //! it is about what the two send each other alone. What is about a zone and no node has the zone's number there, and what
 //! is about a node and a zone may have the zone behind the `+`.
+//!
+//! `KIND@MOMENT` begins at the first such [`Moment`] within its time: `crash@cut:target:1-3`. The `source` and the `target`
+//! own the two channels of the last move or retirement. `worker` and `cache` are one of those that run.
 
 use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use clap::ValueEnum;
-use millrace_api::id::{ChannelId, StreamId};
+use millrace_api::id::{ChannelId, NodeId, StreamId};
 use millrace_raft::error::StoreError;
 use millrace_raft::query::{ChannelRecord, View};
+use millrace_server::config::Role;
 
-use crate::cluster::SimNode;
+use crate::cluster::{SimNode, members};
+use crate::events::Moment;
 use crate::faults::Kind;
 use crate::standalone;
 
@@ -26,6 +31,8 @@ const LOOKED_AT_MAX: usize = 100;
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Planned {
     pub kind: Kind,
+    /// What it waits for.
+    pub on: Option<Moment>,
     pub whom: Whom,
     /// Whom else.
     pub with: Option<Whom>,
@@ -44,6 +51,14 @@ pub enum Whom {
     Leader,
     /// Who neither leads nor owns the first stream that is in use.
     Bystander,
+    /// The owner of the channel that a stream is leaving, or that is being retired. Before the first of these, the owner.
+    Source,
+    /// The owner of the channel that gets the stream; for a retirement the source.
+    Target,
+    /// A worker that runs, if possible one with a channel; or else the owner.
+    Worker,
+    /// A cache that runs, or else the owner.
+    Cache,
 }
 
 /// All of them, in the order in which they begin.
@@ -57,16 +72,30 @@ impl Whom {
             _ if nodes.iter().any(SimNode::is_standalone) => standalone::machine(self, nodes),
             Self::Node(number) => Some(number),
             Self::Leader => leader(nodes),
-            Self::Owner => owner(nodes, None),
+            Self::Owner | Self::Source | Self::Target => owner(nodes, None),
+            Self::Worker => guest(nodes, Role::Worker).or_else(|| owner(nodes, None)),
+            Self::Cache => guest(nodes, Role::Cache).or_else(|| owner(nodes, None)),
             Self::Follower => owner(nodes, leader(nodes)),
             Self::Bystander => {
                 let busy = [leader(nodes), owner(nodes, None)];
-                let mut numbers = nodes.iter().map(|node| node.number);
+                let mut numbers = members(nodes).iter().map(|node| node.number);
                 numbers.find(|number| !busy.contains(&Some(*number)))
             }
         };
         number.unwrap_or(1)
     }
+}
+
+fn guest(nodes: &[SimNode], role: Role) -> Option<u64> {
+    let running = nodes.iter().filter(|node| node.role == role && node.is_on());
+    let busiest = running.max_by_key(|node| node.owned().map_or(0, |owned| owned.len()));
+    busiest.map(|node| node.number)
+}
+
+/// The machine of a member, or of a worker that serves.
+fn machine(node: NodeId, nodes: &[SimNode]) -> Option<u64> {
+    let found = nodes.iter().find(|it| it.id() == Some(node));
+    found.map(|it| it.number)
 }
 
 /// As the node says that has applied most: of the first stream that is in use, or else of any channel. With `but`
@@ -76,7 +105,7 @@ fn owner(nodes: &[SimNode], but: Option<u64>) -> Option<u64> {
     let newest = metas.max_by_key(|meta| meta.applied_index())?;
     newest.state().at_once(|view| {
         let channels = view.channels().ok()?;
-        let owner = |channel: &ChannelRecord| channel.owner.map(|owner| owner.node.0);
+        let owner = |channel: &ChannelRecord| machine(channel.owner?.node, nodes);
         let in_use = in_use(&view).unwrap_or_default();
         let of = |id: &ChannelId| {
             channels
@@ -136,6 +165,11 @@ fn one(text: &str) -> anyhow::Result<Planned> {
         Some((whom, with)) => (whom, Some(with)),
         None => (whom, None),
     };
+    let (kind, on) = match kind.split_once('@') {
+        Some((kind, on)) => (kind, Some(on)),
+        None => (kind, None),
+    };
+    let moment = |text| Moment::from_str(text, true).map_err(|why| anyhow!("{}: {why}", context()));
     let (from, until) = time.split_once('-').with_context(context)?;
     let seconds = |text: &str| {
         let seconds: f64 = text.parse().with_context(context)?;
@@ -145,6 +179,7 @@ fn one(text: &str) -> anyhow::Result<Planned> {
     ensure!(from <= until, "{}", context());
     Ok(Planned {
         kind: Kind::from_str(kind, true).map_err(|why| anyhow!("{}: {why}", context()))?,
+        on: on.map(moment).transpose()?,
         whom: named(whom).with_context(context)?,
         with: with.map(named).transpose().with_context(context)?,
         from,
@@ -158,6 +193,10 @@ fn named(text: &str) -> anyhow::Result<Whom> {
         "follower" => Whom::Follower,
         "leader" => Whom::Leader,
         "bystander" => Whom::Bystander,
+        "source" => Whom::Source,
+        "target" => Whom::Target,
+        "worker" => Whom::Worker,
+        "cache" => Whom::Cache,
         number => Whom::Node(number.parse()?),
     })
 }
@@ -187,6 +226,15 @@ mod tests {
     }
 
     #[test]
+    fn a_fault_may_wait_for_a_moment() {
+        let schedule: Schedule = "crash@cut:target:1-3".parse().unwrap();
+        assert_eq!(
+            (schedule.0[0].on, schedule.0[0].whom),
+            (Some(Moment::Cut), Whom::Target)
+        );
+    }
+
+    #[test]
     fn what_is_no_schedule_is_refused() {
         for text in [
             "",
@@ -197,6 +245,7 @@ mod tests {
             "quake:1:1-9",
             "pause:1:1-9:2",
             "hold:1+:1-9",
+            "crash@noon:1:1-9",
         ] {
             assert!(text.parse::<Schedule>().is_err(), "{text:?}");
         }

@@ -2,12 +2,15 @@
 
 use std::fmt;
 
+use crate::events::Tally;
+
 /// What runs came to so far.
 #[derive(Debug, Default, Clone, Copy, PartialEq)]
 pub struct Speed {
     pub simulated_seconds: f64,
     pub operations: f64,
     pub backups: f64,
+    pub tally: Tally,
 }
 
 impl Speed {
@@ -22,6 +25,7 @@ impl Speed {
             self.operations += operations;
             self.simulated_seconds += seconds;
             self.backups += before(" backups").unwrap_or(0.0);
+            self.tally.add(last);
         }
     }
 }
@@ -41,8 +45,8 @@ impl fmt::Display for Speed {
         let simulated = self.simulated_seconds;
         write!(
             f,
-            "{:.0} backups restored; {simulated:.0} simulated s",
-            self.backups
+            "{}{:.0} backups restored; {simulated:.0} simulated s",
+            self.tally, self.backups
         )?;
         if simulated > 0.0 && self.operations > 0.0 {
             write!(f, ", {:.0} operations in each", self.operations / simulated)?;
@@ -72,6 +76,7 @@ mod tests {
             simulated_seconds: 30.5,
             operations: 120.0,
             backups: 3.0,
+            tally: Tally::default(),
         };
         assert_eq!(speed, both);
     }

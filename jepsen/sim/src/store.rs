@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use millrace_api::segment::SEGMENT_PREFIX;
 use millrace_server::env::Stores;
 use millrace_wal::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore};
 use parking_lot::{Mutex, MutexGuard};
@@ -25,6 +26,9 @@ use crate::backups::TARGET_URL;
 use crate::standalone::LOG_PREFIX;
 use crate::trace::{self, Trace};
 use crate::zones::Zones;
+
+/// Where the keys of chunks and seals begin.
+pub const WAL_PREFIX: &str = "wal/";
 
 const ASKED: u8 = 4;
 const DONE: u8 = 5;
@@ -73,11 +77,34 @@ impl Answer for Vec<String> {
     }
 }
 
+/// The creates of one kind of object, which can be disturbed while a node's other requests are not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Creates {
+    /// Of the metadata log in the store.
+    Log,
+    /// Seals too.
+    Chunks,
+    Segments,
+}
+
+impl Creates {
+    fn of(request: &str) -> Option<Self> {
+        let key = request.strip_prefix("create ")?;
+        let kinds = [
+            (LOG_PREFIX, Self::Log),
+            (WAL_PREFIX, Self::Chunks),
+            (SEGMENT_PREFIX, Self::Segments),
+        ];
+        let found = kinds.into_iter().find(|(prefix, _)| key.starts_with(prefix));
+        found.map(|(_, kind)| kind)
+    }
+}
+
 /// Something on its way between a node and the store.
 struct Coming {
     node: u64,
-    /// It belongs to a create in the metadata log.
-    is_log: bool,
+    /// `None` if it belongs to another request.
+    creates: Option<Creates>,
     act: Act,
 }
 
@@ -103,6 +130,21 @@ pub struct Change {
     pub bytes: Option<Bytes>,
 }
 
+/// A create or a delete as a node has sent it.
+pub struct Request {
+    pub at: Duration,
+    pub node: u64,
+    pub key: String,
+    pub asked: Asked,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Asked {
+    /// With the hash of the bytes.
+    Create(u64),
+    Delete,
+}
+
 /// All changes of a store, in the order in which they took effect. Clones share it.
 #[derive(Clone, Default)]
 struct Journal(Option<Arc<Mutex<Vec<Change>>>>);
@@ -118,8 +160,9 @@ struct Inner {
     /// Nodes with which nothing is exchanged for now, and what waits for that to end.
     held: Vec<u64>,
     waiting: Vec<Coming>,
-    /// Nodes of which only the creates in the metadata log are held.
-    log_held: Vec<u64>,
+    /// Nodes of which only some creates are held, or lost.
+    creates_held: Vec<(u64, Creates)>,
+    creates_lost: Vec<(u64, Creates)>,
     /// Nodes that are cut off as soon as they have sent a create in the metadata log, and whether its retries are held.
     log_cut: BTreeMap<u64, bool>,
     next: u64,
@@ -132,6 +175,7 @@ struct Inner {
     /// See [`Store::delay`].
     delay: Option<(&'static str, Duration)>,
     journal: Journal,
+    requests: Vec<Request>,
     trace: Trace,
 }
 
@@ -159,7 +203,8 @@ impl Store {
             coming: BTreeMap::new(),
             held: Vec::new(),
             waiting: Vec::new(),
-            log_held: Vec::new(),
+            creates_held: Vec::new(),
+            creates_lost: Vec::new(),
             log_cut: BTreeMap::new(),
             next: 0,
             rng: SmallRng::seed_from_u64(seed),
@@ -168,6 +213,7 @@ impl Store {
             is_lost: false,
             delay: None,
             journal: Journal::default(),
+            requests: Vec::new(),
             trace,
         })))
     }
@@ -220,7 +266,7 @@ impl Store {
     }
 
     /// The node's next create in the metadata log takes effect without an answer, and from then on the node is
-    /// [cut off](Self::cut_off). With `holds_retries`, its later creates in the log are [held](Self::hold_log) and not lost.
+    /// [cut off](Self::cut_off). With `holds_retries`, its later creates in the log are [held](Self::hold_creates) and not lost.
     pub fn cut_off_after_log(&self, node: u64, holds_retries: bool) {
         self.lock().log_cut.insert(node, holds_retries);
     }
@@ -247,15 +293,21 @@ impl Store {
         inner.resend(node, now);
     }
 
-    /// As [`hold`](Self::hold), for the node's creates in the metadata log alone.
-    pub fn hold_log(&self, node: u64) {
-        self.lock().log_held.push(node);
+    /// As [`hold`](Self::hold), for these creates of the node alone.
+    pub fn hold_creates(&self, node: u64, creates: Creates) {
+        self.lock().creates_held.push((node, creates));
     }
 
-    /// Ends [`hold_log`](Self::hold_log).
-    pub fn release_log(&self, node: u64, now: Duration) {
+    /// As [`cut_off`](Self::cut_off), for these creates of the node alone.
+    pub fn lose_creates(&self, node: u64, creates: Creates) {
+        self.lock().creates_lost.push((node, creates));
+    }
+
+    /// Ends [`hold_creates`](Self::hold_creates) and [`lose_creates`](Self::lose_creates).
+    pub fn release_creates(&self, node: u64, creates: Creates, now: Duration) {
         let mut inner = self.lock();
-        inner.log_held.retain(|other| *other != node);
+        inner.creates_held.retain(|other| *other != (node, creates));
+        inner.creates_lost.retain(|other| *other != (node, creates));
         inner.resend(node, now);
     }
 
@@ -276,6 +328,11 @@ impl Store {
         look(&self.lock().objects)
     }
 
+    /// The requests that were sent since the last call, whether they arrive or not.
+    pub fn take_requests(&self) -> Vec<Request> {
+        std::mem::take(&mut self.lock().requests)
+    }
+
     /// How many objects it holds.
     pub fn objects(&self) -> usize {
         self.lock().objects.len()
@@ -292,7 +349,7 @@ impl Store {
                 return;
             }
             let coming = first.remove();
-            if inner.held.contains(&coming.node) || (coming.is_log && inner.log_held.contains(&coming.node)) {
+            if inner.held.contains(&coming.node) || inner.holds(coming.node, coming.creates) {
                 inner.waiting.push(coming);
                 continue;
             }
@@ -319,6 +376,10 @@ impl Journal {
 }
 
 impl Inner {
+    fn holds(&self, node: u64, creates: Option<Creates>) -> bool {
+        creates.is_some_and(|creates| self.creates_held.contains(&(node, creates)))
+    }
+
     fn way(&mut self) -> Duration {
         let mut us = self.rng.random_range(WAY_US);
         if self.rng.random_ratio(1, SLOW_ONE_IN) {
@@ -346,6 +407,15 @@ impl Inner {
 }
 
 impl StoreOf {
+    fn note(&self, asked: Asked, key: &str) {
+        self.store.lock().requests.push(Request {
+            at: trace::now(),
+            node: self.node,
+            key: key.to_owned(),
+            asked,
+        });
+    }
+
     /// Sends a request and waits for its answer.
     async fn ask<T: Answer>(
         &self,
@@ -376,23 +446,23 @@ impl StoreOf {
         let trace = inner.trace.clone();
         trace.absorb(ASKED, format!("{} {what}", self.node).as_bytes());
         let node = self.node;
-        let is_log = what
-            .strip_prefix("create ")
-            .is_some_and(|key| key.starts_with(LOG_PREFIX));
-        let is_held = is_log && inner.log_held.contains(&node);
-        if inner.is_lost || (inner.cut_off.contains(&node) && !is_held) {
+        let creates = Creates::of(&what);
+        let is_log = creates == Some(Creates::Log);
+        let is_held = is_log && inner.holds(node, creates);
+        let is_lost = creates.is_some_and(|creates| inner.creates_lost.contains(&(node, creates)));
+        if inner.is_lost || is_lost || (inner.cut_off.contains(&node) && !is_held) {
             return answered;
         }
         let is_last = is_log && inner.log_cut.contains_key(&node);
         if is_last {
             inner.cut_off.push(node);
             if inner.log_cut.remove(&node) == Some(true) {
-                inner.log_held.push(node);
+                inner.creates_held.push((node, Creates::Log));
             }
         }
         // The last one lands at once.
-        let is_log = is_log && !is_last;
-        let from = |act: Act| Coming { node, is_log, act };
+        let creates = creates.filter(|_| !is_last);
+        let from = |act: Act| Coming { node, creates, act };
         let (mut there, back) = (inner.way(), inner.way());
         if let Some((_, most)) = inner.delay.filter(|(kind, _)| what.starts_with(kind)) {
             there += most.mul_f64(inner.rng.random());
@@ -461,6 +531,7 @@ impl Stores for StoresOf {
 impl ZoneStore for StoreOf {
     async fn create(&self, key: &str, payload: &Payload) -> Result<CreateOutcome, StoreError> {
         let (name, bytes) = (key.to_owned(), payload.to_bytes());
+        self.note(Asked::Create(XxHash3_64::oneshot(&bytes)), key);
         let lies = self.store.lock().trouble.lies;
         let journal = self.store.lock().journal.clone();
         let create = move |objects: &mut Objects| match objects.entry(name) {
@@ -510,6 +581,7 @@ impl ZoneStore for StoreOf {
     }
 
     async fn delete(&self, key: &str) -> Result<(), StoreError> {
+        self.note(Asked::Delete, key);
         let name = key.to_owned();
         let journal = self.store.lock().journal.clone();
         let delete = move |objects: &mut Objects| {
@@ -557,6 +629,27 @@ mod tests {
         store.step(LATER);
         assert_eq!(store.objects(), 1);
         assert!(answer.now_or_never().expect("it is lost by now").is_err());
+    }
+
+    #[test]
+    fn chunks_can_be_late_or_lost_while_segments_are_not() {
+        for is_lost in [false, true] {
+            let store = Store::new(1, Trace::new(false));
+            if is_lost {
+                store.lose_creates(1, Creates::Chunks);
+            } else {
+                store.hold_creates(1, Creates::Chunks);
+            }
+            for key in [WAL_PREFIX, SEGMENT_PREFIX] {
+                let create = move |objects: &mut Objects| drop(objects.insert(key.into(), Bytes::new()));
+                drop(store.of(1).send(format!("create {key}"), create));
+            }
+            store.step(LATER);
+            assert!(store.peek(SEGMENT_PREFIX, 0).is_some() && store.objects() == 1);
+            store.release_creates(1, Creates::Chunks, LATER);
+            store.step(LATER);
+            assert_eq!(store.peek(WAL_PREFIX, 0).is_none(), is_lost);
+        }
     }
 
     #[test]

@@ -41,6 +41,9 @@ pub struct Actor {
     pub rng: SmallRng,
     /// Reads always go on where the last one ended: what is before may be trimmed.
     pub reads_on: bool,
+    /// The size of its appends: records of a batch at most, and a bound on the padding of each.
+    pub records_max: usize,
+    pub padding_below: usize,
     written: u64,
     pulse: Pulse,
     findings: Findings,
@@ -75,6 +78,8 @@ impl Actor {
             tail: 0,
             rng: setting.rng(number),
             reads_on: false,
+            records_max: RECORDS_MAX,
+            padding_below: 100,
             written: 0,
             pulse: setting.pulse.clone(),
             findings: track.findings.clone(),
@@ -118,13 +123,13 @@ impl Actor {
 
     /// Bodies that nobody else writes.
     pub fn bodies(&mut self) -> Vec<String> {
-        let count = self.rng.random_range(1..=RECORDS_MAX);
+        let count = self.rng.random_range(1..=self.records_max);
         (0..count).map(|_| self.body()).collect()
     }
 
     fn body(&mut self) -> String {
         self.written += 1;
-        let padding = self.rng.random_range(0..100);
+        let padding = self.rng.random_range(0..self.padding_below);
         format!("{}/{}/{}", self.name, self.written, "x".repeat(padding))
     }
 

@@ -16,6 +16,7 @@ pub mod resting;
 pub mod retention;
 pub(crate) mod samples;
 pub mod sessions;
+pub mod skewed;
 pub mod trims;
 pub mod watched;
 
@@ -64,6 +65,8 @@ pub enum Workload {
     Watched,
     /// Streams whose records go when they are old, and streams that go when they are empty.
     Retention,
+    /// One busy stream beside a dozen that get a small record now and then.
+    Skewed,
 }
 
 /// Where a workload runs, and how long.
@@ -150,6 +153,7 @@ impl Workload {
             Self::Many => many::run(setting).await,
             Self::Watched => watched::run(setting).await,
             Self::Retention => retention::run(setting).await,
+            Self::Skewed => skewed::run(setting).await,
         }
     }
 }

@@ -264,7 +264,11 @@ impl Machine {
                     {
                         dir.raise(c.version)?;
                     }
-                    (Some(apply(&mut txn, command, at)?), None)
+                    let outcome = apply(&mut txn, command, at)?;
+                    if let Some(knowledge) = &self.knowledge {
+                        knowledge.applied(at.index, command, &outcome);
+                    }
+                    (Some(outcome), None)
                 }
                 EntryPayload::Membership(membership) => (None, Some(members_of(membership))),
             };

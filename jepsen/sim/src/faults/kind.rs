@@ -64,6 +64,24 @@ pub enum Kind {
     Move,
     /// A node is drained, and takes channels again later. Drawn in the series `handover`.
     Drain,
+    /// A few streams move at the same time, there and back; a move that fails is asked for again.
+    Moves,
+    /// An operator retires a channel.
+    Retire,
+    /// Late copies of recent commands of moves and retirements reach the leader.
+    Echo,
+    /// A worker starts. In the end it is asked to stop, is killed, or stays.
+    Worker,
+    /// The same for a cache, whose bucket may be empty or another cell's.
+    Cache,
+    /// An operator tries to give a worker a vote.
+    Promote,
+    /// A node's creates of chunks are late. Its other requests are not.
+    ChunkHold,
+    /// They are lost.
+    ChunkCut,
+    /// A node's creates of segment objects are late.
+    SegmentHold,
     /// With the metadata in the store: a process starts on another machine, whatever the running one does.
     Takeover,
     /// A process's creates in the metadata log are late, even if it ends. Its other requests are not.
@@ -81,6 +99,8 @@ impl Kind {
         let all = <Self as clap::ValueEnum>::value_variants().iter().copied();
         all.filter(|kind| {
             !matches!(kind, Self::StoreLies | Self::Release | Self::Move | Self::Drain)
+                && !matches!(kind, Self::ChunkHold | Self::ChunkCut | Self::SegmentHold)
+                && !kind.is_elastic()
                 && !kind.is_of_zones()
                 && !kind.needs_standalone()
         })
@@ -103,6 +123,16 @@ impl Kind {
         Self::LogHold,
         Self::LogCut,
     ];
+
+    /// Whether it is a change of an elastic cell. Any number of these can be there at the same time.
+    pub fn is_elastic(self) -> bool {
+        self.area() == Self::Moves.area()
+    }
+
+    /// Whether it needs machines besides those of the members.
+    pub fn needs_guests(self) -> bool {
+        matches!(self, Self::Worker | Self::Cache)
+    }
 
     /// Whether it exists only with the metadata in the store.
     pub fn needs_standalone(self) -> bool {
@@ -131,7 +161,7 @@ impl Kind {
         // A process that is suspended is cut off from everybody, and is not started or stopped.
         let everywhere = |area: u8| area == Self::Pause.area();
         let takes_part = |area: u8| matches!(area, 0 | 1 | 2 | 4 | 8);
-        a == b || (everywhere(a) && takes_part(b)) || (everywhere(b) && takes_part(a))
+        (a == b && !self.is_elastic()) || (everywhere(a) && takes_part(b)) || (everywhere(b) && takes_part(a))
     }
 
     fn area(self) -> u8 {
@@ -164,6 +194,9 @@ impl Kind {
             Self::Drain => 12,
             Self::Takeover => 13,
             Self::LogHold => 14,
+            Self::Moves | Self::Retire | Self::Echo | Self::Worker | Self::Cache | Self::Promote => 15,
+            Self::ChunkHold | Self::ChunkCut => 16,
+            Self::SegmentHold => 17,
         }
     }
 }

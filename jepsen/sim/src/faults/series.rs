@@ -25,6 +25,10 @@ const HANDOVERS: (usize, Range<u64>) = (4, 2_000..4_500);
 /// The same for faults that last until a channel has given up on its store.
 const LONG_HANDOVERS: (usize, Range<u64>) = (2, 14_000..16_000);
 
+/// Rounds of the series with speculative moves or retirements, and of that with workers.
+const ROUNDS: usize = 4;
+const SCALINGS: usize = 2;
+
 /// Takeovers of one run.
 const TAKEOVERS: usize = 2;
 /// From the start of a process until it has waited out the lease, served and cleaned up, in milliseconds.
@@ -49,6 +53,14 @@ pub enum Series {
     Handover,
     /// The same with faults that last until a channel has given up on its store.
     LongHandover,
+    /// Streams move, and faults of either party or the leader begin at the steps of a move. Leases outlast them.
+    Speculation,
+    /// The same with leases that run out.
+    SpeculationExpiry,
+    /// Channels are retired, and faults begin at the steps of that.
+    Retirement,
+    /// Workers and caches come, have faults, and go.
+    Scaling,
     /// With the metadata in the store: one or two processes start while the owner runs, is cut off, or stops.
     Succession,
     /// A starter's takeover is late, until the owner has cleaned up that slot.
@@ -79,6 +91,16 @@ impl Series {
         }
     }
 
+    /// One of those of an elastic cell.
+    pub fn draw_elastic(rng: &mut SmallRng) -> Self {
+        match rng.random_range(0..8) {
+            0..3 => Self::Speculation,
+            3 => Self::SpeculationExpiry,
+            4..6 => Self::Retirement,
+            _ => Self::Scaling,
+        }
+    }
+
     /// The one for a run of a standalone node.
     pub fn draw_standalone(rng: &mut SmallRng) -> Option<Self> {
         use Series::{LateCreate, Loss, LostAnswer, SlowStart, Succession};
@@ -97,9 +119,10 @@ impl Series {
     /// How long leases last, if it takes longer ones than usual: heartbeats are given up after a third of that.
     pub fn lease_ttl(self) -> Option<Duration> {
         match self {
-            Self::SlowGrant | Self::OtherLeader => Some(Duration::from_secs(6)),
+            Self::SlowGrant | Self::OtherLeader | Self::Speculation => Some(Duration::from_secs(6)),
             Self::Behind | Self::FarBehind => Some(Duration::from_secs(9)),
             Self::Loss | Self::Absence | Self::Handover | Self::LongHandover => None,
+            Self::SpeculationExpiry | Self::Retirement | Self::Scaling => None,
             Self::Succession | Self::SlowStart | Self::LostAnswer | Self::LateCreate => None,
         }
     }
@@ -108,17 +131,18 @@ impl Series {
         matches!(self, Self::Handover | Self::LongHandover)
     }
 
+    /// Whether it needs cluster version 3.
+    pub fn is_elastic(self) -> bool {
+        matches!(
+            self,
+            Self::Speculation | Self::SpeculationExpiry | Self::Retirement | Self::Scaling
+        )
+    }
+
     /// Its faults, from `from` on.
     pub(super) fn faults(self, nodes: u64, from: Duration, rng: &mut SmallRng) -> Vec<Fault> {
         let begins = from + ms(rng, CALM_MS);
-        let mut series = Drawing {
-            nodes,
-            begins,
-            number: 0,
-            whom: Whom::Follower,
-            rng,
-            faults: Vec::new(),
-        };
+        let mut series = Drawing::new(nodes, begins, rng);
         match self {
             Self::SlowGrant => {
                 let slow = series.ms(2_000..4_000);
@@ -152,6 +176,9 @@ impl Series {
             }
             Self::Handover => series.handovers(HANDOVERS),
             Self::LongHandover => series.handovers(LONG_HANDOVERS),
+            Self::Speculation | Self::SpeculationExpiry => (0..ROUNDS).for_each(|_| series.speculation()),
+            Self::Retirement => (0..ROUNDS).for_each(|_| series.retirement()),
+            Self::Scaling => (0..SCALINGS).for_each(|_| series.scaling()),
             Self::Succession | Self::SlowStart | Self::LostAnswer | Self::LateCreate => {
                 (0..TAKEOVERS).for_each(|number| series.takeover(self, number));
             }
@@ -183,18 +210,29 @@ impl Series {
 }
 
 /// A series that is being drawn.
-struct Drawing<'a> {
+pub(super) struct Drawing<'a> {
     nodes: u64,
-    begins: Duration,
+    pub begins: Duration,
     /// Faults with the same one hit the same node.
-    number: usize,
-    whom: Whom,
-    rng: &'a mut SmallRng,
-    faults: Vec<Fault>,
+    pub number: usize,
+    pub whom: Whom,
+    pub rng: &'a mut SmallRng,
+    pub faults: Vec<Fault>,
 }
 
-impl Drawing<'_> {
-    fn ms(&mut self, range: Range<u64>) -> Duration {
+impl<'a> Drawing<'a> {
+    pub fn new(nodes: u64, begins: Duration, rng: &'a mut SmallRng) -> Self {
+        Self {
+            nodes,
+            begins,
+            number: 0,
+            whom: Whom::Follower,
+            rng,
+            faults: Vec::new(),
+        }
+    }
+
+    pub fn ms(&mut self, range: Range<u64>) -> Duration {
         ms(self.rng, range)
     }
 
@@ -297,7 +335,7 @@ impl Drawing<'_> {
     }
 
     /// A fault that begins so long after the series, between the node and all that it is about.
-    fn add(&mut self, kind: Kind, after: Duration, lasts: Duration) -> &mut Fault {
+    pub fn add(&mut self, kind: Kind, after: Duration, lasts: Duration) -> &mut Fault {
         let from = self.begins + after;
         let drawn = Fault::draw(kind, self.nodes, from, from + lasts, self.rng);
         self.faults.push(Fault {
@@ -326,19 +364,26 @@ mod tests {
         let mut rng = SmallRng::seed_from_u64(1);
         let workloads = [Workload::Watched, Workload::Recreate, Workload::Resting];
         let mut drawn = Vec::new();
-        for workload in workloads.into_iter().cycle().take(300) {
+        for workload in workloads.into_iter().cycle().take(1_000) {
             let handover = [Series::Handover, Series::LongHandover][rng.random_range(0..2)];
             let series = Series::draw(workload, &mut rng).unwrap_or(handover);
+            let series = if rng.random() {
+                series
+            } else {
+                Series::draw_elastic(&mut rng)
+            };
             let faults = series.faults(3, Duration::from_secs(1), &mut rng);
             for (at, fault) in faults.iter().enumerate() {
-                let meets = |other: &&Fault| other.until >= fault.from && other.from <= fault.until;
-                let mut others = faults[at + 1..].iter().filter(meets);
-                assert!(others.all(|other| !other.kind.collides(fault.kind)), "{series:?}");
+                assert!(fault.from <= fault.until, "{series:?}");
+                assert!(
+                    faults[at + 1..].iter().all(|other| !other.collides(fault)),
+                    "{series:?}"
+                );
             }
             if !drawn.contains(&series) {
                 drawn.push(series);
             }
         }
-        assert_eq!(drawn.len(), 8, "{drawn:?}");
+        assert_eq!(drawn.len(), 12, "{drawn:?}");
     }
 }

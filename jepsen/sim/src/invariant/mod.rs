@@ -2,7 +2,9 @@
 //!
 //! They look at the metadata of nodes that serve. What only clients can see is judged by their histories.
 
+mod backlog;
 mod bucket;
+mod channels;
 mod deletions;
 mod durable;
 mod epochs;
@@ -12,10 +14,13 @@ mod owners;
 #[cfg(test)]
 mod replica;
 mod replicas;
+mod requests;
 mod segments;
+mod settled;
 mod streams;
 pub mod timestamps;
 mod usage;
+mod workers;
 mod zones;
 
 use std::collections::BTreeMap;
@@ -29,10 +34,11 @@ use millrace_raft::group::Meta;
 use millrace_raft::query::ChannelRecord;
 use millrace_server::peer::channels::Owned;
 
+pub use self::settled::Settling;
 use crate::cluster::World;
 use crate::findings::Findings;
 use crate::layout::Layout;
-use crate::store::Store;
+use crate::store::{Request, Store};
 use crate::tenants::usage::Appends;
 use crate::trace::Trace;
 use crate::zones::Lives;
@@ -48,6 +54,8 @@ pub struct Invariants {
     replicas: replicas::Replicas,
     epochs: epochs::Epochs,
     names: names::Names,
+    rows: channels::Channels,
+    requests: requests::Requests,
     streams: streams::Streams,
     deletions: deletions::Deletions,
     zones: zones::Zones,
@@ -88,6 +96,9 @@ impl Invariants {
                 if is_new {
                     self.names.check(&view)?;
                     segments::check(&view)?;
+                    self.rows.check(&view)?;
+                    workers::check_owners(&view)?;
+                    workers::check_voters(&meta.metrics().voters)?;
                 }
                 Ok::<_, anyhow::Error>(())
             });
@@ -187,6 +198,27 @@ impl Invariants {
             Ok(found) => *left.borrow_mut() = found,
             Err(wrong) => world.findings.add(wrong.to_string()),
         }
+    }
+
+    /// Looks at what nodes have asked of the cell's stores. The machines after `members` are guests.
+    pub fn check_requests(&mut self, members: u64, requests: Vec<Request>, findings: &Findings) {
+        for request in requests {
+            if let Err(wrong) = self.requests.check(members, request) {
+                findings.add(wrong.to_string());
+            }
+        }
+    }
+
+    /// Looks at how much each store has behind the checkpoints that the last look has shown.
+    pub fn check_backlog(&self, flush_bytes: u64, world: &World) {
+        world.stores(|store| {
+            let mut channels = self.channels.1.iter();
+            let seen =
+                store.look(|objects| channels.try_for_each(|it| backlog::check(it, flush_bytes, objects)));
+            if let Err(wrong) = seen {
+                world.findings.add(wrong.to_string());
+            }
+        });
     }
 
     /// Compares what is kept of appends with those that were made, by the metadata of the node that has applied most.

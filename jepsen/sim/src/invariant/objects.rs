@@ -14,11 +14,10 @@ use millrace_wal::ChunkId;
 use millrace_wal::segment::Manifest;
 
 use super::zones::{counted_slots, is_chunk};
-use crate::store::Store;
+use crate::store::{Store, WAL_PREFIX};
 
 /// Rows of metadata read at a time.
 const PAGE: usize = 1000;
-const WAL_PREFIX: &str = "wal/";
 
 /// Objects that nothing names or can come to name, as of the last look; `None` before the first. Clones share it.
 pub type Left = Rc<RefCell<Option<Vec<String>>>>;

@@ -13,7 +13,7 @@ use millrace_raft::query::{ChannelRecord, View};
 use millrace_raft::record::segment::SegmentObjectRow;
 use millrace_raft::record::{LogPosition, StreamRecord};
 use millrace_raft::state::memory::MemoryState;
-use millrace_raft::state::table::{Channels, ReadTable, SegmentObjects, Streams};
+use millrace_raft::state::table::{Channels, Nodes, ReadTable, SegmentObjects, Streams};
 use millrace_raft::state::txn::Txn;
 
 const CHANNEL: ChannelId = ChannelId(1);
@@ -105,6 +105,11 @@ impl Replica {
         let mut stream = stream.expect("the stream");
         forge(&mut stream);
         self.change(|txn| txn.write::<Streams>(&STREAM, &stream));
+    }
+
+    /// Removes the node's row, behind the back of all rules.
+    pub fn forget(&mut self, node: u64) {
+        self.change(|txn| txn.remove::<Nodes>(&NodeId(node)));
     }
 
     /// Says that there is an object with something alive in it, behind the back of all rules.

@@ -95,10 +95,19 @@ pub fn draw(seed: u64) -> bool {
 impl Releases {
     /// Of a cluster that is being upgraded: at least one node has the earlier release.
     pub fn new(seed: u64, nodes: u64, findings: Findings) -> Self {
+        Self::of(RELEASES[seed as usize % RELEASES.len()], seed, nodes, findings)
+    }
+
+    /// Of a cluster whose nodes all begin with the release of version 2.
+    pub fn of_version_2(seed: u64, nodes: u64, findings: Findings) -> Self {
+        Self::of(RELEASES[1], seed, nodes, findings)
+    }
+
+    fn of(earlier: (&'static str, Version), seed: u64, nodes: u64, findings: Findings) -> Self {
         // Another number than the one that decides whether there is an upgrade.
         let mut rng = SmallRng::seed_from_u64(seed ^ !SEED);
         let upgraded = rng.random_range(0..nodes);
-        let earlier = Earlier::read(RELEASES[seed as usize % RELEASES.len()]);
+        let earlier = Earlier::read(earlier);
         // A cluster reaches the earlier release's version only if all nodes begin with that release.
         let upgraded = if earlier.version == Version::FIRST {
             upgraded

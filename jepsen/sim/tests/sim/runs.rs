@@ -50,6 +50,33 @@ fn a_few_seeds_find_nothing_wrong() {
     );
 }
 
+/// No option but the seeds: these are runs as `make sim` and `make night` draw them.
+#[test]
+fn ordinary_seeds_move_streams_retire_channels_and_have_workers_and_caches() {
+    let bank = simulator(&["bank", "--seeds", "1..13", "--seconds", "8", "--jobs", "2"]);
+    let printed = printed(&bank);
+    assert!(bank.status.success(), "{printed}");
+    let sums = printed.lines().last().unwrap_or_default();
+    for what in [
+        "speculative moves",
+        "earlier moves",
+        "withdrawn offers",
+        "retirements",
+        "reopenings",
+        "workers",
+        "cache hits",
+    ] {
+        // A count of zero is not printed.
+        assert!(sums.contains(what), "no {what}: {printed}");
+    }
+}
+
+#[test]
+fn one_seed_is_one_run_with_workers_and_caches() {
+    let twice = simulator(&["meta", "--seed", "7", "--seconds", "4", "--series", "scaling"]);
+    assert!(twice.status.success(), "{}", printed(&twice));
+}
+
 /// The number before `what` in the last line that has it.
 fn reported(output: &Output, what: &str) -> Option<u64> {
     let printed = printed(output);

@@ -232,6 +232,16 @@ fn the_survivor_of_a_lost_majority_has_every_record_and_the_others_refuse_to_sta
     assert_eq!(count(&trace, " was superseded"), 2, "{}", tail(&trace));
 }
 
+/// The target writes chunks for two seconds, and gives up. The stream then moves there after all, and they are replayed.
+#[test]
+fn the_frames_of_a_withdrawn_offer_never_count() {
+    let schedule = "segment-hold@offered:source:1-4,moves:owner:1-5,crash:target:5.2-5.5";
+    let trace = trace(1, "sessions", schedule);
+    assert_eq!(count(&trace, " triggers SegmentHold"), 1, "{}", tail(&trace));
+    assert_eq!(count(&trace, " withdrawn offers, "), 1, "{}", tail(&trace));
+    assert_eq!(count(&trace, " speculative moves, "), 1, "{}", tail(&trace));
+}
+
 /// With the metadata in the store. Its next slot holds the takeover, and the slots around that are gone.
 #[test]
 fn a_process_that_wakes_after_its_successor_has_cleaned_up_ends_as_superseded() {

@@ -1,40 +1,43 @@
 //! One run: a cluster, its clients and its faults, all in this thread, all decided by one number.
 
+mod draw;
+
 use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::Context;
 use millrace_api::config::StorageClass;
 use millrace_jepsen::live::judge::judge;
 use millrace_jepsen::workload::{Workload, retention};
 use millrace_raft::group::Meta;
-use millrace_server::config::{EXPRESS_ZONES, MetadataMode};
+use millrace_server::config::{EXPRESS_ZONES, FlushLimits, MetadataMode, Role};
 use millrace_server::env::Ambient;
-use rand::rngs::{SmallRng, StdRng};
+use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
 use turmoil::{Builder, Sim};
 
+use self::draw::{Drawn, Versions};
 use crate::ambient::Machine;
-use crate::backups::{Audit, Backups, Expiry, Oracle, Plan};
+use crate::backups::{Audit, Backups, Expiry, Oracle};
 use crate::clients::{Clients, Phase, Seen};
 use crate::cluster::{HTTP_PORT, Shape, SimNode, World, host};
+use crate::elastic::{self, Elastic};
+use crate::events::{Events, Tally};
 use crate::faults::{CLIENTS, Faults, Kind, Series};
 use crate::findings::Findings;
-use crate::haste::Haste;
-use crate::invariant::{Invariants, objects};
+use crate::invariant::{Invariants, Settling, objects};
 use crate::layout::Layout;
 use crate::network::Wires;
-use crate::recovery::{self, Disaster, Recovery};
-use crate::releases::{self, Releases};
+use crate::recovery::{Disaster, Recovery};
+use crate::releases::Releases;
 use crate::schedule::Schedule;
-use crate::standalone::{self, Balancer, Standalone};
+use crate::standalone::{self, Balancer};
 use crate::store::Store;
 use crate::tenants::usage::Appends;
-use crate::tenants::{self, Door, Tenants};
-use crate::tight::Tight;
+use crate::tenants::{Door, Tenants};
 use crate::trace::{self, Trace};
 use crate::zones::Zones;
 
@@ -51,12 +54,6 @@ const CALM: Duration = Duration::from_millis(500);
 /// What a machine's clocks lose at most, in millionths. Leaders measure with one that loses nothing, and allow for leases
 /// that last 1 % longer: 1 / (1 - 0.0099) = 1.01.
 const DRIFT_PPM: i64 = 9_900;
-/// What is drawn about zones depends on the seed with this.
-const ZONES_SEED: u64 = 0x5a4f_4e45;
-/// Mixed into the seed for the choice of a run with handovers.
-const HANDOVER_SEED: u64 = 0x4841_4e44;
-/// Mixed into the seed for the choice of a run in which zones are replaced by URL.
-const RELOCATION_SEED: u64 = 0x5245_4c4f_4341;
 /// Beyond the time for faults: no run takes longer than this.
 const ENDS_WITHIN: Duration = Duration::from_secs(600);
 
@@ -82,7 +79,7 @@ pub struct Run {
     pub keep: Option<Vec<usize>>,
     /// Whether nodes do in seconds what takes them hours. `None`: drawn.
     pub haste: Option<bool>,
-    /// Whether nodes ask for access tokens; see [`tenants`]. `None`: drawn.
+    /// Whether nodes ask for access tokens; see [`tenants`](crate::tenants). `None`: drawn.
     pub tenants: Option<bool>,
     /// Whether nodes have tiny limits. `None`: drawn, if the faults are.
     pub tight: Option<bool>,
@@ -90,8 +87,13 @@ pub struct Run {
     pub backups: Option<bool>,
     /// `None`: drawn, if the class and the faults are.
     pub layout: Option<Layout>,
-    /// Whether a majority is lost after the other faults; see [`recovery`]. `None`: drawn, if the faults and the workload are.
+    /// Whether a majority is lost after the other faults; see [`recovery`](crate::recovery). `None`: drawn, if the faults and the workload are.
     pub recover: Option<bool>,
+    /// Whether streams move, channels retire, and workers and caches come and go all the time. `None`: drawn, if the faults
+    /// are.
+    pub elastic: Option<bool>,
+    /// From beginning to end. `None`: drawn, if the faults are.
+    pub cluster_version: Option<u32>,
     pub nodes: u64,
     /// Mean pause of a client between two operations.
     pub pause: Duration,
@@ -110,6 +112,7 @@ pub struct Outcome {
     pub operations: u64,
     /// That were finished, and so verified and restored.
     pub backups: usize,
+    pub tally: Tally,
     pub findings: Vec<String>,
     /// Of streams with something wrong.
     pub histories: Vec<PathBuf>,
@@ -126,120 +129,31 @@ impl Run {
     /// What kept the simulator itself from going on. That is no verdict, and never a good one.
     pub fn run(&self, trace: &Trace, findings: &Findings) -> anyhow::Result<Outcome> {
         let mut rng = StdRng::seed_from_u64(self.seed);
-        let draws_faults = self.faults.is_none() && self.schedule.is_none();
-        let standalone = Standalone::draw(self.seed, self.wants_standalone()?);
-        let is_cluster = standalone.is_none();
-        let must_recover = self.recover == Some(true);
-        // One ordinary run in three has an operator at work. Most of those have the workload that resends the most.
-        let mut of_handovers = SmallRng::seed_from_u64(self.seed ^ HANDOVER_SEED);
-        let hands_over =
-            is_cluster && draws_faults && self.series.is_none() && of_handovers.random_ratio(1, 3);
-        let handover = [Series::Handover, Series::LongHandover][of_handovers.random_range(0..2)];
-        let series = hands_over.then_some(handover).or(self.series);
-        let mixed = (hands_over && of_handovers.random_ratio(2, 3)).then_some(Workload::Mixed);
-        let workload = self.workload.or(mixed).unwrap_or_else(|| draw_workload(&mut rng));
-        let workload = match self.workload {
-            None if must_recover && !recovery::suits(workload) => Workload::Many,
-            _ => workload,
-        };
-        let wants_tight = match series {
-            Some(series) if series.is_handover() => Some(of_handovers.random_ratio(7, 8)),
-            _ => (!draws_faults).then_some(false),
-        };
-        let tight = Tight::draw(self.seed, self.tight.or(wants_tight), series);
-        // What an owner has in memory is not looked up, and so not missed when it is gone.
-        let wants_haste = (workload == Workload::Retention).then_some(true);
-        let haste = Haste::draw(self.seed, self.haste.or(wants_haste));
-        let mut drawn = SmallRng::seed_from_u64(rng.random());
-        // Drawn apart, so that a run over one store does not depend on there being zones.
-        let mut of_zones = SmallRng::seed_from_u64(self.seed ^ ZONES_SEED);
-        let class = self.class.or(standalone.map(|_| StorageClass::Standard));
-        let class = class.or(self.lacks_a_store().then_some(StorageClass::Express));
-        let class = class.unwrap_or_else(|| self.draw_class(&mut of_zones));
-        let series = series.or_else(|| match standalone {
-            _ if !draws_faults => None,
-            Some(_) => Series::draw_standalone(&mut drawn),
-            None => Series::draw(workload, &mut drawn),
-        });
-        let mut kinds = self.faults.clone().unwrap_or_else(|| {
-            if !is_cluster {
-                return draw_kinds(Kind::STANDALONE.to_vec(), series, &mut drawn);
-            }
-            let mut kinds = draw_kinds(Kind::fair(), series, &mut drawn);
-            if class == StorageClass::Express {
-                let zones = Kind::of_zones();
-                kinds.push(zones[of_zones.random_range(0..zones.len())]);
-            }
-            if self.schedule.is_none() && releases::draw(self.seed) && !must_recover && !self.lacks_a_store()
-            {
-                kinds.push(Kind::Release);
-            }
-            kinds
-        });
-        let is_upgraded = match self.schedule {
-            Some(_) => self.has_planned(Kind::Release),
-            None => kinds.contains(&Kind::Release),
-        };
-        // An earlier release may know neither a cell without a standard store nor the URL of a zone.
-        let draws_zones = class == StorageClass::Express && draws_faults && !is_upgraded;
-        let layout = self.layout.unwrap_or(match self.class {
-            None if draws_zones => Layout::draw(self.seed, self.nodes),
-            _ => Layout::Store,
-        });
-        if draws_zones {
-            draw_relocation(self.seed, layout, &mut kinds);
-        }
-        let has = |kind| kinds.contains(&kind) || self.has_planned(kind);
-        self.check_zones(class, layout, has)?;
-        // The earlier release asks for no tokens.
-        let has_tenants =
-            !is_upgraded && tenants::draw(self.seed, self.tenants.or(must_recover.then_some(false)));
-        // A recovery may undo the revocation of a token, and on own disks it needs new nodes.
-        let can_recover = is_cluster
-            && self.nodes >= 3
-            && layout != Layout::Disks
-            && recovery::suits(workload)
-            && !is_upgraded
-            && !has_tenants;
-        ensure!(
-            can_recover || !must_recover,
-            "--recover requires a cluster of at least 3 nodes without own disks, tenants or an upgrade, and a workload that removes nothing"
-        );
-        let draws_recovery = draws_faults && self.workload.is_none() && recovery::draw(self.seed);
-        let recovers = can_recover && self.recover.unwrap_or(draws_recovery);
-        let mut disaster = recovers.then(|| Disaster::draw(self.seed, self.nodes));
-        if has_tenants {
-            tenants::prepare()?;
-        }
-        let shape = Shape {
-            nodes: self.nodes,
-            // A stream needs another channel to move to.
-            channels: rng
-                .random_range(1..=4)
-                .max(if series.is_some_and(Series::is_handover) {
-                    3
-                } else {
-                    1
-                }),
-            linger: Duration::from_millis(rng.random_range(1..20)),
-            idle_timeout: Duration::from_millis(rng.random_range(500..5_000)),
-            // A flush that waits for a failed store keeps its streams from moving.
-            flush_interval: Duration::from_millis(rng.random_range(200..4_000))
-                * if workload == Workload::Mixed && haste.is_none() {
-                    20
-                } else {
-                    1
-                },
-            lease_ttl: series.and_then(Series::lease_ttl),
+        let Drawn {
+            workload,
+            class,
+            shape,
+            versions,
+            kinds,
+            series,
+            churns,
+            has_guests,
+            mut disaster,
+            mut of_faults,
+            mut of_zones,
+        } = self.draw(&mut rng)?;
+        let Shape {
             haste,
             tight,
             tenants: has_tenants,
             standalone,
             layout,
-            backups: Plan::draw(self.seed, self.backups.or((!draws_faults).then_some(false))),
-        };
+            ..
+        } = shape;
+        let (is_cluster, recovers) = (standalone.is_none(), disaster.is_some());
+        let churn = if churns { ", churn" } else { "" };
         trace.line(&format!(
-            "seed {}, {workload:?}, {class:?}, {shape:?}, faults {kinds:?} and {series:?}",
+            "seed {}, {workload:?}, {class:?}, {versions:?}, {shape:?}, faults {kinds:?}{churn} and {series:?}",
             self.seed
         ));
         let planned = self.schedule.iter().flat_map(|schedule| &schedule.0);
@@ -258,15 +172,23 @@ impl Run {
             target: shape.backups.map(|plan| plan.target(trace)),
             trace: trace.clone(),
             findings: findings.clone(),
-            releases: is_upgraded.then(|| Releases::new(self.seed, self.nodes, findings.clone())),
+            releases: match versions {
+                Versions::Newest => None,
+                Versions::Second => Some(Releases::of_version_2(self.seed, self.nodes, findings.clone())),
+                Versions::Upgraded => Some(Releases::new(self.seed, self.nodes, findings.clone())),
+            },
             balancer: Balancer::default(),
             recovery: Recovery::default(),
+            events: Events::new(findings.clone()),
         };
+        let members = self.nodes as usize;
         let mut nodes = (1..=self.nodes)
-            .map(|number| {
+            .map(|number| (number, Role::Node))
+            .chain(elastic::guests(self.nodes, layout).filter(|_| has_guests))
+            .map(|(number, role)| {
                 let machine = Machine::new(number, rng.random(), rng.random_range(-DRIFT_PPM..=0));
                 let disk = Path::new(&format!("disk-{number}")).to_owned();
-                SimNode::new(&mut sim, number, machine, shape, &world, disk)
+                SimNode::new(&mut sim, number, role, machine, shape, &world, disk)
             })
             .collect::<Vec<_>>();
         if let Some(standalone) = standalone {
@@ -315,6 +237,16 @@ impl Run {
             backups.map(|(plan, target)| Backups::new(plan, may_isolate, &mut sim, &world, target));
         let mut faults: Option<Faults> = None;
         let mut invariants = Invariants::default();
+        let flush_bytes = haste.map_or(FlushLimits::default().bytes, |haste| haste.flush_bytes);
+        let mut settling = is_cluster.then(|| Settling {
+            flush_bytes,
+            chain_rows: haste
+                .filter(|_| shape.elastic.is_none_or(Elastic::all_write_manifests))
+                .map(|haste| haste.chain_rows),
+            forgets: haste.is_none() && shape.lease_ttl.is_none(),
+            deletes: !recovers,
+            since: None,
+        });
         let mut looked = Duration::ZERO;
         let mut compared = Duration::ZERO;
         let mut marked = Duration::ZERO;
@@ -325,8 +257,15 @@ impl Run {
             let now = sim.elapsed();
             trace::set_step(now);
             world.stores(|store| store.step(now));
-            if over && !backups.as_ref().is_some_and(Backups::are_pending) {
+            let is_done = over && !backups.as_ref().is_some_and(Backups::are_pending);
+            if is_done && settling.is_none() {
                 break;
+            }
+            let requests = world.take_requests();
+            let events = world.events.take(&requests);
+            // A recovered cell may use the name of an object that it does not know.
+            if !world.recovery.has_begun() {
+                invariants.check_requests(self.nodes, requests, findings);
             }
             for node in &mut nodes {
                 node.supervise(&mut sim, now);
@@ -344,9 +283,12 @@ impl Run {
                 lives_before = lives(&nodes);
                 let (from, until) = (now + CALM, now + CALM + self.disturbed);
                 let mut coming = match &self.schedule {
-                    Some(schedule) => Faults::planned(schedule, self.nodes, now, &mut drawn),
-                    None => Faults::draw(&kinds, series, self.nodes, from, until, &mut drawn),
+                    Some(schedule) => Faults::planned(schedule, self.nodes, now, &mut of_faults),
+                    None => Faults::draw(&kinds, series, self.nodes, from, until, &mut of_faults),
                 };
+                if churns {
+                    coming.add_churn(has_guests, self.nodes, from, &mut of_faults);
+                }
                 if let Some(kept) = &self.keep {
                     coming.keep(kept);
                 }
@@ -355,11 +297,16 @@ impl Run {
             if let Some(faults) = &mut faults
                 && *phase.borrow() == Phase::Working
             {
-                faults.step(now, &mut sim, &mut nodes, &world);
-                if let Some(disaster) = disaster.as_mut().filter(|_| faults.are_over(now))
-                    && disaster.step(now, &mut sim, &mut nodes, &world)
-                {
-                    invariants.begin_anew();
+                faults.step(&events, &mut sim, &mut nodes, &world);
+                if let Some(disaster) = disaster.as_mut().filter(|_| faults.are_over(now)) {
+                    let (members, guests) = nodes.split_at_mut(members);
+                    for guest in guests.iter_mut().filter(|guest| !guest.is_free()) {
+                        guest.dismiss(&mut sim, true);
+                    }
+                    if disaster.step(&events, &mut sim, members, &world) {
+                        invariants.begin_anew();
+                        world.events.begin_anew();
+                    }
                 }
                 if faults.are_over(now) && disaster.as_ref().is_none_or(Disaster::is_over) {
                     trace.line("no fault any more");
@@ -368,7 +315,7 @@ impl Run {
             }
             if let Some(backups) = &mut backups {
                 let phase = *phase.borrow();
-                backups.step(now, phase, &mut sim, &nodes, &world);
+                backups.step(now, phase, &mut sim, &nodes[..members], &world);
             }
             if now >= looked + LOOKS_EVERY {
                 looked = now;
@@ -381,6 +328,9 @@ impl Run {
                 invariants.check(&serving, clock, trace, findings);
                 let served = nodes.iter().filter_map(|node| Some((node.number, node.owned()?)));
                 invariants.check_owners(&serving, &served.collect(), findings);
+                if is_done {
+                    settling.take_if(|settling| has_settled(settling, now, &serving, &nodes, findings));
+                }
                 if has_tenants {
                     invariants.check_usage(&serving, &appends, findings);
                 }
@@ -394,6 +344,10 @@ impl Run {
             if let Some(left) = left.as_ref().filter(|_| now >= compared + COMPARES_EVERY) {
                 compared = now;
                 invariants.check_objects(&serving(&nodes), &world, layout, left);
+                // Its backlog is written at once.
+                if workload != Workload::Lagging {
+                    invariants.check_backlog(flush_bytes, &world);
+                }
             }
             if now >= marked + MARKS_EVERY {
                 marked = now;
@@ -435,7 +389,7 @@ impl Run {
                     has_express: class == StorageClass::Express,
                     clocks_agree,
                 };
-                backups.audit(audit, &mut sim, &nodes, &world)?
+                backups.audit(audit, &mut sim, &nodes[..members], &world)?
             }
             None => 0,
         };
@@ -450,6 +404,7 @@ impl Run {
             workload,
             operations,
             backups,
+            tally: world.events.tally(),
             findings: findings.list(),
             histories,
             simulated,
@@ -457,85 +412,6 @@ impl Run {
             events: trace.events(),
             hash: trace.hash(),
         })
-    }
-
-    /// Whether the options ask for a standalone node or for a cluster; `None` if they leave that to the seed.
-    fn wants_standalone(&self) -> anyhow::Result<Option<bool>> {
-        let planned = self.schedule.iter().flat_map(|schedule| &schedule.0);
-        let kinds = self.faults.iter().flatten().copied();
-        let kinds: Vec<Kind> = kinds.chain(planned.map(|planned| planned.kind)).collect();
-        let is_needed = kinds.iter().any(|kind| kind.needs_standalone())
-            || self.series.is_some_and(Series::needs_standalone);
-        if !is_needed && self.metadata != Some(MetadataMode::Store) {
-            let has_faults = self.faults.is_some() || self.schedule.is_some() || self.series.is_some();
-            return Ok((has_faults
-                || self.class.is_some()
-                || self.metadata.is_some()
-                || self.lacks_a_store()
-                || self.recover == Some(true))
-            .then_some(false));
-        }
-        ensure!(
-            self.metadata != Some(MetadataMode::Disk),
-            "these faults require --metadata store"
-        );
-        ensure!(
-            self.class != Some(StorageClass::Express),
-            "--class express requires --metadata disk"
-        );
-        ensure!(!self.lacks_a_store(), "this --layout requires --metadata disk");
-        if let Some(kind) = kinds.iter().find(|kind| !Kind::STANDALONE.contains(kind)) {
-            bail!("the fault {kind:?} requires --metadata disk");
-        }
-        if let Some(series) = self
-            .series
-            .filter(|it| !it.needs_standalone() && *it != Series::Loss)
-        {
-            bail!("the series {series:?} requires --metadata disk");
-        }
-        Ok(Some(true))
-    }
-
-    fn lacks_a_store(&self) -> bool {
-        self.layout.is_some_and(|layout| layout != Layout::Store)
-    }
-
-    /// Refuses options about zones that do not go together. `has` tells the kinds of fault of the run.
-    fn check_zones(
-        &self,
-        class: StorageClass,
-        layout: Layout,
-        has: impl Fn(Kind) -> bool,
-    ) -> anyhow::Result<()> {
-        ensure!(
-            layout == Layout::Store || class == StorageClass::Express,
-            "this --layout requires --class express"
-        );
-        ensure!(
-            layout != Layout::Disks || self.nodes >= EXPRESS_ZONES as u64,
-            "--layout disks requires at least {EXPRESS_ZONES} nodes"
-        );
-        ensure!(
-            !has(Kind::ZoneReplaced) || (layout == Layout::Store && !has(Kind::ZoneRelocated)),
-            "the fault zone-replaced requires --layout store, and cannot be combined with zone-relocated"
-        );
-        Ok(())
-    }
-
-    fn has_planned(&self, kind: Kind) -> bool {
-        let mut planned = self.schedule.iter().flat_map(|schedule| &schedule.0);
-        planned.any(|planned| planned.kind == kind)
-    }
-
-    fn draw_class(&self, rng: &mut SmallRng) -> StorageClass {
-        let kinds = self.faults.iter().flatten().copied();
-        let planned = self.schedule.iter().flat_map(|schedule| &schedule.0);
-        let mut kinds = kinds.chain(planned.map(|planned| planned.kind));
-        if kinds.any(Kind::is_of_zones) || rng.random() {
-            StorageClass::Express
-        } else {
-            StorageClass::Standard
-        }
     }
 
     /// Judges every stream; the histories of those with something wrong.
@@ -578,6 +454,30 @@ fn serving(nodes: &[SimNode]) -> Vec<(u64, Meta)> {
     serving.collect()
 }
 
+/// Whether the cell has come to rest by the metadata of the node that has applied most, or its time for that is over.
+fn has_settled(
+    settling: &mut Settling,
+    now: Duration,
+    serving: &[(u64, Meta)],
+    nodes: &[SimNode],
+    findings: &Findings,
+) -> bool {
+    let workers = nodes
+        .iter()
+        .filter(|node| node.role == Role::Worker && node.is_on());
+    let workers = workers.count();
+    let settled = match serving.iter().max_by_key(|(_, meta)| meta.applied_index()) {
+        Some((_, newest)) => newest
+            .state()
+            .at_once(|view| settling.check(now, Some(&view), workers)),
+        None => settling.check(now, None, workers),
+    };
+    settled.unwrap_or_else(|wrong| {
+        findings.add(wrong.to_string());
+        true
+    })
+}
+
 /// Whether somebody serves streams of class Express.
 fn has_express(serving: &[(u64, Meta)]) -> bool {
     let channels = serving
@@ -597,41 +497,6 @@ fn oracle(seen: &Seen, workload: Workload, clocks_agree: bool) -> anyhow::Result
     };
     let tracks = seen.tracks.iter().map(|(track, _)| track);
     Oracle::new(tracks, expiry, |at| began + (at - instant))
-}
-
-/// Has zones replaced by URL in one run in four. Such a run replaces none by restarts, nor does one without a store.
-fn draw_relocation(seed: u64, layout: Layout, kinds: &mut Vec<Kind>) {
-    let drawn = SmallRng::seed_from_u64(seed ^ RELOCATION_SEED).random_ratio(1, 4);
-    if drawn || (layout != Layout::Store && kinds.contains(&Kind::ZoneReplaced)) {
-        kinds.retain(|kind| *kind != Kind::ZoneReplaced);
-        kinds.push(Kind::ZoneRelocated);
-    }
-}
-
-fn draw_workload(rng: &mut StdRng) -> Workload {
-    use Workload::{
-        Fenced, Followers, Many, Matched, Plain, Recreate, Resting, Retention, Sessions, Trims, Watched,
-    };
-    // Those that need the most to come together are drawn more often.
-    let all = [
-        Plain, Matched, Fenced, Sessions, Trims, Many, Followers, Recreate, Resting, Retention, Watched,
-        Followers, Recreate, Resting, Retention, Watched, Recreate, Retention,
-    ];
-    all[rng.random_range(0..all.len())]
-}
-
-/// A few kinds: with all of them at once hardly anything gets done, and a series comes to nothing.
-fn draw_kinds(mut kinds: Vec<Kind>, series: Option<Series>, rng: &mut SmallRng) -> Vec<Kind> {
-    let keep = match series {
-        // Names have to change hands within a moment.
-        Some(Series::FarBehind) => 0,
-        Some(_) => rng.random_range(0..=2),
-        None => rng.random_range(1..=4),
-    };
-    while kinds.len() > keep {
-        kinds.remove(rng.random_range(0..kinds.len()));
-    }
-    kinds
 }
 
 #[cfg(test)]

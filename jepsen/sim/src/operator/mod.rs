@@ -1,5 +1,7 @@
 //! What an operator asks a node for.
 
+mod errands;
+
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -11,6 +13,7 @@ use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::ChannelRecord;
 use millrace_raft::version::VERSION_MAX;
+use millrace_server::config::Role;
 use millrace_server::peer::channels::Channels;
 use millrace_server::zones::express::ExpressZones;
 use millrace_server::zones::location::Location;
@@ -19,7 +22,9 @@ use millrace_server::zones::replace::ReplaceError;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::{SimNode, World};
+pub use self::errands::Errand;
+use self::errands::Errands;
+use crate::cluster::{SimNode, World, members};
 use crate::releases::Releases;
 use crate::schedule::{Whom, open_streams};
 use crate::trace::Trace;
@@ -33,6 +38,8 @@ const PAUSE: Duration = Duration::from_millis(200);
 enum Change {
     Voters(BTreeSet<NodeId>),
     Leader(NodeId),
+    /// It has to be refused: the node is a worker.
+    Promote(NodeId),
     /// Another store for an Express zone: the one at this URL, or that of the settings. Told when it is accepted.
     Zone(u32, Option<String>, Rc<Cell<bool>>),
     /// Told if nothing of an Express zone's former store is missing any more.
@@ -55,6 +62,7 @@ pub struct Orders(Rc<Inner>);
 struct Inner {
     waiting: RefCell<VecDeque<Change>>,
     news: Notify,
+    errands: Errands,
 }
 
 impl Orders {
@@ -66,6 +74,12 @@ impl Orders {
         express: Option<ExpressZones>,
         world: &World,
     ) {
+        let errands = self.0.errands.carry_out(&meta, &channels, &world.trace);
+        tokio::join!(self.change(&meta, &channels, express, world), errands);
+    }
+
+    /// Makes one change after the other.
+    async fn change(&self, meta: &Meta, channels: &Channels, express: Option<ExpressZones>, world: &World) {
         let trace = &world.trace;
         loop {
             let change = self.0.waiting.borrow_mut().pop_front();
@@ -77,11 +91,11 @@ impl Orders {
                 match &change {
                     Change::Voters(voters) => meta.change_voters(voters.clone()).await.is_ok(),
                     Change::Leader(node) => meta.transfer_leader(*node).await.is_ok(),
-                    Change::Finalize => finalize(&meta, trace).await,
-                    Change::Probe => probe(&meta, world).await,
+                    Change::Promote(node) => meta.promote(*node).await.is_ok(),
+                    Change::Finalize => finalize(meta, trace).await,
+                    Change::Probe => probe(meta, world).await,
                     Change::Move(draw) | Change::MoveHere(draw) => {
-                        match hand_over(&meta, &channels, *draw, matches!(change, Change::MoveHere(_))).await
-                        {
+                        match hand_over(meta, channels, *draw, matches!(change, Change::MoveHere(_))).await {
                             Ok(moved) => {
                                 trace.line(&moved);
                                 true
@@ -218,7 +232,9 @@ async fn hand_over(meta: &Meta, channels: &Channels, draw: u64, here: bool) -> R
     let class_of = |channel| all.iter().find(|it| it.channel == channel).map(|it| it.class);
     let mut moves = Vec::new();
     for (stream, from) in open {
-        let is_other = |it: &&ChannelRecord| it.channel != from && Some(it.class) == class_of(from);
+        let is_other = |it: &&ChannelRecord| {
+            it.channel != from && it.phase.is_open() && Some(it.class) == class_of(from)
+        };
         moves.extend(all.iter().filter(is_other).map(|to| (stream, from, to.channel)));
     }
     let crosses = |&(_, from, to): &_| channels.local(from).is_some() != channels.local(to).is_some();
@@ -249,9 +265,27 @@ pub fn move_a_stream(node: u64, draw: u64, here: bool, nodes: &[SimNode]) {
     }
 }
 
+/// Has a node begin an errand, if it serves.
+pub fn send(node: u64, errand: Errand, nodes: &[SimNode]) {
+    if let Some(node) = nodes.iter().find(|it| it.number == node && it.meta().is_some()) {
+        node.orders.0.errands.add(errand);
+    }
+}
+
+/// Tries to give the node a vote, if it is a worker.
+pub fn promote(node: u64, nodes: &[SimNode]) {
+    let worker = nodes
+        .iter()
+        .find(|it| it.number == node && it.role == Role::Worker);
+    if let Some(worker) = worker.and_then(SimNode::id) {
+        ask(Change::Promote(worker), nodes);
+    }
+}
+
 /// Takes the vote of a node away, or has it lead.
 pub fn change_membership(node: u64, draw: u64, nodes: &[SimNode]) {
     let change = match draw % 2 {
+        _ if node > members(nodes).len() as u64 => return promote(node, nodes),
         0 => Change::Leader(NodeId(node)),
         _ => Change::Voters(numbers(nodes).filter(|other| *other != NodeId(node)).collect()),
     };
@@ -271,5 +305,5 @@ fn ask(change: Change, nodes: &[SimNode]) {
 }
 
 fn numbers(nodes: &[SimNode]) -> impl Iterator<Item = NodeId> {
-    nodes.iter().map(|node| NodeId(node.number))
+    members(nodes).iter().map(|node| NodeId(node.number))
 }

@@ -1,5 +1,7 @@
 //! The nodes: machines that processes run on, one after the other.
 
+mod process;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -7,24 +9,24 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millrace_api::id::ChannelId;
-use millrace_raft::error::MetaError;
+use millrace_api::id::{ChannelId, NodeId};
 use millrace_raft::group::{Blocking, Meta};
 use millrace_raft::version::Release;
-use millrace_server::cluster::ClusterError;
-use millrace_server::config::{NodeConfig, Settings};
+use millrace_server::config::Role;
 use millrace_server::env::Env;
 use millrace_server::lifecycle::Lifecycle;
-use millrace_server::node::{Ended, Node, NodeError};
 use millrace_server::peer::channels::{Channels, Owned};
-use millrace_server::zones::standard::StoreError;
 use rand::rngs::SmallRng;
 use tokio::sync::Notify;
 use turmoil::Sim;
 
+use self::process::Process;
+pub use self::process::member_settings;
 use crate::ambient::Machine;
 use crate::backups::{Plan, Requests};
 use crate::disk;
+use crate::elastic::{Elastic, Hiring};
+use crate::events::Events;
 use crate::findings::Findings;
 use crate::haste::Haste;
 use crate::layout::Layout;
@@ -32,21 +34,16 @@ use crate::network::Wires;
 use crate::operator::Orders;
 use crate::recovery::Recovery;
 use crate::releases::Releases;
-use crate::standalone::{self, Balancer, Standalone};
-use crate::store::{Store, StoresOf};
-use crate::tenants;
+use crate::standalone::{Balancer, Standalone};
+use crate::store::{Request, Store, StoresOf};
 use crate::tight::Tight;
 use crate::trace::{self, Trace};
 use crate::zones::Zones;
 
-const CLUSTER_PORT: u16 = 7000;
-const FORWARD_PORT: u16 = 7001;
 /// Where clients reach a node.
 pub const HTTP_PORT: u16 = 8080;
 /// A supervisor starts a process that has ended by itself again after this.
 const STARTS_AGAIN_AFTER: Duration = Duration::from_millis(500);
-/// What a node's lease is worth after it was last heard of, and an election.
-const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What every node of a run has in common.
 #[derive(Clone)]
@@ -65,6 +62,8 @@ pub struct World {
     /// Where machines without a process send clients.
     pub balancer: Balancer,
     pub recovery: Recovery,
+    /// What the nodes of a cluster apply.
+    pub events: Events,
 }
 
 impl World {
@@ -73,6 +72,14 @@ impl World {
         self.zones.each(&mut f);
         f(&self.store);
         self.target.iter().for_each(f);
+    }
+
+    /// What nodes have asked of the cell's stores since the last call, in the order of time.
+    pub fn take_requests(&self) -> Vec<Request> {
+        let mut all = self.store.take_requests();
+        self.zones.each(|store| all.extend(store.take_requests()));
+        all.sort_by_key(|request| request.at);
+        all
     }
 
     /// The surroundings of a process on the machine of this number.
@@ -108,18 +115,32 @@ pub struct Shape {
     pub haste: Option<Haste>,
     /// `None`: the usual limits.
     pub tight: Option<Tight>,
-    /// See [`tenants`].
+    /// See [`tenants`](crate::tenants).
     pub tenants: bool,
     /// `None`: the nodes form a cluster.
     pub standalone: Option<Standalone>,
     pub layout: Layout,
     /// `None` in a run without backups.
     pub backups: Option<Plan>,
+    /// `None`: there are members only, with the usual settings for scaling.
+    pub elastic: Option<Elastic>,
+}
+
+impl Shape {
+    fn is_always_drained(&self, number: u64) -> bool {
+        self.elastic
+            .is_some_and(|elastic| elastic.drained == Some(number))
+    }
 }
 
 /// One node.
 pub struct SimNode {
     pub number: u64,
+    /// Members come first among the nodes. The machines of workers and caches, the guests, are off until they are hired.
+    pub role: Role,
+    /// `None` for a member, and for a guest that is not wanted.
+    hiring: Rc<Cell<Option<Hiring>>>,
+    is_always_drained: bool,
     pub machine: Machine,
     /// Processes that were started on it.
     pub lives: u64,
@@ -127,7 +148,7 @@ pub struct SimNode {
     shown: Rc<RefCell<Option<Shown>>>,
     /// The process has ended by itself.
     ended: Rc<Cell<bool>>,
-    /// The machine is to run no process until one is started: see [`standalone`].
+    /// The machine is to run no process until one is started: see [`standalone`](crate::standalone).
     idle: Rc<Cell<bool>>,
     is_standalone: bool,
     /// Asks the process to stop.
@@ -143,7 +164,7 @@ pub struct SimNode {
 
 /// What can be seen of a node from inside.
 #[derive(Clone)]
-struct Shown {
+pub struct Shown {
     meta: Meta,
     channels: Channels,
     lifecycle: Lifecycle,
@@ -163,11 +184,17 @@ pub fn host(node: u64) -> String {
     format!("node-{node}")
 }
 
+/// The machines that are no guests.
+pub fn members(nodes: &[SimNode]) -> &[SimNode] {
+    &nodes[..nodes.partition_point(|node| node.role == Role::Node)]
+}
+
 impl SimNode {
     /// Puts the machine on the network; its process starts with the next step. `dir` is its disk.
     pub fn new(
         sim: &mut Sim<'_>,
         number: u64,
+        role: Role,
         machine: Machine,
         shape: Shape,
         world: &World,
@@ -186,18 +213,23 @@ impl SimNode {
         let started_with = express.clone();
         let idle = Rc::new(Cell::new(false));
         let is_idle = idle.clone();
+        let hiring = Rc::new(Cell::new(None));
+        let hired = hiring.clone();
         sim.host(host(number), move || {
+            let env = match &world.releases {
+                Some(releases) => releases.begin_process(number, env.clone()),
+                None => env.clone(),
+            };
             let urls = shape.layout.disks().or_else(|| world.zones.urls());
             started_with.replace(urls.clone());
             let process = Process {
                 express: urls,
                 number,
+                role,
+                hiring: hired.get(),
                 shape,
                 dir: dir.clone(),
-                env: match &world.releases {
-                    Some(releases) => releases.begin_process(number, env.clone()),
-                    None => env.clone(),
-                },
+                env: world.events.watch(env),
                 shown: shows.clone(),
                 idle: is_idle.clone(),
                 stop: asked.clone(),
@@ -217,8 +249,11 @@ impl SimNode {
                 Ok(())
             }
         });
-        Self {
+        let mut node = Self {
             number,
+            role,
+            hiring,
+            is_always_drained: shape.is_always_drained(number),
             machine,
             lives: 1,
             shown,
@@ -231,7 +266,53 @@ impl SimNode {
             express,
             disk,
             state: State::Up,
+        };
+        if !node.is_wanted() {
+            node.crash(sim);
         }
+        node
+    }
+
+    /// Its number in the cluster. A worker has another one in each life, which is known while it serves.
+    pub fn id(&self) -> Option<NodeId> {
+        match self.role {
+            Role::Node => Some(NodeId(self.number)),
+            _ => self.meta().map(|meta| meta.node()),
+        }
+    }
+
+    /// Whether its process serves the channel.
+    pub fn serves(&self, channel: ChannelId) -> bool {
+        self.owned().is_some_and(|owned| owned.contains_key(&channel))
+    }
+
+    /// Whether it can be hired.
+    pub fn is_free(&self) -> bool {
+        !self.is_wanted() && !self.is_on()
+    }
+
+    fn is_wanted(&self) -> bool {
+        self.role == Role::Node || self.hiring.get().is_some()
+    }
+
+    /// Starts a guest's process, and others after it whenever one ends.
+    pub fn hire(&mut self, sim: &mut Sim<'_>, hiring: Hiring) {
+        self.hiring.set(Some(hiring));
+        self.start(sim);
+    }
+
+    /// Ends a guest's process, and starts no other. A worker that does not serve yet cannot be asked, and is killed.
+    pub fn dismiss(&mut self, sim: &mut Sim<'_>, kill: bool) {
+        self.hiring.set(None);
+        if kill || !self.can_be_asked() {
+            self.crash(sim);
+        } else {
+            self.ask_to_stop();
+        }
+    }
+
+    fn can_be_asked(&self) -> bool {
+        self.shown.borrow().is_some() || (self.role == Role::Cache && self.state == State::Up)
     }
 
     /// What the process says of the metadata group, if it serves.
@@ -289,7 +370,8 @@ impl SimNode {
     /// Of the file system that the disk is on.
     pub fn lose_power(&mut self, sim: &mut Sim<'_>, rng: &mut SmallRng) -> std::io::Result<u64> {
         self.crash(sim);
-        if self.disk.is_dir() {
+        // A guest keeps nothing.
+        if self.role == Role::Node && self.disk.is_dir() {
             disk::lose_power(&self.disk, rng)
         } else {
             Ok(0)
@@ -298,7 +380,7 @@ impl SimNode {
 
     /// Asks the process to stop; it is started again when it has.
     pub fn ask_to_stop(&self) {
-        if self.shown.borrow().is_some() {
+        if self.can_be_asked() {
             self.stop.notify_waiters();
         }
     }
@@ -306,7 +388,7 @@ impl SimNode {
     /// Has the leader take the process's channels away, as `millrace cluster drain` does, or lets it have some again.
     pub fn set_drained(&self, drained: bool) {
         if let Some(shown) = &*self.shown.borrow() {
-            shown.lifecycle.set_cordoned(drained);
+            shown.lifecycle.set_cordoned(drained || self.is_always_drained);
         }
     }
 
@@ -318,8 +400,11 @@ impl SimNode {
         }
     }
 
-    /// A process starts on the machine.
+    /// A process starts on the machine, unless that is a guest that is not wanted.
     pub fn start(&mut self, sim: &mut Sim<'_>) {
+        if !self.is_wanted() {
+            return;
+        }
         self.shown.borrow_mut().take();
         self.idle.set(false);
         sim.bounce(host(self.number));
@@ -330,6 +415,7 @@ impl SimNode {
     /// Starts the process again after it ended by itself.
     pub fn supervise(&mut self, sim: &mut Sim<'_>, now: Duration) {
         match self.state {
+            State::Up if self.ended.get() && !self.is_wanted() => self.crash(sim),
             State::Up if self.ended.get() && self.idle.get() => self.idle(sim),
             State::Up if self.ended.get() => {
                 self.state = State::Ended(now + STARTS_AGAIN_AFTER);
@@ -337,198 +423,5 @@ impl SimNode {
             State::Ended(until) if now >= until => self.start(sim),
             _ => {}
         }
-    }
-}
-
-/// One life of a node.
-struct Process {
-    number: u64,
-    shape: Shape,
-    dir: PathBuf,
-    env: Env,
-    shown: Rc<RefCell<Option<Shown>>>,
-    idle: Rc<Cell<bool>>,
-    stop: Rc<Notify>,
-    orders: Orders,
-    backups: Requests,
-    /// The URLs of its Express zones.
-    express: Option<String>,
-    world: World,
-}
-
-impl Process {
-    async fn run(self) {
-        let config = match self.config() {
-            Ok(config) => config,
-            Err(error) => return self.wrong(&format!("is not configured: {error}")),
-        };
-        let recovered = self
-            .world
-            .recovery
-            .run(self.number, &config, &self.env, &self.world.trace);
-        if let Err(error) = recovered.await {
-            return self.wrong(&format!("was not recovered: {error}"));
-        }
-        let node = match Node::start(config, self.env.clone()).await {
-            Ok(node) => node,
-            Err(error) if self.has_no_way_back(&error.to_string()) => return,
-            Err(error) if self.gives_way(&error.to_string()) => return,
-            Err(error) if passing(&error) => {
-                self.world
-                    .trace
-                    .line(&format!("node {} did not start: {error}", self.number));
-                return;
-            }
-            Err(error) => return self.wrong(&format!("did not start: {error}")),
-        };
-        self.world.trace.line(&format!("node {} serves", self.number));
-        self.world.balancer.point_at(self.number);
-        self.shown.replace(Some(Shown {
-            meta: node.meta().clone(),
-            channels: node.channels().clone(),
-            lifecycle: node.lifecycle().clone(),
-        }));
-        let (meta, express) = (node.meta().clone(), node.express().cloned());
-        let orders = self
-            .orders
-            .carry_out(meta, node.channels().clone(), express, &self.world);
-        let backups = self
-            .backups
-            .carry_out(node.backups().clone(), self.number, &self.world.trace);
-        let running = node.run(self.stop.notified());
-        let ended = tokio::select! {
-            biased;
-            ended = running => ended,
-            () = orders => return,
-            () = backups => return,
-        };
-        self.shown.take();
-        match ended {
-            Ended::Stopped => self
-                .world
-                .trace
-                .line(&format!("node {} has stopped", self.number)),
-            Ended::Failed(why) if self.has_no_way_back(&why) || self.gives_way(&why) => {}
-            Ended::Failed(why) => self.wrong(&format!("ended by itself: {why}")),
-        }
-    }
-
-    /// Whether it ended because an upgrade is finalised, and an earlier release was installed again.
-    fn has_no_way_back(&self, why: &str) -> bool {
-        let releases = self.world.releases.as_ref();
-        let refused = releases.is_some_and(|releases| releases.refuses(self.number, why));
-        if refused {
-            let line = format!(
-                "node {} cannot go back to the earlier release: {why}",
-                self.number
-            );
-            self.world.trace.line(&line);
-        }
-        refused
-    }
-
-    /// Whether it ended because a newer process of a standalone node has taken over, or the survivor of a cluster. Then the
-    /// machine stays idle.
-    fn gives_way(&self, why: &str) -> bool {
-        let is_superseded = self.shape.standalone.is_some() && standalone::is_superseded(why);
-        let is_superseded = is_superseded || self.world.recovery.has_fenced(self.number, why);
-        if is_superseded {
-            self.idle.set(true);
-            self.world
-                .trace
-                .line(&format!("node {} was superseded", self.number));
-        }
-        is_superseded
-    }
-
-    fn wrong(&self, what: &str) {
-        self.world.findings.add(format!("node {} {what}", self.number));
-    }
-
-    fn config(&self) -> Result<NodeConfig, millrace_server::config::ConfigError> {
-        let members: Vec<_> = (1..=self.shape.nodes).map(|node| (node, host(node))).collect();
-        let in_haste = Haste::settings(self.shape.haste, member_settings(self.number, &members));
-        let settings = Settings {
-            cluster: Some("sim".into()),
-            data_dir: Some(self.dir.clone()),
-            store: Some(self.shape.layout.store()),
-            express: self.express.clone(),
-            channels: Some(self.shape.channels),
-            linger: Some(self.shape.linger),
-            idle_timeout: Some(self.shape.idle_timeout),
-            flush_interval: Some(self.shape.flush_interval),
-            reader_grace: Some(Duration::from_secs(1)),
-            housekeeping_interval: Some(Duration::from_secs(1)),
-            deletion_grace: Some(Duration::from_millis(100)),
-            append_timeout: Some(Duration::from_secs(10)),
-            lease_ttl: self.shape.lease_ttl.or(in_haste.lease_ttl),
-            finalize_after: self
-                .world
-                .releases
-                .as_ref()
-                .map(|it| it.finalize_after(self.number)),
-            ..in_haste
-        };
-        let settings = if self.shape.tenants {
-            tenants::configure(settings)
-        } else {
-            settings
-        };
-        let settings = match self.shape.backups {
-            Some(plan) => plan.configure(settings),
-            None => settings,
-        };
-        let settings = match self.shape.standalone {
-            Some(_) => Standalone::settings(settings),
-            None => settings,
-        };
-        let config = NodeConfig {
-            // Relative, so that no run has the name of its directory in what it does.
-            data_dir: Some(self.dir.clone()),
-            ..NodeConfig::resolve(settings)?
-        };
-        let config = match self.shape.standalone {
-            Some(standalone) => standalone.configure(config, &self.dir),
-            None => config,
-        };
-        Ok(self
-            .shape
-            .tight
-            .into_iter()
-            .fold(config, |config, tight| tight.limit(config)))
-    }
-}
-
-/// The settings that give a node its place among these members, who are given with their hosts.
-pub fn member_settings(number: u64, members: &[(u64, String)]) -> Settings {
-    let peers = members
-        .iter()
-        .map(|(node, host)| format!("{node}={host}:{CLUSTER_PORT}"));
-    let own = members.iter().find(|(node, _)| *node == number);
-    let any = |port: u16| Some(([0, 0, 0, 0], port).into());
-    Settings {
-        node_id: Some(number),
-        peers: Some(peers.collect::<Vec<_>>().join(",")),
-        cluster_addr: any(CLUSTER_PORT),
-        cluster_plain: Some(true),
-        forward_addr: any(FORWARD_PORT),
-        forward_advertise: own.map(|(_, host)| format!("{host}:{FORWARD_PORT}")),
-        http_addr: any(HTTP_PORT),
-        zone: Some(format!("zone-{number}")),
-        election_timeout: Some(ELECTION_TIMEOUT),
-        // Little enough to fetch pages again, and to see readers whose objects were deleted.
-        cache_bytes: Some(bytesize::ByteSize::mib(1)),
-        ..Settings::default()
-    }
-}
-
-/// Whether a start may fail like this while stores and the group are disturbed.
-fn passing(error: &NodeError) -> bool {
-    let meta = |error: &MetaError| error.retryable();
-    match error {
-        NodeError::Store(StoreError::Unusable { .. }) => true,
-        NodeError::Store(StoreError::Meta(error)) | NodeError::Meta(error) => meta(error),
-        NodeError::Cluster(ClusterError::Meta(error)) => meta(error),
-        _ => false,
     }
 }

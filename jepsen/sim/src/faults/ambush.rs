@@ -1,0 +1,137 @@
+//! Faults that wait for a moment of a move or a retirement. These moments last milliseconds, so a fault that is drawn by
+//! the clock hardly ever meets them.
+//!
+//! Such a fault has its place among the others, and ends at its time whenever it began. So it is kept or left out like
+//! any other when a run is shrunk.
+
+use std::time::Duration;
+
+use super::Fault;
+use crate::cluster::SimNode;
+use crate::events::{Event, Moment};
+use crate::schedule::Whom;
+use crate::trace::Trace;
+
+/// What a fault waits for.
+#[derive(Debug, Clone, Copy)]
+pub struct Trigger {
+    pub moment: Moment,
+    /// It begins so much later.
+    pub delay: Duration,
+}
+
+/// The faults that wait.
+#[derive(Default)]
+pub struct Ambushes {
+    waiting: Vec<Fault>,
+    /// The machines that served the two channels of the last event.
+    source: Option<u64>,
+    target: Option<u64>,
+}
+
+impl Trigger {
+    pub fn at_once(moment: Moment) -> Self {
+        Self {
+            moment,
+            delay: Duration::ZERO,
+        }
+    }
+}
+
+impl Ambushes {
+    pub fn add(&mut self, fault: Fault) {
+        self.waiting.push(fault);
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Returns the faults that `events` trigger, with their parties and their beginning.
+    pub fn step(&mut self, now: Duration, events: &[Event], nodes: &[SimNode], trace: &Trace) -> Vec<Fault> {
+        self.waiting.retain(|fault| {
+            let waits = now < fault.until;
+            if let Some(trigger) = fault.trigger.filter(|_| !waits) {
+                trace.line(&format!("fault: none, for nothing was {:?}", trigger.moment));
+            }
+            waits
+        });
+        let mut triggered = Vec::new();
+        for event in events {
+            let serving = |channel| {
+                nodes
+                    .iter()
+                    .find(|node| node.serves(channel))
+                    .map(|node| node.number)
+            };
+            (self.source, self.target) = (
+                serving(event.from).or(self.source),
+                serving(event.to).or(self.target),
+            );
+            for fault in std::mem::take(&mut self.waiting) {
+                match fault.trigger.filter(|trigger| trigger.moment == event.moment) {
+                    None => self.waiting.push(fault),
+                    Some(trigger) => {
+                        trace.line(&format!("{event} triggers {:?}", fault.kind));
+                        triggered.push(Fault {
+                            whom: fault.whom.map(|whom| self.resolve(whom)),
+                            with: fault.with.map(|with| self.resolve(with)),
+                            from: now + trigger.delay,
+                            trigger: None,
+                            ..fault
+                        });
+                    }
+                }
+            }
+        }
+        triggered
+    }
+
+    /// Replaces a party of the last event by its number.
+    pub fn resolve(&self, whom: Whom) -> Whom {
+        match whom {
+            Whom::Source => self.source.map_or(whom, Whom::Node),
+            Whom::Target => self.target.map_or(whom, Whom::Node),
+            _ => whom,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use millrace_api::id::ChannelId;
+    use rand::SeedableRng;
+    use rand::rngs::SmallRng;
+
+    use super::*;
+    use crate::faults::Kind;
+
+    #[test]
+    fn a_fault_begins_once_after_its_moment_and_not_after_its_end() {
+        let ms = Duration::from_millis;
+        let fault = Fault {
+            until: ms(100),
+            trigger: Some(Trigger {
+                moment: Moment::Moved,
+                delay: ms(5),
+            }),
+            ..Fault::draw(Kind::Crash, 3, ms(0), ms(100), &mut SmallRng::seed_from_u64(1))
+        };
+        let step = |ambushes: &mut Ambushes, now, moment| {
+            let event = Event {
+                moment,
+                from: ChannelId(1),
+                to: ChannelId(2),
+            };
+            let triggered = ambushes.step(ms(now), &[event], &[], &Trace::new(false));
+            triggered.iter().map(|fault| fault.from).collect::<Vec<_>>()
+        };
+        let mut ambushes = Ambushes::default();
+        ambushes.add(fault.clone());
+        assert!(step(&mut ambushes, 10, Moment::Offered).is_empty());
+        assert_eq!(step(&mut ambushes, 20, Moment::Moved), [ms(25)]);
+        assert!(ambushes.is_empty());
+        ambushes.add(fault);
+        assert!(step(&mut ambushes, 100, Moment::Moved).is_empty() && ambushes.is_empty());
+    }
+}

@@ -1,0 +1,376 @@
+//! What kind of run a seed makes of the options that are left open.
+
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use millrace_api::config::StorageClass;
+use millrace_jepsen::workload::Workload;
+use millrace_server::config::{EXPRESS_ZONES, MetadataMode};
+use rand::rngs::{SmallRng, StdRng};
+use rand::{Rng, SeedableRng};
+
+use super::Run;
+use crate::backups::Plan;
+use crate::cluster::Shape;
+use crate::elastic::{self, Elastic};
+use crate::faults::{Kind, Series};
+use crate::haste::Haste;
+use crate::layout::Layout;
+use crate::recovery::{self, Disaster};
+use crate::standalone::Standalone;
+use crate::tight::Tight;
+use crate::{releases, tenants};
+
+/// What is drawn about zones depends on the seed with this.
+const ZONES_SEED: u64 = 0x5a4f_4e45;
+/// Mixed into the seed for the choice of a run with handovers.
+const HANDOVER_SEED: u64 = 0x4841_4e44;
+/// Mixed into the seed for the choice of a run in which zones are replaced by URL.
+const RELOCATION_SEED: u64 = 0x5245_4c4f_4341;
+/// Mixed into the seed for the choice of a series of an elastic cell, and of the cluster version.
+const ELASTIC_SEED: u64 = 0x4f46_4645_5253;
+
+/// The releases that the nodes of a run have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Versions {
+    Newest,
+    /// All stay with the release of cluster version 2.
+    Second,
+    Upgraded,
+}
+
+/// Everything about a run that is decided before it begins.
+pub struct Drawn {
+    pub workload: Workload,
+    pub class: StorageClass,
+    pub shape: Shape,
+    pub versions: Versions,
+    pub kinds: Vec<Kind>,
+    pub series: Option<Series>,
+    /// Whether the cell changes all the time, besides the faults.
+    pub churns: bool,
+    /// Whether there are machines for workers and caches.
+    pub has_guests: bool,
+    pub disaster: Option<Disaster>,
+    /// Goes on to draw the faults.
+    pub of_faults: SmallRng,
+    /// Goes on to draw the seeds of the replica stores.
+    pub of_zones: SmallRng,
+}
+
+impl Run {
+    /// # Errors
+    /// If the options do not go together.
+    pub(super) fn draw(&self, rng: &mut StdRng) -> anyhow::Result<Drawn> {
+        let draws_faults = self.faults.is_none() && self.schedule.is_none();
+        let standalone = Standalone::draw(self.seed, self.wants_standalone()?);
+        let is_cluster = standalone.is_none();
+        let must_recover = self.recover == Some(true);
+        // One ordinary run in three has an operator at work. Most of those have the workload that resends the most.
+        let mut of_handovers = SmallRng::seed_from_u64(self.seed ^ HANDOVER_SEED);
+        let hands_over =
+            is_cluster && draws_faults && self.series.is_none() && of_handovers.random_ratio(1, 3);
+        let handover = [Series::Handover, Series::LongHandover][of_handovers.random_range(0..2)];
+        // Half of those stay at version 2, where a move takes records along. Of the other runs, one in three has a series of
+        // an elastic cell.
+        let mut of_elastic = SmallRng::seed_from_u64(self.seed ^ ELASTIC_SEED);
+        let (is_half, is_third): (bool, bool) = (of_elastic.random(), of_elastic.random_ratio(1, 3));
+        let may_be_older = !must_recover && !self.lacks_a_store() && self.elastic != Some(true);
+        let stays_at_2 = self
+            .cluster_version
+            .map_or(hands_over && is_half && may_be_older, |version| version == 2);
+        let may_draw_series = is_cluster && draws_faults && self.series.is_none() && !hands_over;
+        let is_elastic = may_draw_series && !stays_at_2 && is_third && self.elastic != Some(false);
+        let series = hands_over.then_some(handover).or(self.series);
+        let series = series.or(is_elastic.then(|| Series::draw_elastic(&mut of_elastic)));
+        let mixed = (hands_over && of_handovers.random_ratio(2, 3)).then_some(Workload::Mixed);
+        let suited = series.and_then(|series| draw_workload_for(series, &mut of_elastic));
+        let workload = self.workload.or(mixed).or(suited);
+        let workload = workload.unwrap_or_else(|| draw_workload(rng));
+        let workload = match self.workload {
+            None if must_recover && !recovery::suits(workload) => Workload::Many,
+            _ => workload,
+        };
+        let wants_tight = match series {
+            // Its appends are larger than the room for them would be.
+            _ if workload == Workload::Skewed => Some(false),
+            Some(series) if series.is_handover() => Some(of_handovers.random_ratio(7, 8)),
+            _ => (!draws_faults).then_some(false),
+        };
+        let tight = Tight::draw(self.seed, self.tight.or(wants_tight), series);
+        // What an owner has in memory is not looked up, and so not missed when it is gone.
+        let wants_haste = matches!(workload, Workload::Retention | Workload::Skewed).then_some(true);
+        let haste = Haste::draw(self.seed, self.haste.or(wants_haste)).map(|haste| haste.suit(workload));
+        let mut drawn = SmallRng::seed_from_u64(rng.random());
+        // Drawn apart, so that a run over one store does not depend on there being zones.
+        let mut of_zones = SmallRng::seed_from_u64(self.seed ^ ZONES_SEED);
+        let class = self.class.or(standalone.map(|_| StorageClass::Standard));
+        let class = class.or(self.lacks_a_store().then_some(StorageClass::Express));
+        let class = class.unwrap_or_else(|| self.draw_class(&mut of_zones));
+        let series = series.or_else(|| match standalone {
+            _ if !draws_faults => None,
+            Some(_) => Series::draw_standalone(&mut drawn),
+            None => Series::draw(workload, &mut drawn),
+        });
+        let mut kinds = self.faults.clone().unwrap_or_else(|| {
+            if !is_cluster {
+                return draw_kinds(Kind::STANDALONE.to_vec(), series, &mut drawn);
+            }
+            let mut kinds = draw_kinds(Kind::fair(), series, &mut drawn);
+            if class == StorageClass::Express {
+                let zones = Kind::of_zones();
+                kinds.push(zones[of_zones.random_range(0..zones.len())]);
+            }
+            let may_upgrade = may_be_older && !stays_at_2 && self.cluster_version.is_none();
+            let may_upgrade = may_upgrade && series != Some(Series::Scaling);
+            if self.schedule.is_none() && releases::draw(self.seed) && may_upgrade {
+                kinds.push(Kind::Release);
+            }
+            kinds
+        });
+        let is_upgraded = match self.schedule {
+            Some(_) => self.has_planned(Kind::Release),
+            None => kinds.contains(&Kind::Release),
+        };
+        let versions = match (is_upgraded, stays_at_2) {
+            (true, true) => bail!("the fault release cannot be combined with --cluster-version 2"),
+            (true, false) => Versions::Upgraded,
+            (false, true) => Versions::Second,
+            (false, false) => Versions::Newest,
+        };
+        let is_newest = versions == Versions::Newest;
+        // An earlier release may know neither a cell without a standard store nor the URL of a zone.
+        let draws_zones = class == StorageClass::Express && draws_faults && is_newest;
+        let layout = self.layout.unwrap_or(match self.class {
+            None if draws_zones => Layout::draw(self.seed, self.nodes),
+            _ => Layout::Store,
+        });
+        if draws_zones {
+            draw_relocation(self.seed, layout, &mut kinds);
+        }
+        let has = |kind| kinds.contains(&kind) || self.has_planned(kind);
+        self.check_zones(class, layout, has)?;
+        // The earlier release asks for no tokens.
+        let has_tenants =
+            is_newest && tenants::draw(self.seed, self.tenants.or(must_recover.then_some(false)));
+        // A recovery may undo the revocation of a token, and on own disks it needs new nodes.
+        let can_recover = is_cluster
+            && self.nodes >= 3
+            && layout != Layout::Disks
+            && recovery::suits(workload)
+            && is_newest
+            && !has_tenants;
+        ensure!(
+            can_recover || !must_recover,
+            "--recover requires a cluster of at least 3 nodes without own disks, tenants or an upgrade, and a workload that removes nothing"
+        );
+        let draws_recovery = draws_faults && self.workload.is_none() && recovery::draw(self.seed);
+        let recovers = can_recover && self.recover.unwrap_or(draws_recovery);
+        let draws_churn = is_cluster && draws_faults && !stays_at_2 && elastic::draw_churn(self.seed);
+        let churns = self.elastic.unwrap_or(draws_churn);
+        let needs_guests = has(Kind::Worker) || has(Kind::Cache) || series == Some(Series::Scaling);
+        ensure!(
+            is_newest || !needs_guests,
+            "workers and caches require the newest cluster version from the start"
+        );
+        let has_guests = is_newest && (needs_guests || churns);
+        let is_elastic = churns || has_guests || series.is_some_and(Series::is_elastic);
+        // Before version 3 every node runs every task.
+        let (are_alike, scales) = (recovers || !is_newest, series == Some(Series::Scaling));
+        let elastic = is_elastic.then(|| Elastic::draw(self.seed, self.nodes, are_alike, scales));
+        let disaster = recovers.then(|| Disaster::draw(self.seed, self.nodes, is_elastic));
+        if has_tenants {
+            tenants::prepare()?;
+        }
+        let shape = Shape {
+            nodes: self.nodes,
+            // A stream needs another channel to move to.
+            channels: rng
+                .random_range(1..=4)
+                .max(if series.is_some_and(Series::is_handover) {
+                    3
+                } else {
+                    1
+                })
+                // Streams need neighbours, and each worker brings as many channels again.
+                .min(match workload {
+                    Workload::Skewed => 1,
+                    _ if is_elastic => 2,
+                    _ => 4,
+                }),
+            linger: Duration::from_millis(rng.random_range(1..20)),
+            idle_timeout: Duration::from_millis(rng.random_range(500..5_000)),
+            // A flush that waits for a failed store keeps its streams from moving.
+            flush_interval: Duration::from_millis(rng.random_range(200..4_000))
+                * if workload == Workload::Mixed && haste.is_none() {
+                    20
+                } else {
+                    1
+                },
+            lease_ttl: series.and_then(Series::lease_ttl),
+            haste,
+            tight,
+            tenants: has_tenants,
+            standalone,
+            layout,
+            backups: Plan::draw(self.seed, self.backups.or((!draws_faults).then_some(false))),
+            elastic,
+        };
+        Ok(Drawn {
+            workload,
+            class,
+            shape,
+            versions,
+            kinds,
+            series,
+            churns,
+            has_guests,
+            disaster,
+            of_faults: drawn,
+            of_zones,
+        })
+    }
+
+    /// Whether the options ask for a standalone node or for a cluster; `None` if they leave that to the seed.
+    fn wants_standalone(&self) -> anyhow::Result<Option<bool>> {
+        let planned = self.schedule.iter().flat_map(|schedule| &schedule.0);
+        let kinds = self.faults.iter().flatten().copied();
+        let kinds: Vec<Kind> = kinds.chain(planned.map(|planned| planned.kind)).collect();
+        let is_needed = kinds.iter().any(|kind| kind.needs_standalone())
+            || self.series.is_some_and(Series::needs_standalone);
+        if !is_needed && self.metadata != Some(MetadataMode::Store) {
+            let has_faults = self.faults.is_some() || self.schedule.is_some() || self.series.is_some();
+            return Ok((has_faults
+                || self.class.is_some()
+                || self.cluster_version.is_some()
+                || self.elastic == Some(true)
+                || self.metadata.is_some()
+                || self.lacks_a_store()
+                || self.recover == Some(true))
+            .then_some(false));
+        }
+        ensure!(
+            self.metadata != Some(MetadataMode::Disk),
+            "these faults require --metadata store"
+        );
+        ensure!(
+            self.class != Some(StorageClass::Express),
+            "--class express requires --metadata disk"
+        );
+        ensure!(!self.lacks_a_store(), "this --layout requires --metadata disk");
+        ensure!(
+            self.elastic != Some(true) && self.cluster_version.is_none(),
+            "--elastic and --cluster-version require --metadata disk"
+        );
+        if let Some(kind) = kinds.iter().find(|kind| !Kind::STANDALONE.contains(kind)) {
+            bail!("the fault {kind:?} requires --metadata disk");
+        }
+        if let Some(series) = self
+            .series
+            .filter(|it| !it.needs_standalone() && *it != Series::Loss)
+        {
+            bail!("the series {series:?} requires --metadata disk");
+        }
+        Ok(Some(true))
+    }
+
+    fn lacks_a_store(&self) -> bool {
+        self.layout.is_some_and(|layout| layout != Layout::Store)
+    }
+
+    /// Refuses options about zones that do not go together. `has` tells the kinds of fault of the run.
+    fn check_zones(
+        &self,
+        class: StorageClass,
+        layout: Layout,
+        has: impl Fn(Kind) -> bool,
+    ) -> anyhow::Result<()> {
+        ensure!(
+            layout == Layout::Store || class == StorageClass::Express,
+            "this --layout requires --class express"
+        );
+        ensure!(
+            layout != Layout::Disks || self.nodes >= EXPRESS_ZONES as u64,
+            "--layout disks requires at least {EXPRESS_ZONES} nodes"
+        );
+        ensure!(
+            !has(Kind::ZoneReplaced) || (layout == Layout::Store && !has(Kind::ZoneRelocated)),
+            "the fault zone-replaced requires --layout store, and cannot be combined with zone-relocated"
+        );
+        Ok(())
+    }
+
+    pub(super) fn has_planned(&self, kind: Kind) -> bool {
+        let mut planned = self.schedule.iter().flat_map(|schedule| &schedule.0);
+        planned.any(|planned| planned.kind == kind)
+    }
+
+    fn draw_class(&self, rng: &mut SmallRng) -> StorageClass {
+        let kinds = self.faults.iter().flatten().copied();
+        let planned = self.schedule.iter().flat_map(|schedule| &schedule.0);
+        let mut kinds = kinds.chain(planned.map(|planned| planned.kind));
+        if kinds.any(Kind::is_of_zones) || rng.random() {
+            StorageClass::Express
+        } else {
+            StorageClass::Standard
+        }
+    }
+}
+
+/// Has zones replaced by URL in one run in four. Such a run replaces none by restarts, nor does one without a store.
+fn draw_relocation(seed: u64, layout: Layout, kinds: &mut Vec<Kind>) {
+    let drawn = SmallRng::seed_from_u64(seed ^ RELOCATION_SEED).random_ratio(1, 4);
+    if drawn || (layout != Layout::Store && kinds.contains(&Kind::ZoneReplaced)) {
+        kinds.retain(|kind| *kind != Kind::ZoneReplaced);
+        kinds.push(Kind::ZoneRelocated);
+    }
+}
+
+fn draw_workload(rng: &mut StdRng) -> Workload {
+    use Workload::{
+        Fenced, Followers, Many, Matched, Plain, Recreate, Resting, Retention, Sessions, Skewed, Trims,
+        Watched,
+    };
+    // Those that need the most to come together are drawn more often.
+    let all = [
+        Plain, Matched, Fenced, Sessions, Trims, Many, Followers, Recreate, Resting, Retention, Watched,
+        Followers, Recreate, Resting, Retention, Watched, Recreate, Retention, Skewed,
+    ];
+    all[rng.random_range(0..all.len())]
+}
+
+/// For a series of an elastic cell, one whose clients would notice most.
+fn draw_workload_for(series: Series, rng: &mut SmallRng) -> Option<Workload> {
+    use Workload::{
+        Fenced, Followers, Many, Matched, Mixed, Plain, Recreate, Resting, Retention, Sessions, Skewed,
+        Trims, Watched,
+    };
+    let all: &[Workload] = match series {
+        Series::Speculation | Series::SpeculationExpiry => &[
+            Mixed, Mixed, Sessions, Sessions, Many, Many, Plain, Matched, Fenced, Trims, Recreate, Followers,
+            Watched, Skewed,
+        ],
+        Series::Retirement => &[
+            Many, Many, Watched, Watched, Mixed, Resting, Recreate, Retention, Trims,
+        ],
+        Series::Scaling => &[
+            Many, Watched, Mixed, Sessions, Followers, Recreate, Retention, Trims,
+        ],
+        _ => return None,
+    };
+    Some(all[rng.random_range(0..all.len())])
+}
+
+/// A few kinds: with all of them at once hardly anything gets done, and a series comes to nothing.
+fn draw_kinds(mut kinds: Vec<Kind>, series: Option<Series>, rng: &mut SmallRng) -> Vec<Kind> {
+    let keep = match series {
+        // Names have to change hands within a moment.
+        Some(Series::FarBehind) => 0,
+        Some(_) => rng.random_range(0..=2),
+        None => rng.random_range(1..=4),
+    };
+    while kinds.len() > keep {
+        kinds.remove(rng.random_range(0..kinds.len()));
+    }
+    kinds
+}
