@@ -287,7 +287,8 @@ impl ChannelState {
             return self.answer_with(stream, None, Held::new(reply, answer, permit, span));
         }
         if let Some(mark) = self.undecided.get_mut(&stream).and_then(|it| it.mark.take()) {
-            self.pipeline.push_alone(mark, self.limits.chunk_bytes, now);
+            // It must not fill a chunk without its record: a flush could pass it before the decision.
+            self.pipeline.push_alone(mark, usize::MAX, now);
             self.pipeline.hurry();
         }
         let slot = self.pipeline.open_slot();

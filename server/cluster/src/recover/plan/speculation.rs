@@ -48,7 +48,7 @@ pub fn settle(survivor: &Survivor, record: &StreamRecord, found: &mut Found) {
                 }
             }
             Verdict::Void | Verdict::Possible => {
-                found.batches.retain(|batch| batch.header.streamlet != offer)
+                found.batches.retain(|batch| batch.header.streamlet != offer);
             }
         }
     }

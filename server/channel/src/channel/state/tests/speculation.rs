@@ -235,6 +235,16 @@ fn answered<T>(mut pending: Pending<T>) -> Result<T, Refusal> {
 }
 
 #[test]
+fn the_mark_of_the_cut_is_in_the_chunk_of_the_first_record() {
+    let mut b = new_owner(&mut Channel::new());
+    b.state.limits.chunk_bytes = 1;
+    let _held = b.append(one("a"));
+    let slot = b.write();
+    b.durable(slot);
+    assert!(b.state.is_settled() && b.state.holds_flushes());
+}
+
+#[test]
 fn the_new_owner_writes_beside_the_old_one_and_answers_after_the_decision() {
     let mut a = Old::with_a_record();
     let in_flight = a.channel.append_in(one("b"), numbered(1));
