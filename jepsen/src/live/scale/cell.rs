@@ -98,7 +98,7 @@ impl Cell<'_> {
         );
         // While nobody leads or reports, the last values stand.
         if let Ok(channels) = channels {
-            self.now.channels = channels.len();
+            self.now.channels = channels.iter().filter(|it| it["state"] != "retired").count();
         }
         let wanted = scrapes
             .iter()
