@@ -267,6 +267,11 @@ impl Cell {
     }
 
     pub async fn stop_all(mut self) {
+        self.stop_nodes().await;
+    }
+
+    /// Stops all nodes at once, and keeps their store and their ports.
+    pub async fn stop_nodes(&mut self) {
         let running = std::mem::take(&mut self.nodes).into_iter().flatten();
         let stops = running.map(|running| async {
             drop((running.stop, running.frontend, running.meta, running.channels));

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use millrace_api::id::NodeId;
 use millrace_api::name::StreamName;
 use millrace_jepsen::live::ports::Ports;
@@ -22,7 +25,8 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, batch, free_ports, stream};
+use crate::backed_up::Target;
+use crate::cell::{Cell, PATIENCE, batch, express, free_ports, stream};
 use crate::moves::cluster;
 use crate::wire::World;
 
@@ -400,4 +404,181 @@ async fn below_version_3_a_worker_says_what_it_needs_and_leaves() {
     assert!(said.contains("workers require cluster version 3"), "{said}");
     until_only_voters_are_known(&cell).await;
     cell.stop_all().await;
+}
+
+fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
+    std::fs::create_dir_all(to)?;
+    for entry in std::fs::read_dir(from)? {
+        let entry = entry?;
+        let (kind, target) = (entry.file_type()?, to.join(entry.file_name()));
+        if kind.is_dir() {
+            copy_dir(&entry.path(), &target)?;
+        } else if kind.is_file() {
+            std::fs::copy(entry.path(), target)?;
+        }
+    }
+    Ok(())
+}
+
+/// Copies the voters' directories while they run, because a restart would claim the store by itself.
+async fn snapshot_of_voters(cell: &Cell) -> TempDir {
+    let indexes = || {
+        let metrics = (0..3).map(|node| cell.meta(node).metrics());
+        metrics
+            .flat_map(|it| [it.last_log_index, it.applied_index])
+            .collect::<BTreeSet<_>>()
+    };
+    let mut snapshot = None;
+    until("the voters stand still for a copy", async || {
+        let (before, dir) = (indexes(), tempfile::tempdir().unwrap());
+        let copy = |node: usize| copy_dir(&cell.data_dir(node), &dir.path().join(node.to_string()));
+        let is_whole = before.len() == 1 && (0..3).try_for_each(copy).is_ok() && indexes() == before;
+        snapshot = Some(dir);
+        is_whole
+    })
+    .await;
+    snapshot.expect("it was made")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_copies_of_the_voters_are_refused_after_only_a_worker_has_deleted() {
+    let mut cell = cell_of_free_voters("none").await;
+    let worker = Worker::start(&cell, FIRST).await.unwrap();
+    let name = stream("flushed");
+    cell.create(0, &name).await;
+    until_owned_by(&cell, &[worker.node]).await;
+    let snapshot = snapshot_of_voters(&cell).await;
+
+    let before = keys(&cell, "wal/").await;
+    cell.append(0, &name, "first").await.unwrap();
+    let written = &keys(&cell, "wal/").await - &before;
+    until("the worker has deleted a chunk", async || {
+        written.is_empty() || !written.is_subset(&keys(&cell, "wal/").await)
+    })
+    .await;
+    // The voters inherit the channel, and must not claim the store for a deletion of their own.
+    for voter in 0..3 {
+        cell.faults(voter).cut(Cut::Refusing);
+    }
+    worker.stop().await;
+    cell.stop_nodes().await;
+
+    let from_copy = async |node: usize| {
+        let settings = Settings {
+            node_id: Some(node as u64 + 1),
+            cluster_addr: Some(cell.cluster_addrs()[node]),
+            forward_addr: None,
+            data_dir: Some(snapshot.path().join(node.to_string())),
+            ..cell.settings()
+        };
+        match Node::start(NodeConfig::resolve(settings).unwrap(), Env::system()).await {
+            Ok(started) => format!("{:?}", started.run(std::future::pending()).await),
+            Err(error) => error.to_string(),
+        }
+    };
+    let ended: FuturesUnordered<_> = [from_copy(0), from_copy(1), from_copy(2)].into_iter().collect();
+    // The third may wait for a quorum for good.
+    let ended = timeout(PATIENCE, ended.take(2).collect::<Vec<_>>()).await;
+    for why in ended.expect("a majority stops") {
+        assert!(why.contains("is a stale copy"), "{why}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_writes_to_replica_stores_and_to_the_voters_disks() {
+    for on_disks in [false, true] {
+        let cell = Cell::start_with(move |settings| {
+            let settings = Settings {
+                channels: Some(0),
+                ..settings
+            };
+            if !on_disks {
+                return express(settings);
+            }
+            Settings {
+                store: None,
+                express: Some("disk://1,disk://2,disk://3".into()),
+                ..settings
+            }
+        })
+        .await;
+        cluster(&cell, &["upgrade", "finalize"]).await;
+        let name = stream("served");
+        cell.create(0, &name).await;
+        let segments = || cell.meta(0).state().segment_objects(None, None, 1000).unwrap();
+        let come_and_go = async {
+            let worker = Worker::start(&cell, FIRST).await.unwrap();
+            until_owned_by(&cell, &[worker.node]).await;
+            let channels = cell.meta(0).state().channels().unwrap();
+            until("the worker has flushed", async || {
+                let mut objects = segments().into_iter().map(|it| it.object);
+                objects.any(|object| {
+                    let mut epochs = channels.iter().map(|it| (it.channel, it.epoch));
+                    epochs.any(|own| own == (object.channel, object.epoch))
+                })
+            })
+            .await;
+            worker.stop().await;
+            until_only_voters_are_known(&cell).await;
+        };
+        under_a_session(&cell, &name, come_and_go).await;
+        cell.stop_all().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_a_cell_with_a_worker_is_restored() {
+    let cell = cell_of_free_voters("all").await;
+    let worker = Worker::start(&cell, FIRST).await.unwrap();
+    let (name, target) = (stream("kept"), Target::new());
+    cell.create(0, &name).await;
+    until_owned_by(&cell, &[worker.node]).await;
+    cell.append(0, &name, "at the worker").await.unwrap();
+    let backups = &cell.nodes[0].as_ref().expect("it runs").backups;
+    let manifest = backups.create(&target.url).await.unwrap().manifest;
+    assert_eq!(
+        target.bodies(&manifest, &cell.basin, &name).await,
+        ["at the worker"]
+    );
+    worker.stop().await;
+    cell.stop_all().await;
+}
+
+/// Drains node 3, and writes to a stream in the last third of the ids, which was its share, until it has a manifest.
+async fn assert_packed_while_drained(cell: Cell) {
+    cluster(&cell, &["drain", "3"]).await;
+    let mut number = 0;
+    let (name, id) = loop {
+        number += 1;
+        let name = stream(number);
+        cell.create(0, &name).await;
+        let state = cell.meta(0).state();
+        let basin = state.basin(&cell.basin).unwrap().expect("the basin");
+        let id = state.stream(basin.id, &name).unwrap().expect("the stream").id;
+        if id.0 > u128::MAX / 3 * 2 {
+            break (name, id);
+        }
+    };
+    // Too large for compaction to join the segments.
+    let body = "x".repeat(40 << 10);
+    until("the stream has a manifest", async || {
+        cell.append(0, &name, &body).await.unwrap();
+        sleep(Duration::from_millis(100)).await;
+        let chain = cell.meta(0).state().chain(id, 0, 1).unwrap();
+        chain.first().is_some_and(|link| link.segment().is_none())
+    })
+    .await;
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_share_of_a_drained_node_gets_its_manifests_at_versions_2_and_3() {
+    let packing = |settings: Settings| Settings {
+        chain_rows: Some(4),
+        ..settings
+    };
+    assert_packed_while_drained(Cell::start_at_version_2(packing).await).await;
+    let cell = Cell::start_with(packing).await;
+    cluster(&cell, &["upgrade", "finalize"]).await;
+    assert_packed_while_drained(cell).await;
 }
