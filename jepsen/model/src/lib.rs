@@ -4,6 +4,7 @@
 //! [`seal`] is the end of an epoch over three zones, [`lease`] who may answer for a channel while its owner changes,
 //! [`moves`] and [`speculation`] how a stream gets from one channel to another at cluster versions 2 and 3,
 //! [`bucket`] a standalone node's metadata log in a bucket.
+//! [`retire`] is how a channel leaves service and returns.
 //! [`explore`] visits all states of a model, breadth first, so that a counterexample is as short as can be.
 //!
 //! The explorer is our own. `stateright` (MIT, last released in July 2025) was looked at: what would be used of it is
@@ -16,6 +17,7 @@ pub mod bucket;
 pub mod explore;
 pub mod lease;
 pub mod moves;
+pub mod retire;
 mod rules;
 pub mod seal;
 pub mod speculation;

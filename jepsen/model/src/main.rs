@@ -8,6 +8,7 @@ use millrace_model::bucket::{self, BucketModel, COMMANDS_MAX, SNAPSHOTS_MAX};
 use millrace_model::explore::{Explored, Model, Outcome, explore};
 use millrace_model::lease::{self, LeaseModel};
 use millrace_model::moves::{self, Bounds, MovesModel, RECORDS_MAX};
+use millrace_model::retire::{self, RetireModel};
 use millrace_model::seal::{self, SealModel};
 use millrace_model::speculation::{self, SpeculationModel};
 
@@ -63,6 +64,12 @@ enum Command {
         safety_only: bool,
         #[command(flatten)]
         bounds: BoundsArgs,
+    },
+    /// How a channel closes, retires and is reopened.
+    Retire {
+        /// Leave a rule out; may be given more than once.
+        #[arg(long, value_name = "RULE")]
+        drop: Vec<retire::Rule>,
     },
     /// The metadata log of a standalone node in a bucket.
     Bucket {
@@ -153,6 +160,10 @@ fn main() -> ExitCode {
         let rules = speculation::Rules::without(drop);
         tell("speculation", &SpeculationModel { rules, bounds }, states_max)
     };
+    let retire = |drop: &[retire::Rule]| {
+        let rules = retire::Rules::without(drop);
+        tell("retire", &RetireModel { rules }, states_max)
+    };
     let bucket = |drop: &[bucket::Rule], bounds| {
         let rules = bucket::Rules::without(drop);
         tell("bucket", &BucketModel { rules, bounds }, states_max)
@@ -168,6 +179,9 @@ fn main() -> ExitCode {
             }
             if status == 0 {
                 status = speculation(&[], speculation::Bounds::DEFAULT);
+            }
+            if status == 0 {
+                status = retire(&[]);
             }
             if status == 0 {
                 status = bucket(&[], bucket::Bounds::DEFAULT);
@@ -201,6 +215,7 @@ fn main() -> ExitCode {
             };
             speculation(&drop, bounds)
         }
+        Some(Command::Retire { drop }) => retire(&drop),
         Some(Command::Bucket { drop, bounds }) => {
             let bounds = bucket::Bounds {
                 commands: bounds.commands,
@@ -227,6 +242,9 @@ fn main() -> ExitCode {
                     rule.promise(),
                     rule.how(),
                 );
+            }
+            for rule in retire::Rule::ALL {
+                list("retire", rule.name(), rule.says(), rule.promise(), rule.how());
             }
             for rule in bucket::Rule::ALL {
                 list("bucket", rule.name(), rule.says(), rule.promise(), rule.how());
