@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, Epoch, NodeId, StreamId};
 use millrace_raft::error::StoreError;
 use millrace_raft::group::Meta;
-use millrace_raft::query::ChannelRecord;
 use millrace_wal::EpochProgress;
 use tokio::sync::watch;
 
@@ -18,11 +17,9 @@ use crate::channel::message::Refusal;
 use crate::channel::moving::Moved;
 use crate::channel::speculation::Router;
 use crate::channel::stats::{AllStats, ChannelStats};
-use crate::metrics::Registry;
+use crate::metrics::{Registry, Samples};
 use crate::peer::directory::Peers;
-
-/// Metered bytes a second that any channel carries with ease.
-const EASY_LOAD: u64 = 4 << 20;
+use crate::peer::rendezvous;
 
 /// Every channel of the cell, as this node sees them. Clones share one view.
 #[derive(Clone)]
@@ -38,6 +35,8 @@ struct Shared {
     peers: Option<Peers>,
     /// Metered bytes a second of every channel.
     loads: ArcSwap<BTreeMap<ChannelId, u64>>,
+    /// Open channels that get no streams; `None` until a leader has said which.
+    spare: ArcSwapOption<BTreeSet<ChannelId>>,
     /// The right of this registration of the node to answer for its channels.
     lease: ArcSwap<Lease>,
     /// Tells when this node begins to serve a channel.
@@ -67,6 +66,7 @@ impl Channels {
                 owned: ArcSwap::default(),
                 peers,
                 loads: ArcSwap::default(),
+                spare: ArcSwapOption::empty(),
                 lease: ArcSwap::from_pointee(Lease::always()),
                 changed: watch::Sender::new(()),
                 stats: AllStats::default(),
@@ -133,6 +133,10 @@ impl Channels {
         let mut metrics = registry.computed(self.clone());
         let help = "Channels owned by this node";
         metrics.gauge("channels_owned", help, |channels| channels.owned().len());
+        let help = "Channels of the cell by storage class and state (open, closing or retired). Every node reports the same values";
+        metrics.gauges("channels", help, Self::count_by_state);
+        let help = "Open channels of the cell that get no streams because the load does not need them";
+        metrics.gauge("channels_spare", help, |channels| channels.spare().map_or(0, |spare| spare.len()));
         let help = "Bytes of durable records in this node's channels that are not yet flushed to segments";
         metrics.gauge("unflushed_bytes", help, |channels| {
             let owned = channels.owned();
@@ -142,6 +146,19 @@ impl Channels {
         metrics.gauge("raft_has_leader", help, |channels| {
             u64::from(channels.shared.meta.metrics().leader.is_some() && channels.may_answer())
         });
+    }
+
+    fn count_by_state(&self) -> Samples<u64> {
+        let all = self.shared.meta.state().channels().unwrap_or_default();
+        let mut samples = Vec::new();
+        for class in [StorageClass::Standard, StorageClass::Express] {
+            for state in ["open", "closing", "retired"] {
+                let count = all.iter().filter(|it| it.class == class && it.phase.name() == state).count();
+                let labels = vec![("class", class.name().to_owned()), ("state", state.to_owned())];
+                samples.push((labels, count as u64));
+            }
+        }
+        samples
     }
 
     /// Every channel that this node serves.
@@ -161,6 +178,16 @@ impl Channels {
     /// Takes over the loads of all channels, as the leader knows them.
     pub fn set_loads(&self, loads: BTreeMap<ChannelId, u64>) {
         self.shared.loads.store(Arc::new(loads));
+    }
+
+    /// Takes over the channels that the leader keeps idle.
+    pub fn set_spare(&self, spare: BTreeSet<ChannelId>) {
+        self.shared.spare.store(Some(Arc::new(spare)));
+    }
+
+    /// `None` until a leader has named them; all open channels are used meanwhile.
+    pub fn spare(&self) -> Option<Arc<BTreeSet<ChannelId>>> {
+        self.shared.spare.load_full()
     }
 
     /// A handle on the channel at its owner; `None` while this node knows of no owner.
@@ -207,38 +234,20 @@ impl Channels {
         Ok(moved)
     }
 
-    /// The channel on which a dormant stream of the class is placed.
+    /// The channel for a stream of the class; `None` if no suitable one has an owner.
     ///
-    /// It is the same channel each time, so that the stream's segments lie together and can be compacted. If that
-    /// channel is clearly more loaded than a second one, which also depends on the stream alone, it is the second.
-    /// Channels of another class are used only if the class has none. If it has some and none of them has an owner, the
-    /// answer is `None`.
-    pub fn pick(&self, class: StorageClass, stream: StreamId) -> Result<Option<ChannelHandle>, StoreError> {
+    /// As far as possible it is the same each time, so that the stream's segments lie together and can be compacted.
+    pub fn choose(&self, class: StorageClass, stream: StreamId) -> Result<Option<ChannelId>, StoreError> {
         let all = self.shared.meta.state().channels()?;
-        let has_own = all.iter().any(|record| record.class == class);
-        let candidates: Vec<_> = all
-            .iter()
-            .filter(|record| record.owner.is_some() && (record.class == class || !has_own))
-            .collect();
-        let count = candidates.len() as u128;
-        if count == 0 {
-            return Ok(None);
-        }
-        // The id is random, so two parts of it are independent.
-        let first = candidates[(stream.0 % count) as usize];
-        let second = candidates[((stream.0 >> 64) % count) as usize];
-        let loads = self.shared.loads.load();
-        let load = |record: &ChannelRecord| loads.get(&record.channel).copied().unwrap_or(0);
-        let chosen = if is_overloaded(load(first), load(second)) {
-            second
-        } else {
-            first
-        };
-        self.get(chosen.channel)
+        let (spare, loads) = (self.spare(), self.shared.loads.load());
+        Ok(rendezvous::choose(&all, class, stream, spare.as_deref(), &loads))
     }
-}
 
-/// Whether a stream is better placed elsewhere, by the metered bytes a second of both channels.
-fn is_overloaded(here: u64, there: u64) -> bool {
-    here > there.saturating_mul(2).saturating_add(EASY_LOAD)
+    /// A handle on the channel on which a dormant stream of the class is placed.
+    pub fn pick(&self, class: StorageClass, stream: StreamId) -> Result<Option<ChannelHandle>, StoreError> {
+        match self.choose(class, stream)? {
+            Some(channel) => self.get(channel),
+            None => Ok(None),
+        }
+    }
 }

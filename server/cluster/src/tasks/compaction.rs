@@ -1,4 +1,4 @@
-//! Runs the compactor for the channels of this node.
+//! Runs the compactor for the channels of this node, and for the retired channels whose heirs they are.
 //!
 //! ```text
 //!  each round, for each channel:   small or mostly dead objects ─► merge   ─┐
@@ -12,10 +12,11 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
+use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChannelId, Epoch, FlushSeq, StreamId};
 use millrace_api::segment::SegmentObjectId;
 use millrace_raft::error::StoreError;
-use millrace_raft::query::SegmentObjectRecord;
+use millrace_raft::query::{SegmentObjectRecord, heir};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::field::Empty;
@@ -266,8 +267,21 @@ impl Compaction {
         Ok(Written { bytes, replaced })
     }
 
-    /// All objects of the channel, without those that could not be read.
+    /// All objects that the channel compacts, in order of their names: its own, and those of the retired channels whose
+    /// heir it is.
     fn objects(&self, channel: ChannelId) -> Result<Vec<SegmentObjectRecord>, StoreError> {
+        let all = self.compactor.meta.state().channels()?;
+        let mut objects = Vec::new();
+        for source in all.iter().map(|record| record.channel) {
+            if source == channel || (heir(&all, source) == Some(channel) && !planted(Bug::RetiredWithoutHeir)) {
+                objects.extend(self.written_by(source)?);
+            }
+        }
+        Ok(objects)
+    }
+
+    /// The objects under the names of a channel, without those that could not be read.
+    fn written_by(&self, channel: ChannelId) -> Result<Vec<SegmentObjectRecord>, StoreError> {
         let mut objects: Vec<SegmentObjectRecord> = Vec::new();
         loop {
             let after = objects.last().map(|it| it.object);

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | cell, zones | those of the new stores |
 //! | nodes, their usage reports | none |
-//! | channels | free, with nothing to replay. Epochs and flushes count on, so new objects get new keys |
+//! | channels | free, with nothing to replay. Epochs and flushes count on, so new objects get new keys. Closing ones are open |
 //! | open streams | dormant at their flushed tail, with all writers forgotten |
 //! | dead objects | none: a backup does not have them |
 //!
@@ -14,7 +14,7 @@ use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChunkSeq, Epoch, FlushSeq};
 use millrace_raft::error::StoreError;
 use millrace_raft::offline::Draft as Rows;
-use millrace_raft::record::{ChannelRow, Slot, StreamRecord};
+use millrace_raft::record::{ChannelPhase, ChannelRow, Slot, StreamRecord};
 use millrace_raft::state::keys::{Family, key_after};
 use millrace_raft::state::kv::Read;
 use millrace_raft::state::table::{
@@ -119,6 +119,11 @@ fn is_kept(key: &[u8]) -> Result<bool, RestoreError> {
 fn freed(mut row: ChannelRow, layout: &Layout) -> ChannelRow {
     row.class = layout.class(row.class);
     row.owner = None;
+    // The new cell has its own nodes and load, and may be a standalone node, which closes nothing.
+    row.phase = match row.phase {
+        ChannelPhase::Retired { .. } => ChannelPhase::Retired { pinned: false },
+        ChannelPhase::Open | ChannelPhase::Closing { .. } => ChannelPhase::Open,
+    };
     if planted(Bug::RestoreReusesEpochs) {
         (row.epoch, row.flush_seq) = (Epoch(0), FlushSeq(0));
     }

@@ -4,6 +4,9 @@
 //!   decides when the node asks for it.
 //! - A channel is given back after its task has stopped for good, with everything that it acknowledged durable.
 //! - A channel that cannot be written here is given up, so that another node may try.
+//! - A channel that is closing is emptied and retired: see `closing`.
+
+mod closing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,6 +24,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::field::Empty;
 
+use self::closing::Closer;
 use crate::channel::claims::Claims;
 use crate::channel::flusher::Flusher;
 use crate::channel::flushing::Flushing;
@@ -28,6 +32,7 @@ use crate::channel::gate::Gate;
 use crate::channel::gc::Garbage;
 use crate::channel::handle::ChannelHandle;
 use crate::channel::lease::Lease;
+use crate::channel::loads::Loads;
 use crate::channel::moving::Moving;
 use crate::channel::recovery::{self, Owner, RecoveryError, TakenOver};
 use crate::channel::speculation::departures::Departures;
@@ -180,7 +185,10 @@ impl Ownership {
             }
         }
         for channel in assigned {
-            if !self.running.contains_key(&channel) && !self.excluded_until.contains_key(&channel) {
+            let is_free = !self.running.contains_key(&channel) && !self.excluded_until.contains_key(&channel);
+            // The assignment is older than the retirement until the next heartbeat.
+            let is_retired = || matches!(self.parts.meta.state().channel_phase(channel), Ok(Some(it)) if it.is_retired());
+            if is_free && !is_retired() {
                 let stop = CancellationToken::new();
                 self.running.insert(channel, stop.clone());
                 let (parts, owner) = (self.parts.clone(), self.registration.owner);
@@ -361,6 +369,14 @@ async fn serve(parts: Parts, owner: Owner, channel: ChannelId, stop: Cancellatio
     };
     let (handle, requests) = ChannelHandle::new(channel);
     let stats = parts.channels.stats(channel);
+    // This node may have served the channel before, with other streams.
+    *stats.loads.lock() = Loads::default();
+    let closer = Closer {
+        meta: parts.meta.clone(),
+        channels: parts.channels.clone(),
+        handle: handle.clone(),
+        stop: stop.clone(),
+    };
     let epoch = taken.epoch;
     let progress = taken.writer.progress();
     let mut task = ChannelTask {
@@ -399,6 +415,11 @@ async fn serve(parts: Parts, owner: Owner, channel: ChannelId, stop: Cancellatio
         progress,
         lease: parts.lease.clone(),
     });
+    // A task of its own, so that the channel's turns do not poll it.
+    let mut beside = JoinSet::new();
+    if parts.in_cluster {
+        beside.spawn(closer.run());
+    }
     let ended = {
         let (run, replaced) = (
             millrace_relay::run(task.run()),
@@ -415,6 +436,10 @@ async fn serve(parts: Parts, owner: Owner, channel: ChannelId, stop: Cancellatio
         }
     };
     parts.channels.remove(channel, epoch);
+    beside.shutdown().await;
+    if let Ended::Stopped { sealed_end: Some(end) } = ended {
+        closing::retire(&parts, channel, epoch, end).await;
+    }
     match ended {
         Ended::Stopped { sealed_end } => Exit::Stopped(epoch, sealed_end),
         Ended::Fenced(by) => Exit::Fenced(epoch, format!("{by:?}")),

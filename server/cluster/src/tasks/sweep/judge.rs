@@ -105,6 +105,8 @@ impl<'a> Judge<'a> {
         let checkpoint = channel.checkpoint;
         Ok(if id.epoch > channel.epoch {
             ByKey::Said(Some(Remark::Unknown(Unknown::EpochAhead)))
+        } else if channel.phase.is_retired() && planted(Bug::RetiredSealsSwept) {
+            ByKey::Said(Some(Remark::Orphan(Orphan::Flushed)))
         } else if id.epoch < checkpoint.epoch {
             ByKey::UnlessSeal(id)
         } else if id.epoch == checkpoint.epoch && id.slot < checkpoint.slot {

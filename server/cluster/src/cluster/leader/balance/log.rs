@@ -1,6 +1,6 @@
 //! What was done about load, for operators: the last changes, in the memory of the node that ordered them.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +30,10 @@ pub enum Change {
     },
     /// All channels were full, and there is another one. `None` if that was only advised.
     Channel(Option<ChannelId>),
+    /// A channel began to close, or that was advised.
+    Closing { channel: ChannelId, is_advice: bool },
+    /// A closing or retired channel is open again.
+    Reopened(ChannelId),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,17 +72,20 @@ impl MoveLog {
         });
     }
 
-    /// Streams that moved, or were to, in the time before.
-    pub fn lately(&self, before: Duration) -> HashSet<StreamId> {
-        let before_ms = u64::try_from(before.as_millis()).unwrap_or(u64::MAX);
-        let since_ms = self.env.now_ms().saturating_sub(before_ms);
-        let entries = self.entries.lock();
-        let lately = entries.iter().rev().take_while(|entry| entry.at_ms >= since_ms);
-        let streams = lately.filter_map(|entry| match entry.change {
-            Change::Stream { stream, .. } => Some(stream),
-            Change::Channel(_) => None,
-        });
-        streams.collect()
+    /// Streams that moved within the given time, or were to, and how long ago that last was.
+    pub fn moved_within(&self, time: Duration) -> HashMap<StreamId, Duration> {
+        let now_ms = self.env.now_ms();
+        let mut moved = HashMap::new();
+        for entry in self.entries.lock().iter().rev() {
+            let ago = Duration::from_millis(now_ms.saturating_sub(entry.at_ms));
+            if ago >= time {
+                break;
+            }
+            if let Change::Stream { stream, .. } = entry.change {
+                moved.entry(stream).or_insert(ago);
+            }
+        }
+        moved
     }
 
     /// The oldest first.

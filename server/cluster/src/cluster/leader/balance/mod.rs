@@ -1,63 +1,50 @@
-//! Spreads load over the cell: the leader has streams change their channels while clients use them.
+//! Fits the channels to the load: the leader says which are in use, has streams move between them, and adds and closes
+//! channels.
 //!
 //! ```text
-//!  heartbeats: what each channel carries ─► plan ─► order ─► the owner of the stream hands it over (`channel/moving`)
-//!                                                    └─────► log, which `millrace cluster moves` shows
+//!                                 ┌─► spare channels ─► heartbeat answers ─► nodes place streams on the others
+//!  heartbeats ─► view ─► planner ─┼─► transfers ──────► the owner of each stream hands it over (`channel/moving`)
+//!                                 └─► steps ──────────► a channel is created, closed or reopened
 //! ```
 //!
-//! If all channels of a class are full for minutes, there is another one for it. No channel is ever removed: an idle one
-//! costs nothing.
-//!
-//! One stream moves at a time. A new leader watches for a while first. A stream that has moved stays where it is for some
-//! minutes, whatever it does there, and after several failures in a row nothing is tried for as long.
+//! `planner` decides, with `scale` for the number of channels and `plan` for the moves. This module carries that out, and
+//! notes it in the log that `millrace cluster moves` shows. None of it is needed for safety: a leader that is wrong or
+//! deposed only causes needless moves.
 
 mod log;
+mod pace;
 mod plan;
+mod planner;
+mod scale;
+#[cfg(test)]
+mod tests;
+mod view;
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use millrace_api::config::StorageClass;
-use millrace_api::id::StreamId;
-use millrace_raft::command::MoveStream;
+use futures::stream::{self, StreamExt};
+use millrace_raft::command::{CloseChannel, MoveStream, ReopenChannel};
+use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use tokio::time::sleep;
+use millrace_raft::version::Version;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 pub use self::log::{Change, Entry, MoveLog, Outcome};
-pub use self::plan::Busy;
-use self::plan::{Marks, Order};
+use self::pace::Pace;
+use self::planner::{Decision, Planner, Streams, Transfer};
+use self::scale::Step;
+use self::view::FirstSeen;
 use super::Control;
+use crate::channel::message::Refusal;
+use crate::channel::moving::MOVES_MAX;
 use crate::config::{Balance, BalanceConfig};
 use crate::peer::channels::Channels;
 
-/// A new leader orders nothing for so many intervals.
-const WATCHED: u32 = 6;
-/// A stream that has moved stays for so many.
-const STAYS: u32 = 60;
-/// After an order the next one waits until channels have looked at their streams so often.
-const SETTLES: u32 = 3;
-/// Failures in a row after which nothing is ordered for as long as a stream stays.
-const FAILURES_MAX: u32 = 3;
-/// All channels have to be full for so many looks in a row before there is another one.
-const FULL_LOOKS: u32 = 30;
-
-/// What the last looks have found.
-#[derive(Default)]
-struct Past {
-    /// In a row.
-    failures: u32,
-    /// Looks in a row at which all channels of a class were full.
-    full: u32,
-}
-
-impl Past {
-    /// The class whose channels are all full, once they have been for long.
-    fn full_for_long(&mut self, full: Option<StorageClass>) -> Option<StorageClass> {
-        self.full = full.map_or(0, |_| self.full + 1);
-        full.filter(|_| self.full >= FULL_LOOKS)
-            .inspect(|_| self.full = 0)
-    }
-}
+/// The remaining transfers of a decision are dropped when this many more have failed than succeeded.
+const FAILURES_MAX: usize = 16;
 
 /// Runs on every node, and acts on the one that leads.
 pub struct Balancer {
@@ -70,133 +57,159 @@ pub struct Balancer {
     pub looks_every: Duration,
 }
 
+/// One term at one cluster version.
+struct Leading {
+    term: u64,
+    version: Version,
+    planner: Planner,
+}
+
 impl Balancer {
     /// Until `stop`.
     pub async fn run(self, stop: CancellationToken) {
-        if self.config.mode == Balance::Off {
-            return;
-        }
-        let mut past = Past::default();
-        let mut pause = Duration::ZERO;
+        let mut moving = JoinSet::new();
+        let balancer = Arc::new(self);
+        stop.run_until_cancelled(balancer.lead(&mut moving)).await;
+        moving.shutdown().await;
+    }
+
+    /// Never ends. `moving` has the transfers under way.
+    async fn lead(self: Arc<Self>, moving: &mut JoinSet<bool>) {
+        let pace = Pace::of(&self.config, self.looks_every);
+        let every = pace.interval.min(self.control.heartbeat_interval());
+        let (mut leading, mut first_seen) = (None::<Leading>, FirstSeen::default());
+        let mut changed = self.meta.channels_changed();
         loop {
             tokio::select! {
-                () = sleep(pause.max(self.config.interval)) => {}
-                () = stop.cancelled() => return,
-            }
-            tokio::select! {
-                waits = self.look(&mut past) => pause = waits,
-                () = stop.cancelled() => return,
-            }
-        }
-    }
-
-    /// Has streams move if load is uneven. Returns how long to wait at least before the next look.
-    async fn look(&self, past: &mut Past) -> Duration {
-        let interval = self.config.interval;
-        let Some(channels) = self.control.observed_channels(interval * WATCHED) else {
-            past.full = 0;
-            return Duration::ZERO;
-        };
-        if self
-            .meta
-            .version()
-            .is_ok_and(|version| version < MoveStream::SINCE)
-        {
-            return Duration::ZERO;
-        }
-        let lately = self.log.lately(interval * STAYS);
-        let marks = Marks::of(self.config.channel_load);
-        if let Some(class) = past.full_for_long(marks.all_full(&channels, self.config.channels_max)) {
-            return self.add_channel(class).await;
-        }
-        let Some(order) = marks.next(&channels, |stream| lately.contains(&stream)) else {
-            return Duration::ZERO;
-        };
-        tracing::info!(from = %order.from, to = %order.to, streams = order.streams.len(), why = order.why, "load is unbalanced");
-        if self.config.mode == Balance::Advise {
-            for stream in &order.streams {
-                self.note(&order, *stream, Outcome::Advised);
-            }
-            // Nothing has changed, so the advice would be the same.
-            return interval * STAYS;
-        }
-        for stream in &order.streams {
-            // Another leader may balance by now.
-            if self.control.observed_loads().is_none() {
-                break;
-            }
-            let outcome = self.carry_out(&order, *stream).await;
-            past.failures = match &outcome {
-                Outcome::NotMoved(_) => past.failures + 1,
-                _ => 0,
-            };
-            self.note(&order, *stream, outcome);
-            if past.failures >= FAILURES_MAX {
-                tracing::warn!("stream moves failed repeatedly; pausing load balancing");
-                past.failures = 0;
-                return interval * STAYS;
-            }
-        }
-        self.looks_every * SETTLES
-    }
-
-    /// Has another channel created, or says that it should be. Returns as [`Balancer::look`] does.
-    async fn add_channel(&self, class: StorageClass) -> Duration {
-        let created = match self.config.mode {
-            Balance::Advise => None,
-            Balance::On | Balance::Off => match self.control.add_channel(class).await {
-                Ok(channel) => Some(channel),
-                Err(error) => {
-                    tracing::info!(%error, "all channels are full; failed to create another");
-                    return Duration::ZERO;
+                () = sleep(every) => {}
+                Ok(()) = changed.changed() => {}
+                Some(moved) = moving.join_next() => {
+                    if let Some(leading) = &mut leading {
+                        leading.planner.moved(moved.unwrap_or(false), Instant::now());
+                    }
                 }
-            },
-        };
-        let why = format!("all {} channels are full", class.name());
-        tracing::info!(created = ?created.map(|channel| channel.0), why, "an additional channel is needed");
-        self.log.note(Change::Channel(created), &why);
-        match created {
-            Some(_) => Duration::ZERO,
-            None => self.config.interval * STAYS,
+            }
+            // An error: the metadata cannot be read, which ends the node.
+            let view = self.control.view(&mut first_seen, self.looks_every);
+            let (Ok(Some((term, view))), Ok(version)) = (view, self.meta.version()) else {
+                continue;
+            };
+            if version < MoveStream::SINCE {
+                continue;
+            }
+            let (now, is_elastic) = (Instant::now(), version >= CloseChannel::SINCE);
+            if leading.take_if(|it| (it.term, it.version) != (term, version)).is_some() {
+                moving.shutdown().await;
+            }
+            let leading = leading.get_or_insert_with(|| Leading {
+                term,
+                version,
+                planner: Planner::new(self.config, pace, is_elastic, &view, now),
+            });
+            let Decision {
+                spare,
+                steps,
+                transfers,
+            } = {
+                let of = |channel| self.meta.state().open_streams(channel, usize::MAX).unwrap_or_default();
+                let moved = self.log.moved_within(pace.stays);
+                leading.planner.look(&view, &Streams { of: &of, moved: &moved }, now)
+            };
+            if is_elastic {
+                self.control.publish_spare(term, &spare);
+            }
+            if !transfers.is_empty() {
+                let at_once = if is_elastic { MOVES_MAX } else { 1 };
+                moving.spawn(self.clone().transfer_all(term, transfers, at_once));
+            }
+            for step in steps {
+                if let Err(error) = self.take(&step).await {
+                    tracing::info!(?step, %error, "failed to change the number of channels; will retry");
+                }
+            }
         }
     }
 
-    fn note(&self, order: &Order, stream: StreamId, outcome: Outcome) {
-        let (from, to) = (order.from, order.to);
+    /// Changes the channels, or only says that it would.
+    async fn take(&self, step: &Step) -> Result<(), MetaError> {
+        let is_advice = self.config.mode == Balance::Advise;
+        let (change, why) = match *step {
+            Step::Add(_, ref why) if is_advice => (Change::Channel(None), why),
+            Step::Add(class, ref why) => {
+                let added = self.control.add_channel(class).await?;
+                tracing::info!(channel = %added.channel, why, "added a channel");
+                if added.is_new {
+                    (Change::Channel(Some(added.channel)), why)
+                } else {
+                    (Change::Reopened(added.channel), why)
+                }
+            }
+            Step::Close(channel, ref why) => {
+                if !is_advice {
+                    let pinned = false;
+                    self.meta.propose(CloseChannel { channel, pinned }).await?;
+                    tracing::info!(%channel, why, "closing a channel");
+                }
+                (Change::Closing { channel, is_advice }, why)
+            }
+            Step::Reopen(channel, ref why) => {
+                self.meta.propose(ReopenChannel { channel }).await?;
+                tracing::warn!(%channel, why, "reopened a channel that was closing");
+                (Change::Reopened(channel), why)
+            }
+        };
+        self.log.note(change, why);
+        Ok(())
+    }
+
+    /// Returns whether any of them succeeded.
+    async fn transfer_all(self: Arc<Self>, term: u64, transfers: Vec<Transfer>, at_once: usize) -> bool {
+        if let Some(first) = transfers.first() {
+            tracing::info!(streams = transfers.len(), why = &*first.why, "load is unbalanced");
+        }
+        let mut outcomes = stream::iter(transfers)
+            .map(|transfer| self.transfer(term, transfer))
+            .buffer_unordered(at_once);
+        let (mut succeeded, mut failed) = (0, 0);
+        while failed < succeeded + FAILURES_MAX
+            && let Some(has_succeeded) = outcomes.next().await
+        {
+            succeeded += usize::from(has_succeeded);
+            failed += usize::from(!has_succeeded);
+        }
+        if succeeded == 0 && self.control.leads_in(term) {
+            tracing::warn!(failed, "stream moves failed; see `millrace cluster moves`. Will retry after a pause");
+        }
+        succeeded > 0
+    }
+
+    /// Returns whether the stream has left its channel, or that was only advised.
+    async fn transfer(&self, term: u64, transfer: Transfer) -> bool {
+        let Transfer { stream, from, to, why } = transfer;
+        if !self.control.leads_in(term) {
+            return false;
+        }
+        let outcome = if self.config.mode == Balance::Advise {
+            Outcome::Advised
+        } else {
+            match self.channels.move_stream(stream, from, to).await {
+                Ok(moved) => Outcome::Moved(moved.stood_still),
+                // It has come to rest, moved or been deleted meanwhile.
+                Err(Refusal::NotHere { .. } | Refusal::NotFound | Refusal::Deleting) => return true,
+                Err(refused) => {
+                    tracing::info!(%stream, %from, %to, %refused, "failed to move a stream");
+                    Outcome::NotMoved(refused.to_string())
+                }
+            }
+        };
+        let has_failed = matches!(outcome, Outcome::NotMoved(_));
         let change = Change::Stream {
             stream,
             from,
             to,
             outcome,
         };
-        self.log.note(change, &order.why);
-    }
-
-    async fn carry_out(&self, order: &Order, stream: StreamId) -> Outcome {
-        match self.channels.move_stream(stream, order.from, order.to).await {
-            Ok(moved) => Outcome::Moved(moved.stood_still),
-            Err(refused) => {
-                tracing::info!(%stream, from = %order.from, to = %order.to, %refused, "failed to move a stream");
-                Outcome::NotMoved(refused.to_string())
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn channels_have_to_be_full_for_minutes_in_a_row() {
-        let (mut past, full) = (Past::default(), Some(StorageClass::Standard));
-        for _ in 0..3 {
-            for _ in 1..FULL_LOOKS {
-                assert_eq!(past.full_for_long(full), None);
-            }
-            assert_eq!(past.full_for_long(None), None);
-        }
-        let created = (0..2 * FULL_LOOKS).filter(|_| past.full_for_long(full).is_some());
-        assert_eq!(created.count(), 2);
+        self.log.note(change, &why);
+        !has_failed
     }
 }

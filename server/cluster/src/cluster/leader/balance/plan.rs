@@ -9,6 +9,9 @@
 //!
 //! One stream alone may bring more, up to half of the difference. If it is too heavy for that it stays, and its neighbours
 //! go. Then the same is done for the channels of each node, of which each has one processor.
+//!
+//! A node gives if it has a fifth more than the mean, or if another has less than half of the mean. The second is how a
+//! new node among many gets its load.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,12 +40,34 @@ pub struct Busy {
     pub load: u64,
     /// The heaviest first.
     pub streams: Vec<(StreamId, u64)>,
+    /// The part of `load` that comes from other, lighter streams.
+    pub unnamed: u64,
+}
+
+impl Busy {
+    /// Its load, if no stream counts for more than `share`.
+    pub fn divisible(&self, share: u64) -> u64 {
+        let excess = self.streams.iter().map(|(_, load)| load.saturating_sub(share));
+        excess.fold(self.load, u64::saturating_sub)
+    }
+}
+
+/// Which imbalance is worth an order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Urgency {
+    /// Only a busy node or channel beside one with far less.
+    Urgent,
+    Regular,
 }
 
 /// Streams that are to change their channel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Order {
     pub streams: Vec<StreamId>,
+    /// The load of unnamed streams that goes, too.
+    pub unnamed: u64,
+    /// All that goes.
+    load: u64,
     pub from: ChannelId,
     pub to: ChannelId,
     pub why: String,
@@ -58,10 +83,30 @@ impl Marks {
         }
     }
 
-    /// The next order, if there is anything to do. `stays` tells of streams that are to be left alone.
-    pub fn next(self, channels: &[Busy], stays: impl Fn(StreamId) -> bool) -> Option<Order> {
-        self.between_nodes(channels, &stays)
-            .or_else(|| self.within_a_node(channels, &stays))
+    /// Orders that can be carried out side by side. `stays` tells of streams that are to be left alone.
+    pub fn orders(self, channels: &[Busy], urgency: Urgency, stays: impl Fn(StreamId) -> bool) -> Vec<Order> {
+        let mut channels = channels.to_vec();
+        let mut orders = Vec::new();
+        while orders.len() < channels.len()
+            && let Some(order) = self.next(&channels, urgency, &stays)
+        {
+            for busy in &mut channels {
+                if busy.channel == order.from {
+                    busy.load = busy.load.saturating_sub(order.load);
+                    busy.unnamed -= order.unnamed;
+                    busy.streams.retain(|(stream, _)| !order.streams.contains(stream));
+                } else if busy.channel == order.to {
+                    busy.load += order.load;
+                }
+            }
+            orders.push(order);
+        }
+        orders
+    }
+
+    fn next(self, channels: &[Busy], urgency: Urgency, stays: &impl Fn(StreamId) -> bool) -> Option<Order> {
+        self.between_nodes(channels, urgency, stays)
+            .or_else(|| self.within_a_node(channels, stays))
     }
 
     /// A class whose channels are all so busy that streams would be better off on another one. No node has to have more than
@@ -81,25 +126,29 @@ impl Marks {
         })
     }
 
-    fn between_nodes(self, channels: &[Busy], stays: &impl Fn(StreamId) -> bool) -> Option<Order> {
+    fn between_nodes(self, channels: &[Busy], urgency: Urgency, stays: &impl Fn(StreamId) -> bool) -> Option<Order> {
         let mut nodes: BTreeMap<NodeId, u64> = BTreeMap::new();
         for channel in channels {
             *nodes.entry(channel.node).or_default() += channel.load;
         }
         let mean = nodes.values().sum::<u64>() / nodes.len().max(1) as u64;
-        let much = (mean + mean / 5).max(self.easy);
+        let is_due = |heavy: u64, light: u64| match urgency {
+            Urgency::Urgent => heavy >= self.busy && light < mean / 2,
+            Urgency::Regular => heavy > self.easy && (heavy > mean + mean / 5 || light < mean / 2),
+        };
         let mut by_load: Vec<_> = nodes.into_iter().collect();
         by_load.sort_by_key(|(_, load)| *load);
-        let heavy = by_load.iter().rev().take_while(|(_, load)| *load > much);
+        let heavy = by_load.iter().rev().take_while(|(_, load)| *load > mean);
         let light = || by_load.iter().take_while(|(_, load)| *load < mean);
         // The heaviest may have nothing to give away.
         heavy
             .flat_map(|heavy| light().map(move |light| (heavy, light)))
+            .filter(|(heavy, light)| is_due(heavy.1, light.1))
             .find_map(|(heavy, light)| {
                 let of = |node: NodeId| channels.iter().filter(move |it| it.node == node);
                 let relief = Relief {
                     one: (heavy.1 - light.1) / 2,
-                    all: mean - light.1,
+                    all: (mean - light.1).min((heavy.1 - light.1) / 2),
                     least: mean / 20,
                 };
                 let why = || {
@@ -148,7 +197,7 @@ struct Relief {
     one: u64,
     /// The most that several may.
     all: u64,
-    /// Less is not worth it, unless it is all that is known.
+    /// Less is not worth it.
     least: u64,
 }
 
@@ -179,13 +228,16 @@ impl Relief {
                 .filter(fits)
                 .map(|(stream, _)| *stream)
                 .collect();
-            let is_worth_it = gives >= self.least || streams.len() == from.streams.len();
-            (gives > 0 && is_worth_it).then_some((gives, from.channel, to.channel, streams))
+            let unnamed = from.unnamed.min(self.all.saturating_sub(gives));
+            let load = gives + unnamed;
+            (load >= self.least.max(1)).then_some((load, unnamed, from.channel, to.channel, streams))
         });
-        let (_, from, to, streams) = orders.max_by_key(|(gives, ..)| *gives)?;
+        let (load, unnamed, from, to, streams) = orders.max_by_key(|(load, ..)| *load)?;
         let why = why();
         Some(Order {
             streams,
+            unnamed,
+            load,
             from,
             to,
             why,
@@ -213,7 +265,7 @@ mod tests {
     const STAYS: usize = 60;
 
     fn next(channels: &[Busy], stays: impl Fn(StreamId) -> bool) -> Option<Order> {
-        Marks::of(FULL).next(channels, stays)
+        Marks::of(FULL).next(channels, Urgency::Regular, &stays)
     }
 
     fn all_full(channels: &[Busy], channels_max: usize) -> Option<StorageClass> {
@@ -234,8 +286,10 @@ mod tests {
                     .collect();
                 streams.sort_by_key(|(_, load)| std::cmp::Reverse(*load));
                 let load = streams.iter().map(|(_, load)| load).sum();
+                let unnamed = streams.iter().skip(NAMED).map(|(_, load)| load).sum();
                 streams.truncate(NAMED);
                 Busy {
+                    unnamed,
                     channel: ChannelId(channel),
                     class: StorageClass::Standard,
                     node: NodeId(u64::from(channel % NODES)),
@@ -294,11 +348,23 @@ mod tests {
     }
 
     #[test]
-    fn very_many_small_streams_are_spread_too() {
-        let rng = &mut SmallRng::seed_from_u64(1);
-        let mut cell = Cell((0..5000).map(|_| (16 << 10, 0)).collect());
-        cell.balance(100, rng);
-        assert!(cell.skew() <= 1.3, "{}", cell.skew());
+    fn a_new_node_among_many_gets_load_although_none_is_far_above_the_mean() {
+        let busy = |channel: u32| {
+            let streams = (0..10).map(|it| (StreamId(u128::from(channel * 10 + it)), 16 << 20));
+            let streams: Vec<_> = streams.filter(|_| channel > 0).collect();
+            Busy {
+                channel: ChannelId(channel),
+                class: StorageClass::Standard,
+                node: NodeId(u64::from(channel)),
+                load: streams.iter().map(|(_, load)| load).sum(),
+                streams,
+                unnamed: 0,
+            }
+        };
+        let channels: Vec<_> = (0..20).map(busy).collect();
+        let orders = Marks::of(FULL).orders(&channels, Urgency::Urgent, |_| false);
+        let orders: Vec<_> = orders.iter().map(|it| (it.to, it.streams.len())).collect();
+        assert_eq!(orders, [(ChannelId(0), 5)]);
     }
 
     #[test]
@@ -336,6 +402,7 @@ mod tests {
             node: NodeId(u64::from(channel)),
             load,
             streams: vec![(StreamId(u128::from(channel)), load / 3)],
+            unnamed: 0,
         };
         let heavy = busy(1, StorageClass::Standard, 90 << 20);
         let other = busy(2, StorageClass::Express, 0);
@@ -359,6 +426,7 @@ mod tests {
             node: NodeId(1),
             load,
             streams: vec![(StreamId(1), load / 4), (StreamId(2), load / 5)],
+            unnamed: 0,
         };
         let order = next(&[on_one_node(1, 200 << 20), on_one_node(2, 0)], |_| false);
         assert_eq!(order.map(|it| (it.streams.len(), it.to)), Some((2, ChannelId(2))));
@@ -376,6 +444,7 @@ mod tests {
             node: NodeId(u64::from(node)),
             load: load << 20,
             streams: vec![(StreamId(1), heaviest << 20)],
+            unnamed: 0,
         };
         let full = [channel(1, 300, 10), channel(2, 400, 10)];
         assert_eq!(all_full(&full, 2), Some(StorageClass::Express));
