@@ -67,6 +67,7 @@ class Deployment:
                 "data-dir": f"node-{node}",
                 "http-addr": http,
                 "cluster-addr": peer,
+                "channels-in-use-min": 1000,
                 "peers": ",".join(f"{node}={peer}" for node, peer in zip(NODES, self.peers, strict=True)),
                 "store": f"file://{self.work}/store",
                 "express": "disk://1,disk://2,disk://3",

@@ -286,6 +286,8 @@ impl Cluster {
                 .args(["--node-id", &(node + 1).to_string()])
                 .args(["--cluster-addr", &cluster.to_string()])
                 .arg("--cluster-plain")
+                // Every node has streams, however little they write. Earlier releases ignore the variable.
+                .env("MILLRACE_CHANNELS_IN_USE_MIN", "1000")
                 .args(["--zone", &format!("zone-{}", node + 1)])
                 .args(["--election-timeout", &timeout.to_string()]);
         }

@@ -81,6 +81,7 @@ impl Nodes {
             .args(["--store", &format!("file://{}", self.data_dir("store").display())])
             .arg("--data-dir")
             .arg(self.data_dir(dir))
+            .env("MILLRACE_CHANNELS_IN_USE_MIN", "1000")
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(stderr);

@@ -360,6 +360,8 @@ impl NodeSetup {
             store: Some(self.store_url()),
             http_addr: Some(([127, 0, 0, 1], 0).into()),
             channels: Some(2),
+            // Streams are spread over all nodes, however little they write.
+            channels_in_use_min: Some(1000),
             deletion_grace: Some(Duration::from_millis(10)),
             // Whatever happens here happens around flushes too.
             flush_interval: Some(Duration::from_millis(150)),

@@ -34,6 +34,7 @@ mod quotas;
 mod renewal;
 mod resend;
 mod restore;
+mod retire;
 mod security;
 mod speculation;
 mod status;

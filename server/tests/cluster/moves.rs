@@ -42,7 +42,7 @@ pub async fn cluster(cell: &Cell, args: &[&str]) -> Value {
 }
 
 /// The channel that has the stream; `None` while it is dormant.
-fn channel_of(cell: &Cell, name: &StreamName) -> Option<ChannelId> {
+pub fn channel_of(cell: &Cell, name: &StreamName) -> Option<ChannelId> {
     let state = cell.meta(0).state();
     let basin = state.basin(&cell.basin).expect("a basin").expect("it is there");
     let stream = state.at_once(|state| state.stream(basin.id, name));
@@ -70,7 +70,7 @@ fn input(number: u64) -> AppendBatch {
 }
 
 /// Appends until it is told to stop. Every input has the place that it asked for. Returns their number.
-async fn write(cell: &Cell, name: &StreamName, stop: &AtomicBool) -> u64 {
+pub async fn write(cell: &Cell, name: &StreamName, stop: &AtomicBool) -> u64 {
     let session = cell.node(0).append_session(&cell.basin, name, &RequestKey::NONE);
     let session = session.await.expect("a session");
     let (mut sent, mut acked) = (0, 0);
@@ -90,7 +90,7 @@ async fn write(cell: &Cell, name: &StreamName, stop: &AtomicBool) -> u64 {
 }
 
 /// Follows the stream until it has seen `wanted` records, once that is known.
-async fn follow(cell: &Cell, name: &StreamName, wanted: impl Fn() -> Option<u64>) {
+pub async fn follow(cell: &Cell, name: &StreamName, wanted: impl Fn() -> Option<u64>) {
     let request = ReadRequest {
         start: ReadStart::SeqNum(0),
         clamp: false,

@@ -71,6 +71,8 @@ pub fn start_at(
         .arg("--data-dir")
         .arg(dir.join(format!("node-{node}")))
         .args(more)
+        // Streams are spread over all nodes, however little they write.
+        .env("MILLRACE_CHANNELS_IN_USE_MIN", "1000")
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(std::fs::File::create(dir.join(format!("node-{node}.log"))).expect("a log"))

@@ -264,6 +264,7 @@ async fn a_restore_to_one_disk_ends_with_a_copy_on_each_of_three() {
         node_id: Some(index as u64 + 1),
         peers: Some(format!("1={},2={},3={}", at(0), at(1), at(2))),
         cluster_addr: Some(at(index)),
+        channels_in_use_min: Some(1000),
         forward_addr: Some(at(3 + index)),
         cluster_plain: Some(true),
         election_timeout: Some(Duration::from_secs(1)),

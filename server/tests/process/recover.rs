@@ -52,6 +52,7 @@ impl Cluster {
                 format!("--node-id={number}"),
                 format!("--peers=1={},2={},3={}", address(1), address(2), address(3)),
                 format!("--cluster-addr={}", address(number)),
+                "--channels-in-use-min=1000".to_owned(),
             ];
             node.args.extend(own.map(OsString::from));
             let shared = ["--cluster=streams", "--cluster-plain", "--election-timeout=1s"];

@@ -13,6 +13,8 @@
 //!   has every order of them.
 //! - Two of a forced recovery have unit tests: that it keeps unconfirmed log entries, which matters only for changes of
 //!   metadata that no run with a recovery makes, and that it ignores chunks behind a seal.
+//! - That a closing channel refuses no `MoveStream` matters only for a move that spans the upgrade to version 3.
+//!   `millrace-model retire` has it.
 //! - One takes more entries than a run has: that a snapshot of the metadata names the version of its state.
 
 mod places;

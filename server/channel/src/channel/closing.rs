@@ -18,7 +18,8 @@ impl ChannelTask {
         if !matches!(phase, Ok(Some(phase)) if phase.is_closing()) {
             return;
         }
-        let (Some(idle_since), Some(streamlet)) = (now.checked_sub(IDLE_AFTER), self.state.streamlet(stream)) else {
+        let (Some(idle_since), Some(streamlet)) = (now.checked_sub(IDLE_AFTER), self.state.streamlet(stream))
+        else {
             return;
         };
         if streamlet.touched_at > idle_since {

@@ -20,6 +20,7 @@ pub(crate) mod append_queue;
 pub mod brought;
 pub mod chunk_reader;
 pub mod claims;
+mod closing;
 pub mod cut_mark;
 #[cfg(any(test, feature = "testing"))]
 pub mod fixture;

@@ -417,6 +417,7 @@ impl ChannelTask {
                     Ok(Some(record)) if record.deletion.is_none() => {
                         self.state.refresh(stream, record.config, record.trim);
                         self.rest_if_importing(stream, now);
+                        self.rest_if_closing(stream, now);
                     }
                     Ok(_) if planted(Bug::DeletedStaysOpen) => {}
                     Ok(_) => self.state.close(stream),
@@ -653,7 +654,7 @@ impl ChannelTask {
         }
     }
 
-    fn deactivate_if_idle(&mut self, stream: StreamId, idle_since: Instant, now: Instant) {
+    pub(super) fn deactivate_if_idle(&mut self, stream: StreamId, idle_since: Instant, now: Instant) {
         if self.waiting.appends.holds(stream) || self.moving.is_of(stream) || self.departures.contains(stream)
         {
             return;

@@ -136,7 +136,9 @@ impl Channels {
         let help = "Channels of the cell by storage class and state (open, closing or retired). Every node reports the same values";
         metrics.gauges("channels", help, Self::count_by_state);
         let help = "Open channels of the cell that get no streams because the load does not need them";
-        metrics.gauge("channels_spare", help, |channels| channels.spare().map_or(0, |spare| spare.len()));
+        metrics.gauge("channels_spare", help, |channels| {
+            channels.spare().map_or(0, |spare| spare.len())
+        });
         let help = "Bytes of durable records in this node's channels that are not yet flushed to segments";
         metrics.gauge("unflushed_bytes", help, |channels| {
             let owned = channels.owned();
@@ -153,7 +155,10 @@ impl Channels {
         let mut samples = Vec::new();
         for class in [StorageClass::Standard, StorageClass::Express] {
             for state in ["open", "closing", "retired"] {
-                let count = all.iter().filter(|it| it.class == class && it.phase.name() == state).count();
+                let count = all
+                    .iter()
+                    .filter(|it| it.class == class && it.phase.name() == state)
+                    .count();
                 let labels = vec![("class", class.name().to_owned()), ("state", state.to_owned())];
                 samples.push((labels, count as u64));
             }

@@ -17,6 +17,7 @@ pub mod directory;
 pub mod heartbeats;
 pub mod link;
 pub mod parts;
+pub mod rendezvous;
 pub mod serve;
 
 /// The generated messages and services.

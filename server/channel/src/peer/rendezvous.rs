@@ -36,7 +36,12 @@ pub(super) fn choose(
     loads: &BTreeMap<ChannelId, u64>,
 ) -> Option<ChannelId> {
     let has_own = all.iter().any(|it| it.class == class);
-    let tier = |it: &ChannelRecord| (!it.activated, spare.is_some_and(|spare| spare.contains(&it.channel)));
+    let tier = |it: &ChannelRecord| {
+        (
+            !it.activated,
+            spare.is_some_and(|spare| spare.contains(&it.channel)),
+        )
+    };
     let mut ranked: Vec<_> = all
         .iter()
         .filter(|it| it.phase.is_open() && it.owner.is_some() && (it.class == class || !has_own))
@@ -94,7 +99,15 @@ mod tests {
     fn placed(all: &[ChannelRecord], spare: &[u32], loads: &[(u32, u64)]) -> Vec<u32> {
         let spare: BTreeSet<_> = spare.iter().copied().map(ChannelId).collect();
         let loads: BTreeMap<_, _> = loads.iter().map(|(it, load)| (ChannelId(*it), *load)).collect();
-        let choose = |stream| choose(all, StorageClass::Standard, StreamId(stream), Some(&spare), &loads);
+        let choose = |stream| {
+            choose(
+                all,
+                StorageClass::Standard,
+                StreamId(stream),
+                Some(&spare),
+                &loads,
+            )
+        };
         (0..STREAMS).map(|it| choose(it).map_or(0, |it| it.0)).collect()
     }
 

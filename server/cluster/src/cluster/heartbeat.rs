@@ -242,6 +242,10 @@ impl HeartbeatTask {
             .map(|load| (ChannelId(load.channel), load.bytes_per_second))
             .collect();
         self.channels.set_loads(loads);
+        if let Some(spare) = &granted.spare {
+            self.channels
+                .set_spare(spare.channels.iter().copied().map(ChannelId).collect());
+        }
         if let Some(clocks) = granted.clocks {
             self.clock.hear(MedianClock {
                 earlier_ms: clocks.earlier_ms,

@@ -273,7 +273,8 @@ impl Compaction {
         let all = self.compactor.meta.state().channels()?;
         let mut objects = Vec::new();
         for source in all.iter().map(|record| record.channel) {
-            if source == channel || (heir(&all, source) == Some(channel) && !planted(Bug::RetiredWithoutHeir)) {
+            if source == channel || (heir(&all, source) == Some(channel) && !planted(Bug::RetiredWithoutHeir))
+            {
                 objects.extend(self.written_by(source)?);
             }
         }

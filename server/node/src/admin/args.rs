@@ -43,7 +43,30 @@ pub enum ClusterCommand {
         all: bool,
     },
     /// List channels (WAL writers) with their owner, epoch and load
-    Channels,
+    ///
+    /// STATE is one of: active; spare (gets no streams because the load does not need it); recovering; free
+    /// (has no owner); closing (is handing its streams over); retired.
+    Channels {
+        /// Include retired channels
+        #[arg(long)]
+        all: bool,
+    },
+    /// Move all streams off a channel and take it out of service
+    ///
+    /// Clients are not interrupted. The channel stays retired until a node joins, all other channels are full,
+    /// or `reopen` is run. Refused for the last open channel of a storage class, and if the others could not
+    /// carry the load. The channel goes on closing if this command is interrupted. Requires cluster version 3.
+    Retire {
+        /// Channel ID
+        channel: u32,
+    },
+    /// Return a closing or retired channel to service
+    ///
+    /// If the cluster does not need it, it retires again after --scale-down-after.
+    Reopen {
+        /// Channel ID
+        channel: u32,
+    },
     /// List the streams of a basin and the placement of the active ones
     Streams {
         /// Basin name
@@ -71,7 +94,8 @@ pub enum ClusterCommand {
     /// List recent stream moves with their time, reason and append pause
     ///
     /// Shows the last 4,000 moves since the current leader was elected: automatic moves, moves suggested with
-    /// --balance advise, and moves requested by operators.
+    /// --balance advise, and moves requested by operators. Also shows channels that were added, closed or
+    /// reopened.
     Moves,
     /// Add a node to the cluster and wait until it has caught up
     ///

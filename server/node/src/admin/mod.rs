@@ -10,6 +10,7 @@ pub mod maintenance;
 mod moves;
 mod reach;
 pub mod relay;
+mod retire;
 mod security;
 pub mod service;
 pub mod top;

@@ -29,6 +29,12 @@ pub fn find(state: &StateReader, request: &MoveStreamRequest) -> Result<(StreamI
         );
         return Err(Status::failed_precondition(why));
     }
+    if let Some(target) = target.filter(|target| !target.phase.is_open()) {
+        let (channel, phase) = (target.channel, target.phase.name());
+        return Err(Status::failed_precondition(format!(
+            "channel {channel} is {phase}; choose another, or run `millrace cluster reopen {channel}`"
+        )));
+    }
     let open = stream.open.ok_or_else(|| {
         Status::failed_precondition(
             "the stream is dormant: it is not assigned to a channel until it is next used",
@@ -51,6 +57,24 @@ pub fn named(state: &StateReader, entry: Entry) -> Result<pb::MovedStream, Store
             to,
             outcome,
         } => (stream, from, to, outcome),
+        Change::Closing { channel, is_advice } => {
+            return Ok(pb::MovedStream {
+                from: channel.0,
+                outcome: Some(if is_advice {
+                    pb::moved_stream::Outcome::Advised(true)
+                } else {
+                    pb::moved_stream::Outcome::Closing(true)
+                }),
+                ..told
+            });
+        }
+        Change::Reopened(channel) => {
+            return Ok(pb::MovedStream {
+                to: channel.0,
+                outcome: Some(pb::moved_stream::Outcome::Reopened(true)),
+                ..told
+            });
+        }
         Change::Channel(created) => {
             return Ok(pb::MovedStream {
                 to: created.map_or(0, |channel| channel.0),

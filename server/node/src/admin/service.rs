@@ -27,6 +27,7 @@ use super::backup::{self, BackupEvents};
 use super::moves;
 use super::pb::{self, admin_server};
 use super::relay::Relay;
+use super::retire;
 use super::view::{self, Led, View};
 use super::zones;
 use crate::admin::maintenance::{Maintenance, SweepEvents, VerifyEvents};
@@ -197,6 +198,7 @@ impl AdminService {
             records,
             owners: channels
                 .iter()
+                .filter(|channel| !channel.phase.is_retired())
                 .map(|channel| channel.owner.map(|owner| owner.node))
                 .collect(),
             conditions: BTreeMap::new(),
@@ -292,18 +294,26 @@ impl admin_server::Admin for AdminService {
 
     async fn list_channels(
         &self,
-        _: Request<pb::ListChannelsRequest>,
+        request: Request<pb::ListChannelsRequest>,
     ) -> RpcResult<pb::ListChannelsResponse> {
         let meta = self.meta()?;
         let parts = self.node.parts.load_full();
+        let all = request.into_inner().all;
+        let spare = parts
+            .as_ref()
+            .and_then(|parts| parts.channels.spare())
+            .unwrap_or_default();
         let loads = parts.and_then(|parts| parts.control.as_ref()?.observed_loads());
         let state = meta.state();
         let listed = blocking(move || {
             state.at_once(|state| {
                 let channels = state.channels()?;
-                let described = channels.iter().map(|channel| {
+                let listed = channels
+                    .iter()
+                    .filter(|channel| all || !channel.phase.is_retired());
+                let described = listed.map(|channel| {
                     let open = state.open_streamlets_count(channel.channel)?;
-                    Ok(view::channel(channel, open, loads.as_ref()))
+                    Ok(view::channel(channel, open, loads.as_ref(), &spare))
                 });
                 described.collect::<Result<Vec<_>, MetaError>>()
             })
@@ -364,6 +374,26 @@ impl admin_server::Admin for AdminService {
             from: from.0,
             stood_still_us: u64::try_from(stood_still.as_micros()).unwrap_or(u64::MAX),
         }))
+    }
+
+    async fn retire_channel(
+        &self,
+        request: Request<pb::RetireChannelRequest>,
+    ) -> RpcResult<pb::RetireChannelResponse> {
+        self.needs_cluster()?;
+        let (meta, node, audited) = (self.meta()?, self.node()?, self.audited(&request));
+        retire::retire(&meta, &node, audited, request.into_inner().channel).await?;
+        Ok(Response::new(pb::RetireChannelResponse {}))
+    }
+
+    async fn reopen_channel(
+        &self,
+        request: Request<pb::ReopenChannelRequest>,
+    ) -> RpcResult<pb::ReopenChannelResponse> {
+        self.needs_cluster()?;
+        let (meta, node, audited) = (self.meta()?, self.node()?, self.audited(&request));
+        retire::reopen(&meta, &node, audited, request.into_inner().channel).await?;
+        Ok(Response::new(pb::ReopenChannelResponse {}))
     }
 
     async fn top(&self, request: Request<pb::TopRequest>) -> RpcResult<pb::TopResponse> {

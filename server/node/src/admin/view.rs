@@ -100,6 +100,7 @@ pub fn channel(
     record: &ChannelRecord,
     open_streams: usize,
     loads: Option<&BTreeMap<(ChannelId, Epoch), u64>>,
+    spare: &BTreeSet<ChannelId>,
 ) -> pb::Channel {
     let load = loads.and_then(|loads| loads.get(&(record.channel, record.epoch)).copied());
     pb::Channel {
@@ -111,6 +112,9 @@ pub fn channel(
         unsealed_epochs: u32::try_from(record.unsealed_earlier().count()).unwrap_or(u32::MAX),
         open_streams: open_streams as u64,
         bytes_per_second: load.filter(|_| record.owner.is_some()),
+        closing: record.phase.is_closing(),
+        retired: record.phase.is_retired(),
+        spare: record.phase.is_open() && spare.contains(&record.channel),
     }
 }
 

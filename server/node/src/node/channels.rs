@@ -9,7 +9,6 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::ChannelId;
 use millrace_api::id::Incarnation;
 use millrace_api::id::NodeId;
-use millrace_raft::command::CreateChannel;
 use millrace_raft::command::RegisterNode;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
@@ -31,6 +30,7 @@ use crate::channel::task::looks_every;
 use crate::channel::wals::Wals;
 use crate::cluster::leader::Control;
 use crate::cluster::leader::balance::{Balancer, MoveLog};
+use crate::cluster::leader::supply::Addition;
 use crate::cluster::ownership::ClassLimits;
 use crate::cluster::ownership::ExitReason;
 use crate::cluster::ownership::Ownership;
@@ -354,22 +354,23 @@ async fn express_channels(meta: &Meta, asked: u32) -> Result<BTreeSet<ChannelId>
     create_channels(meta, StorageClass::Express, asked).await
 }
 
-/// The channels of the class that are asked for, and those that are there already: streams are on them.
+/// The channels of the class that are asked for, and those that are open already: streams are on them. A restored
+/// backup of a cluster may have retired ones too.
 async fn create_channels(
     meta: &Meta,
     class: StorageClass,
     asked: u32,
 ) -> Result<BTreeSet<ChannelId>, MetaError> {
-    let known = meta.state().channels()?;
-    let last = known.iter().map(|channel| channel.channel.0).max().unwrap_or(0);
-    let own = known.iter().filter(|channel| channel.class == class);
-    let mut ids: BTreeSet<_> = own.map(|channel| channel.channel).collect();
-    let missing = asked.saturating_sub(ids.len() as u32);
-    for channel in (1..=missing).map(|more| ChannelId(last + more)) {
-        retry(|| meta.propose(CreateChannel { channel, class })).await?;
-        ids.insert(channel);
+    loop {
+        let known = meta.state().channels()?;
+        let open = known.iter().filter(|it| it.class == class && it.phase.is_open());
+        let ids: BTreeSet<_> = open.map(|it| it.channel).collect();
+        if ids.len() >= asked as usize {
+            return Ok(ids);
+        }
+        let addition = Addition::of(&known, class);
+        retry(|| meta.propose(addition.command())).await?;
     }
-    Ok(ids)
 }
 
 /// Begins a registration of this node. That the metadata directory is open here proves that the former process has ended.

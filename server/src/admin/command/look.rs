@@ -37,9 +37,9 @@ impl Session {
         Ok(true)
     }
 
-    pub(super) async fn channels(&mut self) -> anyhow::Result<bool> {
+    pub(super) async fn channels(&mut self, all: bool) -> anyhow::Result<bool> {
         let seen = self.look().await?;
-        let request = pb::ListChannelsRequest {};
+        let request = pb::ListChannelsRequest { all };
         let asked = self.client.ask(seen.address(), async |mut admin| {
             admin.list_channels(request).await
         });

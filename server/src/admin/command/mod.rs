@@ -6,6 +6,7 @@ mod look;
 mod members;
 mod moves;
 mod replace_zone;
+mod retire;
 mod security;
 mod status;
 mod upgrade;
@@ -41,9 +42,11 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// If it did not do what was asked. The text is for the operator.
 pub async fn run(args: ClusterArgs, env: Env) -> anyhow::Result<bool> {
     let timeout = match args.command {
-        ClusterCommand::Add { .. } | ClusterCommand::Remove { .. } | ClusterCommand::Drain { .. } => {
-            WAITING_TIMEOUT
-        }
+        ClusterCommand::Add { .. }
+        | ClusterCommand::Remove { .. }
+        | ClusterCommand::Drain { .. }
+        | ClusterCommand::Retire { .. }
+        | ClusterCommand::Reopen { .. } => WAITING_TIMEOUT,
         // It copies a whole store.
         ClusterCommand::Zones { command: Some(_) } => NO_TIMEOUT,
         _ => TIMEOUT,
@@ -57,7 +60,9 @@ pub async fn run(args: ClusterArgs, env: Env) -> anyhow::Result<bool> {
     match args.command {
         ClusterCommand::Status => session.status().await,
         ClusterCommand::Nodes { all } => session.nodes(all).await,
-        ClusterCommand::Channels => session.channels().await,
+        ClusterCommand::Channels { all } => session.channels(all).await,
+        ClusterCommand::Retire { channel } => session.retire(channel).await,
+        ClusterCommand::Reopen { channel } => session.reopen(channel).await,
         ClusterCommand::Streams { basin, prefix, limit } => session.streams(&basin, &prefix, limit).await,
         ClusterCommand::Move {
             basin,

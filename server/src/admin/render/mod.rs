@@ -294,6 +294,10 @@ pub struct ChannelJson {
     unsealed_epochs: u32,
     open_streams: u64,
     bytes_per_second: Option<u64>,
+    /// `open`, `closing` or `retired`.
+    state: &'static str,
+    /// It is open, and gets no streams.
+    spare: bool,
 }
 
 impl From<pb::Channel> for ChannelJson {
@@ -307,6 +311,12 @@ impl From<pb::Channel> for ChannelJson {
             unsealed_epochs: channel.unsealed_epochs,
             open_streams: channel.open_streams,
             bytes_per_second: channel.bytes_per_second,
+            state: match (channel.retired, channel.closing) {
+                (true, _) => "retired",
+                (false, true) => "closing",
+                (false, false) => "open",
+            },
+            spare: channel.spare,
         }
     }
 }
@@ -317,8 +327,10 @@ pub fn channels(channels: &[ChannelJson]) -> String {
     ];
     let row = |channel: &ChannelJson| {
         let state = match (channel.owner, channel.activated) {
+            _ if channel.state != "open" => channel.state,
             (None, _) => "free",
             (Some(_), false) => "recovering",
+            (Some(_), true) if channel.spare => "spare",
             (Some(_), true) => "active",
         };
         vec![
@@ -551,7 +563,7 @@ mod tests {
             json,
             serde_json::json!([{
                 "channel": 1, "class": "standard", "owner": null, "epoch": 4, "activated": false,
-                "unsealed_epochs": 0, "open_streams": 0, "bytes_per_second": null
+                "unsealed_epochs": 0, "open_streams": 0, "bytes_per_second": null, "state": "open", "spare": false
             }])
         );
     }

@@ -18,10 +18,10 @@ pub struct MoveJson {
     /// Of the stream; `null` if it is about another channel.
     id: Option<String>,
     from: Option<u32>,
-    /// `null` if another channel was advised.
+    /// `null` if another channel was advised, or one closes.
     to: Option<u32>,
     why: String,
-    /// `moved`, `advised`, `not moved`, or `created` for a channel.
+    /// `moved`, `advised`, `not moved`, or for a channel `created`, `closing` or `reopened`.
     outcome: &'static str,
     /// For how long nobody could append, if it moved.
     stood_still_ms: Option<f64>,
@@ -38,6 +38,8 @@ impl From<pb::MovedStream> for MoveJson {
             }
             Some(Outcome::NotMoved(why)) => ("not moved", None, Some(why)),
             Some(Outcome::Created(_)) => ("created", None, None),
+            Some(Outcome::Closing(_)) => ("closing", None, None),
+            Some(Outcome::Reopened(_)) => ("reopened", None, None),
             Some(Outcome::Advised(_)) | None => ("advised", None, None),
         };
         let name = |name: String| Some(name).filter(|name| !name.is_empty());

@@ -28,6 +28,7 @@ async fn a_standalone_node_moves_to_a_cluster_on_its_own_disks() {
             format!("--node-id={number}"),
             format!("--peers=1={},2={},3={}", address(1), address(2), address(3)),
             format!("--cluster-addr={}", address(number)),
+            "--channels-in-use-min=1000".to_owned(),
             format!("--tls-cert={cert}"),
             format!("--tls-key={key}"),
             format!("--root-token-file={token}"),

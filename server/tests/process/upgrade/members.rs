@@ -71,6 +71,7 @@ impl Members {
             cluster: Some(CLUSTER.into()),
             peers: Some(peers.join(",")),
             cluster_addr: Some(MEMBERS[number - 1].parse().expect("an address")),
+            channels_in_use_min: Some(1000),
             cluster_plain: Some(true),
             election_timeout: Some(Duration::from_secs(1)),
             express: Some(ZONES.into()),

@@ -46,6 +46,7 @@ async fn recover_from_the_first_node(release: &Release) {
         cluster: Some(CLUSTER.into()),
         peers: Some(format!("1={},2={},3={}", MEMBERS[0], MEMBERS[1], MEMBERS[2])),
         cluster_addr: Some(MEMBERS[number - 1].parse().expect("an address")),
+        channels_in_use_min: Some(1000),
         cluster_plain: Some(true),
         election_timeout: Some(Duration::from_secs(1)),
         express: Some(ZONES.into()),

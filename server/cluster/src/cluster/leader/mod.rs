@@ -5,7 +5,7 @@
 //!  node: heartbeat (load, exclusions, draining?, clock) ─► Control::answer ─► leadership confirmed by a majority?
 //!  node ◄─ lease, assigned channels, loads, median clock ◄─────────────────────┘
 //!
-//!  six times in a lease:  silent too long? ─► ExpireNode ─► too few channels? ─► CreateChannel ─► place
+//!  six times in a lease:  silent too long? ─► ExpireNode ─► too few channels? ─► supply ─► place
 //! ```
 //!
 //! All of this is in memory only, for one term. A new leader begins without knowledge, and waits until every lease that
@@ -19,6 +19,7 @@ pub mod observed;
 pub mod placement;
 mod roles;
 mod scaling;
+pub mod supply;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -28,10 +29,9 @@ use async_trait::async_trait;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, Incarnation, NodeId};
-use millrace_raft::command::{CreateChannel, ExpireNode};
+use millrace_raft::command::ExpireNode;
 use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::group::{Meta, Role};
-use millrace_raft::query::{ChannelRecord, NodeRecord};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -45,7 +45,6 @@ use crate::config::{BalanceConfig, LeaseTiming};
 use crate::limits::meter::Demand;
 use crate::peer::pb::{self, heartbeat_response::Answer};
 use crate::peer::serve::Heartbeats;
-use crate::zones::class_is_there;
 
 /// Heartbeats, and looks at the channels, in the time of a lease.
 const TICKS_PER_TTL: u32 = 6;
@@ -89,6 +88,8 @@ struct Term {
     silent_since: BTreeMap<NodeId, Instant>,
     /// `None` until the nodes have had the time to say what the last leader wanted.
     pace: Option<Pace>,
+    /// As [`balance`] last decided.
+    spare: Option<pb::SpareChannels>,
 }
 
 /// A node's last heartbeat.
@@ -222,6 +223,7 @@ impl Control {
                 reports: BTreeMap::new(),
                 silent_since: BTreeMap::new(),
                 pace: None,
+                spare: None,
             });
         }
         true
@@ -248,8 +250,8 @@ impl Control {
             };
             meta.propose(expire).await?;
         }
-        let (nodes, channels) = (meta.state().nodes()?, meta.state().channels()?);
-        self.create_channels(&nodes, &channels).await?;
+        let nodes = meta.state().nodes()?;
+        self.supply_channels(&nodes).await?;
         if let Some(term) = self.term().as_mut() {
             self.place(term)?;
             self.count_workers(term, &nodes);
@@ -300,35 +302,6 @@ impl Control {
         meta.others_led_until(term, timing.drift)
     }
 
-    async fn create_channels(
-        &self,
-        nodes: &[NodeRecord],
-        channels: &[ChannelRecord],
-    ) -> Result<(), MetaError> {
-        let wanted = self.channels_floor(nodes);
-        let mut last = last_of(channels);
-        let zones = self.shared.meta.state().zones()?;
-        for class in CLASSES {
-            if !class_is_there(class, &zones) {
-                continue;
-            }
-            let there = channels.iter().filter(|channel| channel.class == class).count();
-            for _ in there..wanted {
-                last += 1;
-                let channel = ChannelId(last);
-                self.shared.meta.propose(CreateChannel { channel, class }).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// One more than the nodes have by themselves.
-    async fn add_channel(&self, class: StorageClass) -> Result<ChannelId, MetaError> {
-        let channel = ChannelId(last_of(&self.shared.meta.state().channels()?) + 1);
-        self.shared.meta.propose(CreateChannel { channel, class }).await?;
-        Ok(channel)
-    }
-
     /// Assigns all channels anew. A node gets none before its first heartbeat to this leader, while it is silent, or
     /// when it is cordoned or stopping.
     fn place(&self, term: &mut Term) -> Result<(), StoreError> {
@@ -370,7 +343,9 @@ impl Control {
         // Each class by itself: a node that cannot reach the stores of one may still reach those of the other.
         let mut placement = Placement::new();
         for class in CLASSES {
-            let of_class = channels.iter().filter(|channel| channel.class == class);
+            let of_class = channels
+                .iter()
+                .filter(|channel| channel.class == class && !channel.phase.is_retired());
             let owners: Vec<_> = of_class
                 .map(|channel| (channel.channel, channel.owner.map(|owner| owner.node)))
                 .collect();
@@ -474,6 +449,7 @@ impl Control {
             workers_wanted: term.pace.as_ref().map(Pace::wanted),
             claim_wanted,
             claimed_through,
+            spare: term.spare.clone(),
             tokens_required: meta.state().security()?.is_some_and(|security| security.tokens),
         }))
     }
@@ -520,15 +496,6 @@ impl Heartbeats for Control {
         };
         pb::HeartbeatResponse { answer: Some(answer) }
     }
-}
-
-/// The highest number of a channel; 0 if there is none.
-fn last_of(channels: &[ChannelRecord]) -> u32 {
-    channels
-        .iter()
-        .map(|channel| channel.channel.0)
-        .max()
-        .unwrap_or(0)
 }
 
 fn is_member(meta: &Meta, node: NodeId) -> bool {

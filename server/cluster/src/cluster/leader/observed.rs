@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use millrace_api::id::{ChannelId, Epoch, NodeId, StreamId};
-use millrace_raft::query::{ChannelRecord, NodeRecord};
+use millrace_api::id::{ChannelId, Epoch, NodeId};
+use millrace_raft::query::NodeRecord;
 use tokio::time::Instant;
 
-use super::balance::Busy;
 use super::{Control, HEARTBEATS_MISSED_MAX};
 use crate::peer::pb;
 
@@ -53,39 +52,6 @@ impl Control {
         Some(observed.collect())
     }
 
-    /// What each channel carries whose owner may have others. `None` if this node has not led for as long as `watched`, or
-    /// if a node is silent: it may be about to lose what it has.
-    pub fn observed_channels(&self, watched: Duration) -> Option<Vec<Busy>> {
-        let now = Instant::now();
-        let (nodes, channels) = {
-            let state = self.shared.meta.state();
-            (state.nodes().ok()?, state.channels().ok()?)
-        };
-        let term = self.term();
-        let term = term.as_ref()?;
-        if now.duration_since(term.since) < watched {
-            return None;
-        }
-        let mut observed = Vec::new();
-        for node in nodes.iter().filter(|node| !node.expired && !node.frontend) {
-            let report = term.reports.get(&node.node)?;
-            if now.duration_since(report.at) >= self.patience() {
-                return None;
-            }
-            for load in report.loads.iter().filter(|_| !report.draining) {
-                let is_it = |it: &&ChannelRecord| (it.channel.0, it.epoch.0) == (load.channel, load.epoch);
-                observed.extend(channels.iter().find(is_it).map(|it| Busy {
-                    channel: it.channel,
-                    class: it.class,
-                    node: node.node,
-                    load: load.load,
-                    streams: load.streams.iter().filter_map(stream_load).collect(),
-                }));
-            }
-        }
-        Some(observed)
-    }
-
     /// What is not as it should be on each node, as it said last; `None` if this node does not lead.
     pub fn observed_conditions(&self) -> Option<BTreeMap<NodeId, Vec<pb::Condition>>> {
         let term = self.term();
@@ -117,9 +83,4 @@ impl Control {
         };
         Some(loads.map(load).collect())
     }
-}
-
-fn stream_load(load: &pb::StreamLoad) -> Option<(StreamId, u64)> {
-    let id = <[u8; 16]>::try_from(&load.stream[..]).ok()?;
-    Some((StreamId::from_bytes(id), load.load))
 }

@@ -47,7 +47,9 @@ impl Addition {
 
 /// The fewest open channels of a class, given the phases of all of them and the number that the nodes want.
 pub(super) fn least(floor: usize, phases: impl Iterator<Item = ChannelPhase>) -> usize {
-    floor.saturating_sub(phases.filter(|it| it.is_pinned()).count()).max(1)
+    floor
+        .saturating_sub(phases.filter(|it| it.is_pinned()).count())
+        .max(1)
 }
 
 /// How many channels of the class are open, and the fewest that should be.

@@ -121,7 +121,12 @@ pub(super) async fn retire(parts: &Parts, channel: ChannelId, epoch: Epoch, end:
     let earlier = record.iter().flat_map(|record| record.sealed());
     let mut ends: Vec<_> = earlier.map(|(epoch, _, seal)| (epoch, seal.end)).collect();
     ends.push((epoch, end));
-    match timeout(RELEASE_TIMEOUT, parts.meta.propose(RetireChannel { channel, epoch })).await {
+    match timeout(
+        RELEASE_TIMEOUT,
+        parts.meta.propose(RetireChannel { channel, epoch }),
+    )
+    .await
+    {
         Ok(Ok(())) => {
             tracing::info!(%channel, %epoch, "retired the channel");
             // Seals lie at or behind the ends, so they stay. The sweep deletes what this node does not live to delete.
@@ -140,6 +145,10 @@ fn is_closing(meta: &Meta, channel: ChannelId) -> bool {
 
 /// As far as this node knows. The metadata group checks it again.
 fn may_retire(meta: &Meta, channel: ChannelId) -> bool {
-    let is_empty = || meta.state().open_streams(channel, 1).is_ok_and(|open| open.is_empty());
+    let is_empty = || {
+        meta.state()
+            .open_streams(channel, 1)
+            .is_ok_and(|open| open.is_empty())
+    };
     is_closing(meta, channel) && (is_empty() || planted(Bug::RetiredWithStreams))
 }

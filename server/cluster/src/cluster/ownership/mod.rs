@@ -187,7 +187,8 @@ impl Ownership {
         for channel in assigned {
             let is_free = !self.running.contains_key(&channel) && !self.excluded_until.contains_key(&channel);
             // The assignment is older than the retirement until the next heartbeat.
-            let is_retired = || matches!(self.parts.meta.state().channel_phase(channel), Ok(Some(it)) if it.is_retired());
+            let is_retired =
+                || matches!(self.parts.meta.state().channel_phase(channel), Ok(Some(it)) if it.is_retired());
             if is_free && !is_retired() {
                 let stop = CancellationToken::new();
                 self.running.insert(channel, stop.clone());
@@ -437,7 +438,10 @@ async fn serve(parts: Parts, owner: Owner, channel: ChannelId, stop: Cancellatio
     };
     parts.channels.remove(channel, epoch);
     beside.shutdown().await;
-    if let Ended::Stopped { sealed_end: Some(end) } = ended {
+    if let Ended::Stopped {
+        sealed_end: Some(end),
+    } = ended
+    {
         closing::retire(&parts, channel, epoch, end).await;
     }
     match ended {

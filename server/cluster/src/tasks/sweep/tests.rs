@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, Epoch, FlushSeq};
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
+use millrace_raft::command::{CloseChannel, CreateChannel, DeactivateStream, RetireChannel};
 use millrace_wal::{MemoryStore, Payload};
 use tokio::sync::mpsc;
 
@@ -314,4 +316,43 @@ async fn nothing_is_proved_while_an_index_cannot_be_read() {
 
     fixture.store.overwrite(&key, bytes);
     assert_eq!(run(&fixture, true).await.1, orphans);
+}
+
+#[tokio::test]
+async fn a_retired_channel_leaves_only_seals_and_live_objects() {
+    let fixture = Fixture::new().await;
+    let (meta, channel, class) = (&fixture.cell.meta, CHANNEL, StorageClass::Standard);
+    let live = fixture.flush(3, 2).await;
+    let epoch = fixture.next_epoch(4).await;
+    let seal = fixture.seal(1, 4).await;
+    let uncommitted = fixture.name(SegmentOrigin::Merge, 1);
+    let left = BTreeSet::from([
+        fixture.chunk(1, 3).await,
+        fixture.chunk(2, 0).await,
+        fixture.put(uncommitted, "never committed").await,
+    ]);
+    let stream = meta.state().stream_by_id(STREAM).unwrap().unwrap();
+    let rest = DeactivateStream {
+        stream: STREAM,
+        streamlet: stream.open.unwrap().streamlet,
+        channel,
+        epoch,
+        tail: stream.tail,
+        flushed: stream.tail.seq_num,
+        fencing: stream.fencing,
+        trim: 0,
+        forgotten: 0,
+        now_ms: 1,
+    };
+    meta.propose(rest).await.unwrap();
+    let heir = ChannelId(channel.0 + 1);
+    meta.propose(CreateChannel { channel: heir, class })
+        .await
+        .unwrap();
+    let pinned = false;
+    meta.propose(CloseChannel { channel, pinned }).await.unwrap();
+    assert_eq!(run(&fixture, true).await.1, BTreeSet::new());
+    meta.propose(RetireChannel { channel, epoch }).await.unwrap();
+    assert_eq!(run(&fixture, false).await.1, left);
+    assert_eq!(fixture.keys().await, [live.to_string(), seal]);
 }

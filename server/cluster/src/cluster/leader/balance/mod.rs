@@ -98,7 +98,10 @@ impl Balancer {
                 continue;
             }
             let (now, is_elastic) = (Instant::now(), version >= CloseChannel::SINCE);
-            if leading.take_if(|it| (it.term, it.version) != (term, version)).is_some() {
+            if leading
+                .take_if(|it| (it.term, it.version) != (term, version))
+                .is_some()
+            {
                 moving.shutdown().await;
             }
             let leading = leading.get_or_insert_with(|| Leading {
@@ -111,9 +114,21 @@ impl Balancer {
                 steps,
                 transfers,
             } = {
-                let of = |channel| self.meta.state().open_streams(channel, usize::MAX).unwrap_or_default();
+                let of = |channel| {
+                    self.meta
+                        .state()
+                        .open_streams(channel, usize::MAX)
+                        .unwrap_or_default()
+                };
                 let moved = self.log.moved_within(pace.stays);
-                leading.planner.look(&view, &Streams { of: &of, moved: &moved }, now)
+                leading.planner.look(
+                    &view,
+                    &Streams {
+                        of: &of,
+                        moved: &moved,
+                    },
+                    now,
+                )
             };
             if is_elastic {
                 self.control.publish_spare(term, &spare);
@@ -178,14 +193,22 @@ impl Balancer {
             failed += usize::from(!has_succeeded);
         }
         if succeeded == 0 && self.control.leads_in(term) {
-            tracing::warn!(failed, "stream moves failed; see `millrace cluster moves`. Will retry after a pause");
+            tracing::warn!(
+                failed,
+                "stream moves failed; see `millrace cluster moves`. Will retry after a pause"
+            );
         }
         succeeded > 0
     }
 
     /// Returns whether the stream has left its channel, or that was only advised.
     async fn transfer(&self, term: u64, transfer: Transfer) -> bool {
-        let Transfer { stream, from, to, why } = transfer;
+        let Transfer {
+            stream,
+            from,
+            to,
+            why,
+        } = transfer;
         if !self.control.leads_in(term) {
             return false;
         }

@@ -89,6 +89,9 @@ mod tests {
         let seen: Vec<_> = values
             .map(|(second, value)| peak.with(start + Duration::from_secs(second), value))
             .collect();
-        assert_eq!(seen, [None, None, None, Some(5), Some(3), Some(3), Some(1), Some(4)]);
+        assert_eq!(
+            seen,
+            [None, None, None, Some(5), Some(3), Some(3), Some(1), Some(4)]
+        );
     }
 }

@@ -126,7 +126,12 @@ impl Marks {
         })
     }
 
-    fn between_nodes(self, channels: &[Busy], urgency: Urgency, stays: &impl Fn(StreamId) -> bool) -> Option<Order> {
+    fn between_nodes(
+        self,
+        channels: &[Busy],
+        urgency: Urgency,
+        stays: &impl Fn(StreamId) -> bool,
+    ) -> Option<Order> {
         let mut nodes: BTreeMap<NodeId, u64> = BTreeMap::new();
         for channel in channels {
             *nodes.entry(channel.node).or_default() += channel.load;

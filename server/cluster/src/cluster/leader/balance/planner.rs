@@ -114,7 +114,11 @@ impl Planner {
             // Nothing has changed, so the advice would be the same.
             _ if self.config.mode == Balance::Advise => self.pace.stays,
             0 => Duration::ZERO,
-            failures => self.pace.interval.saturating_mul(1 << failures.min(6)).min(self.pace.stays),
+            failures => self
+                .pace
+                .interval
+                .saturating_mul(1 << failures.min(6))
+                .min(self.pace.stays),
         };
         self.moves_from = Some(now + pause.max(self.pace.settles));
     }
@@ -171,7 +175,12 @@ fn of_class(view: &View, at: usize) -> Vec<Seen> {
 
 /// Heartbeats name only the heaviest streams. For the rest of an order's load, a like share of the other streams goes:
 /// those that prefer the target most, since they are likely to return there after resting.
-fn name_streams(orders: Vec<Order>, channels: &[Busy], streams: &Streams<'_>, stay: Duration) -> Vec<Transfer> {
+fn name_streams(
+    orders: Vec<Order>,
+    channels: &[Busy],
+    streams: &Streams<'_>,
+    stay: Duration,
+) -> Vec<Transfer> {
     // For each channel: how many unnamed streams it has, and those that may still go.
     let mut unnamed: BTreeMap<ChannelId, (usize, Vec<StreamId>)> = BTreeMap::new();
     let mut transfers = Vec::new();

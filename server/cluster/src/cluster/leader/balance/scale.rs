@@ -89,7 +89,10 @@ impl Scale {
             config,
             pace,
             is_elastic,
-            in_use: open(seen).filter(|it| it.load() > 0).map(|it| it.channel).collect(),
+            in_use: open(seen)
+                .filter(|it| it.load() > 0)
+                .map(|it| it.channel)
+                .collect(),
             used: Peak::new(now, pace.low),
             needed: Peak::new(now, pace.low),
             wanted: Peak::new(now, pace.lasting),
@@ -160,9 +163,14 @@ impl Scale {
         if count > std::mem::replace(&mut self.open, count) {
             self.needed = Peak::new(now, self.pace.low);
         }
-        let needed = self.needed.with(now, needed(seen, self.config.channel_load / 5 * 3));
+        let needed = self
+            .needed
+            .with(now, needed(seen, self.config.channel_load / 5 * 3));
         let wanted = self.wanted.with(now, least);
-        let is_closing = |channel: &ChannelId| seen.iter().any(|it| it.channel == *channel && it.phase.is_closing());
+        let is_closing = |channel: &ChannelId| {
+            seen.iter()
+                .any(|it| it.channel == *channel && it.phase.is_closing())
+        };
         self.closing.retain(|channel, _| is_closing(channel));
         let full_since = self.full_since.take();
         if seen.iter().any(|it| it.phase.is_closing()) {
@@ -178,7 +186,10 @@ impl Scale {
             self.full_since = Some(full_since.unwrap_or(now));
             self.full_since
                 .take_if(|since| now.duration_since(*since) >= self.pace.full)?;
-            return Some(Step::Add(class, format!("all {} channels are full", class.name())));
+            return Some(Step::Add(
+                class,
+                format!("all {} channels are full", class.name()),
+            ));
         }
         if !self.is_elastic || count <= needed?.max(wanted?) {
             return None;
@@ -190,7 +201,13 @@ impl Scale {
             let beside = open(seen).filter(|other| other.node() == it.node()).count();
             let is_used = self.in_use.contains(&it.channel);
             let has_stalled = self.stalled == Some(it.channel);
-            (has_stalled, is_used, Reverse(beside), it.load(), Reverse(it.channel))
+            (
+                has_stalled,
+                is_used,
+                Reverse(beside),
+                it.load(),
+                Reverse(it.channel),
+            )
         })?;
         let why = format!(
             "the load is low, and there are {count} {} channels where the nodes want {least}",
@@ -215,7 +232,10 @@ impl Scale {
         } else if waited < self.pace.stalled {
             return None;
         } else if closing.busy.is_none() {
-            format!("it failed to close in {} s because no node serves it", waited.as_secs())
+            format!(
+                "it failed to close in {} s because no node serves it",
+                waited.as_secs()
+            )
         } else {
             format!(
                 "it failed to close: none of its {left} remaining streams has left in {} s; see its owner's log",

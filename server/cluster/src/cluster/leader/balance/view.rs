@@ -55,7 +55,8 @@ impl Control {
                 *first = (record.epoch, now);
             }
             let is_young = now.duration_since(first.1) < looks_every + self.heartbeat_interval();
-            seen.is_unmeasured = is_young && seen.load() == 0 && !state.open_streams(seen.channel, 1)?.is_empty();
+            seen.is_unmeasured =
+                is_young && seen.load() == 0 && !state.open_streams(seen.channel, 1)?.is_empty();
         }
         let floor = self.channels_floor(&nodes);
         Ok(Some((number, View { floor, channels })))
