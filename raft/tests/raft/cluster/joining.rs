@@ -49,9 +49,9 @@ impl Joining {
     async fn turn_over(&self) {
         turn_over(&self.leader).await;
         write(&self.leader, 1).await;
-        let (seen, leader) = (self.leader.lag(NodeId(2)), &self.leader);
+        let leader = &self.leader;
         within("the leader has looked at its log", || {
-            leader.behind().first().map(|it| it.lag) == seen
+            leader.behind().first().map(|it| it.lag) == leader.lag(NodeId(2))
         })
         .await;
     }

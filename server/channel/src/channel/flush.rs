@@ -294,8 +294,20 @@ impl Unflushed {
 
     /// When the next flush has to begin; `None` while one is under way, or if there is nothing to flush.
     pub fn deadline(&mut self, log: &ChunkLog, now: Instant) -> Option<Instant> {
-        let idle = self.streams.is_empty() && !log.spans_epochs();
-        if idle || self.under_way.is_some() {
+        if self.under_way.is_some() {
+            return None;
+        }
+        self.due_at(log, now)
+    }
+
+    /// Whether a flush is due, and at most an own flush is under way.
+    pub fn is_waiting(&mut self, log: &ChunkLog, now: Instant) -> bool {
+        matches!(self.under_way(), None | Some(FlushKind::Own))
+            && self.due_at(log, now).is_some_and(|due| due <= now)
+    }
+
+    fn due_at(&mut self, log: &ChunkLog, now: Instant) -> Option<Instant> {
+        if self.streams.is_empty() && !log.spans_epochs() {
             return None;
         }
         let since = *self.since.get_or_insert(now);

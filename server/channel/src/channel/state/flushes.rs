@@ -67,7 +67,13 @@ impl ChannelState {
 
     /// Bytes of the stream that became durable in this epoch since a flush last took it.
     pub fn unflushed_bytes_of(&self, stream: StreamId) -> u64 {
-        self.unflushed.bytes_of(stream)
+        // The count also has what an own flush took before it was durable.
+        let has_any = self.streamlet(stream).is_some_and(|it| !it.is_cut());
+        if has_any {
+            self.unflushed.bytes_of(stream)
+        } else {
+            0
+        }
     }
 
     /// Whether an own flush of the stream would read no chunk.

@@ -57,7 +57,7 @@ impl ChannelState {
     /// Whether the channel has to flush before it is ready for another stream. Moves that overlap could otherwise hold
     /// flushes back for ever.
     pub fn must_flush_first(&mut self, now: Instant) -> bool {
-        self.is_full() || (self.holds_flushes() && self.is_flush_due(now))
+        self.is_full() || (self.holds_flushes() && self.unflushed.is_waiting(&self.log, now))
     }
 
     /// Numbers a stream from its cut on, until it is [opened](Self::opened) or [voided](Self::voided). It is not open here.

@@ -138,6 +138,7 @@ fn one_flush_is_under_way_at_a_time_and_own_ones_starve_no_other() {
         channel.stored(STREAM, 10);
         let own = channel.begin_own(&[STREAM], Reach::Durable);
         assert!(!channel.state.may_flush_own(true) && !channel.state.is_flush_due(now));
+        assert!(channel.state.unflushed.is_waiting(&channel.state.log, now));
         channel.commit(&own);
         ahead += 1;
         assert!(ahead <= 4);
@@ -174,6 +175,8 @@ fn the_last_own_flush_takes_what_is_on_its_way_and_names_the_chunk_to_wait_for()
     );
     channel.durable(first);
     assert!(channel.state.is_acknowledged(awaited));
+
+    assert_eq!(channel.state.unflushed_bytes_of(STREAM), 0);
 
     // The move is void.
     channel.stored(STREAM, 10);
