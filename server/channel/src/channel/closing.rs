@@ -7,8 +7,7 @@ use tokio::time::Instant;
 
 use super::task::ChannelTask;
 
-/// A stream that was used more recently is moved instead. Resting forgets its writers, and one of them may be about to
-/// resend an input.
+/// A stream that was used more recently is moved instead, because it would be activated again at once.
 const IDLE_AFTER: Duration = Duration::from_secs(2);
 
 impl ChannelTask {
@@ -22,7 +21,8 @@ impl ChannelTask {
         else {
             return;
         };
-        if streamlet.touched_at > idle_since {
+        // Resting forgets the writers, and one of them may still resend an input. A move takes them along.
+        if streamlet.touched_at > idle_since || streamlet.writers.table().is_some() {
             return;
         }
         if streamlet.flushed() == streamlet.assigned() {

@@ -197,14 +197,15 @@ impl Scale {
         if self.config.mode == Balance::Advise {
             self.needed = Peak::new(now, self.pace.low);
         }
+        // On a node with the most, or else a busy channel would have to change its owner afterwards.
         let surplus = open(seen).min_by_key(|it| {
             let beside = open(seen).filter(|other| other.node() == it.node()).count();
             let is_used = self.in_use.contains(&it.channel);
             let has_stalled = self.stalled == Some(it.channel);
             (
                 has_stalled,
-                is_used,
                 Reverse(beside),
+                is_used,
                 it.load(),
                 Reverse(it.channel),
             )
