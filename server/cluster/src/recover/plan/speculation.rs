@@ -81,25 +81,31 @@ fn is_overtaken(tentative: &FoundRun, found: &Found) -> bool {
 }
 
 fn judge(survivor: &Survivor, record: &StreamRecord, found: &Found, offer: StreamletId) -> Verdict {
-    // Only an owner that knows of the move writes ordinary frames, flushes, or moves the stream on.
+    // Only an owner that knows of the move writes ordinary frames, flushes, or closes the streamlet. So even an
+    // unconfirmed entry of the last two kinds proves the move, which an unconfirmed `CompleteMove` does not.
+    let open = record.open.filter(|open| open.streamlet == offer);
     let is_ordinary = |batch: &Batch| batch.header.streamlet == offer && !is_speculative(batch);
-    if found.batches.iter().any(is_ordinary)
+    if record.last_closed == offer
+        || open.is_some_and(|open| record.tail.seq_num > open.start.seq_num)
+        || found.batches.iter().any(is_ordinary)
         || found.runs.iter().any(|run| run.streamlet == offer)
         || found.cuts.iter().any(|cut| cut.mark.streamlet == offer)
     {
         return Verdict::Opened;
     }
     // Streamlets that were closed earlier have all their records in segments.
-    let is_named = record.last_closed == offer || record.open.is_some_and(|open| open.streamlet == offer);
     if offer.0 <= survivor.committed && !survivor.committed_offers.contains(&offer) {
-        return if is_named { Verdict::Opened } else { Verdict::Void };
+        return if open.is_some() {
+            Verdict::Opened
+        } else {
+            Verdict::Void
+        };
     }
     // A chunk with the mark is deleted only after the decision, by a flush that takes the streamlet if it was opened.
     let Some(cut) = found.cuts.iter().find(|cut| cut.offer == offer) else {
         return Verdict::Void;
     };
-    let is_flushed_beyond = record.tail.seq_num > cut.tail && !is_named;
-    if is_flushed_beyond || went_on(cut, found) || is_replaced(cut, found) {
+    if record.tail.seq_num > cut.tail || went_on(cut, found) || is_replaced(cut, found) {
         Verdict::Void
     } else {
         Verdict::Possible

@@ -134,6 +134,33 @@ async fn speculative_frames_without_their_mark_count_only_if_their_streamlet_wen
     }
 }
 
+/// The completion is in the survivor's log but unconfirmed, and the chunk with the mark has been deleted.
+#[tokio::test]
+async fn a_flush_of_the_offered_streamlet_in_the_survivors_log_proves_the_move() {
+    // Record 0 is in a segment: of the offered streamlet if that starts at 0, and of the old one otherwise.
+    for (start, kept) in [(0, 2), (1, 1)] {
+        let fixture = Fixture::new().await;
+        fixture.flush(1, 0).await;
+        let scene = Scene::after(fixture).await;
+        let mut stream = scene.stream();
+        let open = stream.open.as_mut().unwrap();
+        (open.streamlet, open.start.seq_num) = (OFFER, start);
+        let row = StreamletRow {
+            streamlet: OFFER,
+            frames: Vec::new(),
+        };
+        let moved = scene.survivor.draft.edit(|txn| {
+            txn.write::<Streams>(&STREAM, &stream);
+            txn.write::<ChannelStreamlets>(&(CHANNEL, STREAM), &row);
+            Ok(())
+        });
+        moved.unwrap();
+        let frames = [batch(0, 1), record(OFFER, FrameFlags::SPECULATIVE, 1)];
+        scene.chunk(at(1, 0), vec![frames[1].clone()]).await;
+        scene.assert_recovers(&frames[..kept]).await;
+    }
+}
+
 #[tokio::test]
 async fn a_successors_record_replaces_a_tentative_one_and_void_frames_do_not_continue_it() {
     for is_flushed in [false, true] {
