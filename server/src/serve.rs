@@ -4,12 +4,13 @@ use std::net::SocketAddr;
 
 use anyhow::Context;
 use millrace_server::config::{
-    ConfigError, NodeConfig, Settings, TRACE_RATIO_DEFAULT, TlsConfig, TracesConfig,
+    ClusterConfig, ConfigError, NodeConfig, Settings, TRACE_RATIO_DEFAULT, TlsConfig, TracesConfig,
 };
 use millrace_server::env::Env;
 use millrace_server::node::cache::Cache;
-use millrace_server::node::{Ended, Node};
+use millrace_server::node::{Ended, Node, NodeError};
 use millrace_server::{output, telemetry};
+use tokio_util::sync::CancellationToken;
 
 use crate::{misplaced, open_files, otel, signals};
 
@@ -70,15 +71,28 @@ pub fn run(
             output::announce(&format!("listening {scheme}://{}", cache.http_addr()));
             return outcome(cache.run(stop).await);
         }
-        let start = async {
-            precondition.await?;
-            Node::start(config, env).await.context("failed to start the node")
-        };
+        let has_to_leave = config.cluster.as_ref().is_some_and(ClusterConfig::is_transient);
         tokio::pin!(stop);
-        let node = tokio::select! {
-            node = start => node?,
-            // Storage that is down can keep a start waiting; nothing was accepted yet.
+        tokio::select! {
+            met = precondition => met?,
             () = &mut stop => return Ok(()),
+        }
+        let interrupt = CancellationToken::new();
+        let mut start = Node::start_unless(config, env, interrupt.clone());
+        let node = tokio::select! {
+            node = &mut start => node.context("failed to start the node")?,
+            () = &mut stop => {
+                // Storage that is down can keep a start waiting; nothing was accepted yet.
+                if !has_to_leave {
+                    return Ok(());
+                }
+                interrupt.cancel();
+                return match start.await {
+                    Ok(node) => outcome(node.run(async {}).await),
+                    Err(NodeError::Interrupted) => Ok(()),
+                    Err(error) => Err(error).context("failed to start the node"),
+                };
+            }
         };
         announce(&format!("{scheme}://{}", node.http_addr()), express);
         serving(node.http_addr());

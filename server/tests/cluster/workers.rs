@@ -9,12 +9,13 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use millrace_api::id::NodeId;
-use millrace_api::name::StreamName;
+use millrace_api::name::{BasinName, StreamName};
 use millrace_jepsen::live::ports::Ports;
 use millrace_raft::group::Meta;
 use millrace_server::config::{FinalizeAfter, NodeConfig, Role, Settings};
 use millrace_server::env::Env;
 use millrace_server::frontend::cipher::RequestKey;
+use millrace_server::frontend::service::types::CreateBasin;
 use millrace_server::node::{Ended, Node, NodeError};
 use millrace_testkit::http_client;
 use millrace_wal::fault::Cut;
@@ -24,6 +25,7 @@ use tokio::process::Command;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use crate::backed_up::Target;
 use crate::cell::{Cell, PATIENCE, batch, express, free_ports, stream};
@@ -42,6 +44,19 @@ struct Machine {
 }
 
 impl Machine {
+    fn settings(&self, cell: &Cell) -> Settings {
+        Settings {
+            role: Some(Role::Worker),
+            node_id: None,
+            cluster_addr: Some(self.cluster_addr),
+            forward_addr: Some(self.forward_addr),
+            data_dir: Some(self.dir.path().to_owned()),
+            channels: Some(1),
+            tasks: None,
+            ..cell.settings()
+        }
+    }
+
     fn new(cell: &Cell, place: usize) -> Self {
         let ports = free_ports(2);
         let addrs = [0, 1].map(|at| SocketAddr::from(([127, 0, 0, 1], ports[at])));
@@ -67,16 +82,7 @@ struct Worker {
 impl Worker {
     async fn start(cell: &Cell, place: usize) -> Result<Self, NodeError> {
         let machine = Machine::new(cell, place);
-        let settings = Settings {
-            role: Some(Role::Worker),
-            node_id: None,
-            cluster_addr: Some(machine.cluster_addr),
-            forward_addr: Some(machine.forward_addr),
-            data_dir: Some(machine.dir.path().to_owned()),
-            channels: Some(1),
-            tasks: None,
-            ..cell.settings()
-        };
+        let settings = machine.settings(cell);
         let config = NodeConfig::resolve(settings).expect("a valid configuration");
         let env = World::new(place, cell.wire.clone()).env(Env::system().stores);
         let started = timeout(PATIENCE, Node::start(config, env)).await;
@@ -581,4 +587,41 @@ async fn the_share_of_a_drained_node_gets_its_manifests_at_versions_2_and_3() {
     let cell = Cell::start_with(packing).await;
     cluster(&cell, &["upgrade", "finalize"]).await;
     assert_packed_while_drained(cell).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_that_is_stopped_before_it_is_ready_gives_its_channel_back_and_leaves() {
+    let cell = cell_of_free_voters("none").await;
+    let declared = || {
+        let nodes = cell.meta(0).state().nodes().expect("nodes");
+        nodes.iter().all(|node| node.duties.is_some())
+    };
+    until("no voter runs a task", async || declared()).await;
+    // After its registration, the worker waits for a deletion that no node carries out.
+    let audit = BasinName::new("never-purged").unwrap();
+    cell.node(0)
+        .ensure_basin(audit.clone(), CreateBasin::default())
+        .await
+        .unwrap();
+    cell.node(0).delete_basin(&audit).await.unwrap();
+    let machine = Machine::new(&cell, FIRST);
+    let settings = Settings {
+        audit: Some(audit),
+        tasks: Some("none".into()),
+        ..machine.settings(&cell)
+    };
+    let config = NodeConfig::resolve(settings).unwrap();
+    let node = config.cluster.as_ref().expect("a cluster").node;
+    let env = World::new(FIRST, cell.wire.clone()).env(Env::system().stores);
+    let interrupt = CancellationToken::new();
+    let start = tokio::spawn(Node::start_unless(config, env, interrupt.clone()));
+    until_owned_by(&cell, &[node]).await;
+
+    interrupt.cancel();
+    let ended = timeout(PATIENCE, start).await.expect("an end in time").unwrap();
+    assert!(matches!(ended, Err(NodeError::Interrupted)));
+    cell.meta(0).linearize().await.unwrap();
+    assert!(!owners(cell.meta(0)).contains(&node));
+    until_only_voters_are_known(&cell).await;
+    cell.stop_all().await;
 }

@@ -148,7 +148,7 @@ impl TakingOver<'_> {
             runtime.run(leading).await;
         });
         tasks.spawn(balancer.run(stop.tasks.clone()));
-        let ownership = own_assigned(registrations, stop.channels.clone()).await;
+        let ownership = own_assigned(registrations, stop).await;
         Ok((ownership, Some(control)))
     }
 
@@ -298,13 +298,13 @@ async fn want_express(meta: &Meta, wals: &Wals, asked: u32, registration: &Regis
 }
 
 /// Owns the channels that the leader assigns to this node, until `stop`. Answers when the node is registered.
-async fn own_assigned(
-    registrations: Registrations,
-    stop: CancellationToken,
-) -> JoinHandle<Result<(), ExitReason>> {
+async fn own_assigned(registrations: Registrations, stop: &Stops) -> JoinHandle<Result<(), ExitReason>> {
+    let owning = stop.owning.clone().lock_owned().await;
+    let stop = stop.channels.clone();
     let mut registered = registrations.registered.subscribe();
     let ownership = tokio::spawn(async move {
         registrations.run(stop).await;
+        drop(owning);
         Ok(())
     });
     // An error: the registrations have ended, which is for the one who waits for them.

@@ -150,6 +150,8 @@ pub enum NodeError {
          the newer one has everything that this one acknowledged"
     )]
     Superseded,
+    #[error("the node was stopped while it started")]
+    Interrupted,
 }
 
 /// How a node ended.
@@ -205,17 +207,33 @@ struct Stops {
     channels: CancellationToken,
     /// What other nodes ask of this one, and the ways to them.
     serving: CancellationToken,
+    /// In a cluster, locked until the node's last registration has given its channels back.
+    owning: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Node {
     /// Starts a node; it serves when this returns. What a former process acknowledged on the same data is there.
-    #[inline(never)]
     pub fn start(config: NodeConfig, env: Env) -> BoxFuture<'static, Result<Self, NodeError>> {
-        // Boxed, like `run`, so that the node's tasks are compiled once, here, and not by each caller.
-        Box::pin(Self::start_parts(config, env))
+        Self::start_unless(config, env, CancellationToken::new())
     }
 
-    async fn start_parts(config: NodeConfig, env: Env) -> Result<Self, NodeError> {
+    /// The same, but ends with [`NodeError::Interrupted`] after `interrupt`. A frontend or worker that has caught up with
+    /// its cluster first gives its channels back and leaves, which it cannot do if this future is dropped.
+    #[inline(never)]
+    pub fn start_unless(
+        config: NodeConfig,
+        env: Env,
+        interrupt: CancellationToken,
+    ) -> BoxFuture<'static, Result<Self, NodeError>> {
+        // Boxed, like `run`, so that the node's tasks are compiled once, here, and not by each caller.
+        Box::pin(Self::start_parts(config, env, interrupt))
+    }
+
+    async fn start_parts(
+        config: NodeConfig,
+        env: Env,
+        interrupt: CancellationToken,
+    ) -> Result<Self, NodeError> {
         if config.is_cache() {
             return Err(ConfigError::Invalid("role = cache starts a cache, not a node".into()).into());
         }
@@ -238,7 +256,11 @@ impl Node {
                     _ => data_dir.metadata(),
                 };
                 let tls = certificates.cluster.clone();
-                Membership::open(&config, tls, &env, metadata_dir, &stop.serving).await?
+                let opened = Membership::open(&config, tls, &env, metadata_dir, &stop.serving);
+                interrupt
+                    .run_until_cancelled(opened)
+                    .await
+                    .ok_or(NodeError::Interrupted)??
             }
             (MetadataMode::Store, _, Some(url)) => {
                 let cache = data_dir.as_ref().map(DataDir::metadata_cache);
@@ -260,19 +282,35 @@ impl Node {
             certificates,
         };
         let (role, lifecycle) = (membership.role(), port.lifecycle.clone());
+        let (stops, channels_timeout) = (stop.clone(), config.appends.timeout);
         let mut started = tokio::select! {
             biased;
             started = Self::start_on(config, data_dir, basis, membership, monitor, stop, port) => started,
             // Nobody waits for a group that will not answer any more.
             why = meta.failed() => Err(MetaError::Closed(why).into()),
             () = lifecycle.left_cluster(), if role.is_transient() => Err(NodeError::Frontend(frontend::removed(role))),
+            () = interrupt.cancelled() => Err(NodeError::Interrupted),
         };
         if started.is_err() {
             if in_store::is_superseded(&meta).await {
                 started = Err(NodeError::Superseded);
             }
-            if role.is_transient() && !lifecycle.has_left_cluster() {
-                frontend::leave(&meta, meta.node(), role).await;
+            if role.is_transient() {
+                // The leader assigns channels to a registered worker before it is ready.
+                lifecycle.drain();
+                stops.channels.cancel();
+                if tokio::time::timeout(channels_timeout, stops.owning.lock())
+                    .await
+                    .is_err()
+                {
+                    tracing::warn!(
+                        "timed out releasing channels; they stay unavailable until the lease expires"
+                    );
+                }
+                if !lifecycle.has_left_cluster() {
+                    frontend::leave(&meta, meta.node(), role).await;
+                }
+                stops.serving.cancel();
             }
             meta.shutdown().await;
         }
