@@ -7,17 +7,20 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use futures::future::{join, join_all, join3};
+use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, Epoch};
 use millrace_api::segment::SegmentObjectId;
 use millrace_raft::query::ChannelRecord;
 use millrace_server::config::Settings;
+use millrace_server::env::Env;
+use millrace_server::frontend::cipher::RequestKey;
 use millrace_wal::ChunkId;
 use millrace_wal::fault::{Fault, Rule};
 use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, stream};
+use crate::cell::{Cell, PATIENCE, batch, express, stream};
 use crate::moves::{channel_of, cluster, follow, write};
 
 async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
@@ -33,7 +36,7 @@ fn records(cell: &Cell) -> Vec<ChannelRecord> {
     cell.meta(0).state().channels().expect("channels")
 }
 
-/// Three nodes that serve one channel each.
+/// Three nodes at the newest version that serve one channel of each class.
 async fn three_channels(change: fn(Settings) -> Settings) -> Cell {
     let cell = Cell::start_with(move |settings| Settings {
         channels: Some(1),
@@ -41,7 +44,9 @@ async fn three_channels(change: fn(Settings) -> Settings) -> Cell {
     })
     .await;
     let served = || records(&cell).iter().filter(|it| it.activated).count();
-    until("all channels are served", async || served() == 3).await;
+    let classes = 1 + usize::from(cell.settings().express.is_some());
+    until("all channels are served", async || served() == 3 * classes).await;
+    cluster(&cell, &["upgrade", "finalize"]).await;
     cell
 }
 
@@ -203,10 +208,55 @@ async fn the_last_channel_stays_and_compacts_what_the_others_left() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_express_channel_hands_its_stream_to_its_own_class_and_leaves_no_chunk_in_any_zone() {
+    let cell = three_channels(express).await;
+    let name = stream("fast");
+    cell.create(0, &name).await;
+    let home = async || {
+        cell.meta(0).linearize().await.expect("a leader");
+        let channel = channel_of(&cell, &name).expect("it is active");
+        let record = records(&cell).remove(channel.0 as usize - 1);
+        assert_eq!(record.class, StorageClass::Express);
+        record
+    };
+    // A stream with a writer is moved, however long it has been idle.
+    let session = cell.node(0).append_session(&cell.basin, &name, &RequestKey::NONE);
+    let session = session.await.expect("a session");
+    let append = async |body: &str| {
+        let submitted = session.submit(batch(body)).await.expect("there is room");
+        submitted.wait().await.expect("an ack");
+    };
+    append("before").await;
+    let first = home().await;
+    cluster(&cell, &["retire", &first.channel.to_string()]).await;
+    append("after").await;
+    assert_ne!(home().await.channel, first.channel);
+    assert_eq!(cell.bodies(1, &name).await, ["before", "after"]);
+
+    let chunks = ChunkId::epoch_prefix(first.channel, first.epoch);
+    for url in cell.settings().express.expect("zones").split(',') {
+        let zone = Env::system().stores.open(url).expect("a directory");
+        until("the zone has no chunk of it", async || {
+            zone.list(&chunks, None, 1).await.expect("a listing").is_empty()
+        })
+        .await;
+    }
+    let node = cell.cluster_addrs()[0].to_string();
+    // The third copy of the newest chunk may still be on its way.
+    until("the stores verify", async || {
+        let mut verify = Command::new(env!("CARGO_BIN_EXE_millrace"));
+        verify.args(["storage", "verify", "--node", &node, "--cluster-plain"]);
+        verify.output().await.expect("the command runs").status.success()
+    })
+    .await;
+    drop(session);
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_channel_retires_when_a_node_is_removed() {
     let mut cell = three_channels(|settings| Settings {
         scale_down_after: Some(Duration::from_secs(2)),
-        lease_ttl: Some(Duration::from_secs(2)),
         ..settings
     })
     .await;

@@ -12,6 +12,7 @@ use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 use millrace_raft::command::*;
 use millrace_raft::group::{Meta, MetaOptions};
 use millrace_raft::query::{ChannelRecord, Fencing, Slot};
+use millrace_raft::version::VERSION_MAX;
 use millrace_wal::marker::MARKER_KEY;
 use millrace_wal::{
     Chunk, ChunkId, ChunkKind, Marker, MemoryStore, Payload, SegmentObjectBuilder, Wal, WalOptions, Zone,
@@ -158,6 +159,35 @@ impl Fixture {
         let channel = CHANNEL;
         meta.propose(ActivateChannel { channel, epoch }).await.unwrap();
         epoch
+    }
+
+    /// The channel begins to close, beside one that is open and one that an operator has retired after its first epoch.
+    /// Returns the retired one.
+    pub async fn close_beside_retired(&self) -> ChannelId {
+        let (meta, class) = (&self.cell.meta, StorageClass::Standard);
+        let (retired, open) = (ChannelId(CHANNEL.0 + 1), ChannelId(CHANNEL.0 + 2));
+        meta.propose(SetVersion { version: VERSION_MAX }).await.unwrap();
+        for channel in [retired, open] {
+            meta.propose(CreateChannel { channel, class }).await.unwrap();
+        }
+        let assign = AssignChannel {
+            channel: retired,
+            node: NODE,
+            incarnation: LIFE,
+            gens: vec![GEN],
+        };
+        let (channel, epoch) = (retired, meta.propose(assign).await.unwrap());
+        meta.propose(ActivateChannel { channel, epoch }).await.unwrap();
+        for channel in [retired, CHANNEL] {
+            meta.propose(CloseChannel {
+                channel,
+                pinned: true,
+            })
+            .await
+            .unwrap();
+        }
+        meta.propose(RetireChannel { channel, epoch }).await.unwrap();
+        retired
     }
 
     /// A name that the current epoch may use.

@@ -25,7 +25,7 @@ pub(super) async fn retire(
     let Some(control) = node.control.as_ref().filter(|_| record.phase.is_open()) else {
         return Ok(());
     };
-    let version = meta.version().map_err(|error| status(error.into()))?;
+    let version = meta.version().map_err(status)?;
     if version < CloseChannel::SINCE {
         return Err(Status::failed_precondition(format!(
             "retiring channels requires cluster version {} (the cluster is at version {version}); run \

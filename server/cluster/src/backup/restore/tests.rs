@@ -11,7 +11,7 @@ use millrace_raft::command::{
     ActivateStream, CommitFlush, CreateBasin, CreateMode, CreateStream, FlushedObject, FlushedRecords,
     FlushedRun, FlushedStream,
 };
-use millrace_raft::query::{Fencing, Slot};
+use millrace_raft::query::{ChannelPhase, Fencing, Slot};
 use millrace_wal::segment::{Manifest as ChainIndex, SegmentFooter};
 use millrace_wal::{Frame, FrameHeader, ReadRange, SegmentObjectBuilder, ZoneStore, verify_object};
 use tokio::sync::mpsc;
@@ -252,6 +252,20 @@ async fn a_restored_cell_has_every_segment_and_nothing_of_the_old_nodes() {
     expected.last_closed = expected.open.take().unwrap().streamlet;
     expected.forgotten = expected.tail.seq_num;
     assert_eq!(new.stream_by_id(STREAM).unwrap(), Some(expected));
+}
+
+#[tokio::test]
+async fn a_closing_channel_is_restored_open_and_a_retired_one_stays_retired() {
+    let mut case = Case::new().await;
+    let retired = case.cell.close_beside_retired().await;
+    case.manifest = back_up(&case.cell, &case.target).await;
+    let filled = case.restore(&case.on_store(), None).await.unwrap();
+    assert_eq!(verified(&filled).await, 4);
+    let state = filled.rows.reader();
+    assert_eq!(state.channel_phase(CHANNEL).unwrap(), Some(ChannelPhase::Open));
+    let retired = state.channel(retired).unwrap().unwrap();
+    assert_eq!(retired.phase, ChannelPhase::Retired { pinned: false });
+    assert_eq!((retired.epoch, retired.checkpoint.epoch), (Epoch(2), Epoch(3)));
 }
 
 #[tokio::test]

@@ -258,6 +258,27 @@ async fn unknown_epochs_channels_and_streamlets_count_and_their_numbers_are_not_
 }
 
 #[tokio::test]
+async fn records_of_a_closing_channel_and_of_one_that_was_reopened_unseen_count() {
+    let fixture = Fixture::new().await;
+    fixture.chunk(1, 0).await;
+    let retired = fixture.close_beside_retired().await;
+    let scene = Scene::after(fixture).await;
+    let frame = batch(1, 2);
+    let moved = changed(&frame, &frame.body(), |it| it.streamlet = StreamletId(900));
+    let reopened = ChunkId::new(retired, Epoch(3), ChunkSeq(0));
+    scene.chunk(reopened, vec![moved]).await;
+    assert_eq!(scene.recover().await, Vec::<&str>::new());
+    assert_eq!(scene.segments().await, [(0, 3)]);
+    let channels = scene.survivor.draft.reader().channels().unwrap();
+    assert_eq!(channels.len(), 3);
+    assert!(
+        channels
+            .iter()
+            .all(|it| it.phase.is_open() && it.epoch > Epoch(3))
+    );
+}
+
+#[tokio::test]
 async fn what_a_former_owner_wrote_too_late_does_not_count() {
     let fixture = Fixture::new().await;
     fixture.chunk(1, 0).await;

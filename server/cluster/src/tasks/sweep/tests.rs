@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, Epoch, FlushSeq};
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
-use millrace_raft::command::{CloseChannel, CreateChannel, DeactivateStream, RetireChannel};
+use millrace_raft::command::{DeactivateStream, RetireChannel};
 use millrace_wal::{MemoryStore, Payload};
 use tokio::sync::mpsc;
 
@@ -321,7 +320,7 @@ async fn nothing_is_proved_while_an_index_cannot_be_read() {
 #[tokio::test]
 async fn a_retired_channel_leaves_only_seals_and_live_objects() {
     let fixture = Fixture::new().await;
-    let (meta, channel, class) = (&fixture.cell.meta, CHANNEL, StorageClass::Standard);
+    let (meta, channel) = (&fixture.cell.meta, CHANNEL);
     let live = fixture.flush(3, 2).await;
     let epoch = fixture.next_epoch(4).await;
     let seal = fixture.seal(1, 4).await;
@@ -345,12 +344,7 @@ async fn a_retired_channel_leaves_only_seals_and_live_objects() {
         now_ms: 1,
     };
     meta.propose(rest).await.unwrap();
-    let heir = ChannelId(channel.0 + 1);
-    meta.propose(CreateChannel { channel: heir, class })
-        .await
-        .unwrap();
-    let pinned = false;
-    meta.propose(CloseChannel { channel, pinned }).await.unwrap();
+    fixture.close_beside_retired().await;
     assert_eq!(run(&fixture, true).await.1, BTreeSet::new());
     meta.propose(RetireChannel { channel, epoch }).await.unwrap();
     assert_eq!(run(&fixture, false).await.1, left);
