@@ -7,15 +7,17 @@ use futures::future::{join, join3};
 use millrace_api::id::{ChannelId, StreamId};
 use millrace_api::name::StreamName;
 use millrace_server::channel::message::Refusal;
+use millrace_server::channel::speculation::departures::CUT_MAX;
 use millrace_server::config::Settings;
 use millrace_server::frontend::cipher::RequestKey;
 use millrace_server::peer::channels::Channels;
 use millrace_wal::fault::{Fault, Gate, Op, Rule};
 use tokio::time::{sleep, timeout};
 
+use crate::backed_up::Target;
 use crate::cell::{Cell, PATIENCE, batch, stream};
 
-/// A stream with one unflushed record on node `a`, and a channel of node `b`. Clients use the third node.
+/// A stream with one unflushed record on node `a`, and a channel of node `b`, which does not lead. Clients use the third node.
 struct Stage {
     cell: Cell,
     name: StreamName,
@@ -42,7 +44,10 @@ impl Stage {
         cell.append(0, &name, "first").await.unwrap();
         cell.meta(0).linearize().await.unwrap();
         let a = cell.owner(0, &name).expect("it is in use");
-        let (b, through) = ((a + 1) % 3, (a + 2) % 3);
+        let (mut b, mut through) = ((a + 1) % 3, (a + 2) % 3);
+        if cell.meta(b).leadership().borrow().leads {
+            (b, through) = (through, b);
+        }
         let state = cell.meta(0).state();
         let basin = state.basin(&cell.basin).unwrap().unwrap();
         let record = state.stream(basin.id, &name).unwrap().unwrap();
@@ -198,5 +203,90 @@ async fn a_deletion_between_the_cut_and_the_decision_ends_the_move() {
     cell.create_again(stage.through, name).await;
     let ack = cell.append(stage.through, name, "anew").await;
     assert_eq!(ack.unwrap().start.seq_num, 0);
+    stage.cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_owner_that_does_not_see_the_offer_gets_no_cut() {
+    let stage = Stage::new().await;
+    let Stage { cell, name, .. } = &stage;
+    cell.leave_behind(stage.b);
+    let offered = async {
+        let state = cell.meta(stage.a).state();
+        until(async || state.standing_offer(stage.id).unwrap().is_some()).await;
+        cell.append(stage.through, name, "second").await
+    };
+    let (moved, ack) = join(stage.order(), offered).await;
+    assert!(matches!(moved, Err(Refusal::Invalid(_))), "{moved:?}");
+    assert_eq!(ack.unwrap().start.seq_num, 1);
+    assert_eq!(
+        cell.counted("millrace_own_flushes_total").await,
+        0,
+        "nothing was cut"
+    );
+
+    cell.wire.heal();
+    until(async || stage.order().await.is_ok()).await;
+    assert_eq!(cell.bodies(stage.b, name).await, ["first", "second"]);
+    stage.cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_owner_that_does_not_see_the_decision_holds_its_answers_until_it_does() {
+    let stage = Stage::new().await;
+    let Stage { cell, name, .. } = &stage;
+    let (segments, new_chunks) = (stage.stall_segments(), stage.stall_chunks(stage.b));
+    let old_owner = stage.channels().local(stage.from).expect("node a has it");
+    let mut append = Box::pin(async {
+        until(async || segments.arrived() > 0).await;
+        cell.append(stage.through, name, "second").await
+    });
+    let decided = async {
+        let lag = async {
+            pass(&new_chunks).await;
+            cell.leave_behind(stage.b);
+            segments.open();
+        };
+        let (moved, ()) = join(old_owner.hand_over(stage.id, stage.to), lag).await;
+        moved.expect("the other two decide");
+        // Until after the new owner has proposed to withdraw the offer.
+        sleep(CUT_MAX + Duration::from_secs(1)).await;
+    };
+    tokio::select! {
+        early = &mut append => panic!("answered before the decision was known: {early:?}"),
+        () = decided => {}
+    }
+    cell.wire.heal();
+    assert_eq!(append.await.unwrap().start.seq_num, 1);
+    assert_eq!(cell.bodies(stage.a, name).await, ["first", "second"]);
+    stage.cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backups_have_the_records_of_both_sides_of_a_cut() {
+    let (stage, target) = (Stage::new().await, Target::new());
+    let Stage { cell, name, .. } = &stage;
+    let backups = &cell.nodes[stage.through].as_ref().unwrap().backups;
+    let (segments, new_chunks) = (stage.stall_segments(), stage.stall_chunks(stage.b));
+    let append = async {
+        until(async || segments.arrived() > 0).await;
+        cell.append(stage.through, name, "second").await
+    };
+    let back_up = async {
+        pass(&new_chunks).await;
+        let mut running = backups.start(&target.url).unwrap();
+        until(async || running.progress.borrow().streams_unflushed > 0).await;
+        segments.open();
+        running.finish().await.unwrap()
+    };
+    // On a slow machine the move may be withdrawn, which the backups must not notice either.
+    let (_moved, ack, during) = join3(stage.order(), append, back_up).await;
+    assert_eq!(ack.unwrap().start.seq_num, 1);
+    let after = backups.create(&target.url).await.unwrap();
+
+    let during = target.bodies(&during.manifest, &cell.basin, name).await;
+    assert!(during == ["first"] || during == ["first", "second"], "{during:?}");
+    let after = target.bodies(&after.manifest, &cell.basin, name).await;
+    assert_eq!(after, ["first", "second"]);
     stage.cell.stop_all().await;
 }

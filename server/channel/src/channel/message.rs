@@ -214,7 +214,7 @@ impl SessionGate {
         self.0.is_closed.store(true, Ordering::Release);
     }
 
-    /// Resolves when an input is redirected. For one waiter at a time. Cancel safe.
+    /// Resolves once an input has been redirected. For one waiter at a time. Cancel safe.
     pub fn redirected(&self) -> impl Future<Output = Redirect> + '_ {
         self.0.redirect.received()
     }

@@ -34,11 +34,11 @@ impl RedirectSignal {
         self.waiter.wake();
     }
 
-    /// Takes the redirect. Cancel safe.
+    /// Resolves once there is a redirect, and at once from then on.
     pub fn received(&self) -> impl Future<Output = Redirect> + '_ {
         poll_fn(|context| {
             self.waiter.register(context.waker());
-            self.earliest.lock().take().map_or(Poll::Pending, Poll::Ready)
+            self.earliest.lock().map_or(Poll::Pending, Poll::Ready)
         })
     }
 }
@@ -64,6 +64,6 @@ mod tests {
         };
         let (received, ()) = tokio::join!(signal.received(), send);
         assert_eq!(received, of(7));
-        assert_eq!(signal.received().now_or_never(), None);
+        assert_eq!(signal.received().now_or_never(), Some(of(7)));
     }
 }

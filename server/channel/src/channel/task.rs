@@ -292,7 +292,7 @@ impl ChannelTask {
             appends,
             self.flush_deadline(now),
             self.moving.deadline(),
-            self.departures.deadline(),
+            self.departures_deadline(now),
         ];
         others.into_iter().flatten().fold(idle_at, Instant::min)
     }

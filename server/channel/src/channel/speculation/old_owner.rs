@@ -17,6 +17,8 @@ use crate::channel::task::{ChannelTask, Ended, JobDone};
 
 /// How long appends wait for the new owner to confirm the cut.
 const CONFIRM_MAX: Duration = Duration::from_secs(1);
+/// How often a move that waits for the lease looks at it. Its renewal is no event of the channel.
+const LEASE_LOOKS: Duration = Duration::from_millis(100);
 
 impl ChannelTask {
     /// Begins the move of a stream that is open here as `streamlet`.
@@ -37,6 +39,16 @@ impl ChannelTask {
         self.report(ticket, async move {
             Progress::Offered(offer(&meta, command, target).await)
         });
+    }
+
+    /// When the moves out of this channel need a turn without any event.
+    pub(in crate::channel) fn departures_deadline(&self, now: Instant) -> Option<Instant> {
+        let deadline = self.departures.deadline()?;
+        Some(if self.lease.is_valid() {
+            deadline
+        } else {
+            deadline.min(now + LEASE_LOOKS)
+        })
     }
 
     /// Takes the next steps of the moves out of this channel. Call it before a flush of another kind can begin.

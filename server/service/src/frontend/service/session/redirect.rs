@@ -17,17 +17,18 @@ impl Shared {
         gate: &SessionGate,
     ) -> Result<Result<AppendAck, Refusal>, ServiceError> {
         let mut answer = pin!(settled(reply, self.admission.timeout));
-        let redirect = tokio::select! {
+        // Boxed, since it is rare.
+        let followed = async { Box::pin(self.follow(gate.redirected().await)).await };
+        tokio::select! {
             biased;
             answer = &mut answer => return answer,
-            redirect = gate.redirected() => redirect,
-        };
-        // Boxed, since it is rare.
-        Box::pin(self.follow(redirect)).await;
+            () = followed => {}
+        }
         answer.await
     }
 
-    /// Only saves time: an input that this does not send is sent when it is the oldest.
+    /// Only saves time, and may be cancelled: when an input that it has not sent is the oldest, that one and all later ones
+    /// are sent. It must not be resumed, because new inputs have been refused for the gap by then.
     async fn follow(&self, redirect: Redirect) {
         let mut under_way = self.under_way.lock().await;
         let Ok(Some(channel)) = self.frontend.channels.get(redirect.to) else {
@@ -39,8 +40,8 @@ impl Shared {
         for index in first..under_way.inputs.len() {
             let batch = self.batch_of(&under_way.inputs[index]);
             let entry = self.audited(&batch).await;
-            // Waiting for room would delay the acknowledgements of the earlier inputs.
-            let Some(permit) = self.admission.at_once(self.holder, &batch) else {
+            // Room becomes free as the old owner's other refusals arrive.
+            let Ok(permit) = self.admission.permit(self.holder, &batch).await else {
                 return;
             };
             self.send_again(&mut under_way, index, batch, permit, entry).await;
