@@ -21,12 +21,14 @@ use millrace_server::node::{Ended, Node};
 use millrace_testkit::http_client;
 use millrace_wal::fault::{Fault, Faults, Op, Rule};
 use parking_lot::Mutex;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
 use crate::cell::{Cell, PATIENCE, express, free_ports, stream};
+use crate::certificates::{identity, make};
 use crate::moves::cluster;
+use crate::processes::{BASIN, append};
 use crate::stored::Stored;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -417,4 +419,59 @@ async fn the_program_runs_as_a_cache_with_the_settings_file_of_the_nodes() {
     );
     assert!(!dir.path().join("data").exists());
     cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_and_a_cache_call_each_other_over_tls() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports(4));
+    let certificates = dir.path().join("certs");
+    make(&certificates, &["node=127.0.0.1", "cache=127.0.0.1"]);
+    let at = |port: usize| SocketAddr::from(([127, 0, 0, 1], ports[port]));
+    let spawn = |name: &str, port: usize, more: &[&str]| {
+        Command::new(env!("CARGO_BIN_EXE_millrace"))
+            .args(["server", "--log=error"])
+            .arg(format!("--peers=1={}", at(0)))
+            .arg(format!("--cluster-addr={}", at(port)))
+            .arg(format!("--http-addr={}", at(port + 1)))
+            .arg(format!("--store=file://{}", dir.path().join("store").display()))
+            .args(identity(&certificates, name))
+            .args(more)
+            .current_dir(dir.path())
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .kill_on_drop(true)
+            .spawn()
+            .expect("the program starts")
+    };
+    let mut node = spawn(
+        "node",
+        0,
+        &["--node-id=1", "--recent-bytes=0", "--flush-interval=1h"],
+    );
+    let mut cache = spawn("cache", 2, &["--role=cache"]);
+    let http = at(1);
+    let knows = async || shows(http, "/metrics", "\nmillrace_cache_zone_caches 1").await;
+    until("the node knows the cache", knows).await;
+    let client = http_client::new();
+    let basin = client.put(format!("http://{http}/v1/basins/{BASIN}"));
+    let basin = basin.json(&json!({"config": {"create_stream_on_append": true}}));
+    basin.send().await.unwrap().error_for_status().unwrap();
+    let is_served = async || {
+        append(&client, http, 1).await.expect("an answer");
+        let read = client.get(format!("http://{http}/v1/streams/s/records?seq_num=0"));
+        read.header("s2-basin", BASIN)
+            .send()
+            .await
+            .unwrap()
+            .bytes()
+            .await
+            .unwrap();
+        let (_, metrics) = get(http, "/metrics").await.expect("metrics");
+        let mut lines = metrics.lines();
+        let hits = lines.find_map(|line| line.strip_prefix("millrace_chunk_cache_zone_hits_total "));
+        hits.is_some_and(|hits| hits != "0")
+    };
+    until("the node reads through the cache", is_served).await;
+    cache.kill().await.unwrap();
+    node.kill().await.unwrap();
 }

@@ -28,14 +28,14 @@ use crate::segments::cache::zone::CacheService;
 use crate::segments::cache::{PageCache, PageCacheOptions};
 
 /// Time between two looks at the markers.
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 /// An announcement that failed is repeated after this part of the interval.
 const RETRIES_PER_INTERVAL: u32 = 4;
 /// After so many heartbeats every node has heard of a goodbye.
 const HEARTBEATS_AFTER_GOODBYE: u32 = 2;
 /// A cache answers one request for pages at a time for so many bytes of capacity. A request holds a quarter of that.
 const CAPACITY_PER_ANSWER: usize = 16 << 20;
-const ANSWERING_MIN: usize = 32;
+const ANSWERING_MIN: usize = 16;
 const ANSWERING_MAX: usize = 256;
 
 pub struct DedicatedOptions {
@@ -211,7 +211,8 @@ impl Presence {
                     if *layout.borrow() != named {
                         layout.send_replace(named);
                     }
-                    (!announced.in_use).then(|| "its store is not verified as the cluster's".to_owned())
+                    (!announced.in_use)
+                        .then(|| "its store does not answer, or is not the cluster's".to_owned())
                 }
                 Err(why) => {
                     pause /= RETRIES_PER_INTERVAL;

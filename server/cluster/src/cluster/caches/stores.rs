@@ -25,7 +25,9 @@ use crate::zones::standard::NO_STORE;
 use crate::zones::stores::EXPRESS_HEDGE_AFTER;
 use crate::zones::{EXPRESS_QUORUM, is_given_up, redacted};
 
-const LOOK_TIMEOUT: Duration = Duration::from_secs(5);
+const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
+/// After so many failed looks in a row, the cache no longer offers a store: nodes would wait for each miss in vain.
+const FAILED_LOOKS_MAX: u32 = 2;
 
 /// The cell and its stores, as the leader names them.
 #[derive(Debug, Clone, PartialEq)]
@@ -76,6 +78,8 @@ struct Watched {
     place: ExpressZone,
     opened: Option<Arc<dyn ZoneStore>>,
     guard: Arc<Guard>,
+    /// Looks without an answer since the last one with.
+    failed_looks: u32,
 }
 
 /// A cache does not know which stores an epoch was written to. So it calls a chunk absent only if all of them do.
@@ -158,11 +162,8 @@ impl CacheStores {
             troubles.extend(looked?);
         }
         // Every durable chunk is in one of any two replica stores.
-        let express = self.replicas.iter().filter(|store| store.guard.is_open()).count() >= EXPRESS_QUORUM;
-        let has_segments = self
-            .standard
-            .as_ref()
-            .map_or(express, |store| store.guard.is_open());
+        let express = self.replicas.iter().filter(|store| store.is_readable()).count() >= EXPRESS_QUORUM;
+        let has_segments = self.standard.as_ref().map_or(express, Watched::is_readable);
         Ok(Proof {
             serves: has_segments.then(|| layout.cell.clone()),
             express,
@@ -212,6 +213,7 @@ impl Watched {
             zone_gen,
             place,
             opened: None,
+            failed_looks: 0,
             guard: Arc::new(Guard::new(number, zone_gen)),
         }
     }
@@ -220,11 +222,15 @@ impl Watched {
         (self.number, self.zone_gen, &self.place) == (other.number, other.zone_gen, &other.place)
     }
 
+    fn is_readable(&self) -> bool {
+        self.guard.is_open() && self.failed_looks < FAILED_LOOKS_MAX
+    }
+
     fn zone(&self) -> Zone {
         Zone::new(self.guard.clone(), self.zone_gen)
     }
 
-    /// Opens or shuts the guard, and returns what is wrong. A store that does not answer stays as it was.
+    /// Opens or shuts the guard, and returns what is wrong. Without an answer the guard stays as it is.
     async fn look(&mut self, cell: u128, env: &Env) -> Result<Option<(u32, String)>, String> {
         let url = match &self.place {
             ExpressZone::Url(url) if !is_given_up(self.number, self.zone_gen) => url.clone(),
@@ -234,8 +240,12 @@ impl Watched {
         let (name, since) = (redacted(&url), self.guard.now());
         let (store, marker) = match self.marker(&url, env).await {
             Ok(found) => found,
-            Err(error) => return Ok(Some((self.number, format!("cannot read store {name}: {error}")))),
+            Err(error) => {
+                self.failed_looks = self.failed_looks.saturating_add(1);
+                return Ok(Some((self.number, format!("cannot read store {name}: {error}"))));
+            }
         };
+        self.failed_looks = 0;
         let wrong = match marker {
             Some(_) if planted(Bug::CacheStoreUnchecked) => None,
             None if planted(Bug::CacheAbsenceBelieved) => None,
@@ -288,6 +298,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use bytes::Bytes;
+    use millrace_wal::fault::{Cut, FaultStore, Faults};
     use millrace_wal::marker::MARKER_KEY;
     use millrace_wal::{MemoryStore, ReadRange};
     use parking_lot::Mutex;
@@ -376,6 +387,25 @@ mod tests {
         let proof = stores.look(&layout(&[100])).await.unwrap();
         assert!(proof.serves.is_some() && proof.troubles.is_empty(), "{proof:?}");
         assert!(stores.segments.get(MARKER_KEY, ReadRange::Full).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_store_that_hangs_is_not_offered_until_it_answers_again() {
+        let (mut stores, buckets) = cache(Some("s3://a"), &[]);
+        buckets.mark("s3://a", CELL, 100);
+        let faults = Faults::new(1);
+        let store = FaultStore::new(buckets.of("s3://a"), faults.clone());
+        stores.standard.as_mut().unwrap().opened = Some(Arc::new(store));
+        for (cut, serves) in [
+            (Cut::Off, true),
+            (Cut::Silent, true),
+            (Cut::Silent, false),
+            (Cut::Off, true),
+        ] {
+            faults.cut(cut);
+            let proof = stores.look(&layout(&[100])).await.unwrap();
+            assert_eq!(proof.serves.is_some(), serves, "{proof:?}");
+        }
     }
 
     #[tokio::test]

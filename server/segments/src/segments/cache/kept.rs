@@ -55,11 +55,6 @@ impl Kept {
         forgets
     }
 
-    /// Whether a page of this size can be kept at all.
-    pub(super) fn fits(&self, page: &Bytes) -> bool {
-        (page.len() + ENTRY_OVERHEAD) as u64 <= self.capacity()
-    }
-
     pub(super) fn capacity(&self) -> u64 {
         self.pages.policy().max_capacity().unwrap_or(u64::MAX)
     }

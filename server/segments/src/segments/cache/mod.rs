@@ -306,12 +306,12 @@ impl PageCache {
         self.store.mark_corrupt(&object.to_string());
         let key = PageKey { object, page };
         let dropped = self.kept.forget(key, |kept| kept.as_ptr() == seen.as_ptr()).await;
-        // A node that keeps no pages must report a bad one too, or it would get the same copy again.
-        if dropped || !self.kept.fits(seen) {
-            self.stats.forgotten.inc();
-            if let Some(zone) = &self.zone {
-                zone.suspect(key, seen).await;
-            }
+        self.stats.forgotten.inc_by(u64::from(dropped));
+        // A bad copy that was evicted, or never kept, counts too. Otherwise it would be fetched from the same node again.
+        if let Some(zone) = &self.zone
+            && (dropped || !self.kept.contains(key))
+        {
+            zone.suspect(key, seen).await;
         }
     }
 }

@@ -52,6 +52,10 @@ impl CachePeers for At {
             .collect()
     }
 
+    fn nodes(&self) -> Arc<[NodeId]> {
+        [self.here].into()
+    }
+
     fn keepers(&self) -> Arc<[NodeId]> {
         self.keepers.clone()
     }

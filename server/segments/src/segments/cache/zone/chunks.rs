@@ -1,8 +1,8 @@
 //! Footers and pieces of chunks in the zone cache.
 //!
 //! One node looks after a whole chunk, because it needs the footer to find a piece. This module carries the bytes; the
-//! chunk reader keeps and checks them. Load moves no chunk to another node: after a takeover all readers want the same
-//! few chunks, and each move would be another download.
+//! chunk reader keeps and checks them. Only a refusal moves a chunk to another node, not uneven load: after a takeover
+//! all readers want the same few chunks, and each move would be another download.
 
 use std::sync::Arc;
 
@@ -64,7 +64,7 @@ impl ZoneChunks {
         check: impl Fn(Bytes) -> Result<T, FormatError>,
     ) -> Told<T> {
         let peers = &*self.asking.cache_peers;
-        let keepers = self.asking.distrusted.others(&peers.chunk_keepers(asked.class));
+        let keepers = self.asking.trusted(&peers.chunk_keepers(asked.class));
         let order = rendezvous::order_of_chunk(&keepers, asked.chunk);
         let members = match asked.class {
             StorageClass::Standard => self.standard.known(&order),

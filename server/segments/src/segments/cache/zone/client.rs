@@ -3,6 +3,9 @@
 //! ```text
 //!  request ─► Accepted or Busy, at once, with the node's load ─► the bytes in pieces, or why there are none
 //! ```
+//!
+//! An accepted request that waits too long for its turn is answered with Busy after all. An earlier release takes that
+//! for a failure, and reads the store.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -165,6 +168,7 @@ async fn collect(mut replies: Replies, object_len: u64, pages: Range<u32>) -> Re
                 match next(&mut replies).await? {
                     Reply::Piece(more) => piece = more,
                     Reply::Missing(missing) => return why(missing),
+                    Reply::Busy(_) => return Ok(PeerPages::Busy),
                     _ => return Err(Unanswered::Malformed("duplicate acceptance")),
                 }
             }
@@ -183,6 +187,7 @@ async fn collect(mut replies: Replies, object_len: u64, pages: Range<u32>) -> Re
 async fn collect_chunk(mut replies: Replies) -> Result<PeerChunk, Unanswered> {
     let len = match next(&mut replies).await? {
         Reply::Length(len) if len <= CHUNK_LEN_MAX => len as usize,
+        Reply::Busy(_) => return Ok(PeerChunk::Busy),
         Reply::Missing(missing) => return why(missing).map(|_| PeerChunk::Absent),
         _ => return Err(Unanswered::Malformed("response has no valid length")),
     };

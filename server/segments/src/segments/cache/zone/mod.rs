@@ -29,6 +29,7 @@ pub mod peers;
 mod rendezvous;
 mod service;
 mod trust;
+mod turns;
 
 #[cfg(test)]
 mod tests;
@@ -155,12 +156,22 @@ impl Zone {
 
     /// The pages from the first node that answers.
     async fn ask_others(&self, asked: &Asked) -> Told<Arc<[Bytes]>> {
-        let keepers = self.asking.distrusted.others(&self.asking.cache_peers.keepers());
+        let keepers = self.asking.trusted(&self.asking.cache_peers.keepers());
         let here = self.asking.cache_peers.here();
         let order = rendezvous::order(&keepers, Block::of(asked.object, asked.pages.start));
-        let members = self.asking.members.known(&order);
+        // The zone's nodes stay known while caches look after the pages: they are still asked as writers.
+        let (nodes, mut all) = (self.asking.cache_peers.nodes(), order.clone());
+        all.extend(nodes.iter().filter(|node| !order.contains(node)));
+        let mut members = self.asking.members.known(&all);
+        members.truncate(order.len());
+        // Caches have nothing else to do, so uneven load is no reason for a second download.
+        let caches = self.asking.cache_peers.caches();
+        let mut room = with_room(&members);
+        if order.iter().any(|node| caches.contains(node)) {
+            room.fill(true);
+        }
         let (mut left, mut passed_over) = (ASKED_MAX, false);
-        for ((node, member), has_room) in order.iter().zip(&members).zip(with_room(&members)) {
+        for ((node, member), has_room) in order.iter().zip(&members).zip(room) {
             if has_room && *node == here {
                 break;
             }
@@ -270,6 +281,16 @@ struct Asking {
 impl Asking {
     fn here(&self) -> Arc<Member> {
         self.members.of(self.cache_peers.here())
+    }
+
+    /// The keepers without distrusted caches. If that leaves none, the nodes share among themselves again.
+    fn trusted(&self, keepers: &[NodeId]) -> Vec<NodeId> {
+        let trusted = self.distrusted.others(keepers);
+        if trusted.is_empty() && !keepers.is_empty() {
+            self.cache_peers.nodes().to_vec()
+        } else {
+            trusted
+        }
     }
 
     /// The node's answer; `None` if there is none, or if the node's breaker is open.

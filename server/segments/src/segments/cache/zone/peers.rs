@@ -37,8 +37,10 @@ pub trait CachePeers: Send + Sync {
     /// The dedicated caches of this node's availability zone.
     fn caches(&self) -> Arc<[NodeId]>;
 
-    /// Those that look after pages: the caches, or else the zone's living nodes, including this one once it is
-    /// registered.
+    /// The living nodes of this node's availability zone, including this one once it is registered.
+    fn nodes(&self) -> Arc<[NodeId]>;
+
+    /// Those that look after pages: the caches, or else the nodes.
     fn keepers(&self) -> Arc<[NodeId]>;
 
     /// The same for chunks of a class. Empty if each node reads them itself.
@@ -111,6 +113,10 @@ impl CachePeers for NoPeers {
     }
 
     fn caches(&self) -> Arc<[NodeId]> {
+        Arc::default()
+    }
+
+    fn nodes(&self) -> Arc<[NodeId]> {
         Arc::default()
     }
 
@@ -230,6 +236,10 @@ impl CachePeers for ZonePeers {
 
     fn caches(&self) -> Arc<[NodeId]> {
         self.caches.those(|_| true)
+    }
+
+    fn nodes(&self) -> Arc<[NodeId]> {
+        self.seen().0
     }
 
     fn keepers(&self) -> Arc<[NodeId]> {

@@ -11,20 +11,20 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use axum::routing::any;
 use bytes::{Bytes, BytesMut};
-use tokio::sync::Semaphore;
 use tonic::Status;
 
 use super::Zone;
 use super::asked::Asked;
 use super::chunks::{ChunkAsked, ChunkSource};
 use super::pb::{self, missing::Why, pages_reply::Reply};
+use super::turns::Turns;
 use crate::rpc::framing::{HEAD_LEN, field_len, framed, put_field_head, put_head};
 use crate::rpc::incoming::Incoming;
 use crate::rpc::output::{Broken, Output};
 use crate::rpc::reply::{self, Refusal};
-use crate::segments::cache::{PageCache, PageError, PageKey};
+use crate::segments::cache::{CacheStats, PageCache, PageError, PageKey};
 
-/// Requests for pages that a node answers at a time. Others are refused. Each holds up to 4 MiB.
+/// Requests for pages that a node answers at a time. Each holds up to 4 MiB.
 const ANSWERING_MAX: usize = 32;
 /// Requests for chunks that are answered for each of those. Each holds about 1 MiB.
 const CHUNKS_PER_PAGES: usize = 2;
@@ -39,8 +39,8 @@ const REPLY_PIECE: u32 = 3;
 #[derive(Clone)]
 pub struct CacheService {
     served: Arc<ArcSwapOption<Served>>,
-    answering_pages: Arc<Semaphore>,
-    answering_chunks: Arc<Semaphore>,
+    answering_pages: Turns,
+    answering_chunks: Turns,
 }
 
 #[derive(Clone)]
@@ -62,8 +62,8 @@ impl CacheService {
     pub fn new(answering_max: usize) -> Self {
         Self {
             served: Arc::default(),
-            answering_pages: Arc::new(Semaphore::new(answering_max)),
-            answering_chunks: Arc::new(Semaphore::new(CHUNKS_PER_PAGES * answering_max)),
+            answering_pages: Turns::new(answering_max),
+            answering_chunks: Turns::new(CHUNKS_PER_PAGES * answering_max),
         }
     }
 
@@ -98,13 +98,17 @@ async fn pages(State(service): State<CacheService>, request: Request) -> Result<
     let here = zone.asking.here();
     let working = here.begin();
     let under_way = u32::try_from(here.under_way()).unwrap_or(u32::MAX);
-    let Ok(permit) = service.answering_pages.clone().try_acquire_owned() else {
-        return Ok(busy(&zone, under_way));
+    let Some(queued) = service.answering_pages.queue() else {
+        return Ok(reply::message(&message(busy(&zone.stats, under_way))));
     };
     Ok(reply::stream(move |output| async move {
-        let _answering = (permit, working);
+        let _working = working;
         send(&output, Reply::Accepted(pb::Accepted { under_way, cell })).await?;
-        answer(zone, asked, output).await?;
+        // Whoever asks for kept pages holds a turn of its own. Two nodes must not wait for each other's.
+        match queued.turn(!asked.kept_only).await {
+            Some(_turn) => answer(zone, asked, output).await?,
+            None => send(&output, busy(&zone.stats, under_way)).await?,
+        }
         Ok(Ok(()))
     }))
 }
@@ -114,12 +118,16 @@ async fn chunk(State(service): State<CacheService>, request: Request) -> Result<
     let asked = ChunkAsked::from_message(asked);
     let asked = asked.ok_or_else(|| Status::invalid_argument("malformed chunk request"))?;
     let Served { zone, chunks, cell } = service.served()?;
-    let Ok(permit) = service.answering_chunks.clone().try_acquire_owned() else {
-        return Ok(busy(&zone, 0));
+    let stats = zone.stats.clone();
+    let Some(queued) = service.answering_chunks.queue() else {
+        return Ok(reply::message(&message(busy(&stats, 0))));
     };
     Ok(reply::stream(move |output| async move {
-        let _answering = permit;
         send(&output, Reply::Accepted(pb::Accepted { under_way: 0, cell })).await?;
+        let Some(_turn) = queued.turn(true).await else {
+            send(&output, busy(&stats, 0)).await?;
+            return Ok(Ok(()));
+        };
         let found = chunks.part(asked).await;
         match found {
             Ok(Some(bytes)) => {
@@ -133,9 +141,9 @@ async fn chunk(State(service): State<CacheService>, request: Request) -> Result<
     }))
 }
 
-fn busy(zone: &Zone, under_way: u32) -> Response {
-    zone.stats.zone_refused.inc();
-    reply::message(&message(Reply::Busy(pb::Busy { under_way })))
+fn busy(stats: &CacheStats, under_way: u32) -> Reply {
+    stats.zone_refused.inc();
+    Reply::Busy(pb::Busy { under_way })
 }
 
 async fn answer(zone: Arc<Zone>, asked: Asked, output: Output) -> Result<(), Broken> {

@@ -68,9 +68,13 @@ impl CachePeers for At {
         self.town.caches.lock().as_slice().into()
     }
 
+    fn nodes(&self) -> Arc<[NodeId]> {
+        self.town.living.lock()[&self.here].clone()
+    }
+
     fn keepers(&self) -> Arc<[NodeId]> {
         match self.caches() {
-            none if none.is_empty() => self.town.living.lock()[&self.here].clone(),
+            none if none.is_empty() => self.nodes(),
             caches => caches,
         }
     }
@@ -411,7 +415,13 @@ async fn a_node_with_too_much_to_do_is_passed_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_turns_away_what_is_more_than_it_answers_at_a_time() {
+async fn requests_beyond_what_a_node_answers_at_a_time_wait_briefly_and_are_then_turned_away() {
+    assert_eq!(turned_away_of_60(turns::WAIT_MAX / 2).await, 0);
+    assert_eq!(turned_away_of_60(turns::WAIT_MAX * 2).await, 60 - 32);
+}
+
+/// While the store stands still for so long.
+async fn turned_away_of_60(stall: Duration) -> usize {
     let cell = Arc::new(Cell::new(&[A, B]).await);
     let ours = |seq: &u64| rendezvous::order(&[A, B], Block::of(object_id(*seq), 0))[0] == B;
     let objects: Vec<_> = (2..).filter(ours).take(60).map(object_id).collect();
@@ -437,22 +447,18 @@ async fn a_node_turns_away_what_is_more_than_it_answers_at_a_time() {
         async move {
             let member = Member::default();
             let answer = client::ask(at, (B, &member), &asked).await.unwrap();
-            (matches!(answer, PeerPages::Busy), member.under_way())
+            matches!(answer, PeerPages::Busy)
         }
     });
     let opening = async {
         gate.reached(32).await;
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        tokio::time::sleep(stall).await;
         gate.open();
     };
     let (answers, ()) = tokio::join!(join_all(asking), opening);
-    let busy = answers.iter().filter(|(busy, _)| *busy).count();
-    assert_eq!(busy, 60 - 32);
-    assert!(
-        answers.iter().all(|(busy, load)| !busy || *load >= 32),
-        "{answers:?}"
-    );
+    let busy = answers.into_iter().filter(|busy| *busy).count();
     assert_eq!(cell.cache(B).stats().zone_refused.get(), busy as u64);
+    busy
 }
 
 #[tokio::test(start_paused = true)]
@@ -551,4 +557,35 @@ async fn a_node_that_keeps_no_pages_still_gets_past_a_bad_copy() {
     assert!(seen != cell.written(0));
     node.forget(key.object, 0, &seen).await;
     assert!(node.pages(key.object, OBJECT_LEN, 0..1).await.unwrap()[0] == cell.written(0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_share_among_themselves_while_their_only_cache_is_left_out() {
+    let cell = Cell::new(&[A, B]).await;
+    cell.add_cache(X, TestStore::new(), CELL);
+    cell.read_all(A).await;
+    cell.read_all(B).await;
+    // Each node finds out with its first page.
+    assert!(cell.sum(|stats| &stats.downloaded_bytes) <= OBJECT_LEN + 2 * PAGE_BYTES);
+}
+
+#[tokio::test(start_paused = true)]
+async fn bad_copies_count_although_they_were_evicted() {
+    let cell = Cell::new(&[A]).await;
+    let damaged = TestStore::new();
+    let payload = Payload::from(cell.content.clone());
+    damaged.create(&object_id(1).to_string(), &payload).await.unwrap();
+    damaged.flip(object_id(1), 7).await;
+    cell.add_cache(X, damaged, CELL);
+    let key = PageKey {
+        object: object_id(1),
+        page: 0,
+    };
+    for _ in 0..DISTRUSTED_AFTER {
+        let seen = cell.read(A, 0..1).await.unwrap().remove(0);
+        assert!(seen != cell.written(0));
+        cell.cache(A).kept.forget(key, |_| true).await;
+        cell.cache(A).forget(key.object, 0, &seen).await;
+    }
+    assert!(cell.read(A, 0..1).await.unwrap()[0] == cell.written(0));
 }
