@@ -97,6 +97,10 @@ use crate::zones::{self};
 /// A node that starts waits so long for its Express zones to show what they are, and serves without those that do not.
 const ZONES_PATIENCE: Duration = Duration::from_secs(2);
 
+/// A worker that has released its channels refuses forwarded requests for this long, until the other nodes know of the
+/// release. An append that is on a link when it closes has an unknown outcome.
+const LINGER: Duration = Duration::from_millis(500);
+
 /// How long a node that is to stop waits for another to lead.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -703,6 +707,9 @@ impl Node {
                 "timed out writing the last chunks to storage; unacknowledged appends may be lost"
             );
             self.ownership.abort();
+        }
+        if leaves && role == Role::Worker {
+            tokio::time::sleep(LINGER).await;
         }
         self.usage.finish().await;
         if leaves {

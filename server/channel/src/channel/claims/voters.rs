@@ -19,12 +19,14 @@ use millrace_raft::command::RegisterWorker;
 use millrace_raft::group::Meta;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{ClaimError, Claims, PAUSE};
 
 /// Before a voter tries a failed claim again.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// While a node waits for the voters' claims.
+const WARNS_EVERY: Duration = Duration::from_secs(60);
 
 /// What this node's claims and its heartbeats tell each other. Clones share it.
 #[derive(Clone)]
@@ -113,8 +115,16 @@ impl VoterClaims {
 
     async fn majority_reaches(&self, index: u64) {
         let mut majority = self.shared.majority.subscribe();
-        let reached = majority.wait_for(|through| *through >= Some(index)).await;
-        reached.map(drop).expect("the sender is in `self`");
+        loop {
+            let reached = majority.wait_for(|through| *through >= Some(index));
+            if timeout(WARNS_EVERY, reached).await.is_ok() {
+                return;
+            }
+            tracing::warn!(
+                "takeovers or deletions on this node are waiting for a majority of the voters to claim the store; \
+                 check that the voters are running and can write to it"
+            );
+        }
     }
 }
 

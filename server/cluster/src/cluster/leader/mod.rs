@@ -19,6 +19,7 @@ pub mod observed;
 pub mod placement;
 mod roles;
 mod scaling;
+mod standby;
 pub mod supply;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -318,6 +319,7 @@ impl Control {
                 || node.frontend
                 || term.leases.is_condemned((node.node, node.incarnation))
                 || !is_member(meta, node.node)
+                || self.waits_for_claims(node, &channels, term)
             {
                 continue;
             }
@@ -346,6 +348,7 @@ impl Control {
             let of_class = channels
                 .iter()
                 .filter(|channel| channel.class == class && !channel.phase.is_retired());
+            let held: Vec<_> = of_class.clone().map(|it| standby::Held::of(it, term)).collect();
             let owners: Vec<_> = of_class
                 .map(|channel| (channel.channel, channel.owner.map(|owner| owner.node)))
                 .collect();
@@ -354,13 +357,14 @@ impl Control {
             for candidate in &mut candidates {
                 candidate.avoid.retain(is_of_class);
             }
-            roles::spare_standbys(&mut candidates, &nodes);
+            let kept = standby::set_aside(&mut candidates, &nodes, &held, self.shared.balance.channel_load);
             let before: Placement = term
                 .placement
                 .iter()
                 .map(|(node, wanted)| (*node, wanted.iter().copied().filter(is_of_class).collect()))
                 .collect();
-            for (node, wanted) in place(&candidates, &owners, &before, share_of(owners.len())) {
+            let placed = place(&candidates, &owners, &before, share_of(owners.len()));
+            for (node, wanted) in placed.into_iter().chain(kept) {
                 placement.entry(node).or_default().extend(wanted);
             }
         }

@@ -1,4 +1,4 @@
-//! What the leader does differently for frontends, workers, and nodes that want no channels.
+//! What the leader does differently for frontends and workers.
 
 use std::time::Duration;
 
@@ -6,10 +6,9 @@ use millrace_api::bug::{Bug, planted};
 use millrace_api::id::NodeId;
 use millrace_raft::command::{ForgetFrontend, ForgetWorker, SetDuties};
 use millrace_raft::error::MetaError;
-use millrace_raft::query::{NodeRecord, is_transient};
+use millrace_raft::query::{ChannelRecord, NodeRecord, is_transient};
 use tokio::time::Instant;
 
-use super::placement::Candidate;
 use super::{Control, Term, is_member};
 
 /// A silent frontend or worker is removed after `scale-down-after`, within these numbers of leases.
@@ -48,6 +47,20 @@ impl Control {
             wanted.filter(|_| voters.contains(&node)),
             reached_by_majority(claimed.collect()),
         )
+    }
+
+    /// Whether a takeover on this node would have to wait for the voters' first claims. A node that owns a channel has
+    /// heard of them, though a new leader may not have yet.
+    pub(super) fn waits_for_claims(
+        &self,
+        node: &NodeRecord,
+        channels: &[ChannelRecord],
+        term: &Term,
+    ) -> bool {
+        let mut owners = channels.iter().filter_map(|channel| channel.owner);
+        node.worker
+            && !owners.any(|owner| owner.node == node.node)
+            && self.claims_for(node.node, term).1.is_none()
     }
 
     /// Removes the frontends and workers that have been silent for long, also those that never registered, and forgets
@@ -131,20 +144,6 @@ impl Control {
     }
 }
 
-/// Whether the node has `channels = 0`.
-pub(super) fn is_standby(node: &NodeRecord) -> bool {
-    node.duties.is_some_and(|duties| duties.channels == 0)
-}
-
-/// Leaves out the nodes with `channels = 0`, if there is another candidate that has had no trouble writing.
-pub(super) fn spare_standbys(candidates: &mut Vec<Candidate>, nodes: &[NodeRecord]) {
-    let stands_by =
-        |candidate: &Candidate| nodes.iter().any(|it| it.node == candidate.node && is_standby(it));
-    if candidates.iter().any(|it| !stands_by(it) && it.avoid.is_empty()) {
-        candidates.retain(|it| !stands_by(it));
-    }
-}
-
 /// The highest value that more than half of the voters have reached.
 fn reached_by_majority(mut reached: Vec<Option<u64>>) -> Option<u64> {
     reached.sort_unstable_by(|a, b| b.cmp(a));
@@ -153,9 +152,6 @@ fn reached_by_majority(mut reached: Vec<Option<u64>>) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use millrace_api::id::{ChannelId, Incarnation};
-    use millrace_raft::query::Duties;
-
     use super::*;
 
     #[test]
@@ -168,38 +164,5 @@ mod tests {
             Some(2)
         );
         assert_eq!(reached_by_majority(Vec::new()), None);
-    }
-
-    #[test]
-    fn a_node_that_wants_no_channels_gets_them_only_if_no_other_can() {
-        let record = |node: u64, channels| NodeRecord {
-            node: NodeId(node),
-            incarnation: Incarnation(1),
-            zone: String::new(),
-            address: String::new(),
-            registered_at_ms: 0,
-            expired: false,
-            former: Vec::new(),
-            frontend: false,
-            worker: channels > 0,
-            duties: Some(Duties {
-                channels,
-                skipped_tasks: 0,
-            }),
-        };
-        let nodes = [record(1, 0), record(2, 0), record(9, 1)];
-        let left = |candidates: &[(u64, Option<ChannelId>)]| -> Vec<u64> {
-            let candidate = |(node, avoid): &(u64, Option<ChannelId>)| Candidate {
-                node: NodeId(*node),
-                zone: String::new(),
-                avoid: avoid.iter().copied().collect(),
-            };
-            let mut candidates: Vec<_> = candidates.iter().map(candidate).collect();
-            spare_standbys(&mut candidates, &nodes);
-            candidates.iter().map(|it| it.node.0).collect()
-        };
-        assert_eq!(left(&[(1, None), (2, None), (9, None)]), [9]);
-        assert_eq!(left(&[(1, None), (2, None)]), [1, 2]);
-        assert_eq!(left(&[(1, None), (9, Some(ChannelId(1)))]), [1, 9]);
     }
 }

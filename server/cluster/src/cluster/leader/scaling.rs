@@ -9,7 +9,7 @@ use std::time::Duration;
 use millrace_raft::query::NodeRecord;
 use tokio::time::Instant;
 
-use super::roles::is_standby;
+use super::standby::is_standby;
 use super::{Control, Term};
 use crate::metrics::Registry;
 use crate::peer::pb;

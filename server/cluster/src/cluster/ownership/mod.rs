@@ -7,6 +7,7 @@
 //! - A channel that is closing is emptied and retired: see `closing`.
 
 mod closing;
+mod giving_up;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -106,6 +107,8 @@ pub struct Ownership {
     assigned: watch::Receiver<BTreeSet<ChannelId>>,
     /// Until when, and whether they are left to other nodes.
     excluded_until: BTreeMap<ChannelId, (Instant, bool)>,
+    /// Since when every takeover of an assigned channel has failed.
+    failing_since: BTreeMap<ChannelId, Instant>,
     running: BTreeMap<ChannelId, CancellationToken>,
     tasks: JoinSet<(ChannelId, Exit)>,
 }
@@ -146,6 +149,7 @@ impl Ownership {
             assigned: registration.assigned(),
             registration,
             excluded_until: BTreeMap::new(),
+            failing_since: BTreeMap::new(),
             running: BTreeMap::new(),
             tasks: JoinSet::new(),
         }
@@ -179,6 +183,7 @@ impl Ownership {
 
     fn reconcile(&mut self) {
         let assigned = self.assigned.borrow_and_update().clone();
+        self.failing_since.retain(|channel, _| assigned.contains(channel));
         for (channel, token) in &self.running {
             if !assigned.contains(channel) {
                 token.cancel();
@@ -206,7 +211,7 @@ impl Ownership {
         let (channel, gone) = ended.map_err(|panic| ExitReason::Panicked(panic.to_string()))?;
         self.running.remove(&channel);
         let alone = !self.parts.in_cluster;
-        match gone {
+        match self.unless_failing_for_long(channel, gone) {
             Exit::Stopped(epoch, sealed_end) => {
                 self.release(vec![released(channel, epoch, sealed_end)]).await;
             }
@@ -362,11 +367,8 @@ async fn serve(parts: Parts, owner: Owner, channel: ChannelId, stop: Cancellatio
             Err(error) => return Exit::Failed(error),
         },
         // Nothing is served yet; the epoch, if there is one, is void.
-        () = stop.cancelled() => {
-            let record = parts.meta.state().channel(channel);
-            let epoch = record.ok().flatten().map_or(Epoch(0), |record| record.epoch);
-            return Exit::Stopped(epoch, None);
-        }
+        () = stop.cancelled() => return Exit::Stopped(giving_up::epoch(&parts, channel), None),
+        () = giving_up::stores_are_lost(&parts, channel) => return Exit::Stuck(giving_up::epoch(&parts, channel)),
     };
     let (handle, requests) = ChannelHandle::new(channel);
     let stats = parts.channels.stats(channel);
