@@ -41,8 +41,9 @@ pub struct Actor {
     pub rng: SmallRng,
     /// Reads always go on where the last one ended: what is before may be trimmed.
     pub reads_on: bool,
-    /// The size of its appends: records of a batch at most, and a bound on the padding of each.
+    /// The most records in one of its batches.
     pub records_max: usize,
+    /// Each record has fewer bytes of padding than this.
     pub padding_below: usize,
     written: u64,
     pulse: Pulse,
