@@ -198,7 +198,7 @@ pub struct Flushed {
 }
 
 impl Unflushed {
-    /// `streams` have frames in the chunks of `log` behind the checkpoint.
+    /// `streams` have records or writers in the chunks of `log` behind the checkpoint.
     pub fn new(start: FlushStart, log: &ChunkLog, streams: Vec<StreamId>, limits: FlushLimits) -> Self {
         let end = log.end();
         let chunks = log.chunks(start.checkpoint, end).len();

@@ -532,6 +532,11 @@ impl Streamlet {
         self.trims.spares_until(now, grace)
     }
 
+    /// See [`Trims::was_unreadable`].
+    pub fn was_unreadable(&mut self, since: Instant, now: Instant) {
+        self.trims.was_unreadable(since, now);
+    }
+
     /// Readers that began on another channel go on here, and may have begun before the last trim.
     pub fn has_readers(&mut self, now: Instant) {
         self.trims = Trims::recovered(self.trims.point(), now);

@@ -255,6 +255,7 @@ impl ChannelTask {
                     *self.stats.loads.lock() = self.state.loads(idle_looks);
                     self.state.forget_idle_writers(now);
                     self.deactivate_idle(now);
+                    self.go_on_with_arrived(now);
                 }
                 Event::Evict => self.state.evict(),
                 Event::Deadline => {}
@@ -384,6 +385,9 @@ impl ChannelTask {
             return;
         };
         if !matches!(request, Request::Append(_)) && self.state.is_arriving(request.stream()) {
+            if self.state.is_overdue(request.stream(), now) {
+                return request.refuse(Refusal::NoLease);
+            }
             return self.waiting.until_arrival(request);
         }
         match request {

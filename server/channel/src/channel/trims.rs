@@ -161,6 +161,13 @@ impl Trims {
         })
     }
 
+    /// No read was answered from `since` until `now`, so that time does not count against what the last trim spares.
+    pub fn was_unreadable(&mut self, since: Instant, now: Instant) {
+        if let Some(young) = &mut self.young {
+            young.last_at += now.saturating_duration_since(since.max(young.last_at));
+        }
+    }
+
     /// Forgets what is not needed any more. Returns whether the trim point is all that is left to know.
     pub fn settle(&mut self, now: Instant, grace: TrimGrace) -> bool {
         let longest = grace.readers.max(grace.own_batch);

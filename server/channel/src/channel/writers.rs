@@ -81,9 +81,13 @@ impl Writers {
         self.forgotten
     }
 
+    pub fn knows_any(&self) -> bool {
+        !self.known.is_empty()
+    }
+
     /// Everything that is known, or `None` without a writer.
     pub fn table(&self) -> Option<WriterTable> {
-        (!self.known.is_empty()).then(|| self.as_table())
+        self.knows_any().then(|| self.as_table())
     }
 
     fn as_table(&self) -> WriterTable {

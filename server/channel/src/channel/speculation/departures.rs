@@ -26,6 +26,8 @@ use crate::channel::state::ChannelState;
 
 /// How long after the cut the old owner gives a move up that it has not proposed yet.
 pub const CUT_MAX: Duration = Duration::from_secs(2);
+/// How long after the cut requests wait for the decision. From then on they are refused, and their senders try again or give up.
+pub const HOLD_MAX: Duration = Duration::from_secs(4);
 /// Own flushes before the one at the cut. Together they fit into what may go before an ordinary flush.
 const ROUNDS_MAX: u32 = 3;
 
@@ -93,8 +95,10 @@ struct Departure {
     step: Step,
     /// When the order came, and later when the stream was cut.
     since: Instant,
-    /// Reads and tails wait, too.
-    is_silent: bool,
+    /// Since when reads and tails wait, too.
+    silent_since: Option<Instant>,
+    /// [`HOLD_MAX`] has passed.
+    is_overdue: bool,
     /// Requests that wait for the decision, in their order.
     held: Vec<Request>,
 }
@@ -141,8 +145,8 @@ impl Departure {
             Step::Offer | Step::Wait | Step::Prepare => Some(self.since + PREPARE_MAX),
             Step::Cut { .. } => Some(self.since + CUT_MAX),
             Step::Ask if planted(Bug::ResumedUndecided) => Some(self.since + CUT_MAX),
-            // Only the group's answer ends these.
-            Step::Ask | Step::Withdraw { .. } => None,
+            // Only the group's answer ends these steps. The deadline is for what they hold.
+            Step::Ask | Step::Withdraw { .. } => (!self.is_overdue).then(|| self.since + HOLD_MAX),
         }
     }
 
@@ -159,16 +163,27 @@ impl Departure {
         };
         match request {
             Request::Append(_) if redirects => request.refuse(Refusal::Moving { to: self.order.to }),
-            Request::Read(_) | Request::CheckTail { .. } if !self.is_silent => return Some(request),
+            Request::Read(_) | Request::CheckTail { .. } if self.silent_since.is_none() => {
+                return Some(request);
+            }
             Request::Move(_) => return Some(request),
+            _ if self.is_overdue => request.refuse(Refusal::NoLease),
             // A refresh waits as well: the new owner numbers with the configuration that it had at the cut.
             _ => self.held.push(request),
         }
         None
     }
 
-    fn fall_silent(&mut self, state: &mut ChannelState) {
-        self.is_silent = true;
+    /// Refuses what has waited for the decision. None of it was applied, wherever the stream is.
+    fn stop_holding(&mut self) {
+        self.is_overdue = true;
+        for request in self.held.drain(..) {
+            request.refuse(Refusal::NoLease);
+        }
+    }
+
+    fn fall_silent(&mut self, state: &mut ChannelState, now: Instant) {
+        self.silent_since.get_or_insert(now);
         let reads = state.take_waiting_reads(self.ticket.stream);
         self.held.extend(reads.into_iter().map(Request::Read));
     }
@@ -221,7 +236,8 @@ impl Departures {
             offer: StreamletId(0),
             step: Step::Offer,
             since: now,
-            is_silent: false,
+            silent_since: None,
+            is_overdue: false,
             held: Vec::new(),
         };
         self.all.insert(ticket.stream, departure);
@@ -256,7 +272,7 @@ impl Departures {
 
     fn advance_one(&mut self, stream: StreamId, state: &mut ChannelState, now: Instant) {
         const TIMED_OUT: &str = "timed out waiting for its records to be stored; retry later";
-        let Some(departure) = self.all.get(&stream) else {
+        let Some(departure) = self.all.get_mut(&stream) else {
             return;
         };
         let streamlet = state.streamlet(stream).filter(|it| !it.closing);
@@ -265,10 +281,12 @@ impl Departures {
             Step::Cut {
                 cut,
                 is_confirmed: true,
-            } if streamlet.is_some_and(|it| it.flushed() == cut.tail) => self.ask(stream, state),
+            } if streamlet.is_some_and(|it| it.flushed() == cut.tail) => self.ask(stream, state, now),
             Step::Cut { .. } if is_late => self.withdraw(stream, TIMED_OUT.into(), None),
-            // With a planted bug only.
-            Step::Ask if is_late => self.finish(stream, Err(not_moved(TIMED_OUT))),
+            Step::Ask if is_late && planted(Bug::ResumedUndecided) => {
+                self.finish(stream, Err(not_moved(TIMED_OUT)))
+            }
+            Step::Ask | Step::Withdraw { .. } if is_late => departure.stop_holding(),
             _ if departure.is_cut() => {}
             _ if streamlet.is_none() => self.abandon(stream, Refusal::Deleting),
             Step::Offer if is_late => self.abandon(stream, not_moved("the offer timed out; retry later")),
@@ -314,7 +332,7 @@ impl Departures {
         };
         if cut.spare.is_some() {
             // The two owners would not stop showing the trimmed records at the same moment, so these could reappear.
-            departure.fall_silent(state);
+            departure.fall_silent(state, now);
         }
         let cut = Box::new(cut);
         self.actions.push(Action::SendCut {
@@ -332,7 +350,7 @@ impl Departures {
     }
 
     /// Segments end at the cut: proposes the move.
-    fn ask(&mut self, stream: StreamId, state: &mut ChannelState) {
+    fn ask(&mut self, stream: StreamId, state: &mut ChannelState, now: Instant) {
         let Some(departure) = self.all.get_mut(&stream) else {
             return;
         };
@@ -340,7 +358,7 @@ impl Departures {
             unreachable!("only a stream that was cut is proposed")
         };
         if !planted(Bug::AnsweredAfterAsking) {
-            departure.fall_silent(state);
+            departure.fall_silent(state, now);
         }
         departure.order.trace.commit();
         let command = CompleteMove {
@@ -403,6 +421,9 @@ impl Departures {
                 } else {
                     let why = not_moved(why);
                     state.stays(stream, now);
+                    if let Some(since) = departure.silent_since {
+                        state.was_unreadable(stream, since, now);
+                    }
                     self.finish(stream, Err(why));
                 }
             }
@@ -444,7 +465,7 @@ impl Departures {
         let Some(departure) = self.all.get_mut(&stream) else {
             return;
         };
-        departure.fall_silent(state);
+        departure.fall_silent(state, now);
         if !planted(Bug::AnsweredAfterMove) {
             state.has_left(stream);
         }

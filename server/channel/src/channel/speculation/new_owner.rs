@@ -41,8 +41,12 @@ impl ChannelTask {
     /// Answers the old owner of a stream that is not open here. This node's metadata are as new as the old owner's.
     pub(in crate::channel) fn take_offer(&mut self, offered: Offered, now: Instant) {
         let accepted = self.standing_offer(offered.stream, offered.offer);
-        // Only before the cut, while no writer waits.
-        if accepted.is_ok() && offered.cut.is_none() && self.state.must_flush_first(now) {
+        // Writers wait from the cut on, so it waits only if they would wait here too. The old owner soon gives up.
+        let must_wait = match offered.cut {
+            Some(_) => self.state.is_full(),
+            None => self.state.must_flush_first(now),
+        };
+        if accepted.is_ok() && must_wait {
             return self.waiting.until_arrival(Request::Offer(offered));
         }
         let accepted = accepted.and_then(|(record, offer)| match offered.cut {
@@ -133,7 +137,7 @@ impl ChannelTask {
     fn apply_verdict(&mut self, stream: StreamId, verdict: Verdict) -> Option<Ended> {
         match verdict {
             Verdict::Moved { log_index } => {
-                self.state.opened(stream, log_index);
+                self.state.opened(stream, log_index, Instant::now());
                 // Changes before the move were announced to the old owner.
                 match self.record(stream) {
                     Ok(Some(record)) if record.deletion.is_none() => {

@@ -136,7 +136,10 @@ impl ChannelState {
         limits: ChannelLimits,
     ) -> Self {
         log.advance(first_slot);
-        let unflushed = streams.iter().filter(|(_, streamlet)| !streamlet.is_cut());
+        // A stream that is wholly in segments may have its writers only in the chunks that the next flush releases.
+        let unflushed = streams
+            .iter()
+            .filter(|(_, it)| !it.is_cut() || it.writers.knows_any());
         let unflushed = unflushed.map(|(stream, _)| *stream).collect();
         Self {
             epoch,

@@ -15,12 +15,15 @@ use crate::channel::cut_mark::CutMark;
 use crate::channel::message::{Read, Refusal};
 use crate::channel::pipeline::Held;
 use crate::channel::speculation::cut::Cut;
+use crate::channel::speculation::departures::HOLD_MAX;
 use crate::channel::streamlet::{Streamlet, StreamletStart};
 use crate::channel::trims::Spare;
 use crate::channel::writers::Writers;
 
 /// What waits for the decision about a stream that was offered to this channel.
 pub(super) struct Undecided {
+    /// When the cut arrived.
+    pub since: Instant,
     /// To be written before the first record.
     pub mark: Option<Frame>,
     /// In their order, each with the chunk that it waits for as well.
@@ -50,6 +53,13 @@ impl ChannelState {
         streamlet.map_or_else(Vec::new, |it| std::mem::take(&mut it.waiting))
     }
 
+    /// The stream was silent from `since` until `now`, and goes on here.
+    pub fn was_unreadable(&mut self, stream: StreamId, since: Instant, now: Instant) {
+        if let Some(streamlet) = self.streams.get_mut(&stream) {
+            streamlet.was_unreadable(since, now);
+        }
+    }
+
     pub fn is_disk_full(&self) -> bool {
         self.limits.disk.is_used_up()
     }
@@ -71,6 +81,7 @@ impl ChannelState {
         now: Instant,
     ) {
         let undecided = Undecided {
+            since: now,
             mark: Some(mark.frame(stream, start.id, start.tail)),
             answers: Vec::new(),
             uncounted: Vec::new(),
@@ -84,19 +95,26 @@ impl ChannelState {
         !self.undecided.is_empty()
     }
 
+    /// Whether the stream has been undecided for so long that requests other than appends should not wait any more.
+    pub fn is_overdue(&self, stream: StreamId, now: Instant) -> bool {
+        let undecided = self.undecided.get(&stream);
+        undecided.is_some_and(|it| now >= it.since + HOLD_MAX)
+    }
+
     /// Whether the log has a frame that may count yet, and that no flush can take.
     pub fn holds_flushes(&self) -> bool {
         self.undecided.values().any(|it| !it.uncounted.is_empty()) && !planted(Bug::CheckpointPastUndecided)
     }
 
     /// The move has completed, and the metadata at `log_index` have it.
-    pub fn opened(&mut self, stream: StreamId, log_index: u64) {
+    pub fn opened(&mut self, stream: StreamId, log_index: u64, now: Instant) {
         let Some(undecided) = self.undecided.remove(&stream) else {
             return;
         };
         self.moved_in_at(stream, log_index);
         if let Some(streamlet) = self.streams.get_mut(&stream) {
             streamlet.is_undecided = false;
+            streamlet.was_unreadable(undecided.since, now);
             for metered_bytes in undecided.uncounted {
                 self.appended
                     .note(streamlet.basin, streamlet.storage_class(), metered_bytes);

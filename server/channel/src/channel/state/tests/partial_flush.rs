@@ -314,3 +314,33 @@ fn light_streams_do_not_wait_beyond_any_bound() {
         assert_eq!(kind_after(bound), FlushKind::Ordinary, "bound {at}");
     }
 }
+
+#[test]
+fn a_new_owner_rewrites_the_writers_of_a_stream_that_is_wholly_in_segments() {
+    let mut channel = Channel::new();
+    let _first = channel.append_in(one("a"), numbered(1));
+    let slot = channel.write();
+    channel.durable(slot);
+    let own = channel.begin_own(&[STREAM], Reach::Durable);
+    channel.commit(&own);
+
+    // What a takeover finds: the table is in a chunk, and no record is missing from segments.
+    let streams = std::mem::take(&mut channel.state.streams);
+    assert!(streams[&STREAM].is_cut());
+    let flush = FlushStart {
+        at_once: false,
+        checkpoint: own.from,
+        seq: own.seq,
+        log_index: 0,
+        bytes: 0,
+    };
+    let log = ChunkLog::new(ChannelId(1), [], Epoch(1));
+    let limits = channel.state.limits.clone();
+    channel.state = ChannelState::new(Epoch(1), ChunkSeq(2), log, streams, flush, limits);
+    assert!(channel.state.is_settled());
+    assert!(channel.begin_flush().streams.is_empty());
+    assert!(
+        !channel.state.is_settled(),
+        "the table is on its way to a new chunk"
+    );
+}

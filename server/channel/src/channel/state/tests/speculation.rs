@@ -13,7 +13,9 @@ use crate::channel::message::Request;
 use crate::channel::move_trace::MoveTrace;
 use crate::channel::moving::{Moved, Order, PREPARE_MAX};
 use crate::channel::speculation::cut::Cut;
-use crate::channel::speculation::departures::{Action, CUT_MAX, Departures, Lane, Progress, Ticket};
+use crate::channel::speculation::departures::{
+    Action, CUT_MAX, Departures, HOLD_MAX, Lane, Progress, Ticket,
+};
 
 const B: ChannelId = ChannelId(2);
 /// The stream's streamlet on A.
@@ -191,7 +193,7 @@ impl Channel {
     }
 
     fn opened(&mut self) {
-        self.state.opened(STREAM, DECIDED_AT);
+        self.state.opened(STREAM, DECIDED_AT, self.now);
         self.carry_out();
     }
 
@@ -452,7 +454,7 @@ fn the_old_owner_numbers_again_only_when_the_withdrawal_is_answered() {
         } else {
             a.hear(ticket, Progress::Confirmed(Err("no".into())));
         }
-        assert_eq!((a.withdrawals, a.departures.deadline()), (1, None));
+        assert_eq!(a.withdrawals, 1);
         let held = [a.append("b"), a.append("c")];
         a.commit();
         a.hear(ticket, Progress::Confirmed(Ok(())));
@@ -471,7 +473,7 @@ fn after_a_refused_completion_the_withdrawal_says_where_the_stream_is() {
     let refused = || Progress::Completed(Err(Refused::OfferVoid(OFFER)));
     for open in [Some(OLD), Some(OFFER), Some(StreamletId(99)), None] {
         let (mut a, ticket, outcome) = Old::asking();
-        a.channel.now += 10 * CUT_MAX;
+        a.channel.now += CUT_MAX;
         a.turn();
         assert_eq!(a.withdrawals, 0, "time alone decides nothing");
         a.hear(ticket, refused());
@@ -569,4 +571,89 @@ fn a_batch_shares_its_flushes_and_a_later_order_waits_for_the_next() {
     assert_eq!(a.cuts.len(), 2);
     a.commit();
     assert_eq!(a.cuts.len(), 3);
+}
+
+const SPARED_FOR: Duration = Duration::from_secs(5);
+
+fn sparing() -> Channel {
+    let mut channel = Channel::new();
+    channel.state.limits.trims = TrimGrace {
+        readers: Duration::from_secs(60),
+        own_batch: SPARED_FOR,
+    };
+    channel
+}
+
+/// Record 0 and a trim of it.
+fn trimmed_at_once() -> proto::AppendInput {
+    input(vec![record("a"), command("trim", &1u64.to_be_bytes())])
+}
+
+/// New readers get record 0 for so long from now, and no longer.
+fn assert_spares_for(channel: &mut Channel, left: Duration) {
+    let tick = Duration::from_millis(1);
+    for (after, first) in [(left - tick, 0), (tick, 1)] {
+        channel.now += after;
+        let view = answered(channel.read(Seek::SeqNum(0), false)).unwrap().view();
+        assert_eq!(view.trim, first);
+    }
+}
+
+#[test]
+fn a_slow_decision_uses_up_no_grace_of_a_trim() {
+    let (before, slow) = (Duration::from_secs(2), 3 * SPARED_FOR);
+    let mut a = sparing();
+    a.acknowledged(trimmed_at_once());
+    a.now += before;
+    let mut b = new_owner(&mut a);
+    b.now += slow;
+    b.opened();
+    assert_spares_for(&mut b, SPARED_FOR - before);
+
+    // The same if the stream stays.
+    let mut a = Old::new(a);
+    let (ticket, _outcome, _) = a.cut();
+    a.hear(ticket, Progress::Confirmed(Err("no".into())));
+    a.channel.now += slow;
+    a.hear(ticket, Progress::Withdrawn(Ok(Some(OLD))));
+    assert_spares_for(&mut a.channel, SPARED_FOR - before);
+
+    // And for a trim that the new owner has numbered.
+    let mut b = new_owner(&mut sparing());
+    let _held = b.append(trimmed_at_once());
+    b.now += before;
+    b.settle();
+    b.now += slow;
+    b.opened();
+    assert_spares_for(&mut b, SPARED_FOR);
+}
+
+#[test]
+fn requests_do_not_wait_for_ever_for_a_decision_that_does_not_come() {
+    let (mut a, ticket, mut outcome) = Old::asking();
+    a.hear(ticket, Progress::Completed(Err(Refused::OfferVoid(OFFER))));
+    let (mut append, mut read) = (a.append("b"), a.read());
+    assert!(waits(&mut append) && waits(&mut read));
+    assert_eq!(a.departures.deadline(), Some(a.channel.now + HOLD_MAX));
+    a.channel.now += HOLD_MAX;
+    a.turn();
+    for append in [append, a.append("c")] {
+        assert_eq!(refusal(append), Refusal::NoLease);
+    }
+    for read in [read, a.read()] {
+        assert!(matches!(answered(read), Err(Refusal::NoLease)));
+    }
+    assert!(waits(&mut outcome) && a.departures.deadline().is_none());
+
+    a.hear(ticket, Progress::Withdrawn(Ok(Some(OLD))));
+    let served = a.append("d");
+    a.channel.settle();
+    assert_eq!(
+        ack(served).start.seq_num,
+        1,
+        "nothing that was refused is numbered"
+    );
+
+    let b = new_owner(&mut Channel::new());
+    assert!(!b.state.is_overdue(STREAM, b.now + CUT_MAX) && b.state.is_overdue(STREAM, b.now + HOLD_MAX));
 }
