@@ -9,7 +9,7 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::ChannelId;
 use millrace_api::id::Incarnation;
 use millrace_api::id::NodeId;
-use millrace_raft::command::RegisterNode;
+use millrace_raft::command::{RegisterNode, ReopenChannel};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::Duties;
@@ -354,13 +354,21 @@ async fn express_channels(meta: &Meta, asked: u32) -> Result<BTreeSet<ChannelId>
     create_channels(meta, StorageClass::Express, asked).await
 }
 
-/// The channels of the class that are asked for, and those that are open already: streams are on them. A restored
-/// backup of a cluster may have retired ones too.
+/// The channels of the class that are asked for, and those that are in service already: streams are on them.
+/// Metadata that come from a cluster may also have closing and retired ones.
 async fn create_channels(
     meta: &Meta,
     class: StorageClass,
     asked: u32,
 ) -> Result<BTreeSet<ChannelId>, MetaError> {
+    // A standalone node cannot move streams, so a closing channel would never become empty.
+    for record in meta.state().channels()? {
+        if record.class == class && record.phase.is_closing() {
+            let channel = record.channel;
+            retry(|| meta.propose(ReopenChannel { channel })).await?;
+            tracing::info!(%channel, "reopened a closing channel, because this node is standalone");
+        }
+    }
     loop {
         let known = meta.state().channels()?;
         let open = known.iter().filter(|it| it.class == class && it.phase.is_open());

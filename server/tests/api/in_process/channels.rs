@@ -1,5 +1,8 @@
 //! Channels that exist are served, whatever number of them is asked for.
 
+use millrace_raft::command::CloseChannel;
+use millrace_raft::query::ChannelPhase;
+
 use crate::in_process::fixture::{Running, stream};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -27,4 +30,31 @@ async fn streams_of_a_dropped_channel_are_served_and_appended_to() {
         deleted.await.expect("deletions reach every channel");
         node.stop().await;
     }
+}
+
+/// As when a cluster has shrunk to one node, which is restarted as standalone before its surplus channels have retired.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_channel_that_was_left_closing_is_reopened_and_serves_its_streams() {
+    let (dir, name) = (tempfile::tempdir().unwrap(), stream("left"));
+    let node = Running::start(dir.path(), |settings| settings.channels = Some(2)).await;
+    node.meta.finalize().await.unwrap();
+    node.create(&name).await.unwrap();
+    node.append(&name, &[b"x"]).await.unwrap();
+    let channel = {
+        let state = node.meta.state();
+        let basin = state.basin(&node.basin).unwrap().unwrap();
+        let record = state.stream(basin.id, &name).unwrap().unwrap();
+        record.open.expect("it is active").channel
+    };
+    let pinned = false;
+    node.meta.propose(CloseChannel { channel, pinned }).await.unwrap();
+    node.stop().await;
+
+    // The other channel is all that it asks for.
+    let node = Running::start(dir.path(), |settings| settings.channels = Some(1)).await;
+    let phase = node.meta.state().channel_phase(channel).unwrap();
+    assert_eq!(phase, Some(ChannelPhase::Open));
+    assert_eq!(node.count(&name).await, 1);
+    assert_eq!(node.append(&name, &[b"y"]).await.unwrap().start.seq_num, 1);
+    node.stop().await;
 }
