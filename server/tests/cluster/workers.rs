@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 use crate::backed_up::Target;
 use crate::cell::{Cell, PATIENCE, batch, express, free_ports, stream};
 use crate::moves::cluster;
-use crate::wire::World;
+use crate::wire::{Wire, World};
 
 /// The place of the first worker on the wire, behind the three voters.
 const FIRST: usize = 3;
@@ -623,5 +623,40 @@ async fn a_worker_that_is_stopped_before_it_is_ready_gives_its_channel_back_and_
     cell.meta(0).linearize().await.unwrap();
     assert!(!owners(cell.meta(0)).contains(&node));
     until_only_voters_are_known(&cell).await;
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_that_is_removed_before_it_has_caught_up_ends_its_start() {
+    let cell = cell_of_free_voters("all").await;
+    let leader = cell.meta(0).metrics().leader.expect("a leader") as usize - 1;
+    let (follower, addrs) = ((leader + 1) % 3, cell.cluster_addrs());
+    let machine = Machine::new(&cell, FIRST);
+    let settings = Settings {
+        peers: Some(format!("{}={}", follower + 1, addrs[follower])),
+        ..machine.settings(&cell)
+    };
+    let config = NodeConfig::resolve(settings).unwrap();
+    let node = config.cluster.as_ref().expect("a cluster").node;
+    // It is added through the follower, but cannot reach the leader to confirm that it has caught up.
+    let own_wire = Wire::default();
+    own_wire.knows(addrs[follower], follower);
+    let env = World::new(FIRST, own_wire.clone()).env(Env::system().stores);
+    let start = tokio::spawn(Node::start(config, env));
+    let is_member = || cell.meta(follower).members().iter().any(|it| it.node == node);
+    until("the worker is added", async || is_member()).await;
+
+    cell.wire.deafen(machine.cluster_addr);
+    until("the worker is removed", async || {
+        cell.meta(leader).remove(node).await.is_ok()
+    })
+    .await;
+    own_wire.knows(addrs[leader], leader);
+    let ended = timeout(PATIENCE, start).await.expect("an end in time").unwrap();
+    let said = ended.err().expect("it has not started").to_string();
+    assert!(
+        said.contains("this worker was removed from the cluster"),
+        "{said}"
+    );
     cell.stop_all().await;
 }

@@ -4,6 +4,7 @@
 //! its claim: a copy of the data directory from before their death would still need them. A running backup
 //! postpones all this for the objects that it [holds](crate::holds).
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,8 @@ use millrace_raft::command::ForgetObjects;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_wal::ZoneStore;
+use parking_lot::Mutex;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::share::Share;
@@ -39,6 +42,24 @@ pub struct DeadObjects {
     pub holds: Holds,
     /// Time for readers that have begun with an object to finish.
     pub grace: Duration,
+    /// `None` on a standalone node, where one clock dates an object's death and measures its grace.
+    pub applied: Option<Mutex<Applied>>,
+}
+
+/// When this node had applied which log index, the oldest first. The grace is measured with it as well, because the wall
+/// clock of this node, or of the one that dated a death, may be wrong.
+#[derive(Default)]
+pub struct Applied(VecDeque<(Instant, u64)>);
+
+impl Applied {
+    /// Notes the present index. Returns one that had been applied at least `grace` ago, or 0.
+    fn before(&mut self, grace: Duration, index: u64, now: Instant) -> u64 {
+        self.0.push_back((now, index));
+        let is_old = |(at, _): &&(Instant, u64)| now.duration_since(*at) >= grace;
+        let old = self.0.iter().take_while(is_old).count();
+        self.0.drain(..old.saturating_sub(1));
+        if old == 0 { 0 } else { self.0[0].1 }
+    }
 }
 
 impl DeadObjects {
@@ -50,6 +71,10 @@ impl DeadObjects {
     }
 
     async fn round(&self) -> Result<(), MetaError> {
+        let index = self.meta.applied_index();
+        let aged_through = self.applied.as_ref().map_or(u64::MAX, |applied| {
+            applied.lock().before(self.grace, index, Instant::now())
+        });
         let state = self.meta.state();
         let Some(share) = Share::of_task(Task::Gc, self.node, &state)? else {
             return Ok(());
@@ -58,6 +83,7 @@ impl DeadObjects {
         let mut after = None;
         loop {
             let mut page = state.dead_objects(after, PAGE)?;
+            page.retain(|dead| dead.cursor.log_index() <= aged_through);
             if let Some(held_after) = self.holds.keep_after() {
                 page.retain(|dead| dead.cursor.log_index() <= held_after);
             }
@@ -99,5 +125,24 @@ impl DeadObjects {
                 None
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_index_counts_when_it_has_been_applied_for_the_whole_grace() {
+        let (mut applied, start) = (Applied::default(), Instant::now());
+        let aged = [1, 3, 5, 6, 9, 100].map(|second: u64| {
+            applied.before(
+                Duration::from_secs(4),
+                second * 10,
+                start + Duration::from_secs(second),
+            )
+        });
+        assert_eq!(aged, [0, 0, 10, 10, 50, 90]);
+        assert_eq!(applied.0.len(), 2);
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! - Objects that this node has stored without one store are remembered, and copied when that store answers.
 //! - The listing of a store is compared with those of the others when it answers again, when it is a new store, when
-//!   this node's share of the channels has changed, and from time to time.
+//!   a node has come or gone, and from time to time.
 //! - A copy that a reader found to be bad is looked for and replaced.
 //!
 //! Orphans are not copied; the proof is that of a [sweep](crate::tasks::sweep). Everything else is read from another
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millrace_api::config::StorageClass;
-use millrace_api::id::{ChannelId, NodeId, ZoneGen};
+use millrace_api::id::{ChannelId, Incarnation, NodeId, ZoneGen};
 use millrace_api::segment::{SEGMENT_PREFIX, SegmentObjectId, SegmentOrigin};
 use millrace_wal::segment::Manifest;
 use millrace_wal::{Blocking, Payload, ReadRange, StoreError, ZoneStore, verify_object};
@@ -26,7 +26,7 @@ use tracing::info_span;
 use crate::config::{EXPRESS_ZONES, Task, zone_numbers};
 use crate::peer::channels::Channels;
 use crate::tasks::cell::{Area, Cell};
-use crate::tasks::share::Share;
+use crate::tasks::share::{Crew, Share};
 use crate::tasks::sweep::{SweepError, needed};
 use crate::traces::{Traced, WORK};
 use crate::zones::express::ExpressZones;
@@ -58,6 +58,8 @@ pub struct SegmentRepair {
 #[derive(PartialEq, Eq)]
 struct Looked {
     share: Share,
+    /// What a store has missed is known only to the writer, and forgotten when that one ends.
+    writers: Vec<(NodeId, Incarnation)>,
     zone_gen: ZoneGen,
 }
 
@@ -104,15 +106,19 @@ impl SegmentRepair {
             return Ok(());
         }
         self.missed(zone).await?;
-        let share = Share::of_task(Task::Repair, self.node, &self.cell.meta.state())
-            .map_err(millrace_raft::error::MetaError::from)?;
+        let crew = Crew::read(&self.cell.meta.state()).map_err(millrace_raft::error::MetaError::from)?;
+        let share = crew.shares(Task::Repair, self.node).pop();
         let (Some((zone_gen, store)), Some(share)) = (self.store(zone), share) else {
             *looked = None;
             let missed = self.mirror.missed(zone).len();
             self.zones.set_segment_backlog(zone, missed as u64);
             return Ok(());
         };
-        let now = Looked { share, zone_gen };
+        let now = Looked {
+            share,
+            writers: crew.registrations(),
+            zone_gen,
+        };
         if looked.as_ref() == Some(&now) {
             let missed = self.mirror.missed(zone).len();
             self.zones.set_segment_backlog(zone, missed as u64);

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 
 use millrace_api::bug::{Bug, planted};
-use millrace_api::id::{BasinId, ChannelId, NodeId, StreamId};
+use millrace_api::id::{BasinId, ChannelId, Incarnation, NodeId, StreamId};
 use millrace_api::segment::SegmentObjectId;
 use millrace_raft::command::SetDuties;
 use millrace_raft::error::StoreError;
@@ -55,6 +55,11 @@ impl Crew {
             owners,
             may_be_mixed,
         }
+    }
+
+    /// The processes that may write to the stores.
+    pub fn registrations(&self) -> Vec<(NodeId, Incarnation)> {
+        self.living.iter().map(|it| (it.node, it.incarnation)).collect()
     }
 
     /// The shares of the task that are the node's. There may be several only if the task needs a channel.
@@ -158,7 +163,6 @@ impl Share {
 
 #[cfg(test)]
 mod tests {
-    use millrace_api::id::Incarnation;
     use millrace_raft::query::Duties;
 
     use super::*;

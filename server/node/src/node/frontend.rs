@@ -12,7 +12,7 @@ use std::time::Duration;
 use millrace_api::id::NodeId;
 use millrace_raft::command::{RegisterFrontend, RegisterWorker};
 use millrace_raft::error::MetaError;
-use millrace_raft::group::Meta;
+use millrace_raft::group::{MemberSlot, Meta};
 use tokio::time::{sleep, timeout};
 
 use crate::admin::args::Reach;
@@ -24,6 +24,8 @@ use crate::node::NodeError;
 
 /// Before another member is asked.
 const PAUSE: Duration = Duration::from_millis(300);
+/// Between two looks at whether a node that is catching up is still a member.
+const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a node that stops tries to leave the group. Otherwise the leader removes it later.
 const LEAVES_WITHIN: Duration = Duration::from_secs(10);
 /// Longer than any node waits for its cluster.
@@ -59,10 +61,42 @@ impl Joining {
         })
     }
 
+    /// Has this node added, and resolves if it is removed again. Without a snapshot it knows no member but these, and
+    /// cannot find that out in any other way.
+    pub async fn until_removed(self, slot: MemberSlot) {
+        self.be_added(&slot).await;
+        for member in self.members.iter().cycle() {
+            sleep(LOOK_INTERVAL).await;
+            if let Some(leader) = self.ask_leader(member).await
+                && !leader
+                    .nodes
+                    .iter()
+                    .any(|it| it.member && it.node == self.request.node)
+            {
+                return;
+            }
+        }
+    }
+
+    /// The answer of the leader that this member names, if a quorum confirms it. Other members may be behind.
+    async fn ask_leader(&self, member: &str) -> Option<pb::DescribeResponse> {
+        let answer = self.client.describe(member).await.ok()?;
+        if answer.leads {
+            return Some(answer);
+        }
+        let leader = answer.nodes.iter().find(|it| Some(it.node) == answer.leader)?;
+        let answer = self.client.describe(&leader.cluster_address).await.ok()?;
+        answer.leads.then_some(answer)
+    }
+
     /// Asks one member after the other, until one has added this node.
-    pub async fn run(self) {
+    async fn be_added(&self, slot: &MemberSlot) {
         let mut told = String::new();
         for member in self.members.iter().cycle() {
+            // The answer was lost. A node that has entries is never added again.
+            if slot.member().is_some_and(|meta| !meta.members().is_empty()) {
+                return;
+            }
             let request = self.request.clone();
             let asked = self
                 .client

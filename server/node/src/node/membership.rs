@@ -1,6 +1,7 @@
 //! Whether a node is one of several. Nothing else looks at the configuration for that.
 
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 
 use millrace_api::id::NodeId;
@@ -8,6 +9,7 @@ use millrace_raft::group::{MemberSlot, Meta, MetaOptions};
 use millrace_raft::grpc;
 use millrace_raft::record::Security;
 use millrace_wal::{LogSettings, ZoneStore};
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::admin::pb::admin_server::AdminServer;
@@ -18,7 +20,7 @@ use crate::config::{ClusterConfig, ConfigError, NodeConfig, Role};
 use crate::data_dir::DataDir;
 use crate::env::Env;
 use crate::node::NodeError;
-use crate::node::frontend::Joining;
+use crate::node::frontend::{Joining, removed};
 use crate::peer::directory::Peers;
 use crate::security;
 use crate::segments::cache::zone::ZonePeers;
@@ -140,7 +142,7 @@ impl Member {
         env: Env,
         dir: PathBuf,
         stop: &CancellationToken,
-    ) -> Result<Self, ClusterError> {
+    ) -> Result<Self, NodeError> {
         let (slot, operators) = (MemberSlot::default(), AdminSlot::default());
         let service = AdminService {
             cluster: config.name.clone(),
@@ -149,12 +151,25 @@ impl Member {
             node: operators.clone(),
         };
         let routes = grpc::service(slot.clone()).add_service(AdminServer::new(service));
-        let joining = Joining::of(&config, &env).map(|joining| tokio::spawn(joining.run()));
-        let cluster = Cluster::open(config, tls, env, dir, slot, routes).await;
+        let role = config.role;
+        let joining = Joining::of(&config, &env);
+        let is_transient = joining.is_some();
+        // A task of its own, so that opening the metadata does not hold it up. It ends with the set.
+        let mut removal = JoinSet::new();
         if let Some(joining) = joining {
-            joining.abort();
+            removal.spawn(joining.until_removed(slot.clone()));
         }
-        let cluster = cluster?;
+        let mut opening = pin!(Cluster::open(config, tls, env, dir, slot.clone(), routes));
+        let cluster = tokio::select! {
+            biased;
+            cluster = &mut opening => cluster?,
+            _ = removal.join_next(), if is_transient => {
+                if let Some(meta) = slot.member() {
+                    meta.shutdown().await;
+                }
+                return Err(NodeError::Frontend(removed(role)));
+            }
+        };
         Ok(Self {
             peers: cluster.peers(stop.clone())?,
             cluster,

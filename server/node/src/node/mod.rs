@@ -337,10 +337,6 @@ impl Node {
         } = port;
         let Basis { env, meta, space, .. } = &basis;
         let role = membership.role();
-        if role.is_transient() {
-            let place = frontend::must_have_a_place(meta, role);
-            waiting::logged("waiting for a node to open the store", Vec::new, place).await?;
-        }
         let peers = membership.member().map(|member| member.peers.clone());
         let channels = Channels::new(basis.node, meta.clone(), peers.clone());
         let mut tasks = JoinSet::new();
@@ -351,6 +347,10 @@ impl Node {
                 channels.clone(),
                 lifecycle.clone(),
             ));
+        }
+        if role.is_transient() {
+            let place = frontend::must_have_a_place(meta, role);
+            waiting::logged("waiting for a node to open the store", Vec::new, place).await?;
         }
         tasks.spawn(space::monitor(monitor, channels.clone(), meta.clone()));
         upkeep::finalizing(&basis, &config).begin().await;

@@ -172,6 +172,7 @@ impl Upkeep<'_> {
             claims: self.storage.claims.clone(),
             holds: basis.holds.clone(),
             grace: config.trims.readers,
+            applied: basis.in_cluster.then(Mutex::default),
         };
         tasks.spawn(dead_objects.run(stop.clone()));
         let sweeps = Sweeps {
