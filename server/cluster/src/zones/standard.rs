@@ -204,15 +204,16 @@ async fn check(url: &str, store: &dyn ZoneStore, env: &Env) -> Result<(), StoreE
 pub async fn mark(url: &str, store: Arc<dyn ZoneStore>, meta: &Meta, env: &Env) -> Result<Zone, StoreError> {
     let name = redacted(url);
     let cell = cell_id(meta, env).await?;
-    let found = answered(&name, || read_marker(store.as_ref()))
-        .await
-        .map_err(|error| unusable(url, &error))?;
+    // The metadata first: a node that starts at the same time creates the marker before it registers it.
     let known = meta
         .state()
         .zones()
         .map_err(MetaError::from)?
         .into_iter()
         .find(|zone| zone.zone == STANDARD_ZONE);
+    let found = answered(&name, || read_marker(store.as_ref()))
+        .await
+        .map_err(|error| unusable(url, &error))?;
     let zone_gen = match (known, found) {
         (Some(known), _) if known.gen_id == NO_STORE => return Err(not_wanted(url)),
         (_, Some(found)) if found.cell != cell => {
