@@ -14,10 +14,11 @@ use super::clients::Clients;
 use super::fleet::Fleet;
 use super::report::{Kill, Report, Sample};
 use super::{BASE_RATE, PEAK_RATE, VOTERS, WORKERS_MAX};
-use crate::live::admin::{self, Operator};
+use crate::live::admin::Operator;
 use crate::live::cluster::Cluster;
 use crate::live::edge;
 use crate::live::run::ended_by_themselves;
+use crate::live::target;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Looks in which the load goes from its base to its peak, or back.
@@ -169,7 +170,7 @@ impl Cell<'_> {
 
     /// Kills the leader, and starts it again when the others have had time to take over.
     pub async fn kill_leader(&mut self, clients: &Clients) -> anyhow::Result<()> {
-        let leader = admin::leader(&self.cluster).await.context("no voter leads")?;
+        let leader = target::leader(&self.cluster).await.context("no voter leads")?;
         let second = self.began.elapsed().as_secs_f64();
         self.cluster.kill(leader).await?;
         self.killed(second, "leader".to_owned(), true);

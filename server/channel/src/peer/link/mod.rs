@@ -116,20 +116,26 @@ async fn connected(
                 continue;
             };
             // Answers are taken while there is no room: the other end may be waiting for that.
-            tokio::select! {
-                sent = sender.send(request_parts(message)) => if sent.is_err() {
-                    pending.never_sent(id);
-                    break;
-                },
-                done = pending.take_answers(&mut answers) => match done {
-                    Broken => break,
-                },
-                // It takes nothing any more.
-                () = sleep_until(due) => {
-                    pending.never_sent(id);
-                    break;
+            let room = loop {
+                tokio::select! {
+                    biased;
+                    room = sender.reserve() => break room.ok(),
+                    _ = pending.take_answers(&mut answers) => break None,
+                    Ok(()) = channels.changed() => due = Some(Instant::now() + LAST_ANSWERS),
+                    // A break leaves every waiting append in doubt, so a change of other nodes' channels is no reason.
+                    () = sleep_until(due) => {
+                        if !pending.lost(|channel| dialer.may_own(channel)).is_empty() {
+                            break None;
+                        }
+                        due = None;
+                    }
                 }
-            }
+            };
+            let Some(room) = room else {
+                pending.never_sent(id);
+                break;
+            };
+            room.send(request_parts(message));
             continue;
         }
         tokio::select! {
@@ -298,14 +304,17 @@ impl Pending {
         }
     }
 
+    /// The channels that something waits for and that the node may not own any more.
+    fn lost(&self, may_own: impl Fn(ChannelId) -> bool) -> BTreeSet<ChannelId> {
+        let mut channels: BTreeSet<_> = self.waiting.values().map(|asked| asked.channel).collect();
+        channels.retain(|channel| !may_own(*channel));
+        channels
+    }
+
     /// Gives up what has waited long enough for channels that the node may not own any more. Whether something else
     /// waits for them.
     fn abandon(&mut self, may_own: impl Fn(ChannelId) -> bool) -> bool {
-        let asked_for: BTreeSet<_> = self.waiting.values().map(|asked| asked.channel).collect();
-        let lost: BTreeSet<_> = asked_for
-            .into_iter()
-            .filter(|channel| !may_own(*channel))
-            .collect();
+        let lost = self.lost(may_own);
         let late = self
             .waiting
             .extract_if(|_, asked| lost.contains(&asked.channel) && asked.since.elapsed() >= LAST_ANSWERS);
