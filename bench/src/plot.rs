@@ -176,6 +176,12 @@ fn panel(
     let right = all().map(|point| point.0).fold(0.0, f64::max).max(1e-3);
     let top = all().map(|point| point.1).fold(0.0, f64::max).max(1e-3) * 1.1;
     let bottom = all().map(|point| point.1).fold(top, f64::min) / 1.2;
+    // Runs with marks start low and may end high.
+    let corner = if marks.is_empty() {
+        SeriesLabelPosition::UpperRight
+    } else {
+        SeriesLabelPosition::UpperLeft
+    };
     let mut builder = ChartBuilder::on(area);
     builder
         .caption(title, ("sans-serif", 16))
@@ -193,7 +199,7 @@ fn panel(
                 .draw()
                 .map_err(failed)?;
             for (number, (second, label)) in marks.iter().enumerate() {
-                let rule = PathElement::new([(*second, 0.0), (*second, top)], BLACK.mix(0.5).stroke_width(1));
+                let rule = PathElement::new([(*second, 0.0), (*second, top)], BLACK.stroke_width(1));
                 chart.draw_series([rule]).map_err(failed)?;
                 // Neighboring labels stand at different heights.
                 let height = top * (0.06 + 0.06 * (number % 3) as f64);
@@ -213,7 +219,7 @@ fn panel(
             }
             chart
                 .configure_series_labels()
-                .position(SeriesLabelPosition::UpperRight)
+                .position(corner)
                 .background_style(WHITE.mix(0.8))
                 .border_style(BLACK.mix(0.3))
                 .draw()
