@@ -420,7 +420,11 @@ impl admin_server::Admin for AdminService {
         let arguments = json!({"node": node, "address": format!("{address:.ADDRESS_LEN_MAX$}")});
         let added = meta.add_learner(NodeId(node), &address).map_err(status);
         audited.change("cluster-add", arguments, added).await?;
-        tracing::info!(node, address, "node added by an operator");
+        if is_transient(NodeId(node), None) {
+            tracing::info!(node, address, "a frontend or worker joined");
+        } else {
+            tracing::info!(node, address, "node added by an operator");
+        }
         Ok(Response::new(pb::AddResponse {}))
     }
 

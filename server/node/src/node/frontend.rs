@@ -13,7 +13,7 @@ use millrace_api::id::NodeId;
 use millrace_raft::command::{RegisterFrontend, RegisterWorker};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{MemberSlot, Meta};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin::args::Reach;
 use crate::admin::client::Client;
@@ -24,6 +24,8 @@ use crate::node::NodeError;
 
 /// Before another member is asked.
 const PAUSE: Duration = Duration::from_millis(300);
+/// The first attempts to join fail as a rule, because this node's own port does not answer the leader yet.
+const WARNS_AFTER: Duration = Duration::from_secs(3);
 /// Between two looks at whether a node that is catching up is still a member.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a node that stops tries to leave the group. Otherwise the leader removes it later.
@@ -91,7 +93,7 @@ impl Joining {
 
     /// Asks one member after the other, until one has added this node.
     async fn be_added(&self, slot: &MemberSlot) {
-        let mut told = String::new();
+        let (mut told, began) = (String::new(), Instant::now());
         for member in self.members.iter().cycle() {
             // The answer was lost. A node that has entries is never added again.
             if slot.member().is_some_and(|meta| !meta.members().is_empty()) {
@@ -105,7 +107,7 @@ impl Joining {
                 Ok(_) => return,
                 Err(status) => {
                     let why = self.client.why(&status);
-                    if why != told {
+                    if why != told && began.elapsed() >= WARNS_AFTER {
                         tracing::warn!(member, why, "failed to join the cluster; will retry");
                         told = why;
                     }

@@ -71,11 +71,17 @@ enum Waiting {
 
 /// Serves what is handed to it until every sender is gone.
 pub async fn run(dialer: Dialer, mut outgoing: mpsc::Receiver<Outgoing>) {
+    let mut is_logged = false;
     while let Some(first) = outgoing.recv().await {
         match dialer.link().await {
-            Ok((sender, answers)) => connected(&dialer, first, &mut outgoing, sender, answers).await,
+            Ok((sender, answers)) => {
+                is_logged = false;
+                connected(&dialer, first, &mut outgoing, sender, answers).await;
+            }
             Err(error) => {
-                tracing::warn!(node = %dialer.node(), %error, "node is unreachable");
+                if !std::mem::replace(&mut is_logged, true) {
+                    tracing::warn!(node = %dialer.node(), %error, "node is unreachable");
+                }
                 first.request.refuse(Refusal::Unreachable);
                 refuse_for(RECONNECT_PAUSE, &mut outgoing).await;
             }

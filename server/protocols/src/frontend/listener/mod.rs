@@ -132,10 +132,13 @@ impl Server {
         self.shutdown.cancel();
         self.connections.close();
         if tokio::time::timeout(wait, self.connections.wait()).await.is_err() {
-            tracing::warn!(
-                connections = self.connections.len(),
-                "shutdown timeout reached; closing the remaining connections"
-            );
+            // Without a wait, not even the acceptor has had the time to end.
+            if !wait.is_zero() {
+                tracing::warn!(
+                    connections = self.connections.len(),
+                    "shutdown timeout reached; closing the remaining connections"
+                );
+            }
             self.cut.cancel();
             self.connections.wait().await;
         }
