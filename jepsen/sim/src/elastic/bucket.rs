@@ -6,8 +6,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use millrace_server::env::{Env, Stores};
+use millrace_wal::format::decode_header;
 use millrace_wal::marker::MARKER_KEY;
-use millrace_wal::{CreateOutcome, Marker, Payload, ReadRange, StoreError, ZoneStore};
+use millrace_wal::{ChunkBuilder, ChunkId, CreateOutcome, Marker, Payload, ReadRange, StoreError, ZoneStore};
 
 use crate::findings::Findings;
 
@@ -18,7 +19,7 @@ pub enum Bucket {
     Empty,
     /// A copy from before anything was written: it has the cell's marker and nothing else.
     Outdated,
-    /// Another cell's: it has another marker, and under each key another object of the same kind with sound checksums.
+    /// Another cell's: it has another marker, and other objects with sound checksums. Its chunks are empty.
     Foreign,
 }
 
@@ -76,6 +77,15 @@ impl Seen {
                     ..own
                 }
                 .encode()
+            }));
+        }
+        if ChunkId::parse(key).is_some() {
+            let own = self.own.get(key, ReadRange::Full).await?;
+            let header = own.and_then(|bytes| decode_header(&bytes).ok());
+            return Ok(header.filter(|header| !header.meta.kind.is_seal()).map(|header| {
+                let empty = ChunkBuilder::new().finish(header.meta).payload.to_bytes();
+                let range = range.within(empty.len() as u64);
+                empty.slice(range.start as usize..range.end as usize)
             }));
         }
         let kind = key.split_inclusive('/').next().unwrap_or(key);

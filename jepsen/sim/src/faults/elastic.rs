@@ -144,6 +144,9 @@ impl Drawing<'_> {
     /// A channel is retired while streams move or wake, and its owner, its heir's owner or the leader has a fault.
     pub(super) fn retirement(&mut self) {
         use Kind::{ChunkHold, Echo, Hold, Lag, Moves, Pause, Retire, StoreHold};
+        if self.rng.random_ratio(1, 8) {
+            return self.retirement_of_the_absent();
+        }
         let lasts = self.ms(1_000..4_000);
         let asked = self.ms(0..300);
         match self.rng.random_range(0..6) {
@@ -170,6 +173,18 @@ impl Drawing<'_> {
         self.at(late, Echo, Leader, INSTANT);
         let settled = lasts + self.ms(400..900);
         self.finish(settled);
+    }
+
+    /// An owner hears nothing while its channels are taken over, retired and swept. Then its chunks reach the store.
+    fn retirement_of_the_absent(&mut self) {
+        let (wakes, later) = (self.ms(9_000..12_000), self.ms(1_000..2_000));
+        self.at(AT_ONCE, Kind::StoreHold, Whom::Follower, wakes);
+        self.add(Kind::Hold, AT_ONCE, wakes + later);
+        for _ in 0..3 {
+            let asked = self.ms(3_000..5_000);
+            self.at(asked, Kind::Retire, Leader, INSTANT);
+        }
+        self.begins += wakes + later + INSTANT;
     }
 
     /// Workers and caches start, get channels and streams, have faults, and leave.
