@@ -699,7 +699,12 @@ impl ChannelTask {
                     }
                 }
                 Some(WriteEvent::Fenced { by, .. }) => return self.end(Ended::Fenced(by)).await,
-                Some(WriteEvent::Retrying { .. }) => {}
+                // If the epoch's stores were replaced, the chunk is neither stored nor fenced, ever.
+                Some(WriteEvent::Retrying { since, .. }) => {
+                    if self.stuck_after.is_some_and(|bound| since > bound) {
+                        return self.end(Ended::Stuck).await;
+                    }
+                }
                 None => return self.end(Ended::Stopped { sealed_end: None }).await,
             }
             self.carry_out();
