@@ -122,7 +122,7 @@ impl Run {
                 kinds.push(zones[of_zones.random_range(0..zones.len())]);
             }
             let may_upgrade = may_be_older && !stays_at_2 && self.cluster_version.is_none();
-            let may_upgrade = may_upgrade && series != Some(Series::Scaling);
+            let may_upgrade = may_upgrade && !series.is_some_and(Series::is_elastic);
             if self.schedule.is_none() && releases::draw(self.seed) && may_upgrade {
                 kinds.push(Kind::Release);
             }

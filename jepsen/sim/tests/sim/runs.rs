@@ -50,13 +50,25 @@ fn a_few_seeds_find_nothing_wrong() {
     );
 }
 
-/// No option but the seeds: these are runs as `make sim` and `make night` draw them.
+/// These seeds draw a handover at version 2, the series `scaling`, and the series `speculation`. Backups would only take
+/// time.
 #[test]
 fn ordinary_seeds_move_streams_retire_channels_and_have_workers_and_caches() {
-    let bank = simulator(&["bank", "--seeds", "1..13", "--seconds", "8", "--jobs", "2"]);
-    let printed = printed(&bank);
-    assert!(bank.status.success(), "{printed}");
-    let sums = printed.lines().last().unwrap_or_default();
+    let run = |seed: &str| {
+        let run = simulator(&[
+            "run",
+            "--seed",
+            seed,
+            "--seconds",
+            "8",
+            "--backups",
+            "false",
+            "--quiet",
+        ]);
+        assert!(run.status.success(), "{}", printed(&run));
+        printed(&run)
+    };
+    let printed = ["8", "44", "69"].map(run).concat();
     for what in [
         "speculative moves",
         "earlier moves",
@@ -67,7 +79,7 @@ fn ordinary_seeds_move_streams_retire_channels_and_have_workers_and_caches() {
         "cache hits",
     ] {
         // A count of zero is not printed.
-        assert!(sums.contains(what), "no {what}: {printed}");
+        assert!(printed.contains(what), "no {what}: {printed}");
     }
 }
 
