@@ -76,6 +76,7 @@ impl Recorder {
                 _ => {}
             }
         }
+        indefinite.sort_unstable();
         starts
             .into_iter()
             .filter(|(op_id, _)| indefinite.binary_search(op_id).is_ok())

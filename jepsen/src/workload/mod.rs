@@ -65,7 +65,7 @@ pub enum Workload {
     Watched,
     /// Streams whose records go when they are old, and streams that go when they are empty.
     Retention,
-    /// One busy stream beside a dozen that get a small record now and then.
+    /// One busy stream beside two dozen that get a small record now and then.
     Skewed,
 }
 

@@ -1,4 +1,4 @@
-//! One busy stream beside a dozen that trickle. A channel with both kinds flushes the busy one alone, and the records of
+//! One busy stream beside two dozen that trickle. A channel with both kinds flushes the busy one alone, and the records of
 //! the others wait in its chunks.
 
 use futures::future::try_join_all;
@@ -8,10 +8,10 @@ use rand::Rng;
 use super::actor::{Actor, Conditions, run_all};
 use super::{Setting, Track};
 
-const TRICKLING: usize = 12;
+const TRICKLING: usize = 24;
 /// Clients of the busy stream, and the bound on the padding of their records.
 const BUSY_CLIENTS: u64 = 3;
-const PADDING_BELOW: usize = 2_000;
+const PADDING_BELOW: usize = 8_000;
 
 /// See the module.
 pub async fn run(setting: Setting) -> Result<Vec<Track>, Error> {

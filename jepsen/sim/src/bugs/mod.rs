@@ -32,6 +32,8 @@ use parking_lot::Mutex;
 use self::places::{note, place};
 use crate::{RunArgs, jobs};
 
+const ROUNDS: u8 = 5;
+
 /// Where a bug shows.
 struct Setup {
     /// What runs: a cluster with this workload, or the log alone.
@@ -59,6 +61,8 @@ enum GoesWrong {
     Series(&'static str),
     /// These faults at these times: what it takes comes together rarely by itself.
     Planned(&'static str),
+    /// The same, [`ROUNDS`] times, so many seconds apart.
+    Rounds(&'static str, f64),
 }
 
 /// How bugs are looked for.
@@ -155,7 +159,12 @@ fn look(bug: Bug, how: &Search<'_>) -> anyhow::Result<Row> {
 impl Setup {
     /// What the run is told of its workload and its faults.
     fn args(&self, workload: &str) -> String {
+        let repeated;
         let (faults, which) = match self.goes_wrong {
+            GoesWrong::Rounds(round, every) => {
+                repeated = rounds(round, every);
+                ("--schedule", repeated.as_str())
+            }
             GoesWrong::Drawn(kinds) => ("--faults", kinds),
             GoesWrong::Series(name) => ("--faults none --series", name),
             GoesWrong::Planned(schedule) => ("--schedule", schedule),
@@ -179,6 +188,25 @@ impl Setup {
     fn unusual(&self) -> [(&'static str, Option<u64>); 2] {
         [("--pause-ms", self.pause_ms), ("--patience-ms", self.patience_ms)]
     }
+}
+
+/// The schedule that repeats `round`. What is no fault stays as it is, and is refused by the run.
+fn rounds(round: &str, every: f64) -> String {
+    let shifted = |fault: &str, by: f64| {
+        let (what, time) = fault.rsplit_once(':')?;
+        let (from, until) = time.split_once('-')?;
+        let (from, until) = (from.parse::<f64>().ok()? + by, until.parse::<f64>().ok()? + by);
+        Some(format!("{what}:{from:.2}-{until:.2}"))
+    };
+    let mut faults = Vec::new();
+    for by in (0..ROUNDS).map(|number| f64::from(number) * every) {
+        faults.extend(
+            round
+                .split(',')
+                .map(|fault| shifted(fault, by).unwrap_or_else(|| fault.to_owned())),
+        );
+    }
+    faults.join(",")
 }
 
 /// The run as a command line, without its seed.
@@ -297,7 +325,10 @@ impl fmt::Display for Row {
         let place = place(self.bug);
         let place = match place.workload {
             Some(workload) => match place.goes_wrong {
-                GoesWrong::Drawn(what) | GoesWrong::Series(what) | GoesWrong::Planned(what) => {
+                GoesWrong::Drawn(what)
+                | GoesWrong::Series(what)
+                | GoesWrong::Planned(what)
+                | GoesWrong::Rounds(what, _) => {
                     format!("{workload}; {what}")
                 }
             },
@@ -347,6 +378,7 @@ mod tests {
                     kinds(&names).map(drop)
                 }
                 GoesWrong::Series(_) => Ok(()),
+                GoesWrong::Rounds(round, every) => rounds(round, every).parse::<Schedule>().map(drop),
                 GoesWrong::Planned(schedule) => schedule.parse::<Schedule>().map(drop),
             };
             assert!(faults.is_ok(), "{command}: {faults:?}");

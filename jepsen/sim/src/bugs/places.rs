@@ -5,7 +5,7 @@ use millrace_api::bug::Bug;
 use super::{GoesWrong, Setup};
 
 pub(super) fn place(bug: Bug) -> Setup {
-    use GoesWrong::{Drawn, Planned, Series};
+    use GoesWrong::{Drawn, Planned, Rounds, Series};
     let (workload, goes_wrong) = match bug {
         Bug::AckBeforeDurable => ("plain", Drawn("crash")),
         Bug::AckBeyondPrefix => ("sessions", Drawn("store-flaky,crash")),
@@ -54,16 +54,30 @@ pub(super) fn place(bug: Bug) -> Setup {
         Bug::BroughtTwice => ("sessions", Planned(NEXT_OWNER_DIES)),
         Bug::AnsweredOnArrival => ("plain", Drawn("move,store-slow")),
         Bug::BroughtUntimed => ("plain", Planned(NEXT_OWNER_IS_BEHIND)),
-        Bug::VoidFramesReplayed | Bug::AnsweredUndecided => ("sessions", Planned(OFFERS_GO_VOID)),
-        Bug::WithdrawnOfferCompleted | Bug::ResumedUndecided | Bug::AnsweredAfterAsking => {
-            ("mixed", Series("speculation"))
-        }
-        Bug::CompletedFromAnyEpoch | Bug::CompletedToAnyEpoch => ("mixed", Series("speculation-expiry")),
-        Bug::WithdrawnInAnyEpoch | Bug::UndecidedAsRefused => ("plain", Series("speculation-expiry")),
-        Bug::CompletedWithoutWriters | Bug::CheckpointPastUndecided | Bug::CutOfAnyOffer => {
-            ("sessions", Series("speculation"))
-        }
-        Bug::CutWithoutWriters => ("sessions", Drawn("moves")),
+        Bug::AnsweredUndecided => (
+            "sessions",
+            Rounds("segment-hold@offered:source:1-3.6,moves:owner:1-3.9", 4.0),
+        ),
+        Bug::VoidFramesReplayed => ("many", Rounds(OFFERS_GO_VOID, 4.0)),
+        Bug::WithdrawnOfferCompleted => ("mixed", Rounds(DECISIONS_ARE_LATE, 5.0)),
+        Bug::CompletedFromAnyEpoch => ("plain", Rounds("hold@asked:source:1-5,moves:owner:1-2", 5.0)),
+        Bug::CompletedToAnyEpoch => ("mixed", Rounds(TARGETS_END_BEFORE_THE_DECISION, 4.0)),
+        Bug::ResumedUndecided => ("plain", Rounds("hold@moved:source:1-3.8,moves:owner:1-2", 4.0)),
+        Bug::AnsweredAfterAsking => ("watched", Rounds("hold@moved:source:1-2.4,moves:owner:1-2", 2.0)),
+        Bug::WithdrawnInAnyEpoch | Bug::UndecidedAsRefused => (
+            "plain",
+            Rounds("hold@asked:target:1-5,moves:owner:1-2,moves:leader:4-5", 5.0),
+        ),
+        Bug::CompletedWithoutWriters => ("mixed", Rounds(TARGETS_DIE_WITHOUT_A_CHUNK, 3.0)),
+        Bug::CheckpointPastUndecided => (
+            "many",
+            Rounds("segment-hold@offered:source:1-2.7,moves:owner:1-2", 2.5),
+        ),
+        Bug::CutOfAnyOffer => (
+            "sessions",
+            Rounds("hold@cut:source+target:1-3,moves:owner:1-3.4", 3.0),
+        ),
+        Bug::CutWithoutWriters => ("sessions", Series("calm")),
         Bug::CutOfDurableState => ("fenced", Series("speculation")),
         Bug::SegmentsKnownAtOffer => ("followers", Drawn("moves,lag")),
         Bug::DeletedStaysOpen => ("recreate", Drawn("none")),
@@ -83,7 +97,7 @@ pub(super) fn place(bug: Bug) -> Setup {
         Bug::FlushBeyondDurable => ("plain", Drawn("crash")),
         Bug::ChunksGoBeforeCommit => ("plain", Drawn("hold,crash")),
         Bug::OwnFlushMovesCheckpoint | Bug::FlushesSideBySide => ("many", Series("speculation")),
-        Bug::CommitBeforeChunks => ("sessions", Series("speculation")),
+        Bug::CommitBeforeChunks => ("sessions", Rounds(SOURCES_DIE_WITHOUT_A_CHUNK, 3.0)),
         Bug::WaitingUncounted => ("skewed", Drawn("none")),
         Bug::FlushOfAnyEpoch => ("plain", Planned(OWNER_COMES_BACK)),
         Bug::UnnamedSwept => ("plain", Planned(COMMITS_ARE_LATE)),
@@ -92,7 +106,7 @@ pub(super) fn place(bug: Bug) -> Setup {
             ("many", Series("retirement"))
         }
         Bug::RetiredSealsSwept => ("watched", Series("retirement")),
-        Bug::CreatedBesideRetired => ("many", Series("scaling")),
+        Bug::CreatedBesideRetired => ("many", Drawn("retire,worker")),
         Bug::PackedSwept => ("plain", Drawn("none")),
         Bug::RetainedTooShort | Bug::DeletedUnlessEmpty => ("retention", Drawn("none")),
         Bug::StreamIdReused => ("recreate", Drawn("hold,crash")),
@@ -194,7 +208,7 @@ pub(super) fn place(bug: Bug) -> Setup {
                 | Bug::ChunksGoBeforeCommit
                 | Bug::SealsSwept
                 | Bug::RetiredSealsSwept
-                | Bug::RetiredWithoutHeir
+                | Bug::CheckpointPastUndecided
                 | Bug::WaitingUncounted
                 | Bug::SweepsOnWorkers
                 | Bug::ShareWithoutChannel
@@ -252,6 +266,8 @@ pub(super) fn place(bug: Bug) -> Setup {
             _ => None,
         },
         patience_ms: match bug {
+            // The append has to be waiting still when the target hears that its epoch is over.
+            Bug::WithdrawnInAnyEpoch | Bug::UndecidedAsRefused => Some(12_000),
             // Whoever waits for the former owner does not append through the next one while both answer.
             Bug::OwnerReplaced | Bug::ExpireEarly | Bug::CondemnedGranted | Bug::OneVoterCounts => Some(300),
             _ => None,
@@ -327,10 +343,24 @@ const LEADER_DIES_DURING_MOVES: &str = "move:1:1.000-1.010,move:2:1.020-1.030,mo
                                         move:1:16.060-16.070,move:2:16.080-16.090,move:3:16.100-16.110,move:1:16.120-16.130,\
                                         move:2:16.140-16.150,crash:leader:16.090-18.0";
 
-/// The old owner's flush stalls until the offer is withdrawn. The stream then moves there after all, and the new owner dies.
-const OFFERS_GO_VOID: &str = "segment-hold@offered:source:1-3.6,moves:owner:1-3.9,crash:target:4-4.3,\
-                              segment-hold@offered:source:6-8.6,moves:owner:6-8.9,crash:target:9-9.3,\
-                              segment-hold@offered:source:11-13.6,moves:owner:11-13.9,crash:target:14-14.3";
+/// The target dies with frames of an offer. The stream then moves there after all, and it dies again.
+const OFFERS_GO_VOID: &str =
+    "segment-hold@offered:source:1-3.1,moves:owner:1-3.5,crash:target:2.6-2.7,crash:target:3.6-3.8";
+
+/// The target has withdrawn the offer when the source's decision arrives, and its chunks are replayed.
+const DECISIONS_ARE_LATE: &str = "hold@asked:source+leader:1-3.9,moves:owner:1-2,crash:target:4.6-4.8";
+
+/// The target has another epoch when the source's decision arrives, and its chunks are replayed again later.
+const TARGETS_END_BEFORE_THE_DECISION: &str =
+    "hold@asked:source+leader:1-2.8,moves:owner:1-1.6,crash:target:1.7-1.8,crash:target:3.4-3.6";
+
+/// The move completes, and the metadata alone have the stream's writers.
+const TARGETS_DIE_WITHOUT_A_CHUNK: &str =
+    "chunk-cut@offered:target:1-2,crash@moved:target:1-1.9,moves:owner:1-1.5";
+
+/// The move's flush lands and the source's last chunk does not.
+const SOURCES_DIE_WITHOUT_A_CHUNK: &str =
+    "chunk-cut@offered:source:1-2,crash@flushed:source:1-1.9,moves:owner:1-1.5";
 
 /// Streams move, and whoever has got one dies before its next flush.
 const NEXT_OWNER_DIES: &str = "move:1:1-1.1,crash:owner:1.3-3,move:2:5-5.1,crash:owner:5.3-7,move:3:9-9.1,crash:owner:9.3-11,\

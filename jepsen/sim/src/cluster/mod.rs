@@ -229,7 +229,7 @@ impl SimNode {
                 hiring: hired.get(),
                 shape,
                 dir: dir.clone(),
-                env: world.events.watch(env),
+                env: world.events.watch(number, env),
                 shown: shows.clone(),
                 idle: is_idle.clone(),
                 stop: asked.clone(),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use millrace_api::id::{ChannelId, StreamId, StreamletId};
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
-use millrace_raft::command::{Command, Response};
+use millrace_raft::command::{Command, CommitFlush, Response};
 use millrace_raft::refused::Refused;
 use millrace_raft::version::Knowledge;
 use millrace_server::env::Env;
@@ -39,6 +39,8 @@ pub enum Moment {
     Cut,
     /// A flush of an offered stream is committed.
     Flushed,
+    /// The old owner applies that commit, and so proposes to complete the move.
+    Asked,
     Moved,
     Withdrawn,
     /// A channel begins to close.
@@ -53,6 +55,8 @@ pub struct Event {
     pub from: ChannelId,
     /// For a retirement the same as `from`.
     pub to: ChannelId,
+    /// It counts only if this machine serves `from`.
+    pub on: Option<u64>,
 }
 
 /// Of one run. Clones share them.
@@ -86,6 +90,7 @@ struct Offered {
 
 /// One process, as its metadata group reports to it.
 struct Watcher {
+    machine: u64,
     events: Events,
     /// What the process knows, in a run with an upgrade.
     knowledge: Option<Arc<dyn Knowledge>>,
@@ -105,9 +110,10 @@ impl Events {
         })))
     }
 
-    /// The surroundings of a process whose commands are watched.
-    pub fn watch(&self, env: Env) -> Env {
+    /// The surroundings of a process on this machine whose commands are watched.
+    pub fn watch(&self, machine: u64, env: Env) -> Env {
         let watcher = Watcher {
+            machine,
             events: self.clone(),
             knowledge: env.knowledge.clone(),
         };
@@ -201,12 +207,7 @@ impl Inner {
                 self.add(Moment::Offered, c.from, c.to);
             }
             Command::CommitFlush(c) => {
-                let offers = c
-                    .streams
-                    .iter()
-                    .filter_map(|flushed| self.offers.get(&flushed.stream));
-                let found = offers.copied().find(|offered| offered.from == c.channel);
-                if let Some(offered) = found {
+                if let Some(offered) = self.offer_in(c) {
                     self.add(Moment::Flushed, offered.from, offered.to);
                 }
             }
@@ -237,6 +238,12 @@ impl Inner {
         }
     }
 
+    /// The offer of a stream that the flush names.
+    fn offer_in(&self, flush: &CommitFlush) -> Option<Offered> {
+        let offers = flush.streams.iter().filter_map(|it| self.offers.get(&it.stream));
+        offers.copied().find(|offered| offered.from == flush.channel)
+    }
+
     /// The owner of the channel begins to upload a flush.
     fn flushes(&mut self, from: ChannelId) {
         for offered in self
@@ -246,7 +253,12 @@ impl Inner {
         {
             offered.is_cut = true;
             let (moment, to) = (Moment::Cut, offered.to);
-            self.new.push(Event { moment, from, to });
+            self.new.push(Event {
+                moment,
+                from,
+                to,
+                on: None,
+            });
         }
     }
 
@@ -261,7 +273,12 @@ impl Inner {
     }
 
     fn add(&mut self, moment: Moment, from: ChannelId, to: ChannelId) {
-        self.new.push(Event { moment, from, to });
+        self.new.push(Event {
+            moment,
+            from,
+            to,
+            on: None,
+        });
     }
 }
 
@@ -287,6 +304,16 @@ impl Knowledge for Watcher {
         if index > inner.index {
             inner.index = index;
             inner.decided(index, command, outcome.is_ok());
+        }
+        if let Command::CommitFlush(flush) = command
+            && let Some(offered) = inner.offer_in(flush).filter(|offered| offered.offer.0 < index)
+        {
+            inner.new.push(Event {
+                moment: Moment::Asked,
+                from: offered.from,
+                to: offered.to,
+                on: Some(self.machine),
+            });
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::Fault;
+use super::{Fault, Kind};
 use crate::cluster::SimNode;
 use crate::events::{Event, Moment};
 use crate::schedule::Whom;
@@ -18,6 +18,9 @@ pub struct Trigger {
     pub moment: Moment,
     /// It begins so much later.
     pub delay: Duration,
+    /// A fault of the network waits for a move between two machines whose affected parties do not lead. Otherwise it
+    /// would mostly meet the leader, which owns the first streams and learns every decision first.
+    pub is_choosy: bool,
 }
 
 /// The faults that wait.
@@ -34,6 +37,7 @@ impl Trigger {
         Self {
             moment,
             delay: Duration::ZERO,
+            is_choosy: true,
         }
     }
 }
@@ -64,12 +68,17 @@ impl Ambushes {
                     .find(|node| node.serves(channel))
                     .map(|node| node.number)
             };
+            if event.on.is_some() && event.on != serving(event.from) {
+                continue;
+            }
             (self.source, self.target) = (
                 serving(event.from).or(self.source),
                 serving(event.to).or(self.target),
             );
             for fault in std::mem::take(&mut self.waiting) {
-                match fault.trigger.filter(|trigger| trigger.moment == event.moment) {
+                let trigger = fault.trigger.filter(|trigger| trigger.moment == event.moment);
+                let is_move = event.from != event.to;
+                match trigger.filter(|trigger| !trigger.is_choosy || !is_move || self.suits(&fault, nodes)) {
                     None => self.waiting.push(fault),
                     Some(trigger) => {
                         trace.line(&format!("{event} triggers {:?}", fault.kind));
@@ -85,6 +94,16 @@ impl Ambushes {
             }
         }
         triggered
+    }
+
+    /// See [`Trigger::is_choosy`].
+    fn suits(&self, fault: &Fault, nodes: &[SimNode]) -> bool {
+        if !matches!(fault.kind, Kind::Hold | Kind::OneWay | Kind::Partition) {
+            return true;
+        }
+        let leader = Whom::Node(Whom::Leader.number(nodes));
+        let mut parties = [fault.whom, fault.with].into_iter().flatten();
+        self.source != self.target && parties.all(|party| self.resolve(party) != leader)
     }
 
     /// Replaces a party of the last event by its number.
@@ -104,7 +123,6 @@ mod tests {
     use rand::rngs::SmallRng;
 
     use super::*;
-    use crate::faults::Kind;
 
     #[test]
     fn a_fault_begins_once_after_its_moment_and_not_after_its_end() {
@@ -114,6 +132,7 @@ mod tests {
             trigger: Some(Trigger {
                 moment: Moment::Moved,
                 delay: ms(5),
+                is_choosy: true,
             }),
             ..Fault::draw(Kind::Crash, 3, ms(0), ms(100), &mut SmallRng::seed_from_u64(1))
         };
@@ -122,6 +141,7 @@ mod tests {
                 moment,
                 from: ChannelId(1),
                 to: ChannelId(2),
+                on: None,
             };
             let triggered = ambushes.step(ms(now), &[event], &[], &Trace::new(false));
             triggered.iter().map(|fault| fault.from).collect::<Vec<_>>()

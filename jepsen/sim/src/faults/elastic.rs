@@ -10,7 +10,7 @@ use rand::rngs::SmallRng;
 use super::ambush::Trigger;
 use super::series::Drawing;
 use super::{Fault, Faults, Kind};
-use crate::events::Moment::{self, Closed, Cut, Flushed, Moved, Offered, Retired, Withdrawn};
+use crate::events::Moment::{self, Asked, Closed, Cut, Flushed, Moved, Offered, Retired, Withdrawn};
 use crate::schedule::Whom::{self, Leader, Owner, Source, Target};
 
 /// In milliseconds: a delay that a move waits out, and one after which its offer is withdrawn.
@@ -105,7 +105,7 @@ impl Drawing<'_> {
             }
             // The source's decision is late, or the answer to it. The target's epoch may end meanwhile.
             3..6 => {
-                let (moment, kind) = (self.one_of(&[Flushed, Moved]), self.one_of(&[Hold, Hold, OneWay]));
+                let (moment, kind) = (self.one_of(&[Asked, Moved]), self.one_of(&[Hold, Hold, OneWay]));
                 let with = self.one_of(&[None, Some(Leader)]);
                 self.on(moment, kind, Source, lasts).with = with;
                 if self.rng.random_ratio(1, 3) {
@@ -115,7 +115,7 @@ impl Drawing<'_> {
             }
             // The target does not hear the decision, and its channel may end.
             6..8 => {
-                let moment = self.one_of(&[Cut, Flushed, Flushed]);
+                let moment = self.one_of(&[Cut, Flushed, Asked]);
                 self.on(moment, Hold, Target, lasts);
                 if self.rng.random() {
                     self.on(moment, Restart, Target, lasts);
@@ -129,7 +129,7 @@ impl Drawing<'_> {
                 self.on(Offered, ChunkCut, whom, lasts);
                 self.on(moment, Crash, whom, lasts - INSTANT);
             }
-            _ => self.anything(&[Offered, Cut, Flushed, Moved], lasts),
+            _ => self.anything(&[Offered, Cut, Flushed, Asked, Moved], lasts),
         }
         if self.rng.random_ratio(1, 3) {
             let moment = self.one_of(&[Offered, Cut, Moved, Withdrawn]);
@@ -209,6 +209,14 @@ impl Drawing<'_> {
         self.begins += lasts.max(until) + INSTANT;
     }
 
+    /// Streams move and a channel is retired, and nothing goes wrong.
+    pub(super) fn calm(&mut self) {
+        let (lasts, asked) = (self.ms(1_000..3_000), self.ms(0..1_000));
+        self.at(AT_ONCE, Kind::Moves, Owner, lasts);
+        self.at(asked, Kind::Retire, Leader, INSTANT);
+        self.begins += lasts;
+    }
+
     /// Any fault of any party at one of these moments.
     fn anything(&mut self, moments: &[Moment], lasts: Duration) {
         let (moment, kind) = (self.one_of(moments), self.one_of(&ANY));
@@ -234,8 +242,13 @@ impl Drawing<'_> {
         } else {
             self.ms(0..25)
         };
+        let is_choosy = self.rng.random_ratio(3, 4);
         let fault = self.at(AT_ONCE, kind, whom, until);
-        fault.trigger = Some(Trigger { moment, delay });
+        fault.trigger = Some(Trigger {
+            moment,
+            delay,
+            is_choosy,
+        });
         fault
     }
 

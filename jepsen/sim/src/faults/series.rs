@@ -59,6 +59,8 @@ pub enum Series {
     SpeculationExpiry,
     /// Channels are retired, and faults begin at the steps of that.
     Retirement,
+    /// Streams move and channels are retired while nothing goes wrong. Without other faults, no client may get an error.
+    Calm,
     /// Workers and caches come, have faults, and go.
     Scaling,
     /// With the metadata in the store: one or two processes start while the owner runs, is cut off, or stops.
@@ -93,10 +95,11 @@ impl Series {
 
     /// One of those of an elastic cell.
     pub fn draw_elastic(rng: &mut SmallRng) -> Self {
-        match rng.random_range(0..8) {
-            0..3 => Self::Speculation,
-            3 => Self::SpeculationExpiry,
-            4..6 => Self::Retirement,
+        match rng.random_range(0..12) {
+            0..4 => Self::Speculation,
+            4..6 => Self::SpeculationExpiry,
+            6..8 => Self::Retirement,
+            8 => Self::Calm,
             _ => Self::Scaling,
         }
     }
@@ -122,7 +125,7 @@ impl Series {
             Self::SlowGrant | Self::OtherLeader | Self::Speculation => Some(Duration::from_secs(6)),
             Self::Behind | Self::FarBehind => Some(Duration::from_secs(9)),
             Self::Loss | Self::Absence | Self::Handover | Self::LongHandover => None,
-            Self::SpeculationExpiry | Self::Retirement | Self::Scaling => None,
+            Self::SpeculationExpiry | Self::Retirement | Self::Calm | Self::Scaling => None,
             Self::Succession | Self::SlowStart | Self::LostAnswer | Self::LateCreate => None,
         }
     }
@@ -135,7 +138,7 @@ impl Series {
     pub fn is_elastic(self) -> bool {
         matches!(
             self,
-            Self::Speculation | Self::SpeculationExpiry | Self::Retirement | Self::Scaling
+            Self::Speculation | Self::SpeculationExpiry | Self::Retirement | Self::Calm | Self::Scaling
         )
     }
 
@@ -178,6 +181,7 @@ impl Series {
             Self::LongHandover => series.handovers(LONG_HANDOVERS),
             Self::Speculation | Self::SpeculationExpiry => (0..ROUNDS).for_each(|_| series.speculation()),
             Self::Retirement => (0..ROUNDS).for_each(|_| series.retirement()),
+            Self::Calm => (0..ROUNDS).for_each(|_| series.calm()),
             Self::Scaling => (0..SCALINGS).for_each(|_| series.scaling()),
             Self::Succession | Self::SlowStart | Self::LostAnswer | Self::LateCreate => {
                 (0..TAKEOVERS).for_each(|number| series.takeover(self, number));
@@ -384,6 +388,6 @@ mod tests {
                 drawn.push(series);
             }
         }
-        assert_eq!(drawn.len(), 12, "{drawn:?}");
+        assert_eq!(drawn.len(), 13, "{drawn:?}");
     }
 }

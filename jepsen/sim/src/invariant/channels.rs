@@ -2,7 +2,7 @@
 //! stream and an open heir, and is reopened before another one is created (R1).
 
 use anyhow::{Context, ensure};
-use millrace_raft::query::{ChannelPhase, ChannelRecord, View, heir};
+use millrace_raft::query::{ChannelRecord, View, heir};
 
 #[derive(Default)]
 pub struct Channels {
@@ -51,7 +51,7 @@ fn follows(before: &[ChannelRecord], now: &[ChannelRecord]) -> anyhow::Result<()
                 .all(|(earlier, later)| earlier <= later),
             "R1: the epoch and counters of channel {id} went from {earlier:?} back to {later:?}"
         );
-        let is_spare = is.phase == ChannelPhase::Retired { pinned: false } && is == was;
+        let is_spare = is.phase.is_retired() && is == was;
         let is_new = |it: &&ChannelRecord| before.iter().all(|known| known.channel != it.channel);
         let created = now
             .iter()
@@ -68,6 +68,7 @@ fn follows(before: &[ChannelRecord], now: &[ChannelRecord]) -> anyhow::Result<()
 #[cfg(test)]
 mod tests {
     use millrace_api::id::ChannelId;
+    use millrace_raft::query::ChannelPhase;
 
     use super::*;
     use crate::invariant::replica::Replica;

@@ -23,7 +23,7 @@ use crate::trace::{self, Trace};
 
 /// Streams of one tour, and moves of each, at most.
 const STREAMS_MAX: usize = 4;
-const LEGS_MAX: u32 = 5;
+const LEGS_MAX: u32 = 6;
 /// After a move that failed.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
 
@@ -117,7 +117,7 @@ impl Operator<'_> {
                 .channel;
             let others = self.others(from)?;
             let to = wanted.filter(|to| others.contains(to));
-            let to = to.or_else(|| others.choose(&mut rng).copied());
+            let to = to.or_else(|| self.choose(from, &others, &mut rng));
             let to = to.context("there is no other channel")?;
             match timeout(PATIENCE, self.channels.move_stream(stream, from, to)).await? {
                 Ok(moved) => {
@@ -125,7 +125,7 @@ impl Operator<'_> {
                     self.trace
                         .line(&format!("{stream} went from channel {from} to {to}: {still:?}"));
                     legs -= 1;
-                    wanted = rng.random_ratio(3, 4).then_some(from);
+                    wanted = rng.random::<bool>().then_some(from);
                     sleep(Duration::from_millis(rng.random_range(0..pause_ms))).await;
                 }
                 Err(why) => {
@@ -136,6 +136,17 @@ impl Operator<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Mostly a channel of a third node, which neither leads nor has the stream.
+    fn choose(self, from: ChannelId, others: &[ChannelId], rng: &mut SmallRng) -> Option<ChannelId> {
+        let owner = |channel| Some(self.meta.state().channel_owner(channel).ok()??.node.0);
+        let avoided = [owner(from), self.meta.metrics().leader];
+        let third = others.iter().copied().filter(|to| !avoided.contains(&owner(*to)));
+        let third = third.collect::<Vec<_>>().choose(rng).copied();
+        third
+            .filter(|_| rng.random_ratio(3, 4))
+            .or_else(|| others.choose(rng).copied())
     }
 
     /// The other open channels of its class.

@@ -83,6 +83,9 @@ impl Run {
         let is_elastic = may_draw_series && !stays_at_2 && is_third && self.elastic != Some(false);
         let series = hands_over.then_some(handover).or(self.series);
         let series = series.or(is_elastic.then(|| Series::draw_elastic(&mut of_elastic)));
+        // Nothing else goes wrong then, unless it is asked for.
+        let is_calm = series == Some(Series::Calm);
+        let draws_faults = draws_faults && !is_calm;
         let mixed = (hands_over && of_handovers.random_ratio(2, 3)).then_some(Workload::Mixed);
         let suited = series.and_then(|series| draw_workload_for(series, &mut of_elastic));
         let workload = self.workload.or(mixed).or(suited);
@@ -113,6 +116,9 @@ impl Run {
             None => Series::draw(workload, &mut drawn),
         });
         let mut kinds = self.faults.clone().unwrap_or_else(|| {
+            if is_calm {
+                return Vec::new();
+            }
             if !is_cluster {
                 return draw_kinds(Kind::STANDALONE.to_vec(), series, &mut drawn);
             }
@@ -353,6 +359,7 @@ fn draw_workload_for(series: Series, rng: &mut SmallRng) -> Option<Workload> {
         Series::Retirement => &[
             Many, Many, Watched, Watched, Mixed, Resting, Recreate, Retention, Trims,
         ],
+        Series::Calm => &[Mixed, Sessions, Many, Followers],
         Series::Scaling => &[
             Many, Watched, Mixed, Sessions, Followers, Recreate, Retention, Trims,
         ],

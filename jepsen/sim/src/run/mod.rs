@@ -381,6 +381,10 @@ impl Run {
             trace.line("histories are not judged, for the recovery has reported a loss");
             seen.tracks.clear();
         }
+        let is_undisturbed = kinds.is_empty() && !churns && !recovers && tight.is_none() && backups.is_none();
+        if series == Some(Series::Calm) && is_undisturbed {
+            must_have_no_errors(&seen, findings);
+        }
         let backups = match backups {
             Some(backups) => {
                 let audit = Audit {
@@ -476,6 +480,19 @@ fn has_settled(
         findings.add(wrong.to_string());
         true
     })
+}
+
+/// A move or a retirement alone leaves no append in doubt.
+fn must_have_no_errors(seen: &Seen, findings: &Findings) {
+    for (track, _) in &seen.tracks {
+        let unknown = track.recorder.unknown().len();
+        if unknown > 0 {
+            let stream = &track.stream;
+            findings.add(format!(
+                "{stream}: {unknown} appends have an unknown outcome, although nothing went wrong"
+            ));
+        }
+    }
 }
 
 /// Whether somebody serves streams of class Express.
