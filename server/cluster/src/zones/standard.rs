@@ -367,3 +367,31 @@ fn replaced(url: &str, what: &'static str) -> StoreError {
         what,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use millrace_api::id::NodeId;
+    use millrace_raft::group::MetaOptions;
+    use millrace_wal::MemoryStore;
+    use millrace_wal::fault::{FaultStore, Faults, Op, Rule};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_node_accepts_a_store_that_another_registers_while_it_reads_the_marker() {
+        let (dir, env) = (tempfile::tempdir().unwrap(), Env::system());
+        let meta = Meta::open(MetaOptions::new(dir.path(), NodeId(1))).await.unwrap();
+        let (store, faults) = (Arc::new(MemoryStore::new()), Faults::new(1));
+        let no_marker = faults.stall(Rule::default().op(Op::Get).times(1), true);
+        let slow = Arc::new(FaultStore::new(store.clone(), faults));
+        let other = async {
+            no_marker.reached(1).await;
+            let zone = mark("memory://", store.clone(), &meta, &env).await;
+            no_marker.open();
+            zone
+        };
+        let (late, first) = tokio::join!(mark("memory://", slow, &meta, &env), other);
+        assert_eq!(late.unwrap().zone_gen, first.unwrap().zone_gen);
+        meta.shutdown().await;
+    }
+}

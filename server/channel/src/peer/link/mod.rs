@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use millrace_api::id::ChannelId;
 use millrace_raft::grpc::Channel;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
@@ -74,9 +74,16 @@ pub async fn run(dialer: Dialer, mut outgoing: mpsc::Receiver<Outgoing>) {
     let mut is_logged = false;
     while let Some(first) = outgoing.recv().await {
         match dialer.link().await {
-            Ok((sender, answers)) => {
+            Ok(opened) => {
                 is_logged = false;
-                connected(&dialer, first, &mut outgoing, sender, answers).await;
+                let (may_own, channels) = (|channel| dialer.may_own(channel), dialer.channels_changed());
+                if let Some(End { why, unanswered }) =
+                    connected(may_own, channels, first, &mut outgoing, opened).await
+                    && unanswered > 0
+                {
+                    tracing::warn!(node = %dialer.node(), why, unanswered,
+                        "a link to a node ended; appends among its unanswered requests may have been applied");
+                }
             }
             Err(error) => {
                 if !std::mem::replace(&mut is_logged, true) {
@@ -103,69 +110,81 @@ async fn refuse_for(pause: Duration, outgoing: &mut mpsc::Receiver<Outgoing>) {
     }
 }
 
-/// Until the stream breaks, or nobody is left to send.
+/// How a link broke.
+struct End {
+    why: &'static str,
+    unanswered: usize,
+}
+
+/// Until the stream breaks, or nobody is left to send. `channels` tells when `may_own` may have changed.
 async fn connected(
-    dialer: &Dialer,
+    may_own: impl Fn(ChannelId) -> bool,
+    mut channels: watch::Receiver<u64>,
     first: Outgoing,
     outgoing: &mut mpsc::Receiver<Outgoing>,
-    sender: mpsc::Sender<Vec<Bytes>>,
-    mut answers: Answers,
-) {
+    (sender, mut answers): Opened,
+) -> Option<End> {
+    const CLOSED: &str = "the connection was closed or lost";
     let mut pending = Pending::default();
     let mut next = Some(first);
-    let mut channels = dialer.channels_changed();
     // When to give up what waits for channels that have another owner.
-    let mut due = None;
-    loop {
+    let mut due: Option<Instant> = None;
+    let why = loop {
         if let Some(one) = next.take() {
             let Some((message, id)) = pending.add(one) else {
                 continue;
             };
+            // A link that is only busy takes a request in this time.
+            let stuck_at = Instant::now() + LAST_ANSWERS;
             // Answers are taken while there is no room: the other end may be waiting for that.
             let room = loop {
                 tokio::select! {
                     biased;
-                    room = sender.reserve() => break room.ok(),
-                    _ = pending.take_answers(&mut answers) => break None,
+                    room = sender.reserve() => break room.map_err(|_| CLOSED),
+                    _ = pending.take_answers(&mut answers) => break Err(CLOSED),
                     Ok(()) = channels.changed() => due = Some(Instant::now() + LAST_ANSWERS),
                     // A break leaves every waiting append in doubt, so a change of other nodes' channels is no reason.
-                    () = sleep_until(due) => {
-                        if !pending.lost(|channel| dialer.may_own(channel)).is_empty() {
-                            break None;
+                    () = sleep_until(due.map(|due| due.max(stuck_at))) => {
+                        if !pending.lost(&may_own).is_empty() {
+                            break Err("the node takes no requests and has lost a channel");
                         }
                         due = None;
                     }
                 }
             };
-            let Some(room) = room else {
-                pending.never_sent(id);
-                break;
-            };
-            room.send(request_parts(message));
+            match room {
+                Ok(room) => room.send(request_parts(message)),
+                Err(why) => {
+                    pending.never_sent(id);
+                    break why;
+                }
+            }
             continue;
         }
         tokio::select! {
             biased;
             answer = answers.next() => match answer {
                 Ok(Some(answer)) => pending.answer(answer),
-                Ok(None) | Err(_) => break,
+                Ok(None) | Err(_) => break CLOSED,
             },
             Ok(()) = channels.changed() => due = Some(Instant::now() + LAST_ANSWERS),
             () = sleep_until(due) => {
-                let left = pending.abandon(|channel| dialer.may_own(channel));
+                let left = pending.abandon(&may_own);
                 due = left.then(|| Instant::now() + LAST_ANSWERS);
             }
             more = outgoing.recv() => match more {
                 Some(more) => next = Some(more),
-                None if pending.is_empty() => return,
+                None if pending.is_empty() => return None,
                 None => {
                     pending.take_answers(&mut answers).await;
-                    break;
+                    break CLOSED;
                 }
             },
         }
-    }
+    };
+    let unanswered = pending.waiting.len();
     pending.broken();
+    Some(End { why, unanswered })
 }
 
 /// The stream has ended.

@@ -2,7 +2,8 @@ use millrace_api::batch::AppendBatch;
 use millrace_api::id::StreamId;
 use millrace_api::position::StreamPosition;
 use prost::Message as _;
-use tokio::time::advance;
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::time::{advance, sleep};
 
 use super::*;
 use crate::channel::admission::Permit;
@@ -18,6 +19,12 @@ type Tail = oneshot::Receiver<Result<StreamPosition, Refusal>>;
 
 /// An append that is under way for the channel.
 fn append(pending: &mut Pending, channel: ChannelId) -> Acked {
+    let (outgoing, acked) = new_append(channel);
+    assert!(pending.add(outgoing).is_some());
+    acked
+}
+
+fn new_append(channel: ChannelId) -> (Outgoing, Acked) {
     let record = millrace_api::proto::AppendRecord {
         body: b"x".as_slice().into(),
         ..Default::default()
@@ -38,8 +45,7 @@ fn append(pending: &mut Pending, channel: ChannelId) -> Acked {
         span: None,
     };
     let request = Request::Append(append);
-    assert!(pending.add(Outgoing { channel, request }).is_some());
-    acked
+    (Outgoing { channel, request }, acked)
 }
 
 fn check_tail(pending: &mut Pending, channel: ChannelId) -> (Tail, u64) {
@@ -96,4 +102,54 @@ async fn what_waits_for_channels_that_did_not_move_goes_on_waiting() {
     assert!(!pending.abandon(|channel| channel != MOVED));
     assert!(acked.try_recv().is_err());
     assert!(!pending.is_empty());
+}
+
+/// An append for [`STAYS`] fills a connection that has room for one request. Then [`MOVED`] gets another owner, and after
+/// `delay` comes an append for `second`. The connection takes nothing for `blocked` more. Returns the answers so far.
+async fn blocked_link(delay: Duration, second: ChannelId, blocked: Duration) -> [Option<Refusal>; 2] {
+    let (sender, mut connection) = mpsc::channel(1);
+    let (_answers, answers) = mpsc::channel(1);
+    let opened = (sender, Messages::new(Body::new(Outbox::new(answers))));
+    let (changed, channels) = watch::channel(0);
+    let (requests, mut outgoing) = mpsc::channel(1);
+    let (first, first_acked) = new_append(STAYS);
+    let (second, second_acked) = new_append(second);
+    let link = async {
+        connected(|channel| channel != MOVED, channels, first, &mut outgoing, opened).await;
+        std::future::pending::<()>().await;
+    };
+    let script = async {
+        changed.send_replace(1);
+        sleep(delay).await;
+        assert!(requests.send(second).await.is_ok());
+        sleep(blocked).await;
+        assert!(connection.recv().await.is_some());
+        sleep(Duration::from_millis(1)).await;
+        [first_acked, second_acked].map(|mut acked| match acked.try_recv() {
+            Err(TryRecvError::Empty) => None,
+            answer => Some(answer.unwrap().unwrap_err()),
+        })
+    };
+    tokio::select! {
+        () = link => unreachable!("it waits for ever"),
+        answers = script => answers,
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_blocked_link_outlasts_a_change_of_channels_that_nothing_waits_for() {
+    let answers = blocked_link(LAST_ANSWERS / 2, STAYS, LAST_ANSWERS * 10).await;
+    assert_eq!(answers, [None, None]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_link_that_is_busy_for_a_moment_outlasts_the_loss_of_one_channel() {
+    let answers = blocked_link(LAST_ANSWERS * 9 / 10, MOVED, LAST_ANSWERS / 5).await;
+    assert_eq!(answers, [None, None]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_link_that_takes_nothing_for_a_lost_channel_is_broken() {
+    let answers = blocked_link(LAST_ANSWERS / 2, MOVED, LAST_ANSWERS * 2).await;
+    assert_eq!(answers, [Some(Refusal::Unknown), Some(Refusal::Unreachable)]);
 }
