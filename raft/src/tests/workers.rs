@@ -2,11 +2,10 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::*;
 
 use super::harness::*;
-use super::random::all;
 use crate::command::*;
 use crate::record::{Duties, FRONTENDS_FROM, NodeRecord};
 use crate::refused::Refused;
-use crate::state::table::UsageReports;
+use crate::state::table::{ReadTable, UsageReports};
 use crate::version::Version;
 
 const WORKER: u64 = FRONTENDS_FROM + 9;
@@ -84,11 +83,18 @@ fn a_late_report_of_a_forgotten_worker_leaves_no_row() {
         counted: Vec::new(),
         stored: Vec::new(),
     };
+    let has_row = |model: &Model| {
+        model
+            .state
+            .row::<UsageReports>(&NodeId(WORKER))
+            .unwrap()
+            .is_some()
+    };
     model.ok(report.clone());
-    assert_eq!(all::<UsageReports>(&model.state).len(), 1);
+    assert!(has_row(&model));
     model.ok(forget(WORKER, 1));
     model.ok(report);
-    assert!(all::<UsageReports>(&model.state).is_empty());
+    assert!(!has_row(&model));
 }
 
 #[test]
