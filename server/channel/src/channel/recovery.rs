@@ -482,6 +482,11 @@ impl Fold {
             end,
             slot: None,
         };
+        if header.streamlet != folded.start.id {
+            // With a planted bug only. Otherwise the checks of its position below would hide a void frame.
+            folded.start.tail = end;
+            return Ok(());
+        }
         match header.writer {
             WriterId(0) => {}
             _ if planted(Bug::WritersForgotten) => {}

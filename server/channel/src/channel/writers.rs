@@ -144,7 +144,7 @@ impl Writers {
             return match input.number {
                 _ if input.opened_at < self.forgotten => Err(Refusal::WriterUnknown),
                 1 => Ok(None),
-                _ if planted(Bug::WritersForgotten) => Ok(None),
+                _ if planted(Bug::WritersForgotten) || planted(Bug::CompletedWithoutWriters) => Ok(None),
                 number => Err(gap(number, 1)),
             };
         };
