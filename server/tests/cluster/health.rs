@@ -361,6 +361,6 @@ async fn metrics_come_in_the_format_that_their_type_names() {
         assert_eq!(answer.headers()[CONTENT_TYPE], content_type);
         let text = answer.text().await.unwrap();
         assert!(text.lines().any(|line| line == counter), "{text}");
-        assert_eq!(text.lines().last().filter(|line| line.starts_with('#')), last);
+        assert_eq!(text.lines().last().filter(|line| *line == "# EOF"), last);
     }
 }
