@@ -35,6 +35,7 @@ pub mod error;
 pub mod group;
 pub mod grpc;
 pub mod identity;
+pub mod knowledge;
 pub mod network;
 pub mod offline;
 mod pb;

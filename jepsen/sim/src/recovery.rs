@@ -132,8 +132,8 @@ pub struct Disaster {
     /// Draws the moves that the others make while the survivor is behind; `None` if they make none.
     of_moves: Option<SmallRng>,
     moves: Option<Faults>,
-    /// The step of a move at which the others are lost, if there is one near the end of the lag.
-    lost_at: Moment,
+    /// The step of a move at which the others are lost, if there is one near the end of the lag, and how long after it.
+    lost_at: (Moment, Duration),
     stage: Stage,
     /// When the stage began.
     since: Option<Duration>,
@@ -167,7 +167,10 @@ impl Disaster {
             others_idle: others_live && rng.random(),
             of_moves: is_elastic.then(|| SmallRng::seed_from_u64(rng.random())),
             moves: None,
-            lost_at: [Moment::Flushed, Moment::Moved, Moment::Moved][rng.random_range(0..3)],
+            lost_at: (
+                [Moment::Flushed, Moment::Moved, Moment::Moved][rng.random_range(0..3)],
+                Duration::from_millis(rng.random_range(0..100)),
+            ),
             stage: Stage::Settling {
                 asked: Duration::ZERO,
             },
@@ -193,8 +196,8 @@ impl Disaster {
         if let Some(moves) = &mut self.moves {
             moves.step(events, sim, nodes, world);
             let is_due = self.lag.is_some_and(|lag| elapsed + EARLY_BY >= lag);
-            if is_due && events.iter().any(|event| event.moment == self.lost_at) {
-                self.lag = Some(elapsed);
+            if is_due && events.iter().any(|event| event.moment == self.lost_at.0) {
+                self.lag = self.lag.min(Some(elapsed + self.lost_at.1));
             }
         }
         let next = self.next(elapsed, sim, nodes, world).unwrap_or_else(|wrong| {

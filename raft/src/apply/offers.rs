@@ -91,7 +91,12 @@ pub fn withdraw(txn: &mut Txn<'_>, c: &WithdrawOffer, index: u64) -> Outcome<Res
     {
         now_open = Some(open.streamlet);
         let is_named = open.offer.is_some_and(|offer| offer.streamlet == c.offer);
-        if is_named && !planted(Bug::WithdrawnOfferCompleted) {
+        // The new owner withdraws when the old owner's epoch ends, which would hide this bug.
+        let is_kept = planted(Bug::CompletedFromAnyEpoch)
+            && open
+                .offer
+                .is_some_and(|offer| channel::owned(txn, open.channel, offer.from_epoch).is_err());
+        if is_named && !is_kept && !planted(Bug::WithdrawnOfferCompleted) {
             open.offer = None;
             stream.open = Some(open);
             txn.write::<Streams>(&stream.id, &stream);

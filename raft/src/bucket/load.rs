@@ -12,11 +12,12 @@ use millrace_wal::ZoneStore;
 use super::format::{self, Body};
 use super::objects::Objects;
 use crate::error::{MetaError, StoreError};
+use crate::knowledge::Knowledge;
 use crate::store::blocking::Blocking;
 use crate::store::cache;
 use crate::store::machine::Machine;
 use crate::types::Entry;
-use crate::version::{Knowledge, Version};
+use crate::version::Version;
 
 const PARTS_AT_ONCE: usize = 16;
 const OBJECTS_AT_ONCE: usize = 64;

@@ -18,6 +18,7 @@ use super::purge::{Laggards, Purger};
 use super::runtime::GroupRuntime;
 use crate::error::{MetaError, StoreError};
 use crate::identity::Identity;
+use crate::knowledge::Knowledge;
 use crate::network::{Book, Followed, Network, Transfers};
 use crate::store::blocking::Blocking;
 use crate::store::dir::{MetaDir, Owner};
@@ -25,7 +26,6 @@ use crate::store::incarnations::Incarnations;
 use crate::store::log::{Held, LogStore};
 use crate::store::machine::{Machine, Raft, StateMachine};
 use crate::types::TypeConfig;
-use crate::version::Knowledge;
 
 /// Milliseconds to wait for the log to be closed after the consensus has ended.
 const RELEASE_TURNS: u32 = 1_000;

@@ -58,13 +58,14 @@ use crate::command::outcome::Undone;
 use crate::command::{COMMAND_BYTES_MAX, CheckState, Command, CompareState, Proposal, StateChecksum};
 use crate::error::MetaError;
 use crate::identity::{Identity, PeerAddress};
+use crate::knowledge::Knowledge;
 use crate::network::Followed;
 use crate::query::StateReader;
 use crate::refused::Refused;
 use crate::store::incarnations::Incarnations;
 use crate::store::machine::{Machine, Raft};
 use crate::types::LeaderId;
-use crate::version::{Knowledge, Release};
+use crate::version::Release;
 
 pub use self::membership::PROMOTE_LAG_MAX;
 pub use self::metrics::{GroupMetrics, Role};

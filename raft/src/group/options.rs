@@ -11,9 +11,10 @@ use super::runtime::GroupRuntime;
 use super::slot::MemberSlot;
 use crate::error::MetaError;
 use crate::identity::{ClusterId, DirectoryId, PeerAddress};
+use crate::knowledge::Knowledge;
 use crate::network::{NoNetwork, Transport};
 use crate::store::blocking::Blocking;
-use crate::version::{Knowledge, Release};
+use crate::version::Release;
 
 /// The default of [`MetaOptions::queue`].
 pub(super) const QUEUE: usize = 4096;

@@ -28,9 +28,10 @@ use crate::bucket::takeover::take_over;
 use crate::bucket::{StoreLease, StoreLog};
 use crate::error::MetaError;
 use crate::identity::Identity;
+use crate::knowledge::Knowledge;
 use crate::store::blocking::Blocking;
 use crate::store::machine::Machine;
-use crate::version::{Knowledge, Release};
+use crate::version::Release;
 
 /// Time to finish the create under way and to write "stopped". Without that object the next start takes one lease longer.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);

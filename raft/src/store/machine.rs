@@ -20,13 +20,14 @@ use crate::apply::{advance, apply};
 use crate::codec::log::{log_id_at, members_of, position_of, stored_membership};
 use crate::command::{Command, Response, StateChecksum};
 use crate::error::StoreError;
+use crate::knowledge::Knowledge;
 use crate::state::txn::{Changes, Txn};
 use crate::store::blocking::Blocking;
 use crate::store::dir::MetaDir;
 use crate::store::snapshot::{Receiver, Snapshot, View, is_described_by};
 use crate::store::state::StateDb;
 use crate::types::{Entry, EntryOutcome, LogId, SnapshotMeta, StoredMembers, TypeConfig};
-use crate::version::{Knowledge, TooNew, Version};
+use crate::version::{TooNew, Version};
 
 /// Checksums of this node's state that wait to be compared with the leader's.
 const CHECKSUMS_KEPT: usize = 16;

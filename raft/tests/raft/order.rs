@@ -8,8 +8,25 @@ use std::path::{Path, PathBuf};
 
 /// Lowest first.
 const RAFT: &[&str] = &[
-    "pb", "version", "identity", "record", "refused", "error", "command", "types", "codec", "state", "apply",
-    "store", "bucket", "query", "network", "group", "offline", "grpc",
+    "pb",
+    "version",
+    "identity",
+    "record",
+    "refused",
+    "error",
+    "command",
+    "knowledge",
+    "types",
+    "codec",
+    "state",
+    "apply",
+    "store",
+    "bucket",
+    "query",
+    "network",
+    "group",
+    "offline",
+    "grpc",
 ];
 
 #[test]

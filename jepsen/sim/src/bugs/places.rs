@@ -54,21 +54,20 @@ pub(super) fn place(bug: Bug) -> Setup {
         Bug::BroughtTwice => ("sessions", Planned(NEXT_OWNER_DIES)),
         Bug::AnsweredOnArrival => ("plain", Drawn("move,store-slow")),
         Bug::BroughtUntimed => ("plain", Planned(NEXT_OWNER_IS_BEHIND)),
-        Bug::AnsweredUndecided => (
-            "sessions",
-            Rounds("segment-hold@offered:source:1-3.6,moves:owner:1-3.9", 4.0),
-        ),
-        Bug::VoidFramesReplayed => ("many", Rounds(OFFERS_GO_VOID, 4.0)),
+        Bug::AnsweredUndecided | Bug::VoidFramesReplayed => ("sessions", Rounds(OFFERS_GO_VOID, 4.0)),
         Bug::WithdrawnOfferCompleted => ("mixed", Rounds(DECISIONS_ARE_LATE, 5.0)),
-        Bug::CompletedFromAnyEpoch => ("plain", Rounds("hold@asked:source:1-5,moves:owner:1-2", 5.0)),
+        Bug::CompletedFromAnyEpoch => ("mixed", Rounds("hold@asked:source:1-5,moves:owner:1-2", 5.0)),
         Bug::CompletedToAnyEpoch => ("mixed", Rounds(TARGETS_END_BEFORE_THE_DECISION, 4.0)),
         Bug::ResumedUndecided => ("plain", Rounds("hold@moved:source:1-3.8,moves:owner:1-2", 4.0)),
         Bug::AnsweredAfterAsking => ("watched", Rounds("hold@moved:source:1-2.4,moves:owner:1-2", 2.0)),
         Bug::WithdrawnInAnyEpoch | Bug::UndecidedAsRefused => (
             "plain",
-            Rounds("hold@asked:target:1-5,moves:owner:1-2,moves:leader:4-5", 5.0),
+            Rounds(
+                "segment-hold@offered:source:1-1.4,hold@asked:target:1-5.5,moves:owner:1-2,moves:leader:4.5-5.5",
+                6.0,
+            ),
         ),
-        Bug::CompletedWithoutWriters => ("mixed", Rounds(TARGETS_DIE_WITHOUT_A_CHUNK, 3.0)),
+        Bug::CompletedWithoutWriters => ("mixed", Rounds(TARGETS_DIE_WITHOUT_A_CHUNK, 4.0)),
         Bug::CheckpointPastUndecided => (
             "many",
             Rounds("segment-hold@offered:source:1-2.7,moves:owner:1-2", 2.5),
@@ -209,6 +208,7 @@ pub(super) fn place(bug: Bug) -> Setup {
                 | Bug::SealsSwept
                 | Bug::RetiredSealsSwept
                 | Bug::CheckpointPastUndecided
+                | Bug::WithdrawnOfferCompleted
                 | Bug::WaitingUncounted
                 | Bug::SweepsOnWorkers
                 | Bug::ShareWithoutChannel
@@ -303,6 +303,17 @@ pub(super) fn note(bug: Bug) -> Option<&'static str> {
              applies those of flushed records too. An invariant finds it: clients notice only if the owner ends \
              between two commits.",
         ),
+        Bug::VoidFramesReplayed => Some(
+            "Breaks two rules, because a void frame's position mostly gives it away: a replay goes by the \
+             streamlet, and it skips what is flushed.",
+        ),
+        Bug::CompletedWithoutWriters => Some(
+            "Breaks two rules, because one alone only ends sessions: the metadata have the writers, and an \
+             unknown writer begins with its first input.",
+        ),
+        Bug::CompletedFromAnyEpoch | Bug::WithdrawnInAnyEpoch => Some(
+            "Breaks two rules, because the new owner reacts first when its replica shows the end of an epoch.",
+        ),
         Bug::SealIsStale => Some(
             "Breaks two rules, because one alone shows nothing: only the current owner ends an epoch, and an \
              end that was recorded stays.",
@@ -343,20 +354,19 @@ const LEADER_DIES_DURING_MOVES: &str = "move:1:1.000-1.010,move:2:1.020-1.030,mo
                                         move:1:16.060-16.070,move:2:16.080-16.090,move:3:16.100-16.110,move:1:16.120-16.130,\
                                         move:2:16.140-16.150,crash:leader:16.090-18.0";
 
-/// The target dies with frames of an offer. The stream then moves there after all, and it dies again.
-const OFFERS_GO_VOID: &str =
-    "segment-hold@offered:source:1-3.1,moves:owner:1-3.5,crash:target:2.6-2.7,crash:target:3.6-3.8";
+/// The source's flush stalls until the offer is withdrawn. The stream then moves there after all, and the target dies.
+const OFFERS_GO_VOID: &str = "segment-hold@offered:source:1-3.6,moves:owner:1-3.8,crash:target:4-4.2";
 
 /// The target has withdrawn the offer when the source's decision arrives, and its chunks are replayed.
 const DECISIONS_ARE_LATE: &str = "hold@asked:source+leader:1-3.9,moves:owner:1-2,crash:target:4.6-4.8";
 
 /// The target has another epoch when the source's decision arrives, and its chunks are replayed again later.
 const TARGETS_END_BEFORE_THE_DECISION: &str =
-    "hold@asked:source+leader:1-2.8,moves:owner:1-1.6,crash:target:1.7-1.8,crash:target:3.4-3.6";
+    "hold@asked:source+leader:1-2.5,moves:owner:1-1.5,crash:target:1.6-1.7,crash:target:3.4-3.6";
 
 /// The move completes, and the metadata alone have the stream's writers.
-const TARGETS_DIE_WITHOUT_A_CHUNK: &str =
-    "chunk-cut@offered:target:1-2,crash@moved:target:1-1.9,moves:owner:1-1.5";
+const TARGETS_DIE_WITHOUT_A_CHUNK: &str = "chunk-cut@offered:target:1-2,hold-clients@offered:source:1-2,\
+    crash@moved:target:1-1.9,crash@moved:source:1-1.9,moves:owner:1-1.5";
 
 /// The move's flush lands and the source's last chunk does not.
 const SOURCES_DIE_WITHOUT_A_CHUNK: &str =

@@ -30,6 +30,9 @@ pub struct Ambushes {
     /// The machines that served the two channels of the last event.
     source: Option<u64>,
     target: Option<u64>,
+    /// The same of the event that triggered a fault last, unless others have begun to wait since. Faults that follow go on
+    /// with these parties, whatever else has moved meanwhile.
+    ambushed: Option<(Option<u64>, Option<u64>)>,
 }
 
 impl Trigger {
@@ -44,6 +47,9 @@ impl Trigger {
 
 impl Ambushes {
     pub fn add(&mut self, fault: Fault) {
+        if fault.kind != Kind::Echo {
+            self.ambushed = None;
+        }
         self.waiting.push(fault);
     }
 
@@ -82,11 +88,15 @@ impl Ambushes {
                     None => self.waiting.push(fault),
                     Some(trigger) => {
                         trace.line(&format!("{event} triggers {:?}", fault.kind));
+                        if fault.kind != Kind::Echo {
+                            self.ambushed = Some((self.source, self.target));
+                        }
                         triggered.push(Fault {
                             whom: fault.whom.map(|whom| self.resolve(whom)),
                             with: fault.with.map(|with| self.resolve(with)),
                             from: now + trigger.delay,
                             trigger: None,
+                            was_triggered: true,
                             ..fault
                         });
                     }
@@ -107,12 +117,21 @@ impl Ambushes {
     }
 
     /// Replaces a party of the last event by its number.
-    pub fn resolve(&self, whom: Whom) -> Whom {
-        match whom {
-            Whom::Source => self.source.map_or(whom, Whom::Node),
-            Whom::Target => self.target.map_or(whom, Whom::Node),
-            _ => whom,
-        }
+    fn resolve(&self, whom: Whom) -> Whom {
+        party(whom, (self.source, self.target))
+    }
+
+    /// The same for a fault that no event has triggered.
+    pub fn follow(&self, whom: Whom) -> Whom {
+        party(whom, self.ambushed.unwrap_or((self.source, self.target)))
+    }
+}
+
+fn party(whom: Whom, (source, target): (Option<u64>, Option<u64>)) -> Whom {
+    match whom {
+        Whom::Source => source.map_or(whom, Whom::Node),
+        Whom::Target => target.map_or(whom, Whom::Node),
+        _ => whom,
     }
 }
 

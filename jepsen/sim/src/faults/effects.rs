@@ -90,7 +90,7 @@ impl Fault {
                 for node in self.crashed(nodes) {
                     node.crash(sim);
                 }
-                if self.series.is_some() {
+                if self.series.is_some() || self.was_triggered {
                     // What clients were about to hear is lost with it.
                     let between = (sim.lookup(host(self.node)), sim.lookup(CLIENTS));
                     world.wires.reset(between);

@@ -16,6 +16,8 @@ use crate::schedule::Whom::{self, Leader, Owner, Source, Target};
 /// In milliseconds: a delay that a move waits out, and one after which its offer is withdrawn.
 const WAITED_OUT_MS: Range<u64> = 300..1_800;
 const GIVEN_UP_MS: Range<u64> = 2_300..3_600;
+/// One in which a party is expired and succeeded.
+const EXPIRED_MS: Range<u64> = 3_200..4_500;
 /// From a crash until the next process starts.
 const DOWN_MS: Range<u64> = 100..600;
 /// For orders, which take no time themselves.
@@ -91,13 +93,15 @@ impl Faults {
 
 impl Drawing<'_> {
     /// Streams move while one party has a fault. Then one of them may crash, so that its chunks are replayed.
-    pub(super) fn speculation(&mut self) {
+    /// With `expires`, leases are short, and most faults last until a party's channels are taken over.
+    pub(super) fn speculation(&mut self, expires: bool) {
         use Kind::{
             ChunkCut, ChunkHold, Crash, Drain, Hold, OneWay, Restart, SegmentHold, StoreCut, StoreSlow,
         };
         let is_given_up = self.rng.random_ratio(2, 3);
-        let lasts = self.ms(if is_given_up { GIVEN_UP_MS } else { WAITED_OUT_MS });
-        match self.rng.random_range(0..12) {
+        let long_ms = if expires { EXPIRED_MS } else { GIVEN_UP_MS };
+        let lasts = self.ms(if is_given_up { long_ms } else { WAITED_OUT_MS });
+        match self.rng.random_range(0..14) {
             // The target speculates for long.
             0..3 => {
                 let kind = self.one_of(&[ChunkHold, SegmentHold, SegmentHold, StoreCut, StoreSlow]);
@@ -109,25 +113,35 @@ impl Drawing<'_> {
                 let with = self.one_of(&[None, Some(Leader)]);
                 self.on(moment, kind, Source, lasts).with = with;
                 if self.rng.random_ratio(1, 3) {
-                    let kind = self.one_of(&[Restart, Drain]);
-                    self.on(moment, kind, Target, lasts);
+                    let kind = self.one_of(&[Crash, Crash, Restart, Drain]);
+                    self.at(lasts / 3, kind, Target, lasts / 6);
                 }
             }
             // The target does not hear the decision, and its channel may end.
             6..8 => {
-                let moment = self.one_of(&[Cut, Flushed, Asked]);
+                // Appends gather there first, and the stream may move on before it hears.
+                self.on(Offered, SegmentHold, Source, lasts / 8);
+                let moment = self.one_of(&[Flushed, Asked, Asked]);
                 self.on(moment, Hold, Target, lasts);
-                if self.rng.random() {
-                    self.on(moment, Restart, Target, lasts);
+                self.at(lasts * 3 / 4, Kind::Moves, Leader, lasts / 4);
+                if self.rng.random_ratio(1, 4) {
+                    self.at(lasts / 2, Restart, Target, INSTANT);
                 }
             }
             // The cut arrives when there is another offer.
-            8 => self.on(Cut, Hold, Source, lasts).with = Some(Target),
+            8 | 12 => self.on(Cut, Hold, Source, lasts).with = Some(Target),
             // The last chunks of one party never land.
             9 => {
                 let (whom, moment) = self.one_of(&[(Source, Flushed), (Target, Moved)]);
                 self.on(Offered, ChunkCut, whom, lasts);
                 self.on(moment, Crash, whom, lasts - INSTANT);
+            }
+            // Only the metadata have the writers, and a client has to send again what the source has applied.
+            13 => {
+                self.on(Offered, ChunkCut, Target, lasts);
+                self.on(Offered, Kind::HoldClients, Source, lasts);
+                self.on(Moved, Crash, Target, lasts - INSTANT);
+                self.on(Moved, Crash, Source, lasts - INSTANT);
             }
             _ => self.anything(&[Offered, Cut, Flushed, Asked, Moved], lasts),
         }

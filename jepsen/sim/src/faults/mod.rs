@@ -50,6 +50,7 @@ pub struct Fault {
     until: Duration,
     /// From `from` on it waits for this, and does not begin without it.
     trigger: Option<Trigger>,
+    was_triggered: bool,
     trouble: ExitReason,
     step_ms: i64,
     lag: Lag,
@@ -217,8 +218,8 @@ impl Faults {
                 world.trace.line("fault: none, for no machine is free");
                 continue;
             }
-            fault.whom = fault.whom.map(|whom| self.ambushes.resolve(whom));
-            fault.with = fault.with.map(|with| self.ambushes.resolve(with));
+            fault.whom = fault.whom.map(|whom| self.ambushes.follow(whom));
+            fault.with = fault.with.map(|with| self.ambushes.follow(with));
             fault.choose(nodes, &mut self.hit);
             world.trace.line(&format!("fault: {}", fault.text()));
             fault.install(sim, nodes, world);
@@ -325,6 +326,7 @@ impl Fault {
             from,
             until: (from + Duration::from_millis(lasts)).min(end),
             trigger: None,
+            was_triggered: false,
             trouble,
             step_ms,
             lag,

@@ -130,6 +130,11 @@ impl Series {
         }
     }
 
+    /// Clients wait this many times as long as usual: until an owner that was expired hears of it.
+    pub fn patience_factor(self) -> u32 {
+        if self == Self::SpeculationExpiry { 3 } else { 1 }
+    }
+
     pub fn is_handover(self) -> bool {
         matches!(self, Self::Handover | Self::LongHandover)
     }
@@ -179,7 +184,9 @@ impl Series {
             }
             Self::Handover => series.handovers(HANDOVERS),
             Self::LongHandover => series.handovers(LONG_HANDOVERS),
-            Self::Speculation | Self::SpeculationExpiry => (0..ROUNDS).for_each(|_| series.speculation()),
+            Self::Speculation | Self::SpeculationExpiry => {
+                (0..ROUNDS).for_each(|_| series.speculation(self == Self::SpeculationExpiry))
+            }
             Self::Retirement => (0..ROUNDS).for_each(|_| series.retirement()),
             Self::Calm => (0..ROUNDS).for_each(|_| series.calm()),
             Self::Scaling => (0..SCALINGS).for_each(|_| series.scaling()),
@@ -379,8 +386,11 @@ mod tests {
             let faults = series.faults(3, Duration::from_secs(1), &mut rng);
             for (at, fault) in faults.iter().enumerate() {
                 assert!(fault.from <= fault.until, "{series:?}");
+                // Both parties of a move may crash.
+                let is_apart = |other: &Fault| other.trigger.is_some() && other.whom != fault.whom;
+                let mut others = faults[at + 1..].iter();
                 assert!(
-                    faults[at + 1..].iter().all(|other| !other.collides(fault)),
+                    others.all(|other| !other.collides(fault) || is_apart(other)),
                     "{series:?}"
                 );
             }

@@ -12,8 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_raft::command::Probe;
+use millrace_raft::knowledge::Knowledge;
 use millrace_raft::state::table::{Table, VERSION, VersionTable};
-use millrace_raft::version::{Knowledge, Release, TooNew, VERSION_MAX, Version};
+use millrace_raft::version::{Release, TooNew, VERSION_MAX, Version};
 use millrace_server::config::FinalizeAfter;
 use millrace_server::env::Env;
 use parking_lot::{Mutex, MutexGuard};

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use millrace_api::config::StorageClass;
+use millrace_jepsen::history::{self, Finish};
 use millrace_jepsen::live::judge::judge;
 use millrace_jepsen::workload::{Workload, retention};
 use millrace_raft::group::Meta;
@@ -218,7 +219,10 @@ impl Run {
             workload,
             seed: rng.random(),
             pause: self.pause,
-            patience: self.patience * tight.map_or(1, |tight| tight.patience_factor),
+            patience: self.patience
+                * tight
+                    .map_or(1, |tight| tight.patience_factor)
+                    .max(series.map_or(1, Series::patience_factor)),
             clocks_agree,
             phase: phase.clone(),
             ready: ready.clone(),
@@ -382,7 +386,11 @@ impl Run {
             seen.tracks.clear();
         }
         let is_undisturbed = kinds.is_empty() && !churns && !recovers && tight.is_none() && backups.is_none();
-        if series == Some(Series::Calm) && is_undisturbed {
+        let has_no_conditions = matches!(
+            workload,
+            Workload::Mixed | Workload::Sessions | Workload::Many | Workload::Followers
+        );
+        if series == Some(Series::Calm) && is_undisturbed && has_no_conditions {
             must_have_no_errors(&seen, findings);
         }
         let backups = match backups {
@@ -482,14 +490,20 @@ fn has_settled(
     })
 }
 
-/// A move or a retirement alone leaves no append in doubt.
+/// A move or a retirement alone makes no append fail.
 fn must_have_no_errors(seen: &Seen, findings: &Findings) {
+    let has_failed = |event: &&history::Event| {
+        matches!(
+            event.event,
+            history::Phase::Finish(Finish::AppendDefiniteFailure | Finish::AppendIndefiniteFailure)
+        )
+    };
     for (track, _) in &seen.tracks {
-        let unknown = track.recorder.unknown().len();
-        if unknown > 0 {
+        let failed = track.recorder.events().iter().filter(has_failed).count();
+        if failed > 0 {
             let stream = &track.stream;
             findings.add(format!(
-                "{stream}: {unknown} appends have an unknown outcome, although nothing went wrong"
+                "{stream}: {failed} appends failed, although nothing went wrong"
             ));
         }
     }

@@ -242,6 +242,19 @@ fn the_frames_of_a_withdrawn_offer_never_count() {
     assert_eq!(count(&trace, " speculative moves, "), 1, "{}", tail(&trace));
 }
 
+/// The channel is told to stop while a chunk is under way that will never be stored.
+#[test]
+fn a_channel_that_stops_gives_up_on_its_last_chunk() {
+    let args = ["--class", "standard", "--haste", "false"];
+    let trace = trace_with(&args, 1, "plain", "chunk-cut:owner:1-22,drain:owner:1.5-22");
+    let during = &trace[..trace.find(" over: ").expect("the faults end")];
+    assert!(
+        during.contains("released a channel that this node cannot write to"),
+        "{}",
+        tail(during)
+    );
+}
+
 /// With the metadata in the store. Its next slot holds the takeover, and the slots around that are gone.
 #[test]
 fn a_process_that_wakes_after_its_successor_has_cleaned_up_ends_as_superseded() {

@@ -493,7 +493,9 @@ impl Fold {
             writer if folded.table.is_some() => folded.since.push((writer, header.number, done)),
             writer => folded.writers.recovered(writer, header.number, done, self.now),
         }
-        let is_flushed = end.seq_num <= folded.start.flushed.seq_num;
+        // Its position would mostly give it away.
+        let is_void = header.streamlet != folded.start.id && planted(Bug::VoidFramesReplayed);
+        let is_flushed = end.seq_num <= folded.start.flushed.seq_num && !is_void;
         // Also of a frame in segments: an unfinished flush of an earlier release committed records without their commands.
         if header.flags.has_commands() && !(is_flushed && planted(Bug::PortionWithoutCommands)) {
             self.commands.push((chunk, footer.clone(), index));
@@ -502,7 +504,7 @@ impl Fold {
         if is_flushed {
             return Ok(());
         }
-        if header.first_seq != tail.seq_num || header.first_timestamp < tail.timestamp {
+        if (header.first_seq != tail.seq_num || header.first_timestamp < tail.timestamp) && !is_void {
             let what = format!(
                 "chunk {} continues at sequence number {}, but the stream ends at {}",
                 chunk.key(),

@@ -259,6 +259,7 @@ impl ChannelTask {
                 }
                 Event::Evict => self.state.evict(),
                 Event::Deadline => {}
+                Event::Channels if planted(Bug::WithdrawnInAnyEpoch) => {}
                 Event::Channels => {
                     if let Some(later) = self.later_epoch() {
                         return self.end(Ended::Replaced(later)).await;
