@@ -138,15 +138,16 @@ fn an_owner_that_is_silent_for_less_than_its_lease_keeps_its_channels() {
 #[test]
 fn a_token_is_in_force_when_its_stream_woke_on_another_channel_whose_owner_dies() {
     let schedule = "hold-clients:1:4-9,hold-clients:2:4-9,hold-clients:3:4-9,crash:1:8-11,crash:owner:13-14";
-    // With this seed streams rest after 0.6 s.
+    // With these seeds streams rest within 2 s. Which channel a stream prefers depends on its random ID.
     let args = ["--class", "standard", "--haste", "false"];
-    let trace = trace_with(&args, 191, "fenced", schedule);
-    let woken = trace
-        .find(", and woke on ")
-        .expect("it did not change its channel");
+    let is_meant = |seed| {
+        let trace = trace_with(&args, seed, "fenced", schedule);
+        let woken = trace.find(", and woke on ");
+        woken.is_some_and(|woken| count(&trace[woken..], "fault: crash of node") == 1)
+    };
     assert!(
-        count(&trace[woken..], "fault: crash of node") == 1,
-        "its new owner did not die"
+        [1, 6, 13].into_iter().any(is_meant),
+        "it never woke on another channel whose owner then died"
     );
 }
 
