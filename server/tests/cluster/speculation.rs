@@ -42,7 +42,9 @@ impl Stage {
         let owned = |node: usize| cell.nodes[node].as_ref().unwrap().channels.owned_epochs();
         until(async || (0..3).all(|node| owned(node).len() == 2)).await;
         cell.append(0, &name, "first").await.unwrap();
-        cell.meta(0).linearize().await.unwrap();
+        for node in 0..3 {
+            cell.meta(node).linearize().await.unwrap();
+        }
         let a = cell.owner(0, &name).expect("it is in use");
         let (mut b, mut through) = ((a + 1) % 3, (a + 2) % 3);
         if cell.meta(b).leadership().borrow().leads {
