@@ -4,6 +4,7 @@
 
 mod backlog;
 mod bucket;
+pub mod calm;
 mod channels;
 mod deletions;
 mod durable;

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use anyhow::Context;
 use millrace_api::config::StorageClass;
-use millrace_jepsen::history::{self, Finish};
 use millrace_jepsen::live::judge::judge;
 use millrace_jepsen::workload::{Workload, retention};
 use millrace_raft::group::Meta;
@@ -29,7 +28,7 @@ use crate::elastic::{self, Elastic};
 use crate::events::{Events, Tally};
 use crate::faults::{CLIENTS, Faults, Kind, Series};
 use crate::findings::Findings;
-use crate::invariant::{Invariants, Settling, objects};
+use crate::invariant::{Invariants, Settling, calm, objects};
 use crate::layout::Layout;
 use crate::network::Wires;
 use crate::recovery::{Disaster, Recovery};
@@ -251,6 +250,7 @@ impl Run {
             deletes: !recovers,
             since: None,
         });
+        let mut formed: Option<Duration> = None;
         let mut looked = Duration::ZERO;
         let mut compared = Duration::ZERO;
         let mut marked = Duration::ZERO;
@@ -324,6 +324,7 @@ impl Run {
             if now >= looked + LOOKS_EVERY {
                 looked = now;
                 let mut serving = serving(&nodes);
+                formed = formed.or((serving.len() >= members).then_some(now));
                 serving.retain(|(number, _)| !world.recovery.has_left_behind(*number));
                 let clock = |number| {
                     let node = nodes.iter().find(|node| node.number == number && clocks_agree)?;
@@ -391,7 +392,7 @@ impl Run {
             Workload::Mixed | Workload::Sessions | Workload::Many | Workload::Followers
         );
         if series == Some(Series::Calm) && is_undisturbed && has_no_conditions {
-            must_have_no_errors(&seen, findings);
+            calm::check(&seen, formed.unwrap_or_default(), findings);
         }
         let backups = match backups {
             Some(backups) => {
@@ -488,25 +489,6 @@ fn has_settled(
         findings.add(wrong.to_string());
         true
     })
-}
-
-/// A move or a retirement alone makes no append fail.
-fn must_have_no_errors(seen: &Seen, findings: &Findings) {
-    let has_failed = |event: &&history::Event| {
-        matches!(
-            event.event,
-            history::Phase::Finish(Finish::AppendDefiniteFailure | Finish::AppendIndefiniteFailure)
-        )
-    };
-    for (track, _) in &seen.tracks {
-        let failed = track.recorder.events().iter().filter(has_failed).count();
-        if failed > 0 {
-            let stream = &track.stream;
-            findings.add(format!(
-                "{stream}: {failed} appends failed, although nothing went wrong"
-            ));
-        }
-    }
 }
 
 /// Whether somebody serves streams of class Express.

@@ -68,7 +68,7 @@ fn ordinary_seeds_move_streams_retire_channels_and_have_workers_and_caches() {
         assert!(run.status.success(), "{}", printed(&run));
         printed(&run)
     };
-    let printed = ["8", "44", "69"].map(run).concat();
+    let printed = ["8", "31", "69"].map(run).concat();
     for what in [
         "speculative moves",
         "earlier moves",
