@@ -272,6 +272,10 @@ impl Watched {
             return Ok(None);
         };
         self.guard.shut();
+        // An open directory holds the lock of its log, which would keep its owner from starting.
+        if url.starts_with("file:") {
+            self.opened = None;
+        }
         let why =
             format!("store {name} {wrong}; give the cache the same store and express settings as the nodes");
         Ok(Some((self.number, why)))
