@@ -276,7 +276,7 @@ pub struct Settings {
     /// Listen address for Raft traffic; enables cluster mode
     ///
     /// Other members of the metadata group connect to this address. Without it, the node is standalone.
-    /// Requires --node-id (except on a frontend) and either the --cluster-tls-* settings or --cluster-plain.
+    /// Requires --node-id (except on a frontend, worker or cache) and either the --cluster-tls-* settings or --cluster-plain.
     #[arg(long, value_name = "HOST:PORT", env = "MILLRACE_CLUSTER_ADDR", value_parser = parse_addr,
           help_heading = "Cluster")]
     #[serde(default, deserialize_with = "deserialize_addr")]
@@ -284,7 +284,7 @@ pub struct Settings {
 
     /// Unique numeric node ID
     ///
-    /// Required with --cluster-addr, except on a frontend. Never reuse the ID of a node whose data directory
+    /// Required with --cluster-addr, except on a frontend, worker or cache. Never reuse the ID of a node whose data directory
     /// was lost.
     #[arg(long, value_name = "N", env = "MILLRACE_NODE_ID", help_heading = "Cluster")]
     pub node_id: Option<u64>,

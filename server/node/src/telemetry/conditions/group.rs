@@ -112,7 +112,7 @@ impl Watch {
             .collect();
         let why = format!(
             "no live node runs these background tasks: {}; add them to the tasks setting of a node (one that \
-             owns a channel, for manifests and shortening)",
+             owns a channel, for manifests and shortening; not a worker, for sweep)",
             tasks.join(", ")
         );
         (!tasks.is_empty()).then(|| Sighting::new(&TASK_UNASSIGNED, why))
