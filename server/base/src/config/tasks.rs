@@ -93,7 +93,7 @@ impl FromStr for Tasks {
             let found = Task::ALL.into_iter().find(|task| task.name() == name.trim());
             found.ok_or_else(|| {
                 format!(
-                    "invalid tasks entry {name:?}: expected `all`, `none`, or a comma-separated list of {}",
+                    "invalid tasks entry {name:?}: expected a comma-separated list of {}, or `all` or `none` alone",
                     Task::ALL.map(Task::name).join(", ")
                 )
             })

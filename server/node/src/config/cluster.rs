@@ -30,11 +30,12 @@ pub(super) fn resolve(settings: &Settings) -> Result<Option<ClusterConfig>, Conf
     let (node, cluster_addr) = match (settings.node_id, settings.cluster_addr) {
         (None, None) if settings.peers.is_none() && !is_transient => return Ok(None),
         (None, Some(addr)) if is_transient => (fresh_number(), addr),
-        _ if is_transient => {
+        (Some(_), _) if is_transient => {
             return Err(invalid(format!(
-                "a {role} requires cluster-addr and must not set node-id: its ID is generated at startup"
+                "a {role} must not set node-id: its ID is generated at startup"
             )));
         }
+        (None, None) if is_transient => return Err(invalid(format!("a {role} requires cluster-addr"))),
         (Some(node), Some(addr)) => (NodeId(node), addr),
         _ => {
             return Err(invalid(

@@ -876,7 +876,11 @@ impl NodeConfig {
         let cluster = cluster::resolve(&settings)?;
         let express = express::resolve(&settings, cluster.as_ref())?;
         let tasks = tasks::resolve(settings.tasks.as_deref(), cluster.as_ref().map(|it| it.role))?;
-        let channels_min = u32::from(cluster.as_ref().is_none_or(|it| it.role == Role::Worker));
+        let (channels_name, channels_min) = match &cluster {
+            None => ("channels", 1),
+            Some(cluster) if cluster.role == Role::Worker => ("channels of a worker", 1),
+            Some(_) => ("channels", 0),
+        };
         let cors = cors::resolve(&settings)?;
         let traces = traces::resolve(&settings)?;
         let backup = backup::resolve(&settings)?;
@@ -957,7 +961,7 @@ impl NodeConfig {
                 newcomers: connections.newcomers,
                 idle_timeout: http_idle_timeout(settings.http_idle_timeout, connections.idle_timeout)?,
             },
-            channels: at_least("channels", settings.channels.unwrap_or(1), channels_min)?,
+            channels: at_least(channels_name, settings.channels.unwrap_or(1), channels_min)?,
             inflight_chunks: at_least(
                 "inflight-chunks",
                 settings.inflight_chunks.unwrap_or(inflight_default),

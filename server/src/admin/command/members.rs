@@ -140,10 +140,12 @@ impl Session {
         if let Some(warning) = warning {
             self.progress.note(&warning);
         }
-        let text = format!(
-            "node {node} was removed from the cluster. Stop its process if it is still running, and do not \
-             reuse its node ID or data directory\n"
-        );
+        let advice = if seen.node(node).is_some_and(|known| known.worker) {
+            "If the worker is still running, it exits, and joins under a new ID when it is started again"
+        } else {
+            "Stop its process if it is still running, and do not reuse its node ID or data directory"
+        };
+        let text = format!("node {node} was removed from the cluster. {advice}\n");
         self.print(&json!({"node": node, "member": false, "voter": false}), &text)?;
         Ok(true)
     }
