@@ -267,6 +267,7 @@ class Cluster(Case):
     def test_workers_follow_the_load_beside_caches(self) -> None:
         # One client is a high load. Caches must be spared the settings that they would refuse.
         settings = {"channel-load": "64KiB", "scale-down-after": "6s", "flush-interval": "1s", "recent-bytes": 0}
+        settings["channels"] = 0
         values: dict[str, Any] = {"workers": {"enabled": True, "maxReplicas": 2}, "caches": {"enabled": True}}
         values["env"] = [{"name": "MILLRACE_LINGER", "value": "10ms"}]
         release = Release(kubelet, "elastic", nodes=3, store=bucket("elastic"), settings=settings, **values)
@@ -280,11 +281,16 @@ class Cluster(Case):
             ips = [pod.ip for pod in release.pods().values() if pod.role == "cache"]
             return sum(value for ip in ips for value in samples(ip, "millrace_cache_zone_served_bytes_total"))
 
+        def has_grown() -> bool:
+            # A single stream never needs more than one node.
+            release.call("streams/other/records", {"records": [{"body": "load"}]})
+            return release.pods()["millrace-worker-1"].ready
+
         self.install(release, 7)
         self.assertEqual(sorted(cache["zone"] for cache in caches()), ["a", "b", "c"])
         with external_metrics():
             with release.writing():
-                until("a second worker", lambda: release.pods()["millrace-worker-1"].ready)
+                until("a second worker", has_grown)
                 worker = release.pods()["millrace-worker-1"]
                 until("its channel", lambda: sum(samples(worker.ip, "millrace_channels_owned")))
             until("the second worker to stop", lambda: "millrace-worker-1" not in release.pods())
