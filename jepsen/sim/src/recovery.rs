@@ -19,7 +19,7 @@ use anyhow::{bail, ensure};
 use millrace_jepsen::workload::Workload;
 use millrace_server::config::NodeConfig;
 use millrace_server::env::Env;
-use millrace_server::node::recover::{RecoverError, look};
+use millrace_server::node::recover::{Loss, RecoverError, look};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use turmoil::Sim;
@@ -39,7 +39,7 @@ const WITHIN: Duration = Duration::from_secs(90);
 /// Between two requests to give every node its vote back.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// The others may be lost this much earlier, if that is at a step of a move.
-const EARLY_BY: Duration = Duration::from_millis(1_500);
+const EARLY_BY: Duration = Duration::from_secs(4);
 /// In the error of a fenced node.
 const FENCED: &str = "was removed by `millrace recover`";
 
@@ -66,6 +66,7 @@ struct Inner {
     survivor: Cell<Option<u64>>,
     is_done: Cell<bool>,
     has_losses: Cell<bool>,
+    has_lost_records: Cell<bool>,
 }
 
 impl Recovery {
@@ -90,6 +91,11 @@ impl Recovery {
             for loss in recovery.carry_out(true).await?.losses {
                 trace.line(&format!("recover reports a loss: {loss}"));
                 self.0.has_losses.set(true);
+                // Nearly every recovery that is behind has this warning. It is about trims, expiry and the moves of cluster
+                // version 2, and these runs have none of them.
+                if !matches!(loss, Loss::Flushes { .. }) {
+                    self.0.has_lost_records.set(true);
+                }
             }
         }
         trace.line(&format!("node {node} is recovered"));
@@ -113,8 +119,8 @@ impl Recovery {
     }
 
     /// Whether the operator was told that records are lost.
-    pub fn has_losses(&self) -> bool {
-        self.0.has_losses.get()
+    pub fn has_lost_records(&self) -> bool {
+        self.0.has_lost_records.get()
     }
 }
 
@@ -168,8 +174,8 @@ impl Disaster {
             of_moves: is_elastic.then(|| SmallRng::seed_from_u64(rng.random())),
             moves: None,
             lost_at: (
-                [Moment::Flushed, Moment::Moved, Moment::Moved][rng.random_range(0..3)],
-                Duration::from_millis(rng.random_range(0..100)),
+                [Moment::Flushed, Moment::Withdrawn, Moment::Moved, Moment::Moved][rng.random_range(0..4)],
+                Duration::from_millis(1 << rng.random_range(2..8)),
             ),
             stage: Stage::Settling {
                 asked: Duration::ZERO,
@@ -263,7 +269,7 @@ impl Disaster {
                 return Ok(Some(Stage::Recovering));
             }
             Stage::Recovering if nodes[at].meta().is_some() => {
-                if self.lag.is_none() && world.recovery.has_losses() {
+                if self.lag.is_none() && world.recovery.0.has_losses.get() {
                     let wrong = "recover: it reports a loss, although the survivor was not behind";
                     world.findings.add(wrong.into());
                 }

@@ -382,7 +382,7 @@ impl Run {
         if operations == 0 {
             findings.add("clients did nothing".into());
         }
-        if world.recovery.has_losses() {
+        if world.recovery.has_lost_records() {
             trace.line("histories are not judged, for the recovery has reported a loss");
             seen.tracks.clear();
         }
