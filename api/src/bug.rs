@@ -133,8 +133,6 @@ bugs! {
     CutWithoutWriters => "cut-without-writers",
     /// A cut has the fencing token and trim point as of the last numbered record, durable or not.
     CutOfDurableState => "cut-of-durable-state",
-    /// A reader of a moved stream waits for metadata that have the old owner's last flush, not only the offer.
-    SegmentsKnownAtOffer => "segments-known-at-offer",
     /// The next owner has the records that came along in a chunk.
     BroughtUnwritten => "brought-unwritten",
     /// It writes them once, whoever opened the stream before it.
@@ -179,8 +177,6 @@ bugs! {
     CacheAbsenceBelieved => "cache-absence-believed",
     /// A cache reads only stores whose markers are those of its cell.
     CacheStoreUnchecked => "cache-store-unchecked",
-    /// A seal in one store is not kept or served in place of the chunk that the others have.
-    CacheKeepsSeals => "cache-keeps-seals",
     /// All that follows a chunk that is written again is written again.
     AdoptOnlyFirst => "adopt-only-first",
     /// All that is uncertain is written again, and not its last chunk alone.

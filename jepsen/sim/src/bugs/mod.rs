@@ -15,6 +15,8 @@
 //!   metadata that no run with a recovery makes, and that it ignores chunks behind a seal.
 //! - That a closing channel refuses no `MoveStream` matters only for a move that spans the upgrade to version 3.
 //!   `millrace-model retire` has it.
+//! - That a cache keeps no seal has a unit test. It takes a chunk that reaches two stores during the one round trip in which
+//!   its seal reaches the third.
 //! - One takes more entries than a run has: that a snapshot of the metadata names the version of its state.
 
 mod places;
@@ -52,6 +54,8 @@ struct Setup {
     pause_ms: Option<u64>,
     /// When clients give up, if it is not as usual.
     patience_ms: Option<u64>,
+    /// For how long things go wrong, if it is not as usual.
+    seconds: Option<u64>,
 }
 
 enum GoesWrong {
@@ -184,9 +188,13 @@ impl Setup {
         format!("--workload {workload} {place} --haste {haste} --tenants {tenants} {faults} {which}{besides}")
     }
 
-    /// Settings of clients that may not be the usual ones.
-    fn unusual(&self) -> [(&'static str, Option<u64>); 2] {
-        [("--pause-ms", self.pause_ms), ("--patience-ms", self.patience_ms)]
+    /// Options that may not be the usual ones.
+    fn unusual(&self) -> [(&'static str, Option<u64>); 3] {
+        [
+            ("--pause-ms", self.pause_ms),
+            ("--patience-ms", self.patience_ms),
+            ("--seconds", self.seconds),
+        ]
     }
 }
 

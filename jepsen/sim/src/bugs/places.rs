@@ -73,12 +73,11 @@ pub(super) fn place(bug: Bug) -> Setup {
             Rounds("segment-hold@offered:source:1-2.7,moves:owner:1-2", 2.5),
         ),
         Bug::CutOfAnyOffer => (
-            "sessions",
+            "mixed",
             Rounds("hold@cut:source+target:1-3,moves:owner:1-3.4", 3.0),
         ),
         Bug::CutWithoutWriters => ("sessions", Series("calm")),
         Bug::CutOfDurableState => ("fenced", Series("speculation")),
-        Bug::SegmentsKnownAtOffer => ("followers", Drawn("moves,lag")),
         Bug::DeletedStaysOpen => ("recreate", Drawn("none")),
         Bug::SealSkipped => ("plain", Drawn("hold,partition")),
         Bug::ExistsIsLanded => ("plain", Drawn("hold,partition")),
@@ -155,18 +154,17 @@ pub(super) fn place(bug: Bug) -> Setup {
         Bug::WorkerVotes | Bug::WorkerForgottenOwning | Bug::WorkerDeletesUnclaimed => {
             ("watched", Series("scaling"))
         }
+        Bug::RecoveryAdoptsVoid | Bug::RecoveryDropsSpeculative | Bug::RecoveryTrustsTentative => {
+            ("watched", Drawn("none"))
+        }
         Bug::SweepsOnWorkers => ("many", Drawn("worker,crash")),
         Bug::ShareWithoutChannel => ("plain", Series("scaling")),
         Bug::CacheAbsenceBelieved | Bug::CacheStoreUnchecked => ("followers", Drawn("cache,moves")),
-        Bug::CacheKeepsSeals => ("followers", Drawn("zone-cut,crash")),
         Bug::LocationIgnored => ("plain", Drawn("zone-relocated")),
         Bug::RecoveryUnfenced
         | Bug::FenceUnwatched
         | Bug::RecoveryEpochsReused
         | Bug::RecoveryEpochsUnread
-        | Bug::RecoveryAdoptsVoid
-        | Bug::RecoveryDropsSpeculative
-        | Bug::RecoveryTrustsTentative
         | Bug::RecoveryFlushesUnread => ("many", Drawn("none")),
         Bug::SealIsStale
         | Bug::SealInOneZone
@@ -187,6 +185,7 @@ pub(super) fn place(bug: Bug) -> Setup {
                 besides: "",
                 pause_ms: None,
                 patience_ms: None,
+                seconds: None,
             };
         }
     };
@@ -194,7 +193,6 @@ pub(super) fn place(bug: Bug) -> Setup {
         workload: Some(workload),
         class: match bug {
             Bug::DurableBelowQuorum
-            | Bug::CacheKeepsSeals
             | Bug::RelocatedUnsettled
             | Bug::RelocatedOnlyCopy
             | Bug::LocationIgnored => "express",
@@ -214,7 +212,6 @@ pub(super) fn place(bug: Bug) -> Setup {
                 | Bug::ShareWithoutChannel
                 | Bug::CacheAbsenceBelieved
                 | Bug::CacheStoreUnchecked
-                | Bug::CacheKeepsSeals
                 | Bug::UnnamedSwept
                 | Bug::PackedSwept
                 | Bug::RetainedTooShort
@@ -257,6 +254,7 @@ pub(super) fn place(bug: Bug) -> Setup {
             // Streams that are first used while a node does not hear of it, or that nobody uses for a while.
             Bug::DormantUnconfirmed | Bug::RestUnflushed => Some(400),
             Bug::BackupSkipsGone => Some(200),
+            Bug::RecoveryTrustsTentative => Some(10),
             Bug::OwnerReplaced
             | Bug::ExpireEarly
             | Bug::CondemnedGranted
@@ -270,8 +268,12 @@ pub(super) fn place(bug: Bug) -> Setup {
             Bug::WithdrawnInAnyEpoch | Bug::UndecidedAsRefused => Some(12_000),
             // Whoever waits for the former owner does not append through the next one while both answer.
             Bug::OwnerReplaced | Bug::ExpireEarly | Bug::CondemnedGranted | Bug::OneVoterCounts => Some(300),
+            // Otherwise all clients soon wait for the survivor, and the streams that move have no appends.
+            Bug::RecoveryDropsSpeculative => Some(300),
+            Bug::RecoveryTrustsTentative => Some(200),
             _ => None,
         },
+        seconds: is_of_a_recovery_after_moves(bug).then_some(1),
     }
 }
 
@@ -313,6 +315,10 @@ pub(super) fn note(bug: Bug) -> Option<&'static str> {
         ),
         Bug::CompletedFromAnyEpoch | Bug::WithdrawnInAnyEpoch => Some(
             "Breaks two rules, because the new owner reacts first when its replica shows the end of an epoch.",
+        ),
+        Bug::CutOfAnyOffer => Some(
+            "Breaks two rules, because one alone only delays the move: a cut names its offer, and the next one \
+             waits until the first is decided.",
         ),
         Bug::SealIsStale => Some(
             "Breaks two rules, because one alone shows nothing: only the current owner ends an epoch, and an \

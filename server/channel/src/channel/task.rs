@@ -386,6 +386,11 @@ impl ChannelTask {
             return;
         };
         if !matches!(request, Request::Append(_)) && self.state.is_arriving(request.stream()) {
+            if planted(Bug::CutOfAnyOffer)
+                && let Request::Offer(offered) = request
+            {
+                return drop(offered.reply.send(Ok(())));
+            }
             if self.state.is_overdue(request.stream(), now) {
                 return request.refuse(Refusal::NoLease);
             }

@@ -22,14 +22,12 @@ use std::time::Duration;
 use backon::{ExponentialBuilder, Retryable};
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
-use millrace_api::bug::{Bug, planted};
 use millrace_api::config::StorageClass;
 use millrace_api::id::{StreamId, StreamletId};
 use millrace_api::position::SeqNum;
 use millrace_api::read::Seek;
-use millrace_wal::format::FooterSuffix;
 use millrace_wal::joined;
-use millrace_wal::{ChunkId, Footer, FooterEntry, Frame, FrameHeader, FrameKind, ReadRange, Wal};
+use millrace_wal::{ChunkId, Footer, FooterEntry, Frame, FrameHeader, FrameKind, Wal};
 use moka::future::Cache;
 use moka::policy::EvictionPolicy;
 use tokio::sync::Semaphore;
@@ -317,11 +315,6 @@ impl ChunkReader {
 
     async fn download_footer(&self, chunk: ChunkId, class: StorageClass) -> Result<Arc<Footer>, ReadError> {
         let wal = self.wal(chunk, class)?;
-        if planted(Bug::CacheKeepsSeals)
-            && let Some(seal) = any_seal(&wal, chunk).await
-        {
-            return Ok(seal);
-        }
         let footer = (|| wal.footer(chunk))
             .retry(RETRIES)
             .sleep(tokio::time::sleep)
@@ -360,20 +353,6 @@ impl ChunkReader {
 async fn apart<T: Send + 'static>(fetch: BoxFuture<'static, Result<T, ReadError>>) -> Result<T, ReadError> {
     let done = joined(AbortOnDropHandle::new(tokio::spawn(fetch))).await;
     done.unwrap_or_else(|| Err(millrace_wal::ReadError::Retry("shutting down".into()).into()))
-}
-
-/// The seal that any store has at the slot. Only for a planted bug.
-async fn any_seal(wal: &Wal, chunk: ChunkId) -> Option<Arc<Footer>> {
-    for store in wal.stores() {
-        let suffix = ReadRange::Suffix(Footer::encoded_len(0) as u64);
-        if let Ok(Some(bytes)) = store.get(&chunk.key(), suffix).await
-            && let Ok(FooterSuffix::Whole(footer)) = Footer::decode(&bytes)
-            && footer.meta.kind.is_seal()
-        {
-            return Some(Arc::new(footer));
-        }
-    }
-    None
 }
 
 /// A read of the chunk that begins now.

@@ -194,7 +194,7 @@ pub(super) fn checked_footer(chunk: ChunkId, bytes: &[u8]) -> Result<Arc<Footer>
             what: "footer length",
         });
     };
-    if footer.meta.id != chunk || (footer.meta.kind.is_seal() && !planted(Bug::CacheKeepsSeals)) {
+    if footer.meta.id != chunk || footer.meta.kind.is_seal() {
         return Err(FormatError::Mismatch { what: "key" });
     }
     Ok(Arc::new(footer))

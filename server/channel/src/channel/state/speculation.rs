@@ -129,9 +129,7 @@ impl ChannelState {
     /// Readers need the metadata at `log_index` to find the segments of the stream's previous channel. The ID of an offered
     /// streamlet does not tell that, because the last of them were committed after the offer.
     pub fn moved_in_at(&mut self, stream: StreamId, log_index: u64) {
-        if let Some(streamlet) = self.streams.get_mut(&stream)
-            && !planted(Bug::SegmentsKnownAtOffer)
-        {
+        if let Some(streamlet) = self.streams.get_mut(&stream) {
             streamlet.opened_at = streamlet.opened_at.max(log_index);
         }
     }
