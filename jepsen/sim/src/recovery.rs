@@ -140,6 +140,8 @@ pub struct Disaster {
     moves: Option<Faults>,
     /// The step of a move at which the others are lost, if there is one near the end of the lag, and how long after it.
     lost_at: (Moment, Duration),
+    /// Whether the last offer has come as far as its cut. Before that, nothing is written for a move.
+    is_cut: bool,
     stage: Stage,
     /// When the stage began.
     since: Option<Duration>,
@@ -162,6 +164,8 @@ impl Disaster {
     pub fn draw(seed: u64, nodes: u64, is_elastic: bool) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed ^ !SEED);
         let (lag, killed_after) = (rng.random_range(100..9_000), rng.random_range(0..15_000));
+        // Streams can move only when the others have taken over the survivor's channels.
+        let lag = if is_elastic { lag + 4_000 } else { lag };
         let others_live = rng.random_ratio(1, 3);
         Self {
             survivor: rng.random_range(1..=nodes),
@@ -177,6 +181,7 @@ impl Disaster {
                 [Moment::Flushed, Moment::Withdrawn, Moment::Moved, Moment::Moved][rng.random_range(0..4)],
                 Duration::from_millis(1 << rng.random_range(2..8)),
             ),
+            is_cut: false,
             stage: Stage::Settling {
                 asked: Duration::ZERO,
             },
@@ -202,8 +207,15 @@ impl Disaster {
         if let Some(moves) = &mut self.moves {
             moves.step(events, sim, nodes, world);
             let is_due = self.lag.is_some_and(|lag| elapsed + EARLY_BY >= lag);
-            if is_due && events.iter().any(|event| event.moment == self.lost_at.0) {
-                self.lag = self.lag.min(Some(elapsed + self.lost_at.1));
+            for event in events {
+                match event.moment {
+                    Moment::Offered => self.is_cut = false,
+                    Moment::Cut => self.is_cut = true,
+                    moment if moment == self.lost_at.0 && is_due && self.is_cut => {
+                        self.lag = self.lag.min(Some(elapsed + self.lost_at.1));
+                    }
+                    _ => {}
+                }
             }
         }
         let next = self.next(elapsed, sim, nodes, world).unwrap_or_else(|wrong| {
@@ -242,7 +254,8 @@ impl Disaster {
                         .iter()
                         .for_each(|other| sim.partition(host(survivor), host(*other)));
                     let (count, now) = (nodes.len() as u64, sim.elapsed());
-                    let draw = |rng| Faults::before_a_loss(count, now, now + lag, rng);
+                    let are_void = self.lost_at.0 == Moment::Withdrawn;
+                    let draw = |rng| Faults::before_a_loss(count, now..now + lag, are_void, rng);
                     self.moves = self.of_moves.as_mut().map(draw);
                 }
                 for other in others.iter().filter(|_| self.others_idle) {

@@ -269,7 +269,7 @@ pub(super) fn place(bug: Bug) -> Setup {
             // Whoever waits for the former owner does not append through the next one while both answer.
             Bug::OwnerReplaced | Bug::ExpireEarly | Bug::CondemnedGranted | Bug::OneVoterCounts => Some(300),
             // Otherwise all clients soon wait for the survivor, and the streams that move have no appends.
-            Bug::RecoveryDropsSpeculative => Some(300),
+            Bug::RecoveryAdoptsVoid | Bug::RecoveryDropsSpeculative => Some(300),
             Bug::RecoveryTrustsTentative => Some(200),
             _ => None,
         },

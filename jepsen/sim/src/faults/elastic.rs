@@ -70,12 +70,19 @@ impl Faults {
     }
 
     /// Moves that a majority makes from `from` on, before it is lost. No fault is of the network: its end would also end
-    /// the partition of the survivor.
-    pub fn before_a_loss(nodes: u64, from: Duration, until: Duration, rng: &mut SmallRng) -> Self {
-        let mut series = Drawing::new(nodes, from, rng);
+    /// the partition of the survivor. With `are_void`, moves are given up while the old owner can still acknowledge.
+    pub fn before_a_loss(nodes: u64, time: Range<Duration>, are_void: bool, rng: &mut SmallRng) -> Self {
+        let (mut series, until) = (Drawing::new(nodes, time.start, rng), time.end);
         while series.begins < until {
-            let lasts = series.ms(500..3_000);
-            let kind = series.one_of(&[Kind::SegmentHold, Kind::ChunkHold, Kind::ChunkCut]);
+            let (lasts, kind) = if are_void {
+                (series.ms(GIVEN_UP_MS), Kind::SegmentHold)
+            } else {
+                let lasts = series.ms(500..3_000);
+                (
+                    lasts,
+                    series.one_of(&[Kind::SegmentHold, Kind::ChunkHold, Kind::ChunkCut]),
+                )
+            };
             if series.rng.random_ratio(3, 4) {
                 series.on(Offered, kind, Source, lasts);
             }

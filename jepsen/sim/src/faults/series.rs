@@ -185,7 +185,7 @@ impl Series {
             Self::Handover => series.handovers(HANDOVERS),
             Self::LongHandover => series.handovers(LONG_HANDOVERS),
             Self::Speculation | Self::SpeculationExpiry => {
-                (0..ROUNDS).for_each(|_| series.speculation(self == Self::SpeculationExpiry))
+                (0..ROUNDS).for_each(|_| series.speculation(self == Self::SpeculationExpiry));
             }
             Self::Retirement => (0..ROUNDS).for_each(|_| series.retirement()),
             Self::Calm => (0..ROUNDS).for_each(|_| series.calm()),

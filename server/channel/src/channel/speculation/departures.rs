@@ -284,7 +284,7 @@ impl Departures {
             } if streamlet.is_some_and(|it| it.flushed() == cut.tail) => self.ask(stream, state, now),
             Step::Cut { .. } if is_late => self.withdraw(stream, TIMED_OUT.into(), None),
             Step::Ask if is_late && planted(Bug::ResumedUndecided) => {
-                self.finish(stream, Err(not_moved(TIMED_OUT)))
+                self.finish(stream, Err(not_moved(TIMED_OUT)));
             }
             Step::Ask | Step::Withdraw { .. } if is_late => departure.stop_holding(),
             _ if departure.is_cut() => {}
