@@ -166,6 +166,7 @@ impl Disaster {
         let (lag, killed_after) = (rng.random_range(100..9_000), rng.random_range(0..15_000));
         // Streams can move only when the others have taken over the survivor's channels.
         let lag = if is_elastic { lag + 4_000 } else { lag };
+        let after = |rng: &mut SmallRng| Duration::from_millis(1 << rng.random_range(2..8));
         let others_live = rng.random_ratio(1, 3);
         Self {
             survivor: rng.random_range(1..=nodes),
@@ -177,10 +178,12 @@ impl Disaster {
             others_idle: others_live && rng.random(),
             of_moves: is_elastic.then(|| SmallRng::seed_from_u64(rng.random())),
             moves: None,
-            lost_at: (
-                [Moment::Flushed, Moment::Withdrawn, Moment::Moved, Moment::Moved][rng.random_range(0..4)],
-                Duration::from_millis(1 << rng.random_range(2..8)),
-            ),
+            lost_at: match rng.random_range(0..4) {
+                0 => (Moment::Flushed, after(&mut rng)),
+                // The old owner needs time to acknowledge other records under the void ones' numbers.
+                1 => (Moment::Withdrawn, after(&mut rng) + Duration::from_millis(100)),
+                _ => (Moment::Moved, after(&mut rng)),
+            },
             is_cut: false,
             stage: Stage::Settling {
                 asked: Duration::ZERO,
