@@ -349,16 +349,8 @@ const ANSWERS_ARE_LOST: &str = "hold:follower+leader:1-3.7,store-flaky:1:1.5-3.2
                                 hold:follower+leader:7-9.7,store-flaky:1:7.5-9.2,\
                                 hold:follower+leader:13-15.7,store-flaky:1:13.5-15.2";
 
-/// Owners have asked whether their streams may move, and do not hear what the next leader makes of it.
-const LEADER_DIES_DURING_MOVES: &str = "move:1:1.000-1.010,move:2:1.020-1.030,move:3:1.040-1.050,move:1:1.060-1.070,move:2:1.080-1.090,\
-                                        move:3:1.100-1.110,move:1:1.120-1.130,move:2:1.140-1.150,crash:leader:1.090-3.0,\
-                                        move:1:6.000-6.010,move:2:6.020-6.030,move:3:6.040-6.050,move:1:6.060-6.070,move:2:6.080-6.090,\
-                                        move:3:6.100-6.110,move:1:6.120-6.130,move:2:6.140-6.150,crash:leader:6.090-8.0,\
-                                        move:1:11.000-11.010,move:2:11.020-11.030,move:3:11.040-11.050,move:1:11.060-11.070,\
-                                        move:2:11.080-11.090,move:3:11.100-11.110,move:1:11.120-11.130,move:2:11.140-11.150,\
-                                        crash:leader:11.090-13.0,move:1:16.000-16.010,move:2:16.020-16.030,move:3:16.040-16.050,\
-                                        move:1:16.060-16.070,move:2:16.080-16.090,move:3:16.100-16.110,move:1:16.120-16.130,\
-                                        move:2:16.140-16.150,crash:leader:16.090-18.0";
+/// An owner does not hear that its stream has moved. Its proposal times out, and there is no leader to replace it.
+const LEADER_DIES_DURING_MOVES: &str = "hold@moved:source:1-14.5,moves:follower:1-1.5,crash:leader:1.6-14.5";
 
 /// The source's flush stalls until the offer is withdrawn. The stream then moves there after all, and the target dies.
 const OFFERS_GO_VOID: &str = "segment-hold@offered:source:1-3.6,moves:owner:1-3.8,crash:target:4-4.2";
