@@ -4,6 +4,9 @@
 //! cuts logs off somewhere behind that, or leaves pages of zeros there. So whoever counts on what was written and not
 //! synced is found out. Only the write-ahead logs of databases lose anything: all else is written as a whole and synced
 //! before it is named, or true at any age.
+//!
+//! The logs of a `disk://` store lose nothing either. They sync without the C library, and overwrite files in place, so
+//! nothing here can tell what is durable. `wal/src/zone/disk/tests/torn.rs` tests their recovery from torn writes.
 
 #![allow(unsafe_code)] // Takes the place of functions of the C library, nowhere else.
 
@@ -22,6 +25,8 @@ use rand::rngs::SmallRng;
 
 /// What gets to a disk as a whole, or not.
 const PAGE: u64 = 4096;
+/// In a data directory: where a `disk://` store is.
+const ZONE_DIR: &str = "zone";
 
 /// Bytes of each file that are known to be durable.
 static SYNCED: Mutex<BTreeMap<PathBuf, u64>> = Mutex::new(BTreeMap::new());
@@ -72,6 +77,7 @@ fn logs(dir: &Path) -> io::Result<Vec<PathBuf>> {
         for entry in std::fs::read_dir(&dir)? {
             let path = entry?.path();
             match path.is_dir() {
+                true if path.ends_with(ZONE_DIR) => {}
                 true => dirs.push(path),
                 false if path.extension().is_some_and(|it| it == "log") => found.push(path),
                 false => {}
