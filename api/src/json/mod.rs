@@ -94,7 +94,8 @@ pub fn parse_optional<T: DeserializeOwned>(body: &[u8]) -> Result<Option<T>, Bad
 /// # Panics
 /// If the type cannot be JSON, such as a map whose keys are not text; none of this module's is like that.
 pub fn to_vec(body: &impl Serialize) -> Vec<u8> {
-    let mut out = Vec::new();
+    // Enough for an acknowledgement or an error.
+    let mut out = Vec::with_capacity(256);
     write::write(&mut out, body);
     out
 }
