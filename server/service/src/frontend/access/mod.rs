@@ -23,6 +23,7 @@ use millrace_api::access::{Names, Operation, Right};
 use millrace_api::error::ErrorCode;
 use millrace_api::id::StreamId;
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
+use tokio::task::futures::TaskLocalFuture;
 
 pub use self::connection::{ConnectionUser, User};
 use crate::auth::{Auth, Caller, Ending};
@@ -206,8 +207,10 @@ impl Access {
     }
 
     /// Has the service do something for the caller.
-    async fn asked<T>(&self, request: impl Future<Output = T>) -> T {
-        Audit::asked_by((self.actor(), self.caller.clone()), request).await
+    ///
+    /// Not an `async fn`, whose future would have room for the request twice.
+    fn asked<F: Future>(&self, request: F) -> TaskLocalFuture<(Actor, Caller), F> {
+        Audit::asked_by((self.actor(), self.caller.clone()), request)
     }
 
     /// The caller, as the audit names them.

@@ -87,7 +87,7 @@ impl Frontend {
         let key = key.needed_by(&batch);
         let input = batch.input().clone();
         let mut batch = Some(batch);
-        let admission = self.admission();
+        let admission = &self.admission;
         let mut asking = self.asking(basin, stream, intent, key);
         loop {
             let resolved = asking.owner().await?;

@@ -233,7 +233,8 @@ impl Frontend {
     /// Waits until this node's metadata have everything that was committed before the call.
     async fn linearize(&self) -> Result<(), ServiceError> {
         const METADATA_TIMEOUT: Duration = Duration::from_secs(5);
-        match timeout(METADATA_TIMEOUT, self.meta.linearize()).await {
+        // Boxed, because most requests do not get here and it would make their futures larger.
+        match Box::pin(timeout(METADATA_TIMEOUT, self.meta.linearize())).await {
             Ok(result) => result.map(|_index| ()).map_err(|error| read_error(&error)),
             Err(_) => Err(ServiceError::new(
                 ErrorCode::Unavailable,

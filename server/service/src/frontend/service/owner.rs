@@ -51,6 +51,11 @@ impl Search {
     /// Waits before the next attempt. If the refusal was based on newer metadata than this node has, it waits for
     /// these. Returns the refusal as an error when no time is left.
     pub async fn again(&mut self, frontend: &Frontend, refused: Refusal) -> Result<(), ServiceError> {
+        // Boxed, because it is rare and would make the future of every request larger.
+        Box::pin(self.wait(frontend, refused)).await
+    }
+
+    async fn wait(&mut self, frontend: &Frontend, refused: Refusal) -> Result<(), ServiceError> {
         let redirected_before = self.moving_to.take().is_some();
         if let Refusal::Moving { to } = refused {
             self.moving_to = Some(to);
