@@ -28,6 +28,8 @@ use crate::frontend::web::{body, reply};
 use crate::rpc::output::written_by;
 
 /// `POST /streams/{stream}/records`, in the protocol of the content type.
+///
+/// Its future is allocated and copied for every request, so whatever a plain append does not need is boxed.
 pub(super) async fn records(
     app: Call,
     Basin(basin): Basin,
@@ -36,22 +38,14 @@ pub(super) async fn records(
 ) -> Result<Response, Failure> {
     app.frontend
         .authorize(Operation::Append, Some(&basin), Some(&stream))?;
-    append(&app, &basin, &stream, request).await
-}
-
-async fn append(
-    app: &Call,
-    basin: &BasinName,
-    stream: &StreamName,
-    request: Request,
-) -> Result<Response, Failure> {
+    let (app, basin, stream) = (&app, &basin, &stream);
     let (parts, body) = request.into_parts();
     let key = RequestKey::of(&parts.headers)?;
     // The batch counts until it is answered.
     let (batch, _lease) = match media::content_type(&parts.headers) {
         ContentType::S2s => {
             create(app, basin, stream, Intent::Append, &parts.headers, Some(&key)).await?;
-            return session(app, basin, stream, &parts, body, &key).await;
+            return Box::pin(session(app, basin, stream, &parts, body, &key)).await;
         }
         ContentType::Protobuf => {
             let received = body::receive(&app.bodies, &parts.headers, body, Kind::Protobuf).await?;
@@ -92,10 +86,10 @@ pub(super) async fn create(
 ) -> Result<(), Failure> {
     match headers::stream_config(headers)? {
         None => Ok(()),
-        Some(config) => Ok(app
-            .frontend
-            .create_if_missing(basin, stream, intent, config, key)
-            .await?),
+        Some(config) => {
+            let created = Box::pin(app.frontend.create_if_missing(basin, stream, intent, config, key));
+            Ok(created.await?)
+        }
     }
 }
 
@@ -130,5 +124,23 @@ async fn session(
 impl From<AppendError> for Failure {
     fn from(error: AppendError) -> Self {
         ServiceError::new(error.code(), error.to_string()).into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn future_size<F: Future>(_handler: fn(Call, Basin, StreamPath, Request) -> F) -> usize {
+        size_of::<F>()
+    }
+
+    #[test]
+    fn the_future_of_an_append_is_small() {
+        let size = future_size(records);
+        assert!(
+            size <= 4096,
+            "the future takes {size} bytes; box the branches that a plain append does not take"
+        );
     }
 }

@@ -17,23 +17,18 @@ impl FromRequestParts<App> for Basin {
 
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Self, Failure> {
         let from_header = headers::text(&parts.headers, &headers::BASIN)?;
-        let host = host(&parts.uri, &parts.headers);
-        let label = app
-            .basin_domain
-            .as_deref()
-            .zip(host)
-            .and_then(|(domain, host)| label(&host, domain));
-        let name = match (from_header, label) {
+        let domain = app.basin_domain.as_deref();
+        let label = domain.and_then(|domain| label(&host(&parts.uri, &parts.headers)?, domain));
+        let name = match (from_header, label.as_deref()) {
             (Some(header), Some(label)) if header != label => {
                 return Err(Failure::bad_header(
                     "the s2-basin header and the host name specify different basins",
                 ));
             }
-            (Some(name), _) => name.to_owned(),
-            (None, Some(label)) => label,
+            (Some(name), _) | (None, Some(name)) => name,
             (None, None) => return Err(Failure::bad_header("the s2-basin header is missing")),
         };
-        BasinName::new(&name)
+        BasinName::new(name)
             .map(Self)
             .map_err(|error| Failure::bad_header(format!("invalid s2-basin header: {error}")))
     }

@@ -54,58 +54,59 @@ pub fn router(entrance: Entrance, basin_domain: Option<&str>) -> Router {
         entrance,
         basin_domain: basin_domain.map(|domain| domain.to_ascii_lowercase().into()),
     };
-    Router::new().nest("/v1", api_routes()).with_state(app)
+    api_routes().with_state(app)
 }
 
+/// Every path is written in full: `Router::nest` would build and parse a new URI for each request.
 fn api_routes() -> Router<App> {
     Router::new()
-        .route("/basins", get(basins::list).post(basins::create))
+        .route("/v1/basins", get(basins::list).post(basins::create))
         .route(
-            "/basins/{basin}",
+            "/v1/basins/{basin}",
             get(basins::config)
                 .put(basins::ensure)
                 .patch(basins::reconfigure)
                 .delete(basins::delete),
         )
-        .route("/streams", get(streams::list).post(streams::create))
+        .route("/v1/streams", get(streams::list).post(streams::create))
         .route(
-            "/streams/{stream}",
+            "/v1/streams/{stream}",
             get(streams::config)
                 .put(streams::ensure)
                 .patch(streams::reconfigure)
                 .delete(streams::delete),
         )
         .route(
-            "/streams/{stream}/records",
+            "/v1/streams/{stream}/records",
             get(read::records).post(append::records),
         )
-        .route("/streams/{stream}/records/tail", get(read::tail))
-        .route("/import", get(imports::support))
-        .route("/imports", get(imports::list))
+        .route("/v1/streams/{stream}/records/tail", get(read::tail))
+        .route("/v1/import", get(imports::support))
+        .route("/v1/imports", get(imports::list))
         .route(
-            "/basins/{basin}/import",
+            "/v1/basins/{basin}/import",
             get(imports::of_basin).put(imports::set_basin),
         )
         .route(
-            "/streams/{stream}/import",
+            "/v1/streams/{stream}/import",
             get(imports::of_stream)
                 .put(imports::begin)
                 .delete(imports::abandon),
         )
-        .route("/streams/{stream}/import/skip", post(imports::skip))
-        .route("/streams/{stream}/import/verified", post(imports::verified))
-        .route("/streams/{stream}/import/end", post(imports::end))
+        .route("/v1/streams/{stream}/import/skip", post(imports::skip))
+        .route("/v1/streams/{stream}/import/verified", post(imports::verified))
+        .route("/v1/streams/{stream}/import/end", post(imports::end))
         .route(
-            "/access-tokens",
+            "/v1/access-tokens",
             get(access_tokens::list).post(access_tokens::issue),
         )
-        .route("/access-tokens/{id}", delete(access_tokens::revoke))
-        .route("/metrics", get(metrics::account))
-        .route("/metrics/{basin}", get(metrics::basin))
-        .route("/metrics/{basin}/{stream}", get(metrics::stream))
-        .route("/locations", get(locations::list))
+        .route("/v1/access-tokens/{id}", delete(access_tokens::revoke))
+        .route("/v1/metrics", get(metrics::account))
+        .route("/v1/metrics/{basin}", get(metrics::basin))
+        .route("/v1/metrics/{basin}/{stream}", get(metrics::stream))
+        .route("/v1/locations", get(locations::list))
         .route(
-            "/locations/default",
+            "/v1/locations/default",
             get(locations::default).put(locations::set_default),
         )
 }

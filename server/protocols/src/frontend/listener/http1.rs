@@ -17,11 +17,12 @@ use http_body::{Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
+use millrace_relay::rare;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio_util::sync::CancellationToken;
-use tower::ServiceExt;
+use tower::Service;
 
+use super::head_timer::HeadTimer;
 use super::peer::{Busy, Peer};
 use super::probe::Probe;
 use super::routes::Routes;
@@ -52,7 +53,7 @@ pub(super) async fn serve<T>(
 where
     T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let persistence = Persistence::new(idle_timeout, peer.closing.clone());
+    let persistence = Persistence::new(idle_timeout);
     let (io, hangup) = hangup::watch(io);
     let in_read_session = Arc::new(AtomicBool::new(false));
     let has_closed = Arc::new(AtomicBool::new(false));
@@ -72,7 +73,7 @@ where
         })
     };
     let mut connection = Builder::new()
-        .timer(TokioTimer::new())
+        .timer(HeadTimer::new(idle_timeout))
         // Time for the head of a request, counted from the end of the request before it.
         .header_read_timeout(idle_timeout)
         .max_header_size(HEAD_BYTES_MAX)
@@ -80,9 +81,10 @@ where
         // A client may end its own direction after the request and still wait for acknowledgements.
         .half_close(true)
         .serve_connection(TokioIo::new(io), service);
-    let mut last_call = pin!(last_call(&peer.closing).fuse());
+    let last_call = pin!(last_call(&peer.closing).fuse());
+    let mut last_call = rare(last_call);
     let ended = poll_fn(|cx| {
-        if last_call.as_mut().poll(cx).is_ready() {
+        if last_call.poll_unpin(cx).is_ready() {
             Pin::new(&mut connection).graceful_shutdown();
         }
         if let Poll::Ready(ended) = connection.poll_without_shutdown(cx) {
@@ -122,24 +124,23 @@ type ResponseFuture = BoxFuture<'static, Result<Response<Answer>, Infallible>>;
 struct Persistence {
     /// The value of `keep-alive`, for clients that use it.
     promise: HeaderValue,
-    shutdown: CancellationToken,
 }
 
 impl Persistence {
-    fn new(idle_timeout: Duration, shutdown: CancellationToken) -> Self {
+    fn new(idle_timeout: Duration) -> Self {
         // A tenth less than the actual time, to allow for the way of a request.
         let seconds = (idle_timeout * 9 / 10).as_secs();
         let promise = HeaderValue::try_from(format!("timeout={seconds}")).expect("plain text");
-        Self { promise, shutdown }
+        Self { promise }
     }
 
-    fn tell(&self, response: &mut Response, asked: bool) {
+    fn tell(self, peer: &Peer, response: &mut Response, asked: bool) {
         let headers = response.headers_mut();
-        if self.shutdown.is_cancelled() {
+        if peer.closing.is_cancelled() {
             headers.insert(header::CONNECTION, CLOSE);
         } else if asked && !headers.contains_key(header::CONNECTION) {
             headers.insert(header::CONNECTION, HeaderValue::from_static("keep-alive"));
-            headers.insert(KEEP_ALIVE, self.promise.clone());
+            headers.insert(KEEP_ALIVE, self.promise);
         }
     }
 }
@@ -162,23 +163,24 @@ fn answer(
     reader_has_closed: Option<Arc<AtomicBool>>,
     request: hyper::Request<Incoming>,
 ) -> ResponseFuture {
-    let router = routes.current().clone();
+    let stays = asks_to_stay(&request);
+    let reader = reader_has_closed.map(|has_closed| (request.uri().clone(), has_closed));
+    let read = Arc::new(AtomicBool::new(request.body().is_end_stream()));
+    let request = request.map(|inner| {
+        Body::new(Watched {
+            inner,
+            read: read.clone(),
+        })
+    });
+    // A router is always ready.
+    let handler = routes.current().clone().call(request);
     Box::pin(async move {
-        let stays = asks_to_stay(&request);
-        let reader = reader_has_closed.map(|has_closed| (request.uri().clone(), has_closed));
-        let read = Arc::new(AtomicBool::new(request.body().is_end_stream()));
-        let request = request.map(|inner| {
-            Body::new(Watched {
-                inner,
-                read: read.clone(),
-            })
-        });
-        let mut response = router.oneshot(request).await?;
+        let mut response = handler.await?;
         observe::response(busy.exchange(), &response);
         if !response.status().is_success() && !read.load(Ordering::Relaxed) {
             response.headers_mut().insert(header::CONNECTION, CLOSE);
         }
-        persistence.tell(&mut response, stays);
+        persistence.tell(busy.peer(), &mut response, stays);
         let probe = reader.and_then(|(uri, has_closed)| Probe::of(&uri, response.headers(), has_closed));
         Ok(response.map(|body| Answer {
             body,
@@ -282,6 +284,7 @@ mod tests {
     use tokio::io::DuplexStream;
     use tokio::task::JoinHandle;
     use tokio::time::{Instant, sleep};
+    use tokio_util::sync::CancellationToken;
 
     use super::*;
     use crate::config::ConnectionLimits;
@@ -293,14 +296,24 @@ mod tests {
         let (client, server) = tokio::io::duplex(64 * 1024);
         let peer = Peer::alone();
         let shutdown = peer.closing.clone();
-        let router = Router::new().route("/", get(|| async { "answer" }));
+        let slow = || async {
+            sleep(Duration::from_secs(200)).await;
+            "answer"
+        };
+        let router = Router::new()
+            .route("/", get(|| async { "answer" }))
+            .route("/slow", get(slow));
         let idle_timeout = ConnectionLimits::default().idle_timeout;
         let served = tokio::spawn(serve(server, Routes::new(router), peer, idle_timeout));
         (client, served, shutdown)
     }
 
     async fn ask(client: &mut DuplexStream, headers: &str) -> String {
-        let request = format!("GET / HTTP/1.1\r\nhost: x\r\n{headers}\r\n");
+        ask_for(client, "/", headers).await
+    }
+
+    async fn ask_for(client: &mut DuplexStream, path: &str, headers: &str) -> String {
+        let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\n{headers}\r\n");
         client.write_all(request.as_bytes()).await.unwrap();
         let mut answer = Vec::new();
         while !answer.ends_with(b"answer") {
@@ -321,6 +334,21 @@ mod tests {
         let rests = Instant::now();
         assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
         assert_eq!(rests.elapsed().as_secs(), 75);
+        assert!(served.await.unwrap().unwrap_err().is_timeout());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_time_for_a_head_starts_again_after_a_request_that_outlasts_it() {
+        let (mut client, served, _shutdown) = connection();
+        ask(&mut client, "").await;
+        sleep(Duration::from_secs(10)).await;
+        ask_for(&mut client, "/slow", "").await;
+        let answered = Instant::now();
+        // Part of a head earns no time.
+        sleep(Duration::from_secs(60)).await;
+        client.write_all(b"GET / HTTP/1.1\r\n").await.unwrap();
+        client.read_to_end(&mut Vec::new()).await.unwrap();
+        assert_eq!(answered.elapsed().as_secs(), 75);
         assert!(served.await.unwrap().unwrap_err().is_timeout());
     }
 

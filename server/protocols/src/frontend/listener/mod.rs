@@ -13,6 +13,7 @@ mod cut_log;
 mod eviction;
 mod gather;
 mod hangup;
+mod head_timer;
 mod http1;
 mod http2;
 mod joined;

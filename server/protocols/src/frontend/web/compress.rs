@@ -6,7 +6,7 @@
 //! A reply is compressed at once, so that a client that does not read it holds its bytes and no compressor.
 
 use std::convert::Infallible;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -33,27 +33,17 @@ type Which = And<SizeAbove, NotForContentType>;
 #[derive(Clone)]
 pub(super) struct CompressLayer;
 
-impl<S: Clone> Layer<S> for CompressLayer {
+impl<S> Layer<S> for CompressLayer {
     type Service = Compress<S>;
 
     fn layer(&self, service: S) -> Compress<S> {
-        let which = SizeAbove::new(COMPRESS_ABOVE + 1).and(NotForContentType::SSE);
-        Compress {
-            compressed: Compression::new(service.clone())
-                // At level 1, gzip has only fixed Huffman codes, which save nothing on base64.
-                .quality(CompressionLevel::Precise(2))
-                .compress_when(which),
-            session: service,
-        }
+        Compress(service)
     }
 }
 
-/// A service, once with a compressor and once without.
+/// Compresses the replies of a service, except those of sessions.
 #[derive(Clone)]
-pub(super) struct Compress<S> {
-    session: S,
-    compressed: Compression<S, Which>,
-}
+pub(super) struct Compress<S>(S);
 
 impl<S> Service<Request> for Compress<S>
 where
@@ -64,15 +54,19 @@ where
     type Future = Either<S::Future, Compressed<S::Future>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        ready!(self.session.poll_ready(cx))?;
-        Service::<Request>::poll_ready(&mut self.compressed, cx)
+        self.0.poll_ready(cx)
     }
 
     fn call(&mut self, request: Request) -> Self::Future {
-        match media::content_type(request.headers()) {
-            ContentType::S2s => Either::Left(self.session.call(request)),
-            _ => Either::Right(self.compressed.call(request).and_then(finish as Finish)),
+        if media::content_type(request.headers()) == ContentType::S2s {
+            return Either::Left(self.0.call(request));
         }
+        // It borrows the service, because a second copy would be cloned for every request.
+        let mut compression = Compression::new(&mut self.0)
+            // At level 1, gzip has only fixed Huffman codes, which save nothing on base64.
+            .quality(CompressionLevel::Precise(2))
+            .compress_when(SizeAbove::new(COMPRESS_ABOVE + 1).and(NotForContentType::SSE));
+        Either::Right(compression.call(request).and_then(finish as Finish))
     }
 }
 
@@ -82,11 +76,10 @@ type Finishing =
     Either<Ready<Result<Response, Infallible>>, BoxFuture<'static, Result<Response, Infallible>>>;
 
 fn finish(response: http::Response<CompressionBody<Body>>) -> Finishing {
-    let response = response.map(Body::new);
     if response.headers().contains_key(header::CONTENT_ENCODING) {
-        Either::Right(Box::pin(collected(response)))
+        Either::Right(Box::pin(collected(response.map(Body::new))))
     } else {
-        Either::Left(future::ok(response))
+        Either::Left(future::ok(response.map(CompressionBody::into_inner)))
     }
 }
 

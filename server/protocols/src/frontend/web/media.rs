@@ -54,6 +54,10 @@ pub(crate) fn content_type(headers: &HeaderMap) -> ContentType {
     let Some(value) = headers.get(header::CONTENT_TYPE) else {
         return ContentType::Absent;
     };
+    // The usual value needs no parsing.
+    if value == JSON {
+        return ContentType::Json;
+    }
     let essence = value.to_str().map(essence).unwrap_or_default();
     match essence {
         _ if is(essence, JSON) || is_json_suffixed(essence) => ContentType::Json,

@@ -21,7 +21,7 @@ use axum::Router;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use tower::util::MapResponseLayer;
+use tower::util::{MapResponseLayer, option_layer};
 
 pub use self::cache::of_cache;
 use self::compress::CompressLayer;
@@ -71,16 +71,18 @@ pub fn router(routes: Router, frontend: Arc<Frontend>, options: HttpOptions) -> 
         .route("/dashboard/", get(operate::no_dashboard))
         .route("/dashboard/{*page}", get(operate::no_dashboard))
         .with_state(app);
+    // One call of `layer`: each further call boxes every route again, and each box is cloned for every request.
+    let layers = (
+        option_layer(cors::layer(options.cors)),
+        MapResponseLayer::new(reply::uncached),
+        CompressLayer,
+    );
     let router = routes
         .merge(operate)
         .merge(operate::probes(frontend.lifecycle().clone()))
         .fallback(unknown_path)
         .method_not_allowed_fallback(unknown_method)
-        .layer((MapResponseLayer::new(reply::uncached), CompressLayer));
-    let router = match cors::layer(options.cors) {
-        Some(cors) => router.layer(cors),
-        None => router,
-    };
+        .layer(layers);
     // Builds the fallback handlers and their layers once; otherwise axum does that for every request.
     router.with_state(())
 }

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use axum::body::Body;
-use axum::http::{HeaderValue, Response as HttpResponse, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, Response as HttpResponse, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
@@ -15,6 +15,9 @@ use serde::Serialize;
 use super::{headers, media};
 use crate::error::ServiceError;
 use crate::memory::{Account, Held};
+
+/// Room for the headers that the layers and the listener add to a response, so that its map does not have to grow.
+const USUAL_HEADERS: usize = 12;
 
 pub(crate) fn empty(status: StatusCode) -> Response {
     let mut response = HttpResponse::new(Body::empty());
@@ -86,6 +89,7 @@ pub(crate) fn uncached(mut response: Response) -> Response {
 fn with_type(status: StatusCode, content_type: &'static str, body: Body) -> Response {
     let mut response = HttpResponse::new(body);
     *response.status_mut() = status;
+    *response.headers_mut() = HeaderMap::with_capacity(USUAL_HEADERS);
     response
         .headers_mut()
         .insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
