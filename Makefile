@@ -8,7 +8,7 @@ SHELL := /bin/bash
 PROFILE ?= quick
 # Further arguments: make run ARGS="--http-addr 127.0.0.1:9000", make test ARGS="-p millrace-wal"
 ARGS ?=
-# The binary that `make dist` packages, and `make chart`, `monitoring`, `scale` and `moves` run; empty to build it.
+# The binary that `make dist` packages, and `make chart`, `monitoring`, `scale`, `moves` and `bench` run; empty to build it.
 PROGRAM ?=
 # Kills per store of `make crash`, and of `make bucket`.
 ROUNDS ?= 200
@@ -182,10 +182,19 @@ night: deps ## Run new simulator seeds and live fault tests for HOURS=8, and sav
 model: deps ## Model-check the protocols; ARGS="seal --drop RULE" disables one rule (docs/internals/contributing.md)
 	$(CARGO) run --locked -p millrace-model -- $(ARGS)
 
+# The loads that wrk generates have a script each.
+WRK_LOAD = $(filter unary churn,$(firstword $(ARGS)))
+BENCH = $(if $(PROGRAM),MILLRACE="$(abspath $(PROGRAM))") scripts/env.sh bench/others
+
 .PHONY: bench
-bench: deps ## Benchmark against `s2 lite`: small appends, or ARGS=large or ARGS=ciphers
-	$(CARGO) build --locked --release -p millrace-server
-	@S2=$$(scripts/s2.sh) scripts/env.sh bench/others/versus.py $(ARGS)
+bench: deps ## Benchmark small appends against `s2 lite`, or ARGS=large, ciphers, unary or churn (bench/others/README.md)
+	$(if $(PROGRAM),,$(CARGO) build --locked --release -p millrace-server)
+ifeq ($(WRK_LOAD),)
+	@S2=$$(scripts/s2.sh) $(BENCH)/versus.py $(ARGS)
+else
+	@scripts/deps.sh wrk
+	@$(BENCH)/$(WRK_LOAD).py $(wordlist 2,$(words $(ARGS)),$(ARGS))
+endif
 
 .PHONY: fuzz
 fuzz: deps ## Run each fuzz target for SECONDS_EACH seconds (needs nightly Rust and cargo-fuzz)

@@ -2,12 +2,13 @@
 # What the machine must have besides Rust. Installs what is missing on Debian and its relatives; elsewhere says what
 # to install and fails.
 #
-#   scripts/deps.sh [build|s3|openssl|make|lint|python|dist-PART|check-PART]…      default: build
+#   scripts/deps.sh [build|s3|openssl|make|lint|python|wrk|dist-PART|check-PART]…      default: build
 #
 #   build   a C++ compiler and libclang with its headers: RocksDB is C++, its Rust bindings are generated
 #   s3      Python with venv, and curl: the S3 server that tests start (scripts/s3-server.sh)
 #   openssl the command of that name: tests have it make a cluster's certificates (deploy/cluster-certificates.sh)
 #   lint    Python with venv, git and ShellCheck: scripts/lint.sh
+#   wrk     wrk and strace: bench/others/unary.py and churn.py
 #   make    make itself, for those who came without it
 #   python  Python with venv
 #   dist-PART, check-PART   the tools for one part of scripts/dist/build.sh and scripts/dist/check.sh
@@ -80,6 +81,7 @@ want() {
       has git || { missing+=(git); packages+=(git); }
       has shellcheck || { missing+=(shellcheck); packages+=(shellcheck); }
       ;;
+    wrk) need wrk strace python3 ;;
     make) has make || { missing+=(make); packages+=(make); } ;;
     python) python3 -c 'import venv, ensurepip' 2>/dev/null || { missing+=("python3 with venv"); packages+=(python3-venv); } ;;
     dist-tarball | dist-wheel) want python ;;

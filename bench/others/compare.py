@@ -52,11 +52,17 @@ def compare(asked: argparse.Namespace) -> None:
         Load("8 under way on each stream", asked.warm_up, asked.seconds),
     ]
     servers = [server for server in SERVERS if server.name in asked.servers]
+    in_turns(servers, loads, asked)
+
+
+def in_turns(servers: list[Server], loads: list[Load], asked: argparse.Namespace) -> None:
+    """Runs each load on each server and prints the results. Uses the options --rounds, --dir and --json."""
     asked.dir.mkdir(parents=True, exist_ok=True)
     try:
         versions = {server: server.version() for server in servers}
     except Missing as missing:
         raise Missing(f"{missing}. --servers leaves it out") from None
+    print("checking that each server syncs before it acknowledges", file=sys.stderr)
     synced = {server: waits_for_sync(server, asked.dir) for server in servers}
 
     runs: dict[tuple[Load, Server], list[Figures]] = {(load, server): [] for load in loads for server in servers}
@@ -66,7 +72,8 @@ def compare(asked: argparse.Namespace) -> None:
             for server in servers if round_number % 2 == 0 else reversed(servers):
                 figures = server.measure(load, asked.dir)
                 runs[load, server].append(figures)
-                print(f"{load.name}: {server.name} {figures.records_s:,.0f} records/s", file=sys.stderr)
+                run = f"round {round_number + 1}/{asked.rounds}, {load.name}"
+                print(f"{run}: {server.name} {figures.records_s:,.0f} records/s", file=sys.stderr)
 
     rows = [
         Row(load.name, server.name, versions[server], server.durability, synced[server], medians(each), each)
@@ -74,12 +81,17 @@ def compare(asked: argparse.Namespace) -> None:
     ]
     print(render(rows), file=sys.stderr if asked.json == "-" else sys.stdout)
     if asked.json:
-        machine = {"cores": os.cpu_count(), "kernel": os.uname().release}
-        written = json.dumps(machine | {"rows": [asdict(row) for row in rows]}, indent=2)
-        if asked.json == "-":
-            print(written)
-        else:
-            Path(asked.json).write_text(written + "\n")
+        write_json([asdict(row) for row in rows], asked.json)
+
+
+def write_json(rows: list[dict[str, Any]], target: str) -> None:
+    """To a file, or to standard output if the target is -."""
+    machine = {"cores": os.cpu_count(), "kernel": os.uname().release}
+    written = json.dumps(machine | {"rows": rows}, indent=2)
+    if target == "-":
+        print(written)
+    else:
+        Path(target).write_text(written + "\n")
 
 
 if __name__ == "__main__":

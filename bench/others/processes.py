@@ -69,6 +69,12 @@ class Processes:
         lines = [line for pid in self.ids() for line in _proc(pid, "status").splitlines()]
         return sum(int(line.split()[1]) for line in lines if line.startswith("VmHWM:")) / 1024
 
+    def reset_peak(self) -> None:
+        """Makes `peak_mib` count from now."""
+        for pid in self.ids():
+            with suppress(FileNotFoundError, ProcessLookupError):
+                Path(f"/proc/{pid}/clear_refs").write_text("5")
+
     def stop(self) -> None:
         for process in self.started:
             process.terminate()

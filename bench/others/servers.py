@@ -57,6 +57,9 @@ class Server(ABC):
     def drive(self, port: int, load: Load) -> Answers:
         """Appends to the streams."""
 
+    def verify(self, port: int, load: Load, answers: Answers) -> None:
+        """Fails unless the streams hold what was acknowledged, where `drive` does not check that. Not measured."""
+
     def version(self) -> str:
         said = subprocess.run([self.program(), "--version"], capture_output=True, text=True, check=True).stdout
         found = re.search(r"\d+\.\d+\.\d+", said)
@@ -64,6 +67,8 @@ class Server(ABC):
 
     def measure(self, load: Load, parent: Path) -> Figures:
         with running(self, parent) as (port, processes):
+            # Electric's server briefly holds its whole preallocated log in memory while it starts.
+            processes.reset_peak()
             self.prepare(port, load)
             before = processes.cpu_seconds_of_each()
             answers = self.drive(port, load)
@@ -71,13 +76,15 @@ class Server(ABC):
                 return Figures(**vars(answers))
             each = [seconds - before.get(pid, 0) for pid, seconds in processes.cpu_seconds_of_each().items()]
             cpu = sum(each)
-            return Figures(
+            figures = Figures(
                 **vars(answers),
                 server_cores=cpu / (load.warm_up + load.duration),
                 server_cpu_us=1e6 * cpu / answers.appends,
                 busiest_cpu_us=1e6 * max(each) / answers.appends,
                 server_peak_mib=processes.peak_mib(),
             )
+            self.verify(port, load, answers)
+            return figures
 
 
 @contextmanager
