@@ -93,6 +93,8 @@ bugs! {
     DormantUnconfirmed => "dormant-unconfirmed",
     /// That there is no such stream is asked of the group, not of one replica.
     MissUnconfirmed => "miss-unconfirmed",
+    /// A node forgets a cached name when its stream is purged.
+    NameKeptAfterPurge => "name-kept-after-purge",
     /// Records that are not durable yet go along with a stream that moves.
     MovedInFlight => "moved-in-flight",
     /// Records that are in no segment go along with a stream that moves.

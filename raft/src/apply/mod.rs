@@ -12,6 +12,7 @@
 //! | `basin`, `stream`, `purge` | names: creation, settings, deletion |
 //! | `import` | streams that are copied from another server |
 //! | `placement` | which channel a stream is open on: activation, deactivation, moves |
+//! | `churn` | several of the above in one entry |
 //! | `offers` | speculative moves |
 //! | `flush`, `merge`, `chain` | segments: new ones, compacted ones, those in manifests |
 //! | `segments`, `objects`, `marks` | retention, and dead objects |
@@ -26,6 +27,7 @@ mod basin;
 mod cell;
 mod chain;
 mod channel;
+mod churn;
 mod flush;
 mod import;
 mod marks;
@@ -147,6 +149,9 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::PurgeStream(c) => purge::stream(txn, c),
         Command::ActivateStream(c) => placement::activate(txn, c, index),
         Command::DeactivateStream(c) => placement::deactivate(txn, c),
+        Command::CreateActiveStream(c) => churn::create_active(txn, c, index),
+        Command::DeactivateStreams(c) => churn::deactivate(txn, c),
+        Command::PurgeStreams(c) => churn::purge(txn, c, index),
         Command::MoveStream(c) => placement::move_stream(txn, c, index),
         Command::OfferStream(c) => offers::offer(txn, c, index),
         Command::CompleteMove(c) => offers::complete(txn, c, index),

@@ -202,16 +202,18 @@ fn encode_kind(command: &Command) -> Kind {
             stream: id_bytes(c.stream.0),
             channel: c.channel.0,
         }),
-        Command::DeactivateStream(c) => Kind::DeactivateStream(pb::DeactivateStream {
-            stream: id_bytes(c.stream.0),
-            streamlet: c.streamlet.0,
+        Command::DeactivateStream(c) => Kind::DeactivateStream(deactivation_message(c)),
+        Command::DeactivateStreams(c) => Kind::DeactivateStreams(pb::DeactivateStreams {
+            streams: c.streams.iter().map(deactivation_message).collect(),
+        }),
+        Command::CreateActiveStream(c) => Kind::CreateActiveStream(pb::CreateActiveStream {
+            create: Some(create_stream_message(&c.create)),
+            most: c.most,
             channel: c.channel.0,
-            epoch: c.epoch.0,
-            tail: position_message(c.tail),
-            flushed: c.flushed,
-            fencing: fencing_message(&c.fencing),
-            trim: c.trim,
-            forgotten: c.forgotten,
+            class: storage_class_number(Some(c.class)),
+        }),
+        Command::PurgeStreams(c) => Kind::PurgeStreams(pb::PurgeStreams {
+            streams: c.streams.iter().map(|stream| id_bytes(stream.0)).collect(),
             now_ms: c.now_ms,
         }),
         Command::MoveStream(c) => Kind::MoveStream(pb::MoveStream {
@@ -539,16 +541,28 @@ pub fn decode(command: pb::Command) -> Result<Command, DecodeError> {
             channel: ChannelId(c.channel),
         }
         .into(),
-        Kind::DeactivateStream(c) => DeactivateStream {
-            stream: stream_id(&c.stream)?,
-            streamlet: StreamletId(c.streamlet),
+        Kind::DeactivateStream(c) => deactivation(c)?.into(),
+        Kind::DeactivateStreams(c) => DeactivateStreams {
+            streams: c
+                .streams
+                .into_iter()
+                .map(deactivation)
+                .collect::<Result<_, _>>()?,
+        }
+        .into(),
+        Kind::CreateActiveStream(c) => CreateActiveStream {
+            create: create_stream(required(c.create, "creation")?)?,
+            most: c.most,
             channel: ChannelId(c.channel),
-            epoch: Epoch(c.epoch),
-            tail: position(c.tail)?,
-            flushed: c.flushed,
-            fencing: fencing(c.fencing)?,
-            trim: c.trim,
-            forgotten: c.forgotten,
+            class: required(storage_class(c.class)?, "storage class")?,
+        }
+        .into(),
+        Kind::PurgeStreams(c) => PurgeStreams {
+            streams: c
+                .streams
+                .iter()
+                .map(|stream| stream_id(stream))
+                .collect::<Result<_, _>>()?,
             now_ms: c.now_ms,
         }
         .into(),
@@ -680,6 +694,36 @@ fn create_basin(c: pb::CreateBasin) -> Result<CreateBasin, DecodeError> {
         mode: mode(c.mode)?,
         now_ms: c.now_ms,
         class_name: class_name(c.class_name)?,
+    })
+}
+
+fn deactivation_message(c: &DeactivateStream) -> pb::DeactivateStream {
+    pb::DeactivateStream {
+        stream: id_bytes(c.stream.0),
+        streamlet: c.streamlet.0,
+        channel: c.channel.0,
+        epoch: c.epoch.0,
+        tail: position_message(c.tail),
+        flushed: c.flushed,
+        fencing: fencing_message(&c.fencing),
+        trim: c.trim,
+        forgotten: c.forgotten,
+        now_ms: c.now_ms,
+    }
+}
+
+fn deactivation(c: pb::DeactivateStream) -> Result<DeactivateStream, DecodeError> {
+    Ok(DeactivateStream {
+        stream: stream_id(&c.stream)?,
+        streamlet: StreamletId(c.streamlet),
+        channel: ChannelId(c.channel),
+        epoch: Epoch(c.epoch),
+        tail: position(c.tail)?,
+        flushed: c.flushed,
+        fencing: fencing(c.fencing)?,
+        trim: c.trim,
+        forgotten: c.forgotten,
+        now_ms: c.now_ms,
     })
 }
 

@@ -5,6 +5,7 @@
 
 mod chain;
 pub(crate) mod change;
+mod churn;
 mod fields;
 mod import;
 mod moves;
@@ -34,6 +35,7 @@ use crate::record::{BasinRecord, Fencing, StreamRecord};
 use crate::version::Version;
 
 pub use self::chain::*;
+pub use self::churn::*;
 pub use self::import::*;
 pub use self::moves::*;
 pub use self::offers::*;
@@ -203,6 +205,9 @@ commands! {
     ForgetExpiredTokens since 3 => (), Response::Done => ();
     CreateBasinBy since 3 => BasinProvisioned, Response::Basin(reply) => reply;
     CreateStreamWithin since 3 => StreamProvisioned, Response::Stream(reply) => *reply;
+    CreateActiveStream since 3 => StreamProvisioned, Response::Stream(reply) => *reply;
+    DeactivateStreams since 3 => (), Response::Done => ();
+    PurgeStreams since 3 => (), Response::Done => ();
     CountStreams since 3 => (), Response::Done => ();
     BeginImport since 3 => StreamProvisioned, Response::Stream(reply) => *reply;
     SkipImport since 3 => StreamProvisioned, Response::Stream(reply) => *reply;

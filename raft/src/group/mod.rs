@@ -43,7 +43,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use millrace_api::bug::{Bug, planted};
-use millrace_api::id::Incarnation;
+use millrace_api::id::{ChannelId, Incarnation};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -78,6 +78,8 @@ pub use self::standalone::{Log, StandaloneOptions};
 pub use self::upgrade::{Asked, Upgrade};
 pub use crate::bucket::{Clock, StoreLease, StoreLog, Thresholds};
 pub use crate::store::blocking::Blocking;
+pub use crate::store::costs::{ApplyCosts, CommandCost};
+pub use crate::store::openings::OpenedStreams;
 
 /// A node's handle on the metadata group. Clones share one member; it stops with [`Meta::shutdown`], or when the last
 /// clone is dropped, which blocks until its threads are gone.
@@ -405,6 +407,16 @@ impl Meta {
     /// they serve.
     pub fn channels_changed(&self) -> watch::Receiver<u64> {
         self.shared.machine.channels()
+    }
+
+    /// Follows the streams that are activated on a channel at their creation.
+    pub fn opened_streams(&self, channel: ChannelId) -> OpenedStreams {
+        self.shared.machine.openings().listen(channel)
+    }
+
+    /// The time that this member has spent applying entries.
+    pub fn apply_costs(&self) -> ApplyCosts {
+        self.shared.machine.costs()
     }
 
     /// Index of the last entry that this node's state contains; 0 before the first.

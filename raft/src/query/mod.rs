@@ -5,6 +5,7 @@
 //! first. For several queries over the same moment there is [`StateReader::at_once`].
 
 mod chain;
+mod lookups;
 mod offers;
 mod security;
 mod segments;

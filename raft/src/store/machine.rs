@@ -15,6 +15,7 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, Raf
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::apply::{advance, apply};
 use crate::codec::log::{log_id_at, members_of, position_of, stored_membership};
@@ -23,7 +24,9 @@ use crate::error::StoreError;
 use crate::knowledge::Knowledge;
 use crate::state::txn::{Changes, Txn};
 use crate::store::blocking::Blocking;
+use crate::store::costs::ApplyCosts;
 use crate::store::dir::MetaDir;
+use crate::store::openings::Openings;
 use crate::store::snapshot::{Receiver, Snapshot, View, is_described_by};
 use crate::store::state::StateDb;
 use crate::types::{Entry, EntryOutcome, LogId, SnapshotMeta, StoredMembers, TypeConfig};
@@ -59,6 +62,8 @@ pub struct Machine {
     /// Newest last.
     checksums: Mutex<VecDeque<StateChecksum>>,
     left_behind: watch::Sender<Option<TooNew>>,
+    openings: Openings,
+    costs: Mutex<ApplyCosts>,
     knowledge: Option<Arc<dyn Knowledge>>,
 }
 
@@ -106,6 +111,8 @@ impl Machine {
             begun: AtomicU64::new(0),
             checksums: Mutex::default(),
             left_behind: watch::Sender::new(None),
+            openings: Openings::default(),
+            costs: Mutex::default(),
             knowledge,
         })
     }
@@ -113,6 +120,7 @@ impl Machine {
     /// Call this after writing rows directly to the state. Returns the index of the last entry that they contain.
     pub fn loaded(&self) -> Result<u64, StoreError> {
         let index = self.state().applied()?.last.map_or(0, |last| last.index);
+        self.openings.missed();
         self.applied.send_replace(index);
         self.channels.send_replace(index);
         Ok(index)
@@ -141,6 +149,14 @@ impl Machine {
     /// they serve. An installed snapshot counts as such an entry.
     pub fn channels(&self) -> watch::Receiver<u64> {
         self.channels.subscribe()
+    }
+
+    pub(crate) fn openings(&self) -> &Openings {
+        &self.openings
+    }
+
+    pub fn costs(&self) -> ApplyCosts {
+        self.costs.lock().clone()
     }
 
     /// The newest version of a cluster that this program knows.
@@ -232,6 +248,7 @@ impl Machine {
         let mut current = self.current.write();
         std::mem::replace(&mut *current, state).retire();
         drop(current);
+        self.openings.missed();
         self.applied.send_replace(snapshot.index());
         self.channels.send_replace(snapshot.index());
         Ok(())
@@ -265,7 +282,9 @@ impl Machine {
                     {
                         dir.raise(c.version)?;
                     }
+                    let began = Instant::now();
                     let outcome = apply(&mut txn, command, at)?;
+                    self.costs.lock().add(command.name(), began.elapsed());
                     if let Some(knowledge) = &self.knowledge {
                         knowledge.applied(at.index, command, &outcome);
                     }
@@ -280,7 +299,14 @@ impl Machine {
             advance(&mut txn, at, members)?;
             answers.push(answer);
         }
+        let began = Instant::now();
         state.commit(self.known(txn.into_changes()))?;
+        self.costs.lock().writing += began.elapsed();
+        for entry in entries {
+            if let EntryPayload::Normal(Command::CreateActiveStream(c)) = &entry.payload {
+                self.openings.note(c.channel, c.create.id);
+            }
+        }
         self.applied.send_replace(last.log_id.index);
         let concerning = |entry: &&Entry| matches!(&entry.payload, EntryPayload::Normal(command) if command.concerns_channels());
         if let Some(entry) = entries.iter().rfind(concerning) {

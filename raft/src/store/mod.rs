@@ -17,6 +17,7 @@
 
 pub mod blocking;
 pub(crate) mod cache;
+pub(crate) mod costs;
 pub(crate) mod dir;
 mod flusher;
 mod footprint;
@@ -24,7 +25,9 @@ mod identity_file;
 pub mod incarnations;
 pub(crate) mod log;
 mod log_db;
+mod lookups;
 pub(crate) mod machine;
+pub(crate) mod openings;
 pub(crate) mod rocks;
 pub mod snapshot;
 pub(crate) mod state;

@@ -16,6 +16,7 @@ use crate::state::keys::Family;
 use crate::state::kv::{Pair, Read};
 use crate::state::table::{AppliedTable, ReadTable};
 use crate::state::txn::Changes;
+use crate::store::lookups::{Lookups, Outdated};
 use crate::store::{rocks, tail};
 
 /// One state on disk. Direct reads see every commit so far; [`StateDb::at_once`] reads one moment.
@@ -29,6 +30,7 @@ pub struct StateDb {
     durable: bool,
     /// The lock of a cache directory, released after the database is gone.
     _lock: Option<File>,
+    lookups: Lookups,
 }
 
 impl StateDb {
@@ -60,6 +62,7 @@ impl StateDb {
             obsolete: AtomicBool::new(true),
             durable: false,
             _lock: Some(lock),
+            lookups: Lookups::default(),
         })
     }
 
@@ -70,11 +73,13 @@ impl StateDb {
             obsolete: AtomicBool::new(false),
             durable: true,
             _lock: None,
+            lookups: Lookups::default(),
         }
     }
 
     /// Writes a batch. After a crash it is there as a whole or not at all, and no later batch is there without it.
     pub fn commit(&self, changes: Changes) -> Result<(), StoreError> {
+        let outdated = Outdated::by(&changes);
         let mut batch = WriteBatch::default();
         for ((family, key), value) in changes {
             let family = rocks::family(self.db(), family.name())?;
@@ -88,7 +93,12 @@ impl StateDb {
         } else {
             self.db().write_without_wal(batch)
         };
+        self.lookups.forget(outdated);
         written.map_err(|error| StoreError::io("write state", error))
+    }
+
+    pub(crate) fn lookups(&self) -> &Lookups {
+        &self.lookups
     }
 
     /// Returns when everything committed so far is on disk.

@@ -3,6 +3,7 @@
 mod basins;
 mod chain;
 mod channels;
+mod churn;
 mod codecs;
 mod crash;
 mod failure;

@@ -231,7 +231,7 @@ pub fn command() -> BoxedStrategy<Command> {
         10 => naming(), 8 => owning(), 8 => placing(), 3 => random_moves::moving(), 12 => random_segments::flushing(),
         1 => random_tokens::tokens(), 2 => random_usage::usage(), 2 => super::random_quotas::quotas(),
         1 => super::security::commands(), 3 => super::import::commands(), 2 => super::retire::commands(),
-        5 => random_offers::commands()
+        5 => random_offers::commands(), 2 => super::churn::commands()
     ]
     .boxed()
 }
@@ -350,6 +350,9 @@ fn leave_out_later(version: Version, command: &mut Command) {
         Command::OfferStream(_) | Command::CompleteMove(_) | Command::WithdrawOffer(_) => {
             *command = CompareState {}.into();
         }
+        Command::CreateActiveStream(_) | Command::DeactivateStreams(_) | Command::PurgeStreams(_) => {
+            *command = CompareState {}.into();
+        }
         Command::RelocateZone(_) => *command = CompareState {}.into(),
         Command::RaiseSecurity(_) | Command::SetSecurity(_) => *command = CompareState {}.into(),
         Command::RegisterWorker(_) | Command::ForgetWorker(_) | Command::SetDuties(_) => {
@@ -380,6 +383,7 @@ pub fn steer(model: &mut Model, mut command: Command) -> Command {
     leave_out_later(view.version().unwrap(), &mut command);
     super::import::steer(view, &mut command);
     random_offers::steer(view, &mut command);
+    super::churn::steer(view, &mut command);
     let open = |stream| view.stream_by_id(stream).unwrap().and_then(|stream| stream.open);
     let channel = |channel| view.channel(channel).unwrap();
     match &mut command {
@@ -652,7 +656,7 @@ fn random_commands_reach_deep_states() {
             }
         }
     }
-    assert_eq!(accepted.len(), 61, "every command was tried: {accepted:?}");
+    assert_eq!(accepted.len(), 64, "every command was tried: {accepted:?}");
     assert!(
         accepted.values().all(|count| *count > 0),
         "every command was accepted: {accepted:?}"

@@ -102,6 +102,17 @@ impl<S: Send + Sync + 'static> Computed<'_, S> {
         });
     }
 
+    /// A counter of seconds for each label set.
+    pub fn seconds_by(&mut self, name: &'static str, help: &'static str, read: fn(&S) -> Samples<Duration>) {
+        self.add(name, help, MetricType::Counter, move |state, mut encoder| {
+            for (labels, value) in read(state) {
+                let mut sample = encoder.encode_family(&labels)?;
+                sample.encode_counter::<NoLabelSet, _, u64>(&value.as_secs_f64(), None)?;
+            }
+            Ok(())
+        });
+    }
+
     pub fn gauges(&mut self, name: &'static str, help: &'static str, read: fn(&S) -> Samples<u64>) {
         self.add(name, help, MetricType::Gauge, move |state, mut encoder| {
             for (labels, value) in read(state) {

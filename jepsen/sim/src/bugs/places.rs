@@ -44,6 +44,7 @@ pub(super) fn place(bug: Bug) -> Setup {
         Bug::WritersForgotten => ("sessions", Drawn("hold,crash")),
         Bug::RestUnflushed => ("many", Drawn("crash")),
         Bug::DormantUnconfirmed => ("many", Drawn("hold")),
+        Bug::NameKeptAfterPurge => ("recreate", Drawn("hold")),
         Bug::MissUnconfirmed => ("recreate", Drawn("hold")),
         Bug::MovedInFlight => ("plain", Drawn("move,store-slow")),
         Bug::MovedUnflushed | Bug::AnsweredAfterMove => ("plain", Drawn("move")),

@@ -42,6 +42,7 @@ mod pipeline;
 mod recent;
 pub mod recovery;
 pub mod redirect;
+mod resting;
 mod sequence;
 pub mod speculation;
 pub mod state;

@@ -21,7 +21,7 @@ use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChannelId, ChunkSeq, Epoch, StreamId, StreamletId};
 use millrace_raft::command::{ActivateStream, CloseStreamlet, DeactivateStream};
 use millrace_raft::error::{MetaError, StoreError};
-use millrace_raft::group::Meta;
+use millrace_raft::group::{Meta, OpenedStreams};
 use millrace_raft::query::StreamRecord;
 use millrace_raft::refused::Refused;
 use millrace_relay::rare;
@@ -37,6 +37,7 @@ use super::flushing::{Flushing, Outcome};
 use super::gate::Gate;
 use super::message::{Append, Refusal, Request};
 use super::moving::{Decided, Moving};
+use super::resting::Resting;
 use super::speculation::departures::{Departures, Progress, Ticket};
 use super::speculation::{Router, Verdict};
 use super::state::{ChannelState, Effect};
@@ -122,6 +123,7 @@ pub struct Waiting {
     /// For streams that are [arriving](ChannelState::is_arriving). Appends need not wait.
     arriving: Vec<Request>,
     jobs: JoinSet<JobDone>,
+    pub(super) resting: Resting,
 }
 
 impl Waiting {
@@ -147,6 +149,11 @@ impl Waiting {
         Some(self.jobs.join_next().await?.unwrap_or(JobDone::Nothing))
     }
 
+    /// Keeps all requests that come for a stream, until a job for several streams has ended.
+    pub(super) fn hold(&mut self, stream: StreamId) {
+        self.parked.entry(stream).or_default();
+    }
+
     /// Keeps the requests for a stream, and all that come, until the job has ended.
     pub(super) fn park(
         &mut self,
@@ -169,6 +176,8 @@ pub(super) enum JobDone {
         stream: StreamId,
         refusal: Refusal,
     },
+    /// [`JobDone::Look`] for a group of idle streams.
+    Rested(Vec<StreamId>),
     /// The group has decided the move under way.
     Moved(Decided),
     /// A speculative move out of this channel has made progress.
@@ -199,6 +208,7 @@ impl ChannelTask {
         let idle_looks = looks_every(self.idle_timeout);
         let mut idle_at = Instant::now() + idle_looks;
         let mut channels = self.meta.channels_changed();
+        let opened = self.meta.opened_streams(self.id);
         // Both outlast the turns: setting them up anew would cost as much as a small append.
         let mut alarm = pin!(sleep_until(idle_at));
         let mut stopped = rare(Box::pin(self.stop.clone().cancelled_owned()));
@@ -254,6 +264,7 @@ impl ChannelTask {
                     idle_at = now + idle_looks;
                     *self.stats.loads.lock() = self.state.loads(idle_looks);
                     self.state.forget_idle_writers(now);
+                    self.adopt(&opened, now);
                     self.deactivate_idle(now);
                     self.go_on_with_arrived(now);
                 }
@@ -581,6 +592,7 @@ impl ChannelTask {
             JobDone::Refuse { stream, refusal } => {
                 refuse_all(self.waiting.parked.remove(&stream).unwrap_or_default(), &refusal);
             }
+            JobDone::Rested(streams) => self.group_rested(streams, now),
             JobDone::Moved(decided) => return self.move_decided(decided, now),
             JobDone::Departure(ticket, progress) => return self.departure_progressed(ticket, progress, now),
             JobDone::Arrival(stream, verdict) => return self.arrival_decided(stream, verdict, now),
@@ -654,28 +666,42 @@ impl ChannelTask {
         }
     }
 
-    /// Deactivates streams that nobody used for a while and that are wholly in segments.
-    fn deactivate_idle(&mut self, now: Instant) {
-        let Some(idle_since) = now.checked_sub(self.idle_timeout) else {
-            return;
+    /// Opens the streams that were activated here at their creation and that no request has reached, so that they become
+    /// dormant like any other.
+    fn adopt(&mut self, opened: &OpenedStreams, now: Instant) {
+        let streams = match opened.take(|| self.meta.state().open_streams(self.id, usize::MAX)) {
+            Ok(streams) => streams,
+            Err(error) => {
+                tracing::error!(channel = %self.id, %error, "failed to read the channel's open streams");
+                return;
+            }
         };
-        for stream in self.state.idle_streams(now) {
-            self.deactivate_if_idle(stream, idle_since, now);
+        for stream in streams {
+            if !self.state.contains(stream) && !self.waiting.parked.contains_key(&stream) {
+                self.look_up(stream, Vec::new(), now);
+            }
         }
     }
 
-    pub(super) fn deactivate_if_idle(&mut self, stream: StreamId, idle_since: Instant, now: Instant) {
+    /// Stops serving a stream that is idle and wholly in segments. The caller parks it and proposes the result.
+    pub(super) fn take_if_idle(
+        &mut self,
+        stream: StreamId,
+        idle_since: Instant,
+        now: Instant,
+    ) -> Option<DeactivateStream> {
         if self.waiting.appends.holds(stream) || self.moving.is_of(stream) || self.departures.contains(stream)
         {
-            return;
+            return None;
         }
-        let Some(standing) = self.state.deactivate(stream, idle_since, now) else {
-            return;
-        };
-        let command = deactivation(stream, standing, self.id, self.epoch, self.flushing.now_ms());
-        let meta = self.meta.clone();
-        let deactivated = async move { deactivate(&meta, command).await };
-        self.waiting.park(stream, Vec::new(), deactivated);
+        let standing = self.state.deactivate(stream, idle_since, now)?;
+        Some(deactivation(
+            stream,
+            standing,
+            self.id,
+            self.epoch,
+            self.flushing.now_ms(),
+        ))
     }
 
     /// An import skips or ends only while its stream is dormant. Takes the next step towards that.
@@ -852,19 +878,6 @@ async fn activate(meta: &Meta, stream: StreamId, channel: ChannelId) -> JobDone 
             refusal: Refusal::Metadata(error.to_string()),
         },
     }
-}
-
-/// Deactivates the stream in the metadata. Requests for it go on, here or elsewhere, only when the outcome is known,
-/// because another node may serve it by then. A group that never answers has stopped, and the node with it.
-async fn deactivate(meta: &Meta, command: DeactivateStream) -> JobDone {
-    let stream = command.stream;
-    while let Err(error) = meta.propose(command.clone()).await {
-        if matches!(error, MetaError::Refused(_)) {
-            break;
-        }
-        tokio::time::sleep(RETRY_PAUSE).await;
-    }
-    JobDone::Look { stream }
 }
 
 async fn close_streamlet(meta: Meta, command: CloseStreamlet) -> JobDone {

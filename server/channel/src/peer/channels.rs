@@ -243,7 +243,7 @@ impl Channels {
     ///
     /// As far as possible it is the same each time, so that the stream's segments lie together and can be compacted.
     pub fn choose(&self, class: StorageClass, stream: StreamId) -> Result<Option<ChannelId>, StoreError> {
-        let all = self.shared.meta.state().channels()?;
+        let all = self.shared.meta.state().cached_channels()?;
         let (spare, loads) = (self.spare(), self.shared.loads.load());
         Ok(rendezvous::choose(&all, class, stream, spare.as_deref(), &loads))
     }

@@ -15,9 +15,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use millrace_api::id::{BasinId, ChannelId, NodeId, StreamId};
-use millrace_raft::command::{MARK_LIMIT_MAX, MarkBasinStreams, PurgeBasin, PurgeStream};
+use millrace_raft::command::{
+    BULK_STREAMS_MAX, MARK_LIMIT_MAX, MarkBasinStreams, PurgeBasin, PurgeStream, PurgeStreams,
+};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::StreamRecord;
@@ -98,9 +101,11 @@ impl Deletion {
                 now_ms: self.env.now_ms(),
             };
             let step = self.meta.propose(command).await?;
-            for (stream, open) in step.marked {
-                self.tell_owner(stream, open.map(|(channel, _)| channel)).await;
-            }
+            stream::iter(step.marked)
+                .for_each_concurrent(PURGES, |(stream, open)| {
+                    self.tell_owner(stream, open.map(|(channel, _)| channel))
+                })
+                .await;
             if step.done {
                 break;
             }
@@ -117,11 +122,11 @@ impl Deletion {
             after = Some(last.cursor);
             // They are in the order of their marks.
             let is_last = !self.is_due(&last.stream);
-            let purges = page
-                .into_iter()
-                .filter(|deleting| share.has_stream(deleting.stream.id))
-                .map(|deleting| self.purge_stream(deleting.stream));
-            stream::iter(purges)
+            let streams = page.into_iter().map(|deleting| deleting.stream);
+            let own = streams.filter(|stream| share.has_stream(stream.id)).collect();
+            let left = self.purge_together(own).await?;
+            stream::iter(left)
+                .map(|stream| self.purge_stream(stream))
                 .buffer_unordered(PURGES)
                 .try_collect::<()>()
                 .await?;
@@ -129,6 +134,29 @@ impl Deletion {
                 return Ok(());
             }
         }
+    }
+
+    /// Purges with a few entries the streams that are due, closed and short. Returns the others.
+    async fn purge_together(&self, streams: Vec<StreamRecord>) -> Result<Vec<StreamRecord>, MetaError> {
+        if self.meta.version()? < PurgeStreams::SINCE {
+            return Ok(streams);
+        }
+        let (ready, mut left): (Vec<_>, Vec<_>) = streams
+            .into_iter()
+            .partition(|stream| stream.open.is_none() && self.is_due(stream));
+        let ids: Vec<_> = ready.iter().map(|stream| stream.id).collect();
+        let mut purges = Vec::new();
+        for group in ids.chunks(BULK_STREAMS_MAX) {
+            purges.push(self.meta.propose(PurgeStreams {
+                streams: group.to_vec(),
+                now_ms: self.env.now_ms(),
+            }));
+        }
+        try_join_all(purges).await?;
+        for id in ids {
+            left.extend(self.meta.state().stream_by_id(id)?);
+        }
+        Ok(left)
     }
 
     async fn purge_stream(&self, stream: StreamRecord) -> Result<(), MetaError> {

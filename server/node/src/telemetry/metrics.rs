@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use millrace_raft::group::{Meta, Role};
+use millrace_raft::group::{CommandCost, Meta, Role};
 
 use super::{exposition, process};
 use crate::config::{NodeConfig, TlsConfig};
@@ -54,6 +54,18 @@ fn register_group(meta: &Meta, registry: &mut Registry) {
     group.gauge("raft_applied_index", help, |meta| meta.metrics().applied_index);
     let help = "Index of the last entry in this node's Raft log";
     group.gauge("raft_log_index", help, |meta| meta.metrics().last_log_index);
+    let help = "Raft log entries applied to this node's metadata, by command";
+    group.counters("raft_apply_entries", help, |meta| {
+        by_command(meta, |cost| cost.entries)
+    });
+    let help = "Time spent applying Raft log entries, by command, without writing the changed rows";
+    group.seconds_by("raft_apply_seconds", help, |meta| {
+        by_command(meta, |cost| cost.time)
+    });
+    let help = "Time spent writing the rows that applied Raft log entries changed";
+    group.seconds("raft_apply_write_seconds", help, |meta| {
+        meta.apply_costs().writing
+    });
     let help = "Current Raft term of the metadata group";
     group.gauge("raft_term", help, |meta| meta.metrics().term);
     let help = "1 if this node considers itself the leader of the metadata group, otherwise 0";
@@ -68,6 +80,13 @@ fn register_group(meta: &Meta, registry: &mut Registry) {
     group.gauge("cluster_version_supported", help, |meta| {
         u64::from(meta.release().version_max.0)
     });
+}
+
+fn by_command<T>(meta: &Meta, value: fn(CommandCost) -> T) -> Samples<T> {
+    let commands = meta.apply_costs().commands.into_iter();
+    commands
+        .map(|(name, cost)| (vec![("command", name.to_owned())], value(cost)))
+        .collect()
 }
 
 /// Each setting that names a file of certificates, with that file.

@@ -23,7 +23,6 @@ mod locations;
 mod owner;
 mod quotas;
 mod read;
-mod recent;
 mod resolve;
 mod session;
 mod stored;
@@ -40,12 +39,10 @@ use millrace_api::error::ErrorCode;
 use millrace_api::name::{BasinName, LocationName, StreamName};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_raft::query::StreamRecord;
 use millrace_raft::refused::Refused;
 use tokio::time::timeout;
 
 use self::fan_out::TailFanOut;
-use self::recent::Recent;
 use crate::channel::admission::Admission;
 use crate::channel::chunk_reader::ChunkReader;
 use crate::channel::message::Refusal;
@@ -109,8 +106,6 @@ pub struct Frontend {
     segments: Arc<SegmentReader>,
     /// Shared reads at the tails of streams.
     followed: TailFanOut,
-    /// Streams that were looked up lately.
-    recent: Recent<StreamRecord>,
     admission: Admission,
     memory: Memory,
     lifecycle: Lifecycle,
@@ -153,7 +148,6 @@ impl Frontend {
             chunks,
             segments,
             followed: TailFanOut::new(lifecycle.clone()),
-            recent: Recent::default(),
             admission: Admission::new(appends.bytes_in_flight, appends.timeout),
             memory,
             lifecycle,

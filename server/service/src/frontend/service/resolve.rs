@@ -179,7 +179,10 @@ impl Frontend {
                     return Err(stream_not_found(name));
                 }
                 check(basin.stream_cipher)?;
-                let created = self.provision_stream(basin_name, name.clone(), config, CreateMode::Auto);
+                let class = config.config.resolve(&basin.default_stream_config).storage_class;
+                let activate_as = (intent == Intent::Append).then_some(class);
+                let created =
+                    self.provision_stream(basin_name, name.clone(), config, CreateMode::Auto, activate_as);
                 Arc::new(created.await?.stream)
             }
         };
@@ -196,17 +199,12 @@ impl Frontend {
         basin_name: &BasinName,
         name: &StreamName,
     ) -> Result<Option<Arc<StreamRecord>>, ServiceError> {
-        let applied = self.meta.applied_index();
-        if let Some(known) = self.recent.get(applied, basin_name, name) {
+        let state = self.meta.state();
+        if let Some(known) = state.cached_stream(basin_name, name) {
             return Ok(Some(known));
         }
-        let basin = self.basin(basin_name)?;
-        let found = self.meta.state().stream(basin.id, name);
-        let found = found.map_err(|error| read_error(&error.into()))?.map(Arc::new);
-        if let Some(stream) = &found {
-            self.recent.add(applied, basin_name, name, stream.clone());
-        }
-        Ok(found)
+        let found = state.find_stream(&self.basin(basin_name)?, name);
+        found.map_err(|error| read_error(&error.into()))
     }
 
     /// The class that the stream's appends are written with: that of its channel. Streams are Express by default, also

@@ -2,12 +2,16 @@
 
 use millrace_api::access::Operation;
 use millrace_api::bug::{Bug, planted};
-use millrace_api::config::{Named, Patch, ResolvedStreamConfig, StreamConfig, StreamReconfiguration};
+use millrace_api::config::{
+    Named, Patch, ResolvedStreamConfig, StorageClass, StreamConfig, StreamReconfiguration,
+};
 use millrace_api::error::ErrorCode;
-use millrace_api::id::StreamId;
+use millrace_api::id::{ChannelId, StreamId};
 use millrace_api::json;
 use millrace_api::name::{BasinName, StreamName};
-use millrace_raft::command::{self, CreateMode, CreateStreamWithin, DeleteStream, ReconfigureStream};
+use millrace_raft::command::{
+    self, CreateActiveStream, CreateMode, CreateStreamWithin, DeleteStream, ReconfigureStream,
+};
 use millrace_raft::error::MetaError;
 use millrace_raft::query::StreamRecord;
 use millrace_raft::refused::Refused;
@@ -73,7 +77,9 @@ impl Frontend {
             .as_ref()
             .map(|token| request_key(token, &requested));
         let mode = CreateMode::CreateOnly { request_key };
-        let record = self.provision_stream(basin, name, request.config, mode).await?;
+        let record = self
+            .provision_stream(basin, name, request.config, mode, None)
+            .await?;
         Ok(provisioned_stream(&record))
     }
 
@@ -85,18 +91,20 @@ impl Frontend {
         config: Named<StreamConfig>,
     ) -> Result<Provisioned<StreamInfo>, ServiceError> {
         let reply = self
-            .provision_stream(basin, name, config, CreateMode::Ensure)
+            .provision_stream(basin, name, config, CreateMode::Ensure, None)
             .await?;
         self.refresh(&reply.stream).await?;
         Ok(provisioned_stream(&reply))
     }
 
+    /// With `activate_as`, the class that a new stream will have, the same entry activates it if the cluster can.
     pub(super) async fn provision_stream(
         &self,
         basin: &BasinName,
         name: StreamName,
         Named { config, class_name }: Named<StreamConfig>,
         mode: CreateMode,
+        activate_as: Option<StorageClass>,
     ) -> Result<command::StreamProvisioned, ServiceError> {
         self.admit()?;
         config
@@ -130,15 +138,29 @@ impl Frontend {
         let name = command.name.clone();
         let subject = Subject::stream(basin, &name);
         let noted = |reply: &command::StreamProvisioned| subject.provisioned(reply.outcome);
-        let created = match limit {
-            StreamLimit::Group(most) => {
+        let home = activate_as.and_then(|class| Some((self.first_channel(class, command.id)?, class)));
+        let most = match limit {
+            StreamLimit::Group(most) => Some(most),
+            StreamLimit::None | StreamLimit::Node(_) => None,
+        };
+        let created = match (home, most) {
+            (Some((channel, class)), most) => {
+                let command = CreateActiveStream {
+                    create: command,
+                    most,
+                    channel,
+                    class,
+                };
+                self.audit.propose(&self.meta, command, noted).await
+            }
+            (None, Some(most)) => {
                 let command = CreateStreamWithin {
                     create: command,
                     most,
                 };
                 self.audit.propose(&self.meta, command, noted).await
             }
-            StreamLimit::None | StreamLimit::Node(_) => self.audit.propose(&self.meta, command, noted).await,
+            (None, None) => self.audit.propose(&self.meta, command, noted).await,
         };
         if let StreamLimit::Node(turn) = limit {
             match &created {
@@ -150,14 +172,24 @@ impl Frontend {
         self.created(basin, &name, created).await
     }
 
+    /// The channel on which a stream is activated as it is created. Without one, its first append activates it, and reports
+    /// what is in the way.
+    fn first_channel(&self, class: StorageClass, stream: StreamId) -> Option<ChannelId> {
+        if self.meta.version().ok()? < CreateActiveStream::SINCE {
+            return None;
+        }
+        self.channels.choose(class, stream).ok()?
+    }
+
     /// Refuses a new stream on a full disk.
     pub(super) fn require_room_for(&self, basin: &BasinName, name: &StreamName) -> Result<(), ServiceError> {
-        if let Ok(None) = self.look_up(basin, name) {
-            // The init file and the audit pass, so that a full disk never keeps a node from starting.
-            if !self.space.has_room_for_metadata() && self.lifecycle.is_ready() {
-                let why = "disk full: cannot create streams until streams are deleted or disk space is freed";
-                return Err(ServiceError::new(ErrorCode::QuotaExhausted, why));
-            }
+        // The init file and the audit pass, so that a full disk never keeps a node from starting.
+        if !self.space.has_room_for_metadata()
+            && self.lifecycle.is_ready()
+            && let Ok(None) = self.look_up(basin, name)
+        {
+            let why = "disk full: cannot create streams until streams are deleted or disk space is freed";
+            return Err(ServiceError::new(ErrorCode::QuotaExhausted, why));
         }
         Ok(())
     }

@@ -1,0 +1,199 @@
+//! Decoded rows that requests need all the time: streams by name, and the list of channels.
+//!
+//! A commit forgets exactly what it changed, after the write and before its entries count as applied. Only a purge frees
+//! a name, and that removes the stream's row, so watching the `streams` family is enough. A row that was read while a
+//! commit happened is not kept, because it may be the old one.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use millrace_api::bug::{Bug, planted};
+use millrace_api::id::StreamId;
+use millrace_api::name::{BasinName, StreamName};
+use parking_lot::RwLock;
+
+use crate::error::StoreError;
+use crate::record::{ChannelRecord, StreamRecord};
+use crate::state::keys::Family;
+use crate::state::table::{Streams, Table};
+use crate::state::txn::Changes;
+
+/// Streams that are kept. Beyond that, each new one replaces a random one.
+const STREAMS_MAX: usize = 16_384;
+
+#[derive(Default)]
+pub struct Lookups(RwLock<Kept>);
+
+#[derive(Default)]
+struct Kept {
+    /// Commits so far that changed a stream or a channel.
+    commits: u64,
+    by_name: HashMap<BasinName, HashMap<StreamName, Arc<StreamRecord>>>,
+    by_id: BTreeMap<StreamId, (BasinName, Arc<StreamRecord>)>,
+    channels: Option<Arc<[ChannelRecord]>>,
+}
+
+/// What a commit makes out of date.
+#[derive(Default)]
+pub struct Outdated {
+    streams: Vec<StreamId>,
+    channels: bool,
+}
+
+impl Outdated {
+    pub fn by(changes: &Changes) -> Self {
+        let mut outdated = Self::default();
+        for ((family, key), row) in changes {
+            match family {
+                Family::Streams if row.is_none() && planted(Bug::NameKeptAfterPurge) => {}
+                Family::Streams => outdated.streams.extend(Streams::parse_key(key).ok()),
+                Family::Channels | Family::Epochs => outdated.channels = true,
+                _ => {}
+            }
+        }
+        outdated
+    }
+}
+
+impl Lookups {
+    pub fn stream(&self, basin: &BasinName, name: &StreamName) -> Option<Arc<StreamRecord>> {
+        self.0.read().by_name.get(basin)?.get(name).cloned()
+    }
+
+    /// Reads a stream of this basin from the state, and keeps it.
+    pub fn read_stream(
+        &self,
+        basin: &BasinName,
+        read: impl FnOnce() -> Result<Option<StreamRecord>, StoreError>,
+    ) -> Result<Option<Arc<StreamRecord>>, StoreError> {
+        let commits = self.0.read().commits;
+        let found = read()?.map(Arc::new);
+        if let Some(stream) = &found {
+            let mut kept = self.0.write();
+            if kept.commits == commits {
+                kept.add(basin, stream);
+            }
+        }
+        Ok(found)
+    }
+
+    /// The channels, read from the state unless they are kept.
+    pub fn channels(
+        &self,
+        read: impl FnOnce() -> Result<Vec<ChannelRecord>, StoreError>,
+    ) -> Result<Arc<[ChannelRecord]>, StoreError> {
+        let commits = {
+            let kept = self.0.read();
+            if let Some(channels) = &kept.channels {
+                return Ok(channels.clone());
+            }
+            kept.commits
+        };
+        let channels: Arc<[ChannelRecord]> = read()?.into();
+        let mut kept = self.0.write();
+        if kept.commits == commits {
+            kept.channels = Some(channels.clone());
+        }
+        Ok(channels)
+    }
+
+    /// To be called after the commit was written.
+    pub fn forget(&self, outdated: Outdated) {
+        if outdated.streams.is_empty() && !outdated.channels {
+            return;
+        }
+        let mut kept = self.0.write();
+        kept.commits += 1;
+        if outdated.channels {
+            kept.channels = None;
+        }
+        for stream in outdated.streams {
+            kept.remove(stream);
+        }
+    }
+}
+
+impl Kept {
+    fn add(&mut self, basin: &BasinName, stream: &Arc<StreamRecord>) {
+        if self.by_id.len() >= STREAMS_MAX {
+            // IDs are random, so the neighbor is a random stream.
+            let next = self.by_id.range(stream.id..).next();
+            let neighbor = next.or_else(|| self.by_id.first_key_value()).map(|(id, _)| *id);
+            if let Some(neighbor) = neighbor {
+                self.remove(neighbor);
+            }
+        }
+        self.by_id.insert(stream.id, (basin.clone(), stream.clone()));
+        let names = self.by_name.entry(basin.clone()).or_default();
+        names.insert(stream.name.clone(), stream.clone());
+    }
+
+    fn remove(&mut self, id: StreamId) {
+        let Some((basin, stream)) = self.by_id.remove(&id) else {
+            return;
+        };
+        let Some(names) = self.by_name.get_mut(&basin) else {
+            return;
+        };
+        names.remove(&stream.name);
+        if names.is_empty() {
+            self.by_name.remove(&basin);
+        } else if names.len() * 8 < names.capacity() {
+            names.shrink_to_fit();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::harness::{Model, basin_name, stream_name};
+
+    fn change_of(stream: u128) -> Outdated {
+        let key = (Family::Streams, Streams::key(&StreamId(stream)));
+        Outdated::by(&Changes::from([(key, None)]))
+    }
+
+    #[test]
+    fn a_commit_forgets_only_the_streams_that_it_changed() {
+        let (model, lookups, basin) = (Model::with_active(&[1, 2]), Lookups::default(), basin_name());
+        for id in [1, 2] {
+            lookups.read_stream(&basin, || Ok(Some(model.by_id(id)))).unwrap();
+        }
+        lookups.forget(change_of(1));
+        assert_eq!(lookups.stream(&basin, &stream_name("s1")), None);
+        let other = lookups.stream(&basin, &stream_name("s2"));
+        assert_eq!(other.as_deref(), Some(&model.by_id(2)));
+    }
+
+    #[test]
+    fn a_row_read_during_a_commit_is_not_kept() {
+        let (model, lookups, basin) = (Model::with_active(&[1]), Lookups::default(), basin_name());
+        let overtaken = || {
+            lookups.forget(change_of(1));
+            Ok(Some(model.by_id(1)))
+        };
+        assert!(lookups.read_stream(&basin, overtaken).unwrap().is_some());
+        assert_eq!(lookups.stream(&basin, &stream_name("s1")), None);
+    }
+
+    #[test]
+    fn the_number_of_streams_is_bounded() {
+        let (first, lookups, basin) = (
+            Model::with_active(&[1]).by_id(1),
+            Lookups::default(),
+            basin_name(),
+        );
+        for id in 0..STREAMS_MAX as u128 + 10 {
+            let stream = StreamRecord {
+                id: StreamId(id),
+                name: stream_name(&format!("s{id}")),
+                ..first.clone()
+            };
+            lookups.read_stream(&basin, || Ok(Some(stream))).unwrap();
+        }
+        let kept = lookups.0.read();
+        assert_eq!(kept.by_id.len(), STREAMS_MAX);
+        assert_eq!(kept.by_name[&basin].len(), STREAMS_MAX);
+    }
+}

@@ -1,0 +1,105 @@
+//! Deactivates idle streams, a bounded number at a time. Proposed all at once, the streams that one look finds would
+//! queue ahead of every creation and activation.
+
+use futures::future::join_all;
+use millrace_api::id::StreamId;
+use millrace_raft::command::{BULK_STREAMS_MAX, Command, DeactivateStream, DeactivateStreams};
+use millrace_raft::error::MetaError;
+use millrace_raft::group::Meta;
+use tokio::time::Instant;
+
+use super::task::{ChannelTask, JobDone, RETRY_PAUSE};
+
+/// Groups of deactivations that are under way at a time.
+const GROUPS_MAX: usize = 4;
+
+/// The streams that the last look found, as far as they are not deactivated yet.
+#[derive(Default)]
+pub(super) struct Resting {
+    candidates: Vec<StreamId>,
+    groups: usize,
+}
+
+impl ChannelTask {
+    /// Begins to deactivate the streams that nobody used for a while and that are wholly in segments.
+    pub(super) fn deactivate_idle(&mut self, now: Instant) {
+        self.waiting.resting.candidates = self.state.idle_streams(now);
+        self.deactivate_candidates(now);
+    }
+
+    /// The outcome is known for a group of streams.
+    pub(super) fn group_rested(&mut self, streams: Vec<StreamId>, now: Instant) {
+        self.waiting.resting.groups -= 1;
+        for stream in streams {
+            self.go_on_with(stream, now);
+        }
+        self.deactivate_candidates(now);
+    }
+
+    fn deactivate_candidates(&mut self, now: Instant) {
+        while self.waiting.resting.groups < GROUPS_MAX {
+            let group = self.next_group(now);
+            if group.is_empty() {
+                return;
+            }
+            let streams: Vec<_> = group.iter().map(|command| command.stream).collect();
+            for stream in &streams {
+                self.waiting.hold(*stream);
+            }
+            self.waiting.resting.groups += 1;
+            let meta = self.meta.clone();
+            self.waiting.spawn(async move {
+                deactivate_group(&meta, group).await;
+                JobDone::Rested(streams)
+            });
+        }
+    }
+
+    /// Takes candidates that are still idle out of the channel's state.
+    fn next_group(&mut self, now: Instant) -> Vec<DeactivateStream> {
+        let mut group = Vec::new();
+        let Some(idle_since) = now.checked_sub(self.idle_timeout) else {
+            return group;
+        };
+        while group.len() < BULK_STREAMS_MAX
+            && let Some(stream) = self.waiting.resting.candidates.pop()
+        {
+            group.extend(self.take_if_idle(stream, idle_since, now));
+        }
+        group
+    }
+
+    pub(super) fn deactivate_if_idle(&mut self, stream: StreamId, idle_since: Instant, now: Instant) {
+        let Some(command) = self.take_if_idle(stream, idle_since, now) else {
+            return;
+        };
+        let meta = self.meta.clone();
+        self.waiting.park(stream, Vec::new(), async move {
+            decide(&meta, command.into()).await;
+            JobDone::Look { stream }
+        });
+    }
+}
+
+async fn deactivate_group(meta: &Meta, streams: Vec<DeactivateStream>) {
+    if meta
+        .version()
+        .is_ok_and(|version| version >= DeactivateStreams::SINCE)
+    {
+        decide(meta, DeactivateStreams { streams }.into()).await;
+    } else {
+        join_all(streams.into_iter().map(|one| decide(meta, one.into()))).await;
+    }
+}
+
+/// Proposes a deactivation until it is applied or refused. Requests for its streams go on, here or elsewhere, only when
+/// the outcome is known, because another node may serve them by then. A group that never answers has stopped, and the
+/// node with it.
+async fn decide(meta: &Meta, command: Command) {
+    while let Err(error) = meta.propose(command.clone()).await {
+        if matches!(error, MetaError::Refused(_)) {
+            break;
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
