@@ -1,14 +1,15 @@
 //! Measures what streams cost every replica of the metadata: processor time and bytes.
 //!
 //! The time is that of a drained follower, which only logs and applies entries, less what it uses when idle. The bytes are
-//! those of the rows in a backup.
+//! those of the rows in a backup. The time of `apply` alone, which one thread spends, comes from the follower's metrics.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
-use millrace_client::{Basin, Batch, Error, StreamConfig};
+use millrace_client::{Basin, Batch, Error, ListOptions, StreamConfig};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -38,12 +39,25 @@ pub struct Replica {
     activation: Cost,
     /// Of each later flush, which adds a segment.
     flush: Cost,
+    deletion: Cost,
+    /// Of the whole run, by command.
+    commands: BTreeMap<String, Applied>,
+}
+
+/// The entries of one command.
+#[derive(Debug, Serialize)]
+struct Applied {
+    entries: f64,
+    /// Without writing the rows.
+    us_per_entry: f64,
 }
 
 /// For one stream.
 #[derive(Debug, Serialize)]
 struct Cost {
     cpu_us: f64,
+    /// Elapsed time of applying entries and writing their rows.
+    apply_us: f64,
     bytes: f64,
 }
 
@@ -55,7 +69,7 @@ struct Meter {
     bytes: u64,
 }
 
-/// Creates so many streams, then appends a record to each and waits for the flushes, `rounds` + 1 times.
+/// Creates so many streams, then appends a record to each and waits for the flushes, `rounds` + 1 times, then deletes them.
 ///
 /// # Errors
 /// The cluster or a call failed.
@@ -85,6 +99,8 @@ pub async fn replica(plan: Plan, streams: usize, rounds: usize) -> anyhow::Resul
         creation: meter.measure(&basin, Call::Create, streams, 1).await?,
         activation: meter.measure(&basin, Call::Append, streams, 1).await?,
         flush: meter.measure(&basin, Call::Append, streams, rounds).await?,
+        deletion: meter.measure(&basin, Call::Delete, streams, 1).await?,
+        commands: meter.commands().await?,
     };
     meter.cluster.kill_all().await;
     Ok(replica)
@@ -94,6 +110,7 @@ pub async fn replica(plan: Plan, streams: usize, rounds: usize) -> anyhow::Resul
 enum Call {
     Create,
     Append,
+    Delete,
 }
 
 impl Call {
@@ -102,6 +119,7 @@ impl Call {
         match self {
             Self::Create => stream.create(StreamConfig::default()).await.map(drop),
             Self::Append => stream.append(Batch::new([vec![b'x'; 256]])?).await.map(drop),
+            Self::Delete => stream.delete().await,
         }
     }
 }
@@ -115,21 +133,27 @@ impl Meter {
         rounds: usize,
     ) -> anyhow::Result<Cost> {
         let (began, before) = (Instant::now(), self.cluster.cpu_seconds_of(self.follower)?);
+        let applying = self.apply_seconds().await?;
         for _ in 0..rounds {
             let calls = stream::iter(0..streams).map(|number| call.make(basin, number));
             calls
                 .buffer_unordered(CALLS_IN_FLIGHT)
                 .try_collect::<()>()
                 .await?;
+            if matches!(call, Call::Delete) {
+                purged(basin).await?;
+            }
             self.settles().await?;
         }
         let cpu =
             self.cluster.cpu_seconds_of(self.follower)? - before - self.idle * began.elapsed().as_secs_f64();
+        let applying = self.apply_seconds().await? - applying;
         let bytes = metadata_bytes(&self.cluster).await?;
         let grown = bytes as f64 - std::mem::replace(&mut self.bytes, bytes) as f64;
         let calls = (streams * rounds) as f64;
         Ok(Cost {
             cpu_us: cpu * 1e6 / calls,
+            apply_us: applying * 1e6 / calls,
             bytes: grown / calls,
         })
     }
@@ -153,9 +177,61 @@ impl Meter {
         Ok(())
     }
 
+    async fn apply_seconds(&self) -> anyhow::Result<f64> {
+        let deciding: f64 = self
+            .by_command("millrace_raft_apply_seconds_total")
+            .await?
+            .values()
+            .sum();
+        let writing = self.metric(self.follower, "millrace_raft_apply_write_seconds_total");
+        Ok(deciding + writing.await?)
+    }
+
+    async fn commands(&self) -> anyhow::Result<BTreeMap<String, Applied>> {
+        let entries = self.by_command("millrace_raft_apply_entries_total").await?;
+        let seconds = self.by_command("millrace_raft_apply_seconds_total").await?;
+        let commands = entries.into_iter().filter_map(|(command, entries)| {
+            let us_per_entry = seconds.get(&command)? * 1e6 / entries;
+            Some((
+                command,
+                Applied {
+                    entries,
+                    us_per_entry,
+                },
+            ))
+        });
+        Ok(commands.collect())
+    }
+
+    /// The follower's values of a metric with the label `command`.
+    async fn by_command(&self, name: &str) -> anyhow::Result<BTreeMap<String, f64>> {
+        let metrics = edge::get(self.cluster.http(self.follower), "/metrics", WITHIN).await?;
+        let samples = metrics.lines().filter_map(|line| {
+            let labeled = line.strip_prefix(name)?.strip_prefix("{command=\"")?;
+            let (command, value) = labeled.split_once("\"} ")?;
+            Some((command.to_owned(), value.trim().parse::<f64>().ok()?))
+        });
+        let samples: BTreeMap<_, _> = samples.collect();
+        ensure!(!samples.is_empty(), "the follower does not report {name}");
+        Ok(samples)
+    }
+
     async fn metric(&self, node: usize, name: &str) -> anyhow::Result<f64> {
         let metrics = edge::get(self.cluster.http(node), "/metrics", WITHIN).await?;
         edge::metric(&metrics, name).with_context(|| format!("node {} does not report {name}", node + 1))
+    }
+}
+
+/// Waits until the basin lists no stream, not even a deleting one.
+async fn purged(basin: &Basin) -> anyhow::Result<()> {
+    let deadline = Instant::now() + WITHIN;
+    loop {
+        let mut listed = std::pin::pin!(basin.streams(ListOptions::default()));
+        if listed.try_next().await?.is_none() {
+            return Ok(());
+        }
+        ensure!(Instant::now() < deadline, "the deleted streams are not purged");
+        sleep(Duration::from_millis(500)).await;
     }
 }
 
@@ -171,12 +247,37 @@ impl fmt::Display for Replica {
             "cost of one stream to each replica, over {} streams",
             self.streams
         )?;
-        for (name, Cost { cpu_us, bytes }) in [
+        for (
+            name,
+            Cost {
+                cpu_us,
+                apply_us,
+                bytes,
+            },
+        ) in [
             ("creation", &self.creation),
             ("first append and flush", &self.activation),
             ("each further flush", &self.flush),
+            ("deletion and purge", &self.deletion),
         ] {
-            write!(f, "\n  {name:<24}{cpu_us:>7.1} µs {bytes:>6.0} bytes")?;
+            write!(
+                f,
+                "\n  {name:<24}{cpu_us:>7.1} µs, apply {apply_us:>6.1} µs, {bytes:>6.0} bytes"
+            )?;
+        }
+        write!(f, "\napply per entry, without writing the rows")?;
+        for (
+            command,
+            Applied {
+                entries,
+                us_per_entry,
+            },
+        ) in &self.commands
+        {
+            write!(
+                f,
+                "\n  {command:<24}{us_per_entry:>9.1} µs, {entries:>8.0} entries"
+            )?;
         }
         Ok(())
     }

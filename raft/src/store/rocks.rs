@@ -42,6 +42,8 @@ fn family_options(cache: &Cache, footprint: Footprint) -> Options {
     options.set_compression_type(DBCompressionType::Lz4);
     // Each family that is written to takes one block at least, and all of them share the write buffer.
     options.set_arena_block_size(footprint.write_buffer_bytes / 32);
+    // Deleted streams and finished queue entries leave runs of tombstones, which every scan would pass again.
+    options.add_compact_on_deletion_collector_factory(4096, 2048, 0.5);
     options.set_ttl(0);
     options.set_periodic_compaction_seconds(0);
     options

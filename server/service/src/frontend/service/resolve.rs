@@ -153,14 +153,27 @@ impl Frontend {
         key: Option<&RequestKey>,
     ) -> Result<Resolved, ServiceError> {
         self.admit()?;
-        let check = |cipher| key.map_or(Ok(()), |key| key.check(cipher));
         if let Ok(Some(record)) = self.look_up(basin_name, name)
             && record.deletion.is_none()
             && intent.may_use(&record)
         {
-            check(record.cipher)?;
+            key.map_or(Ok(()), |key| key.check(record.cipher))?;
             return self.placed(&record, intent);
         }
+        // Boxed, so that the future of every other request stays small.
+        Box::pin(self.resolve_confirmed(basin_name, name, intent, config, key)).await
+    }
+
+    /// For a stream that this node's metadata do not show as usable.
+    async fn resolve_confirmed(
+        &self,
+        basin_name: &BasinName,
+        name: &StreamName,
+        intent: Intent,
+        config: Named<StreamConfig>,
+        key: Option<&RequestKey>,
+    ) -> Result<Resolved, ServiceError> {
+        let check = |cipher| key.map_or(Ok(()), |key| key.check(cipher));
         // The stream may exist already, without this node knowing it.
         if !planted(Bug::MissUnconfirmed) {
             self.linearize().await?;
