@@ -20,6 +20,7 @@
 //! | `tokens` | access tokens |
 //! | `quotas` | the counts behind limits on tokens, basins and streams |
 //! | `usage` | what was used, for bills |
+//! | `index` | the stream index, which it also updates after every other command |
 //!
 //! [`rewrite`] has no commands: it has the changes that a forced recovery makes outside the log.
 
@@ -30,6 +31,7 @@ mod channel;
 mod churn;
 mod flush;
 mod import;
+mod index;
 mod marks;
 mod merge;
 mod objects;
@@ -47,6 +49,7 @@ mod tokens;
 mod usage;
 mod workers;
 
+pub(crate) use self::index::follow as update_index;
 use crate::command::{Command, Response, StateChecksum, TOKENS_PER_STEP};
 use crate::error::StoreError;
 use crate::record::{Applied, LogPosition, Members};
@@ -87,6 +90,7 @@ pub fn apply(
     let mut nested = Txn::new(&*txn);
     match decide(&mut nested, command, at) {
         Ok(response) => {
+            update_index(&mut nested)?;
             let changes = nested.into_changes();
             txn.merge(changes);
             Ok(Ok(response))
@@ -179,6 +183,8 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::CreateBasinBy(c) => quotas::create_basin(txn, c),
         Command::CreateStreamWithin(c) => quotas::create_stream(txn, c),
         Command::CountStreams(c) => quotas::count_streams(txn, c),
+        Command::IndexStreams(c) => index::step(txn, c),
+        Command::RebuildStreamIndex(c) => index::rebuild(txn, c),
         Command::BeginImport(c) => import::begin(txn, c),
         Command::SkipImport(c) => import::skip(txn, c, index),
         Command::NoteImportVerified(c) => import::note_verified(txn, c),

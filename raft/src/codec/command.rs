@@ -139,6 +139,8 @@ fn encode_kind(command: &Command) -> Kind {
             create: Some(create_stream_message(&c.create)),
             most: c.most,
         }),
+        Command::IndexStreams(c) => Kind::IndexStreams(pb::IndexStreams { limit: c.limit }),
+        Command::RebuildStreamIndex(c) => Kind::RebuildStreamIndex(pb::RebuildStreamIndex { build: c.build }),
         Command::CountStreams(c) => Kind::CountStreams(pb::CountStreams {
             basin: c.basin.to_string(),
         }),
@@ -466,6 +468,8 @@ pub fn decode(command: pb::Command) -> Result<Command, DecodeError> {
             most: c.most,
         }
         .into(),
+        Kind::IndexStreams(c) => IndexStreams { limit: c.limit }.into(),
+        Kind::RebuildStreamIndex(c) => RebuildStreamIndex { build: c.build }.into(),
         Kind::CountStreams(c) => CountStreams {
             basin: basin_name(&c.basin)?,
         }

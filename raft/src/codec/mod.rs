@@ -10,6 +10,7 @@
 pub mod command;
 pub mod common;
 pub mod forward;
+pub mod index;
 pub mod log;
 pub mod record;
 pub mod refused;

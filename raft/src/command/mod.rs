@@ -8,6 +8,7 @@ pub(crate) mod change;
 mod churn;
 mod fields;
 mod import;
+mod index;
 mod moves;
 mod offers;
 pub(crate) mod outcome;
@@ -37,6 +38,7 @@ use crate::version::Version;
 pub use self::chain::*;
 pub use self::churn::*;
 pub use self::import::*;
+pub use self::index::*;
 pub use self::moves::*;
 pub use self::offers::*;
 #[cfg(any(test, feature = "probe"))]
@@ -209,6 +211,8 @@ commands! {
     DeactivateStreams since 3 => (), Response::Done => ();
     PurgeStreams since 3 => (), Response::Done => ();
     CountStreams since 3 => (), Response::Done => ();
+    IndexStreams since 3 => (), Response::Done => ();
+    RebuildStreamIndex since 3 => (), Response::Done => ();
     BeginImport since 3 => StreamProvisioned, Response::Stream(reply) => *reply;
     SkipImport since 3 => StreamProvisioned, Response::Stream(reply) => *reply;
     NoteImportVerified since 3 => StreamProvisioned, Response::Stream(reply) => *reply;

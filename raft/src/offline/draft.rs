@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use millrace_wal::ZoneStore;
 
+use crate::apply::update_index;
 use crate::bucket::{self, Cursor};
 use crate::error::{MetaError, StoreError};
 use crate::query::StateReader;
@@ -38,10 +39,11 @@ impl Draft {
         self.state.commit(changes)
     }
 
-    /// Commits what `edit` writes, unless it fails.
+    /// Commits what `edit` writes, unless it fails, and keeps the stream index current.
     pub fn edit<T>(&self, edit: impl FnOnce(&mut Txn<'_>) -> Result<T, StoreError>) -> Result<T, StoreError> {
         let mut txn = Txn::new(self);
         let result = edit(&mut txn)?;
+        update_index(&mut txn)?;
         self.commit(txn.into_changes())?;
         Ok(result)
     }

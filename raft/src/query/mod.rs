@@ -6,6 +6,8 @@
 
 mod chain;
 mod lookups;
+mod index;
+mod index_check;
 mod offers;
 mod security;
 mod segments;
@@ -30,7 +32,9 @@ use crate::store::state::{Moment, StateDb};
 use crate::version::Version;
 
 pub use self::chain::{ChainLink, ManifestNames};
+pub use self::index_check::{IndexCheck, IndexVerdict};
 pub use self::segments::{DeadObjectCursor, DeadObjectRecord};
+pub use crate::record::index::{Due, IndexPhase, IndexProgress, TrimmedSegment};
 pub use crate::record::segment::{
     IndexRow, ManifestNamesRow, ManifestRecord, PackedSegment, SegmentObjectRecord, SegmentRecord, SegmentRow,
 };
@@ -530,7 +534,6 @@ at_one_moment! {
     open_streamlet(channel: ChannelId, stream: StreamId) -> Option<ChannelStreamlet>;
     open_streamlets_count(channel: ChannelId) -> usize;
     deleting_basins() -> Vec<DeletingBasinRecord>;
-    deleting_streams(after: Option<DeletingCursor>, limit: usize) -> Vec<DeletingStreamRecord>;
     checksum() -> u32;
     chain(stream: StreamId, from_seq: SeqNum, limit: usize) -> Vec<ChainLink>;
     chain_at_time(stream: StreamId, from_seq: SeqNum, timestamp: Timestamp) -> Option<ChainLink>;
@@ -539,8 +542,6 @@ at_one_moment! {
     segment_object(id: SegmentObjectId) -> Option<SegmentObjectRecord>;
     segment_objects(channel: Option<ChannelId>, after: Option<SegmentObjectId>, limit: usize)
         -> Vec<SegmentObjectRecord>;
-    dead_objects(after: Option<DeadObjectCursor>, limit: usize) -> Vec<DeadObjectRecord>;
-    trimmed_streams(after: Option<StreamId>, limit: usize) -> Vec<StreamId>;
     streams_after(after: Option<StreamId>, limit: usize) -> Vec<StreamRecord>;
     usage(basin: Option<&BasinName>, minutes: Range<u32>) -> Vec<(u32, UsageRow)>;
     is_used(basin: &BasinName, minutes: Range<u32>) -> bool;
@@ -548,4 +549,32 @@ at_one_moment! {
     used_basins() -> Vec<BasinName>;
     can_fold_usage(basin: Option<&BasinName>, now_minute: u32) -> bool;
     stored_bytes(stream: &StreamRecord) -> u64;
+    index_progress() -> Option<IndexProgress>;
+    is_indexed() -> bool;
+    indexed_bytes(stream: StreamId) -> Option<u64>;
+    basin_bytes() -> Vec<(BasinId, u64)>;
+    check_index() -> IndexVerdict;
+}
+
+macro_rules! polled {
+    ($($name:ident($($arg:ident: $type:ty),*) -> $out:ty;)*) => {
+        impl StateReader {
+            $(
+                #[doc = concat!("[`View::", stringify!($name), "`], at no cost for deleted entries at the head of the queue.")]
+                pub fn $name(&self, $($arg: $type),*) -> Result<$out, StoreError> {
+                    self.db.poll(|state| View::new(state).$name($($arg),*))
+                }
+            )*
+        }
+    };
+}
+
+polled! {
+    deleting_streams(after: Option<DeletingCursor>, limit: usize) -> Vec<DeletingStreamRecord>;
+    dead_objects(after: Option<DeadObjectCursor>, limit: usize) -> Vec<DeadObjectRecord>;
+    trimmed_streams(after: Option<StreamId>, limit: usize) -> Vec<StreamId>;
+    has_expired_access_tokens(now_ms: u64) -> bool;
+    due_streams(now_ms: u64, after: Option<Due>, limit: usize) -> Vec<Due>;
+    unnoted_streams(after: Option<StreamId>, limit: usize) -> Vec<(StreamId, u64)>;
+    mostly_trimmed_streams(len_min: u64, after: Option<TrimmedSegment>, limit: usize) -> Vec<TrimmedSegment>;
 }

@@ -8,7 +8,6 @@ use millrace_api::name::BasinName;
 use super::{STEP, View};
 use crate::error::StoreError;
 use crate::record::StreamRecord;
-use crate::record::segment::ChainRow;
 use crate::record::usage::{Holder, Readings, UsageRow, folded};
 use crate::state::keys::prefix_end;
 use crate::state::table::{ReadTable, Segments, StoredUsage, Table, Usage};
@@ -95,10 +94,7 @@ impl View<'_> {
         loop {
             let step = self.state.rows::<Segments>(&prefix, after.as_deref(), STEP)?;
             for (_, row) in &step {
-                bytes = bytes.saturating_add(match row {
-                    ChainRow::Segment(row) => row.place.metered_bytes,
-                    ChainRow::Index(row) => row.metered_bytes,
-                });
+                bytes = bytes.saturating_add(row.metered_bytes());
             }
             match step.last() {
                 Some((last, _)) if step.len() == STEP => after = Some(Segments::key(last)),

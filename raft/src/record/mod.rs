@@ -1,6 +1,7 @@
 //! The records of the state, in the types of the rest of the program.
 
 mod import;
+pub mod index;
 mod phase;
 mod quota;
 mod security;

@@ -26,6 +26,13 @@ impl ChainRow {
         }
     }
 
+    pub fn metered_bytes(&self) -> u64 {
+        match self {
+            Self::Segment(row) => row.place.metered_bytes,
+            Self::Index(row) => row.metered_bytes,
+        }
+    }
+
     /// The row of a segment; `None` for a manifest.
     pub fn segment(&self) -> Option<&SegmentRow> {
         match self {

@@ -20,6 +20,12 @@
 /// | | `usage/`, basin name or nothing for the account, `/`, minute u32 | `Usage`: from that minute on |
 /// | | `usage_stored/`, `b` and basin name, or `s` and stream id u128 | `StoredUsage` |
 /// | | `usage_reports/`, node u64 | `UsageReports` |
+/// | | `stream_index_progress` | `StreamIndexProgress` |
+/// | | `stream_index/s`, stream id u128 | `StreamSummary` |
+/// | | `stream_index/d`, time in ms u64, stream id u128 | `StreamIndexEntry`: retention or delete-on-empty is due then |
+/// | | `stream_index/u`, stream id u128 | `StreamIndexEntry`: its stored bytes are not its latest usage reading |
+/// | | `stream_index/t`, inverted length u64, stream id u128 | `StreamIndexEntry`: its first segment is mostly trimmed |
+/// | | `stream_index/b`, basin id u128 | `BasinBytes` |
 /// | `zones` | zone u32 | `Zone` |
 /// | `nodes` | node u64 | `Node` |
 /// | `channels` | channel u32 | `Channel` |

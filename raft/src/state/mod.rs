@@ -9,5 +9,6 @@ pub mod checksum;
 pub mod keys;
 pub mod kv;
 pub mod memory;
+pub(crate) mod summary;
 pub mod table;
 pub mod txn;

@@ -7,9 +7,10 @@ use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 use prost::Message;
 
 use crate::codec::common::{access_token_id, basin_name, id, id_bytes, stream_name};
-use crate::codec::{DecodeError, record, security, segments, strictly, tokens, usage};
+use crate::codec::{DecodeError, index, record, security, segments, strictly, tokens, usage};
 use crate::error::StoreError;
 use crate::pb;
+use crate::record::index::{Due, IndexProgress, Summary, TrimmedSegment};
 use crate::record::segment::{ChainRow, ManifestNamesRow, SegmentObjectRow};
 use crate::record::usage::{Holder, Readings, ReportsRow, UsageRow};
 use crate::record::*;
@@ -60,7 +61,17 @@ pub trait ReadTable: Read {
             Some(after) if after.as_slice() > prefix => after,
             _ => prefix.to_vec(),
         };
-        self.scan(T::FAMILY, &from, prefix_end(prefix).as_deref(), limit)?
+        self.rows_between::<T>(&from, prefix_end(prefix).as_deref(), limit)
+    }
+
+    /// The first `limit` rows with `from <= key < end`.
+    fn rows_between<T: Table>(
+        &self,
+        from: &[u8],
+        end: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Rows<T>, StoreError> {
+        self.scan(T::FAMILY, from, end, limit)?
             .into_iter()
             .map(|(key, value)| {
                 let key = T::parse_key(&key)?;
@@ -81,6 +92,14 @@ impl Txn<'_> {
 
     pub fn remove<T: Table>(&mut self, key: &T::Key) {
         self.delete(T::FAMILY, T::key(key));
+    }
+
+    /// The keys with this prefix that the transaction has changed, in order, each with whether it has a row now.
+    pub(crate) fn written<T: Table>(&self, prefix: &[u8]) -> Result<Vec<(T::Key, bool)>, StoreError> {
+        let parse = |key: &[u8]| T::parse_key(key).map_err(|error| error.in_store(T::FAMILY.name()));
+        self.changed(T::FAMILY, prefix, prefix_end(prefix).as_deref())
+            .map(|(key, value)| Ok((parse(key)?, value.is_some())))
+            .collect()
     }
 }
 
@@ -487,4 +506,71 @@ table! {
     key node => [USAGE_REPORTS, &node.0.to_be_bytes()].concat(),
         bytes => Ok(NodeId(u64::from_be_bytes(whole(behind(USAGE_REPORTS, bytes)?)?)));
     row reports => usage::reports_message(reports), (_, message: pb::UsageReports) => usage::reports(message);
+}
+
+/// What the keys of all rows of the [stream index](crate::record::index) begin with, except for its progress.
+pub const STREAM_INDEX: &[u8] = b"stream_index/";
+pub const STREAM_INDEX_PROGRESS: &[u8] = b"stream_index_progress";
+
+impl Summaries {
+    pub const PREFIX: &[u8] = b"stream_index/s";
+}
+impl DueStreams {
+    pub const PREFIX: &[u8] = b"stream_index/d";
+}
+impl UnnotedStreams {
+    pub const PREFIX: &[u8] = b"stream_index/u";
+}
+impl TrimmedSegments {
+    pub const PREFIX: &[u8] = b"stream_index/t";
+}
+impl BasinBytes {
+    pub const PREFIX: &[u8] = b"stream_index/b";
+}
+
+table! {
+    IndexProgressTable in System: () => IndexProgress;
+    key () => STREAM_INDEX_PROGRESS.to_vec(), _bytes => Ok(());
+    row progress => index::progress_message(progress), (_, message: pb::StreamIndexProgress) => index::progress(message);
+}
+table! {
+    Summaries in System: StreamId => Summary;
+    key stream => [Self::PREFIX, &stream.to_bytes()].concat(),
+        bytes => Ok(StreamId::from_bytes(whole(behind(Self::PREFIX, bytes)?)?));
+    row summary => index::summary_message(summary), (key, message: pb::StreamSummary) => index::summary(*key, &message);
+}
+table! {
+    /// Earliest first.
+    DueStreams in System: Due => ();
+    key due => [Self::PREFIX, &due.at_ms.to_be_bytes(), &due.stream.to_bytes()].concat(),
+        bytes => {
+            let key = behind(Self::PREFIX, bytes)?;
+            Ok(Due { at_ms: u64::from_be_bytes(number(key, 0)?), stream: StreamId::from_bytes(number(key, 8)?) })
+        };
+    row () => pb::StreamIndexEntry {}, (_, _message: pb::StreamIndexEntry) => Ok(());
+}
+table! {
+    /// Streams whose stored bytes differ from their latest usage reading.
+    UnnotedStreams in System: StreamId => ();
+    key stream => [Self::PREFIX, &stream.to_bytes()].concat(),
+        bytes => Ok(StreamId::from_bytes(whole(behind(Self::PREFIX, bytes)?)?));
+    row () => pb::StreamIndexEntry {}, (_, _message: pb::StreamIndexEntry) => Ok(());
+}
+table! {
+    /// Largest first, so that a reader can stop before those that are too small to be shortened.
+    TrimmedSegments in System: TrimmedSegment => ();
+    key it => [Self::PREFIX, &(!it.frames_len).to_be_bytes(), &it.stream.to_bytes()].concat(),
+        bytes => {
+            let key = behind(Self::PREFIX, bytes)?;
+            let frames_len = !u64::from_be_bytes(number(key, 0)?);
+            Ok(TrimmedSegment { frames_len, stream: StreamId::from_bytes(number(key, 8)?) })
+        };
+    row () => pb::StreamIndexEntry {}, (_, _message: pb::StreamIndexEntry) => Ok(());
+}
+table! {
+    /// Without a row for a basin that stores nothing.
+    BasinBytes in System: BasinId => u64;
+    key basin => [Self::PREFIX, &basin.to_bytes()].concat(),
+        bytes => Ok(BasinId::from_bytes(whole(behind(Self::PREFIX, bytes)?)?));
+    row sum => pb::BasinBytes { stored_bytes: *sum }, (_, message: pb::BasinBytes) => Ok(message.stored_bytes);
 }

@@ -40,7 +40,12 @@ impl<'a> Txn<'a> {
         self.changes
     }
 
-    fn changed<'s>(
+    /// The state without the changes.
+    pub(crate) fn base(&self) -> &'a dyn Read {
+        self.base
+    }
+
+    pub(super) fn changed<'s>(
         &'s self,
         family: Family,
         from: &[u8],

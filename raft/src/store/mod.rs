@@ -21,6 +21,7 @@ pub(crate) mod costs;
 pub(crate) mod dir;
 mod flusher;
 mod footprint;
+mod heads;
 mod identity_file;
 pub mod incarnations;
 pub(crate) mod log;

@@ -17,6 +17,7 @@ use crate::state::kv::{Pair, Read};
 use crate::state::table::{AppliedTable, ReadTable};
 use crate::state::txn::Changes;
 use crate::store::lookups::{Lookups, Outdated};
+use crate::store::heads::{Added, Heads};
 use crate::store::{rocks, tail};
 
 /// One state on disk. Direct reads see every commit so far; [`StateDb::at_once`] reads one moment.
@@ -28,6 +29,7 @@ pub struct StateDb {
     obsolete: AtomicBool,
     /// `false` for a state that is never opened again, and so needs no write-ahead log.
     durable: bool,
+    heads: Heads,
     /// The lock of a cache directory, released after the database is gone.
     _lock: Option<File>,
     lookups: Lookups,
@@ -61,6 +63,7 @@ impl StateDb {
             path: path.to_owned(),
             obsolete: AtomicBool::new(true),
             durable: false,
+            heads: Heads::default(),
             _lock: Some(lock),
             lookups: Lookups::default(),
         })
@@ -72,6 +75,7 @@ impl StateDb {
             path: path.to_owned(),
             obsolete: AtomicBool::new(false),
             durable: true,
+            heads: Heads::default(),
             _lock: None,
             lookups: Lookups::default(),
         }
@@ -80,6 +84,7 @@ impl StateDb {
     /// Writes a batch. After a crash it is there as a whole or not at all, and no later batch is there without it.
     pub fn commit(&self, changes: Changes) -> Result<(), StoreError> {
         let outdated = Outdated::by(&changes);
+        let added = Added::by(&changes);
         let mut batch = WriteBatch::default();
         for ((family, key), value) in changes {
             let family = rocks::family(self.db(), family.name())?;
@@ -94,6 +99,7 @@ impl StateDb {
             self.db().write_without_wal(batch)
         };
         self.lookups.forget(outdated);
+        self.heads.lower(added);
         written.map_err(|error| StoreError::io("write state", error))
     }
 
@@ -127,6 +133,15 @@ impl StateDb {
     /// Runs reads over one moment of the state.
     pub fn at_once<T>(&self, reads: impl FnOnce(&dyn Read) -> T) -> T {
         reads(&self.moment())
+    }
+
+    /// Like [`StateDb::at_once`], for a poll of a queue: deleted entries at its head cost nothing. An entry that is
+    /// added or removed meanwhile may be left out.
+    pub fn poll<T>(&self, reads: impl FnOnce(&dyn Read) -> T) -> T {
+        reads(&Poll {
+            latest: self,
+            moment: self.moment(),
+        })
     }
 
     /// The state as it is now, unaffected by later commits.
@@ -208,6 +223,28 @@ impl Read for Moment<'_> {
         scan(self.db, family, (from, end), limit, |family, options, mode| {
             self.snapshot.iterator_cf_opt(family, options, mode)
         })
+    }
+}
+
+struct Poll<'a> {
+    latest: &'a StateDb,
+    moment: Moment<'a>,
+}
+
+impl Read for Poll<'_> {
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        self.moment.get(family, key)
+    }
+
+    fn scan(
+        &self,
+        family: Family,
+        from: &[u8],
+        end: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Pair>, StoreError> {
+        let from = self.latest.heads.skip(self.latest, family, from, end)?;
+        self.moment.scan(family, &from, end, limit)
     }
 }
 

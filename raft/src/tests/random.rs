@@ -231,7 +231,7 @@ pub fn command() -> BoxedStrategy<Command> {
         10 => naming(), 8 => owning(), 8 => placing(), 3 => random_moves::moving(), 12 => random_segments::flushing(),
         1 => random_tokens::tokens(), 2 => random_usage::usage(), 2 => super::random_quotas::quotas(),
         1 => super::security::commands(), 3 => super::import::commands(), 2 => super::retire::commands(),
-        5 => random_offers::commands(), 2 => super::churn::commands()
+        5 => random_offers::commands(), 2 => super::churn::commands(), 2 => super::random_index::commands()
     ]
     .boxed()
 }
@@ -353,6 +353,7 @@ fn leave_out_later(version: Version, command: &mut Command) {
         Command::CreateActiveStream(_) | Command::DeactivateStreams(_) | Command::PurgeStreams(_) => {
             *command = CompareState {}.into();
         }
+        Command::IndexStreams(_) | Command::RebuildStreamIndex(_) => *command = CompareState {}.into(),
         Command::RelocateZone(_) => *command = CompareState {}.into(),
         Command::RaiseSecurity(_) | Command::SetSecurity(_) => *command = CompareState {}.into(),
         Command::RegisterWorker(_) | Command::ForgetWorker(_) | Command::SetDuties(_) => {
@@ -538,6 +539,7 @@ fn check(model: &Model) -> Seen {
     random_tokens::check(state);
     super::random_quotas::check(state);
     random_usage::check(state, &streams);
+    super::random_index::check(state);
     let frames = random_moves::check(state, &streams);
     let stored = random_segments::check(state, &model.written, &streams);
     Seen {
@@ -656,7 +658,7 @@ fn random_commands_reach_deep_states() {
             }
         }
     }
-    assert_eq!(accepted.len(), 64, "every command was tried: {accepted:?}");
+    assert_eq!(accepted.len(), 66, "every command was tried: {accepted:?}");
     assert!(
         accepted.values().all(|count| *count > 0),
         "every command was accepted: {accepted:?}"

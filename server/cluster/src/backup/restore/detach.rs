@@ -7,6 +7,7 @@
 //! | channels | free, with nothing to replay. Epochs and flushes count on, so new objects get new keys. Closing ones are open |
 //! | open streams | dormant at their flushed tail, with all writers forgotten |
 //! | dead objects | none: a backup does not have them |
+//! | stream index | none: the new cell builds it again |
 //!
 //! Deletions, imports and the log index stay as they are, and the new cell continues them.
 
@@ -51,7 +52,11 @@ const KEPT: [&[u8]; 15] = [
     Usage::PREFIX,
     StoredUsage::PREFIX,
 ];
-const DROPPED: [&[u8]; 1] = [table::USAGE_REPORTS];
+const DROPPED: [&[u8]; 3] = [
+    table::USAGE_REPORTS,
+    table::STREAM_INDEX,
+    table::STREAM_INDEX_PROGRESS,
+];
 
 pub async fn detach(rows: &Rows, layout: &Layout, now_ms: u64) -> Result<(), RestoreError> {
     for family in Family::ALL {

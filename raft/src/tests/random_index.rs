@@ -1,0 +1,123 @@
+//! Random steps of building the stream index, and its comparison with what the walks over all streams find.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use millrace_api::config::RetentionPolicy;
+use millrace_api::id::{BasinId, StreamId};
+use proptest::prelude::*;
+
+use super::harness::Model;
+use super::random::{all, command, steer, world};
+use crate::command::*;
+use crate::query::{Holder, IndexPhase, IndexVerdict, StreamRecord, View};
+use crate::state::keys::{Family, prefix_end};
+use crate::state::kv::Read;
+use crate::state::table::{STREAM_INDEX, Streams};
+use crate::version::Version;
+
+pub fn commands() -> BoxedStrategy<Command> {
+    prop_oneof![
+        8 => (0u32..4).prop_map(|limit| IndexStreams { limit }.into()),
+        1 => (0u64..2).prop_map(|build| RebuildStreamIndex { build }.into()),
+    ]
+    .boxed()
+}
+
+/// Whether a walk finds work for retention or delete-on-empty.
+fn has_work(view: View<'_>, stream: &StreamRecord, now_ms: u64) -> bool {
+    let horizon_ms = match stream.config.retention {
+        RetentionPolicy::Age(secs) => now_ms.checked_sub(secs * 1000),
+        RetentionPolicy::Infinite => None,
+    };
+    let oldest = view.chain(stream.id, stream.trim, 1).unwrap().pop();
+    let old_part = oldest.and_then(|link| link.first_old_part(horizon_ms?));
+    let min_age_ms = stream.config.delete_on_empty_min_age_secs * 1000;
+    let was_empty = stream
+        .empty_since_ms
+        .is_some_and(|since| since + min_age_ms <= now_ms);
+    old_part.is_some_and(|end| end > stream.trim) || (min_age_ms > 0 && was_empty && stream.open.is_none())
+}
+
+/// Checks the part of the index that is built.
+pub fn check(state: &dyn Read) {
+    let view = View::new(state);
+    let Some(progress) = view.index_progress().unwrap() else {
+        let end = prefix_end(STREAM_INDEX);
+        let rows = state.scan(Family::System, STREAM_INDEX, end.as_deref(), 1);
+        assert!(rows.unwrap().is_empty(), "no rows before the first step");
+        return;
+    };
+    let verdict = view.check_index().unwrap();
+    match progress.phase {
+        IndexPhase::Clearing { .. } => return,
+        IndexPhase::Building { .. } => assert_eq!(verdict, IndexVerdict::Incomplete),
+        IndexPhase::Complete => assert_eq!(verdict, IndexVerdict::Right),
+    }
+    let queue = view.due_streams(u64::MAX, None, 0).unwrap();
+    let mut due: BTreeMap<StreamId, u64> = queue.iter().map(|it| (it.stream, it.at_ms)).collect();
+    assert_eq!(due.len(), queue.len(), "one entry for each stream");
+    let mut basins: BTreeMap<BasinId, u64> = BTreeMap::new();
+    let (mut unnoted, mut mostly_trimmed) = (Vec::new(), BTreeSet::new());
+    for (id, stream) in all::<Streams>(state) {
+        if stream.deletion.is_some() || !progress.phase.covers(id) {
+            assert_eq!(view.indexed_bytes(id).unwrap(), None);
+            continue;
+        }
+        match due.remove(&id) {
+            Some(at_ms) => assert!(has_work(view, &stream, at_ms) && !has_work(view, &stream, at_ms - 1)),
+            None => assert!(!has_work(view, &stream, u64::MAX), "{stream:?} is not queued"),
+        }
+        let bytes = view.stored_bytes(&stream).unwrap();
+        assert_eq!(view.indexed_bytes(id).unwrap(), Some(bytes));
+        *basins.entry(stream.basin).or_default() += bytes;
+        let latest = view.stored(&Holder::Stream(id)).unwrap().latest();
+        if latest.map_or(0, |it| it.bytes) != bytes {
+            unnoted.push((id, bytes));
+        }
+        let first = view.chain(id, stream.trim, 1).unwrap().pop();
+        if let Some(place) = first.and_then(|link| link.segment().map(|it| it.row.place)) {
+            let record_len = place.frames_len / (place.end_seq - place.first_seq);
+            if stream.trim > place.first_seq
+                && 4 * record_len * (place.end_seq - stream.trim) < place.frames_len
+            {
+                mostly_trimmed.insert(id);
+            }
+        }
+    }
+    assert!(due.is_empty(), "entries without a stream: {due:?}");
+    basins.retain(|_, bytes| *bytes > 0);
+    assert_eq!(view.basin_bytes().unwrap(), Vec::from_iter(basins));
+    assert_eq!(view.unnoted_streams(None, 0).unwrap(), unnoted);
+    let listed = view.mostly_trimmed_streams(0, None, 0).unwrap();
+    assert_eq!(
+        BTreeSet::from_iter(listed.iter().map(|it| it.stream)),
+        mostly_trimmed
+    );
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(128))]
+
+    #[test]
+    fn the_index_equals_a_walk_across_an_upgrade_and_a_partial_migration(
+        earlier in 1u32..4,
+        before in proptest::collection::vec(command(), 0..40),
+        first_limit in 0u32..3,
+        after in proptest::collection::vec(command(), 0..100),
+    ) {
+        let mut model = Model::at(Version(earlier));
+        let upgrade: Vec<Command> = vec![
+            SetVersion { version: IndexStreams::SINCE }.into(),
+            IndexStreams { limit: first_limit }.into(),
+        ];
+        for command in [world(), before, upgrade, after].concat() {
+            let command = steer(&mut model, command);
+            let _ = model.run(command);
+            check(&model.state);
+        }
+        while !model.view().is_indexed().unwrap() {
+            model.ok(IndexStreams { limit: 1 });
+            check(&model.state);
+        }
+    }
+}
