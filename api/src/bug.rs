@@ -235,6 +235,10 @@ bugs! {
     SecurityOwn => "security-own",
     /// What was appended is counted once.
     UsageTwice => "usage-twice",
+    /// A change of a stream's configuration moves its entry in the retention queue.
+    DueNotMoved => "due-not-moved",
+    /// Segments below the trim point do not count as stored.
+    TrimmedStillStored => "trimmed-still-stored",
     /// A node uses the part of a rate that its clients have of the demand.
     RateUnshared => "rate-unshared",
     /// A token that is revoked while it issues another leaves none behind.

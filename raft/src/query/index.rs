@@ -68,6 +68,11 @@ impl View<'_> {
         Ok(self.state.row::<Summaries>(&stream)?.map(|summary| summary.bytes))
     }
 
+    /// The stored bytes of the basin's streams that are not deleting.
+    pub fn indexed_basin_bytes(&self, basin: BasinId) -> Result<u64, StoreError> {
+        Ok(self.state.row::<BasinBytes>(&basin)?.unwrap_or(0))
+    }
+
     /// The basins that store anything, each with the stored bytes of its streams that are not deleting.
     pub fn basin_bytes(&self) -> Result<Vec<(BasinId, u64)>, StoreError> {
         self.all::<BasinBytes>(BasinBytes::PREFIX)

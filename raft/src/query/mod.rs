@@ -5,9 +5,9 @@
 //! first. For several queries over the same moment there is [`StateReader::at_once`].
 
 mod chain;
-mod lookups;
 mod index;
 mod index_check;
+mod lookups;
 mod offers;
 mod security;
 mod segments;
@@ -533,7 +533,6 @@ at_one_moment! {
     open_streamlets(channel: ChannelId) -> Vec<ChannelStreamlet>;
     open_streamlet(channel: ChannelId, stream: StreamId) -> Option<ChannelStreamlet>;
     open_streamlets_count(channel: ChannelId) -> usize;
-    deleting_basins() -> Vec<DeletingBasinRecord>;
     checksum() -> u32;
     chain(stream: StreamId, from_seq: SeqNum, limit: usize) -> Vec<ChainLink>;
     chain_at_time(stream: StreamId, from_seq: SeqNum, timestamp: Timestamp) -> Option<ChainLink>;
@@ -553,6 +552,7 @@ at_one_moment! {
     is_indexed() -> bool;
     indexed_bytes(stream: StreamId) -> Option<u64>;
     basin_bytes() -> Vec<(BasinId, u64)>;
+    indexed_basin_bytes(basin: BasinId) -> u64;
     check_index() -> IndexVerdict;
 }
 
@@ -570,6 +570,7 @@ macro_rules! polled {
 }
 
 polled! {
+    deleting_basins() -> Vec<DeletingBasinRecord>;
     deleting_streams(after: Option<DeletingCursor>, limit: usize) -> Vec<DeletingStreamRecord>;
     dead_objects(after: Option<DeadObjectCursor>, limit: usize) -> Vec<DeadObjectRecord>;
     trimmed_streams(after: Option<StreamId>, limit: usize) -> Vec<StreamId>;

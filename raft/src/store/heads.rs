@@ -12,12 +12,13 @@ use crate::state::table::{DueStreams, ExpiringTokens, TrimmedSegments, UnnotedSt
 use crate::state::txn::Changes;
 
 /// The family of each queue, and the prefix of its keys.
-const QUEUES: [(Family, &[u8]); 7] = [
+const QUEUES: [(Family, &[u8]); 8] = [
     (Family::System, DueStreams::PREFIX),
     (Family::System, UnnotedStreams::PREFIX),
     (Family::System, TrimmedSegments::PREFIX),
     (Family::System, ExpiringTokens::PREFIX),
     (Family::TrimmedStreams, &[]),
+    (Family::DeletingBasins, &[]),
     (Family::DeletingStreams, &[]),
     (Family::DeadObjects, &[]),
 ];
@@ -113,7 +114,7 @@ impl Heads {
             Some(added) => added.min(raised),
             None => raised,
         };
-        Ok(bounds.floor.clone())
+        Ok(from.max(bounds.floor.as_slice()).to_vec())
     }
 }
 

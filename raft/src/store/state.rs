@@ -16,8 +16,8 @@ use crate::state::keys::Family;
 use crate::state::kv::{Pair, Read};
 use crate::state::table::{AppliedTable, ReadTable};
 use crate::state::txn::Changes;
-use crate::store::lookups::{Lookups, Outdated};
 use crate::store::heads::{Added, Heads};
+use crate::store::lookups::{Lookups, Outdated};
 use crate::store::{rocks, tail};
 
 /// One state on disk. Direct reads see every commit so far; [`StateDb::at_once`] reads one moment.
