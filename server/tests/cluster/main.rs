@@ -13,6 +13,7 @@ mod busy;
 mod caches;
 mod cell;
 mod certificates;
+mod churn;
 mod clocks;
 mod cut_off;
 mod disk_full;
