@@ -174,7 +174,7 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
             checksum: checksum(txn)?,
         })),
         // Changes nothing: `store::machine` compares the checksums.
-        Command::CheckState(_) => Ok(Response::Done),
+        Command::SumState(_) | Command::CheckState(_) => Ok(Response::Done),
         Command::SetVersion(c) => cell::set_version(txn, c),
         Command::IssueToken(c) => tokens::issue(txn, c),
         Command::RevokeToken(c) => tokens::revoke(txn, c),

@@ -279,6 +279,7 @@ fn encode_kind(command: &Command) -> Kind {
         Command::UnpackChain(c) => Kind::UnpackChain(segments::unpack_message(c)),
         Command::DropIndex(c) => Kind::DropIndex(segments::drop_index_message(c)),
         Command::CompareState(_) => Kind::CompareState(pb::CompareState {}),
+        Command::SumState(_) => Kind::SumState(pb::SumState {}),
         Command::CheckState(c) => Kind::CheckState(pb::CheckState {
             index: c.computed.index,
             checksum: c.computed.checksum,
@@ -638,6 +639,7 @@ pub fn decode(command: pb::Command) -> Result<Command, DecodeError> {
         Kind::UnpackChain(c) => segments::unpack(c)?.into(),
         Kind::DropIndex(c) => segments::drop_index(c)?.into(),
         Kind::CompareState(_) => CompareState {}.into(),
+        Kind::SumState(_) => SumState {}.into(),
         Kind::CheckState(c) => CheckState {
             computed: StateChecksum {
                 index: c.index,

@@ -175,6 +175,7 @@ commands! {
     ActivateStream since 1 => Activation, Response::Activation(reply) => *reply;
     DeactivateStream since 1 => (), Response::Done => ();
     CompareState since 1 => StateChecksum, Response::StateChecksum(reply) => reply;
+    SumState since 3 => (), Response::Done => ();
     CheckState since 1 => (), Response::Done => ();
     CommitFlush since 1 => Flushed, Response::Flushed(reply) => reply;
     DropSegments since 1 => SegmentsDropped, Response::SegmentsDropped(reply) => reply;
@@ -511,8 +512,13 @@ pub struct DeactivateStream {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CompareState {}
 
-/// The checksum that the leader computed at an earlier [`CompareState`]. A replica that remembers another one for that
-/// entry fails. One that remembers none, because it was restarted or installed a snapshot since, does nothing.
+/// Like [`CompareState`], but every replica sums a snapshot of its state after this entry, and goes on applying entries.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SumState {}
+
+/// The checksum that the leader computed at an earlier [`CompareState`] or [`SumState`]. A replica with another one for
+/// that entry fails; if it is still summing, at the first entry after that. One that remembers none, because it was
+/// restarted or installed a snapshot since, does nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckState {
     pub computed: StateChecksum,
@@ -552,7 +558,7 @@ pub enum Response {
     TokensRevoked(TokensRevoked),
 }
 
-/// The checksum of a state as it was just before the entry at `index`.
+/// The checksum of a state just before the [`CompareState`] at `index`, or just after the [`SumState`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StateChecksum {
     pub index: u64,

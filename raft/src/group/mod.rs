@@ -23,7 +23,9 @@
 
 pub(crate) mod age;
 mod batcher;
+mod check;
 mod core;
+mod feeds;
 mod formation;
 mod linearizer;
 mod membership;

@@ -210,8 +210,9 @@ fn continuation(log: &LogStore, applied: LogPosition) -> Result<Vec<Entry>, Stor
 /// applying it would release the only copy. If it was committed, the recovery finds the object in the store.
 fn without_rearranging(mut entry: Entry) -> Entry {
     // The leader's checksum would not match once an entry is left out.
-    if let EntryPayload::Normal(Command::CommitMerge(_) | Command::PackChain(_) | Command::CheckState(_)) =
-        entry.payload
+    if let EntryPayload::Normal(
+        Command::CommitMerge(_) | Command::PackChain(_) | Command::SumState(_) | Command::CheckState(_),
+    ) = entry.payload
     {
         entry.payload = EntryPayload::Blank;
     }

@@ -9,6 +9,7 @@ mod index;
 mod index_check;
 mod lookups;
 mod offers;
+mod queues;
 mod security;
 mod segments;
 mod tokens;
@@ -570,10 +571,6 @@ macro_rules! polled {
 }
 
 polled! {
-    deleting_basins() -> Vec<DeletingBasinRecord>;
-    deleting_streams(after: Option<DeletingCursor>, limit: usize) -> Vec<DeletingStreamRecord>;
-    dead_objects(after: Option<DeadObjectCursor>, limit: usize) -> Vec<DeadObjectRecord>;
-    trimmed_streams(after: Option<StreamId>, limit: usize) -> Vec<StreamId>;
     has_expired_access_tokens(now_ms: u64) -> bool;
     due_streams(now_ms: u64, after: Option<Due>, limit: usize) -> Vec<Due>;
     unnoted_streams(after: Option<StreamId>, limit: usize) -> Vec<(StreamId, u64)>;

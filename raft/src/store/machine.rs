@@ -24,11 +24,13 @@ use crate::error::StoreError;
 use crate::knowledge::Knowledge;
 use crate::state::txn::{Changes, Txn};
 use crate::store::blocking::Blocking;
+use crate::store::changed::Feeds;
 use crate::store::costs::ApplyCosts;
 use crate::store::dir::MetaDir;
 use crate::store::openings::Openings;
 use crate::store::snapshot::{Receiver, Snapshot, View, is_described_by};
 use crate::store::state::StateDb;
+use crate::store::sums::Sums;
 use crate::types::{Entry, EntryOutcome, LogId, SnapshotMeta, StoredMembers, TypeConfig};
 use crate::version::{TooNew, Version};
 
@@ -61,6 +63,8 @@ pub struct Machine {
     begun: AtomicU64,
     /// Newest last.
     checksums: Mutex<VecDeque<StateChecksum>>,
+    sums: Sums,
+    feeds: Feeds,
     left_behind: watch::Sender<Option<TooNew>>,
     openings: Openings,
     costs: Mutex<ApplyCosts>,
@@ -110,6 +114,8 @@ impl Machine {
             channels: watch::Sender::new(applied),
             begun: AtomicU64::new(0),
             checksums: Mutex::default(),
+            sums: Sums::default(),
+            feeds: Feeds::default(),
             left_behind: watch::Sender::new(None),
             openings: Openings::default(),
             costs: Mutex::default(),
@@ -121,6 +127,7 @@ impl Machine {
     pub fn loaded(&self) -> Result<u64, StoreError> {
         let index = self.state().applied()?.last.map_or(0, |last| last.index);
         self.openings.missed();
+        self.feeds.reset();
         self.applied.send_replace(index);
         self.channels.send_replace(index);
         Ok(index)
@@ -138,6 +145,14 @@ impl Machine {
 
     pub fn state(&self) -> Arc<StateDb> {
         self.current.read().clone()
+    }
+
+    pub(crate) fn feeds(&self) -> &Feeds {
+        &self.feeds
+    }
+
+    pub(crate) fn sums(&self) -> &Sums {
+        &self.sums
     }
 
     /// Follows the index of the last applied entry.
@@ -248,6 +263,7 @@ impl Machine {
         let mut current = self.current.write();
         std::mem::replace(&mut *current, state).retire();
         drop(current);
+        self.feeds.reset();
         self.openings.missed();
         self.applied.send_replace(snapshot.index());
         self.channels.send_replace(snapshot.index());
@@ -265,6 +281,16 @@ impl Machine {
 
     /// Applies a batch and writes it. The answers are in the order of the entries.
     pub fn apply_batch(&self, entries: &[Entry]) -> Result<Vec<EntryOutcome>, StoreError> {
+        let mut answers = Vec::with_capacity(entries.len());
+        // A sum needs the state of its own entry in the database.
+        for part in entries.split_inclusive(is_sum) {
+            answers.extend(self.apply_part(part)?);
+        }
+        Ok(answers)
+    }
+
+    fn apply_part(&self, entries: &[Entry]) -> Result<Vec<EntryOutcome>, StoreError> {
+        self.sums.verify()?;
         let Some(last) = entries.last() else {
             return Ok(Vec::new());
         };
@@ -300,7 +326,11 @@ impl Machine {
             answers.push(answer);
         }
         let began = Instant::now();
-        state.commit(self.known(txn.into_changes()))?;
+        let changes = self.known(txn.into_changes());
+        self.feeds.commit(changes, |changes| state.commit(changes))?;
+        if is_sum(last) {
+            self.sums.begin(last.log_id.index, state.clone(), self.blocking);
+        }
         self.costs.lock().writing += began.elapsed();
         for entry in entries {
             if let EntryPayload::Normal(Command::CreateActiveStream(c)) = &entry.payload {
@@ -346,6 +376,8 @@ impl Machine {
             return Ok(());
         };
         let leader = check.computed;
+        self.sums.expect(leader);
+        self.sums.verify()?;
         let own = checksums.iter().find(|own| own.index == leader.index);
         match own.filter(|own| own.checksum != leader.checksum) {
             None => Ok(()),
@@ -359,6 +391,10 @@ impl Machine {
             )),
         }
     }
+}
+
+fn is_sum(entry: &Entry) -> bool {
+    matches!(entry.payload, EntryPayload::Normal(Command::SumState(_)))
 }
 
 pub fn offer(snapshot: Arc<Snapshot>) -> Result<OfferedSnapshot, StoreError> {

@@ -17,6 +17,7 @@
 
 pub mod blocking;
 pub(crate) mod cache;
+pub mod changed;
 pub(crate) mod costs;
 pub(crate) mod dir;
 mod flusher;
@@ -29,9 +30,11 @@ mod log_db;
 mod lookups;
 pub(crate) mod machine;
 pub(crate) mod openings;
+pub(crate) mod queues;
 pub(crate) mod rocks;
 pub mod snapshot;
 pub(crate) mod state;
+pub mod sums;
 mod tail;
 
 pub use self::dir::write_durably;

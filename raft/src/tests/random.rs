@@ -155,6 +155,7 @@ fn owning() -> BoxedStrategy<Command> {
             let others = others.into_iter().map(ZoneGen).collect();
             RelocateZone { zone, gen_id: ZoneGen(g), location: format!("disk://{g}"), replaces: ZoneGen(old), others }.into()
         }),
+        1 => Just(Command::from(SumState {})),
         1 => (1u128..3).prop_map(|cell_id| InitCell { cell_id }.into()),
         1 => (1..=VERSION_MAX.0).prop_map(|version| SetVersion { version: Version(version) }.into()),
         4 => (owner.clone(), any::<bool>()).prop_map(|((node, incarnation), proves_old_dead)| {
@@ -354,7 +355,7 @@ fn leave_out_later(version: Version, command: &mut Command) {
             *command = CompareState {}.into();
         }
         Command::IndexStreams(_) | Command::RebuildStreamIndex(_) => *command = CompareState {}.into(),
-        Command::RelocateZone(_) => *command = CompareState {}.into(),
+        Command::SumState(_) | Command::RelocateZone(_) => *command = CompareState {}.into(),
         Command::RaiseSecurity(_) | Command::SetSecurity(_) => *command = CompareState {}.into(),
         Command::RegisterWorker(_) | Command::ForgetWorker(_) | Command::SetDuties(_) => {
             *command = CompareState {}.into();
@@ -658,7 +659,7 @@ fn random_commands_reach_deep_states() {
             }
         }
     }
-    assert_eq!(accepted.len(), 66, "every command was tried: {accepted:?}");
+    assert_eq!(accepted.len(), 67, "every command was tried: {accepted:?}");
     assert!(
         accepted.values().all(|count| *count > 0),
         "every command was accepted: {accepted:?}"

@@ -10,17 +10,21 @@ use proptest::prelude::*;
 use super::harness::Model;
 use super::random::{commands, steer, world};
 use crate::codec::log::log_id_at;
-use crate::command::{CheckState, Command, CompareState, InitCell, MoveStream, Response, StateChecksum};
+use crate::command::{
+    CheckState, Command, CompareState, InitCell, MoveStream, Response, StateChecksum, SumState,
+};
 use crate::query::StateReader;
 use crate::record::LogPosition;
 use crate::state::checksum::checksum;
 use crate::state::memory::MemoryState;
-use crate::state::table::CellTable;
+use crate::state::table::{CellTable, Streams};
 use crate::state::txn::Txn;
 use crate::store::blocking::Blocking;
+use crate::store::changed::Changed;
 use crate::store::dir::MetaDir;
 use crate::store::machine::{Machine, StateMachine};
 use crate::store::snapshot::Snapshot;
+use crate::store::sums::Sum;
 use crate::types::Entry;
 use crate::version::VERSION_MAX;
 
@@ -289,4 +293,45 @@ fn a_replica_that_differs_fails_and_names_both_checksums() {
     drop(replica);
     let replica = machine(&dir.path().join("b"));
     replica.apply_batch(&check(at_four, 5)).unwrap();
+}
+
+#[test]
+fn a_sum_is_of_its_own_entry_however_the_log_is_batched_and_stops_a_replica_that_differs() {
+    let dir = tempfile::tempdir().unwrap();
+    let [single, batched, wrong] = ["a", "b", "c"].map(|name| machine(&dir.path().join(name)));
+    let mut commands: Vec<Command> = vec![InitCell { cell_id: 1 }.into(), SumState {}.into()];
+    single.apply_batch(&entries(&commands)).unwrap();
+    let computed = StateChecksum {
+        index: 2,
+        checksum: sum(&single),
+    };
+    commands.extend(world());
+    commands.push(CheckState { computed }.into());
+    let log = entries(&commands);
+    assert_eq!(batched.apply_batch(&log).unwrap().len(), log.len());
+    let sums = batched.sums().all();
+    assert!(
+        matches!(sums[..], [(2, Sum::Done(own))] if own == computed.checksum),
+        "{sums:?}"
+    );
+
+    wrong
+        .apply_batch(&entries(&[InitCell { cell_id: 2 }.into()]))
+        .unwrap();
+    let error = wrong.apply_batch(&log[1..]).unwrap_err().to_string();
+    assert!(error.contains("differ"), "{error}");
+}
+
+#[test]
+fn a_feed_asks_for_all_rows_after_a_snapshot_is_installed() {
+    let dir = tempfile::tempdir().unwrap();
+    let [source, replica] = ["a", "b"].map(|name| machine(&dir.path().join(name)));
+    let feed = replica.feeds().follow::<Streams>(|_, _| true);
+    feed.take();
+    source.apply_batch(&entries(&world())).unwrap();
+    let built = source.build().unwrap();
+    replica
+        .install(&built.meta, &ship(&built.snapshot, &replica))
+        .unwrap();
+    assert_eq!(feed.take(), Changed::All);
 }

@@ -21,14 +21,13 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::field::Empty;
 
+use super::candidates::Candidates;
 use crate::peer::channels::Channels;
 use crate::segments::compactor::interleaved::{self, Interleaved, Span};
 use crate::segments::compactor::trimmed::MostlyTrimmed;
 use crate::segments::compactor::{Compactor, MergeError, MergeName, Written, choose};
 use crate::traces::{Traced, WORK};
 
-/// Objects that are read at a time.
-const PAGE: usize = 1000;
 /// Bytes that are rewritten in a second, so as not to disturb other work.
 const BYTES_PER_SECOND: u64 = 64 << 20;
 /// An object that could not be read is left out for so long.
@@ -51,24 +50,21 @@ pub struct Compaction {
     /// The last number of a compaction in each channel, and the number of attempts under it. The names of a failed
     /// attempt are never used again.
     begun: HashMap<(ChannelId, Epoch), (FlushSeq, u32)>,
-    /// What is known about interleaved objects, so that each is read only once.
-    interleaved: HashMap<ChannelId, HashMap<SegmentObjectId, Known>>,
+    candidates: Candidates,
+    /// The version of the candidates, and the channels that they came from, when a channel last had nothing to compact.
+    settled: HashMap<ChannelId, (u64, Vec<ChannelId>)>,
+    /// The streams of interleaved candidates, so that each is read only once.
+    interleaved: HashMap<ChannelId, HashMap<SegmentObjectId, Span>>,
     /// Objects that could not be read, and when. A round finds at most one in each channel.
     unread: HashMap<SegmentObjectId, Instant>,
-}
-
-#[derive(Debug, Clone, Copy)]
-enum Known {
-    /// It holds streams in this range of ids.
-    Between(Span),
-    /// It was sorted, or sorting it would not pay.
-    Sorted,
 }
 
 impl Compaction {
     pub fn new(channels: Channels, compactor: Compactor, trimmed: MostlyTrimmed, interval: Duration) -> Self {
         Self {
             channels,
+            candidates: Candidates::new(compactor.meta.clone(), compactor.small_bytes),
+            settled: HashMap::new(),
             compactor,
             trimmed,
             shortened: HashMap::new(),
@@ -89,7 +85,12 @@ impl Compaction {
             let owned = self.channels.owned_epochs();
             self.interleaved
                 .retain(|channel, _| owned.iter().any(|(id, _)| id == channel));
+            self.candidates.forget_unused();
+            let unread = self.unread.len();
             self.unread.retain(|_, since| since.elapsed() < UNREAD_PAUSE);
+            if self.unread.len() < unread {
+                self.settled.clear();
+            }
             self.shortened
                 .retain(|_, since| since.elapsed() < SHORTENED_PAUSE);
             for (channel, epoch) in &owned {
@@ -110,11 +111,17 @@ impl Compaction {
     /// again.
     async fn merge(&mut self, channel: ChannelId, epoch: Epoch) -> Result<(), MergeError> {
         loop {
-            let objects = self.objects(channel)?;
             let (small_bytes, room) = (
                 self.compactor.small_bytes,
                 self.compactor.to.space.room_to_reclaim(),
             );
+            let sources = self.sources(channel)?;
+            let seen = (self.candidates.refresh(&sources, room.is_some())?, sources);
+            if room.is_none() && self.settled.get(&channel) == Some(&seen) {
+                return Ok(());
+            }
+            let mut objects = self.candidates.of(&seen.1);
+            objects.retain(|it| !self.unread.contains_key(&it.object));
             let chosen = match room {
                 Some(room) => choose::within_room(&objects, small_bytes, room),
                 None => choose::objects(&objects, small_bytes),
@@ -143,7 +150,10 @@ impl Compaction {
                     let written = self.sort(channel, epoch, &chosen).traced(span.clone()).await?;
                     record(span, written);
                 }
-                None => return Ok(()),
+                None => {
+                    self.settled.insert(channel, seen);
+                    return Ok(());
+                }
             }
         }
     }
@@ -216,7 +226,9 @@ impl Compaction {
         objects: &[SegmentObjectRecord],
     ) -> Result<Vec<Interleaved>, MergeError> {
         let small_bytes = self.compactor.small_bytes;
-        let is_interleaved = |object: &&SegmentObjectRecord| interleaved::is_interleaved(object, small_bytes);
+        let is_interleaved = |object: &&SegmentObjectRecord| {
+            interleaved::is_interleaved(object, small_bytes) && !self.candidates.is_sorted(object.object)
+        };
         let interleaved: Vec<_> = objects.iter().filter(is_interleaved).collect();
         let there: HashSet<_> = interleaved.iter().map(|it| it.object).collect();
         let known = self.interleaved.entry(channel).or_default();
@@ -224,24 +236,22 @@ impl Compaction {
         let mut found = Vec::new();
         for it in interleaved {
             let object = it.object;
-            let known = match known.get(&object) {
-                Some(known) => *known,
-                None => {
-                    let span = self.compactor.span(object).await?;
-                    let of_object = span.map_or(Known::Sorted, Known::Between);
-                    known.insert(object, of_object);
-                    of_object
-                }
+            let span = match known.get(&object) {
+                Some(span) => Some(*span),
+                None => self.compactor.span(object).await?,
             };
-            if let Known::Between(span) = known {
-                found.push(Interleaved {
-                    object,
-                    committed_at_ms: it.committed_at_ms,
-                    live_runs: it.live_runs,
-                    live_bytes: it.live_bytes,
-                    span,
-                });
-            }
+            let Some(span) = span else {
+                self.candidates.set_sorted(object);
+                continue;
+            };
+            known.insert(object, span);
+            found.push(Interleaved {
+                object,
+                committed_at_ms: it.committed_at_ms,
+                live_runs: it.live_runs,
+                live_bytes: it.live_bytes,
+                span,
+            });
         }
         Ok(found)
     }
@@ -262,42 +272,23 @@ impl Compaction {
             tokio::time::sleep(pause_after(sorted.bytes)).await;
         }
         tracing::debug!(%channel, objects = chosen.len(), bytes, replaced, "sorted objects by stream");
-        let known = self.interleaved.entry(channel).or_default();
-        known.extend(chosen.iter().map(|object| (*object, Known::Sorted)));
+        for object in chosen {
+            self.candidates.set_sorted(*object);
+        }
         Ok(Written { bytes, replaced })
     }
 
-    /// All objects that the channel compacts, in order of their names: its own, and those of the retired channels whose
-    /// heir it is.
-    fn objects(&self, channel: ChannelId) -> Result<Vec<SegmentObjectRecord>, StoreError> {
+    /// The channels whose objects this one compacts: itself, and the retired channels whose heir it is.
+    fn sources(&self, channel: ChannelId) -> Result<Vec<ChannelId>, StoreError> {
         let all = self.compactor.meta.state().channels()?;
-        let mut objects = Vec::new();
-        for source in all.iter().map(|record| record.channel) {
-            if source == channel || (heir(&all, source) == Some(channel) && !planted(Bug::RetiredWithoutHeir))
-            {
-                objects.extend(self.written_by(source)?);
-            }
-        }
-        Ok(objects)
-    }
-
-    /// The objects under the names of a channel, without those that could not be read.
-    fn written_by(&self, channel: ChannelId) -> Result<Vec<SegmentObjectRecord>, StoreError> {
-        let mut objects: Vec<SegmentObjectRecord> = Vec::new();
-        loop {
-            let after = objects.last().map(|it| it.object);
-            let page = self
-                .compactor
-                .meta
-                .state()
-                .segment_objects(Some(channel), after, PAGE)?;
-            let is_last = page.len() < PAGE;
-            objects.extend(page);
-            if is_last {
-                objects.retain(|it| !self.unread.contains_key(&it.object));
-                return Ok(objects);
-            }
-        }
+        let is_source = |source: &ChannelId| {
+            *source == channel || (heir(&all, *source) == Some(channel) && !planted(Bug::RetiredWithoutHeir))
+        };
+        Ok(all
+            .iter()
+            .map(|record| record.channel)
+            .filter(is_source)
+            .collect())
     }
 }
 

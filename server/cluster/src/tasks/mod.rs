@@ -17,11 +17,13 @@
 //! | `upgrade` | finalises an upgrade that nobody has finalised |
 //! | `verify` | compares all stored objects with the metadata, when an operator asks for it |
 
+mod candidates;
 pub mod cell;
 pub mod compaction;
 pub mod deletion;
 #[cfg(test)]
 pub mod fixture;
+mod long_streams;
 pub mod objects;
 pub mod pack;
 pub mod repair;

@@ -1,7 +1,8 @@
 //! Packs segments into manifests: when a stream has many segments, the rows of the oldest go into an object in the
 //! store. So the metadata stay small, however long the stream is. See [`crate::segments::manifest`].
 //!
-//! The nodes that own a channel share the streams, because each writes manifests under the names of one.
+//! The nodes that own a channel share the streams, because each writes manifests under the names of one. A node
+//! reads all streams of its share when it gets that share, and afterwards only long streams that have changed.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -13,20 +14,19 @@ use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::query::{ChainLink, PackedSegment, StreamRecord};
 use tokio_util::sync::CancellationToken;
 
-use super::share::{Crew, Share};
+use super::long_streams::LongStreams;
+use super::share::Crew;
 use crate::config::Task;
 use crate::peer::channels::Channels;
 use crate::segments::manifest::{ChainError, Chains};
 
-/// Streams that are read at a time.
-const PAGE: usize = 512;
-/// Pause between two pages, so as not to disturb other work.
-const STEP_PAUSE: Duration = Duration::from_millis(5);
 /// Rows of a stream that are read at a time.
 const LINKS: usize = 1000;
 /// Segments are packed only if they fill a quarter of their objects or more: one part in so many. Emptier objects are
 /// left to the compactor, which cannot rewrite packed segments.
 const OWN_PART_MIN: u64 = 4;
+/// The newest rows are not packed: one part in so many of a manifest.
+const KEPT_PART: usize = 4;
 /// Places in one stream that are tried for segments to pack.
 const PLACES: usize = 4;
 /// Streams that are remembered because they had nothing to pack.
@@ -39,13 +39,14 @@ pub struct Packing {
     chains: Chains,
     /// Segments of one manifest.
     rows: usize,
-    /// Time between two walks over all streams.
+    /// Time between two rounds.
     interval: Duration,
     /// The last number of a manifest in each channel, and the number of attempts under it. The names of a failed
     /// attempt are never used again.
     begun: HashMap<(ChannelId, Epoch), (FlushSeq, u32)>,
     /// Streams that had nothing to pack, and their number of rows then.
     passed: HashMap<StreamId, u64>,
+    long: LongStreams,
 }
 
 impl Packing {
@@ -53,6 +54,7 @@ impl Packing {
         Self {
             node,
             channels,
+            long: LongStreams::new(chains.meta.clone(), (rows + rows / KEPT_PART) as u64),
             chains,
             rows,
             interval,
@@ -76,41 +78,32 @@ impl Packing {
 
     async fn round(&mut self) -> Result<(), MetaError> {
         let shares = Crew::read(&self.chains.meta.state())?.shares(Task::Manifests, self.node);
-        for share in shares {
-            self.walk(share).await?;
+        for id in self.long.pending(&shares).await? {
+            let stream = self.chains.meta.state().stream_by_id(id)?;
+            let Some(stream) = stream else {
+                self.long.done(id);
+                continue;
+            };
+            match self.look_at(&stream).await {
+                Ok(true) => self.long.done(id),
+                Ok(false) => {}
+                Err(ChainError::Meta(error)) => return Err(error),
+                Err(error) => {
+                    tracing::warn!(stream = %stream.name, %error, "failed to pack the segments of a stream");
+                }
+            }
+            tokio::task::coop::consume_budget().await;
         }
         Ok(())
     }
 
-    async fn walk(&mut self, share: Share) -> Result<(), MetaError> {
-        let (first, end) = share.streams();
-        let mut after = first.0.checked_sub(1).map(StreamId);
-        loop {
-            let page = self.chains.meta.state().streams_after(after, PAGE)?;
-            let Some(last) = page.last() else { return Ok(()) };
-            after = Some(last.id);
-            for stream in page {
-                if end.is_some_and(|end| stream.id >= end) {
-                    return Ok(());
-                }
-                match self.look_at(&stream).await {
-                    Ok(()) => {}
-                    Err(ChainError::Meta(error)) => return Err(error),
-                    Err(error) => {
-                        tracing::warn!(stream = %stream.name, %error, "failed to pack the segments of a stream");
-                    }
-                }
-            }
-            tokio::time::sleep(STEP_PAUSE).await;
-        }
-    }
-
     /// Number of newest rows that are not packed, because they may still be compacted.
     fn kept(&self) -> usize {
-        self.rows / 4
+        self.rows / KEPT_PART
     }
 
-    async fn look_at(&mut self, stream: &StreamRecord) -> Result<(), ChainError> {
+    /// Returns whether nothing is left to do until the stream changes.
+    async fn look_at(&mut self, stream: &StreamRecord) -> Result<bool, ChainError> {
         let enough = (self.rows + self.kept()) as u64;
         let rows = stream.segments.unwrap_or(u64::MAX);
         let again = self
@@ -118,12 +111,12 @@ impl Packing {
             .get(&stream.id)
             .map_or(0, |before| before + self.kept() as u64);
         if stream.deletion.is_some() || rows < enough.max(again) {
-            return Ok(());
+            return Ok(true);
         }
         while self.pack(stream).await? {}
         if self.channels.owned_epochs().is_empty() {
             // It may have had something to pack.
-            return Ok(());
+            return Ok(false);
         }
         if self.passed.len() >= PASSED_MAX {
             self.passed.clear();
@@ -135,7 +128,7 @@ impl Packing {
         {
             self.passed.insert(stream.id, rows);
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Writes one manifest. Returns whether any segments were packed.

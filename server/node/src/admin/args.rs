@@ -178,7 +178,8 @@ pub enum ClusterCommand {
     },
     /// Compare the metadata of all replicas at the same log index and print the checksum
     ///
-    /// Each replica reads all of its metadata. A replica that differs stops and logs the mismatch.
+    /// Each replica reads all of its metadata in the background; below cluster version 3, requests may wait
+    /// meanwhile. A replica that differs stops and logs the mismatch.
     Check,
 }
 

@@ -5,6 +5,7 @@ pub mod args;
 mod audited;
 mod backup;
 mod caches;
+mod check;
 pub mod client;
 pub mod maintenance;
 mod moves;

@@ -58,7 +58,7 @@ pub struct ReachArgs {
     #[arg(long, global = true)]
     pub json: bool,
 
-    /// Timeout for the command [default: 15s; 10m for commands that wait for a membership change; none for
+    /// Timeout for the command [default: 15s; 10m for check and for commands that wait for a membership change; none for
     /// those that read or copy all stored data; 30s per request for token and usage]
     #[arg(long, value_name = "DURATION", global = true, value_parser = humantime::parse_duration)]
     pub timeout: Option<Duration>,

@@ -238,6 +238,8 @@ impl AdminService {
             leader: metrics.leader.filter(|leader| leads || *leader != own.0),
             leads,
             applied_index: meta.applied_index(),
+            // After the index: a sum is listed before its entry counts as applied.
+            state_sums: super::check::sums(&meta),
             nodes,
             channels: count(view.owners.len()),
             channels_owned: count(view.owners.iter().flatten().count()),
@@ -520,16 +522,11 @@ impl admin_server::Admin for AdminService {
 
     async fn compare_state(
         &self,
-        _: Request<pb::CompareStateRequest>,
+        request: Request<pb::CompareStateRequest>,
     ) -> RpcResult<pb::CompareStateResponse> {
         let meta = self.meta()?;
-        let computed = meta.compare_state().await.map_err(status)?;
-        Ok(Response::new(pb::CompareStateResponse {
-            index: computed.index,
-            checksum: computed.checksum,
-            // The state contains the comparison by now.
-            compared_at: meta.applied_index(),
-        }))
+        let compared = super::check::compare(&meta, request.into_inner()).await;
+        compared.map(Response::new).map_err(status)
     }
 
     type VerifyStream = VerifyEvents;

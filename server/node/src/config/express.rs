@@ -9,6 +9,8 @@ use super::{ConfigError, EXPRESS_ZONES, ExpressConfig, ExpressZone, Settings, zo
 use crate::config::ClusterConfig;
 
 const LINGER_DEFAULT: Duration = Duration::from_millis(1);
+/// The default if a replica store is a bucket, which bills each request.
+const BUCKET_LINGER_DEFAULT: Duration = Duration::from_millis(5);
 /// What the URL of a node's disk begins with.
 const DISK: &str = "disk://";
 
@@ -70,12 +72,26 @@ pub(super) fn resolve(
             )));
         }
     }
+    let linger = if zones.iter().any(is_bucket) {
+        BUCKET_LINGER_DEFAULT
+    } else {
+        LINGER_DEFAULT
+    };
     Ok(Some(ExpressConfig {
         zones,
         near,
         replace,
-        linger: settings.express_linger.unwrap_or(LINGER_DEFAULT),
+        linger: settings.express_linger.unwrap_or(linger),
     }))
+}
+
+fn is_bucket(zone: &ExpressZone) -> bool {
+    match zone {
+        ExpressZone::Url(url) => {
+            url::Url::parse(url).is_ok_and(|url| !matches!(url.scheme(), "file" | "memory"))
+        }
+        ExpressZone::Disk(_) => false,
+    }
 }
 
 fn parse(url: &str, cluster: Option<&ClusterConfig>) -> Result<ExpressZone, ConfigError> {
@@ -135,6 +151,20 @@ mod tests {
         let files = express(Settings::default(), "file:///a,file:///b,s3://c?region=eu").unwrap();
         assert_eq!(files.unwrap().near, None);
         assert_eq!(NodeConfig::resolve(Settings::default()).unwrap().express, None);
+    }
+
+    #[test]
+    fn buckets_linger_longer_unless_the_setting_is_given() {
+        let linger = |settings, list| express(settings, list).unwrap().unwrap().linger.as_millis();
+        let (alone, buckets) = (Settings::default, "s3://a,gs://b,az://c");
+        assert_eq!(linger(alone(), buckets), 5);
+        assert_eq!(linger(cluster(1), "disk://1,disk://2,s3://c"), 5);
+        assert_eq!(linger(alone(), "file:///a,FILE:///b,memory://"), 1);
+        let given = Settings {
+            express_linger: Some(Duration::from_millis(1)),
+            ..alone()
+        };
+        assert_eq!(linger(given, buckets), 1);
     }
 
     #[test]

@@ -467,9 +467,9 @@ pub struct Settings {
           hide_short_help = true)]
     pub express_replace: Option<u32>,
 
-    /// Maximum time an Express record waits to be batched while another chunk is being written [default: 1ms]
+    /// Maximum time an Express record waits to be batched while another chunk is being written [default: 5ms if express lists a bucket, otherwise 1ms]
     ///
-    /// Increase it if requests are billed: under load, a channel makes three PUT requests per interval.
+    /// Buckets bill requests: under load, a channel makes three PUT requests per interval.
     #[arg(long, value_name = "DURATION", env = "MILLRACE_EXPRESS_LINGER",
           value_parser = humantime::parse_duration, help_heading = "Express", hide_short_help = true)]
     #[serde(default, with = "humantime_serde::option")]

@@ -43,6 +43,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub async fn run(args: ClusterArgs, env: Env) -> anyhow::Result<bool> {
     let timeout = match args.command {
         ClusterCommand::Add { .. }
+        | ClusterCommand::Check
         | ClusterCommand::Remove { .. }
         | ClusterCommand::Drain { .. }
         | ClusterCommand::Retire { .. }

@@ -75,11 +75,7 @@ pub fn objects(all: &[SegmentObjectRecord], small_bytes: u64) -> Option<Vec<Segm
 /// As [`objects`], on a nearly full disk where the new objects may take `room` bytes. First come those that free the most
 /// for each byte that is copied. Small objects are still joined, as long as that takes little of the room.
 pub fn within_room(all: &[SegmentObjectRecord], small_bytes: u64, room: u64) -> Option<Vec<SegmentObjectId>> {
-    let dead_bytes = |object: &SegmentObjectRecord| object.len.saturating_sub(rewritten_len(object));
-    let is_worth_it = |object: &&SegmentObjectRecord| {
-        may_be_taken(object) && dead_bytes(object) >= REWRITTEN_BYTES_MIN.max(object.len / RECLAIMED_PART)
-    };
-    let mut wasteful: Vec<_> = all.iter().filter(is_worth_it).collect();
+    let mut wasteful: Vec<_> = all.iter().filter(|object| is_wasteful(object)).collect();
     wasteful.sort_by_key(|object| rewritten_len(object) * 1000 / object.len);
     let mut left = room;
     wasteful.retain(|object| {
@@ -95,6 +91,20 @@ pub fn within_room(all: &[SegmentObjectRecord], small_bytes: u64, room: u64) -> 
     } else {
         Some(reclaimed)
     }
+}
+
+/// Whether [`objects`] can choose the object; with `reclaims`, also whether [`within_room`] can. Leaving out all others
+/// does not change what they choose.
+pub fn is_candidate(object: &SegmentObjectRecord, small_bytes: u64, reclaims: bool) -> bool {
+    let is_joined =
+        object.live_bytes < small_bytes || is_mostly_dead(object.len, object.live_bytes, small_bytes);
+    (may_be_taken(object) && is_joined) || (reclaims && is_wasteful(object))
+}
+
+/// Whether the object is worth rewriting on a nearly full disk.
+fn is_wasteful(object: &SegmentObjectRecord) -> bool {
+    let dead_bytes = object.len.saturating_sub(rewritten_len(object));
+    may_be_taken(object) && dead_bytes >= REWRITTEN_BYTES_MIN.max(object.len / RECLAIMED_PART)
 }
 
 /// The size of an object with only the live runs of this one.

@@ -1,0 +1,26 @@
+//! The changes of this node's state that background tasks follow.
+
+use millrace_api::id::StreamId;
+use millrace_api::segment::SegmentObjectId;
+
+use super::Meta;
+use crate::state::table::{SegmentObjects, Streams, Table};
+use crate::store::changed::ChangeFeed;
+
+impl Meta {
+    /// Follows the objects whose rows are added, changed or removed.
+    pub fn changed_objects(&self) -> ChangeFeed<SegmentObjectId> {
+        self.shared.machine.feeds().follow::<SegmentObjects>(|_, _| true)
+    }
+
+    /// Follows the streams whose rows are written with at least `segments` segments, or without a count of them.
+    pub fn changed_long_streams(&self, segments: u64) -> ChangeFeed<StreamId> {
+        self.shared.machine.feeds().follow::<Streams>(move |id, row| {
+            row.is_some_and(|row| {
+                // Whoever reads a corrupt row reports it.
+                let counted = Streams::decode(id, row).ok().and_then(|stream| stream.segments);
+                counted.is_none_or(|counted| counted >= segments)
+            })
+        })
+    }
+}
