@@ -405,6 +405,15 @@ impl Meta {
         Ok(computed)
     }
 
+    /// For a group of one that no member will join. It needs no elections and no heartbeats, so their timer stops, which
+    /// would otherwise wake an idle node many times a second. Does nothing in any other group.
+    pub fn stay_alone(&self) {
+        let is_alone = matches!(&self.members()[..], [only] if only.node == self.node());
+        if is_alone && let Ok(raft) = self.raft() {
+            raft.runtime_config().tick(false);
+        }
+    }
+
     /// Follows the index of the last applied entry that may have changed the set of channels, their owners, or whether
     /// they serve.
     pub fn channels_changed(&self) -> watch::Receiver<u64> {

@@ -9,7 +9,6 @@ mod index;
 mod index_check;
 mod lookups;
 mod offers;
-mod queues;
 mod security;
 mod segments;
 mod tokens;

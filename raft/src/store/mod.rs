@@ -30,7 +30,6 @@ mod log_db;
 mod lookups;
 pub(crate) mod machine;
 pub(crate) mod openings;
-pub(crate) mod queues;
 pub(crate) mod rocks;
 pub mod snapshot;
 pub(crate) mod state;

@@ -18,7 +18,6 @@ use crate::state::table::{AppliedTable, ReadTable};
 use crate::state::txn::Changes;
 use crate::store::heads::{Added, Heads};
 use crate::store::lookups::{Lookups, Outdated};
-use crate::store::queues::Queues;
 use crate::store::{rocks, tail};
 
 /// One state on disk. Direct reads see every commit so far; [`StateDb::at_once`] reads one moment.
@@ -31,7 +30,6 @@ pub struct StateDb {
     /// `false` for a state that is never opened again, and so needs no write-ahead log.
     durable: bool,
     heads: Heads,
-    queues: Queues,
     /// The lock of a cache directory, released after the database is gone.
     _lock: Option<File>,
     lookups: Lookups,
@@ -66,7 +64,6 @@ impl StateDb {
             obsolete: AtomicBool::new(true),
             durable: false,
             heads: Heads::default(),
-            queues: Queues::default(),
             _lock: Some(lock),
             lookups: Lookups::default(),
         })
@@ -79,7 +76,6 @@ impl StateDb {
             obsolete: AtomicBool::new(false),
             durable: true,
             heads: Heads::default(),
-            queues: Queues::default(),
             _lock: None,
             lookups: Lookups::default(),
         }
@@ -89,7 +85,6 @@ impl StateDb {
     pub fn commit(&self, changes: Changes) -> Result<(), StoreError> {
         let outdated = Outdated::by(&changes);
         let added = Added::by(&changes);
-        let filled = Queues::filled_by(&changes);
         let mut batch = WriteBatch::default();
         for ((family, key), value) in changes {
             let family = rocks::family(self.db(), family.name())?;
@@ -105,12 +100,7 @@ impl StateDb {
         };
         self.lookups.forget(outdated);
         self.heads.lower(added);
-        self.queues.filled(&filled);
         written.map_err(|error| StoreError::io("write state", error))
-    }
-
-    pub(crate) fn queues(&self) -> &Queues {
-        &self.queues
     }
 
     pub(crate) fn lookups(&self) -> &Lookups {

@@ -210,3 +210,18 @@ async fn leadership_is_confirmed_while_the_queue_of_reads_is_full() {
     meta.confirm_leadership().await.unwrap();
     meta.shutdown().await;
 }
+
+#[tokio::test]
+async fn a_group_that_stays_alone_still_leads_long_after_its_timer_has_stopped() {
+    let dir = tempfile::tempdir().unwrap();
+    for id in 1..=2 {
+        let meta = Meta::open(options(dir.path(), Blocking::Inline)).await.unwrap();
+        meta.stay_alone();
+        tokio::time::pause();
+        tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+        tokio::time::resume();
+        meta.confirm_leadership().await.unwrap();
+        meta.propose(basin(&format!("basin-0{id}"), id)).await.unwrap();
+        meta.shutdown().await;
+    }
+}

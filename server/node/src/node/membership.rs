@@ -72,6 +72,7 @@ impl Membership {
                        node with its cluster settings, or use another data directory";
             return Err(ConfigError::Invalid(why.into()).into());
         }
+        meta.stay_alone();
         Ok((meta, Self::Alone))
     }
 
