@@ -155,6 +155,20 @@ tests:
           - {labels: '{alertname="MillraceCorruptData",severity="warning",job="millrace",instance="b"}', value: 1}
       - {expr: *firing, eval_time: 70m}
 
+  - name: wrong stream index
+    interval: 1m
+    input_series:
+      - *up
+      - {series: 'millrace_stream_index_mismatches_total{job="millrace",instance="a"}', values: 0x4 1x90}
+      - {series: 'millrace_stream_index_mismatches_total{job="millrace",instance="b"}', values: 0x95}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m}
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="MillraceStreamIndexWrong",severity="warning",job="millrace",instance="a"}', value: 1}
+      - {expr: *firing, eval_time: 70m}
+
   - name: saturation
     interval: 1m
     input_series:

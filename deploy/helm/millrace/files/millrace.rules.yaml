@@ -124,6 +124,14 @@ groups:
           description: Run "millrace storage verify".
           runbook: docs/operate/failures-and-backup.md#verify-stored-data
 
+      - alert: MillraceStreamIndexWrong
+        expr: increase(millrace_stream_index_mismatches_total{job=~".*millrace.*"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} found the stream index wrong and rebuilds it'
+          description: Retention may have been late, or storage usage wrong. This is a bug; report the error in the node's log.
+          runbook: docs/operate/scaling.md#background-tasks
+
       - alert: MillraceCpuSaturated
         expr: millrace_busy_ratio{job=~".*millrace.*"} > 0.9
         for: 15m

@@ -58,6 +58,9 @@ impl Shared {
     }
 
     fn stored(&self, name: &Name) -> Result<u64, StoreError> {
+        if self.meta.state().is_indexed()? {
+            return self.indexed(name);
+        }
         let holder = match name {
             Name::Token(_) | Name::RootTree => None,
             Name::Basin(name) => Some(Holder::Basin(name.clone())),
@@ -68,6 +71,23 @@ impl Shared {
             .transpose()?;
         let latest = readings.and_then(|readings| readings.latest());
         Ok(latest.map_or(0, |reading| reading.bytes))
+    }
+
+    /// What is stored as of the last flush, which is ahead of the usage readings.
+    fn indexed(&self, name: &Name) -> Result<u64, StoreError> {
+        let state = self.meta.state();
+        let bytes = match name {
+            Name::Token(_) | Name::RootTree => None,
+            Name::Basin(name) => state
+                .basin(name)?
+                .map(|it| state.indexed_basin_bytes(it.id))
+                .transpose()?,
+            Name::Stream(basin, name) => match self.stream(basin, name)? {
+                Some(stream) => state.indexed_bytes(stream.id)?,
+                None => None,
+            },
+        };
+        Ok(bytes.unwrap_or(0))
     }
 }
 

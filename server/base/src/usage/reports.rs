@@ -39,6 +39,8 @@ pub struct Reports {
     clock: CellClock,
     usage: Usage,
     waiting: Mutex<Waiting>,
+    /// Held by the one task that proposes reports, so that they go in order.
+    sending: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
@@ -58,6 +60,7 @@ impl Reports {
             clock,
             usage,
             waiting: Mutex::default(),
+            sending: tokio::sync::Mutex::default(),
         }
     }
 
@@ -152,8 +155,9 @@ impl Reports {
         });
     }
 
-    /// Cancel safe: a report whose outcome is not known is proposed again.
-    async fn send(&self) -> Result<(), MetaError> {
+    /// Proposes the reports that wait. Cancel safe: a report whose outcome is not known is proposed again.
+    pub async fn send(&self) -> Result<(), MetaError> {
+        let _sending = self.sending.lock().await;
         loop {
             let Some(report) = self.waiting.lock().reports.front().cloned() else {
                 return Ok(());

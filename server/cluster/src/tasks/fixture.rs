@@ -1,11 +1,13 @@
 //! A cell for tests: real metadata in a temporary directory, a store in memory, one channel, one stream.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use millrace_api::config::{BasinConfig, StorageClass, StreamConfig};
 use millrace_api::id::{
-    BasinId, ChannelId, ChunkSeq, Epoch, FlushSeq, Incarnation, NodeId, StreamletId, ZoneGen,
+    BasinId, ChannelId, ChunkSeq, Epoch, FlushSeq, Incarnation, NodeId, StreamId, StreamletId, ZoneGen,
 };
 use millrace_api::name::{BasinName, StreamName};
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
@@ -107,6 +109,82 @@ impl Fixture {
         let activated = meta.propose(ActivateStream { stream, channel }).await.unwrap();
         fixture.streamlet = activated.streamlet;
         fixture
+    }
+
+    pub async fn finalize(&self) {
+        let version = VERSION_MAX;
+        self.cell.meta.propose(SetVersion { version }).await.unwrap();
+    }
+
+    /// Raises the cluster to the newest version, and builds the stream index.
+    pub async fn index(&self) {
+        let meta = &self.cell.meta;
+        if meta.version().unwrap() < VERSION_MAX {
+            self.finalize().await;
+        }
+        while !meta.state().is_indexed().unwrap() {
+            meta.propose(IndexStreams { limit: 0 }).await.unwrap();
+        }
+    }
+
+    /// Dormant streams with these ids, empty since the first millisecond.
+    pub async fn create_streams(&self, ids: Range<u128>, config: StreamConfig) -> Vec<StreamId> {
+        let create = |id: u128| CreateStream {
+            basin: BasinName::new("basin-one").unwrap(),
+            name: StreamName::new(format!("s{id}")).unwrap(),
+            id: StreamId(id),
+            config,
+            class_name: None,
+            mode: CreateMode::Ensure,
+            now_ms: 1,
+        };
+        for created in join_all(ids.clone().map(|id| self.cell.meta.propose(create(id)))).await {
+            created.unwrap();
+        }
+        ids.map(StreamId).collect()
+    }
+
+    /// Activates these empty streams and commits one flush with a record of 100 metered bytes for each, appended in
+    /// the first millisecond. Only the metadata get it.
+    pub async fn flush_one_record_each(&self, streams: &[StreamId]) {
+        let (meta, channel) = (&self.cell.meta, self.channel());
+        let id = self.name(SegmentOrigin::Flush, channel.flush_seq.0 + 1);
+        let mut builder = SegmentObjectBuilder::new(id);
+        builder.push(&batch(0, 1));
+        let object = builder.finish();
+        let len = object.payload.len();
+        let activate = |stream: &StreamId| {
+            let (stream, channel) = (*stream, CHANNEL);
+            meta.propose(ActivateStream { stream, channel })
+        };
+        let activated = join_all(streams.iter().map(activate)).await;
+        let mut flushed = Vec::new();
+        for ((stream, activated), number) in streams.iter().zip(activated).zip(0u64..) {
+            let mut place = object.runs[0].place;
+            place.offset += number * len;
+            flushed.push(FlushedStream {
+                stream: *stream,
+                streamlet: activated.unwrap().streamlet,
+                records: FlushedRecords::Run(FlushedRun { part: 0, place }),
+                fencing: Fencing::default(),
+                trim: 0,
+                forgotten: 0,
+            });
+        }
+        let commit = CommitFlush {
+            channel: CHANNEL,
+            epoch: channel.epoch,
+            flush_seq: id.seq,
+            from: channel.checkpoint,
+            through: channel.checkpoint,
+            objects: vec![FlushedObject {
+                part: 0,
+                len: len * streams.len() as u64,
+            }],
+            streams: flushed,
+            now_ms: 1,
+        };
+        meta.propose(commit).await.unwrap();
     }
 
     /// Zones from 0 on, the store among them, of which so many have each chunk.

@@ -5,7 +5,8 @@
 //!
 //! | module | does |
 //! |---|---|
-//! | `retention` | drops segments that are trimmed or too old, deletes empty streams |
+//! | `retention` | drops segments that are trimmed or too old, deletes empty streams and expired tokens |
+//! | `index` | builds the stream index, and checks it once a day |
 //! | `deletion` | purges deleted streams and basins |
 //! | `compaction` | joins small segment objects, and rewrites mostly dead ones |
 //! | `pack` | moves the oldest segments of a long stream into manifests |
@@ -23,6 +24,7 @@ pub mod compaction;
 pub mod deletion;
 #[cfg(test)]
 pub mod fixture;
+pub mod index;
 mod long_streams;
 pub mod objects;
 pub mod pack;

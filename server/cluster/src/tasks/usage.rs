@@ -2,6 +2,10 @@
 //!
 //! The metadata name all segments, so that nobody has to be asked. What waits for a flush is not in them yet. Streams that
 //! are being deleted, and segments that are wholly trimmed, store nothing any more for whoever pays.
+//!
+//! The stream index has the sum of each basin and lists the streams that changed since their last reading. A round notes
+//! all basins and one page of these streams; the other pages follow before the next round, at a bounded share of the
+//! time. Until the index is complete, a round walks over all streams and notes at most a page of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +18,7 @@ use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::group::{Meta, Role};
 use millrace_raft::query::Holder;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::metrics::Registry;
@@ -28,10 +32,15 @@ const FOLDED_MAX: usize = 8;
 const STEP_PAUSE: Duration = Duration::from_millis(5);
 /// A walk may take this part of the time. Then streams are read off less often.
 const SHARE: u32 = 20;
-/// Streams whose change is noted in one walk. The others' turn comes in the next.
+/// The pause after a further page of changed streams, as a multiple of the time that noting it took.
+const PAGE_PAUSE_FACTOR: u32 = 9;
+/// Streams whose change is noted at a time.
 const STREAMS_MAX: usize = 1000;
 /// Minutes between two looks for what can be folded.
 const FOLD_EVERY: u32 = 60;
+
+/// Streams whose bytes differ from their last reading, and the bytes of each basin.
+type Measured = (Vec<(Holder, u64)>, BTreeMap<BasinId, u64>);
 
 /// What all streams stored at the last measurement in this node's term as leader. Clones share it.
 #[derive(Clone)]
@@ -74,6 +83,8 @@ pub struct StorageUsage {
     interval: Duration,
     /// Streams before this one had their turn.
     turn: StreamId,
+    /// The last changed stream that was taken from the index; `None` at the end of its list.
+    noted: Option<StreamId>,
     fold_at: u32,
 }
 
@@ -85,6 +96,7 @@ impl StorageUsage {
             reports,
             interval,
             turn: StreamId(0),
+            noted: None,
             fold_at: 0,
         }
     }
@@ -92,14 +104,17 @@ impl StorageUsage {
     /// Runs until cancelled.
     pub async fn run(mut self, stop: CancellationToken) {
         let rounds = async {
-            let mut pause = self.interval;
+            let mut next = Instant::now() + self.interval;
             loop {
-                sleep(pause).await;
+                sleep_until(next).await;
                 let begun = Instant::now();
                 if let Err(error) = self.round().await {
                     tracing::warn!(%error, "failed to measure the storage usage of streams; will retry");
                 }
-                pause = self.interval.max(begun.elapsed() * SHARE);
+                next = Instant::now() + self.interval.max(begun.elapsed() * SHARE);
+                if let Err(error) = self.note_further_streams(next).await {
+                    tracing::info!(%error, "failed to report the storage usage of streams; will retry");
+                }
             }
         };
         stop.run_until_cancelled(rounds).await;
@@ -112,30 +127,10 @@ impl StorageUsage {
         let Some(minute) = self.reports.settled_minute() else {
             return Ok(());
         };
-        let mut changed = Vec::new();
-        let mut basins: BTreeMap<BasinId, u64> = BTreeMap::new();
-        let (mut after, mut next_turn) = (None, StreamId(0));
-        loop {
-            let page = self.meta.state().streams_after(after, PAGE)?;
-            let Some(last) = page.last() else { break };
-            after = Some(last.id);
-            for stream in page.into_iter().filter(|stream| stream.deletion.is_none()) {
-                let bytes = self.meta.state().stored_bytes(&stream)?;
-                let sum = basins.entry(stream.basin).or_default();
-                *sum = sum.saturating_add(bytes);
-                let holder = Holder::Stream(stream.id);
-                if stream.id < self.turn || !self.has_changed(&holder, bytes)? {
-                    continue;
-                }
-                match changed.len() < STREAMS_MAX {
-                    true => changed.push((holder, bytes)),
-                    false if next_turn == StreamId(0) => next_turn = stream.id,
-                    false => {}
-                }
-            }
-            sleep(STEP_PAUSE).await;
-        }
-        self.turn = next_turn;
+        let (mut changed, basins) = match self.indexed_basins()? {
+            Some(basins) => (self.next_changed()?, basins),
+            None => self.walk().await?,
+        };
         self.total
             .set(basins.values().copied().fold(0, u64::saturating_add));
         let mut named: BTreeMap<BasinName, u64> = BTreeMap::new();
@@ -163,6 +158,71 @@ impl StorageUsage {
         Ok(())
     }
 
+    /// `None` unless the index is complete. Read at one moment, because a rebuild clears the sums.
+    fn indexed_basins(&self) -> Result<Option<BTreeMap<BasinId, u64>>, StoreError> {
+        self.meta.state().at_once(|view| {
+            if !view.is_indexed()? {
+                return Ok(None);
+            }
+            Ok(Some(view.basin_bytes()?.into_iter().collect()))
+        })
+    }
+
+    /// The next page of the index's list of changed streams.
+    fn next_changed(&mut self) -> Result<Vec<(Holder, u64)>, StoreError> {
+        let page = self.meta.state().unnoted_streams(self.noted, STREAMS_MAX)?;
+        self.noted = page.last().map(|(stream, _)| *stream);
+        let changed = page
+            .into_iter()
+            .map(|(stream, bytes)| (Holder::Stream(stream), bytes));
+        Ok(changed.collect())
+    }
+
+    /// Goes on to the end of that list, or until the next round is due.
+    async fn note_further_streams(&mut self, until: Instant) -> Result<(), MetaError> {
+        while self.noted.is_some() && Instant::now() < until {
+            let may_note = self.meta.metrics().role == Role::Leader && self.meta.state().is_indexed()?;
+            let Some(minute) = self.reports.settled_minute().filter(|_| may_note) else {
+                break;
+            };
+            let begun = Instant::now();
+            let changed = self.next_changed()?;
+            self.reports.note_stored(minute, changed);
+            self.reports.send().await?;
+            let pause = STEP_PAUSE.max(begun.elapsed() * PAGE_PAUSE_FACTOR);
+            sleep_until(until.min(Instant::now() + pause)).await;
+        }
+        Ok(())
+    }
+
+    async fn walk(&mut self) -> Result<Measured, MetaError> {
+        let mut changed = Vec::new();
+        let mut basins: BTreeMap<BasinId, u64> = BTreeMap::new();
+        let (mut after, mut next_turn) = (None, StreamId(0));
+        loop {
+            let page = self.meta.state().streams_after(after, PAGE)?;
+            let Some(last) = page.last() else { break };
+            after = Some(last.id);
+            for stream in page.into_iter().filter(|stream| stream.deletion.is_none()) {
+                let bytes = self.meta.state().stored_bytes(&stream)?;
+                let sum = basins.entry(stream.basin).or_default();
+                *sum = sum.saturating_add(bytes);
+                let holder = Holder::Stream(stream.id);
+                if stream.id < self.turn || !self.has_changed(&holder, bytes)? {
+                    continue;
+                }
+                match changed.len() < STREAMS_MAX {
+                    true => changed.push((holder, bytes)),
+                    false if next_turn == StreamId(0) => next_turn = stream.id,
+                    false => {}
+                }
+            }
+            sleep(STEP_PAUSE).await;
+        }
+        self.turn = next_turn;
+        Ok((changed, basins))
+    }
+
     fn has_changed(&self, holder: &Holder, bytes: u64) -> Result<bool, StoreError> {
         let latest = self.meta.state().stored(holder)?.latest();
         Ok(latest.map_or(0, |latest| latest.bytes) != bytes)
@@ -185,5 +245,75 @@ impl StorageUsage {
             self.meta.propose(FoldUsage { basins, now_minute }).await?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::CellClock;
+    use crate::env::Env;
+    use crate::tasks::fixture::{Fixture, NODE, STREAM};
+    use crate::usage::Usage;
+
+    fn storage_usage(meta: &Meta) -> StorageUsage {
+        let env = Env::system();
+        let clock = CellClock::alone(env.ambient.clone());
+        let reports = Reports::new(NODE, &env, meta.clone(), clock, Usage::new(meta.clone()));
+        let total = StoredBytes::new(meta.clone());
+        StorageUsage::new(meta.clone(), Arc::new(reports), total, Duration::ZERO)
+    }
+
+    /// One round, and all the time that the further streams need.
+    async fn note_all(usage: &mut StorageUsage) {
+        usage.round().await.unwrap();
+        let until = Instant::now() + Duration::from_secs(3600);
+        usage.note_further_streams(until).await.unwrap();
+        usage.reports.send().await.unwrap();
+    }
+
+    fn noted(meta: &Meta, holder: &Holder) -> Option<u64> {
+        meta.state().stored(holder).unwrap().latest().map(|it| it.bytes)
+    }
+
+    fn basin() -> Holder {
+        Holder::Basin(BasinName::new("basin-one").unwrap())
+    }
+
+    #[tokio::test]
+    async fn readings_follow_flushes_and_trims_before_and_after_the_index_is_built() {
+        let fixture = Fixture::new().await;
+        let meta = &fixture.cell.meta;
+        let mut usage = storage_usage(meta);
+        let both = || [basin(), Holder::Stream(STREAM)].map(|holder| noted(meta, &holder));
+        fixture.finalize().await;
+        fixture.flush(1, 1).await;
+        note_all(&mut usage).await;
+        assert_eq!(both(), [Some(100); 2]);
+        fixture.index().await;
+        fixture.flush(1, 2).await;
+        note_all(&mut usage).await;
+        assert_eq!((both(), usage.total.get()), ([Some(200); 2], Some(200)));
+        let before = meta.applied_index();
+        note_all(&mut usage).await;
+        assert_eq!(meta.applied_index(), before, "nothing has changed");
+        fixture.flush_a_trim(1, 3).await;
+        note_all(&mut usage).await;
+        assert_eq!(both(), [Some(0); 2]);
+    }
+
+    #[tokio::test]
+    async fn more_changed_streams_than_a_page_are_noted_before_the_next_round() {
+        let fixture = Fixture::new().await;
+        let meta = &fixture.cell.meta;
+        fixture.index().await;
+        let count = STREAMS_MAX as u128 + 10;
+        let streams = fixture.create_streams(1..count + 1, Default::default()).await;
+        fixture.flush_one_record_each(&streams).await;
+        note_all(&mut storage_usage(meta)).await;
+        for stream in &streams {
+            assert_eq!(noted(meta, &Holder::Stream(*stream)), Some(100), "{stream}");
+        }
+        assert_eq!(noted(meta, &basin()), Some(100 * streams.len() as u64));
     }
 }

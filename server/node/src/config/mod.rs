@@ -36,6 +36,7 @@ pub use self::cluster::NAME_DEFAULT as CLUSTER_NAME_DEFAULT;
 pub use self::cluster::{parse_peers, tls_files};
 pub use self::metadata::MetadataMode;
 pub use self::traces::{RATIO_DEFAULT as TRACE_RATIO_DEFAULT, collector as otlp_collector};
+pub use crate::tasks::index::IndexPace;
 pub use millrace_server_base::config::*;
 
 /// Declares the settings, and how one level of precedence is laid over another, from the same list.
@@ -846,6 +847,8 @@ pub struct NodeConfig {
     /// Of those that the role allows.
     pub tasks: Tasks,
     pub housekeeping_interval: Duration,
+    /// Not a setting: the simulator changes it.
+    pub index: IndexPace,
     pub chain_rows: usize,
     pub sweep_interval: Duration,
     pub idle_timeout: Duration,
@@ -995,6 +998,7 @@ impl NodeConfig {
             },
             tasks,
             housekeeping_interval: settings.housekeeping_interval.unwrap_or(Duration::from_secs(60)),
+            index: IndexPace::default(),
             chain_rows: chain_rows(settings.chain_rows)?,
             sweep_interval: settings.sweep_interval.unwrap_or(Duration::from_secs(3600)),
             idle_timeout: settings.idle_timeout.unwrap_or(Duration::from_secs(60)),

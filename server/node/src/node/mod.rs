@@ -80,6 +80,7 @@ use crate::patience::retry;
 use crate::peer::channels::Channels;
 use crate::space::{Monitor, Space};
 use crate::tasks::cell::Cell;
+use crate::tasks::index::Indexing;
 use crate::tasks::replace_alone::Replacement;
 use crate::tasks::usage::StoredBytes;
 use crate::telemetry::conditions::{self, Watch};
@@ -496,6 +497,8 @@ impl Node {
         metrics::register(&basis, &config, &mut registry);
         let stored = StoredBytes::new(meta.clone());
         stored.register(&mut registry);
+        let indexing = Indexing::new(meta.clone(), basis.clock.clone(), config.index);
+        indexing.register(&mut registry);
         channels.register(&mut registry);
         stores.wals.register(&mut registry);
         storage.cache.register(&mut registry);
@@ -569,6 +572,7 @@ impl Node {
             channels: channels.clone(),
         };
         upkeep.spawn(&mut tasks, &stop.tasks);
+        tasks.spawn(indexing.run(stop.tasks.clone()));
         upkeep.back_up(backup_orders, &mut tasks);
         let usage = upkeep.report_usage(usage, stored, &mut tasks, &stop.tasks);
         lifecycle.set_ready();

@@ -142,6 +142,7 @@ impl Upkeep<'_> {
             interval,
             untold: Mutex::default(),
             trimmed: trimmed.clone(),
+            trimmed_after: Mutex::default(),
             reader_grace: config.trims.readers,
         };
         tasks.spawn(retention.run(stop.clone()));

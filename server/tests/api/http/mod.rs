@@ -13,6 +13,7 @@ mod basins;
 mod concurrency;
 mod connections;
 mod crowding;
+mod dormant;
 mod encryption;
 mod faulty_store;
 mod idle;

@@ -41,8 +41,12 @@ pub fn small_bytes(flush_bytes: u64) -> u64 {
 
 /// Whether the live bytes of an object should be copied, so that the rest can be deleted.
 pub(super) fn is_mostly_dead(len: u64, live_bytes: u64, small_bytes: u64) -> bool {
-    let len_min = REWRITTEN_BYTES_MIN.max(small_bytes / REWRITTEN_PART);
-    len >= len_min && live_bytes.saturating_mul(LIVE_PART_MIN) < len
+    len >= rewritten_len_min(small_bytes) && live_bytes.saturating_mul(LIVE_PART_MIN) < len
+}
+
+/// Anything shorter is never [mostly dead](is_mostly_dead).
+pub(super) fn rewritten_len_min(small_bytes: u64) -> u64 {
+    REWRITTEN_BYTES_MIN.max(small_bytes / REWRITTEN_PART)
 }
 
 /// The objects to join next, oldest first; `None` if none are worth it. `all` are objects of one channel, in the order

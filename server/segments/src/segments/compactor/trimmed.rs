@@ -16,12 +16,12 @@ use millrace_wal::{FormatError, ReadRange};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::choose::is_mostly_dead;
+use super::choose::{is_mostly_dead, rewritten_len_min};
 use super::{Compactor, MergeError, MergeName, Written};
 use crate::segments::checked::read_checked;
 use crate::traces::{Traced, WORK};
 
-/// Streams that are remembered. The next walk over all streams finds the others.
+/// Streams that are remembered. A later round of retention finds the others.
 const NOTED_MAX: usize = 10_000;
 
 /// A stream to look at, in the order in which they are dealt with. Open streams come last: most of them write new
@@ -32,7 +32,7 @@ struct Noted {
     stream: StreamId,
 }
 
-/// Streams that begin with such a segment. The walk over all streams notes them for the compactor.
+/// Streams that begin with such a segment. The retention task notes them for the compactor.
 #[derive(Clone)]
 pub struct MostlyTrimmed {
     /// As in the [`Compactor`].
@@ -50,6 +50,11 @@ impl MostlyTrimmed {
             reader_grace,
             noted: Arc::default(),
         }
+    }
+
+    /// Segments with fewer bytes of frames are not worth shortening.
+    pub fn len_min(&self) -> u64 {
+        rewritten_len_min(self.small_bytes)
     }
 
     /// Notes the stream if its first segment seems to be mostly trimmed.

@@ -1,0 +1,389 @@
+//! Retention: drops records that are trimmed or too old, and deletes streams that have been empty for long enough.
+//!
+//! - A segment goes when its youngest record was appended longer ago than the retention in force allows. In a compacted
+//!   segment the trim point moves to the last age mark that is old enough; the bytes below wait for the rest, or until
+//!   less than a quarter is left.
+//! - The owner is told of the new trim point, because it answers from memory too.
+//! - Trimmed segments are dropped after `reader_grace`, so that readers that have begun can finish.
+//! - Ages are judged by [`CellClock`], never by the clock of one node alone.
+//! - A round reads only the streams that the stream index lists as due. An entry stays until its work is done, so what
+//!   fails is tried again in the next round. Until the index is complete, a round walks over all streams.
+//! - Expired access tokens are removed in the same rounds.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::join_all;
+use millrace_api::bug::{Bug, planted};
+use millrace_api::config::RetentionPolicy;
+use millrace_api::id::{NodeId, StreamId};
+use millrace_api::position::SeqNum;
+use millrace_raft::command::{DeleteEmptyStream, ForgetExpiredTokens};
+use millrace_raft::error::MetaError;
+use millrace_raft::group::Meta;
+use millrace_raft::query::{ChainLink, StreamRecord, TrimmedSegment};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::share::{Crew, Share, ranges};
+use super::young_trims::YoungTrims;
+use super::{rounds, tolerate_refusal};
+use crate::clock::CellClock;
+use crate::config::Task;
+use crate::peer::channels::Channels;
+use crate::segments::compactor::trimmed::MostlyTrimmed;
+use crate::segments::manifest::{ChainError, Chains};
+
+/// Time between two looks for streams whose trim point has moved.
+const TRIM_INTERVAL: Duration = Duration::from_secs(1);
+/// Streams that are read at a time. Those of one page are worked on together, so that their commands share a commit.
+const PAGE: usize = 512;
+/// Pause between two pages, so as not to disturb other work.
+const STEP_PAUSE: Duration = Duration::from_millis(5);
+/// Dropping more segments of a stream than this, or a manifest, is a large job.
+const FEW_SEGMENTS: usize = 8;
+/// Large jobs that run at a time. A page of them would hold up `apply`, and so the leases.
+const LARGE_JOBS: usize = 2;
+/// Pages of mostly trimmed streams in one round. Those that the compaction declines stay listed.
+const TRIMMED_PAGES: usize = 4;
+/// Commands that remove expired tokens in one round.
+const TOKEN_STEPS: usize = 100;
+
+pub struct Retention {
+    pub node: NodeId,
+    pub clock: CellClock,
+    pub meta: Meta,
+    pub chains: Chains,
+    pub channels: Channels,
+    /// Time between two rounds.
+    pub interval: Duration,
+    /// Streams with expired records whose owner does not know it yet.
+    pub untold: Mutex<BTreeSet<StreamId>>,
+    /// Gets the streams whose first segment is mostly trimmed, for the compaction.
+    pub trimmed: MostlyTrimmed,
+    /// The last mostly trimmed segment that was looked at; the next round continues after it.
+    pub trimmed_after: Mutex<Option<TrimmedSegment>>,
+    /// Time for readers that have begun to read trimmed records.
+    pub reader_grace: Duration,
+}
+
+impl Retention {
+    /// Runs until cancelled; a failed round is logged and the next one tries again.
+    pub async fn run(self, stop: CancellationToken) {
+        let young = tokio::sync::Mutex::new(YoungTrims::new(self.reader_grace));
+        let trims = rounds(
+            TRIM_INTERVAL,
+            "failed to drop trimmed segments; will retry",
+            || async { self.drop_trimmed(&mut *young.lock().await).await },
+        );
+        let passes = rounds(self.interval, "retention pass failed; will retry", || async {
+            let streams_read = self.round().await?;
+            tracing::trace!(streams_read, "finished a retention pass");
+            Ok(())
+        });
+        stop.run_until_cancelled(async { tokio::join!(trims, passes) })
+            .await;
+    }
+
+    async fn drop_trimmed(&self, young: &mut YoungTrims) -> Result<(), MetaError> {
+        let Some(share) = Share::of_task(Task::Retention, self.node, &self.meta.state())? else {
+            return Ok(());
+        };
+        let (mut after, mut all) = (None, BTreeSet::new());
+        let large = Semaphore::new(LARGE_JOBS);
+        loop {
+            let page = self.meta.state().trimmed_streams(after, PAGE)?;
+            let Some(last) = page.last() else { break };
+            after = Some(*last);
+            let mut jobs = Vec::new();
+            for stream in page.into_iter().filter(|stream| share.has_stream(*stream)) {
+                all.insert(stream);
+                let now = Instant::now();
+                if young.waits(stream, now) {
+                    continue;
+                }
+                let Some(record) = self.meta.state().stream_by_id(stream)? else {
+                    continue;
+                };
+                if let Some(point) = young.settled(stream, record.trim, now) {
+                    jobs.push(self.drop_below(stream, point, &large));
+                }
+            }
+            finish_all(jobs).await?;
+        }
+        young.keep(&all);
+        Ok(())
+    }
+
+    async fn drop_below(&self, stream: StreamId, point: SeqNum, large: &Semaphore) -> Result<(), MetaError> {
+        let _turn = self.turn(stream, large, |link| link.first_seq() < point).await?;
+        tolerate_unread(stream, self.chains.drop_below(stream, point).await)?;
+        Ok(())
+    }
+
+    /// Waits for a permit if dropping the stream's first links is a large job. `goes` says which are affected.
+    async fn turn<'a>(
+        &self,
+        stream: StreamId,
+        large: &'a Semaphore,
+        goes: impl Fn(&ChainLink) -> bool,
+    ) -> Result<Option<SemaphorePermit<'a>>, MetaError> {
+        let mut links = self.meta.state().chain(stream, 0, FEW_SEGMENTS + 1)?;
+        links.retain(goes);
+        if links.len() <= FEW_SEGMENTS && links.iter().all(|link| link.segment().is_some()) {
+            return Ok(None);
+        }
+        Ok(Some(
+            large.acquire().await.expect("the semaphore is never closed"),
+        ))
+    }
+
+    /// Serves this node's shares of retention and of shortening. Returns how many streams it read.
+    async fn round(&self) -> Result<usize, MetaError> {
+        self.clock.remember().await;
+        let untold = std::mem::take(&mut *self.untold());
+        for stream in untold {
+            self.tell_owner(stream).await?;
+        }
+        let crew = Crew::read(&self.meta.state())?;
+        let retained = crew.shares(Task::Retention, self.node);
+        let shortened = crew.shares(Task::Shortening, self.node);
+        let mut read = 0;
+        if self.meta.state().is_indexed()? {
+            read += self.find_mostly_trimmed(&shortened).await?;
+            read += self.serve_due(&retained).await?;
+        } else {
+            // One walk serves both, because the shares are usually the same.
+            for (first, end) in ranges([retained.as_slice(), shortened.as_slice()].concat().into_iter()) {
+                read += self.walk_range(first, end, &retained, &shortened).await?;
+            }
+        }
+        if retained.iter().copied().any(Share::is_first) {
+            self.forget_expired_tokens().await?;
+        }
+        Ok(read)
+    }
+
+    async fn serve_due(&self, shares: &[Share]) -> Result<usize, MetaError> {
+        // `time_for_age` is never later than this, and `look_at` decides by it.
+        let Some(now_ms) = self.clock.earlier_ms().filter(|_| !shares.is_empty()) else {
+            return Ok(0);
+        };
+        let large = Semaphore::new(LARGE_JOBS);
+        let (mut after, mut read) = (None, 0);
+        loop {
+            let page = self.meta.state().due_streams(now_ms, after, PAGE)?;
+            let Some(last) = page.last() else { return Ok(read) };
+            after = Some(*last);
+            let mut jobs = Vec::new();
+            for due in page {
+                if is_among(due.stream, shares) {
+                    jobs.push(self.serve(due.stream, &large));
+                }
+            }
+            read += jobs.len();
+            finish_all(jobs).await?;
+            tokio::time::sleep(STEP_PAUSE).await;
+        }
+    }
+
+    async fn serve(&self, stream: StreamId, large: &Semaphore) -> Result<(), MetaError> {
+        match self.live_stream(stream)? {
+            Some(stream) => self.look_at(&stream, large).await,
+            None => Ok(()),
+        }
+    }
+
+    fn live_stream(&self, stream: StreamId) -> Result<Option<StreamRecord>, MetaError> {
+        let record = self.meta.state().stream_by_id(stream)?;
+        Ok(record.filter(|record| record.deletion.is_none()))
+    }
+
+    async fn find_mostly_trimmed(&self, shares: &[Share]) -> Result<usize, MetaError> {
+        if shares.is_empty() {
+            return Ok(0);
+        }
+        let mut read = 0;
+        for _ in 0..TRIMMED_PAGES {
+            let after = *self.trimmed_after.lock();
+            let page = self
+                .meta
+                .state()
+                .mostly_trimmed_streams(self.trimmed.len_min(), after, PAGE)?;
+            *self.trimmed_after.lock() = page.last().copied();
+            if page.is_empty() {
+                break;
+            }
+            for segment in page.into_iter().filter(|it| is_among(it.stream, shares)) {
+                read += 1;
+                if let Some(stream) = self.live_stream(segment.stream)? {
+                    self.note_if_mostly_trimmed(&stream);
+                }
+            }
+            tokio::time::sleep(STEP_PAUSE).await;
+        }
+        Ok(read)
+    }
+
+    fn note_if_mostly_trimmed(&self, stream: &StreamRecord) {
+        if let Err(error) = self.trimmed.look_at(stream, &self.meta.state()) {
+            tracing::warn!(stream = %stream.name, %error, "failed to look up the first segment of a stream");
+        }
+    }
+
+    async fn forget_expired_tokens(&self) -> Result<(), MetaError> {
+        let Some(now_ms) = self.clock.time_for_age(0) else {
+            return Ok(());
+        };
+        if self.meta.version()? < ForgetExpiredTokens::SINCE {
+            return Ok(());
+        }
+        for _ in 0..TOKEN_STEPS {
+            if !self.meta.state().has_expired_access_tokens(now_ms)? {
+                break;
+            }
+            self.meta.propose(ForgetExpiredTokens { now_ms }).await?;
+            tokio::time::sleep(STEP_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    async fn walk_range(
+        &self,
+        first: StreamId,
+        end: Option<StreamId>,
+        retained: &[Share],
+        shortened: &[Share],
+    ) -> Result<usize, MetaError> {
+        let large = Semaphore::new(LARGE_JOBS);
+        let (mut after, mut read) = (first.0.checked_sub(1).map(StreamId), 0);
+        loop {
+            let page = self.meta.state().streams_after(after, PAGE)?;
+            let Some(last) = page.last() else { return Ok(read) };
+            read += page.len();
+            after = Some(last.id);
+            for stream in page {
+                if end.is_some_and(|end| stream.id >= end) {
+                    return Ok(read);
+                }
+                if stream.deletion.is_some() {
+                    continue;
+                }
+                if is_among(stream.id, shortened) {
+                    self.note_if_mostly_trimmed(&stream);
+                }
+                if is_among(stream.id, retained) {
+                    self.look_at(&stream, &large).await?;
+                }
+            }
+            tokio::time::sleep(STEP_PAUSE).await;
+        }
+    }
+
+    async fn look_at(&self, stream: &StreamRecord, large: &Semaphore) -> Result<(), MetaError> {
+        if let RetentionPolicy::Age(age_secs) = stream.config.retention {
+            let age_ms = if planted(Bug::RetainedTooShort) {
+                0
+            } else {
+                age_secs.saturating_mul(1000)
+            };
+            let Some(now_ms) = self.clock.time_for_age(age_ms) else {
+                return Ok(());
+            };
+            if let Some(horizon_ms) = now_ms.checked_sub(age_ms) {
+                self.expire(stream, horizon_ms, now_ms, large).await?;
+            }
+        }
+        let min_age_ms = stream.config.delete_on_empty_min_age_secs.saturating_mul(1000);
+        let Some(now_ms) = self.clock.time_for_age(min_age_ms) else {
+            return Ok(());
+        };
+        let empty_for_ms = stream.empty_since_ms.map(|since| now_ms.saturating_sub(since));
+        let is_due = empty_for_ms.is_some_and(|for_ms| for_ms >= min_age_ms);
+        let may_be_empty = stream.open.is_none() || planted(Bug::DeletedUnlessEmpty);
+        if min_age_ms > 0 && is_due && may_be_empty {
+            let command = DeleteEmptyStream {
+                stream: stream.id,
+                now_ms,
+            };
+            if tolerate_refusal(self.meta.propose(command).await)?.is_some() {
+                tracing::info!(stream = %stream.name, "deleting an empty stream (delete-on-empty)");
+            }
+        }
+        Ok(())
+    }
+
+    /// Drops records that were appended before the horizon.
+    async fn expire(
+        &self,
+        stream: &StreamRecord,
+        horizon_ms: u64,
+        now_ms: u64,
+        large: &Semaphore,
+    ) -> Result<(), MetaError> {
+        let id = stream.id;
+        // Looks from the trim point on: below it, old records may still stand in a segment with younger ones, and they
+        // expired already.
+        let oldest = self.meta.state().chain(id, stream.trim, 1)?.into_iter().next();
+        let old_part = oldest.and_then(|link| link.first_old_part(horizon_ms));
+        if old_part.is_some_and(|end| end > stream.trim) {
+            let is_old = |link: &ChainLink| link.first_old_part(horizon_ms).is_some();
+            let turn = self.turn(id, large, is_old).await?;
+            let expired = self.chains.expire(id, horizon_ms, now_ms).await;
+            drop(turn);
+            // Some of it may be gone when the rest is not.
+            self.tell_owner(id).await?;
+            tolerate_unread(id, expired)?;
+        }
+        Ok(())
+    }
+
+    /// Tells the owner, which answers from memory too and does not know how old its records are. An owner that cannot
+    /// be asked is asked again in the next round.
+    async fn tell_owner(&self, stream: StreamId) -> Result<(), MetaError> {
+        let record = self.meta.state().stream_by_id(stream)?;
+        let Some(open) = record.and_then(|record| record.open) else {
+            return Ok(());
+        };
+        // The next owner of the channel knows the metadata.
+        let Some(channel) = self.channels.get(open.channel)? else {
+            return Ok(());
+        };
+        let told = channel.refresh(stream, self.meta.applied_index()).await;
+        if told.is_err_and(|refused| refused.is_elsewhere()) {
+            self.untold().insert(stream);
+        }
+        Ok(())
+    }
+
+    fn untold(&self) -> MutexGuard<'_, BTreeSet<StreamId>> {
+        self.untold.lock()
+    }
+}
+
+fn is_among(stream: StreamId, shares: &[Share]) -> bool {
+    shares.iter().any(|share| share.has_stream(stream))
+}
+
+/// Runs the jobs concurrently and returns the first error. A failure cancels no other job: one that has expired
+/// records must still tell the stream's owner.
+async fn finish_all<F: Future<Output = Result<(), MetaError>>>(jobs: Vec<F>) -> Result<(), MetaError> {
+    join_all(jobs).await.into_iter().collect()
+}
+
+/// Logs a manifest that cannot be read, so that its stream delays no other. Returns whether the segments were dropped.
+pub fn tolerate_unread(stream: StreamId, done: Result<bool, ChainError>) -> Result<bool, MetaError> {
+    match done {
+        Ok(done) => Ok(done),
+        Err(ChainError::Meta(error)) => Err(error),
+        Err(error) => {
+            tracing::warn!(%stream, %error, "failed to drop segments that are no longer readable; will retry");
+            Ok(false)
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! The streams and records of the fixture are from 1970, so the default retention has passed.
+
+use millrace_api::access::{Expiry, Scope};
+use millrace_api::config::StreamConfig;
+use millrace_api::name::AccessTokenId;
+use millrace_raft::command::{FlushedRecords, IssueToken, SetVersion};
+use millrace_raft::query::AccessTokenRecord;
+use millrace_raft::version::Version;
+use millrace_wal::ReadRange;
+
+use super::*;
+use crate::env::Env;
+use crate::tasks::fixture::{Fixture, NODE, STREAM};
+
+fn retention(fixture: &Fixture) -> Retention {
+    let meta = fixture.cell.meta.clone();
+    Retention {
+        node: NODE,
+        clock: CellClock::alone(Env::system().ambient),
+        chains: fixture.chains(),
+        channels: Channels::new(NODE, meta.clone(), None),
+        meta,
+        interval: Duration::ZERO,
+        untold: Mutex::default(),
+        trimmed: MostlyTrimmed::new(0, Duration::ZERO),
+        trimmed_after: Mutex::default(),
+        reader_grace: Duration::ZERO,
+    }
+}
+
+fn deleted_when_empty_for(secs: u64) -> StreamConfig {
+    StreamConfig {
+        delete_on_empty_min_age_secs: Some(secs),
+        ..StreamConfig::default()
+    }
+}
+
+fn record(fixture: &Fixture, stream: StreamId) -> StreamRecord {
+    fixture.cell.meta.state().stream_by_id(stream).unwrap().unwrap()
+}
+
+#[tokio::test]
+async fn a_round_reads_no_stream_that_is_not_due() {
+    let fixture = Fixture::new().await;
+    let retention = retention(&fixture);
+    let centuries = 200 * 365 * 24 * 3600;
+    let kept = StreamConfig {
+        retention: Some(RetentionPolicy::Age(centuries)),
+        ..StreamConfig::default()
+    };
+    let with_records = fixture.create_streams(1..101, kept).await;
+    fixture.flush_one_record_each(&with_records).await;
+    fixture
+        .create_streams(101..201, deleted_when_empty_for(centuries))
+        .await;
+    fixture.create_streams(201..301, StreamConfig::default()).await;
+    assert_eq!(retention.round().await.unwrap(), 301, "without the index");
+    fixture.index().await;
+    assert_eq!(retention.round().await.unwrap(), 0);
+    let due = fixture.create_streams(301..303, deleted_when_empty_for(1)).await;
+    assert_eq!(retention.round().await.unwrap(), 2);
+    assert!(
+        due.iter()
+            .all(|stream| record(&fixture, *stream).deletion.is_some())
+    );
+    assert_eq!(retention.round().await.unwrap(), 0);
+}
+
+#[tokio::test]
+async fn one_round_serves_all_that_is_due_with_or_without_the_index() {
+    // The walk commits one command at a time.
+    for (is_indexed, count) in [(false, 3), (true, PAGE as u128)] {
+        let fixture = Fixture::new().await;
+        let old = fixture
+            .create_streams(1..count + 1, StreamConfig::default())
+            .await;
+        fixture.flush_one_record_each(&old).await;
+        let empty = fixture
+            .create_streams(1000..1000 + count, deleted_when_empty_for(1))
+            .await;
+        if is_indexed {
+            fixture.index().await;
+        }
+        retention(&fixture).round().await.unwrap();
+        assert!(old.iter().all(|stream| record(&fixture, *stream).trim == 1));
+        assert!(
+            empty
+                .iter()
+                .all(|stream| record(&fixture, *stream).deletion.is_some())
+        );
+    }
+}
+
+#[tokio::test]
+async fn nothing_is_served_before_the_node_has_heard_the_time() {
+    let fixture = Fixture::new().await;
+    fixture.flush(1, 1).await;
+    fixture.index().await;
+    let retention = Retention {
+        clock: CellClock::among_others(Env::system().ambient),
+        ..retention(&fixture)
+    };
+    assert_eq!(retention.round().await.unwrap(), 0);
+    assert_eq!(record(&fixture, STREAM).trim, 0);
+}
+
+#[tokio::test]
+async fn a_node_reads_only_the_due_streams_of_its_share() {
+    let fixture = Fixture::new().await;
+    fixture.index().await;
+    let config = deleted_when_empty_for(1);
+    let low = fixture.create_streams(1..2, config).await;
+    let high = fixture.create_streams(u128::MAX - 1..u128::MAX, config).await;
+    let read = retention(&fixture).serve_due(&[Share::part(1, 2)]).await.unwrap();
+    let deleted = [low[0], high[0]].map(|stream| record(&fixture, stream).deletion.is_some());
+    assert_eq!((read, deleted), (1, [false, true]));
+}
+
+#[tokio::test]
+async fn a_missing_manifest_delays_no_other_stream_and_is_tried_once_in_a_round() {
+    let fixture = Fixture::new().await;
+    for slot in 1..=5 {
+        fixture.flush(1, slot).await;
+    }
+    let manifest = fixture.pack(0, 4).await.to_string();
+    let store = &fixture.cell.segments;
+    let bytes = store.get(&manifest, ReadRange::Full).await.unwrap().unwrap();
+    store.delete(&manifest).await.unwrap();
+    let later = fixture
+        .create_streams(STREAM.0 + 1..STREAM.0 + 2, StreamConfig::default())
+        .await;
+    fixture.flush_one_record_each(&later).await;
+    fixture.index().await;
+    let retention = retention(&fixture);
+    assert_eq!(retention.round().await.unwrap(), 2);
+    assert_eq!(
+        [STREAM, later[0]].map(|stream| record(&fixture, stream).trim),
+        [0, 1]
+    );
+    assert_eq!(retention.round().await.unwrap(), 1);
+    fixture.put(manifest, bytes).await;
+    retention.round().await.unwrap();
+    assert_eq!(record(&fixture, STREAM).trim, 5);
+}
+
+#[tokio::test]
+async fn a_mostly_trimmed_stream_is_passed_to_the_compaction() {
+    let fixture = Fixture::new().await;
+    fixture.index().await;
+    fixture
+        .flush_changed(10, 1, |flushed, objects| {
+            let FlushedRecords::Run(run) = &mut flushed.records else {
+                unreachable!()
+            };
+            run.place.frames_len += 8 << 20;
+            objects[0].len += 8 << 20;
+            flushed.trim = 9;
+        })
+        .await;
+    let retention = retention(&fixture);
+    for _ in 0..2 {
+        let read = retention.find_mostly_trimmed(&[Share::part(0, 1)]).await.unwrap();
+        assert_eq!((read, retention.trimmed.next()), (1, Some((STREAM, 9))));
+    }
+}
+
+#[tokio::test]
+async fn expired_tokens_are_removed_from_version_3() {
+    let fixture = Fixture::new().await;
+    let meta = &fixture.cell.meta;
+    let version = Version(2);
+    meta.propose(SetVersion { version }).await.unwrap();
+    for (secret, year) in [(1u8, 1971), (2, 2200)] {
+        let token = AccessTokenRecord {
+            id: AccessTokenId::new(format!("until-{year}")).unwrap(),
+            secret_hash: [secret; 32],
+            scope: Scope::all(),
+            auto_prefix: false,
+            stream_prefix: String::new(),
+            expires_at: Some(Expiry::parse(format!("{year}-01-01T00:00:00Z")).unwrap()),
+            issuers: Vec::new(),
+        };
+        let issue = IssueToken {
+            token,
+            now_ms: 1,
+            quotas: Vec::new(),
+        };
+        meta.propose(issue).await.unwrap();
+    }
+    let is_stored = |secret: u8| meta.state().access_token_like(&[secret; 32]).unwrap().is_some();
+    let retention = retention(&fixture);
+    retention.round().await.unwrap();
+    assert_eq!([1, 2].map(is_stored), [true, true]);
+    fixture.finalize().await;
+    retention.round().await.unwrap();
+    assert_eq!([1, 2].map(is_stored), [false, true]);
+}

@@ -1,0 +1,66 @@
+//! Background work on streams that no client uses.
+
+use std::time::Duration;
+
+use millrace_server::config::{FinalizeAfter, Settings};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use crate::http::support::{Api, Reply, TestNode};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+fn hurried(settings: &mut Settings, finalize_after: Option<Duration>) {
+    settings.flush_interval = Some(Duration::from_millis(50));
+    settings.housekeeping_interval = Some(Duration::from_millis(100));
+    settings.idle_timeout = Some(Duration::from_millis(100));
+    settings.finalize_after = Some(FinalizeAfter(finalize_after));
+}
+
+async fn metric(api: &Api, node: &TestNode, name: &str) -> Option<f64> {
+    let reply = Reply::of(api.client.get(format!("{}/metrics", node.url()))).await;
+    let (text, prefix) = (String::from_utf8_lossy(&reply.body), format!("millrace_{name} "));
+    text.lines()
+        .find_map(|line| line.strip_prefix(&prefix)?.parse().ok())
+}
+
+async fn until(what: &str, is_done: impl AsyncFn() -> bool) {
+    let begun = Instant::now();
+    while !is_done().await {
+        assert!(begun.elapsed() < PATIENCE, "timed out waiting until {what}");
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_stream_from_before_the_upgrade_is_measured_expires_and_is_deleted_through_the_index() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = TestNode::start_in(dir.path(), |settings| hurried(settings, None));
+    let api = Api::on(&node).await;
+    for name in ["kept", "brief"] {
+        api.put(&format!("/streams/{name}"), json!({})).await.expect(201);
+        api.append(&format!("/streams/{name}/records"), &["xx"]).await;
+    }
+    assert_eq!(metric(&api, &node, "stream_index_built_ratio").await, Some(0.0));
+    node.stop().await;
+
+    let node = TestNode::start_in(dir.path(), |settings| hurried(settings, Some(Duration::ZERO)));
+    let api = Api {
+        basin: api.basin.clone(),
+        ..Api::at(node.addr)
+    };
+    let shows = async |name: &str, value: f64| metric(&api, &node, name).await == Some(value);
+    until("the index is built", async || {
+        shows("stream_index_built_ratio", 1.0).await
+    })
+    .await;
+    until("both are measured", async || shows("stored_bytes", 20.0).await).await;
+    let config = json!({"retention_policy": {"age": 1}, "delete_on_empty": {"min_age_secs": 1}});
+    api.patch("/streams/brief", config).await.expect(200);
+    until("it is deleted", async || {
+        api.get("/streams/brief").await.status != 200
+    })
+    .await;
+    until("one is measured", async || shows("stored_bytes", 10.0).await).await;
+    assert_eq!(api.bodies("/streams/kept/records?seq_num=0").await, ["xx"]);
+}
