@@ -570,6 +570,10 @@ macro_rules! polled {
 }
 
 polled! {
+    deleting_basins() -> Vec<DeletingBasinRecord>;
+    deleting_streams(after: Option<DeletingCursor>, limit: usize) -> Vec<DeletingStreamRecord>;
+    dead_objects(after: Option<DeadObjectCursor>, limit: usize) -> Vec<DeadObjectRecord>;
+    trimmed_streams(after: Option<StreamId>, limit: usize) -> Vec<StreamId>;
     has_expired_access_tokens(now_ms: u64) -> bool;
     due_streams(now_ms: u64, after: Option<Due>, limit: usize) -> Vec<Due>;
     unnoted_streams(after: Option<StreamId>, limit: usize) -> Vec<(StreamId, u64)>;
