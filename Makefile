@@ -138,6 +138,11 @@ hostile: deps ## Run misbehaving clients beside a well-behaved tenant, under a m
 	$(BUILD_FAULTS)
 	@scripts/env.sh bash -c 'MILLRACE_BIN="$$CARGO_TARGET_DIR/faults/millrace" "$$CARGO_TARGET_DIR/faults/millrace-jepsen" hostile $(ARGS)'
 
+.PHONY: memory
+memory: deps ## Write 10 GiB to a node with 256 MiB and read them back with 100 readers; ARGS="--total-mib 1024" (jepsen/README.md)
+	$(BUILD_HARNESS)
+	@$(HARNESS) memory $(ARGS)
+
 .PHONY: scale
 scale: deps ## Autoscale a live cell from 3 to 8 to 3 nodes under load and kills, and draw PLOT; ARGS=--no-kills (jepsen/README.md)
 	$(BUILD_HARNESS)

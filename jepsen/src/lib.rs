@@ -11,10 +11,12 @@
 //! - [`model`] and [`check`]: what a stream is supposed to do, and whether a history can be explained by it.
 //! - [`s2s`]: readers close to the wire, and the rules for what they may be sent.
 //! - [`hostile`]: misbehaving clients beside a well-behaved tenant.
+//! - [`capped`]: much data through a node with little memory.
 //! - [`measure`]: how long things take.
 
 #![deny(missing_docs)]
 
+pub mod capped;
 pub mod check;
 pub mod history;
 pub mod hostile;

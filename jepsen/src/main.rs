@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::{Args, Parser, Subcommand};
+use millrace_jepsen::capped;
 use millrace_jepsen::check::{self, Verdict, timeline};
 use millrace_jepsen::history;
 use millrace_jepsen::hostile;
@@ -60,6 +61,8 @@ enum Command {
     Scale(Scale),
     /// Run misbehaving clients beside a well-behaved tenant, on nodes under a memory cap
     Hostile(Hostile),
+    /// Write to a standalone node with little memory, read everything back with many readers, and check its peak memory
+    Memory(Memory),
     /// Judge the history of one stream
     Check(Check),
     /// Measure a cluster of real processes
@@ -265,6 +268,31 @@ struct Hostile {
     further: Vec<String>,
 }
 
+#[derive(Args)]
+struct Memory {
+    /// The program to test [default: the `millrace` beside this one]
+    #[arg(long, value_name = "PATH", env = "MILLRACE_BIN")]
+    millrace: Option<PathBuf>,
+    /// The node's memory limit, which its resident size must not exceed
+    #[arg(long, default_value_t = 256, value_name = "MIB")]
+    memory_mib: u64,
+    /// How much is written and read back. The directory needs 2 GiB more than that
+    #[arg(long, default_value_t = 10_240, value_name = "MIB")]
+    total_mib: u64,
+    /// Concurrent readers, each with its own stream, writer and connection
+    #[arg(long, default_value_t = 100, value_name = "N")]
+    readers: u64,
+    /// Directory for the data, which is removed, and the log, which is kept after a finding [default: a new temporary one]
+    #[arg(long)]
+    dir: Option<PathBuf>,
+    /// Print the report as JSON
+    #[arg(long)]
+    json: bool,
+    /// Further arguments for `millrace server`
+    #[arg(last = true)]
+    further: Vec<String>,
+}
+
 /// All nodes and their clients share this machine, on loopback.
 #[derive(Args)]
 struct Measure {
@@ -397,6 +425,7 @@ fn main() -> ExitCode {
         Command::Bucket(bucket) => bucket.run(),
         Command::Scale(scale) => scale.run(),
         Command::Hostile(hostile) => hostile.run(),
+        Command::Memory(memory) => memory.run(),
         Command::Check(check) => check.run(),
         Command::Measure(measure) => measure.run(),
         Command::Sim(simulator) => simulator.run("bank"),
@@ -609,6 +638,32 @@ impl Hostile {
             further: self.further,
         };
         eprintln!("seed {seed}, files in {}", run.dir.display());
+        let report = until_signal(run.run(|phase| eprintln!("{phase}")))?;
+        let good = report.findings.is_empty();
+        let (text, json) = figures(report)?;
+        println!("{}", if self.json { json } else { text });
+        if !good {
+            return Ok(BROKEN);
+        }
+        std::fs::remove_dir_all(&run.dir).with_context(|| format!("cannot remove {}", run.dir.display()))?;
+        Ok(GOOD)
+    }
+}
+
+impl Memory {
+    fn run(self) -> anyhow::Result<u8> {
+        let name = drawn();
+        // Below --dir, because it is removed afterwards.
+        let parent = self.dir.unwrap_or_else(std::env::temp_dir);
+        let run = capped::Run {
+            program: millrace(self.millrace)?,
+            dir: parent.join(format!("millrace-memory-{name:016x}")),
+            memory_mib: self.memory_mib,
+            total_mib: self.total_mib,
+            readers: self.readers,
+            further: self.further,
+        };
+        eprintln!("files in {}", run.dir.display());
         let report = until_signal(run.run(|phase| eprintln!("{phase}")))?;
         let good = report.findings.is_empty();
         let (text, json) = figures(report)?;

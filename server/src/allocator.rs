@@ -10,7 +10,8 @@ static GLOBAL: Jemalloc = Jemalloc;
 
 /// The options of the allocator. `_RJEM_MALLOC_CONF` in the environment overrides them.
 ///
-/// - `percpu_arena`: a heap for each processor, instead of four. Each keeps memory that nothing uses.
+/// - `narenas`: four heaps, because each keeps memory that nothing uses. A heap per processor would be too many in a small
+///   container on a large machine, and under a cpuset the library refuses that with a warning.
 /// - `background_thread`, `dirty_decay_ms`: freed memory returns to the system after a second, by threads of its own.
 /// - `thp`: huge pages, where the system gives them on request. A cache that fills is then half as much work for the
 ///   kernel.
@@ -22,14 +23,30 @@ static GLOBAL: Jemalloc = Jemalloc;
     reason = "the library reads its options from a symbol of this name"
 )]
 #[unsafe(export_name = "_rjem_malloc_conf")]
-static OPTIONS: &[u8; 121] =
-    b"percpu_arena:percpu,background_thread:true,dirty_decay_ms:1000,thp:always,cache_oblivious:false,oversize_threshold:65536\0";
+static OPTIONS: &[u8; 111] =
+    b"narenas:4,background_thread:true,dirty_decay_ms:1000,thp:always,cache_oblivious:false,oversize_threshold:65536\0";
 
 #[cfg(test)]
 mod tests {
     use std::process::Command;
 
     use super::OPTIONS;
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn nothing_is_printed_under_a_cpuset() {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
+        let allowed = status.split("Cpus_allowed_list:").nth(1).unwrap().trim_start();
+        let first = allowed.split(|it: char| !it.is_ascii_digit()).next().unwrap();
+        let told = Command::new("taskset")
+            .args(["-c", first])
+            .arg(std::env::current_exe().unwrap())
+            .arg("--list")
+            .output()
+            .unwrap();
+        assert!(told.status.success());
+        assert_eq!(String::from_utf8_lossy(&told.stderr), "");
+    }
 
     /// The library ignores options that it does not know, and a symbol that it does not look for.
     #[test]

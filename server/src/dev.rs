@@ -3,12 +3,15 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use bytesize::ByteSize;
 use clap::Args;
-use millrace_server::config::{DATA_DIR_DEFAULT, HTTP_ADDR_DEFAULT, Settings, TlsConfig, parse_addr};
-use millrace_server::output;
+use millrace_server::config::{
+    DATA_DIR_DEFAULT, HTTP_ADDR_DEFAULT, MemoryLimit, Settings, TlsConfig, parse_addr,
+};
+use millrace_server::{cgroup, output};
 
-use crate::dev_cluster;
 use crate::serve::{self, Mode};
+use crate::{dev_cluster, memory};
 
 #[derive(Args)]
 pub struct DevArgs {
@@ -35,6 +38,10 @@ pub struct DevArgs {
     /// From 1 to 9. A cluster of three nodes tolerates the loss of one.
     #[arg(long, value_name = "N", default_value_t = 1, conflicts_with = "init_file")]
     nodes: u16,
+
+    /// Memory for all nodes together; 0 for no limit [default: the cgroup's limit, if any]
+    #[arg(long, value_name = "SIZE")]
+    memory: Option<ByteSize>,
 
     #[command(flatten)]
     browsers: BrowserArgs,
@@ -90,6 +97,7 @@ impl From<DevArgs> for Settings {
         Settings {
             data_dir: args.data_dir,
             store: args.store,
+            memory: args.memory,
             http_addr: args.http_addr,
             init_file: args.init_file,
             basin_domain: args.browsers.basin_domain,
@@ -129,7 +137,9 @@ fn run_cluster(args: DevArgs) -> anyhow::Result<()> {
     serve::init_logging(&Settings::default(), Mode::Dev)?;
     let data_dir = args.data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into());
     let http_addr = args.http_addr.unwrap_or(HTTP_ADDR_DEFAULT);
-    let further = args.browsers.for_server();
+    let mut further = args.browsers.for_server();
+    let limit = MemoryLimit::of(args.memory, cgroup::memory_limit());
+    further.push(memory::argument_for_each(limit, args.nodes)?);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;

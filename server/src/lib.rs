@@ -15,7 +15,9 @@ pub mod admin;
 pub mod output;
 
 use millrace_server_base::socket;
-pub use millrace_server_base::{clock, env, error, lifecycle, process, rpc, space, tls, traces, usage};
+pub use millrace_server_base::{
+    cgroup, clock, env, error, lifecycle, process, rpc, space, tls, traces, usage,
+};
 pub use millrace_server_channel::{channel, peer};
 use millrace_server_cluster::tasks;
 pub use millrace_server_cluster::{backup, cluster, zones};

@@ -11,6 +11,7 @@ mod dev_cluster;
 mod environment;
 mod health;
 mod lite;
+mod memory;
 mod misplaced;
 mod once;
 mod open_files;

@@ -9,10 +9,10 @@ use millrace_server::config::{
 use millrace_server::env::Env;
 use millrace_server::node::cache::Cache;
 use millrace_server::node::{Ended, Node, NodeError};
-use millrace_server::{output, telemetry};
+use millrace_server::{cgroup, output, telemetry};
 use tokio_util::sync::CancellationToken;
 
-use crate::{misplaced, open_files, otel, signals};
+use crate::{memory, misplaced, open_files, otel, signals};
 
 /// The command that runs the node.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub fn init_logging(settings: &Settings, mode: Mode) -> anyhow::Result<()> {
 /// Without a collector of its own, a node takes the one in OpenTelemetry's variables, except for `millrace dev`.
 pub fn resolve(settings: Settings, mode: Mode) -> Result<NodeConfig, ConfigError> {
     let ratio = settings.trace_ratio.unwrap_or(TRACE_RATIO_DEFAULT);
-    let mut config = NodeConfig::resolve(settings)?;
+    let mut config = NodeConfig::resolve_within(settings, cgroup::memory_limit())?;
     if config.traces.is_none() && mode != Mode::Dev {
         config.traces = otel::collector().map(|collector| TracesConfig { collector, ratio });
     }
@@ -57,6 +57,7 @@ pub fn run(
         misplaced::check_data_dir(data_dir)?;
     }
     open_files::fit(&mut config);
+    memory::apply(&config);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
         let stop = stop_signal(mode)?;

@@ -61,5 +61,8 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
     for warning in node::warnings(&config) {
         output::note(&format!("millrace: warning: {warning}\n"));
     }
+    if config.memory.limit.is_some() {
+        output::note(&format!("millrace: {}\n", config.memory_summary()));
+    }
     output::print("configuration is valid\n")
 }

@@ -105,7 +105,8 @@ caches:
     requests: {cpu: 500m, memory: 4Gi}
     limits: {memory: 4Gi}
 
-# Of each node. See "Memory" in docs/reference/configuration.md before you set a memory limit.
+# Of each node. With limits.memory, 256Mi or more, a node sizes its caches and buffers to fit; so do frontends and
+# workers. See "Memory" in docs/reference/configuration.md.
 resources:
   requests: {cpu: 500m, memory: 1Gi}
 

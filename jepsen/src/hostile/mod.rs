@@ -18,11 +18,11 @@ mod offender;
 mod over_http2;
 mod over_tcp;
 mod report;
-mod request;
+pub(crate) mod request;
 mod setup;
 mod tenant;
 mod traffic;
-mod watch;
+pub(crate) mod watch;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

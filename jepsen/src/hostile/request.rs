@@ -11,7 +11,7 @@ use crate::live::edge;
 
 /// A request, independent of the HTTP version.
 #[derive(Debug, Clone)]
-pub(super) struct Request {
+pub(crate) struct Request {
     pub method: &'static str,
     pub path: String,
     pub headers: Vec<(&'static str, String)>,

@@ -129,7 +129,7 @@ fn says(text: &str, message: Wordings) -> bool {
     message.iter().any(|wording| text.contains(*wording))
 }
 
-fn status_mib(pid: u32, field: &str) -> Option<u64> {
+pub(crate) fn status_mib(pid: u32, field: &str) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let value = status.lines().find_map(|line| line.strip_prefix(field))?;
     let kib: u64 = value.split_whitespace().next()?.parse().ok()?;
@@ -137,7 +137,7 @@ fn status_mib(pid: u32, field: &str) -> Option<u64> {
 }
 
 #[cfg(target_os = "linux")]
-fn cap(pid: u32, bytes: u64) -> anyhow::Result<()> {
+pub(crate) fn cap(pid: u32, bytes: u64) -> anyhow::Result<()> {
     use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
     let pid = Pid::from_raw(i32::try_from(pid)?).context("the process ID is 0")?;
@@ -150,6 +150,6 @@ fn cap(pid: u32, bytes: u64) -> anyhow::Result<()> {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn cap(_: u32, _: u64) -> anyhow::Result<()> {
+pub(crate) fn cap(_: u32, _: u64) -> anyhow::Result<()> {
     anyhow::bail!("this needs Linux")
 }

@@ -7,8 +7,22 @@ use std::fs::{self, OpenOptions};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 const MIB: u64 = 1 << 20;
+
+static MEMORY_MAX: AtomicUsize = AtomicUsize::new(usize::MAX);
+
+/// Each database that this process opens from now on takes at most `bytes` for its block cache, and as many for its write
+/// buffers. It is for the program to call, once: memory is limited per process.
+pub fn limit_memory(bytes: usize) {
+    MEMORY_MAX.store(bytes, Ordering::Relaxed);
+}
+
+/// `bytes`, or less if [`limit_memory`] says so.
+pub fn within_memory(bytes: usize) -> usize {
+    bytes.min(MEMORY_MAX.load(Ordering::Relaxed))
+}
 
 /// Sizes for one database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

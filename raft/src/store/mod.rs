@@ -36,4 +36,6 @@ pub(crate) mod state;
 pub mod sums;
 mod tail;
 
+pub use self::footprint::limit_memory;
+
 pub use self::dir::write_durably;

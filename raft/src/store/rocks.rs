@@ -8,7 +8,7 @@ use rocksdb::{
 };
 
 use crate::error::StoreError;
-use crate::store::footprint::{Footprint, release_preallocated};
+use crate::store::footprint::{Footprint, release_preallocated, within_memory};
 
 /// Memory for blocks of table files, per database.
 const CACHE_BYTES: usize = 32 << 20;
@@ -21,7 +21,7 @@ fn options(recovery: DBRecoveryMode, footprint: Footprint) -> Options {
     options.create_missing_column_families(true);
     options.set_wal_recovery_mode(recovery);
     options.set_paranoid_checks(true);
-    options.set_db_write_buffer_size(footprint.write_buffer_bytes);
+    options.set_db_write_buffer_size(within_memory(footprint.write_buffer_bytes));
     options.set_max_total_wal_size(footprint.wal_bytes_max);
     options.set_manifest_preallocation_size(footprint.write_buffer_bytes / 8);
     options.set_max_background_jobs(2);
@@ -41,7 +41,7 @@ fn family_options(cache: &Cache, footprint: Footprint) -> Options {
     options.set_block_based_table_factory(&table);
     options.set_compression_type(DBCompressionType::Lz4);
     // Each family that is written to takes one block at least, and all of them share the write buffer.
-    options.set_arena_block_size(footprint.write_buffer_bytes / 32);
+    options.set_arena_block_size(within_memory(footprint.write_buffer_bytes) / 32);
     // Deleted streams and finished queue entries leave runs of tombstones, which every scan would pass again.
     options.add_compact_on_deletion_collector_factory(4096, 2048, 0.5);
     options.set_ttl(0);
@@ -50,7 +50,7 @@ fn family_options(cache: &Cache, footprint: Footprint) -> Options {
 }
 
 fn families(names: &[&'static str], footprint: Footprint) -> Vec<ColumnFamilyDescriptor> {
-    let cache = Cache::new_lru_cache(CACHE_BYTES);
+    let cache = Cache::new_lru_cache(within_memory(CACHE_BYTES));
     ["default"]
         .iter()
         .chain(names)

@@ -1,5 +1,6 @@
 //! Foundations of the Millrace server: errors, options, clocks, TLS, RPC, tracing, limits and usage.
 
+pub mod cgroup;
 pub mod clock;
 pub mod config;
 pub mod deadline;

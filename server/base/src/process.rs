@@ -2,6 +2,7 @@
 
 use tokio::sync::watch;
 
+use crate::memory::Buffers;
 use crate::metrics::{Counter, Registry};
 
 /// Clones share the state.
@@ -10,6 +11,8 @@ pub struct Process {
     reloads: watch::Sender<()>,
     /// Counted by whatever writes the log.
     pub log_lines_dropped: Counter,
+    /// A node sets them from its settings when it starts.
+    pub buffers: Buffers,
 }
 
 impl Default for Process {
@@ -17,6 +20,7 @@ impl Default for Process {
         Self {
             reloads: watch::Sender::new(()),
             log_lines_dropped: Counter::default(),
+            buffers: Buffers::default(),
         }
     }
 }

@@ -8,7 +8,7 @@ pub mod tasks;
 pub mod zones;
 
 use millrace_server_base::{
-    clock, config, deadline, env, lifecycle, limits, metrics, rpc, space, text_file, traces, usage,
+    clock, config, deadline, env, lifecycle, limits, memory, metrics, rpc, space, text_file, traces, usage,
 };
 use millrace_server_channel::{channel, peer};
 use millrace_server_segments::segments;

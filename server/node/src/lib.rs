@@ -9,8 +9,8 @@ pub mod security;
 pub mod telemetry;
 
 use millrace_server_base::{
-    clock, env, error, lifecycle, limits, memory, metrics, patience, process, socket, space, text_file, tls,
-    top, traces, usage,
+    cgroup, clock, env, error, lifecycle, limits, memory, metrics, patience, process, socket, space,
+    text_file, tls, top, traces, usage,
 };
 use millrace_server_channel::{channel, peer};
 use millrace_server_cluster::{backup, cluster, holds, tasks, zones};

@@ -15,13 +15,17 @@ mod translate;
 
 use std::collections::BTreeMap;
 
-use millrace_server::config::{Cors, TlsConfig};
+use millrace_server::cgroup;
+use millrace_server::config::{Cors, MemoryLimit, TlsConfig};
 
 pub use self::args::LiteArgs;
 pub use self::existing::has_s2_lite_data;
 pub use self::translate::OWN_DIRECTORY;
 use crate::serve::{self, Mode};
 use crate::{misplaced, server};
+
+/// With less memory, unacknowledged appends get their share of it instead of the larger default of `s2 lite`.
+const ROOMY_BYTES: u64 = 2 << 30;
 
 /// Environment variables by name, without the empty ones.
 type Variables = BTreeMap<String, String>;
@@ -32,7 +36,13 @@ pub fn run(args: &LiteArgs) -> anyhow::Result<()> {
         .filter(|(_, value)| !value.is_empty())
         .collect();
     let own = server::with_file(&args.settings, args.config.as_deref())?;
+    let is_tight =
+        MemoryLimit::of(own.memory, cgroup::memory_limit()).is_some_and(|limit| limit.bytes < ROOMY_BYTES);
+    let is_inflight_given = args.append_inflight_bytes.is_some() || own.append_bytes_in_flight.is_some();
     let mut plan = translate::translate(args, own, &variables)?;
+    if is_tight && !is_inflight_given {
+        plan.settings.append_bytes_in_flight = None;
+    }
     if args.bucket.is_some() {
         plan.warnings.extend(aws::unread_default_profile(&variables));
     }

@@ -60,7 +60,7 @@
 {{- if and .caches.enabled (not .store) -}}
 {{- fail "caches require store: they cannot read the nodes' volumes" -}}
 {{- end -}}
-{{- if and .caches.enabled (not ((.caches.resources).limits).memory) (not (hasKey .caches.settings "cache-bytes")) -}}
+{{- if and .caches.enabled (not ((.caches.resources).limits).memory) (not (hasKey .caches.settings "cache-bytes")) (not (hasKey .caches.settings "memory")) -}}
 {{- fail "set caches.resources.limits.memory or caches.settings.cache-bytes: otherwise a cache takes half of its machine's memory" -}}
 {{- end -}}
 {{- $ofCaches := concat (include "millrace.sharedWithCaches" $ | splitList " ") (list "cache-bytes" "chunk-cache-bytes" "footer-cache-bytes") -}}

@@ -7,6 +7,7 @@
 //! They are separate because input only moves to the right: what fills one budget never waits for the same one.
 
 mod budget;
+mod buffers;
 mod held;
 
 use std::net::IpAddr;
@@ -15,6 +16,7 @@ use std::time::Duration;
 use http::Extensions;
 
 pub use self::budget::{Account, Budget, Lease};
+pub use self::buffers::Buffers;
 pub use self::held::Held;
 use crate::metrics::{Registry, Samples};
 use crate::socket::PeerAddr;
@@ -26,12 +28,14 @@ const REQUEST_WAIT: Duration = Duration::from_secs(10);
 /// How long a unary read waits for memory. It is freed at the speed of the client's link.
 const RESPONSE_WAIT: Duration = Duration::from_secs(30);
 
-/// The bytes of each budget. The largest single reservation is about 13 MiB, and needs a budget of 64 MiB.
+/// The bytes of each budget. The largest single reservation is about 13 MiB, and needs a budget four times as large.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sizes {
     pub unread: usize,
     pub requests: usize,
     pub responses: usize,
+    /// See [`Memory::fetch`].
+    pub fetch: usize,
 }
 
 impl Default for Sizes {
@@ -40,6 +44,7 @@ impl Default for Sizes {
             unread: 256 * MIB,
             requests: 384 * MIB,
             responses: 256 * MIB,
+            fetch: 0,
         }
     }
 }
@@ -53,6 +58,9 @@ pub struct Memory {
     pub requests: Budget,
     /// Responses, until they are written to the socket.
     pub responses: Budget,
+    /// Bytes of `responses` that a read reserves before it fetches from a store. This bounds the reads that hold pages.
+    /// 0 on a node without a memory limit.
+    pub fetch: usize,
 }
 
 impl Default for Memory {
@@ -67,6 +75,7 @@ impl Memory {
             unread: Budget::new("unread", sizes.unread, REQUEST_WAIT),
             requests: Budget::new("requests", sizes.requests, REQUEST_WAIT),
             responses: Budget::new("responses", sizes.responses, RESPONSE_WAIT),
+            fetch: sizes.fetch,
         }
     }
 

@@ -116,6 +116,7 @@ impl Creation<'_> {
                 cell: &runner.cell,
                 draft,
                 blocking: runner.env.blocking,
+                memory_mib: runner.env.process.buffers.backup_mib,
                 progress: self.progress,
                 copied_bytes: self.copied_bytes,
                 gone_before: &gone_before,

@@ -129,7 +129,7 @@ impl Cluster {
         wait_for_group(&meta).await?;
         Ok(Self {
             meta,
-            disk: ZoneService::default(),
+            disk: ZoneService::new(env.process.buffers.transfer_bytes),
             heartbeats,
             caches,
             runtime,

@@ -50,8 +50,11 @@ impl Stores {
         meta: &Meta,
         env: &Env,
     ) -> Result<Self, WalError> {
+        let buffers = env.process.buffers;
         let options = WalOptions {
             inflight_chunks,
+            laggard_bytes_max: buffers.chunk_bytes,
+            recovery_bytes_max: buffers.chunk_bytes,
             seed: env.random_u128() as u64,
             ..WalOptions::default()
         };
@@ -62,7 +65,7 @@ impl Stores {
             Some(store) => {
                 let target = SegmentTarget {
                     store,
-                    object_bytes: OBJECT_BYTES,
+                    object_bytes: OBJECT_BYTES.min(buffers.object_bytes),
                     space: Space::default(),
                 };
                 (target, None)
@@ -71,7 +74,7 @@ impl Stores {
                 let mirror = MirroredStore::new(wals.clone());
                 let target = SegmentTarget {
                     store: mirror.clone(),
-                    object_bytes: mirror::OBJECT_BYTES,
+                    object_bytes: mirror::OBJECT_BYTES.min(buffers.object_bytes),
                     space: Space::default(),
                 };
                 (target, Some(mirror))

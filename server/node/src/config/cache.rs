@@ -3,11 +3,10 @@
 //! It uses few of them. The others are ignored in the file, which other roles may share, and refused as flags or
 //! variables.
 
-use std::path::Path;
-
 use bytesize::ByteSize;
 
-use super::{ConfigError, ExpressZone, NodeConfig, Role, Settings};
+use super::{ConfigError, ExpressZone, MemoryLimit, NodeConfig, Role, Settings};
+use crate::cgroup;
 use crate::zones::EXPRESS_QUORUM;
 
 /// Assumed where the system does not say how much memory there is.
@@ -17,11 +16,12 @@ const CHUNK_CACHE_MIN: u64 = 32 << 20;
 const CHUNK_CACHE_MAX: u64 = 2 << 30;
 
 /// For a cache, only the settings that it uses, with its own defaults. Those of other roles stay as they are.
-pub(super) fn narrowed(settings: Settings) -> Settings {
+pub(super) fn narrowed(settings: Settings, limit: Option<MemoryLimit>) -> Settings {
     if settings.role != Some(Role::Cache) {
         return settings;
     }
     let mut settings = used(settings);
+    let memory = || limit.map(|limit| limit.bytes).or_else(cgroup::machine_memory);
     let half = || ByteSize::b(memory().unwrap_or(MEMORY_UNKNOWN) / 2);
     let pages = settings.cache_bytes.get_or_insert_with(half).as_u64();
     let chunks = ByteSize::b((pages / 8).clamp(CHUNK_CACHE_MIN, CHUNK_CACHE_MAX));
@@ -56,6 +56,7 @@ fn used(all: Settings) -> Settings {
         tls_self: all.tls_self,
         connections_max: all.connections_max,
         http_idle_timeout: all.http_idle_timeout,
+        memory: all.memory,
         cache_bytes: all.cache_bytes,
         chunk_cache_bytes: all.chunk_cache_bytes,
         footer_cache_bytes: all.footer_cache_bytes,
@@ -98,30 +99,6 @@ pub(super) fn finish(config: &mut NodeConfig) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Bytes of memory that this process may use: those of the machine, or the lowest limit of its control groups.
-fn memory() -> Option<u64> {
-    memory_in(|path| std::fs::read_to_string(path).ok())
-}
-
-fn memory_in(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
-    let field = |file: &str, prefix: &str| {
-        let text = read(Path::new(file))?;
-        text.lines()
-            .find_map(|line| line.strip_prefix(prefix).map(str::to_owned))
-    };
-    let kib = field("/proc/meminfo", "MemTotal:");
-    let kib = kib.and_then(|text| text.trim_end_matches("kB").trim().parse::<u64>().ok());
-    let root = Path::new("/sys/fs/cgroup");
-    let group = field("/proc/self/cgroup", "0::/").unwrap_or_default();
-    let groups = Path::new(&group).ancestors();
-    let mut files: Vec<_> = groups.map(|group| root.join(group).join("memory.max")).collect();
-    files.push(root.join("memory/memory.limit_in_bytes"));
-    let limits = files
-        .iter()
-        .filter_map(|file| read(file)?.trim().parse::<u64>().ok());
-    limits.chain(kib.map(|kib| kib.saturating_mul(1024))).min()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -156,31 +133,5 @@ mod tests {
         assert!(why.contains("cannot read disk://"), "{why}");
         with(&format!("{disks}\nstore = 's3://bucket'")).unwrap();
         with("express = 's3://a,s3://b,disk://3'").unwrap();
-    }
-
-    #[test]
-    fn the_lowest_limit_on_memory_counts() {
-        let memory = |files: &[(&str, &str)]| {
-            memory_in(|path| {
-                let file = files.iter().find(|(name, _)| Path::new(name) == path);
-                file.map(|(_, text)| (*text).to_owned())
-            })
-        };
-        assert_eq!(memory(&[]), None);
-        let machine = ("/proc/meminfo", "MemTotal:   4096 kB\nMemFree:  1 kB\n");
-        assert_eq!(memory(&[machine]), Some(4096 * 1024));
-        let service = [
-            machine,
-            ("/proc/self/cgroup", "0::/a.slice/b.service\n"),
-            ("/sys/fs/cgroup/a.slice/b.service/memory.max", "max\n"),
-            ("/sys/fs/cgroup/a.slice/memory.max", "2000\n"),
-        ];
-        assert_eq!(memory(&service), Some(2000));
-        let container = [
-            machine,
-            ("/proc/self/cgroup", "0::/\n"),
-            ("/sys/fs/cgroup/memory.max", "1000\n"),
-        ];
-        assert_eq!(memory(&container), Some(1000));
     }
 }

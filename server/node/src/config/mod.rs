@@ -25,6 +25,7 @@ mod cluster;
 mod cors;
 mod express;
 mod given;
+mod memory;
 mod metadata;
 mod secrets;
 mod store;
@@ -34,6 +35,7 @@ mod traces;
 pub use self::auth::{AuthConfig, AuthMode};
 pub use self::cluster::NAME_DEFAULT as CLUSTER_NAME_DEFAULT;
 pub use self::cluster::{parse_peers, tls_files};
+pub use self::memory::{MEMORY_MIN, MemoryConfig, MemoryLimit};
 pub use self::metadata::MetadataMode;
 pub use self::traces::{RATIO_DEFAULT as TRACE_RATIO_DEFAULT, collector as otlp_collector};
 pub use crate::tasks::index::IndexPace;
@@ -476,6 +478,15 @@ pub struct Settings {
     #[serde(default, with = "humantime_serde::option")]
     pub express_linger: Option<Duration>,
 
+    /// Memory that the node sizes its caches and buffers for [default: the cgroup's limit, if any]
+    ///
+    /// Replaces the defaults of the other memory settings, --flush-bytes, --chunk-bytes, --connections-max and
+    /// --channels-max; values that are set still win. --check prints the result. At least 80 MiB, and 256 MiB for
+    /// full load. 0 ignores the cgroup's limit. May exceed 4 GiB.
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_MEMORY", help_heading = "Memory",
+          hide_short_help = true)]
+    pub memory: Option<ByteSize>,
+
     /// Memory for unacknowledged appends, across all clients [default: 64MiB]
     ///
     /// Further appends wait, and streams take turns. One stream or basin can use at most three quarters of
@@ -501,7 +512,7 @@ pub struct Settings {
     pub read_ahead_bytes: Option<ByteSize>,
 
     /// Size of the page cache for recently read or written segments [default: 32MiB with a file: or memory:
-    /// store, otherwise 256MiB; with --role cache, half of the memory of the container or machine]
+    /// store, otherwise 256MiB; with --role cache, half of --memory or of the machine's memory]
     ///
     /// Written objects are cached if they are at most half this size. Increase it if catch-up readers fetch
     /// the same pages repeatedly. Local files are already cached by the operating system. Nodes in the same
@@ -834,6 +845,7 @@ pub struct NodeConfig {
     pub inflight_chunks: usize,
     pub chunk_bytes: usize,
     pub linger: Duration,
+    pub memory: MemoryConfig,
     pub appends: AppendLimits,
     pub recent_bytes: usize,
     pub read_ahead_bytes: usize,
@@ -872,9 +884,16 @@ const LOCATION_DEFAULT: &str = "local";
 pub const DATA_DIR_DEFAULT: &str = "./millrace-data";
 
 impl NodeConfig {
+    /// Without regard to the control group of this process.
     pub fn resolve(settings: Settings) -> Result<Self, ConfigError> {
+        Self::resolve_within(settings, None)
+    }
+
+    /// `cgroup` is the memory limit of the process, and the default of `memory`.
+    pub fn resolve_within(settings: Settings, cgroup: Option<u64>) -> Result<Self, ConfigError> {
         const MIB: u64 = 1024 * 1024;
-        let settings = cache::narrowed(settings);
+        let (given, limit) = (settings.names(), MemoryLimit::of(settings.memory, cgroup));
+        let settings = cache::narrowed(settings, limit);
         let metadata = metadata::resolve(&settings)?;
         let cluster = cluster::resolve(&settings)?;
         let express = express::resolve(&settings, cluster.as_ref())?;
@@ -924,7 +943,8 @@ impl NodeConfig {
         // The system keeps files in memory by itself. And a disk writes one chunk after the other: whoever comes next waits
         // for all that are on their way. A node that is alone has a log, which needs but one chunk that is ready when another
         // is written. Nodes that share a directory sync several files at a time.
-        let (cache_default, inflight_default, chunk_default) = if store.as_ref().is_some_and(is_local) {
+        let has_local_pages = store.as_ref().is_some_and(is_local);
+        let (cache_default, inflight_default, chunk_default) = if has_local_pages {
             (32 * MIB, if cluster.is_some() { 4 } else { 2 }, MIB)
         } else {
             (256 * MIB, 16, 4 * MIB)
@@ -972,6 +992,7 @@ impl NodeConfig {
             )?,
             chunk_bytes: bytes_between("chunk-bytes", settings.chunk_bytes, chunk_default, 1, 64 * MIB)?,
             linger: settings.linger.unwrap_or(linger_default),
+            memory: MemoryConfig::default(),
             appends: AppendLimits {
                 bytes_in_flight: bytes(
                     "append-bytes-in-flight",
@@ -1015,6 +1036,9 @@ impl NodeConfig {
         };
         backup::check(&config)?;
         cache::finish(&mut config)?;
+        if let Some(limit) = limit {
+            memory::divide(&mut config, limit, cgroup, &given, has_local_pages)?;
+        }
         Ok(config)
     }
 

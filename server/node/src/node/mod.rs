@@ -236,12 +236,13 @@ impl Node {
 
     async fn start_parts(
         config: NodeConfig,
-        env: Env,
+        mut env: Env,
         interrupt: CancellationToken,
     ) -> Result<Self, NodeError> {
         if config.is_cache() {
             return Err(ConfigError::Invalid("role = cache starts a cache, not a node".into()).into());
         }
+        env.process.buffers = config.memory.buffers;
         check::check_files(&config, &env)?;
         let certificates = Certificates::load(&config, &env)?;
         let data_dir = match &config.data_dir {
@@ -408,7 +409,7 @@ impl Node {
             chunks: storage.chunks.clone(),
             segments: storage.segments.clone(),
             appends: config.appends.clone(),
-            memory: Memory::default(),
+            memory: Memory::new(config.memory.clients),
             lifecycle: lifecycle.clone(),
             tracer: tracer.clone(),
             usage: usage.clone(),

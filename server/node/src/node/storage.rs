@@ -35,7 +35,7 @@ impl Storage {
         let (wals, to) = (&stores.wals, &stores.segments);
         let options = PageCacheOptions {
             capacity_bytes: config.cache_bytes as u64,
-            ..PageCacheOptions::default()
+            downloads_max: config.memory.buffers.downloads,
         };
         let cache = match cache_peers {
             Some(peers) => PageCache::in_zone(to.store.clone(), &options, Arc::new(peers)),

@@ -12,6 +12,7 @@ pub fn warnings(config: &NodeConfig) -> Vec<String> {
 
 /// Logs the warnings at startup, when it is known whether the node has adopted its cluster's authentication.
 pub(super) fn log(config: &NodeConfig, requires_tokens: bool) {
+    tracing::info!("{}", config.memory_summary());
     for warning in warnings_for(config, requires_tokens) {
         tracing::warn!("{warning}");
     }
@@ -19,6 +20,7 @@ pub(super) fn log(config: &NodeConfig, requires_tokens: bool) {
 
 fn warnings_for(config: &NodeConfig, requires_tokens: bool) -> Vec<String> {
     let mut warnings = open_ports(config, requires_tokens);
+    warnings.extend(config.memory.warnings.iter().cloned());
     if config.is_cache() {
         return warnings;
     }

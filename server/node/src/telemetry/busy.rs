@@ -6,6 +6,8 @@ use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
 
+use crate::cgroup;
+
 /// The share is that of so much time at least, however often it is asked for.
 const WINDOW: Duration = Duration::from_secs(5);
 
@@ -35,8 +37,7 @@ impl Busy {
         let passed = since.at.elapsed();
         if passed >= WINDOW {
             let used = used();
-            let processors = std::thread::available_parallelism().map_or(1, usize::from);
-            let of = passed.as_secs_f64() * processors as f64;
+            let of = passed.as_secs_f64() * cores();
             *since = Since {
                 at: Instant::now(),
                 share: (used.saturating_sub(since.used).as_secs_f64() / of).min(1.0),
@@ -45,6 +46,27 @@ impl Busy {
         }
         since.share
     }
+}
+
+/// The cores that the process can keep busy.
+fn cores() -> f64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    // The standard library rounds a quota to whole cores.
+    let whole = || std::thread::available_parallelism().map_or(1, usize::from) as f64;
+    within_quota(&status, cgroup::cpu_quota()).unwrap_or_else(whole)
+}
+
+/// The quota, or the processors that the `status` of the process allows it, if they are fewer.
+fn within_quota(status: &str, quota: Option<f64>) -> Option<f64> {
+    let mask = status
+        .lines()
+        .find_map(|line| line.strip_prefix("Cpus_allowed:"))?;
+    let allowed: u32 = mask
+        .chars()
+        .filter_map(|digit| digit.to_digit(16))
+        .map(u32::count_ones)
+        .sum();
+    Some(quota?.min(f64::from(allowed.max(1))))
 }
 
 /// Processor time of this process.
@@ -56,6 +78,15 @@ pub fn used() -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_fractional_quota_counts() {
+        let three = "Name:\tmillrace\nCpus_allowed:\t1,00000003\nCpus_allowed_list:\t0-1,32\n";
+        assert_eq!(within_quota(three, Some(0.25)), Some(0.25));
+        assert_eq!(within_quota(three, Some(2.5)), Some(2.5));
+        assert_eq!(within_quota(three, Some(3.5)), Some(3.0));
+        assert_eq!(within_quota(three, None), None);
+    }
 
     #[test]
     fn a_process_that_works_is_busy() {

@@ -25,8 +25,6 @@ use crate::metrics::Counter;
 use crate::tasks::cell::{Cell, retry};
 
 const OBJECTS_AT_ONCE: usize = 16;
-/// Memory for the objects in flight: two of the largest that a flush writes. A larger one is copied alone.
-const MIB_AT_ONCE: u32 = 136;
 /// Reads of a damaged object. Each goes to another replica store, if there are several.
 const READS_MAX: usize = EXPRESS_ZONES;
 /// A round ends early when this many objects are gone.
@@ -37,6 +35,8 @@ pub(super) struct Copier<'a> {
     pub cell: &'a Cell,
     pub draft: &'a Draft,
     pub blocking: Blocking,
+    /// Memory for the objects in flight. A larger one is copied alone.
+    pub memory_mib: u32,
     pub progress: &'a watch::Sender<Progress>,
     pub copied_bytes: &'a Counter,
     /// What the previous round could not read. This round's metadata are newer than those attempts.
@@ -98,7 +98,7 @@ impl Copier<'_> {
         job: Job,
         gone: &mut BTreeSet<SegmentObjectId>,
     ) -> Result<Vec<ObjectRef>, BackupError> {
-        let memory = Semaphore::new(MIB_AT_ONCE as usize);
+        let memory = Semaphore::new(self.memory_mib as usize);
         let (mut waiting, mut running) = (objects.iter(), FuturesUnordered::new());
         let mut entries = Vec::new();
         while gone.len() < GONE_MAX {
@@ -145,7 +145,7 @@ impl Copier<'_> {
         // A slow read of one replica store is sent to another, too.
         let reads = if self.cell.wals.has_standard() { 1 } else { 2 };
         let mib = object.len.div_ceil(1 << 20).saturating_mul(reads);
-        u32::try_from(mib).map_or(MIB_AT_ONCE, |mib| mib.min(MIB_AT_ONCE))
+        u32::try_from(mib).map_or(self.memory_mib, |mib| mib.min(self.memory_mib))
     }
 
     async fn with_a_good_copy(&self, object: &ObjectRef, job: Job) -> Result<Vec<ObjectRef>, BackupError> {

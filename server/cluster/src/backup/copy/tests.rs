@@ -39,6 +39,7 @@ impl Copying {
             cell: &self.fixture.cell,
             draft: &self.draft,
             blocking: Blocking::Inline,
+            memory_mib: 136,
             progress: &self.progress,
             copied_bytes: &Counter::default(),
             gone_before,

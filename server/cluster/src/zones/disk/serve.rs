@@ -23,15 +23,14 @@ use super::call::piece_parts;
 use super::local::ZoneDisk;
 use super::pb::{self, get_request, get_response};
 use super::{LIST_PAGE, OBJECT_BYTES_MAX, PIECE_LEN_MAX};
+use crate::memory::Buffers;
 use crate::rpc::framing::put_message;
 use crate::rpc::incoming::Incoming;
 use crate::rpc::messages::Messages;
 use crate::rpc::output::Broken;
 use crate::rpc::reply::{self, Refusal};
 
-/// Bytes of objects on their way to other nodes, and as many on their way from them. More have to wait.
-const ROOM_BYTES: usize = 128 << 20;
-/// The unit in which these bytes are counted.
+/// The unit in which the bytes of objects on their way are counted.
 const ROOM_UNIT: u64 = 1024;
 /// The longest request without an object.
 const REQUEST_LEN_MAX: usize = 4096;
@@ -44,6 +43,8 @@ pub struct ZoneService {
     disk: Arc<ArcSwapOption<Served>>,
     incoming: Arc<Semaphore>,
     outgoing: Arc<Semaphore>,
+    /// The size of each of the two.
+    room_units: u64,
 }
 
 struct Served {
@@ -52,18 +53,31 @@ struct Served {
 }
 
 impl Default for ZoneService {
-    /// A service without a disk. Callers are told to try again.
     fn default() -> Self {
-        let room = || Arc::new(Semaphore::new(ROOM_BYTES / ROOM_UNIT as usize));
-        Self {
-            disk: Arc::default(),
-            incoming: room(),
-            outgoing: room(),
-        }
+        Self::new(Buffers::default().transfer_bytes)
     }
 }
 
 impl ZoneService {
+    /// A service without a disk. Callers are told to try again. `room_bytes` of objects may be on their way to other nodes,
+    /// and as many on their way from them. More have to wait.
+    pub fn new(room_bytes: u64) -> Self {
+        let room_units = room_bytes.div_ceil(ROOM_UNIT);
+        let room = || Arc::new(Semaphore::new(room_units as usize));
+        Self {
+            disk: Arc::default(),
+            incoming: room(),
+            outgoing: room(),
+            room_units,
+        }
+    }
+
+    async fn room(&self, of: &Arc<Semaphore>, bytes: u64) -> Result<OwnedSemaphorePermit, Status> {
+        let units = bytes.div_ceil(ROOM_UNIT).clamp(1, self.room_units) as u32;
+        let permit = of.clone().acquire_many_owned(units).await;
+        permit.map_err(|_| Status::unavailable("this node is stopping"))
+    }
+
     /// Serves `store`, which has this generation, until `stop`. The store is released once all requests under way have
     /// ended.
     pub fn serve_disk(&self, store: ZoneDisk, zone_gen: ZoneGen, stop: CancellationToken) {
@@ -106,12 +120,6 @@ impl ZoneService {
     }
 }
 
-async fn room(of: &Arc<Semaphore>, bytes: u64) -> Result<OwnedSemaphorePermit, Status> {
-    let units = bytes.div_ceil(ROOM_UNIT).clamp(1, ROOM_BYTES as u64 / ROOM_UNIT) as u32;
-    let permit = of.clone().acquire_many_owned(units).await;
-    permit.map_err(|_| Status::unavailable("this node is stopping"))
-}
-
 async fn create(State(service): State<ZoneService>, request: Request) -> Result<Response, Refusal> {
     let mut messages = Messages::<_, pb::CreateRequest>::new(request.into_body());
     let mut message = next(&mut messages).await?;
@@ -121,7 +129,7 @@ async fn create(State(service): State<ZoneService>, request: Request) -> Result<
         let why = format!("an object of {len} bytes exceeds the limit of {OBJECT_BYTES_MAX} bytes");
         return Err(Status::invalid_argument(why).into());
     }
-    let _permit = room(&service.incoming, len).await?;
+    let _permit = service.room(&service.incoming, len).await?;
     let (mut pieces, mut left) = (Vec::new(), len);
     loop {
         let piece_len = message.piece.len();
@@ -172,7 +180,7 @@ async fn get(State(service): State<ZoneService>, request: Request) -> Result<Res
         return Ok(reply::message(&pb::GetResponse { answer }));
     };
     let meant = range.within(len);
-    let permit = room(&service.outgoing, meant.end - meant.start).await?;
+    let permit = service.room(&service.outgoing, meant.end - meant.start).await?;
     let bytes = disk.store.get(&request.key, range).await.map_err(status)?;
     drop(disk);
     let Some(bytes) = bytes else {

@@ -56,7 +56,7 @@ pub fn objects(all: &[SegmentObjectRecord], small_bytes: u64) -> Option<Vec<Segm
     let mostly_dead = alive
         .iter()
         .filter(|object| is_mostly_dead(object.len, object.live_bytes, small_bytes));
-    let rewritten = within_bounds(mostly_dead.copied()).objects;
+    let rewritten = within_bounds(mostly_dead.copied(), small_bytes).objects;
     if !rewritten.is_empty() {
         return Some(rewritten);
     }
@@ -70,7 +70,7 @@ pub fn objects(all: &[SegmentObjectRecord], small_bytes: u64) -> Option<Vec<Segm
     classes.into_iter().find_map(|wanted| {
         let mut alike: Vec<_> = small.iter().filter(|object| class(object) == wanted).collect();
         alike.sort_by_key(|object| (object.committed_at_ms, object.object));
-        let chosen = within_bounds(alike.into_iter().map(|object| **object));
+        let chosen = within_bounds(alike.into_iter().map(|object| **object), small_bytes);
         let enough = if chosen.is_all_that_fits { 2 } else { MERGED_MIN };
         (chosen.objects.len() >= enough).then_some(chosen.objects)
     })
@@ -87,7 +87,7 @@ pub fn within_room(all: &[SegmentObjectRecord], small_bytes: u64, room: u64) -> 
         left = rest.unwrap_or(left);
         rest.is_some()
     });
-    let reclaimed = within_bounds(wasteful.into_iter()).objects;
+    let reclaimed = within_bounds(wasteful.into_iter(), small_bytes).objects;
     if reclaimed.is_empty() {
         let is_tiny = |object: &&SegmentObjectRecord| object.len < room / (4 * MERGED_MAX as u64);
         let tiny: Vec<_> = all.iter().filter(is_tiny).copied().collect();
@@ -128,7 +128,9 @@ struct Chosen {
     is_all_that_fits: bool,
 }
 
-fn within_bounds<'a>(objects: impl Iterator<Item = &'a SegmentObjectRecord>) -> Chosen {
+fn within_bounds<'a>(objects: impl Iterator<Item = &'a SegmentObjectRecord>, small_bytes: u64) -> Chosen {
+    // A node with small flushes has little memory. It still takes one large object at a time.
+    let together_max = (small_bytes * MERGED_MAX as u64).clamp(SMALL_BYTES_MAX, MERGED_BYTES_MAX);
     let (mut bytes, mut runs) = (0, 0);
     let mut chosen = Chosen {
         objects: Vec::new(),
@@ -138,7 +140,12 @@ fn within_bounds<'a>(objects: impl Iterator<Item = &'a SegmentObjectRecord>) -> 
         bytes += object.live_bytes;
         runs += object.live_runs;
         chosen.is_all_that_fits = runs > MERGED_RUNS_MAX;
-        if bytes > MERGED_BYTES_MAX || chosen.is_all_that_fits {
+        let bytes_max = if chosen.objects.is_empty() {
+            MERGED_BYTES_MAX
+        } else {
+            together_max
+        };
+        if bytes > bytes_max || chosen.is_all_that_fits {
             break;
         }
         chosen.objects.push(object.object);

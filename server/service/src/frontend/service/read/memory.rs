@@ -2,6 +2,9 @@
 //!
 //! A read that waits for records holds none. A read that has to wait for memory drops its records, and asks for them
 //! again when it has enough for the largest batch.
+//!
+//! On a node with a memory limit, a read also reserves before it fetches from a store. Otherwise every reader that catches
+//! up would hold a few pages that no budget counts.
 
 use bytes::Bytes;
 use millrace_api::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
@@ -59,6 +62,8 @@ pub(super) fn start_again(start: ReadStart, clamp: bool, first: SeqNum) -> ReadS
 pub struct ReadMemory {
     lease: Lease,
     rendering: Rendering,
+    /// What is reserved before a fetch.
+    fetch: usize,
 }
 
 impl ReadMemory {
@@ -80,9 +85,12 @@ impl ReadMemory {
 
 impl Frontend {
     pub(crate) fn read_memory(&self, client: Client, rendering: Rendering) -> ReadMemory {
+        // A read that has waited for the largest batch must not have to wait again for its fetch.
+        let fetch_max = rendering.size_max(BATCH_RECORDS_MAX, BATCH_METERED_BYTES_MAX);
         ReadMemory {
             lease: self.memory.responses.of(client).lease(),
             rendering,
+            fetch: self.memory.fetch.min(fetch_max),
         }
     }
 
@@ -92,13 +100,29 @@ impl Frontend {
         who: &Caller,
         memory: &mut ReadMemory,
     ) -> Result<(), ServiceError> {
+        // Reads that kept what they reserved for their fetches would wait for each other.
+        memory.lease.shrink(0);
         let bytes = memory.batch_max();
+        self.grow(memory, bytes).await?;
+        who.check()
+    }
+
+    /// Waits until a unary read has the memory to fetch from a store.
+    pub(super) async fn reserve_fetch(&self, memory: &mut ReadMemory) -> Result<(), ServiceError> {
+        let bytes = memory.fetch;
+        if memory.lease.try_grow(bytes) {
+            return Ok(());
+        }
+        // Boxed, since it is rare.
+        Box::pin(self.grow(memory, bytes)).await
+    }
+
+    async fn grow(&self, memory: &mut ReadMemory, bytes: usize) -> Result<(), ServiceError> {
         tokio::select! {
             biased;
-            grown = memory.lease.grow_in_time(bytes) => grown?,
-            () = self.drained() => return Err(ServiceError::draining()),
+            grown = memory.lease.grow_in_time(bytes) => grown,
+            () = self.drained() => Err(ServiceError::draining()),
         }
-        who.check()
     }
 
     /// Counts a reply that followers share, once for all of them. `false` if there is no memory for it.
@@ -137,6 +161,13 @@ impl ReadSession {
         }
     }
 
+    /// Gives back what was reserved for a fetch that found nothing more: the session may wait at the tail next.
+    pub(super) fn release_fetch(&mut self) {
+        if let Some(memory) = self.memory.as_mut().filter(|memory| memory.fetch > 0) {
+            memory.lease.shrink(0);
+        }
+    }
+
     /// Whether the session may go on: it has memory for a batch of what is buffered. If not, it drops that, and has to
     /// [wait](Self::wait_for_memory_or_speak).
     pub(super) fn reserve(&mut self) -> bool {
@@ -154,7 +185,12 @@ impl ReadSession {
                 break;
             }
         }
-        if memory.try_reserve(count, metered_bytes) {
+        let is_reserved = if count == 0 && self.source.is_stored() {
+            memory.lease.try_grow(memory.fetch)
+        } else {
+            memory.try_reserve(count, metered_bytes)
+        };
+        if is_reserved {
             return true;
         }
         memory.lease.shrink(0);

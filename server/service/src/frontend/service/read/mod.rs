@@ -96,7 +96,10 @@ impl Frontend {
         let span = self.trace("read", caller, (basin, stream));
         let answer = loop {
             let trace = span.as_deref().map(Span::below);
-            let first = match self.read_in(intent, trace, key, basin, stream, request).await {
+            let first = match self
+                .read_in((intent, &mut *memory), trace, key, basin, stream, request)
+                .await
+            {
                 Ok((batch, used)) if memory.try_reserve(batch.count, batch.metered_bytes) => {
                     if let Some(Err(error)) = limited.map(|limited| limited.reply(batch.metered_bytes)) {
                         break Err(error);
@@ -123,7 +126,7 @@ impl Frontend {
 
     async fn read_in(
         self: &Arc<Self>,
-        intent: Intent,
+        (intent, memory): (Intent, &mut ReadMemory),
         trace: Option<Trace>,
         key: &RequestKey,
         basin: &BasinName,
@@ -147,6 +150,9 @@ impl Frontend {
             .read_session_in(intent, trace, key, basin, stream, request)
             .await?;
         session.extent = Extent::OneReply;
+        if session.source.is_stored() || session.idle().is_some() {
+            self.reserve_fetch(memory).await?;
+        }
         let mut drained = pin!(self.drained());
         let mut all = RecordBatch::default();
         loop {
@@ -664,6 +670,7 @@ impl ReadSession {
                     }
                 }
                 Step::Stored(None) => {
+                    self.release_fetch();
                     if let Source::Stored(stored) = mem::replace(&mut self.source, Source::Unknown) {
                         self.seek = Seek::SeqNum(self.wanted.seq_num.max(stored.end));
                     }
