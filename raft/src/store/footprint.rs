@@ -14,7 +14,7 @@ const MIB: u64 = 1 << 20;
 static MEMORY_MAX: AtomicUsize = AtomicUsize::new(usize::MAX);
 
 /// Each database that this process opens from now on takes at most `bytes` for its block cache, and as many for its write
-/// buffers. It is for the program to call, once: memory is limited per process.
+/// buffers and for cached streams. It is for the program to call, once: memory is limited per process.
 pub fn limit_memory(bytes: usize) {
     MEMORY_MAX.store(bytes, Ordering::Relaxed);
 }

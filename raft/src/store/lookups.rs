@@ -17,9 +17,12 @@ use crate::record::{ChannelRecord, StreamRecord};
 use crate::state::keys::Family;
 use crate::state::table::{Streams, Table};
 use crate::state::txn::Changes;
+use crate::store::footprint::within_memory;
 
 /// Streams that are kept. Beyond that, each new one replaces a random one.
 const STREAMS_MAX: usize = 16_384;
+/// Assumed for each of them where memory is limited.
+const STREAM_BYTES: usize = 512;
 
 #[derive(Default)]
 pub struct Lookups(RwLock<Kept>);
@@ -115,7 +118,7 @@ impl Lookups {
 
 impl Kept {
     fn add(&mut self, basin: &BasinName, stream: &Arc<StreamRecord>) {
-        if self.by_id.len() >= STREAMS_MAX {
+        if self.by_id.len() >= within_memory(STREAMS_MAX * STREAM_BYTES) / STREAM_BYTES {
             // IDs are random, so the neighbor is a random stream.
             let next = self.by_id.range(stream.id..).next();
             let neighbor = next.or_else(|| self.by_id.first_key_value()).map(|(id, _)| *id);

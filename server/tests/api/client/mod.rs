@@ -2,6 +2,7 @@
 
 mod calls;
 mod disconnects;
+mod little_memory;
 mod many;
 mod proxy;
 

@@ -165,8 +165,7 @@ impl PageCache {
 
     /// Answers other nodes of the availability zone until `stop`; `None` on a node that is alone.
     pub fn service(&self, chunks: Arc<dyn ChunkSource>, stop: CancellationToken) -> Option<Router> {
-        self.zone.as_ref()?;
-        let service = CacheService::default();
+        let service = CacheService::new(self.zone.as_ref()?.answering_max);
         service.serve(self, chunks, None);
         let closing = service.clone();
         tokio::spawn(async move {

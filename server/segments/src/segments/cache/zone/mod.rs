@@ -96,6 +96,8 @@ pub(super) struct Zone {
     kept: Kept,
     /// Fetches pages that this node looks after, or that no other node gave.
     origin: Arc<SingleFlight>,
+    /// Requests of other nodes for pages that are answered at a time.
+    pub(super) answering_max: usize,
     suspects: Cache<PageKey, Suspect>,
     stats: Arc<CacheStats>,
 }
@@ -122,6 +124,7 @@ impl Zone {
             asking,
             origin: SingleFlight::new(kept.clone(), Arc::new(origin), downloads_max),
             kept,
+            answering_max: downloads_max.div_ceil(2),
             suspects: Cache::new(SUSPECTS_MAX),
             stats,
         })
