@@ -58,6 +58,12 @@ impl Machine {
     }
 }
 
+/// What a wall clock that is right shows at this time of the run, to the second.
+pub fn rfc3339(time: Duration) -> String {
+    let secs = time.as_secs();
+    format!("2025-01-01T{:02}:{:02}:{:02}Z", secs / 3600, secs / 60 % 60, secs % 60)
+}
+
 /// Whose wall clock told this time.
 pub fn who_told(ms: u64) -> u64 {
     ms % MACHINES

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::{HTTP_PORT, World, host};
 use crate::invariant::{objects, timestamps};
+use crate::lifetimes::Lifetimes;
 use crate::network::Wires;
 use crate::tenants::{self, Tenants};
 use crate::trace;
@@ -79,6 +80,8 @@ pub struct Clients {
     pub ready: Rc<Cell<bool>>,
     /// Others that work beside them, where nodes ask for access tokens.
     pub tenants: Option<Tenants>,
+    /// Others that give streams and tokens short lives.
+    pub lifetimes: Option<Lifetimes>,
     /// What is left over in the stores, if that is to go.
     pub left: Option<objects::Left>,
     pub seen: Rc<RefCell<Seen>>,
@@ -94,9 +97,7 @@ impl Clients {
     }
 
     async fn work(&self) -> anyhow::Result<()> {
-        let basins = (1..=self.nodes)
-            .map(|node| self.basin(node, BASIN))
-            .collect::<Result<Vec<_>, _>>()?;
+        let basins = self.basins(BASIN)?;
         self.form(&basins).await?;
         self.phase.send_replace(Phase::Working);
         let (stop, stopped) = watch::channel(false);
@@ -130,16 +131,22 @@ impl Clients {
                 () = over => bail!("clients did not end"),
             }
         };
+        let named = |name: &str| self.basins(name);
         let others = async {
             let Some(tenants) = &self.tenants else {
                 return Ok(());
             };
-            let basins = |name: &str| (1..=self.nodes).map(|node| self.basin(node, name)).collect();
-            let working = tenants.run(basins, stop.subscribe());
+            let working = tenants.run(named, stop.subscribe());
             working.await.context("the tenants could not go on")
         };
-        let (healed, tracks, others) = tokio::join!(heal, working, others);
+        let brief = async {
+            let doors = self.tenants.as_ref().map_or(&[][..], |it| &it.doors[..]);
+            let working = self.lifetimes?.run(named, doors, &self.world.findings, stop.subscribe());
+            Some(working.await)
+        };
+        let (healed, tracks, others, brief) = tokio::join!(heal, working, others, brief);
         others?;
+        let brief = brief.transpose().context("the clients of lifetimes could not go on")?;
         if let Err(error) = healed {
             self.world.findings.add(format!("{error:#}"));
         }
@@ -151,6 +158,9 @@ impl Clients {
                 timestamps::check(&basins[0].stream(&track.stream)?, track.first()).await?;
             }
             self.seen.borrow_mut().tracks.push((track, reads));
+        }
+        if let Some(brief) = brief {
+            brief.finish(self.world.recovery.has_begun()).await?;
         }
         match &self.left {
             Some(left) => self.sweep(left).await,
@@ -236,6 +246,11 @@ impl Clients {
     /// Of those who may do everything, where nodes ask for one.
     fn access_token(&self) -> Option<&'static str> {
         self.tenants.as_ref().map(|_| tenants::ROOT)
+    }
+
+    /// The basin through each node.
+    fn basins(&self, name: &str) -> Result<Vec<Basin>, Error> {
+        (1..=self.nodes).map(|node| self.basin(node, name)).collect()
     }
 
     /// Through one node, whatever answers say of who might know better.

@@ -21,6 +21,7 @@ mod invariant;
 mod jobs;
 mod known;
 mod layout;
+mod lifetimes;
 mod limit;
 mod log;
 mod network;
@@ -236,6 +237,11 @@ struct RunArgs {
     #[arg(long)]
     tenants: Option<bool>,
 
+    /// Whether other clients change retention and delete-on-empty, an upgrade is completed, and the stream index is built
+    /// in small steps [default: drawn from the seed, unless the faults are given]
+    #[arg(long)]
+    lifetimes: Option<bool>,
+
     /// Whether nodes have tiny limits: one or two chunks in flight, little room for appends, and other timeouts
     /// [default: drawn from the seed, unless the faults are given]
     #[arg(long)]
@@ -362,6 +368,7 @@ fn run(seed: u64, args: RunArgs) -> anyhow::Result<bool> {
         keep: args.keep.as_deref().map(indices).transpose()?,
         haste: args.haste,
         tenants: args.tenants,
+        lifetimes: args.lifetimes,
         tight: args.tight,
         backups: args.backups,
         layout: args.layout,
@@ -479,6 +486,9 @@ impl RunArgs {
         }
         if let Some(tenants) = self.tenants {
             add("--tenants", tenants.to_string());
+        }
+        if let Some(lifetimes) = self.lifetimes {
+            add("--lifetimes", lifetimes.to_string());
         }
         if let Some(tight) = self.tight {
             add("--tight", tight.to_string());

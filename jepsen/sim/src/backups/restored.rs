@@ -13,6 +13,8 @@ use futures::future::try_join_all;
 use millrace_api::name::BasinName;
 use millrace_client::{Batch, Command, Error, FencingToken, ReadOptions, SequencedRecord, Stream};
 use millrace_jepsen::history::record_hash;
+use millrace_raft::group::Meta;
+use millrace_raft::version::VERSION_MAX;
 use millrace_server::backup::archive::Archive;
 use millrace_server::backup::format::Manifest;
 use millrace_server::backup::verify::{VerifyEvent, verify};
@@ -31,7 +33,9 @@ use super::oracle::{Oracle, Restored};
 use crate::ambient::Machine;
 use crate::clients::{self, BASIN};
 use crate::cluster::{World, member_settings};
+use crate::invariant::index;
 use crate::layout::Layout;
+use crate::lifetimes::Lifetimes;
 use crate::standalone::Standalone;
 use crate::store::Store;
 use crate::tenants;
@@ -149,10 +153,11 @@ impl Cell {
             .context("it is not restored")?;
         let node = Node::start(config, self.env.clone()).await;
         let node = node.context("the restored node did not start")?;
-        let backups = node.backups().clone();
+        let (backups, meta) = (node.backups().clone(), node.meta().clone());
         let running = tokio::spawn(node.run(pending()));
         let using = async {
             self.use_streams(oracle, during).await?;
+            must_be_indexed(&meta).await?;
             let again = backups.create(TARGET_URL).await;
             let again = again.context("the restored node takes no backup")?;
             let archive = Archive::new(Arc::new(self.target.of(NODE)), &self.env);
@@ -199,6 +204,7 @@ impl Cell {
         Ok(NodeConfig {
             // Relative, as those of the other nodes.
             data_dir: (!self.is_standalone).then(|| Path::new(DIRECTORY).to_owned()),
+            index: Lifetimes::pace(None),
             ..NodeConfig::resolve(settings)?
         })
     }
@@ -219,6 +225,19 @@ pub async fn must_verify(archive: &Archive, manifest: &Manifest) -> anyhow::Resu
     let checked = checked.context("it does not verify")?;
     ensure!(checked.broken == 0, "it does not verify: {:?}", first.lock());
     Ok(())
+}
+
+/// Waits until the restored node has built its stream index, and compares that with its streams.
+async fn must_be_indexed(meta: &Meta) -> anyhow::Result<()> {
+    let deadline = Instant::now() + SERVES_WITHIN;
+    while meta.version()? >= VERSION_MAX && !meta.state().is_indexed()? {
+        ensure!(
+            Instant::now() < deadline,
+            "the stream index is not built after {SERVES_WITHIN:?}"
+        );
+        sleep(Duration::from_millis(100)).await;
+    }
+    meta.state().at_once(|view| index::check(&view))
 }
 
 /// Reads the stream, has it judged, and appends to it.

@@ -290,9 +290,10 @@ fn try_seed(
     Ok((wrong.find(|text| says_something(text)).map(str::to_owned), took))
 }
 
-/// A run that did not come to its end has found nothing.
+/// A run that did not come to its end has found nothing. Nor does a wrong row of the stream index count (Q1), which is
+/// seen at once: a bug has to show in what becomes of records, streams or usage.
 fn says_something(wrong: &str) -> bool {
-    !wrong.contains("is not over after") && !wrong.contains("could not be decided")
+    !wrong.contains("is not over after") && !wrong.contains("could not be decided") && !wrong.contains("Q1:")
 }
 
 /// The machine's, which the C library does not tell in this program.
@@ -302,9 +303,9 @@ fn real_time() -> Duration {
 }
 
 /// As findings begin that are about one.
-const INVARIANTS: [&str; 25] = [
+const INVARIANTS: [&str; 26] = [
     "A1:", "A2:", "A3:", "A4:", "B1:", "B2:", "D1:", "I1:", "I2:", "I4:", "I5:", "I6:", "I7:", "I8:", "P1:",
-    "P3:", "E1:", "C1:", "F1:", "M1:", "R1:", "S1:", "W1:", "W2:", "upgrade:",
+    "P3:", "E1:", "C1:", "F1:", "M1:", "R1:", "S1:", "S2:", "W1:", "W2:", "upgrade:",
 ];
 
 /// Who would have found it: the part of the simulator that says so.

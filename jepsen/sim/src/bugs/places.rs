@@ -108,6 +108,8 @@ pub(super) fn place(bug: Bug) -> Setup {
         Bug::CreatedBesideRetired => ("many", Drawn("retire,worker")),
         Bug::PackedSwept => ("plain", Drawn("none")),
         Bug::RetainedTooShort | Bug::DeletedUnlessEmpty => ("retention", Drawn("none")),
+        Bug::DueNotMoved => ("plain", Drawn("none")),
+        Bug::TrimmedStillStored => ("trims", Drawn("none")),
         Bug::StreamIdReused => ("recreate", Drawn("hold,crash")),
         Bug::CommandTooNew | Bug::RowTooNew | Bug::FinalizedUnasked | Bug::WayBackOpen => {
             ("plain", Drawn("release"))
@@ -243,6 +245,7 @@ pub(super) fn place(bug: Bug) -> Setup {
         goes_wrong,
         besides: match bug.name().split('-').next() {
             _ if bug == Bug::RelocatedOnlyCopy => " --layout zones",
+            _ if matches!(bug, Bug::DueNotMoved | Bug::TrimmedStillStored) => " --lifetimes true",
             _ if bug == Bug::PortionWithoutCommands => " --tight true",
             _ if bug == Bug::BackupForgetsMoved => " --backups true --cluster-version 2",
             _ if is_of_the_earlier_move(bug) => " --cluster-version 2",

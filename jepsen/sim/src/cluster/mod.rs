@@ -30,6 +30,7 @@ use crate::events::Events;
 use crate::findings::Findings;
 use crate::haste::Haste;
 use crate::layout::Layout;
+use crate::lifetimes::Lifetimes;
 use crate::network::Wires;
 use crate::operator::Orders;
 use crate::recovery::Recovery;
@@ -117,6 +118,8 @@ pub struct Shape {
     pub tight: Option<Tight>,
     /// See [`tenants`](crate::tenants).
     pub tenants: bool,
+    /// `None`: only the workload decides how long records and streams live.
+    pub lifetimes: Option<Lifetimes>,
     /// `None`: the nodes form a cluster.
     pub standalone: Option<Standalone>,
     pub layout: Layout,

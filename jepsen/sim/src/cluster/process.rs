@@ -18,6 +18,7 @@ use super::{HTTP_PORT, Shape, Shown, World, host};
 use crate::backups::Requests;
 use crate::elastic::Hiring;
 use crate::haste::Haste;
+use crate::lifetimes::Lifetimes;
 use crate::operator::Orders;
 use crate::standalone::{self, Standalone};
 use crate::tenants;
@@ -224,6 +225,7 @@ impl Process {
         let config = NodeConfig {
             // Relative, so that no run has the name of its directory in what it does.
             data_dir: Some(self.dir.clone()),
+            index: Lifetimes::pace(self.shape.lifetimes),
             ..NodeConfig::resolve(settings)?
         };
         let config = match self.shape.standalone {

@@ -8,7 +8,9 @@ pub mod calm;
 mod channels;
 mod deletions;
 mod durable;
+mod ended;
 mod epochs;
+pub mod index;
 mod names;
 pub mod objects;
 mod owners;
@@ -21,6 +23,7 @@ mod settled;
 mod streams;
 pub mod timestamps;
 mod usage;
+mod walk;
 mod workers;
 mod zones;
 
@@ -35,6 +38,7 @@ use millrace_raft::group::Meta;
 use millrace_raft::query::ChannelRecord;
 use millrace_server::peer::channels::Owned;
 
+pub use self::ended::Ending;
 pub use self::settled::Settling;
 use crate::cluster::World;
 use crate::findings::Findings;
@@ -43,6 +47,9 @@ use crate::store::{Request, Store};
 use crate::tenants::usage::Appends;
 use crate::trace::Trace;
 use crate::zones::Lives;
+
+/// One state in so many is also given to the product's own comparison of the stream index.
+const VERDICTS_EVERY: u64 = 8;
 
 /// The channels that each node serves.
 pub type Served = Vec<(u64, Arc<BTreeMap<ChannelId, Owned>>)>;
@@ -64,6 +71,8 @@ pub struct Invariants {
     durable: durable::Durable,
     usage: usage::Usage,
     log: bucket::Log,
+    /// The stream index was found to be wrong. That would be reported again after every entry.
+    has_wrong_index: bool,
     /// Every channel, as of an applied index.
     channels: (u64, Vec<ChannelRecord>),
 }
@@ -101,13 +110,30 @@ impl Invariants {
                     workers::check_owners(&view)?;
                     workers::check_voters(&meta.metrics().voters)?;
                 }
-                Ok::<_, anyhow::Error>(())
+                Ok::<_, anyhow::Error>(is_new)
             });
-            if let Err(wrong) = seen {
+            if let Err(wrong) = seen.and_then(|is_new| self.check_index(*number, meta, is_new)) {
                 findings.add(wrong.to_string());
             }
         }
         self.streams.moved.drain(..).for_each(|moved| trace.line(&moved));
+    }
+
+    /// `is_new`: no other replica was seen with the same rows.
+    fn check_index(&mut self, node: u64, meta: &Meta, is_new: bool) -> anyhow::Result<()> {
+        if self.has_wrong_index {
+            return Ok(());
+        }
+        let state = meta.state();
+        let mut seen = index::check_heads(node, &state);
+        if is_new {
+            seen = seen.and_then(|()| state.at_once(|view| index::check(&view)));
+        }
+        if is_new && meta.applied_index().is_multiple_of(VERDICTS_EVERY) {
+            seen = seen.and_then(|()| state.at_once(|view| index::check_verdict(&view)));
+        }
+        self.has_wrong_index = seen.is_err();
+        seen
     }
 
     /// Looks at what nodes serve, by the metadata of the one that has applied most.

@@ -1,20 +1,21 @@
 //! A replica's state in memory, for tests: what an invariant must refuse is made here.
 
 use millrace_api::config::{BasinConfig, StorageClass, StreamConfig};
-use millrace_api::id::{BasinId, ChannelId, Epoch, Incarnation, NodeId, StreamId, ZoneGen};
+use millrace_api::id::{BasinId, ChannelId, Epoch, FlushSeq, Incarnation, NodeId, StreamId, ZoneGen};
 use millrace_api::name::{BasinName, StreamName};
-use millrace_api::segment::SegmentObjectId;
+use millrace_api::segment::{RunPlace, SegmentObjectId, SegmentOrigin, SegmentRow};
 use millrace_raft::apply::{advance, apply};
 use millrace_raft::command::{
-    AssignChannel, Command, CreateBasin, CreateChannel, CreateMode, CreateStream, InitCell, RegisterNode,
-    RegisterZone,
+    AssignChannel, Command, CreateBasin, CreateChannel, CreateMode, CreateStream, IndexStreams, InitCell, RegisterNode,
+    RegisterZone, SetVersion,
 };
 use millrace_raft::query::{ChannelRecord, View};
-use millrace_raft::record::segment::SegmentObjectRow;
+use millrace_raft::record::segment::{ChainRow, SegmentObjectRow};
 use millrace_raft::record::{LogPosition, StreamRecord};
 use millrace_raft::state::memory::MemoryState;
-use millrace_raft::state::table::{Channels, Nodes, ReadTable, SegmentObjects, Streams};
+use millrace_raft::state::table::{Channels, Nodes, ReadTable, SegmentObjects, Segments, Streams};
 use millrace_raft::state::txn::Txn;
+use millrace_raft::version::VERSION_MAX;
 
 const CHANNEL: ChannelId = ChannelId(1);
 const GEN: ZoneGen = ZoneGen(7);
@@ -134,6 +135,46 @@ impl Replica {
             let mut row = row.expect("the channel");
             row.flush_seq = id.seq;
             txn.write::<Channels>(&id.channel, &row);
+        });
+    }
+
+    /// Goes to the newest version, and builds the stream index.
+    pub fn build_index(&mut self) {
+        self.apply(SetVersion { version: VERSION_MAX });
+        while !self.view().is_indexed().expect("a sound state") {
+            self.apply(IndexStreams { limit: 0 });
+        }
+    }
+
+    /// Gives the stream a first record of so many bytes, behind the back of all rules.
+    pub fn store(&mut self, metered_bytes: u64) {
+        let object = SegmentObjectId {
+            channel: CHANNEL,
+            epoch: Epoch(1),
+            origin: SegmentOrigin::Flush,
+            seq: FlushSeq(1),
+            part: 0,
+        };
+        let row = ChainRow::Segment(SegmentRow {
+            object,
+            place: RunPlace {
+                first_seq: 0,
+                end_seq: 1,
+                first_timestamp: 0,
+                last_timestamp: 0,
+                metered_bytes,
+                offset: 0,
+                frames_len: 1,
+                index_len: 1,
+            },
+            appended_before_ms: 1,
+            marks: Vec::new(),
+        });
+        self.name(object);
+        self.change(|txn| txn.write::<Segments>(&(STREAM, 0), &row));
+        self.forge(|stream| {
+            stream.tail.seq_num = 1;
+            stream.empty_since_ms = None;
         });
     }
 

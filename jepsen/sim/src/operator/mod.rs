@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use millrace_api::id::NodeId;
-use millrace_raft::command::Probe;
+use millrace_raft::command::{Probe, RebuildStreamIndex};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::ChannelRecord;
@@ -48,6 +48,8 @@ enum Change {
     Finalize,
     /// A command that the earlier release does not know.
     Probe,
+    /// The stream index is built again.
+    DiscardIndex,
     /// Some stream goes to some other channel: this decides which.
     Move(u64),
     /// The same for a stream that leaves this node or comes to it, if there is one.
@@ -94,6 +96,7 @@ impl Orders {
                     Change::Promote(node) => meta.promote(*node).await.is_ok(),
                     Change::Finalize => finalize(meta, trace).await,
                     Change::Probe => probe(meta, world).await,
+                    Change::DiscardIndex => discard_index(meta).await,
                     Change::Move(draw) | Change::MoveHere(draw) => {
                         match hand_over(meta, channels, *draw, matches!(change, Change::MoveHere(_))).await {
                             Ok(moved) => {
@@ -158,6 +161,11 @@ impl Orders {
         self.add(Change::Probe);
     }
 
+    /// Has the node discard the stream index, if there is one.
+    pub fn discard_index(&self) {
+        self.add(Change::DiscardIndex);
+    }
+
     fn add(&self, change: Change) {
         self.0.waiting.borrow_mut().push_back(change);
         self.0.news.notify_one();
@@ -179,6 +187,14 @@ async fn finalize(meta: &Meta, trace: &Trace) -> bool {
             }
         }
     }
+}
+
+async fn discard_index(meta: &Meta) -> bool {
+    let Ok(Some(progress)) = meta.state().index_progress() else {
+        return false;
+    };
+    let build = progress.build;
+    meta.propose(RebuildStreamIndex { build }).await.is_ok()
 }
 
 /// The command is taken when the upgrade is finalised, and refused before.

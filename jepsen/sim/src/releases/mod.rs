@@ -202,6 +202,14 @@ impl Releases {
         (node, program)
     }
 
+    /// Installs the later release for good. Returns whether the node still runs the earlier one.
+    pub fn install_later(&self, node: u64) -> bool {
+        let mut machines = self.lock();
+        let machine = machines.of(node);
+        (machine.installed, machine.goes_back) = (Program::Later, None);
+        machine.runs == Program::Earlier
+    }
+
     /// Whether a process ended with `why` because the way back is closed. Its machine gets the later release then.
     pub fn refuses(&self, node: u64, why: &str) -> bool {
         let mut machines = self.lock();

@@ -16,6 +16,7 @@ use crate::elastic::{self, Elastic};
 use crate::faults::{Kind, Series};
 use crate::haste::Haste;
 use crate::layout::Layout;
+use crate::lifetimes::Lifetimes;
 use crate::recovery::{self, Disaster};
 use crate::standalone::Standalone;
 use crate::tight::Tight;
@@ -217,6 +218,7 @@ impl Run {
             haste,
             tight,
             tenants: has_tenants,
+            lifetimes: Lifetimes::draw(self.seed, self.lifetimes.or((!draws_faults).then_some(false)), is_upgraded),
             standalone,
             layout,
             backups: Plan::draw(self.seed, self.backups.or((!draws_faults).then_some(false))),

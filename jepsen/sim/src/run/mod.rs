@@ -28,8 +28,9 @@ use crate::elastic::{self, Elastic};
 use crate::events::{Events, Tally};
 use crate::faults::{CLIENTS, Faults, Kind, Series};
 use crate::findings::Findings;
-use crate::invariant::{Invariants, Settling, calm, objects};
+use crate::invariant::{Ending, Invariants, Settling, calm, objects};
 use crate::layout::Layout;
+use crate::lifetimes::Builds;
 use crate::network::Wires;
 use crate::recovery::{Disaster, Recovery};
 use crate::releases::Releases;
@@ -81,6 +82,8 @@ pub struct Run {
     pub haste: Option<bool>,
     /// Whether nodes ask for access tokens; see [`tenants`](crate::tenants). `None`: drawn.
     pub tenants: Option<bool>,
+    /// See [`lifetimes`](crate::lifetimes). `None`: drawn, if the faults are.
+    pub lifetimes: Option<bool>,
     /// Whether nodes have tiny limits. `None`: drawn, if the faults are.
     pub tight: Option<bool>,
     /// Whether backups are taken. `None`: drawn, if the faults are.
@@ -225,6 +228,7 @@ impl Run {
             clocks_agree,
             phase: phase.clone(),
             ready: ready.clone(),
+            lifetimes: shape.lifetimes,
             left: left.clone(),
             seen: seen.clone(),
         };
@@ -250,6 +254,10 @@ impl Run {
             deletes: !recovers,
             since: None,
         });
+        let mut ending = Some(Ending::default());
+        // A recovery and a standalone node decide for themselves which processes run.
+        let builds = |it| Builds::new(it, versions == Versions::Upgraded, is_cluster && !recovers);
+        let mut builds = shape.lifetimes.map(builds);
         let mut formed: Option<Duration> = None;
         let mut looked = Duration::ZERO;
         let mut compared = Duration::ZERO;
@@ -262,7 +270,7 @@ impl Run {
             trace::set_step(now);
             world.stores(|store| store.step(now));
             let is_done = over && !backups.as_ref().is_some_and(Backups::are_pending);
-            if is_done && settling.is_none() {
+            if is_done && ending.is_none() {
                 break;
             }
             let requests = world.take_requests();
@@ -312,7 +320,13 @@ impl Run {
                         world.events.begin_anew();
                     }
                 }
-                if faults.are_over(now) && disaster.as_ref().is_none_or(Disaster::is_over) {
+                if let Some(builds) = &mut builds {
+                    builds.step(faults.are_over(now), &mut sim, &mut nodes[..members], &world);
+                }
+                if faults.are_over(now)
+                    && disaster.as_ref().is_none_or(Disaster::is_over)
+                    && builds.as_ref().is_none_or(Builds::is_over)
+                {
                     trace.line("no fault any more");
                     phase.send_replace(Phase::Healed);
                 }
@@ -335,6 +349,9 @@ impl Run {
                 invariants.check_owners(&serving, &served.collect(), findings);
                 if is_done {
                     settling.take_if(|settling| has_settled(settling, now, &serving, &nodes, findings));
+                }
+                if is_done && settling.is_none() {
+                    ending.take_if(|ending| has_ended(ending, now, &serving, findings));
                 }
                 if has_tenants {
                     invariants.check_usage(&serving, &appends, findings);
@@ -486,6 +503,18 @@ fn has_settled(
         None => settling.check(now, None, workers),
     };
     settled.unwrap_or_else(|wrong| {
+        findings.add(wrong.to_string());
+        true
+    })
+}
+
+/// Whether everything with a short life is gone and all usage is noted, or the time for that is over.
+fn has_ended(ending: &mut Ending, now: Duration, serving: &[(u64, Meta)], findings: &Findings) -> bool {
+    let ended = match serving.iter().max_by_key(|(_, meta)| meta.applied_index()) {
+        Some((_, newest)) => newest.state().at_once(|view| ending.check(now, Some(&view))),
+        None => ending.check(now, None),
+    };
+    ended.unwrap_or_else(|wrong| {
         findings.add(wrong.to_string());
         true
     })

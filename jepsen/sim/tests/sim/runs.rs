@@ -50,8 +50,8 @@ fn a_few_seeds_find_nothing_wrong() {
     );
 }
 
-/// These seeds draw a handover at version 2, the series `scaling`, and the series `speculation`. Backups would only take
-/// time.
+/// These seeds draw a handover at version 2, the series `scaling`, and the series `speculation`. Backups and lifetimes
+/// would only take time.
 #[test]
 fn ordinary_seeds_move_streams_retire_channels_and_have_workers_and_caches() {
     let run = |seed: &str| {
@@ -62,6 +62,8 @@ fn ordinary_seeds_move_streams_retire_channels_and_have_workers_and_caches() {
             "--seconds",
             "8",
             "--backups",
+            "false",
+            "--lifetimes",
             "false",
             "--quiet",
         ]);
@@ -192,6 +194,30 @@ fn a_cluster_is_upgraded_and_its_nodes_cannot_go_back_afterwards() {
         "the cluster has version 3",
         "cannot go back to the earlier release"
     ]));
+}
+
+/// Two seeds, one for each earlier release.
+#[test]
+fn an_upgrade_builds_the_stream_index_in_many_steps_with_crashes_between_them() {
+    let run = |seed: &str| {
+        let args = "run --lifetimes true --faults release --class standard --workload plain --seconds 5 --seed";
+        let run = simulator(&args.split(' ').chain([seed]).collect::<Vec<_>>());
+        assert!(run.status.success(), "{}", printed(&run));
+        let printed = printed(&run);
+        assert!(printed.contains("of the stream index is complete"), "{printed}");
+        printed
+    };
+    let printed = ["1", "2"].map(run).concat();
+    assert!(printed.matches("of the stream index goes on").count() > 4);
+    assert!(printed.contains("is killed during a build"));
+    assert!(printed.contains("deleting an empty stream"));
+}
+
+#[test]
+fn one_seed_is_one_run_with_short_lifetimes() {
+    let args = "meta --seed 7 --seconds 4 --faults crash --lifetimes true --tenants true";
+    let twice = simulator(&args.split(' ').collect::<Vec<_>>());
+    assert!(twice.status.success(), "{}", printed(&twice));
 }
 
 #[test]

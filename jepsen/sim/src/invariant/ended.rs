@@ -1,0 +1,128 @@
+//! Soon after the cell has come to rest, the tasks have done all that a walk over all streams would have them do (S2): no
+//! record, stream or token with a short life is left, and the usage of every stream and basin is what it stores. The stream
+//! index is complete, and is not asked about any of this.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use millrace_api::config::RetentionPolicy;
+use millrace_api::name::BasinName;
+use millrace_raft::error::StoreError;
+use millrace_raft::query::{Holder, View};
+use millrace_raft::version::VERSION_MAX;
+use millrace_server::usage;
+
+use super::walk::{self, Walked};
+use crate::lifetimes::SHORT_SECS;
+
+/// A stream may go dormant, expire, and then be empty for its time, each after up to five seconds and a round of a task.
+const WITHIN: Duration = Duration::from_secs(25);
+
+#[derive(Default)]
+pub struct Ending {
+    since: Option<Duration>,
+}
+
+impl Ending {
+    /// Whether all is done.
+    ///
+    /// # Errors
+    /// What is left to do, when the time is over.
+    pub fn check(&mut self, now: Duration, view: Option<&View<'_>>) -> anyhow::Result<bool> {
+        let pending = match view {
+            Some(view) => pending(view)?,
+            None => Some("no node serves".into()),
+        };
+        let Some(pending) = pending else { return Ok(true) };
+        let since = *self.since.get_or_insert(now);
+        anyhow::ensure!(
+            now < since + WITHIN,
+            "S2: {WITHIN:?} after the cell has come to rest, {pending}"
+        );
+        Ok(false)
+    }
+}
+
+fn pending(view: &View<'_>) -> Result<Option<String>, StoreError> {
+    let (version, streams) = (view.version()?, walk::streams(view)?);
+    if let Some(left) = streams.iter().find_map(outlives) {
+        return Ok(Some(left));
+    }
+    if version >= VERSION_MAX {
+        if !view.is_indexed()? {
+            return Ok(Some("the stream index is not built".into()));
+        }
+        // Every token of a run that expires at all does so within seconds.
+        let expiring = view.list_access_tokens("", "", 1, |token| token.expires_at.is_some())?;
+        if let Some(token) = expiring.items.first() {
+            return Ok(Some(format!("the expired token {} is still stored", token.id)));
+        }
+    }
+    if version < usage::SINCE {
+        return Ok(None);
+    }
+    wrong_usage(view, &streams)
+}
+
+fn outlives(stream: &Walked) -> Option<String> {
+    let record = &stream.record;
+    let is_short = |secs| (1..=SHORT_SECS).contains(&secs);
+    let expires = matches!(record.config.retention, RetentionPolicy::Age(secs) if is_short(secs));
+    let goes_when_empty = is_short(record.config.delete_on_empty_min_age_secs);
+    let what = match (record.open.is_some(), record.trim == record.tail.seq_num) {
+        // The metadata do not know all of its records yet.
+        (true, _) if expires || goes_when_empty => "has a short life and is not dormant",
+        (false, false) if expires => "has records that have outlived its retention",
+        (false, true) if goes_when_empty => "is empty and has outlived its delete-on-empty age",
+        _ => return None,
+    };
+    Some(format!("stream {} {what}", stream.name()))
+}
+
+fn wrong_usage(view: &View<'_>, streams: &[Walked]) -> Result<Option<String>, StoreError> {
+    let used = view.used_basins()?.into_iter();
+    let mut basins: BTreeMap<BasinName, u64> = used.map(|name| (name, 0)).collect();
+    let mut stored = Vec::new();
+    for stream in streams {
+        stored.push((Holder::Stream(stream.record.id), stream.bytes));
+        if let Some(basin) = view.basin_by_id(stream.record.basin)? {
+            *basins.entry(basin.name).or_default() += stream.bytes;
+        }
+    }
+    stored.extend(basins.into_iter().map(|(name, bytes)| (Holder::Basin(name), bytes)));
+    for (holder, bytes) in stored {
+        let noted = view.stored(&holder)?.latest().map_or(0, |it| it.bytes);
+        if noted != bytes {
+            return Ok(Some(format!(
+                "{holder:?} stores {bytes} bytes, and its usage says {noted}"
+            )));
+        }
+    }
+    Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::invariant::replica::Replica;
+
+    fn left(replica: &Replica) -> String {
+        let mut ending = Ending::default();
+        assert!(!ending.check(WITHIN, Some(&replica.view())).unwrap());
+        let wrong = ending.check(2 * WITHIN, Some(&replica.view()));
+        wrong.unwrap_err().to_string()
+    }
+
+    #[test]
+    fn what_outlives_its_time_and_usage_that_is_not_noted_are_found() {
+        let mut replica = Replica::new();
+        replica.build_index();
+        assert_eq!(pending(&replica.view()).unwrap(), None);
+        replica.forge(|stream| stream.config.delete_on_empty_min_age_secs = 1);
+        assert!(left(&replica).ends_with("its delete-on-empty age"));
+        replica.store(7);
+        assert!(left(&replica).ends_with("stores 7 bytes, and its usage says 0"));
+        replica.forge(|stream| stream.config.retention = RetentionPolicy::Age(1));
+        assert!(left(&replica).ends_with("outlived its retention"));
+    }
+}
