@@ -61,7 +61,12 @@ impl Machine {
 /// What a wall clock that is right shows at this time of the run, to the second.
 pub fn rfc3339(time: Duration) -> String {
     let secs = time.as_secs();
-    format!("2025-01-01T{:02}:{:02}:{:02}Z", secs / 3600, secs / 60 % 60, secs % 60)
+    format!(
+        "2025-01-01T{:02}:{:02}:{:02}Z",
+        secs / 3600,
+        secs / 60 % 60,
+        secs % 60
+    )
 }
 
 /// Whose wall clock told this time.

@@ -141,12 +141,16 @@ impl Clients {
         };
         let brief = async {
             let doors = self.tenants.as_ref().map_or(&[][..], |it| &it.doors[..]);
-            let working = self.lifetimes?.run(named, doors, &self.world.findings, stop.subscribe());
+            let working = self
+                .lifetimes?
+                .run(named, doors, &self.world.findings, stop.subscribe());
             Some(working.await)
         };
         let (healed, tracks, others, brief) = tokio::join!(heal, working, others, brief);
         others?;
-        let brief = brief.transpose().context("the clients of lifetimes could not go on")?;
+        let brief = brief
+            .transpose()
+            .context("the clients of lifetimes could not go on")?;
         if let Err(error) = healed {
             self.world.findings.add(format!("{error:#}"));
         }

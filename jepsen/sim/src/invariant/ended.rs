@@ -18,12 +18,20 @@ use crate::lifetimes::SHORT_SECS;
 /// A stream may go dormant, expire, and then be empty for its time, each after up to five seconds and a round of a task.
 const WITHIN: Duration = Duration::from_secs(25);
 
-#[derive(Default)]
 pub struct Ending {
+    within: Duration,
     since: Option<Duration>,
 }
 
 impl Ending {
+    /// A stream goes dormant only when it is flushed.
+    pub fn new(flush_interval: Duration) -> Self {
+        Self {
+            within: WITHIN + flush_interval,
+            since: None,
+        }
+    }
+
     /// Whether all is done.
     ///
     /// # Errors
@@ -36,8 +44,9 @@ impl Ending {
         let Some(pending) = pending else { return Ok(true) };
         let since = *self.since.get_or_insert(now);
         anyhow::ensure!(
-            now < since + WITHIN,
-            "S2: {WITHIN:?} after the cell has come to rest, {pending}"
+            now < since + self.within,
+            "S2: {:?} after the cell has come to rest, {pending}",
+            self.within
         );
         Ok(false)
     }
@@ -89,7 +98,11 @@ fn wrong_usage(view: &View<'_>, streams: &[Walked]) -> Result<Option<String>, St
             *basins.entry(basin.name).or_default() += stream.bytes;
         }
     }
-    stored.extend(basins.into_iter().map(|(name, bytes)| (Holder::Basin(name), bytes)));
+    stored.extend(
+        basins
+            .into_iter()
+            .map(|(name, bytes)| (Holder::Basin(name), bytes)),
+    );
     for (holder, bytes) in stored {
         let noted = view.stored(&holder)?.latest().map_or(0, |it| it.bytes);
         if noted != bytes {
@@ -107,7 +120,7 @@ mod tests {
     use crate::invariant::replica::Replica;
 
     fn left(replica: &Replica) -> String {
-        let mut ending = Ending::default();
+        let mut ending = Ending::new(Duration::ZERO);
         assert!(!ending.check(WITHIN, Some(&replica.view())).unwrap());
         let wrong = ending.check(2 * WITHIN, Some(&replica.view()));
         wrong.unwrap_err().to_string()

@@ -1,12 +1,12 @@
 //! The stream index says what a walk over all streams finds, as far as its build has come (Q1): each stream is queued for
 //! the first moment at which it is due, and its stored bytes are in its row and in its basin's sum.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{bail, ensure};
 use millrace_api::id::{BasinId, StreamId};
 use millrace_raft::error::StoreError;
-use millrace_raft::query::{Holder, IndexPhase, IndexVerdict, StateReader, View};
+use millrace_raft::query::{ChainLink, Holder, IndexPhase, IndexVerdict, StateReader, View};
 
 use super::walk::{self, Walked};
 
@@ -30,7 +30,8 @@ pub fn check(view: &View<'_>) -> anyhow::Result<()> {
     }
     let mut unnoted = Vec::new();
     let mut basins: BTreeMap<BasinId, u64> = BTreeMap::new();
-    let mut trimmed = view.mostly_trimmed_streams(None, ROWS_MAX)?;
+    let trimmed = view.mostly_trimmed_streams(0, None, ROWS_MAX)?;
+    let mut trimmed: BTreeSet<_> = trimmed.iter().map(|it| it.stream).collect();
     for stream in walk::streams(view)? {
         let (id, bytes) = (stream.record.id, stream.bytes);
         let indexed = view.indexed_bytes(id)?;
@@ -43,14 +44,27 @@ pub fn check(view: &View<'_>) -> anyhow::Result<()> {
             stream.name()
         );
         check_entry(&stream, queue.remove(&id))?;
-        if view.stored(&Holder::Stream(id))?.latest().map_or(0, |it| it.bytes) != bytes {
+        if view
+            .stored(&Holder::Stream(id))?
+            .latest()
+            .map_or(0, |it| it.bytes)
+            != bytes
+        {
             unnoted.push((id, bytes));
         }
         if bytes > 0 {
             *basins.entry(stream.record.basin).or_default() += bytes;
         }
-        if stream.first.is_some_and(|first| first.first_seq() < stream.record.trim) {
-            trimmed.retain(|listed| *listed != id);
+        let trim = stream.record.trim;
+        if let Some(ChainLink::Segment(first)) = &stream.first
+            && first.row.place.first_seq < trim
+        {
+            let (place, is_listed) = (&first.row.place, trimmed.remove(&id));
+            ensure!(
+                is_listed || 4 * (place.end_seq - trim) >= place.end_seq - place.first_seq,
+                "Q1: the first segment of stream {} is mostly trimmed, and not listed",
+                stream.name()
+            );
         }
     }
     ensure!(
@@ -81,7 +95,10 @@ fn check_entry(stream: &Walked, at_ms: Option<u64>) -> anyhow::Result<()> {
         Some(at_ms) if at_ms > 0 && stream.is_due(at_ms - 1) => "is due earlier",
         _ => return Ok(()),
     };
-    bail!("Q1: stream {} is queued for {at_ms:?}, and {wrong}", stream.name())
+    bail!(
+        "Q1: stream {} is queued for {at_ms:?}, and {wrong}",
+        stream.name()
+    )
 }
 
 /// The product's own comparison raises no false alarm. To be called when [`check`] has passed.
@@ -107,14 +124,14 @@ pub fn check_heads(node: u64, state: &StateReader) -> anyhow::Result<()> {
     let seen = (
         state.due_streams(u64::MAX, None, 1)?,
         state.unnoted_streams(None, 1)?,
-        state.mostly_trimmed_streams(None, 1)?,
+        state.mostly_trimmed_streams(0, None, 1)?,
         state.trimmed_streams(None, 1)?,
     );
     let there = state.at_once(|view| {
         Ok::<_, StoreError>((
             view.due_streams(u64::MAX, None, 1)?,
             view.unnoted_streams(None, 1)?,
-            view.mostly_trimmed_streams(None, 1)?,
+            view.mostly_trimmed_streams(0, None, 1)?,
             view.trimmed_streams(None, 1)?,
         ))
     })?;
@@ -148,7 +165,11 @@ mod tests {
             check(&replica.view()).unwrap();
             check_verdict(&replica.view()).unwrap();
         }
-        for (secs, what) in [(4, "is due earlier"), (6, "is not due then"), (0, "is not due then")] {
+        for (secs, what) in [
+            (4, "is due earlier"),
+            (6, "is not due then"),
+            (0, "is not due then"),
+        ] {
             set(&mut replica, secs);
             assert!(wrong(&replica).ends_with(what), "{}", wrong(&replica));
         }

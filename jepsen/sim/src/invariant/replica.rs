@@ -6,8 +6,8 @@ use millrace_api::name::{BasinName, StreamName};
 use millrace_api::segment::{RunPlace, SegmentObjectId, SegmentOrigin, SegmentRow};
 use millrace_raft::apply::{advance, apply};
 use millrace_raft::command::{
-    AssignChannel, Command, CreateBasin, CreateChannel, CreateMode, CreateStream, IndexStreams, InitCell, RegisterNode,
-    RegisterZone, SetVersion,
+    AssignChannel, Command, CreateBasin, CreateChannel, CreateMode, CreateStream, IndexStreams, InitCell,
+    RegisterNode, RegisterZone, SetVersion,
 };
 use millrace_raft::query::{ChannelRecord, View};
 use millrace_raft::record::segment::{ChainRow, SegmentObjectRow};

@@ -117,7 +117,10 @@ impl Builds {
         };
         for node in members {
             if whom.is_none_or(|number| number == node.number) {
-                let line = format!("node {} is killed during a build of the stream index", node.number);
+                let line = format!(
+                    "node {} is killed during a build of the stream index",
+                    node.number
+                );
                 world.trace.line(&line);
                 node.start_anew(sim);
             }
@@ -128,7 +131,10 @@ impl Builds {
 /// Gives one more node the later release, or else finalizes.
 fn upgrade(sim: &mut Sim<'_>, members: &mut [SimNode], world: &World) {
     let Some(releases) = &world.releases else { return };
-    if let Some(node) = members.iter_mut().find(|node| releases.install_later(node.number)) {
+    if let Some(node) = members
+        .iter_mut()
+        .find(|node| releases.install_later(node.number))
+    {
         let line = format!("node {} has the Later release now", node.number);
         world.trace.line(&line);
         return node.start_anew(sim);

@@ -23,7 +23,11 @@ pub struct Kept {
     seq_num: u64,
 }
 
-pub async fn run(nodes: &[Basin], mut rng: SmallRng, stop: &watch::Receiver<bool>) -> Result<Vec<Kept>, Error> {
+pub async fn run(
+    nodes: &[Basin],
+    mut rng: SmallRng,
+    stop: &watch::Receiver<bool>,
+) -> Result<Vec<Kept>, Error> {
     let (mut kept, mut number) = (Vec::new(), 0);
     while !*stop.borrow() && kept.len() < KEPT_MAX {
         number += 1;

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use millrace_client::{Basin, Error};
-use millrace_server::tasks::index::IndexPace;
+use millrace_server::config::IndexPace;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
@@ -61,7 +61,7 @@ impl Lifetimes {
     /// Unless it is `wanted` or not, one run in three is like this, and two upgrades in three.
     pub fn draw(seed: u64, wanted: Option<bool>, is_upgraded: bool) -> Option<Self> {
         let mut rng = SmallRng::seed_from_u64(seed ^ SEED);
-        let drawn = rng.random_range(0..3) < if is_upgraded { 2 } else { 1 };
+        let drawn = rng.random_ratio(if is_upgraded { 2 } else { 1 }, 3);
         wanted.unwrap_or(drawn).then(|| Self {
             seed: rng.random(),
             step_streams: rng.random_range(2..=8),

@@ -105,7 +105,10 @@ impl Tenant {
             0..2 => stream.ensure(self.config()).await.map(drop),
             2..8 => {
                 let (retention, min_age) = (self.retention(), self.min_age());
-                stream.reconfigure(self.either(retention, min_age)).await.map(drop)
+                stream
+                    .reconfigure(self.either(retention, min_age))
+                    .await
+                    .map(drop)
             }
             8..11 => {
                 let tail = stream.check_tail().await?.seq_num;

@@ -15,13 +15,15 @@ pub async fn run(doors: &[Door], mut rng: SmallRng, stop: &watch::Receiver<bool>
     let mut number = 0;
     while !doors.is_empty() && !*stop.borrow() {
         number += 1;
-        let life = Duration::from_secs(1 + rng.random_range(1..=SHORT_SECS));
+        let life = Duration::from_secs(rng.random_range(2..=SHORT_SECS));
         let expires_at = ambient::rfc3339(trace::now() + life);
         let asked = format!(
             r#"{{"id": "brief-{number}", "expires_at": "{expires_at}", "scope": {{"basins": {{"prefix": ""}}, "ops": ["read"]}}}}"#
         );
         // It does not matter whether this one is issued.
-        let _ = pick(doors, &mut rng).ask(ROOT, "POST /v1/access-tokens", &asked).await;
+        let _ = pick(doors, &mut rng)
+            .ask(ROOT, "POST /v1/access-tokens", &asked)
+            .await;
         sleep(Duration::from_millis(rng.random_range(100..1_000))).await;
     }
 }

@@ -218,7 +218,11 @@ impl Run {
             haste,
             tight,
             tenants: has_tenants,
-            lifetimes: Lifetimes::draw(self.seed, self.lifetimes.or((!draws_faults).then_some(false)), is_upgraded),
+            lifetimes: Lifetimes::draw(
+                self.seed,
+                self.lifetimes.or((!draws_faults).then_some(false)),
+                is_upgraded,
+            ),
             standalone,
             layout,
             backups: Plan::draw(self.seed, self.backups.or((!draws_faults).then_some(false))),

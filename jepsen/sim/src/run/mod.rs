@@ -254,7 +254,7 @@ impl Run {
             deletes: !recovers,
             since: None,
         });
-        let mut ending = Some(Ending::default());
+        let mut ending = Some(Ending::new(shape.flush_interval));
         // A recovery and a standalone node decide for themselves which processes run.
         let builds = |it| Builds::new(it, versions == Versions::Upgraded, is_cluster && !recovers);
         let mut builds = shape.lifetimes.map(builds);

@@ -200,7 +200,8 @@ fn a_cluster_is_upgraded_and_its_nodes_cannot_go_back_afterwards() {
 #[test]
 fn an_upgrade_builds_the_stream_index_in_many_steps_with_crashes_between_them() {
     let run = |seed: &str| {
-        let args = "run --lifetimes true --faults release --class standard --workload plain --seconds 5 --seed";
+        let args =
+            "run --lifetimes true --faults release --class standard --workload plain --seconds 5 --seed";
         let run = simulator(&args.split(' ').chain([seed]).collect::<Vec<_>>());
         assert!(run.status.success(), "{}", printed(&run));
         let printed = printed(&run);
