@@ -44,7 +44,7 @@ pub(super) fn place(bug: Bug) -> Setup {
         Bug::WritersForgotten => ("sessions", Drawn("hold,crash")),
         Bug::RestUnflushed => ("many", Drawn("crash")),
         Bug::DormantUnconfirmed => ("many", Drawn("hold")),
-        Bug::NameKeptAfterPurge => ("recreate", Drawn("hold")),
+        Bug::NameKeptAfterPurge => ("plain", Drawn("none")),
         Bug::MissUnconfirmed => ("recreate", Drawn("hold")),
         Bug::MovedInFlight => ("plain", Drawn("move,store-slow")),
         Bug::MovedUnflushed | Bug::AnsweredAfterMove => ("plain", Drawn("move")),
@@ -245,7 +245,13 @@ pub(super) fn place(bug: Bug) -> Setup {
         goes_wrong,
         besides: match bug.name().split('-').next() {
             _ if bug == Bug::RelocatedOnlyCopy => " --layout zones",
-            _ if matches!(bug, Bug::DueNotMoved | Bug::TrimmedStillStored) => " --lifetimes true",
+            _ if matches!(
+                bug,
+                Bug::DueNotMoved | Bug::TrimmedStillStored | Bug::NameKeptAfterPurge
+            ) =>
+            {
+                " --lifetimes true"
+            }
             _ if bug == Bug::PortionWithoutCommands => " --tight true",
             _ if bug == Bug::BackupForgetsMoved => " --backups true --cluster-version 2",
             _ if is_of_the_earlier_move(bug) => " --cluster-version 2",

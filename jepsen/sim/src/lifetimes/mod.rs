@@ -121,6 +121,7 @@ impl Left {
     /// # Errors
     /// What is wrong.
     pub async fn finish(mut self, may_have_undone: bool) -> anyhow::Result<()> {
+        try_join_all(self.tenants.iter().map(Tenant::names_must_be_usable)).await?;
         try_join_all(self.tenants.iter_mut().map(Tenant::shorten_some)).await?;
         if !may_have_undone {
             try_join_all(self.kept.iter().map(Kept::must_be_there)).await?;

@@ -3,19 +3,22 @@
 
 use std::time::Duration;
 
+use anyhow::ensure;
 use millrace_client::{
     Basin, BasinConfig, Batch, Error, Patch, RetentionPolicy, Stream, StreamConfig, StreamReconfiguration,
 };
 use rand::Rng;
 use rand::rngs::SmallRng;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{LONG_SECS, PASSING_BASIN, SHORT_SECS, pick};
 use crate::findings::Findings;
 
 /// Names that one client uses.
 const NAMES_MAX: usize = 16;
+/// From the end of the clients' work until a deleted stream is gone for every node.
+const PURGED_WITHIN: Duration = Duration::from_secs(60);
 
 pub struct Tenant {
     number: u64,
@@ -59,6 +62,25 @@ impl Tenant {
             };
             self.note(done);
             sleep(Duration::from_millis(self.rng.random_range(0..250))).await;
+        }
+        Ok(())
+    }
+
+    /// No node may go on saying that a stream is being deleted.
+    pub async fn names_must_be_usable(&self) -> anyhow::Result<()> {
+        let deadline = Instant::now() + PURGED_WITHIN;
+        let is_pending = |error: Error| error.code() == Some("stream_deletion_pending");
+        for (node, basin) in (1u64..).zip(&self.nodes) {
+            for name in &self.names {
+                let stream = basin.stream(name)?;
+                while stream.check_tail().await.is_err_and(is_pending) {
+                    ensure!(
+                        Instant::now() < deadline,
+                        "node {node} says that stream {name} is being deleted, {PURGED_WITHIN:?} after its last use"
+                    );
+                    sleep(Duration::from_millis(200)).await;
+                }
+            }
         }
         Ok(())
     }
@@ -122,7 +144,10 @@ impl Tenant {
                 if deleted.as_ref().is_err_and(Error::may_have_happened) {
                     self.names[at] = self.new_name();
                 }
-                deleted
+                deleted?;
+                // Some node gets to know the stream as one that is being deleted.
+                let other = pick(&self.nodes, &mut self.rng).stream(stream.name())?;
+                other.check_tail().await.map(drop)
             }
             // A refused first append leaves an empty stream.
             12 => {
