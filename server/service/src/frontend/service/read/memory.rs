@@ -185,7 +185,8 @@ impl ReadSession {
                 break;
             }
         }
-        let is_reserved = if count == 0 && self.source.is_stored() {
+        let has_more = matches!(&self.source, Source::Stored(stored) if self.wanted.seq_num < stored.end);
+        let is_reserved = if count == 0 && has_more {
             memory.lease.try_grow(memory.fetch)
         } else {
             memory.try_reserve(count, metered_bytes)

@@ -715,6 +715,10 @@ impl ReadSession {
             }
             // A new owner says first whether there is anything.
             let wait = self.live && self.follow && self.search.is_none();
+            if wait && !self.is_owed() {
+                // The next record may be long in coming.
+                self.release_fetch();
+            }
             self.source = Source::Asked(self.ask(self.seek, wait).await);
         }
         let wait_over = self
