@@ -26,8 +26,9 @@ const READS: usize = 8;
 const READ_PAUSE: Duration = Duration::from_secs(1);
 /// How often a chunk is read before the flush that needs it lets others go first.
 const READS_IN_TURN: u32 = 3;
-/// Streams that one commit names. More take several commits, between which creations and leases get their turn.
-const SHARE_STREAMS_MAX: usize = 4096;
+/// Streams that one commit names. More take several commits. Fewer would make shorter entries, but also objects so small
+/// that compaction joins them, in entries that are longer still.
+const SHARE_STREAMS_MAX: usize = 16_384;
 
 /// The records of one stream that a portion has.
 pub struct StreamRecords {
