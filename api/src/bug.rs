@@ -89,6 +89,8 @@ bugs! {
     RestUnremembered => "rest-unremembered",
     /// A stream rests when nothing of it is in chunks alone.
     RestUnflushed => "rest-unflushed",
+    /// An owner serves the streams that were opened on its channel without a request, so that they become dormant.
+    OpenedUnnoticed => "opened-unnoticed",
     /// What metadata say of a dormant stream is asked of the group, not of one replica.
     DormantUnconfirmed => "dormant-unconfirmed",
     /// That there is no such stream is asked of the group, not of one replica.

@@ -420,7 +420,7 @@ impl Meta {
         self.shared.machine.channels()
     }
 
-    /// Follows the streams that are activated on a channel at their creation.
+    /// Follows the streams that are opened on a channel.
     pub fn opened_streams(&self, channel: ChannelId) -> OpenedStreams {
         self.shared.machine.openings().listen(channel)
     }

@@ -333,8 +333,8 @@ impl Machine {
         }
         self.costs.lock().writing += began.elapsed();
         for entry in entries {
-            if let EntryPayload::Normal(Command::CreateActiveStream(c)) = &entry.payload {
-                self.openings.note(c.channel, c.create.id);
+            if let EntryPayload::Normal(command) = &entry.payload {
+                self.openings.applied(command);
             }
         }
         self.applied.send_replace(last.log_id.index);

@@ -1,13 +1,14 @@
-//! Tells the owner of a channel which streams were activated there at their creation.
+//! Tells the owner of a channel which streams were opened there.
 //!
-//! The owner did not propose that, and the append that should follow may never arrive. A stream that the owner does not
-//! know would never become dormant.
+//! No request may follow: the append that created a stream never arrives, the owner gave up on its own activation, or the
+//! previous owner died after a move. A stream that the owner does not know would never become dormant.
 
 use std::sync::{Arc, Weak};
 
 use millrace_api::id::{ChannelId, StreamId};
 use parking_lot::Mutex;
 
+use crate::command::Command;
 use crate::error::StoreError;
 
 /// `None` if streams may be missing from the list.
@@ -17,7 +18,7 @@ type List = Mutex<Option<Vec<StreamId>>>;
 #[derive(Default)]
 pub(crate) struct Openings(Mutex<Vec<(ChannelId, Weak<List>)>>);
 
-/// The streams that were created on one channel. They accumulate until they are taken, or until this is dropped.
+/// The streams that were opened on one channel. They accumulate until they are taken, or until this is dropped.
 pub struct OpenedStreams(Arc<List>);
 
 impl Openings {
@@ -29,8 +30,17 @@ impl Openings {
         OpenedStreams(list)
     }
 
-    /// To be called when the state shows the stream.
-    pub fn note(&self, channel: ChannelId, stream: StreamId) {
+    /// To be called when the state shows the command's effect.
+    pub fn applied(&self, command: &Command) {
+        match command {
+            Command::CreateActiveStream(c) => self.note(c.channel, c.create.id),
+            Command::ActivateStream(c) => self.note(c.channel, c.stream),
+            Command::MoveStream(c) => self.note(c.to, c.stream),
+            _ => {}
+        }
+    }
+
+    fn note(&self, channel: ChannelId, stream: StreamId) {
         let listeners = self.0.lock();
         let of_channel = listeners.iter().filter(|(of, _)| *of == channel);
         for list in of_channel.filter_map(|(_, list)| list.upgrade()) {
@@ -61,11 +71,19 @@ impl OpenedStreams {
             None => all_open().inspect_err(|_| *self.0.lock() = None),
         }
     }
+
+    /// Has the next call of [`OpenedStreams::take`] return this stream again.
+    pub fn put_back(&self, stream: StreamId) {
+        if let Some(streams) = self.0.lock().as_mut() {
+            streams.push(stream);
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::ActivateStream;
 
     #[test]
     fn an_owner_gets_its_new_streams_or_all_if_some_were_missed() {
@@ -78,6 +96,10 @@ mod tests {
         openings.note(ChannelId(2), StreamId(2));
         assert_eq!(take(), [StreamId(1)]);
         assert!(take().is_empty());
+        let (stream, channel) = (StreamId(3), ChannelId(1));
+        openings.applied(&ActivateStream { stream, channel }.into());
+        opened.put_back(StreamId(1));
+        assert_eq!(take(), [stream, StreamId(1)]);
         openings.missed();
         assert_eq!(take(), [StreamId(9)]);
     }

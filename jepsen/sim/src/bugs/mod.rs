@@ -290,10 +290,13 @@ fn try_seed(
     Ok((wrong.find(|text| says_something(text)).map(str::to_owned), took))
 }
 
-/// A run that did not come to its end has found nothing. Nor does a wrong row of the stream index count (Q1), which is
-/// seen at once: a bug has to show in what becomes of records, streams or usage.
+/// A run that did not come to its end has found nothing. Nor does a wrong row of the stream index or of a cache count
+/// (Q1, Q2), which is seen at once: a bug has to show in what becomes of records, streams or usage.
 fn says_something(wrong: &str) -> bool {
-    !wrong.contains("is not over after") && !wrong.contains("could not be decided") && !wrong.contains("Q1:")
+    !wrong.contains("is not over after")
+        && !wrong.contains("could not be decided")
+        && !wrong.contains("Q1:")
+        && !wrong.contains("Q2:")
 }
 
 /// The machine's, which the C library does not tell in this program.

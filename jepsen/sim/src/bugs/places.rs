@@ -44,7 +44,7 @@ pub(super) fn place(bug: Bug) -> Setup {
         Bug::WritersForgotten => ("sessions", Drawn("hold,crash")),
         Bug::RestUnflushed => ("many", Drawn("crash")),
         Bug::DormantUnconfirmed => ("many", Drawn("hold")),
-        Bug::NameKeptAfterPurge => ("plain", Drawn("none")),
+        Bug::NameKeptAfterPurge | Bug::OpenedUnnoticed => ("plain", Drawn("none")),
         Bug::MissUnconfirmed => ("recreate", Drawn("hold")),
         Bug::MovedInFlight => ("plain", Drawn("move,store-slow")),
         Bug::MovedUnflushed | Bug::AnsweredAfterMove => ("plain", Drawn("move")),
@@ -247,7 +247,7 @@ pub(super) fn place(bug: Bug) -> Setup {
             _ if bug == Bug::RelocatedOnlyCopy => " --layout zones",
             _ if matches!(
                 bug,
-                Bug::DueNotMoved | Bug::TrimmedStillStored | Bug::NameKeptAfterPurge
+                Bug::DueNotMoved | Bug::TrimmedStillStored | Bug::NameKeptAfterPurge | Bug::OpenedUnnoticed
             ) =>
             {
                 " --lifetimes true"

@@ -11,6 +11,7 @@ mod durable;
 mod ended;
 mod epochs;
 pub mod index;
+mod lookups;
 mod names;
 pub mod objects;
 mod owners;
@@ -61,6 +62,7 @@ pub struct Invariants {
     looked_at: BTreeMap<u64, u64>,
     replicas: replicas::Replicas,
     epochs: epochs::Epochs,
+    lookups: lookups::Lookups,
     names: names::Names,
     rows: channels::Channels,
     requests: requests::Requests,
@@ -71,7 +73,7 @@ pub struct Invariants {
     durable: durable::Durable,
     usage: usage::Usage,
     log: bucket::Log,
-    /// The stream index was found to be wrong. That would be reported again after every entry.
+    /// The stream index or a cache was found to be wrong. That would be reported again after every entry.
     has_wrong_index: bool,
     /// Every channel, as of an applied index.
     channels: (u64, Vec<ChannelRecord>),
@@ -104,6 +106,7 @@ impl Invariants {
                     None => Ok(()),
                 })?;
                 if is_new {
+                    self.lookups.learn(&view)?;
                     self.names.check(&view)?;
                     segments::check(&view)?;
                     self.rows.check(&view)?;
@@ -125,7 +128,7 @@ impl Invariants {
             return Ok(());
         }
         let state = meta.state();
-        let mut seen = index::check_heads(node, &state);
+        let mut seen = index::check_heads(node, &state).and_then(|()| self.lookups.check(node, &state));
         if is_new {
             seen = seen.and_then(|()| state.at_once(|view| index::check(&view)));
         }

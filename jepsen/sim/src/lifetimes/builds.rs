@@ -2,9 +2,11 @@
 //!
 //! Few upgrades get as far as the newest version by their drawn faults, so here an operator completes the upgrade once
 //! the faults are over. In other runs the operator may have the index discarded, as a repair would.
+//! Once in a run a stream is created as by a node that dies before it passes the first append on.
 
 use std::time::Duration;
 
+use millrace_api::id::StreamId;
 use millrace_raft::query::{IndexPhase, IndexProgress};
 use millrace_raft::version::VERSION_MAX;
 use rand::Rng;
@@ -28,6 +30,8 @@ pub struct Builds {
     upgrades: bool,
     /// When the index is discarded.
     discards_at: Option<Duration>,
+    /// When that stream is created.
+    abandons_at: Option<Duration>,
     crashes_left: u32,
     /// The newest that was seen.
     progress: Option<IndexProgress>,
@@ -48,6 +52,7 @@ impl Builds {
             upgrades,
             discards_at: (!upgrades && rng.random()).then_some(discards_at),
             crashes_left: if may_crash { crashes } else { 0 },
+            abandons_at: Some(Duration::from_millis(rng.random_range(3_000..8_000))),
             rng,
             progress: None,
             is_built: false,
@@ -73,6 +78,11 @@ impl Builds {
             && let Some(leader) = leader(members)
         {
             leader.orders.discard_index();
+        }
+        if self.abandons_at.take_if(|at| *at <= now).is_some()
+            && let Some(leader) = leader(members)
+        {
+            leader.orders.create_unused(StreamId(self.rng.random()));
         }
         if self.has_advanced(members, world) && self.crashes_left > 0 && self.rng.random_ratio(1, 3) {
             self.crashes_left -= 1;

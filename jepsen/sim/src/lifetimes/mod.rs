@@ -36,7 +36,7 @@ pub const SHORT_SECS: u64 = 4;
 /// This one does not.
 const LONG_SECS: u64 = 3_600;
 
-const BASIN: &str = "sim-lifetimes";
+pub const BASIN: &str = "sim-lifetimes";
 /// It is deleted and created again.
 const PASSING_BASIN: &str = "sim-passing";
 /// The basin of each client that draws its operations.

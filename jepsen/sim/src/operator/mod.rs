@@ -7,8 +7,11 @@ use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
-use millrace_api::id::NodeId;
-use millrace_raft::command::{Probe, RebuildStreamIndex};
+use anyhow::Context;
+use millrace_api::config::{StorageClass, StreamConfig};
+use millrace_api::id::{NodeId, StreamId};
+use millrace_api::name::{BasinName, StreamName};
+use millrace_raft::command::{CreateActiveStream, CreateMode, CreateStream, Probe, RebuildStreamIndex};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::ChannelRecord;
@@ -25,6 +28,7 @@ use tokio::time::{sleep, timeout};
 pub use self::errands::Errand;
 use self::errands::Errands;
 use crate::cluster::{SimNode, World, members};
+use crate::lifetimes;
 use crate::releases::Releases;
 use crate::schedule::{Whom, open_streams};
 use crate::trace::Trace;
@@ -50,6 +54,8 @@ enum Change {
     Probe,
     /// The stream index is built again.
     DiscardIndex,
+    /// A stream is created and activated for an append that never arrives.
+    CreateUnused(StreamId),
     /// Some stream goes to some other channel: this decides which.
     Move(u64),
     /// The same for a stream that leaves this node or comes to it, if there is one.
@@ -97,6 +103,7 @@ impl Orders {
                     Change::Finalize => finalize(meta, trace).await,
                     Change::Probe => probe(meta, world).await,
                     Change::DiscardIndex => discard_index(meta).await,
+                    Change::CreateUnused(id) => create_unused(meta, channels, *id).await.is_ok(),
                     Change::Move(draw) | Change::MoveHere(draw) => {
                         match hand_over(meta, channels, *draw, matches!(change, Change::MoveHere(_))).await {
                             Ok(moved) => {
@@ -166,6 +173,11 @@ impl Orders {
         self.add(Change::DiscardIndex);
     }
 
+    /// Has the node create an active stream that nobody uses, and that is to be deleted when it is dormant.
+    pub fn create_unused(&self, id: StreamId) {
+        self.add(Change::CreateUnused(id));
+    }
+
     fn add(&self, change: Change) {
         self.0.waiting.borrow_mut().push_back(change);
         self.0.news.notify_one();
@@ -195,6 +207,32 @@ async fn discard_index(meta: &Meta) -> bool {
     };
     let build = progress.build;
     meta.propose(RebuildStreamIndex { build }).await.is_ok()
+}
+
+async fn create_unused(meta: &Meta, channels: &Channels, id: StreamId) -> anyhow::Result<()> {
+    anyhow::ensure!(meta.version()? >= CreateActiveStream::SINCE, "not finalized");
+    let class = StorageClass::Express;
+    let create = CreateStream {
+        basin: BasinName::new(lifetimes::BASIN)?,
+        name: StreamName::new("unused")?,
+        id,
+        config: StreamConfig {
+            storage_class: Some(class),
+            delete_on_empty_min_age_secs: Some(1),
+            ..StreamConfig::default()
+        },
+        class_name: None,
+        mode: CreateMode::Auto,
+        now_ms: 1,
+    };
+    let command = CreateActiveStream {
+        create,
+        most: None,
+        channel: channels.choose(class, id)?.context("no channel")?,
+        class,
+    };
+    meta.propose(command).await?;
+    Ok(())
 }
 
 /// The command is taken when the upgrade is finalised, and refused before.

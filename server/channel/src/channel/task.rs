@@ -666,9 +666,12 @@ impl ChannelTask {
         }
     }
 
-    /// Opens the streams that were activated here at their creation and that no request has reached, so that they become
-    /// dormant like any other.
+    /// Opens the streams that the metadata have here and that no request has reached, so that they become dormant like
+    /// any other.
     fn adopt(&mut self, opened: &OpenedStreams, now: Instant) {
+        if planted(Bug::OpenedUnnoticed) {
+            return;
+        }
         let streams = match opened.take(|| self.meta.state().open_streams(self.id, usize::MAX)) {
             Ok(streams) => streams,
             Err(error) => {
@@ -677,7 +680,10 @@ impl ChannelTask {
             }
         };
         for stream in streams {
-            if !self.state.contains(stream) && !self.waiting.parked.contains_key(&stream) {
+            if self.waiting.parked.contains_key(&stream) {
+                // Its requests may be refused without a look at the metadata.
+                opened.put_back(stream);
+            } else if !self.state.contains(stream) {
                 self.look_up(stream, Vec::new(), now);
             }
         }
