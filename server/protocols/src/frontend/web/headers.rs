@@ -1,4 +1,4 @@
-//! The headers that general responses name, and the text of a request header.
+//! The headers that general responses and CORS name, and the text of a request header.
 
 use axum::http::{HeaderMap, HeaderName};
 
