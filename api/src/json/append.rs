@@ -69,13 +69,13 @@ impl AppendInput<'_> {
             fencing_token: self.fencing_token,
         };
         let mut input = prost::Message::encode_to_vec(&conditions);
-        let expected: usize = self.records.iter().map(AppendRecord::len_hint).sum();
+        let expected: usize = self.records.iter().map(|item| item.len_hint(format)).sum();
         input.reserve_exact(expected.min(BATCH_METERED_BYTES_MAX));
         let mut record = Vec::new();
         let mut metered = 0;
         for item in &self.records {
             record.clear();
-            record.reserve(item.len_hint().min(BATCH_METERED_BYTES_MAX));
+            record.reserve(item.len_hint(format).min(BATCH_METERED_BYTES_MAX));
             metered += item.write(format, &mut record)?;
             input.push(field::RECORDS);
             encode_varint(record.len() as u64, &mut input);
@@ -100,8 +100,13 @@ mod field {
 
 impl AppendRecord<'_> {
     /// About the length of its protobuf form, with keys, lengths and a timestamp. It only sizes buffers.
-    fn len_hint(&self) -> usize {
-        16 + 6 * self.headers.lens.len() + self.headers.text.len() + self.body.0.len()
+    fn len_hint(&self, format: Format) -> usize {
+        let text = self.headers.text.len() + self.body.0.len();
+        let bytes = match format {
+            Format::Raw => text,
+            Format::Base64 => text / 4 * 3,
+        };
+        16 + 6 * self.headers.lens.len() + bytes
     }
 
     /// Appends the fields of a `proto::AppendRecord`; answers what they are metered as.
