@@ -4,7 +4,7 @@ use millrace_api::batch::AppendBatch;
 use millrace_api::command::Command;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_raft::error::StoreError;
-use millrace_raft::query::{Holder, StreamRecord};
+use millrace_raft::query::{Holder, StreamRecord, View};
 
 use super::named::{Name, Named, ReadOff};
 use super::{LimitKey, Shared, unread, used_up};
@@ -58,8 +58,8 @@ impl Shared {
     }
 
     fn stored(&self, name: &Name) -> Result<u64, StoreError> {
-        if self.meta.state().is_indexed()? {
-            return self.indexed(name);
+        if let Some(bytes) = self.meta.state().at_once(|view| indexed(view, name))? {
+            return Ok(bytes);
         }
         let holder = match name {
             Name::Token(_) | Name::RootTree => None,
@@ -72,23 +72,29 @@ impl Shared {
         let latest = readings.and_then(|readings| readings.latest());
         Ok(latest.map_or(0, |reading| reading.bytes))
     }
+}
 
-    /// What is stored as of the last flush, which is ahead of the usage readings.
-    fn indexed(&self, name: &Name) -> Result<u64, StoreError> {
-        let state = self.meta.state();
-        let bytes = match name {
-            Name::Token(_) | Name::RootTree => None,
-            Name::Basin(name) => state
-                .basin(name)?
-                .map(|it| state.indexed_basin_bytes(it.id))
-                .transpose()?,
-            Name::Stream(basin, name) => match self.stream(basin, name)? {
-                Some(stream) => state.indexed_bytes(stream.id)?,
-                None => None,
-            },
-        };
-        Ok(bytes.unwrap_or(0))
+/// What is stored as of the last flush, which is ahead of the usage readings. `None` unless the index is complete.
+fn indexed(view: View<'_>, name: &Name) -> Result<Option<u64>, StoreError> {
+    if !view.is_indexed()? {
+        return Ok(None);
     }
+    let (basin, stream) = match name {
+        Name::Token(_) | Name::RootTree => return Ok(Some(0)),
+        Name::Basin(basin) => (basin, None),
+        Name::Stream(basin, stream) => (basin, Some(stream)),
+    };
+    let Some(basin) = view.basin(basin)? else {
+        return Ok(Some(0));
+    };
+    let bytes = match stream {
+        None => view.indexed_basin_bytes(basin.id)?,
+        Some(stream) => match view.stream(basin.id, stream)? {
+            Some(stream) => view.indexed_bytes(stream.id)?.unwrap_or(0),
+            None => 0,
+        },
+    };
+    Ok(Some(bytes))
 }
 
 /// The trim point of a batch that is one trim, with at most one fence. Commands are stored like other records, so any

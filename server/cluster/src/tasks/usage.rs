@@ -6,6 +6,9 @@
 //! The stream index has the sum of each basin and lists the streams that changed since their last reading. A round notes
 //! all basins and one page of these streams; the other pages follow before the next round, at a bounded share of the
 //! time. Until the index is complete, a round walks over all streams and notes at most a page of them.
+//!
+//! Each reading makes its stream's row longer. So on average a round adds at most a page of readings to streams that
+//! already have one: after a pass over the list that added more, rounds note only basins until that holds again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -85,6 +88,8 @@ pub struct StorageUsage {
     turn: StreamId,
     /// The last changed stream that was taken from the index; `None` at the end of its list.
     noted: Option<StreamId>,
+    /// Readings that the last pass added to streams that had one, less a page for each round that has waited since.
+    repeated: usize,
     fold_at: u32,
 }
 
@@ -97,6 +102,7 @@ impl StorageUsage {
             interval,
             turn: StreamId(0),
             noted: None,
+            repeated: 0,
             fold_at: 0,
         }
     }
@@ -128,7 +134,7 @@ impl StorageUsage {
             return Ok(());
         };
         let (mut changed, basins) = match self.indexed_basins()? {
-            Some(basins) => (self.next_changed()?, basins),
+            Some(basins) => (self.page_of_round()?, basins),
             None => self.walk().await?,
         };
         self.total
@@ -168,14 +174,28 @@ impl StorageUsage {
         })
     }
 
+    /// Continues the pass over the changed streams, or begins one if the last is long enough ago.
+    fn page_of_round(&mut self) -> Result<Vec<(Holder, u64)>, StoreError> {
+        if self.noted.is_none() {
+            self.repeated = self.repeated.saturating_sub(STREAMS_MAX);
+            if self.repeated > 0 {
+                return Ok(Vec::new());
+            }
+        }
+        self.next_changed()
+    }
+
     /// The next page of the index's list of changed streams.
     fn next_changed(&mut self) -> Result<Vec<(Holder, u64)>, StoreError> {
         let page = self.meta.state().unnoted_streams(self.noted, STREAMS_MAX)?;
         self.noted = page.last().map(|(stream, _)| *stream);
-        let changed = page
-            .into_iter()
-            .map(|(stream, bytes)| (Holder::Stream(stream), bytes));
-        Ok(changed.collect())
+        let mut changed = Vec::with_capacity(page.len());
+        for (stream, bytes) in page {
+            let holder = Holder::Stream(stream);
+            self.repeated += usize::from(!self.meta.state().stored(&holder)?.is_empty());
+            changed.push((holder, bytes));
+        }
+        Ok(changed)
     }
 
     /// Goes on to the end of that list, or until the next round is due.
@@ -315,5 +335,31 @@ mod tests {
             assert_eq!(noted(meta, &Holder::Stream(*stream)), Some(100), "{stream}");
         }
         assert_eq!(noted(meta, &basin()), Some(100 * streams.len() as u64));
+    }
+
+    #[tokio::test]
+    async fn rounds_leave_streams_out_only_after_more_than_a_page_of_repeated_readings() {
+        for (repeated, waits) in [(0, false), (STREAMS_MAX, false), (STREAMS_MAX + 1, true)] {
+            let fixture = Fixture::new().await;
+            let meta = &fixture.cell.meta;
+            fixture.index().await;
+            let streams = fixture
+                .create_streams(1..STREAMS_MAX as u128 + 2, Default::default())
+                .await;
+            fixture.flush_one_record_each(&streams).await;
+            let mut usage = storage_usage(meta);
+            let earlier = streams[..repeated].iter().map(|id| (Holder::Stream(*id), 1));
+            usage.reports.note_stored(1, earlier.collect());
+            usage.reports.send().await.unwrap();
+            note_all(&mut usage).await;
+
+            fixture.flush(1, 1).await;
+            note_all(&mut usage).await;
+            let stream = Holder::Stream(STREAM);
+            assert_eq!(noted(meta, &stream).is_none(), waits, "{repeated}");
+            assert_eq!(noted(meta, &basin()), Some(100 * (streams.len() as u64 + 1)));
+            note_all(&mut usage).await;
+            assert_eq!(noted(meta, &stream), Some(100));
+        }
     }
 }
