@@ -517,7 +517,7 @@ pub struct CompareState {}
 pub struct SumState {}
 
 /// The checksum that the leader computed at an earlier [`CompareState`] or [`SumState`]. A replica with another one for
-/// that entry fails; if it is still summing, at the first entry after that. One that remembers none, because it was
+/// that entry fails; if it is still summing, when its sum ends. One that remembers none, because it was
 /// restarted or installed a snapshot since, does nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckState {

@@ -46,3 +46,30 @@ impl Meta {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use millrace_api::id::NodeId;
+
+    use super::*;
+    use crate::group::MetaOptions;
+
+    #[tokio::test]
+    async fn a_member_whose_sum_ends_late_and_differs_fails_without_another_entry() {
+        let dir = tempfile::tempdir().unwrap();
+        let meta = Meta::open(MetaOptions::new(dir.path().join("meta"), NodeId(1)))
+            .await
+            .unwrap();
+        let computed = StateChecksum {
+            index: 1,
+            checksum: 7,
+        };
+        let end = meta.shared.machine.sums().begin_unfinished(computed.index);
+        meta.propose(CheckState { computed }).await.unwrap();
+        end(8);
+        let why = tokio::time::timeout(std::time::Duration::from_secs(60), meta.failed()).await;
+        let why = why.expect("the member fails");
+        assert!(why.contains("replicas differ"), "{why}");
+        meta.shutdown().await;
+    }
+}

@@ -88,11 +88,13 @@ impl Core {
         self.runtime.spawn(task);
     }
 
-    /// Gives the reason when the core ends without having been stopped.
-    pub fn watch_failure(&self) -> watch::Receiver<Option<Arc<str>>> {
+    /// Gives the reason when the core ends without having been stopped. Ends it if `machine` differs from the leader's.
+    pub fn watch_failure(&self, machine: &Machine) -> watch::Receiver<Option<Arc<str>>> {
         let (failed, watched) = watch::channel(None);
         let mut metrics = self.raft.metrics();
+        let (raft, mismatch) = (self.raft.clone(), machine.sums().mismatch());
         self.spawn(async move {
+            let mut mismatch = std::pin::pin!(mismatch);
             let mut gone = false;
             loop {
                 let state = metrics.borrow_watched().running_state.clone();
@@ -101,13 +103,20 @@ impl Core {
                     Err(fatal) => fatal.to_string(),
                     // The core gives a reason when it ends, unless it panics.
                     Ok(()) if gone => "the Raft task panicked".to_owned(),
-                    Ok(()) => {
-                        gone = metrics.changed().await.is_err();
-                        continue;
-                    }
+                    Ok(()) => tokio::select! {
+                        biased;
+                        error = &mut mismatch => error.to_string(),
+                        changed = metrics.changed() => {
+                            gone = changed.is_err();
+                            continue;
+                        }
+                    },
                 };
                 tracing::error!(fatal, "the metadata group has failed");
                 failed.send_replace(Some(fatal.into()));
+                // After a mismatch it is still running. The failure is reported already.
+                let _ = raft.shutdown().await;
+                drop(raft);
                 // Keeps the reason for everybody who asks later.
                 return failed.closed().await;
             }

@@ -183,7 +183,7 @@ impl Meta {
             timing.propose_timeout,
             confirming,
         ));
-        let failed = core.watch_failure();
+        let failed = core.watch_failure(&started.machine);
         let consensus = Consensus {
             core,
             incarnations: started.incarnations,

@@ -1,7 +1,7 @@
 //! Checksums of the state that are computed from a RocksDB snapshot, while entries are applied.
 //!
-//! The leader's checksum may arrive before or after this replica has its own. If they differ, the replica applies
-//! nothing more.
+//! The leader's checksum may arrive before or after this replica has its own. If they differ, the replica fails as
+//! soon as it has both.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,7 +34,11 @@ pub enum Sum {
 pub(crate) struct Sums {
     /// Newest last.
     kept: Mutex<VecDeque<Kept>>,
+    mismatch: Mismatch,
 }
+
+/// Set by a sum that ends after the leader's has arrived, and differs from it.
+type Mismatch = watch::Sender<Option<StoreError>>;
 
 struct Kept {
     job: Arc<Job>,
@@ -46,12 +50,13 @@ struct Job {
     own: watch::Sender<Sum>,
     leader: Mutex<Option<u32>>,
     is_cancelled: AtomicBool,
+    mismatch: Mismatch,
 }
 
 impl Sums {
     /// Begins to sum the state as it is now. Returns once later writes no longer affect the result.
     pub fn begin(&self, index: u64, state: Arc<StateDb>, blocking: Blocking) {
-        let job = Arc::new(Job::new(index));
+        let job = Arc::new(Job::new(index, self.mismatch.clone()));
         let thread = match blocking {
             Blocking::Inline => {
                 job.run(&*state);
@@ -80,6 +85,33 @@ impl Sums {
     /// Fails if a finished checksum differs from the leader's.
     pub fn verify(&self) -> Result<(), StoreError> {
         self.kept.lock().iter().try_for_each(|kept| kept.job.verify())
+    }
+
+    /// Ready when a sum ends that differs from the leader's. There may be no further entry to fail at.
+    pub fn mismatch(&self) -> impl Future<Output = StoreError> + Send + use<> {
+        let mut mismatch = self.mismatch.subscribe();
+        async move {
+            let found = mismatch
+                .wait_for(Option::is_some)
+                .await
+                .ok()
+                .and_then(|error| error.clone());
+            match found {
+                Some(error) => error,
+                None => std::future::pending().await,
+            }
+        }
+    }
+
+    /// A sum that runs until the returned function is called with its result.
+    #[cfg(test)]
+    pub fn begin_unfinished(&self, index: u64) -> impl FnOnce(u32) + use<> {
+        let job = Arc::new(Job::new(index, self.mismatch.clone()));
+        self.keep(Kept {
+            job: job.clone(),
+            thread: None,
+        });
+        move |checksum| job.end(Ok(checksum))
     }
 
     /// `None` if this replica has not applied that entry since its start, or has forgotten the sum.
@@ -135,8 +167,9 @@ impl Drop for Kept {
 }
 
 impl Job {
-    fn new(index: u64) -> Self {
+    fn new(index: u64, mismatch: Mismatch) -> Self {
         Self {
+            mismatch,
             index,
             own: watch::Sender::new(Sum::Running),
             leader: Mutex::new(None),
@@ -156,7 +189,7 @@ impl Job {
         }
         self.own.send_replace(result.map_or_else(Sum::Failed, Sum::Done));
         if let Err(error) = self.verify() {
-            tracing::error!(%error, "this node stops at the next metadata entry");
+            self.mismatch.send_replace(Some(error));
         }
     }
 
@@ -237,18 +270,16 @@ mod tests {
     #[test]
     fn a_sum_that_ends_after_the_leaders_has_arrived_is_compared() {
         for (own, agrees) in [(7, true), (8, false)] {
-            let (sums, job) = (Sums::default(), Arc::new(Job::new(3)));
-            sums.keep(Kept {
-                job: job.clone(),
-                thread: None,
-            });
+            let sums = Sums::default();
+            let end = sums.begin_unfinished(3);
             sums.expect(StateChecksum {
                 index: 3,
                 checksum: 7,
             });
             sums.verify().unwrap();
-            job.end(Ok(own));
+            end(own);
             assert_eq!(sums.verify().is_ok(), agrees);
+            assert_eq!(sums.mismatch.borrow().is_none(), agrees);
         }
     }
 }
