@@ -3,6 +3,7 @@
 //! - **A client may hold as much as it leaves free.** One alone gets half, two get a third each, and a newcomer finds
 //!   some. A client that holds nothing may take whatever is free.
 //! - **Clients that wait are served in turns**, and the leases of one client in the order in which they asked.
+//! - **A budget may [keep turns](Budget::keeping_turns)**, so that smaller amounts cannot pass a larger one for ever.
 //! - **Small amounts do not queue**, and may go an eighth beyond the share: a client's short requests pass its long ones.
 //! - **Leases that grow piecemeal use [spare](Lease::try_grow_spare) memory only.** They may wait for each other, so
 //!   they must leave enough for one of them to finish.
@@ -66,6 +67,7 @@ struct State {
     clients: BTreeMap<Client, Share>,
     /// Those that wait, each once. The first is served next.
     turns: VecDeque<Client>,
+    keeps_turns: bool,
     /// The number of the next lease that queues.
     next: u64,
 }
@@ -83,6 +85,7 @@ enum Rule {
     Spare,
     InTurn,
     Ahead,
+    Briefly,
 }
 
 impl Rule {
@@ -107,9 +110,17 @@ impl Budget {
                 free: size,
                 clients: BTreeMap::new(),
                 turns: VecDeque::new(),
+                keeps_turns: false,
                 next: 0,
             }),
         }))
+    }
+
+    /// While a client that holds nothing waits for enough to be free, those behind it get only small amounts. Not for
+    /// leases that wait while they hold bytes: they could wait for each other.
+    pub fn keeping_turns(self, keeps_turns: bool) -> Self {
+        self.0.state.lock().keeps_turns = keeps_turns;
+        self
     }
 
     pub fn of(&self, client: Client) -> Account {
@@ -192,6 +203,12 @@ impl Lease {
     /// The same, but only while the client holds at most a quarter of the budget and half of it stays free.
     pub fn try_grow_spare(&mut self, bytes: usize) -> bool {
         self.try_by(Rule::Spare, bytes)
+    }
+
+    /// The same out of turn and beyond the client's share, while a third of the budget stays free. For a lease that has
+    /// had its turn, and is about to shrink to what it really needs.
+    pub fn try_grow_briefly(&mut self, bytes: usize) -> bool {
+        self.try_by(Rule::Briefly, bytes)
     }
 
     fn try_by(&mut self, rule: Rule, bytes: usize) -> bool {
@@ -279,14 +296,24 @@ impl State {
             Rule::Spare => held + bytes <= self.size / 4 && left >= self.size / 2,
             Rule::InTurn => held == 0 || held + bytes <= left,
             Rule::Ahead => held == 0 || held + bytes <= left + left / 8,
+            Rule::Briefly => left >= self.size / 3,
         }
+    }
+
+    /// Whether nobody may pass this client, which waits.
+    fn keeps_its_turn(&self, client: Client) -> bool {
+        let share = &self.clients[&client];
+        let first = share.waiting.values().next();
+        self.keeps_turns && share.held == 0 && first.is_some_and(|(bytes, _)| *bytes <= self.size)
     }
 
     /// Takes the bytes if the client may have them now.
     fn take(&mut self, client: Client, bytes: usize, rule: Rule) -> bool {
         let share = self.clients.get(&client);
         let (held, waits) = share.map_or((0, false), |share| (share.held, !share.waiting.is_empty()));
-        if (waits && matches!(rule, Rule::InTurn)) || !self.allows(held, bytes, rule) {
+        let is_behind =
+            || waits || (self.keeps_turns && self.turns.iter().any(|other| self.keeps_its_turn(*other)));
+        if (matches!(rule, Rule::InTurn) && is_behind()) || !self.allows(held, bytes, rule) {
             return false;
         }
         if client == Client::Followers && held + bytes > self.size / FOLLOWERS_PART {
@@ -339,6 +366,9 @@ impl State {
             let share = &self.clients[&client];
             let first = share.waiting.values().next();
             if !first.is_some_and(|(bytes, _)| self.allows(share.held, *bytes, Rule::InTurn)) {
+                if self.keeps_its_turn(client) {
+                    break;
+                }
                 at += 1;
                 continue;
             }

@@ -74,7 +74,9 @@ impl Memory {
         Self {
             unread: Budget::new("unread", sizes.unread, REQUEST_WAIT),
             requests: Budget::new("requests", sizes.requests, REQUEST_WAIT),
-            responses: Budget::new("responses", sizes.responses, RESPONSE_WAIT),
+            // Reads that reserve their fetches can keep the budget full.
+            responses: Budget::new("responses", sizes.responses, RESPONSE_WAIT)
+                .keeping_turns(sizes.fetch > 0),
             fetch: sizes.fetch,
         }
     }

@@ -51,6 +51,31 @@ fn a_client_waits_in_order_and_holds_up_neither_others_nor_its_own_small_request
 }
 
 #[test]
+fn smaller_leases_do_not_pass_a_client_that_keeps_its_turn() {
+    let budget = budget(8).keeping_turns(true);
+    let mut held = [1, 2, 3, 4].map(|client| lease(&budget, client));
+    assert!(held.iter_mut().all(|lease| lease.try_grow(2 * MIB)));
+    let (mut large, mut later) = (lease(&budget, 5), lease(&budget, 6));
+    assert!(!has(&mut large, 6 * MIB) && !has(&mut later, 2 * MIB));
+    held[0].shrink(0);
+    assert!(!has(&mut later, 2 * MIB) && !held[0].try_grow(2 * MIB));
+    assert!(lease(&budget, 7).try_grow(1000));
+    held[1].shrink(0);
+    held[2].shrink(0);
+    assert!(has(&mut large, 6 * MIB));
+    drop(large);
+    assert!(has(&mut later, 2 * MIB));
+}
+
+#[test]
+fn a_lease_grows_briefly_past_its_share_but_leaves_a_third() {
+    let budget = budget(24);
+    let mut held = fill(&budget, 1);
+    assert!(!held[0].try_grow(5 * MIB) && held[0].try_grow_briefly(5 * MIB));
+    assert!(!held[1].try_grow_briefly(2 * MIB));
+}
+
+#[test]
 fn followers_that_stall_add_little_to_the_share_of_their_client() {
     let budget = budget(64);
     let next = || {

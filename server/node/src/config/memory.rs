@@ -7,7 +7,7 @@ use std::fmt;
 
 use bytesize::ByteSize;
 
-use super::{ConfigError, FlushLimits, NodeConfig};
+use super::{ConfigError, NodeConfig};
 use crate::memory::{Buffers, Sizes};
 
 const MIB: u64 = 1 << 20;
@@ -152,7 +152,8 @@ pub(super) fn divide(
     }
     let flush_share = (limit.share(8) / channels_expected(config)).max(MIB);
     if !given.contains(&"flush_bytes") {
-        config.flush = FlushLimits::new(config.flush.bytes.min(flush_share), config.flush.interval);
+        // The backlog keeps its bound, which decides how long an outage of the store can last. It waits in chunks.
+        config.flush.bytes = config.flush.bytes.min(flush_share);
     } else if config.flush.bytes > flush_share {
         let more = (config.flush.bytes - flush_share) * FLUSHES_HELD * channels_expected(config);
         excess.push(("flush-bytes".into(), more));
@@ -373,6 +374,12 @@ mod tests {
         let config = within("memory = '1GiB'", Some(REFERENCE));
         assert!(config.memory_summary().contains("(the memory setting)"));
         assert!(config.memory.warnings[0].contains("the cgroup allows only 256"));
+    }
+
+    #[test]
+    fn a_limit_makes_flushes_smaller_but_not_the_backlog() {
+        let flush = within(MEMBER, Some(REFERENCE)).flush;
+        assert_eq!((flush.bytes, flush.unflushed_bytes_max), (2 * MIB, 256 * MIB));
     }
 
     #[test]

@@ -588,7 +588,8 @@ pub struct Settings {
     /// At three times this amount, writes are throttled. At eight times, appends wait and fail with
     /// `hot_server` after 15 seconds, so a crash leaves at most that much to replay. Smaller values shorten
     /// recovery; larger values create fewer, larger objects. Streams with less than 1/128 of this amount
-    /// may wait for a later flush, until `flush-interval` at most. At most 512 MiB.
+    /// may wait for a later flush, until `flush-interval` at most. At most 512 MiB. If --memory lowers
+    /// the default, appends still wait only at 256 MiB.
     #[arg(long, value_name = "SIZE", env = "MILLRACE_FLUSH_BYTES", help_heading = "Background work",
           hide_short_help = true)]
     pub flush_bytes: Option<ByteSize>,

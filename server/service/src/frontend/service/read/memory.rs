@@ -1,7 +1,7 @@
 //! The memory of a read's response. It is reserved when records are at hand, and before they are encoded.
 //!
 //! A read that waits for records holds none. A read that has to wait for memory drops its records, and asks for them
-//! again when it has enough for the largest batch.
+//! again when it has enough for the largest batch that its limits allow.
 //!
 //! On a node with a memory limit, a read also reserves before it fetches from a store. Otherwise every reader that catches
 //! up would hold a few pages that no budget counts.
@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use millrace_api::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 use millrace_api::position::SeqNum;
-use millrace_api::read::ReadStart;
+use millrace_api::read::{ReadLimits, ReadStart};
 use tokio::time::timeout_at;
 
 use super::{ReadSession, Source};
@@ -64,6 +64,8 @@ pub struct ReadMemory {
     rendering: Rendering,
     /// What is reserved before a fetch.
     fetch: usize,
+    /// What a session that lacks memory waits for.
+    lacking: usize,
 }
 
 impl ReadMemory {
@@ -74,35 +76,49 @@ impl ReadMemory {
 
     /// Reserves for these records, if that needs no waiting.
     pub(super) fn try_reserve(&mut self, count: usize, metered_bytes: usize) -> bool {
-        count == 0 || self.lease.try_grow(self.rendering.size_max(count, metered_bytes))
+        if count == 0 {
+            return true;
+        }
+        let bytes = self.rendering.size_max(count, metered_bytes);
+        // What was fetched is not dropped for a worst case that lasts only until it is encoded.
+        let has_fetched = self.fetch > 0 && self.lease.bytes() >= self.fetch;
+        self.lease.try_grow(bytes) || (has_fetched && self.lease.try_grow_briefly(bytes))
     }
 
-    fn batch_max(&self) -> usize {
-        self.rendering
-            .size_max(BATCH_RECORDS_MAX, BATCH_METERED_BYTES_MAX)
+    /// Whether a read has to reserve before it fetches.
+    pub(super) fn counts_fetches(&self) -> bool {
+        self.fetch > 0
+    }
+
+    /// Enough to fetch and encode any batch within these limits.
+    fn batch_max(&self, count: usize, metered_bytes: usize) -> usize {
+        self.rendering.size_max(count, metered_bytes).max(self.fetch)
     }
 }
 
 impl Frontend {
     pub(crate) fn read_memory(&self, client: Client, rendering: Rendering) -> ReadMemory {
-        // A read that has waited for the largest batch must not have to wait again for its fetch.
-        let fetch_max = rendering.size_max(BATCH_RECORDS_MAX, BATCH_METERED_BYTES_MAX);
         ReadMemory {
             lease: self.memory.responses.of(client).lease(),
             rendering,
-            fetch: self.memory.fetch.min(fetch_max),
+            fetch: self.memory.fetch,
+            lacking: 0,
         }
     }
 
-    /// Waits until a unary read has memory for any batch.
+    /// Waits until a unary read has memory for any batch within its limits.
     pub(super) async fn wait_for_memory(
         &self,
         who: &Caller,
         memory: &mut ReadMemory,
+        limits: ReadLimits,
     ) -> Result<(), ServiceError> {
         // Reads that kept what they reserved for their fetches would wait for each other.
         memory.lease.shrink(0);
-        let bytes = memory.batch_max();
+        let bytes = memory.batch_max(
+            limits.count.unwrap_or(usize::MAX),
+            limits.bytes.unwrap_or(usize::MAX),
+        );
         self.grow(memory, bytes).await?;
         who.check()
     }
@@ -186,10 +202,13 @@ impl ReadSession {
             }
         }
         let has_more = matches!(&self.source, Source::Stored(stored) if self.wanted.seq_num < stored.end);
+        let (count_max, bytes_max) = (self.remaining.records(), self.remaining.metered_bytes());
         let is_reserved = if count == 0 && has_more {
+            memory.lacking = memory.fetch;
             memory.lease.try_grow(memory.fetch)
         } else {
-            memory.try_reserve(count, metered_bytes)
+            memory.lacking = memory.batch_max(count_max, bytes_max);
+            memory.try_reserve(count.min(count_max), metered_bytes.min(bytes_max))
         };
         if is_reserved {
             return true;
@@ -204,7 +223,7 @@ impl ReadSession {
     /// Waits for memory for as long as the client may hear nothing; then returns what it is to hear. Cancel safe.
     pub(super) async fn wait_for_memory_or_speak(&mut self) -> Option<ReadEvent> {
         let memory = self.memory.as_mut()?;
-        let bytes = memory.batch_max();
+        let bytes = memory.lacking;
         let grown = timeout_at(self.heartbeat_at, memory.lease.grow(bytes)).await;
         self.lacks_memory = grown.is_err();
         self.lacks_memory.then(|| self.keep_alive())

@@ -114,7 +114,7 @@ impl Frontend {
                 self::memory::start_again(request.start, request.clamp, first),
                 None,
             );
-            if let Err(error) = Box::pin(self.wait_for_memory(who, memory)).await {
+            if let Err(error) = Box::pin(self.wait_for_memory(who, memory, request.limits)).await {
                 break Err(error);
             }
         };
@@ -150,9 +150,7 @@ impl Frontend {
             .read_session_in(intent, trace, key, basin, stream, request)
             .await?;
         session.extent = Extent::OneReply;
-        if session.source.is_stored() || session.idle().is_some() {
-            self.reserve_fetch(memory).await?;
-        }
+        session.pauses_before_fetch = memory.counts_fetches();
         let mut drained = pin!(self.drained());
         let mut all = RecordBatch::default();
         loop {
@@ -170,6 +168,10 @@ impl Frontend {
                     }
                     // More that is there already, but nothing that has to be waited for.
                     session.follow = false;
+                }
+                ReadEvent::KeepAlive { .. } if session.is_about_to_fetch() => {
+                    self.reserve_fetch(memory).await?;
+                    session.pauses_before_fetch = false;
                 }
                 ReadEvent::Heartbeat { .. } | ReadEvent::KeepAlive { .. } => {}
             }
@@ -376,6 +378,8 @@ pub struct ReadSession {
     memory: Option<ReadMemory>,
     /// Set from when it has dropped its records for lack of memory until it has some.
     lacks_memory: bool,
+    /// Set for a unary read that has yet to reserve for its fetches. The session yields a keep-alive instead of fetching.
+    pauses_before_fetch: bool,
 }
 
 /// How much is read, and so how long the session tries to go on.
@@ -434,6 +438,7 @@ impl ReadSession {
             limited: None,
             memory: None,
             lacks_memory: false,
+            pauses_before_fetch: false,
             frontend,
             names,
             resolved,
@@ -606,6 +611,9 @@ impl ReadSession {
             if self.remaining.is_exhausted() {
                 return Ok(None);
             }
+            if self.is_about_to_fetch() {
+                return Ok(Some(self.keep_alive()));
+            }
             match self.step().await {
                 Step::Reply(reply) => {
                     (self.source, self.confirming) = (Source::Unknown, None);
@@ -748,6 +756,10 @@ impl ReadSession {
                 _ => Step::Due,
             },
         }
+    }
+
+    fn is_about_to_fetch(&self) -> bool {
+        self.pauses_before_fetch && self.source.is_stored()
     }
 
     /// Whether the session stands at the tail as far as it knows, and has asked for what comes.
