@@ -641,7 +641,7 @@ fn random_commands_reach_deep_states() {
     let mut runner = TestRunner::deterministic();
     let mut accepted: BTreeMap<&'static str, u32> = BTreeMap::new();
     let (mut flushed, mut dropped, mut replaced, mut packed, mut unpacked) = (0, 0, 0, 0, 0);
-    for _ in 0..100 {
+    for _ in 0..130 {
         let mut model = Model::default();
         for command in commands(120).new_tree(&mut runner).unwrap().current() {
             let name = command.name();
