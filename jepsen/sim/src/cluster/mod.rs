@@ -372,7 +372,8 @@ impl SimNode {
     /// # Errors
     /// Of the file system that the disk is on.
     pub fn lose_power(&mut self, sim: &mut Sim<'_>, rng: &mut SmallRng) -> std::io::Result<u64> {
-        self.crash(sim);
+        let disk = self.disk.clone();
+        disk::without_store(&disk, || self.crash(sim))?;
         // A guest keeps nothing.
         if self.role == Role::Node && self.disk.is_dir() {
             disk::lose_power(&self.disk, rng)

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use parking_lot::{Mutex, MutexGuard};
 use rand::TryRngCore;
 use rand::rngs::OsRng;
-use rustix::fs::{fdatasync, fsync, statfs};
+use rustix::fs::statfs;
 use rustix::io::Errno;
 
 use super::file::{LogFile, allocate, erase, fill_with_zeros};
@@ -197,7 +197,7 @@ impl Directory {
                 _ => {}
             }
         }
-        fsync(&self.handle)?;
+        self.handle.sync_all()?;
         let end = self.stock().next_number;
         self.manifest()?.reset(found.logs.iter().copied(), end)
     }
@@ -265,13 +265,13 @@ impl Directory {
             0
         };
         file.write_all_at(&encode_file_head(FileHead { file: number, salt }), 0)?;
-        fdatasync(&file)?;
+        file.sync_data()?;
         let log = self.file_path(number, "log");
         fs::rename(&old, &log)?;
-        if let Err(error) = fsync(&self.handle) {
+        if let Err(error) = self.handle.sync_all() {
             // Under its new name it holds nothing yet.
             fs::rename(&log, &old)?;
-            return Err(error.into());
+            return Err(error);
         }
         let mut log = LogFile::new(number, file, &log);
         log.salt = salt;
@@ -401,9 +401,9 @@ impl Directory {
             self.manifest()?.keep(number);
             return Err(error);
         }
-        if let Err(error) = fsync(&self.handle) {
+        if let Err(error) = self.handle.sync_all() {
             self.manifest()?.fail();
-            return Err(error.into());
+            return Err(error);
         }
         drop(removing);
         if let Some(dirty_len) = renamed {

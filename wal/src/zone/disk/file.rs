@@ -5,7 +5,7 @@ use std::io::{self, IoSlice};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, fdatasync};
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use rustix::io::{Errno, pwritev};
 
 use super::direct;
@@ -96,8 +96,9 @@ impl LogFile {
         Ok(())
     }
 
+    /// Like every sync of the store, it goes through the C library: the simulator does not see raw system calls.
     pub(super) fn sync(&self) -> io::Result<()> {
-        Ok(fdatasync(&self.file)?)
+        self.file.sync_data()
     }
 
     /// Makes later reads show what is on the disk. After a failed sync the kernel keeps pages that it could not write,
