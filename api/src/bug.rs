@@ -161,6 +161,8 @@ bugs! {
     SealedNotReplayed => "sealed-not-replayed",
     /// An entry of the log is on disk before anybody counts on it.
     LogNotSynced => "log-not-synced",
+    /// A disk store acknowledges a create only after it has synced the object.
+    DiskNotSynced => "disk-not-synced",
     /// A linearizable read of metadata begins with a confirmation of the leader.
     ReadIndexLocal => "read-index-local",
     /// Every entry of the log changes every replica.

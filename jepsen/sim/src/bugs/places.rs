@@ -86,6 +86,8 @@ pub(super) fn place(bug: Bug) -> Setup {
         Bug::ReleasedOneEarly => ("plain", Drawn("restart-rolling")),
         Bug::SealedNotReplayed => ("plain", Drawn("crash")),
         Bug::LogNotSynced => ("recreate", Drawn("power-loss-all")),
+        // The other copies hide what one node alone loses.
+        Bug::DiskNotSynced => ("plain", Drawn("power-loss-all")),
         Bug::ReadIndexLocal => ("recreate", Drawn("hold,partition")),
         Bug::EntryDropped => ("recreate", Drawn("hold,crash")),
         // What one zone alone has is lost when the owner is, and then the zone.
@@ -196,6 +198,7 @@ pub(super) fn place(bug: Bug) -> Setup {
         workload: Some(workload),
         class: match bug {
             Bug::DurableBelowQuorum
+            | Bug::DiskNotSynced
             | Bug::RelocatedUnsettled
             | Bug::RelocatedOnlyCopy
             | Bug::LocationIgnored => "express",
@@ -245,6 +248,7 @@ pub(super) fn place(bug: Bug) -> Setup {
         goes_wrong,
         besides: match bug.name().split('-').next() {
             _ if bug == Bug::RelocatedOnlyCopy => " --layout zones",
+            _ if bug == Bug::DiskNotSynced => " --layout disks",
             _ if matches!(
                 bug,
                 Bug::DueNotMoved | Bug::TrimmedStillStored | Bug::NameKeptAfterPurge | Bug::OpenedUnnoticed

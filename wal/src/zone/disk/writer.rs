@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use millrace_api::bug::{Bug, planted};
 use tokio::time::Instant;
 
 use super::Shared;
@@ -230,7 +231,9 @@ impl Writer {
         }
         if group.synced {
             // Pages that could not be written may be dropped, and the next sync succeed without them.
-            if let Err(error) = head.log.sync() {
+            if !planted(Bug::DiskNotSynced)
+                && let Err(error) = head.log.sync()
+            {
                 return group.answer(Err(shared.fail("failed to sync the log", &error)));
             }
             head.commit += 1;
