@@ -9,6 +9,7 @@ use bytesize::ByteSize;
 
 use super::{ConfigError, NodeConfig};
 use crate::memory::{Buffers, Sizes};
+use crate::segments::compactor::choose::small_bytes;
 
 const MIB: u64 = 1 << 20;
 /// The least memory that a node starts with.
@@ -282,6 +283,12 @@ fn warn_of_excess(config: &mut NodeConfig, limit: MemoryLimit, excess: &[(String
 }
 
 impl NodeConfig {
+    /// Compaction joins objects below this size. It is well below the size at which objects are closed: otherwise the new
+    /// objects would be small too, and would be joined again for ever.
+    pub(crate) fn small_object_bytes(&self) -> u64 {
+        small_bytes(self.flush.bytes.min(self.memory.buffers.object_bytes))
+    }
+
     /// One line that says how much memory the node goes by, why, and which sizes it has.
     pub fn memory_summary(&self) -> String {
         let mut sizes = vec![
@@ -380,6 +387,16 @@ mod tests {
     fn a_limit_makes_flushes_smaller_but_not_the_backlog() {
         let flush = within(MEMBER, Some(REFERENCE)).flush;
         assert_eq!((flush.bytes, flush.unflushed_bytes_max), (2 * MIB, 256 * MIB));
+    }
+
+    #[test]
+    fn a_full_object_is_not_small_whatever_the_size_of_a_flush() {
+        let large_flushes = "flush-bytes = '128MiB'";
+        for limit in [MEMORY_MIN, REFERENCE, 4 * REFERENCE] {
+            let config = within(large_flushes, Some(limit));
+            assert!(8 * config.small_object_bytes() <= config.memory.buffers.object_bytes);
+        }
+        assert_eq!(within(large_flushes, None).small_object_bytes(), 8 * MIB);
     }
 
     #[test]

@@ -12,8 +12,8 @@ use crate::config::{ClusterConfig, NodeConfig};
 use crate::node::Basis;
 use crate::node::storage::Storage;
 use crate::peer::channels::Channels;
+use crate::segments::compactor::Compactor;
 use crate::segments::compactor::trimmed::MostlyTrimmed;
-use crate::segments::compactor::{Compactor, choose};
 use crate::segments::manifest::Chains;
 use crate::tasks::cell::Cell;
 use crate::tasks::compaction::Compaction;
@@ -131,7 +131,7 @@ impl Upkeep<'_> {
     fn keep_streams_short(&self, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
         let (basis, config, channels) = (self.basis, self.config, &self.channels);
         let interval = config.housekeeping_interval;
-        let small_bytes = choose::small_bytes(config.flush.bytes);
+        let small_bytes = config.small_object_bytes();
         let trimmed = MostlyTrimmed::new(small_bytes, config.trims.readers);
         let retention = Retention {
             node: basis.node,
