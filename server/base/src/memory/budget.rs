@@ -200,7 +200,8 @@ impl Lease {
         self.try_by(Rule::by_size(bytes.saturating_sub(self.bytes)), bytes)
     }
 
-    /// The same, but only while the client holds at most a quarter of the budget and half of it stays free.
+    /// The same, but only while half of the budget stays free beyond what the client holds. So its share has room for a
+    /// further quarter of the budget.
     pub fn try_grow_spare(&mut self, bytes: usize) -> bool {
         self.try_by(Rule::Spare, bytes)
     }
@@ -293,7 +294,7 @@ impl State {
             return false;
         };
         match rule {
-            Rule::Spare => held + bytes <= self.size / 4 && left >= self.size / 2,
+            Rule::Spare => held + bytes + self.size / 2 <= left,
             Rule::InTurn => held == 0 || held + bytes <= left,
             Rule::Ahead => held == 0 || held + bytes <= left + left / 8,
             Rule::Briefly => left >= self.size / 3,

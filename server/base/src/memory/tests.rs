@@ -107,8 +107,23 @@ fn leases_that_grow_piecemeal_leave_enough_for_one_to_finish() {
             partial.push(lease);
         }
     }
-    assert_eq!(partial.len(), 32);
+    assert_eq!(partial.len(), 30);
     assert!(has(&mut partial[0], 8 * MIB));
+}
+
+#[test]
+fn piecemeal_leases_of_several_clients_can_each_grow_by_a_quarter_of_the_budget() {
+    let budget = budget(48);
+    let mut partial: Vec<_> = (0..3).map(|client| lease(&budget, client)).collect();
+    for lease in &mut partial {
+        while lease.try_grow_spare(lease.bytes() + MIB) {}
+    }
+    partial.retain(|lease| !lease.is_idle());
+    while !partial.is_empty() {
+        let before = partial.len();
+        partial.retain_mut(|lease| !lease.try_grow(lease.bytes() + 12 * MIB));
+        assert!(partial.len() < before, "they wait for each other");
+    }
 }
 
 #[tokio::test(start_paused = true)]
