@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use millrace_api::error::ErrorCode;
 use parking_lot::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::Client;
 use crate::error::ServiceError;
@@ -27,6 +27,10 @@ use crate::metrics::Counter;
 const SMALL_BYTES: usize = 64 * 1024;
 /// [`Client::Followers`] hold at most one part in so many, because any client can fill their share beside its own.
 const FOLLOWERS_PART: usize = 8;
+/// If only small amounts come back for this long, the rest is held by clients that do not read.
+const STANDSTILL: Duration = Duration::from_secs(2);
+/// For this long after a standstill, no turns are kept.
+const PASSING: Duration = Duration::from_secs(10);
 
 /// Clones share the bytes.
 #[derive(Clone)]
@@ -68,6 +72,10 @@ struct State {
     /// Those that wait, each once. The first is served next.
     turns: VecDeque<Client>,
     keeps_turns: bool,
+    /// Until then no turns are kept.
+    passing_until: Option<Instant>,
+    /// How often more than a small amount came back.
+    returns: u64,
     /// The number of the next lease that queues.
     next: u64,
 }
@@ -111,6 +119,8 @@ impl Budget {
                 clients: BTreeMap::new(),
                 turns: VecDeque::new(),
                 keeps_turns: false,
+                passing_until: None,
+                returns: 0,
                 next: 0,
             }),
         }))
@@ -254,10 +264,23 @@ impl Lease {
         poll_fn(|cx| self.poll_grow(cx, bytes)).await;
     }
 
+    /// The same, but suspends [kept turns](Budget::keeping_turns) at a standstill. Otherwise a client that waits for the
+    /// memory of stalled readers would hold up all others, whose amounts are free.
+    pub async fn grow_or_make_way(&mut self, bytes: usize) {
+        loop {
+            let returns = self.account.budget.0.state.lock().returns;
+            if timeout(STANDSTILL, self.grow(bytes)).await.is_ok() {
+                return;
+            }
+            let served = self.account.budget.0.state.lock().make_way(returns);
+            served.into_iter().for_each(Waker::wake);
+        }
+    }
+
     /// The same, but refuses after the budget's time to wait, with nothing applied.
     pub async fn grow_in_time(&mut self, bytes: usize) -> Result<(), ServiceError> {
         let wait = self.account.budget.0.wait;
-        let grown = timeout(wait, self.grow(bytes)).await;
+        let grown = timeout(wait, self.grow_or_make_way(bytes)).await;
         grown.map_err(|_| self.account.budget.refuse(bytes))
     }
 
@@ -305,7 +328,19 @@ impl State {
     fn keeps_its_turn(&self, client: Client) -> bool {
         let share = &self.clients[&client];
         let first = share.waiting.values().next();
-        self.keeps_turns && share.held == 0 && first.is_some_and(|(bytes, _)| *bytes <= self.size)
+        self.keeps_turns
+            && share.held == 0
+            && first.is_some_and(|(bytes, _)| *bytes <= self.size)
+            && self.passing_until.is_none_or(|until| until <= Instant::now())
+    }
+
+    /// Suspends kept turns if the count of returns is still `returns`. Returns the wakers of those that are served.
+    fn make_way(&mut self, returns: u64) -> Vec<Waker> {
+        if !self.keeps_turns || self.returns != returns {
+            return Vec::new();
+        }
+        self.passing_until = Some(Instant::now() + PASSING);
+        self.serve()
     }
 
     /// Takes the bytes if the client may have them now.
@@ -327,6 +362,7 @@ impl State {
 
     fn give_back(&mut self, client: Client, bytes: usize) {
         self.free += bytes;
+        self.returns += u64::from(bytes > SMALL_BYTES);
         if let Entry::Occupied(mut share) = self.clients.entry(client) {
             share.get_mut().held -= bytes;
             if share.get().held == 0 && share.get().waiting.is_empty() {

@@ -67,6 +67,21 @@ fn smaller_leases_do_not_pass_a_client_that_keeps_its_turn() {
     assert!(has(&mut later, 2 * MIB));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_turn_that_waits_for_stalled_readers_is_not_kept() {
+    let budget = Budget::new("test", 8 * MIB, RESPONSE_WAIT).keeping_turns(true);
+    let stalled = fill(&budget, 1);
+    let (mut large, mut later) = (lease(&budget, 2), lease(&budget, 3));
+    assert!(!has(&mut large, 6 * MIB) && !has(&mut later, 2 * MIB));
+    later.grow_in_time(2 * MIB).await.unwrap();
+    drop(later);
+    assert!(lease(&budget, 3).try_grow(2 * MIB));
+    tokio::time::sleep(RESPONSE_WAIT).await;
+    assert!(!lease(&budget, 3).try_grow(2 * MIB), "it is kept again");
+    drop(stalled);
+    assert!(has(&mut large, 6 * MIB));
+}
+
 #[test]
 fn a_lease_grows_briefly_past_its_share_but_leaves_a_third() {
     let budget = budget(24);

@@ -224,7 +224,7 @@ impl ReadSession {
     pub(super) async fn wait_for_memory_or_speak(&mut self) -> Option<ReadEvent> {
         let memory = self.memory.as_mut()?;
         let bytes = memory.lacking;
-        let grown = timeout_at(self.heartbeat_at, memory.lease.grow(bytes)).await;
+        let grown = timeout_at(self.heartbeat_at, memory.lease.grow_or_make_way(bytes)).await;
         self.lacks_memory = grown.is_err();
         self.lacks_memory.then(|| self.keep_alive())
     }
