@@ -119,26 +119,31 @@ impl Frontend {
             limits.count.unwrap_or(usize::MAX),
             limits.bytes.unwrap_or(usize::MAX),
         );
-        self.grow(memory, bytes).await?;
-        who.check()
+        self.grow(who, memory, bytes).await
     }
 
     /// Waits until a unary read has the memory to fetch from a store.
-    pub(super) async fn reserve_fetch(&self, memory: &mut ReadMemory) -> Result<(), ServiceError> {
+    pub(super) async fn reserve_fetch(
+        &self,
+        who: &Caller,
+        memory: &mut ReadMemory,
+    ) -> Result<(), ServiceError> {
         let bytes = memory.fetch;
         if memory.lease.try_grow(bytes) {
             return Ok(());
         }
         // Boxed, since it is rare.
-        Box::pin(self.grow(memory, bytes)).await
+        Box::pin(self.grow(who, memory, bytes)).await
     }
 
-    async fn grow(&self, memory: &mut ReadMemory, bytes: usize) -> Result<(), ServiceError> {
+    /// The token may be revoked or expire during the wait.
+    async fn grow(&self, who: &Caller, memory: &mut ReadMemory, bytes: usize) -> Result<(), ServiceError> {
         tokio::select! {
             biased;
-            grown = memory.lease.grow_in_time(bytes) => grown,
-            () = self.drained() => Err(ServiceError::draining()),
+            grown = memory.lease.grow_in_time(bytes) => grown?,
+            () = self.drained() => return Err(ServiceError::draining()),
         }
+        who.check()
     }
 
     /// Counts a reply that followers share, once for all of them. `false` if there is no memory for it.

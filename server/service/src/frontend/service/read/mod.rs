@@ -97,7 +97,7 @@ impl Frontend {
         let answer = loop {
             let trace = span.as_deref().map(Span::below);
             let first = match self
-                .read_in((intent, &mut *memory), trace, key, basin, stream, request)
+                .read_in((who, intent, &mut *memory), trace, key, basin, stream, request)
                 .await
             {
                 Ok((batch, used)) if memory.try_reserve(batch.count, batch.metered_bytes) => {
@@ -126,7 +126,7 @@ impl Frontend {
 
     async fn read_in(
         self: &Arc<Self>,
-        (intent, memory): (Intent, &mut ReadMemory),
+        (who, intent, memory): (&auth::Caller, Intent, &mut ReadMemory),
         trace: Option<Trace>,
         key: &RequestKey,
         basin: &BasinName,
@@ -170,7 +170,7 @@ impl Frontend {
                     session.follow = false;
                 }
                 ReadEvent::KeepAlive { .. } if session.is_about_to_fetch() => {
-                    self.reserve_fetch(memory).await?;
+                    self.reserve_fetch(who, memory).await?;
                     session.pauses_before_fetch = false;
                 }
                 ReadEvent::Heartbeat { .. } | ReadEvent::KeepAlive { .. } => {}
