@@ -92,6 +92,19 @@ random_id! {
     /// A stream. One that is deleted and created again has another id.
     StreamId
 }
+
+impl StreamId {
+    /// The ID of a new stream: 8 random bits, the second of its creation, and 88 more random bits.
+    ///
+    /// The first byte spreads streams over the ranges by which nodes divide work. The time puts the metadata of streams
+    /// of one age into the same database blocks, so that flushing and deactivating them reads few blocks however many
+    /// older streams exist. Nothing may rely on it: earlier releases draw all bits.
+    pub fn new(now_ms: u64, random: u128) -> Self {
+        const TIME: u128 = (u32::MAX as u128) << 88;
+        Self((random & !TIME) | ((u128::from(now_ms / 1000) << 88) & TIME))
+    }
+}
+
 random_id! {
     /// A basin. One that is deleted and created again has another id.
     BasinId
@@ -115,4 +128,19 @@ random_id! {
 random_id! {
     /// One writer of an epoch: random per process, channel and epoch.
     Nonce
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stream_ids_keep_96_random_bits_and_are_ordered_by_age_within_their_first_byte() {
+        let now_ms = 1_800_000_000_000;
+        let (low, high) = (StreamId::new(now_ms, 0), StreamId::new(now_ms, u128::MAX));
+        assert_eq!((low.0 ^ high.0).count_ones(), 96);
+        assert_eq!((low.to_bytes()[0], high.to_bytes()[0]), (0, 255));
+        assert!(StreamId::new(now_ms, u128::MAX >> 8) < StreamId::new(now_ms + 1000, 0));
+        assert_eq!(StreamId::new(u64::MAX, 0).to_bytes()[0], 0);
+    }
 }

@@ -19,7 +19,7 @@ use crate::state::table::{Streams, Table};
 use crate::state::txn::Changes;
 use crate::store::footprint::within_memory;
 
-/// Streams that are kept. Beyond that, each new one replaces a random one.
+/// Streams that are kept. Beyond that, each new one replaces another.
 const STREAMS_MAX: usize = 16_384;
 /// Assumed for each of them where memory is limited.
 const STREAM_BYTES: usize = 512;
@@ -119,7 +119,7 @@ impl Lookups {
 impl Kept {
     fn add(&mut self, basin: &BasinName, stream: &Arc<StreamRecord>) {
         if self.by_id.len() >= within_memory(STREAMS_MAX * STREAM_BYTES) / STREAM_BYTES {
-            // IDs are random, so the neighbor is a random stream.
+            // The first byte of an ID is random, so the neighbor is an arbitrary stream.
             let next = self.by_id.range(stream.id..).next();
             let neighbor = next.or_else(|| self.by_id.first_key_value()).map(|(id, _)| *id);
             if let Some(neighbor) = neighbor {

@@ -185,7 +185,7 @@ impl Indexing {
     }
 }
 
-/// From 0 to 1. The build goes through the streams in the order of their ids, which are random.
+/// From 0 to 1. The build goes through the streams in the order of their IDs, whose first byte is random.
 fn built(meta: &Meta) -> Result<f64, StoreError> {
     let phase = meta.state().index_progress()?.map(|progress| progress.phase);
     Ok(match phase {

@@ -159,15 +159,16 @@ impl Frontend {
             Some(most) => self.stream_limit(basin, name, most).await?,
             None => StreamLimit::None,
         };
+        let now_ms = self.clock.later_ms();
         let command = BeginImport {
             create: CreateStream {
                 basin: basin.clone(),
                 name: name.clone(),
-                id: StreamId(self.env.random_u128()),
+                id: StreamId::new(now_ms, self.env.random_u128()),
                 config,
                 class_name,
                 mode: CreateMode::CreateOnly { request_key: None },
-                now_ms: self.clock.later_ms(),
+                now_ms,
             },
             origin: request.origin,
             start: request.start,

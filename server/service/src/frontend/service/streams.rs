@@ -120,20 +120,21 @@ impl Frontend {
             Some(most) => Box::pin(self.stream_limit(basin, &name, most)).await?,
             None => StreamLimit::None,
         };
+        let now_ms = self.clock.later_ms();
         let id = if planted(Bug::StreamIdReused) {
-            name.bytes()
-                .fold(1, |id: u128, byte| id.wrapping_mul(257).wrapping_add(byte.into()))
+            let hash = |id: u128, byte: u8| id.wrapping_mul(257).wrapping_add(byte.into());
+            StreamId(name.bytes().fold(1, hash))
         } else {
-            self.env.random_u128()
+            StreamId::new(now_ms, self.env.random_u128())
         };
         let command = command::CreateStream {
             basin: basin.clone(),
             name,
-            id: StreamId(id),
+            id,
             config,
             class_name,
             mode,
-            now_ms: self.clock.later_ms(),
+            now_ms,
         };
         let name = command.name.clone();
         let subject = Subject::stream(basin, &name);
