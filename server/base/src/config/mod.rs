@@ -57,6 +57,8 @@ pub struct FlushLimits {
     /// Replaces `bytes`, if it is less, for a backlog that is read back from chunks: the size of its portions, and the
     /// size above which a takeover flushes it at once. Only the simulator lowers it.
     pub portion_bytes_max: u64,
+    /// A channel with more active streams flushes idle ones early and makes them dormant, to free their memory.
+    pub active_streams: usize,
 }
 
 impl FlushLimits {
@@ -68,6 +70,7 @@ impl FlushLimits {
             interval,
             unflushed_bytes_max: UNFLUSHED_FLUSHES_MAX * bytes,
             portion_bytes_max: u64::MAX,
+            active_streams: usize::MAX,
         }
     }
 }
@@ -87,6 +90,11 @@ pub struct ConnectionLimits {
     pub newcomers: usize,
     /// How long a connection is kept on which no request comes.
     pub idle_timeout: Duration,
+    /// HTTP/2 connections at a time that get the full stream window and frame size. Each can hold several MiB that no
+    /// budget counts, in its read buffer and its socket.
+    pub wide: usize,
+    /// The stream window of all other HTTP/2 connections, in bytes.
+    pub narrow_window: u32,
 }
 
 impl Default for ConnectionLimits {
@@ -96,6 +104,8 @@ impl Default for ConnectionLimits {
             count: 10_000,
             newcomers: 256,
             idle_timeout: Duration::from_secs(75),
+            wide: usize::MAX,
+            narrow_window: u32::MAX,
         }
     }
 }

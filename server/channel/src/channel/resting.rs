@@ -1,6 +1,8 @@
 //! Deactivates idle streams, a bounded number at a time. Proposed all at once, the streams that one look finds would
 //! queue ahead of every creation and activation.
 
+use std::time::Duration;
+
 use futures::future::join_all;
 use millrace_api::id::StreamId;
 use millrace_raft::command::{BULK_STREAMS_MAX, Command, DeactivateStream, DeactivateStreams};
@@ -12,12 +14,18 @@ use super::task::{ChannelTask, JobDone, RETRY_PAUSE};
 
 /// Groups of deactivations that are under way at a time.
 const GROUPS_MAX: usize = 4;
+/// Replaces a longer `idle-timeout` while the channel is crowded.
+const CROWDED_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The least time between two additional looks of a crowded channel.
+const CROWDED_LOOKS: Duration = Duration::from_millis(500);
 
 /// The streams that the last look found, as far as they are not deactivated yet.
 #[derive(Default)]
 pub(super) struct Resting {
     candidates: Vec<StreamId>,
     groups: usize,
+    /// The last look that was made because the channel was crowded.
+    relieved_at: Option<Instant>,
 }
 
 impl ChannelTask {
@@ -25,6 +33,29 @@ impl ChannelTask {
     pub(super) fn deactivate_idle(&mut self, now: Instant) {
         self.waiting.resting.candidates = self.state.idle_streams(now);
         self.deactivate_candidates(now);
+    }
+
+    /// Looks for idle streams ahead of time if the channel is crowded. It needs no timer: streams are added only by
+    /// events, and the regular looks go on.
+    pub(super) fn relieve_if_crowded(&mut self, now: Instant) {
+        let last = self.waiting.resting.relieved_at;
+        if !self.state.is_crowded() || last.is_some_and(|at| now < at + CROWDED_LOOKS) {
+            return;
+        }
+        self.waiting.resting.relieved_at = Some(now);
+        if let Some(idle_since) = self.idle_since(now) {
+            self.state.flush_idle_if_crowded(idle_since);
+        }
+        self.deactivate_idle(now);
+    }
+
+    /// A stream is idle if it was last used no later than this.
+    fn idle_since(&self, now: Instant) -> Option<Instant> {
+        if self.state.is_crowded() {
+            now.checked_sub(self.idle_timeout.min(CROWDED_IDLE_TIMEOUT))
+        } else {
+            now.checked_sub(self.idle_timeout)
+        }
     }
 
     /// The outcome is known for a group of streams.
@@ -58,7 +89,7 @@ impl ChannelTask {
     /// Takes candidates that are still idle out of the channel's state.
     fn next_group(&mut self, now: Instant) -> Vec<DeactivateStream> {
         let mut group = Vec::new();
-        let Some(idle_since) = now.checked_sub(self.idle_timeout) else {
+        let Some(idle_since) = self.idle_since(now) else {
             return group;
         };
         while group.len() < BULK_STREAMS_MAX

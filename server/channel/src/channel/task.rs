@@ -278,6 +278,7 @@ impl ChannelTask {
                 }
                 Event::Stop => return self.stop().await,
             }
+            self.relieve_if_crowded(now);
             self.go_on(now);
             self.write_chunks(now);
             self.move_on(now);

@@ -24,6 +24,12 @@ const RESPONSES_MIN: u64 = 8 * MIB;
 const FETCH_BYTES: u64 = 2 * MIB + (128 << 10);
 /// Memory per client connection, of which an idle one uses a small part.
 const PER_CONNECTION: u64 = 128 << 10;
+/// Memory per HTTP/2 connection with the full stream window.
+const PER_WIDE_CONNECTION: u64 = 32 * MIB;
+/// Memory per byte of the stream window of other connections.
+const PER_WINDOW_BYTE: u64 = 4096;
+/// Memory per active stream, of which the stream and its flush use a small part.
+const PER_ACTIVE_STREAM: u64 = 16 << 10;
 
 /// How much memory a node may use, and who says so.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,6 +120,8 @@ pub(super) fn divide(
     choose("footer_cache_bytes", &mut config.footer_cache_bytes, &|it| {
         limit.fit(2, MIB, it)
     });
+    config.connections.wide = usize::try_from(limit.bytes / PER_WIDE_CONNECTION).unwrap_or(usize::MAX);
+    config.connections.narrow_window = u32::try_from(limit.bytes / PER_WINDOW_BYTE).unwrap_or(u32::MAX);
     if config.is_cache() {
         // Its other defaults come from `cache::narrowed`.
         choose("cache_bytes", &mut config.cache_bytes, &|it| {
@@ -159,6 +167,8 @@ pub(super) fn divide(
         let more = (config.flush.bytes - flush_share) * FLUSHES_HELD * channels_expected(config);
         excess.push(("flush-bytes".into(), more));
     }
+    let streams = limit.bytes / PER_ACTIVE_STREAM / channels_expected(config);
+    config.flush.active_streams = usize::try_from(streams).unwrap_or(usize::MAX);
     if !given.contains(&"connections_max") {
         let fitting = usize::try_from(limit.bytes / PER_CONNECTION).unwrap_or(usize::MAX);
         config.connections.count = config.connections.count.min(fitting);
@@ -351,6 +361,8 @@ mod tests {
             assert_eq!((config.cache_bytes, config.flush.bytes), (256 << 20, 32 << 20));
             assert_eq!(config.memory.clients, Sizes::default());
             assert_eq!(config.memory.buffers, Buffers::default());
+            assert_eq!(config.connections.wide, usize::MAX);
+            assert_eq!(config.flush.active_streams, usize::MAX);
             assert!(config.memory_summary().starts_with("memory is not limited: "));
         }
     }
@@ -387,6 +399,17 @@ mod tests {
     fn a_limit_makes_flushes_smaller_but_not_the_backlog() {
         let flush = within(MEMBER, Some(REFERENCE)).flush;
         assert_eq!((flush.bytes, flush.unflushed_bytes_max), (2 * MIB, 256 * MIB));
+    }
+
+    #[test]
+    fn a_limit_bounds_windows_and_active_streams() {
+        let config = within("", Some(REFERENCE));
+        assert_eq!(
+            (config.connections.wide, config.connections.narrow_window),
+            (8, 64 << 10)
+        );
+        assert_eq!(config.flush.active_streams, 16_384);
+        assert_eq!(within("channels = 4", Some(REFERENCE)).flush.active_streams, 4096);
     }
 
     #[test]

@@ -982,8 +982,8 @@ impl NodeConfig {
                     settings.connections_max.unwrap_or(connections.count),
                     1,
                 )?,
-                newcomers: connections.newcomers,
                 idle_timeout: http_idle_timeout(settings.http_idle_timeout, connections.idle_timeout)?,
+                ..connections
             },
             channels: at_least(channels_name, settings.channels.unwrap_or(1), channels_min)?,
             inflight_chunks: at_least(

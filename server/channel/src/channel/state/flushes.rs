@@ -42,6 +42,24 @@ impl ChannelState {
         }
     }
 
+    /// Whether the channel has more active streams than the node's memory allows.
+    pub fn is_crowded(&self) -> bool {
+        self.streams.len() > self.limits.flush.active_streams
+    }
+
+    /// Only flushed streams can become dormant. Makes a flush due if the channel is crowded and enough idle streams wait
+    /// for one. Streams that are in use cause none, because it would free nothing.
+    pub fn flush_idle_if_crowded(&mut self, idle_since: Instant) {
+        if !self.is_crowded() {
+            return;
+        }
+        let streams = self.streams.values();
+        let waiting = streams.filter(|it| it.touched_at <= idle_since && !it.is_cut());
+        if waiting.count() > self.limits.flush.active_streams / 4 {
+            self.unflushed.flush_soon();
+        }
+    }
+
     /// When the next flush has to begin; `None` while none may begin, or when there is nothing to flush.
     pub fn flush_deadline(&mut self, now: Instant) -> Option<Instant> {
         if self.is_leaving || self.holds_flushes() {

@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use axum::Router;
 use millrace_relay::rare;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -106,6 +106,8 @@ impl Server {
                 routes: server.routes.clone(),
                 tls,
                 idle_timeout: limits.idle_timeout,
+                wide: Arc::new(Semaphore::new(limits.wide.min(Semaphore::MAX_PERMITS))),
+                narrow_window: limits.narrow_window,
             },
         };
         server.connections.spawn(acceptor.run());
@@ -216,6 +218,9 @@ struct Connection {
     routes: Routes,
     tls: Option<Tls>,
     idle_timeout: Duration,
+    /// See [`ConnectionLimits::wide`].
+    wide: Arc<Semaphore>,
+    narrow_window: u32,
 }
 
 /// Ready when idle connections have been kept for long enough after `shutdown`.
@@ -261,7 +266,10 @@ impl Connection {
                 http1::serve(io, self.routes, peer.clone(), self.idle_timeout).await?;
             }
             sniff::Sniffed::Http2(io) => {
-                http2::serve(io, self.routes, peer.clone(), self.idle_timeout).await?;
+                // Held until the connection ends.
+                let wide = self.wide.try_acquire_owned().ok();
+                let window = wide.is_none().then_some(self.narrow_window);
+                http2::serve(io, self.routes, peer.clone(), self.idle_timeout, window).await?;
             }
             sniff::Sniffed::Closed => {}
         }

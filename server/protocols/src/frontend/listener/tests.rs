@@ -394,3 +394,50 @@ async fn requests_that_a_starting_node_refuses_are_counted() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
+
+/// Opens an HTTP/2 connection. Returns it with the stream window and the frame size that the server announces.
+async fn announced(served: &Served) -> (TcpStream, [u32; 2]) {
+    const PREFACE_AND_SETTINGS: &[u8] =
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00";
+    const INITIAL_WINDOW_SIZE: u16 = 4;
+    const MAX_FRAME_SIZE: u16 = 5;
+    let mut stream = served.connect().await;
+    stream.write_all(PREFACE_AND_SETTINGS).await.unwrap();
+    let mut head = [0; 9];
+    stream.read_exact(&mut head).await.unwrap();
+    let mut sizes = [0; 2];
+    for _ in 0..head[2] / 6 {
+        match (stream.read_u16().await.unwrap(), stream.read_u32().await.unwrap()) {
+            (INITIAL_WINDOW_SIZE, bytes) => sizes[0] = bytes,
+            (MAX_FRAME_SIZE, bytes) => sizes[1] = bytes,
+            _ => {}
+        }
+    }
+    (stream, sizes)
+}
+
+#[tokio::test]
+async fn connections_beyond_the_wide_ones_get_small_windows_and_frames() {
+    let any_port = ([127, 0, 0, 1], 0).into();
+    let listener = Env::system().network.listen(any_port).await.unwrap();
+    let limits = ConnectionLimits {
+        wide: 1,
+        narrow_window: 1,
+        ..ConnectionLimits::default()
+    };
+    let server = Server::start(listener, None, router(), limits).unwrap();
+    let addr = server.local_addr();
+    let served = Served { server, addr };
+    let (first, wide) = announced(&served).await;
+    assert_eq!(wide, [8 << 20, 1 << 20]);
+    assert_eq!(announced(&served).await.1, [64 << 10, 16 << 10]);
+    drop(first);
+    let is_wide_again = async {
+        while announced(&served).await.1 != wide {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), is_wide_again)
+        .await
+        .unwrap();
+}

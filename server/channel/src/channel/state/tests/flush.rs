@@ -384,3 +384,29 @@ fn a_channel_that_cannot_flush_names_a_full_disk_as_the_cause() {
     channel.state.limits.disk = Allowance::of_bytes(0);
     assert_eq!(refusal(channel.append(one("a"))), Refusal::DiskFull);
 }
+
+#[test]
+fn a_crowded_channel_flushes_idle_streams_early() {
+    for (active_streams, is_crowded) in [(1, false), (0, true)] {
+        let mut limits = forgetful(u64::MAX).state.limits;
+        limits.flush.active_streams = active_streams;
+        let mut channel = Channel::with_limits(limits);
+        channel.acknowledged(one("a"));
+        let now = channel.now;
+        let is_due = |channel: &mut Channel, idle_since: Instant| {
+            channel.state.flush_idle_if_crowded(idle_since);
+            channel.state.is_flush_due(now)
+        };
+        assert!(
+            !is_due(&mut channel, now - Duration::from_millis(1)),
+            "it is in use"
+        );
+        assert_eq!(is_due(&mut channel, now), is_crowded);
+
+        let plan = channel.begin_flush();
+        channel.state.flush_idle_if_crowded(now);
+        channel.acknowledged(one("b"));
+        channel.state.flushed(plan.seq, 77);
+        assert!(!channel.state.is_flush_due(now), "the first flush had taken it");
+    }
+}

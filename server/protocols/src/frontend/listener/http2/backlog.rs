@@ -116,7 +116,7 @@ mod tests {
     async fn connect() -> (SendRequest<Bytes>, Arc<Peer>) {
         let router = Router::new().route("/", any(|| async { vec![0_u8; RESPONSE_BYTES] }));
         let (peer, (near, far)) = (Peer::alone(), duplex(1 << 20));
-        tokio::spawn(serve(far, Routes::new(router), peer.clone(), 100 * PERIOD));
+        tokio::spawn(serve(far, Routes::new(router), peer.clone(), 100 * PERIOD, None));
         let handshake = Builder::new()
             .initial_window_size(WINDOW_BYTES)
             .initial_connection_window_size(1 << 24)

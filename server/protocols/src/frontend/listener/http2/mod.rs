@@ -36,7 +36,9 @@ use super::stall::Congestion;
 /// of 1 MiB over one local connection were measured at 4.6 GB/s with these windows and frames, and at 1.7 GB/s with
 /// the defaults of tonic.
 const STREAM_WINDOW: u32 = 8 * 1024 * 1024;
-/// The same for all streams of a connection. Two appending sessions at full speed do not slow each other down, and a
+/// The least for a narrow connection. A client may send the protocol's default before it has seen the settings.
+const STREAM_WINDOW_MIN: u32 = 64 * 1024;
+/// The window for all streams of a connection. Two appending sessions at full speed do not slow each other down, and a
 /// client that sends and never reads answers holds no more than this.
 const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
 /// Largest DATA frame, and so the most that a connection holds of an incomplete one. A batch of 1 MiB comes in one or
@@ -63,22 +65,29 @@ type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// Serves requests until the client leaves. Once the connection is closing, or has had no request for `idle_timeout`,
 /// sends GOAWAY and answers the requests that the client sent before it saw that.
+///
+/// `narrow_window` lowers the stream window, and the frame size with it. Small frames alone would not do: requests that
+/// wait for memory would fill their windows and pause the connection, ahead of the rest of those that have memory.
 pub(super) async fn serve<T>(
     io: T,
     routes: Routes,
     peer: Arc<Peer>,
     idle_timeout: Duration,
+    narrow_window: Option<u32>,
 ) -> Result<(), Error>
 where
     T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let (io, writes) = gather(io);
     let meter = Meter::new();
+    let window = narrow_window.map_or(STREAM_WINDOW, |bytes| {
+        bytes.clamp(STREAM_WINDOW_MIN, STREAM_WINDOW)
+    });
     let handshake = Builder::new()
-        .initial_window_size(STREAM_WINDOW)
+        .initial_window_size(window)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .data_frame_budget(DATA_FRAME_BUDGET)
-        .max_frame_size(FRAME_BYTES_MAX)
+        .max_frame_size(FRAME_BYTES_MAX.min(window / 4))
         .max_send_buffer_size(SEND_BUFFER_BYTES_MAX)
         .max_concurrent_streams(CONCURRENT_STREAMS_MAX)
         .max_header_list_size(HEADER_LIST_BYTES_MAX)

@@ -64,7 +64,7 @@ async fn connect_within(memory: Option<Memory>) -> Client {
         .route("/ignore", post(ignore))
         .layer(tower::util::MapRequestLayer::new(charge));
     let (near, far) = duplex(4 << 20);
-    let server = tokio::spawn(serve(far, Routes::new(router), Peer::alone(), IDLE_TIMEOUT));
+    let server = tokio::spawn(serve(far, Routes::new(router), Peer::alone(), IDLE_TIMEOUT, None));
     let (requests, connection) = h2::client::handshake(near).await.unwrap();
     tokio::spawn(connection);
     sleep(IDLE).await;
@@ -248,7 +248,7 @@ async fn a_client_that_ignores_goaway_is_disconnected() {
     let (mut near, far) = duplex(1 << 16);
     near.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
     let start = Instant::now();
-    serve(far, Routes::new(Router::new()), Peer::alone(), IDLE)
+    serve(far, Routes::new(Router::new()), Peer::alone(), IDLE, None)
         .await
         .unwrap();
     assert_eq!(start.elapsed(), IDLE + GOAWAY_TIMEOUT);
@@ -259,7 +259,7 @@ async fn a_client_that_answers_no_ping_is_disconnected() {
     let (mut near, far) = duplex(1 << 16);
     near.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
     let start = Instant::now();
-    let error = serve(far, Routes::new(Router::new()), Peer::alone(), IDLE_TIMEOUT)
+    let error = serve(far, Routes::new(Router::new()), Peer::alone(), IDLE_TIMEOUT, None)
         .await
         .unwrap_err();
     assert!(error.to_string().contains("ping"), "{error}");
@@ -291,7 +291,7 @@ async fn a_reader_on_a_slow_link_is_not_cut_for_a_late_pong() {
     });
     let peer = Peer::alone();
     let far = Impatient::new(far, peer.congestion.clone());
-    let server = tokio::spawn(serve(far, routes, peer, IDLE_TIMEOUT));
+    let server = tokio::spawn(serve(far, routes, peer, IDLE_TIMEOUT, None));
     let mut client = h2::client::Builder::new();
     client
         .initial_window_size(16 << 20)
