@@ -159,7 +159,8 @@ pub(super) fn divide(
     if !given.contains(&"chunk_bytes") {
         config.chunk_bytes = config.chunk_bytes.min(chunk_bytes);
     }
-    let flush_share = (limit.share(8) / channels_expected(config)).max(MIB);
+    // A single channel does not take it all: a flush briefly needs several times its size.
+    let flush_share = (limit.share(8) / channels_expected(config).max(2)).max(MIB);
     if !given.contains(&"flush_bytes") {
         // The backlog keeps its bound, which decides how long an outage of the store can last. It waits in chunks.
         config.flush.bytes = config.flush.bytes.min(flush_share);
@@ -399,6 +400,7 @@ mod tests {
     fn a_limit_makes_flushes_smaller_but_not_the_backlog() {
         let flush = within(MEMBER, Some(REFERENCE)).flush;
         assert_eq!((flush.bytes, flush.unflushed_bytes_max), (2 * MIB, 256 * MIB));
+        assert_eq!(within("", Some(REFERENCE)).flush.bytes, 4 * MIB);
     }
 
     #[test]
