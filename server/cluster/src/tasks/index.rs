@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::clock::CellClock;
 use crate::metrics::{Counter, Registry};
+use crate::space::Space;
 
 /// Time between two looks for work.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -52,6 +53,8 @@ pub struct Indexing {
     meta: Meta,
     clock: CellClock,
     pace: IndexPace,
+    /// Whether the disk has room for more metadata. A write that fails for lack of space would stop the node.
+    has_room: Box<dyn Fn() -> bool + Send + Sync>,
     mismatches: Counter,
     /// The period of `check_every` in which this node last looked at the clock.
     period: Option<u128>,
@@ -60,11 +63,12 @@ pub struct Indexing {
 }
 
 impl Indexing {
-    pub fn new(meta: Meta, clock: CellClock, pace: IndexPace) -> Self {
+    pub fn new(meta: Meta, clock: CellClock, pace: IndexPace, space: Space) -> Self {
         Self {
             meta,
             clock,
             pace,
+            has_room: Box::new(move || space.has_room_for_metadata()),
             mismatches: Counter::default(),
             period: None,
             wrong_build: None,
@@ -129,14 +133,14 @@ impl Indexing {
         self.period.replace(period).is_some_and(|before| before < period)
     }
 
-    /// Returns when the index is complete or this node no longer leads.
+    /// Returns when the index is complete, this node no longer leads, or its disk is nearly full.
     async fn build(&self) -> Result<(), MetaError> {
         let begun = Instant::now();
         let mut logged = begun;
         if self.meta.state().is_indexed()? {
             return Ok(());
         }
-        while self.leads() {
+        while self.leads() && (self.has_room)() {
             let step = Instant::now();
             let limit = self.pace.step_streams;
             self.meta.propose(IndexStreams { limit }).await?;
@@ -207,7 +211,12 @@ mod tests {
 
     fn indexing(fixture: &Fixture) -> Indexing {
         let clock = CellClock::alone(Env::system().ambient);
-        Indexing::new(fixture.cell.meta.clone(), clock, IndexPace::default())
+        Indexing::new(
+            fixture.cell.meta.clone(),
+            clock,
+            IndexPace::default(),
+            Space::default(),
+        )
     }
 
     #[tokio::test]
@@ -229,6 +238,19 @@ mod tests {
         let before = meta.applied_index();
         indexing.round().await.unwrap();
         assert_eq!(meta.applied_index(), before, "a complete index needs no command");
+    }
+
+    #[tokio::test]
+    async fn the_build_waits_for_room_on_the_disk() {
+        let fixture = Fixture::new().await;
+        fixture.create_streams(1..20, Default::default()).await;
+        fixture.finalize().await;
+        let mut indexing = indexing(&fixture);
+        for has_room in [false, true] {
+            indexing.has_room = Box::new(move || has_room);
+            indexing.round().await.unwrap();
+            assert_eq!(fixture.cell.meta.state().is_indexed().unwrap(), has_room);
+        }
     }
 
     #[tokio::test]

@@ -498,7 +498,7 @@ impl Node {
         metrics::register(&basis, &config, &mut registry);
         let stored = StoredBytes::new(meta.clone());
         stored.register(&mut registry);
-        let indexing = Indexing::new(meta.clone(), basis.clock.clone(), config.index);
+        let indexing = Indexing::new(meta.clone(), basis.clock.clone(), config.index, space.clone());
         indexing.register(&mut registry);
         channels.register(&mut registry);
         stores.wals.register(&mut registry);
