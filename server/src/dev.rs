@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use bytesize::ByteSize;
 use clap::Args;
 use millrace_server::config::{
-    DATA_DIR_DEFAULT, HTTP_ADDR_DEFAULT, MemoryLimit, Settings, TlsConfig, parse_addr,
+    DATA_DIR_DEFAULT, HTTP_ADDR_DEFAULT, MemoryLimit, Settings, TlsConfig, parse_addr, parse_memory,
 };
 use millrace_server::{cgroup, output};
 
@@ -40,7 +40,7 @@ pub struct DevArgs {
     nodes: u16,
 
     /// Memory for all nodes together; 0 for no limit [default: the cgroup's limit, if any]
-    #[arg(long, value_name = "SIZE")]
+    #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     memory: Option<ByteSize>,
 
     #[command(flatten)]

@@ -48,7 +48,7 @@ pub struct LiteArgs {
     #[arg(long, value_name = "PORT")]
     pub(super) port: Option<u16>,
 
-    /// Memory for unacknowledged appends [default: 128MiB]
+    /// Memory for unacknowledged appends [default: 128MiB; less if --memory is below 2GiB]
     #[arg(long, value_name = "SIZE")]
     pub(super) append_inflight_bytes: Option<ByteSize>,
 

@@ -71,6 +71,12 @@ impl fmt::Display for MemoryLimit {
     }
 }
 
+/// Parses the value of `--memory`.
+pub fn parse_memory(text: &str) -> Result<ByteSize, &'static str> {
+    text.parse()
+        .map_err(|_| "expected a size such as 256MiB or 2GiB, or 0 for no limit")
+}
+
 /// What follows from `memory`, beside the defaults of other settings.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryConfig {
@@ -170,9 +176,15 @@ pub(super) fn divide(
     }
     let streams = limit.bytes / PER_ACTIVE_STREAM / channels_expected(config);
     config.flush.active_streams = usize::try_from(streams).unwrap_or(usize::MAX);
+    let fitting = usize::try_from(limit.bytes / PER_CONNECTION).unwrap_or(usize::MAX);
     if !given.contains(&"connections_max") {
-        let fitting = usize::try_from(limit.bytes / PER_CONNECTION).unwrap_or(usize::MAX);
         config.connections.count = config.connections.count.min(fitting);
+    } else if config.connections.count > fitting {
+        config.memory.warnings.push(format!(
+            "connections-max is {}, but memory of {limit} suits {fitting}: the node may run out of memory; lower or \
+             remove the setting, or give it more memory",
+            config.connections.count
+        ));
     }
     if let Some(cluster) = config
         .cluster
@@ -401,6 +413,19 @@ mod tests {
         let flush = within(MEMBER, Some(REFERENCE)).flush;
         assert_eq!((flush.bytes, flush.unflushed_bytes_max), (2 * MIB, 256 * MIB));
         assert_eq!(within("", Some(REFERENCE)).flush.bytes, 4 * MIB);
+    }
+
+    #[test]
+    fn more_connections_than_fit_get_a_warning() {
+        let warnings = |line| within(line, Some(REFERENCE)).memory.warnings;
+        assert!(warnings("connections-max = 2048").is_empty());
+        assert!(warnings("connections-max = 2049")[0].contains("suits 2048"));
+    }
+
+    #[test]
+    fn a_value_that_is_no_size_is_answered_with_examples() {
+        assert_eq!(parse_memory("256MiB"), Ok(ByteSize::mib(256)));
+        assert!(parse_memory("max").unwrap_err().contains("0 for no limit"));
     }
 
     #[test]

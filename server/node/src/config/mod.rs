@@ -35,7 +35,7 @@ mod traces;
 pub use self::auth::{AuthConfig, AuthMode};
 pub use self::cluster::NAME_DEFAULT as CLUSTER_NAME_DEFAULT;
 pub use self::cluster::{parse_peers, tls_files};
-pub use self::memory::{MEMORY_MIN, MemoryConfig, MemoryLimit};
+pub use self::memory::{MEMORY_MIN, MemoryConfig, MemoryLimit, parse_memory};
 pub use self::metadata::MetadataMode;
 pub use self::traces::{RATIO_DEFAULT as TRACE_RATIO_DEFAULT, collector as otlp_collector};
 pub use crate::tasks::index::IndexPace;
@@ -484,7 +484,7 @@ pub struct Settings {
     /// --channels-max; values that are set still win. --check prints the result. At least 80 MiB, and 256 MiB for
     /// full load. 0 ignores the cgroup's limit. May exceed 4 GiB.
     #[arg(long, value_name = "SIZE", env = "MILLRACE_MEMORY", help_heading = "Memory",
-          hide_short_help = true)]
+          hide_short_help = true, value_parser = parse_memory)]
     pub memory: Option<ByteSize>,
 
     /// Memory for unacknowledged appends, across all clients [default: 64MiB]
