@@ -23,6 +23,9 @@ pub(super) const MERGED_MAX: usize = 16;
 const MERGED_BYTES_MAX: u64 = 64 << 20;
 /// Runs that are joined at a time: one command takes no more.
 pub(super) const MERGED_RUNS_MAX: u64 = FLUSH_STREAMS_MAX as u64;
+/// Runs of small objects that are joined at a time. Each may be another stream's, and all other metadata commands wait
+/// while they are applied. Objects with more than half as many are [interleaved](super::interleaved) instead.
+pub(super) const JOINED_RUNS_MAX: u64 = 8192;
 /// An object is mostly dead if less than one part in this many is live.
 const LIVE_PART_MIN: u64 = 4;
 /// One part in this many of a small object's bound: smaller objects are not worth copying, because there is little to
@@ -56,7 +59,7 @@ pub fn objects(all: &[SegmentObjectRecord], small_bytes: u64) -> Option<Vec<Segm
     let mostly_dead = alive
         .iter()
         .filter(|object| is_mostly_dead(object.len, object.live_bytes, small_bytes));
-    let rewritten = within_bounds(mostly_dead.copied(), small_bytes).objects;
+    let rewritten = within_bounds(mostly_dead.copied(), small_bytes, MERGED_RUNS_MAX).objects;
     if !rewritten.is_empty() {
         return Some(rewritten);
     }
@@ -64,13 +67,14 @@ pub fn objects(all: &[SegmentObjectRecord], small_bytes: u64) -> Option<Vec<Segm
     let class = |object: &SegmentObjectRecord| object.live_bytes.max(1).ilog2() / 3;
     let small: Vec<_> = alive
         .iter()
-        .filter(|object| object.live_bytes < small_bytes)
+        .filter(|object| is_small(object, small_bytes))
         .collect();
     let classes: BTreeSet<u32> = small.iter().map(|object| class(object)).collect();
     classes.into_iter().find_map(|wanted| {
         let mut alike: Vec<_> = small.iter().filter(|object| class(object) == wanted).collect();
         alike.sort_by_key(|object| (object.committed_at_ms, object.object));
-        let chosen = within_bounds(alike.into_iter().map(|object| **object), small_bytes);
+        let alike = alike.into_iter().map(|object| **object);
+        let chosen = within_bounds(alike, small_bytes, JOINED_RUNS_MAX);
         let enough = if chosen.is_all_that_fits { 2 } else { MERGED_MIN };
         (chosen.objects.len() >= enough).then_some(chosen.objects)
     })
@@ -87,7 +91,7 @@ pub fn within_room(all: &[SegmentObjectRecord], small_bytes: u64, room: u64) -> 
         left = rest.unwrap_or(left);
         rest.is_some()
     });
-    let reclaimed = within_bounds(wasteful.into_iter(), small_bytes).objects;
+    let reclaimed = within_bounds(wasteful.into_iter(), small_bytes, MERGED_RUNS_MAX).objects;
     if reclaimed.is_empty() {
         let is_tiny = |object: &&SegmentObjectRecord| object.len < room / (4 * MERGED_MAX as u64);
         let tiny: Vec<_> = all.iter().filter(is_tiny).copied().collect();
@@ -101,8 +105,13 @@ pub fn within_room(all: &[SegmentObjectRecord], small_bytes: u64, room: u64) -> 
 /// does not change what they choose.
 pub fn is_candidate(object: &SegmentObjectRecord, small_bytes: u64, reclaims: bool) -> bool {
     let is_joined =
-        object.live_bytes < small_bytes || is_mostly_dead(object.len, object.live_bytes, small_bytes);
+        is_small(object, small_bytes) || is_mostly_dead(object.len, object.live_bytes, small_bytes);
     (may_be_taken(object) && is_joined) || (reclaims && is_wasteful(object))
+}
+
+/// Whether the object is joined whole with others of its size.
+fn is_small(object: &SegmentObjectRecord, small_bytes: u64) -> bool {
+    object.live_bytes < small_bytes && object.live_runs <= JOINED_RUNS_MAX / 2
 }
 
 /// Whether the object is worth rewriting on a nearly full disk.
@@ -128,7 +137,11 @@ struct Chosen {
     is_all_that_fits: bool,
 }
 
-fn within_bounds<'a>(objects: impl Iterator<Item = &'a SegmentObjectRecord>, small_bytes: u64) -> Chosen {
+fn within_bounds<'a>(
+    objects: impl Iterator<Item = &'a SegmentObjectRecord>,
+    small_bytes: u64,
+    runs_max: u64,
+) -> Chosen {
     // A node with small flushes has little memory. It still takes one large object at a time.
     let together_max = (small_bytes * MERGED_MAX as u64).clamp(SMALL_BYTES_MAX, MERGED_BYTES_MAX);
     let (mut bytes, mut runs) = (0, 0);
@@ -139,7 +152,7 @@ fn within_bounds<'a>(objects: impl Iterator<Item = &'a SegmentObjectRecord>, sma
     for object in objects.take(MERGED_MAX) {
         bytes += object.live_bytes;
         runs += object.live_runs;
-        chosen.is_all_that_fits = runs > MERGED_RUNS_MAX;
+        chosen.is_all_that_fits = runs > runs_max;
         let bytes_max = if chosen.objects.is_empty() {
             MERGED_BYTES_MAX
         } else {
@@ -156,6 +169,7 @@ fn within_bounds<'a>(objects: impl Iterator<Item = &'a SegmentObjectRecord>, sma
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::segments::compactor::interleaved::is_interleaved;
     use millrace_api::id::{ChannelId, Epoch, FlushSeq};
 
     fn object(seq: u64, len: u64, live_bytes: u64) -> SegmentObjectRecord {
@@ -209,16 +223,27 @@ mod tests {
     }
 
     #[test]
-    fn objects_of_many_streams_are_merged_as_far_as_a_command_goes() {
+    fn a_join_of_small_objects_names_a_bounded_number_of_streams() {
         let many = |seq, live_runs| SegmentObjectRecord {
             live_runs,
             ..object(seq, 1 << 20, 1 << 20)
         };
-        let all: Vec<_> = (1..6).map(|seq| many(seq, 25_000)).collect();
+        let all: Vec<_> = (1..6).map(|seq| many(seq, 3000)).collect();
         assert_eq!(chosen(&all), [1, 2]);
         assert_eq!(chosen(&all[..2]), [] as [u64; 0], "too few, and more would fit");
-        let all: Vec<_> = (1..9).map(|seq| many(seq, 40_000)).collect();
-        assert_eq!(chosen(&all), [] as [u64; 0], "no two fit");
+        let full = many(0, JOINED_RUNS_MAX / 2 + 1);
+        assert!(is_interleaved(&full, SMALL_BYTES_MAX), "it is sorted instead");
+        assert_eq!(chosen(&[full; 8]), [] as [u64; 0]);
+        assert_eq!(
+            chosen(&[vec![full], all].concat()),
+            [1, 2],
+            "and holds up no others"
+        );
+        let mostly_dead = SegmentObjectRecord {
+            len: 8 << 20,
+            ..many(1, 2 * JOINED_RUNS_MAX)
+        };
+        assert_eq!(chosen(&[mostly_dead]), [1], "a rewrite may name more");
     }
 
     #[test]
