@@ -23,6 +23,9 @@ from table import print_markdown
 # For a release that cannot report its active streams: twice the default idle-timeout.
 UNCONFIRMED_WAIT_SECONDS = 120
 PROGRESS_SECONDS = 10
+# A node that applies no more metadata entries than this in more than a housekeeping-interval has noted all storage.
+QUIET_SECONDS = 70
+QUIET_ENTRIES = 3
 TAILS_CHECKED = 1000
 STEP_COLUMNS = ["server", "streams", "new streams/s", "p50 ms", "p99 ms", "CPU µs/stream", "peak MiB"]
 IDLE_COLUMNS = ["server", "streams", "state", "reached after s", "idle CPU, % of a core"]
@@ -109,6 +112,7 @@ class Node:
     def idle(self, streams: int) -> Idle:
         started = time.monotonic()
         state = self.settle()
+        self.wait_until_none("noted in usage", self.is_applying)
         reached = time.monotonic()
         cpu_before = self.processes.cpu_seconds()
         self.sleep(self.asked.idle_seconds, "measuring idle CPU")
@@ -145,6 +149,18 @@ class Node:
         while (left := end - time.monotonic()) > 0:
             self.progress.say(f"{reason}, {left:.0f} s left")
             time.sleep(min(left, 3 * PROGRESS_SECONDS))
+
+    def is_applying(self) -> bool:
+        before = self.applied_entries()
+        time.sleep(QUIET_SECONDS)
+        return self.applied_entries() - before > QUIET_ENTRIES
+
+    def applied_entries(self) -> float:
+        """Always 0 for a release without this metric."""
+        with connect(self.port) as connection:
+            _, body = call(connection, "GET", "/metrics", {})
+        lines = body.decode().splitlines()
+        return sum(float(line.split()[-1]) for line in lines if line.startswith("millrace_raft_apply_entries_total"))
 
     def active_streams(self) -> int:
         data = self.processes.log.with_name("data")
