@@ -237,7 +237,7 @@ fn the_survivor_of_a_lost_majority_has_every_record_and_the_others_refuse_to_sta
 #[test]
 fn the_frames_of_a_withdrawn_offer_never_count() {
     let schedule = "segment-hold@offered:source:1-4,moves:owner:1-5,crash:target:5.2-5.5";
-    let trace = trace(1, "sessions", schedule);
+    let trace = trace(2, "sessions", schedule);
     assert_eq!(count(&trace, " triggers SegmentHold"), 1, "{}", tail(&trace));
     assert_eq!(count(&trace, " withdrawn offers, "), 1, "{}", tail(&trace));
     assert_eq!(count(&trace, " speculative moves, "), 1, "{}", tail(&trace));
