@@ -8,7 +8,7 @@ SHELL := /bin/bash
 PROFILE ?= quick
 # Further arguments: make run ARGS="--http-addr 127.0.0.1:9000", make test ARGS="-p millrace-wal"
 ARGS ?=
-# The binary that `make dist` packages, and `make chart`, `monitoring`, `scale`, `moves` and `bench` run; empty to build it.
+# The binary that `make dist` packages, and `make browser`, `chart`, `monitoring`, `scale`, `moves` and `bench` run; empty to build it.
 PROGRAM ?=
 # Kills per store of `make crash`, and of `make bucket`.
 ROUNDS ?= 200
@@ -83,15 +83,20 @@ clients: deps ## Test S2's CLI and its Python and TypeScript SDKs against `millr
 	@S2=$$(scripts/s2.sh) scripts/env.sh bash -c 'scripts/clients.sh "$$CARGO_TARGET_DIR/debug/millrace"'
 	@S2=$$(scripts/s2.sh) scripts/env.sh bash -c 'scripts/clients.sh "$$CARGO_TARGET_DIR/debug/millrace" lite'
 
+.PHONY: browser
+browser: deps ## Test the console, read links and the chat example in Chromium, slow tests included; ARGS go to Playwright
+	$(if $(PROGRAM),,$(CARGO) build --locked -p millrace-server --bin millrace)
+	@source scripts/env.sh; scripts/browser.sh "$(or $(PROGRAM),$$CARGO_TARGET_DIR/debug/millrace)" $(ARGS)
+
 .PHONY: runbooks
 runbooks: deps ## Follow docs/operate/runbooks.md on real nodes, and print commands and seconds: ARGS="-k restore"
 	$(CARGO) build --locked -p millrace-server --bin millrace
 	@scripts/env.sh bash -c 'MILLRACE_BIN="$$CARGO_TARGET_DIR/debug/millrace" python3 -B server/tests/runbooks/test_runbooks.py $(ARGS)'
 
 .PHONY: check
-check: deps ## Check formatting, lint Rust, Python and shell, and type-check what `make run` builds
+check: deps ## Check formatting, lint Rust, Python, shell and JavaScript, and type-check what `make run` builds
 	@$(call timed,rustfmt) $(CARGO) fmt --all -- --check
-	@$(call timed,Python and shell) scripts/lint.sh
+	@$(call timed,other languages) scripts/lint.sh
 	@$(call timed,clippy) $(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 	@$(call timed,clippy with planted bugs) $(CARGO) clippy --locked -p millrace-api -p millrace-sim --all-targets --features millrace-sim/bugs -- -D warnings
 # Not --workspace: the simulator depends on the server's default features and would turn them back on.

@@ -2,12 +2,13 @@
 # What the machine must have besides Rust. Installs what is missing on Debian and its relatives; elsewhere says what
 # to install and fails.
 #
-#   scripts/deps.sh [build|s3|openssl|make|lint|python|wrk|dist-PART|check-PART]…      default: build
+#   scripts/deps.sh [build|s3|openssl|make|lint|browser|python|wrk|dist-PART|check-PART]…      default: build
 #
 #   build   a C++ compiler and libclang with its headers: RocksDB is C++, its Rust bindings are generated
 #   s3      Python with venv, and curl: the S3 server that tests start (scripts/s3-server.sh)
 #   openssl the command of that name: tests have it make a cluster's certificates (deploy/cluster-certificates.sh)
 #   lint    Python with venv, git and ShellCheck: scripts/lint.sh
+#   browser Chromium and a font: scripts/browser.sh
 #   wrk     wrk and strace: bench/others/unary.py and churn.py
 #   make    make itself, for those who came without it
 #   python  Python with venv
@@ -81,6 +82,7 @@ want() {
       has git || { missing+=(git); packages+=(git); }
       has shellcheck || { missing+=(shellcheck); packages+=(shellcheck); }
       ;;
+    browser) has chromium || { missing+=(chromium); packages+=(chromium fonts-dejavu-core); } ;;
     wrk) need wrk strace python3 ;;
     make) has make || { missing+=(make); packages+=(make); } ;;
     python) python3 -c 'import venv, ensurepip' 2>/dev/null || { missing+=("python3 with venv"); packages+=(python3-venv); } ;;
@@ -106,9 +108,9 @@ list=${list%, }
 if ! has apt-get; then
   cat >&2 <<TEXT
 deps.sh: missing: $list.
-  Fedora:  dnf install gcc-c++ clang-libs clang-devel make python3 curl openssl git ShellCheck
-  Arch:    pacman -S gcc clang make python curl openssl git shellcheck
-  Alpine:  apk add bash g++ clang-libclang clang-headers make python3 py3-pip curl openssl git shellcheck
+  Fedora:  dnf install gcc-c++ clang-libs clang-devel make python3 curl openssl git ShellCheck chromium
+  Arch:    pacman -S gcc clang make python curl openssl git shellcheck chromium
+  Alpine:  apk add bash g++ clang-libclang clang-headers make python3 py3-pip curl openssl git shellcheck chromium
 Then run this again; LIBCLANG_PATH names the folder of libclang where it is in an unusual place.
 TEXT
   exit 1

@@ -3,9 +3,11 @@
 #
 #   Python                   ruff check and ruff format --check; mypy --strict, except on tests
 #   shell                    ShellCheck
-#   TypeScript, JavaScript   rejected outside tests, because no linter is set up for them yet
+#   TypeScript, JavaScript   Biome; tsc --strict, except on tests (tsconfig.json for browsers, tsconfig.node.json)
+#   CSS                      Biome
 #
-# ruff and mypy are installed from PyPI into the cache on first use. All linters run even if one fails.
+# ruff and mypy are installed from PyPI into the cache on first use; Biome and tsc by scripts/node.sh.
+# All linters run even if one fails.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -43,7 +45,8 @@ language() {
   case $1 in
     *.py | *.pyi) echo python ;;
     *.sh | *.bash) echo shell ;;
-    *.ts | *.tsx | *.mts | *.cts | *.js | *.jsx | *.mjs | *.cjs) echo browser ;;
+    *.ts | *.tsx | *.mts | *.cts | *.js | *.jsx | *.mjs | *.cjs) echo javascript ;;
+    *.css) echo css ;;
     *)
       IFS= read -r -n 200 first < "$1" || true
       if [[ $first =~ ^#!.*[/\ ]python ]]; then
@@ -63,7 +66,7 @@ while IFS= read -r file; do
   [ -z "$file" ] || excluded[$file]=1
 done < "$exclusions"
 
-python=() typed=() shell=() browser=()
+python=() typed=() shell=() web=() typed_web=()
 while IFS= read -r -d '' file; do
   if [ ! -f "$file" ] || [ -n "${excluded[$file]:-}" ]; then continue; fi
   case $(language "$file") in
@@ -72,7 +75,11 @@ while IFS= read -r -d '' file; do
       is_test "$file" || typed+=("./$file")
       ;;
     shell) shell+=("./$file") ;;
-    browser) is_test "$file" || browser+=("$file") ;;
+    javascript)
+      web+=("./$file")
+      is_test "$file" || typed_web+=("$file")
+      ;;
+    css) web+=("./$file") ;;
   esac
 done < <(git ls-files -z)
 
@@ -91,13 +98,22 @@ fi
 if [ ${#shell[@]} -gt 0 ]; then
   shellcheck --external-sources "${shell[@]}" || failed+=(shellcheck)
 fi
-for file in "${browser[@]}"; do
-  echo "$file: TypeScript and JavaScript are not linted yet. Add a linter and tsc to scripts/lint.sh with this file." >&2
-  failed+=("no linter for $file")
-done
+if [ ${#web[@]} -gt 0 ]; then
+  scripts/node.sh biome check --error-on-warnings "${web[@]}" || failed+=(biome)
+fi
+if [ ${#typed_web[@]} -gt 0 ]; then
+  checked=
+  for project in tsconfig.json tsconfig.node.json; do
+    scripts/node.sh tsc --project "$project" || failed+=("tsc $project")
+    checked+=$(scripts/node.sh tsc --project "$project" --listFilesOnly || true)$'\n'
+  done
+  for file in "${typed_web[@]}"; do
+    [[ $checked = *"/$file"$'\n'* ]] || failed+=("$file is in neither tsconfig.json nor tsconfig.node.json")
+  done
+fi
 
 if [ ${#failed[@]} -gt 0 ]; then
   printf 'FAILED: %s\n' "${failed[@]}"
   exit 1
 fi
-echo "lint.sh: ${#python[@]} Python and ${#shell[@]} shell files passed"
+echo "lint.sh: ${#python[@]} Python, ${#shell[@]} shell and ${#web[@]} JavaScript or CSS files passed"

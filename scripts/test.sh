@@ -178,6 +178,7 @@ else
   # To compile them takes as long again as the tests: `make package` does.
   step "packages" cargo package --locked --workspace --exclude millrace-testkit --allow-dirty --no-verify --quiet
   step "clients in Python and TypeScript" scripts/clients.sh "$CARGO_TARGET_DIR/debug/millrace"
+  step "browser tests" scripts/browser.sh "$CARGO_TARGET_DIR/debug/millrace" --grep-invert @slow
   step "runbooks" env MILLRACE_BIN="$CARGO_TARGET_DIR/debug/millrace" python3 -B server/tests/runbooks/test_runbooks.py
   # As the tests have built it: `make sim` has a program that is six times as fast, and takes half an hour to compile.
   step "simulated runs" "$CARGO_TARGET_DIR/debug/millrace-sim" bank --jobs "$(nproc)" --dir jepsen/sim/bank --brief
