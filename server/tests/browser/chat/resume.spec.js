@@ -1,0 +1,120 @@
+import { expect, streamPath } from "../support/fixtures.js";
+import { test } from "./fixtures.js";
+import { startLossyProxy } from "./lossy-proxy.js";
+
+/** Waits for text that is generated from now on. */
+async function expectProgress(page, answer) {
+  answer.say();
+  await expect(page.locator(".answer")).toContainText(answer.text);
+}
+
+test("an answer survives a reload, and a second tab follows it", async ({ chat, page, context }) => {
+  await chat.open();
+  const answer = await chat.ask("Why?");
+  const second = await context.newPage();
+  await answer.during(async () => {
+    await page.reload();
+    await second.goto(page.url());
+    await expectProgress(page, answer);
+  });
+  await answer.finishOn(page, second);
+  await expect(page.locator(".question")).toHaveText(["Why?"]);
+});
+
+test("an answer survives the loss of the node in use", async ({ chat, page, cluster }) => {
+  await chat.open();
+  const answer = await chat.ask();
+  const status = await page.getByRole("status").textContent();
+  const node = cluster.nodes.find(({ url }) => status.endsWith(new URL(url).host));
+  await answer.during(async () => {
+    await expectProgress(page, answer);
+    await node.kill();
+    await expectProgress(page, answer);
+  });
+  await answer.finishOn(page);
+  await expect(page.getByRole("status")).not.toHaveText(status);
+});
+
+// This includes the writer's endpoint, the stream's owner and the leader.
+test("an answer survives the loss of each node in turn @slow", async ({ chat, page, cluster }) => {
+  await chat.open();
+  const answer = await chat.ask();
+  await answer.during(async () => {
+    for (const node of cluster.nodes) {
+      await node.kill();
+      await page.reload();
+      await expectProgress(page, answer);
+      await cluster.heal();
+    }
+  });
+  await answer.finishOn(page);
+  expect(chat.backend.log).toContain("failed, retrying");
+});
+
+test("appends of unknown outcome are stored exactly once", async ({ chat, page, cluster }) => {
+  const proxy = await startLossyProxy(cluster.url);
+  try {
+    await chat.open({ CHAT_ENDPOINTS: proxy.url });
+    const answer = await chat.ask();
+    for (const lose of ["request", "response"]) {
+      proxy.lose = lose;
+      answer.say();
+      await expect.poll(() => proxy.lose).toBeNull();
+      await answer.expectOn(page);
+    }
+    await answer.finishOn(page);
+  } finally {
+    proxy.stop();
+  }
+});
+
+test("a writer does not take another writer's record for its own @slow", async ({ chat, api }) => {
+  await chat.open();
+  const answer = await chat.ask();
+  await api.append(chat.basin, chat.stream(), [JSON.stringify({ type: "text", text: "same" })]);
+  answer.say("same");
+  answer.socket.end();
+  await expect.poll(() => chat.backend.log).toMatch(/Failed to write an answer.*mismatch/);
+  const { tail } = await api.request("GET", `${streamPath(chat.stream())}/records/tail`, { basin: chat.basin });
+  expect(tail.seq_num).toBe(3);
+});
+
+test("an expired link is renewed", async ({ chat, page }) => {
+  const first = page.waitForRequest(/link=/);
+  await chat.open({ CHAT_LINK_SECONDS: "3" });
+  const url = `${(await first).url()}&count=1`;
+  const answer = await chat.ask();
+  await answer.during(async () => {
+    await page.waitForRequest(/link=/);
+    await expect.poll(async () => (await fetch(url)).status).toBe(401);
+  });
+  await answer.finishOn(page);
+});
+
+test("the page leaves a connection that has fallen silent @slow", async ({ chat, page }) => {
+  await page.clock.install();
+  await chat.open();
+  const answer = await chat.ask();
+  await Promise.all([page.waitForRequest(/link=.*seq_num=2$/), page.clock.fastForward(36_000)]);
+  await answer.finishOn(page);
+});
+
+test("a chat continues after its backend is killed mid-answer @slow", async ({ chat, page }) => {
+  await chat.open();
+  const first = await chat.ask();
+  await chat.backend.kill();
+  await chat.backend.start();
+  const second = await chat.ask();
+  await second.finishOn(page);
+  await expect(page.locator(".answer, .failure")).toHaveText([first.text, /interrupted/, second.text]);
+});
+
+test("an open page continues after its stream is deleted @slow", async ({ chat, page, standalone }) => {
+  const cell = await standalone({ auth: false, args: ["--deletion-grace=1s"] });
+  await chat.open({ CHAT_ENDPOINTS: cell.url });
+  await (await chat.ask()).finishOn(page);
+  const restarted = page.waitForRequest(/link=.*seq_num=0$/);
+  await cell.api.request("DELETE", streamPath(chat.stream()), { basin: chat.basin });
+  await restarted;
+  await (await chat.ask()).finishOn(page);
+});
