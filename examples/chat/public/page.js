@@ -45,6 +45,7 @@ function closeAnswer(failure) {
   if (!answer) return;
   answer.ariaBusy = "false";
   answer = undefined;
+  problem.textContent = "";
   if (failure) add("failure", failure);
 }
 

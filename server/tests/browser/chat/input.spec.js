@@ -59,6 +59,7 @@ test("bad requests are refused, and a refused question stays in its field", asyn
   }
   await answer.finishOn(page);
   await expect(page.locator(".question")).toHaveCount(1);
+  await expect(page.getByRole("alert")).toBeEmpty();
 });
 
 test("a bad setting stops the backend with its name @slow", async ({ chat }) => {
