@@ -1,0 +1,99 @@
+/** @import { Batch, StreamRecord, StreamRef } from "./types.js" */
+import { ApiError, errorFrom, hasCode } from "./errors.js";
+import { segment, send } from "./http.js";
+import { parseBatch, read, recordHeaders } from "./records.js";
+import { describeStream } from "./resources.js";
+import { refused, token } from "./session.js";
+import { sleep } from "./sleep.js";
+import { EventParser } from "./sse.js";
+
+/**
+ * Where to continue, and how to recognize the stream.
+ * @typedef {{ next: bigint, last: StreamRecord | undefined, createdAt: string | undefined }} Cursor
+ */
+
+/** Nodes send a heartbeat at least every 15 seconds. */
+const SILENCE_MS = 25_000;
+
+const recreated = () => new ApiError("stream_recreated", "The records shown belong to an earlier stream of this name.");
+const broken = () => new ApiError("network", "The connection was lost.");
+
+/** @param {StreamRef} ref @param {Cursor} cursor @param {AbortSignal} signal */
+async function checkSameStream(ref, { last, createdAt }, signal) {
+  const { info } = await describeStream(ref, signal);
+  if (info && createdAt) {
+    if (info.created_at !== createdAt) throw recreated();
+  } else if (last) {
+    // A token that cannot list sees no creation time, so compare the last record instead.
+    const [again] = (await read(ref, { seq_num: last.seq, count: 1 }, signal)).records;
+    if (again?.seq === last.seq && (again.timestamp !== last.timestamp || again.body !== last.body)) throw recreated();
+  }
+}
+
+/**
+ * Reads one session until it fails, advancing the cursor.
+ * @param {StreamRef} ref
+ * @param {Cursor} cursor
+ * @param {AbortSignal} stop
+ * @param {(batch: Batch) => void} deliver
+ */
+async function session(ref, cursor, stop, deliver) {
+  const connection = new AbortController();
+  const signal = AbortSignal.any([stop, connection.signal]);
+  const watch = () => setTimeout(() => connection.abort(), SILENCE_MS);
+  let watchdog = watch();
+  try {
+    await checkSameStream(ref, cursor, signal);
+    const headers = { ...recordHeaders(ref), accept: "text/event-stream" };
+    const call = { headers, query: { seq_num: cursor.next }, signal, needs: "read" };
+    const reader = (await send(`streams/${segment(ref.stream)}/records`, call)).body?.getReader();
+    const decoder = new TextDecoder();
+    const parser = new EventParser();
+    for (;;) {
+      const chunk = await reader?.read().catch(() => null);
+      if (!chunk || chunk.done || signal.aborted) throw broken();
+      clearTimeout(watchdog);
+      watchdog = watch();
+      for (const { type, data } of parser.push(decoder.decode(chunk.value, { stream: true }))) {
+        if (type === "error") throw errorFrom(500, data);
+        if (type !== "batch" && type !== "ping") continue;
+        const batch = parseBatch(data, cursor.next);
+        const last = batch.records.at(-1);
+        if (last) Object.assign(cursor, { last, next: last.seq + 1n });
+        deliver(batch);
+      }
+    }
+  } finally {
+    clearTimeout(watchdog);
+    connection.abort();
+  }
+}
+
+/**
+ * Delivers every record from the cursor on exactly once, reconnecting as needed. Resolves when the signal aborts, and
+ * rejects on a permanent error.
+ * @param {StreamRef} ref
+ * @param {Cursor} cursor
+ * @param {AbortSignal} signal
+ * @param {{ batch(batch: Batch): void, retry(error: ApiError): void }} on
+ */
+export async function follow(ref, cursor, signal, on) {
+  let failures = 0;
+  while (!signal.aborted) {
+    try {
+      await session(ref, cursor, signal, (batch) => {
+        failures = 0;
+        on.batch(batch);
+      });
+    } catch (error) {
+      if (signal.aborted) return;
+      if (hasCode(error, "authn")) refused(token());
+      // The tail of a stream never moves back.
+      if (hasCode(error, "beyond_tail")) throw recreated();
+      if (!(error instanceof ApiError && error.temporary)) throw error;
+      on.retry(error);
+      const backoff = Math.min(200 * 2 ** failures++, 4000) * (0.75 + Math.random() / 2);
+      await sleep(Math.max(backoff, error.retryAfterMs), signal);
+    }
+  }
+}

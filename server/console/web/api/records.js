@@ -1,0 +1,75 @@
+/** @import { AppendInput, Batch, StreamRef, WireBatch, WirePosition } from "./types.js" */
+import { ApiError, nullIfDenied } from "./errors.js";
+import { parseJson } from "./json.js";
+import { streamRequest } from "./resources.js";
+import { keyOf } from "./session.js";
+
+/** @param {StreamRef} ref */
+export function recordHeaders(ref) {
+  return { "s2-basin": ref.basin, "s2-format": "base64", "s2-encryption-key": keyOf(ref) };
+}
+
+/**
+ * @param {WireBatch} wire
+ * @param {bigint} [from] The sequence number that was requested.
+ * @returns {Batch}
+ */
+function toBatch(wire, from) {
+  let next = from;
+  const records = (wire.records ?? []).map(({ seq_num, timestamp, headers = [], body = "" }) => {
+    const seq = BigInt(seq_num);
+    const missing = seq - (next ?? seq);
+    next = seq + 1n;
+    return { seq, timestamp: BigInt(timestamp), headers, body, missing };
+  });
+  return { records, tail: wire.tail ? BigInt(wire.tail.seq_num) : null };
+}
+
+/** Parses the data of a `batch` or `ping` event. @param {string} data @param {bigint} from */
+export function parseBatch(data, from) {
+  return toBatch(parseJson(data), from);
+}
+
+/**
+ * Reads one batch, which is empty at or beyond the tail.
+ * @param {StreamRef} ref
+ * @param {{ seq_num?: bigint, timestamp?: bigint, tail_offset?: number, count: number | bigint }} query
+ * @param {AbortSignal} signal
+ * @returns {Promise<Batch>}
+ */
+export async function read(ref, query, signal) {
+  try {
+    const call = { headers: recordHeaders(ref), query, signal, needs: "read" };
+    return toBatch(await streamRequest(ref, "/records", call), query.seq_num);
+  } catch (error) {
+    if (error instanceof ApiError && error.tail !== null) return { records: [], tail: error.tail };
+    throw error;
+  }
+}
+
+/** The next sequence number. Either `check-tail` or `read` suffices. @param {StreamRef} ref @param {AbortSignal} signal */
+export async function tailOf(ref, signal) {
+  /** @type {Promise<{ tail: WirePosition }>} */
+  const checking = streamRequest(ref, "/records/tail", { signal, needs: "check-tail" });
+  const checked = await checking.catch(nullIfDenied);
+  if (checked) return BigInt(checked.tail.seq_num);
+  const { records, tail } = await read(ref, { tail_offset: 0, count: 1 }, signal);
+  return tail ?? records[0]?.seq ?? 0n;
+}
+
+/**
+ * Appends without retrying, and returns the first sequence number.
+ * @param {StreamRef} ref
+ * @param {AppendInput} body
+ */
+export async function append(ref, body, needs = "append") {
+  /** @type {{ start: WirePosition }} */
+  const ack = await streamRequest(ref, "/records", {
+    method: "POST",
+    effect: "append",
+    headers: recordHeaders(ref),
+    body,
+    needs,
+  });
+  return BigInt(ack.start.seq_num);
+}

@@ -1,0 +1,113 @@
+/** @import { BasinConfig, ListQuery, Page, Resource, StreamConfig, StreamRef, TokenInfo } from "./types.js" */
+/** @import { Call } from "./http.js" */
+import { ApiError, nullIfDenied } from "./errors.js";
+import { request, segment } from "./http.js";
+
+/**
+ * @template T
+ * @param {"basins" | "streams" | "access-tokens"} kind
+ * @param {Omit<Call, "needs">} call
+ * @returns {Promise<Page<T>>}
+ */
+async function list(kind, call) {
+  /** @type {Record<string, T[]> & { has_more: boolean }} */
+  const page = await request(kind, { ...call, needs: `list-${kind}` });
+  return { items: page[kind.replace("-", "_")] ?? [], more: page.has_more };
+}
+
+/**
+ * @template T
+ * @param {StreamRef} ref
+ * @param {string} suffix
+ * @param {Call} call
+ * @returns {Promise<T>}
+ */
+export async function streamRequest(ref, suffix, call) {
+  const headers = { ...call.headers, "s2-basin": ref.basin };
+  return await request(`streams/${segment(ref.stream)}${suffix}`, { ...call, headers });
+}
+
+/** Fails with `authn` unless the node accepts this token. @param {string | null} candidate */
+export const probe = (candidate) => list("basins", { query: { limit: 1 }, candidate }).catch(nullIfDenied);
+
+/** @type {(query: ListQuery, signal: AbortSignal) => Promise<Page<Resource>>} */
+export const listBasins = (query, signal) => list("basins", { query, signal });
+
+/** @type {(basin: string, config: object) => Promise<unknown>} */
+export const createBasin = (basin, config) =>
+  request("basins", { method: "POST", body: { basin, config }, needs: "create-basin" });
+
+/** @type {(basin: string, signal: AbortSignal) => Promise<BasinConfig>} */
+export const basinConfig = (basin, signal) =>
+  request(`basins/${segment(basin)}`, { signal, needs: "get-basin-config" });
+
+/** @type {(basin: string, changes: object) => Promise<BasinConfig>} */
+export const configureBasin = (basin, body) =>
+  request(`basins/${segment(basin)}`, { method: "PATCH", body, needs: "reconfigure-basin" });
+
+/** @type {(basin: string) => Promise<unknown>} */
+export const deleteBasin = (basin) => request(`basins/${segment(basin)}`, { method: "DELETE", needs: "delete-basin" });
+
+/** @type {(basin: string, query: ListQuery, signal: AbortSignal) => Promise<Page<Resource>>} */
+export const listStreams = (basin, query, signal) => list("streams", { headers: { "s2-basin": basin }, query, signal });
+
+/** @type {(ref: StreamRef, config: object) => Promise<unknown>} */
+export const createStream = ({ basin, stream }, config) =>
+  request("streams", {
+    method: "POST",
+    headers: { "s2-basin": basin },
+    body: { stream, config },
+    needs: "create-stream",
+  });
+
+/** @type {(ref: StreamRef, signal?: AbortSignal) => Promise<StreamConfig>} */
+export const streamConfig = (ref, signal) => streamRequest(ref, "", { signal, needs: "get-stream-config" });
+
+/** @type {(ref: StreamRef, changes: object) => Promise<StreamConfig>} */
+export const configureStream = (ref, body) =>
+  streamRequest(ref, "", { method: "PATCH", body, needs: "reconfigure-stream" });
+
+/** @type {(ref: StreamRef) => Promise<unknown>} */
+export const deleteStream = (ref) => streamRequest(ref, "", { method: "DELETE", needs: "delete-stream" });
+
+/** @type {(ref: StreamRef, seconds: bigint) => Promise<{ path: string, expires_at: string }>} */
+export const createReadLink = (ref, seconds) =>
+  streamRequest(ref, "/read-links", {
+    method: "POST",
+    effect: "read",
+    body: { expires_in_secs: seconds },
+    needs: "read",
+  });
+
+/**
+ * What the token may know of a stream. Fails if the stream is known to be missing: call it before a read, which could
+ * create the stream.
+ * @param {StreamRef} ref
+ * @param {AbortSignal} signal
+ */
+export async function describeStream(ref, signal) {
+  const [page, config] = await Promise.all([
+    listStreams(ref.basin, { prefix: ref.stream, limit: 1 }, signal).catch(nullIfDenied),
+    streamConfig(ref, signal).catch(nullIfDenied),
+  ]);
+  const info = page?.items.find((item) => item.name === ref.stream);
+  if (info?.deleted_at) throw new ApiError("stream_deletion_pending", "The stream is being deleted.");
+  if (page && !info && !config) {
+    throw new ApiError("stream_not_found", "The stream does not exist, or is outside this token's scope.");
+  }
+  return { info, config };
+}
+
+/** @type {(query: ListQuery, signal: AbortSignal) => Promise<Page<TokenInfo>>} */
+export const listTokens = (query, signal) => list("access-tokens", { query, signal });
+
+/** @type {(token: TokenInfo) => Promise<{ access_token: string }>} */
+export const issueToken = (body) => request("access-tokens", { method: "POST", body, needs: "issue-access-token" });
+
+/** @type {(id: string, cascade: boolean) => Promise<{ revoked: number } | null>} */
+export const revokeToken = (id, cascade) =>
+  request(`access-tokens/${segment(id)}`, {
+    method: "DELETE",
+    query: cascade ? { cascade: "true" } : {},
+    needs: "revoke-access-token",
+  });

@@ -1,0 +1,79 @@
+/** @import { Report } from "./types.js" */
+import { capitalize, compact, plural, sentence } from "../text/format.js";
+import { badge, card, muted, row } from "../ui/blocks.js";
+import { h } from "../ui/dom.js";
+import { byteRate, trend } from "./load.js";
+
+/** Shows what is in backticks as code. @param {string} text */
+export const prose = (text) =>
+  sentence(text)
+    .split("`")
+    .map((part, index) => (index % 2 ? h("code", {}, part) : part));
+
+/** @param {Report} report @param {Report[]} history */
+export function overview({ verdict, cluster, nodes, traffic }, history) {
+  const tone = { healthy: "good", degraded: "warn" }[verdict] ?? "bad";
+  const members = nodes.filter(({ role }) => role !== "removed");
+  const alive = members.filter(({ state }) => state === "alive").length;
+  /** @type {(label: string, key: keyof Report["traffic"], format: (value: number) => string) => HTMLElement} */
+  const rate = (label, key, format) =>
+    h(
+      "div",
+      { class: "card stat" },
+      muted(label),
+      h("strong", {}, format(traffic[key])),
+      trend(history.map((report) => report.traffic[key])),
+    );
+  return h(
+    "div",
+    { class: "stats" },
+    h(
+      "div",
+      { class: "card stat" },
+      muted(cluster === null ? "Standalone node" : `Cluster ${cluster}`),
+      h(
+        "strong",
+        { role: "status" },
+        h("span", { class: `verdict ${tone}` }, h("span", { class: "dot" }), capitalize(verdict)),
+      ),
+      muted(`${alive} of ${plural(members.length, "node")} alive`),
+    ),
+    rate("Appended", "append_bytes_per_second", byteRate),
+    rate("Read", "read_bytes_per_second", byteRate),
+    rate("Requests", "requests_per_second", (value) => `${compact(value)}/s`),
+  );
+}
+
+/** @param {Report} report */
+export function conditions({ conditions: all, reasons, incomplete }) {
+  const items = all.map(({ name, node, why, remedy, degrades }) =>
+    h(
+      "div",
+      { class: "condition" },
+      row(badge(name, degrades ? "bad" : "warn"), node !== null && muted(`Node ${node}`)),
+      h("div", {}, h("p", {}, prose(why)), h("p", { class: "muted" }, h("strong", {}, "Remedy: "), prose(remedy))),
+    ),
+  );
+  /** @param {string} label @param {string[]} lines */
+  const remarks = (label, lines) => {
+    if (lines.length > 0)
+      items.push(
+        h(
+          "div",
+          { class: "condition" },
+          row(badge(label)),
+          h(
+            "div",
+            {},
+            lines.map((line) => h("p", {}, prose(line))),
+          ),
+        ),
+      );
+  };
+  remarks(
+    "Also reported",
+    reasons.filter((reason) => !all.some(({ why }) => reason.includes(why))),
+  );
+  remarks("Incomplete report", incomplete);
+  return items.length > 0 && card("Conditions", items);
+}

@@ -1,0 +1,113 @@
+/** @import { StreamRecord } from "../api/types.js" */
+import { h } from "../ui/dom.js";
+import { RecordBuffer } from "./buffer.js";
+import { columnHeads, recordRow } from "./row.js";
+
+const ROW_PX = 28;
+
+/** The scrolling list. Its rows are always the newest of its records, with none left out in between. */
+export class RecordList {
+  #buffer = new RecordBuffer();
+  /** @type {Map<StreamRecord, HTMLElement>} */
+  #rows = new Map();
+  #list = h("ol", { class: "records" });
+  #format;
+  #pinnedAt = 0;
+  /** Holds what is shown instead of records. */
+  placeholder = h("div", { class: "slot" }, h("p", { class: "loading" }, "Loading…"));
+  element = h(
+    "div",
+    { class: "scroller", tabindex: 0, role: "group", "aria-label": "Records. Use the arrow keys to select one." },
+    columnHeads(),
+    this.#list,
+    this.placeholder,
+  );
+
+  /** @param {string} format @param {() => void} inspect Called when the user turns to a record or scrolls back. */
+  constructor(format, inspect) {
+    this.#format = format;
+    this.#list.addEventListener("focusin", inspect);
+    this.#list.addEventListener("click", inspect);
+    this.element.addEventListener("keydown", (event) => this.#move(event));
+    this.element.addEventListener("scroll", () => {
+      const { scrollTop, scrollHeight, clientHeight } = this.element;
+      if (scrollTop < Math.min(this.#pinnedAt, scrollHeight - clientHeight) - 4) inspect();
+    });
+  }
+
+  get records() {
+    return this.#buffer.records;
+  }
+
+  /** Replaces all records. @param {StreamRecord[]} records @param {boolean} atEnd */
+  show(records, atEnd) {
+    this.#buffer = new RecordBuffer();
+    this.#buffer.push(records);
+    this.#draw(this.records);
+    this.#scroll(0);
+    if (atEnd) this.scrollToEnd();
+  }
+
+  /** Adds live records. If more arrived than fit on the screen, only those that fit get a row. @param {RecordBuffer} fresh */
+  extend(fresh) {
+    const fit = Math.ceil(this.element.clientHeight / ROW_PX) + 10;
+    const wanted = fresh.records.length > fit ? fit : this.#rows.size + fresh.records.length;
+    if (fresh.overflowed) this.#buffer = fresh;
+    else this.#buffer.push(fresh.records);
+    this.#draw(this.records.slice(-Math.min(wanted, 3 * fit)));
+    this.scrollToEnd();
+  }
+
+  scrollToEnd() {
+    if (this.#rows.size > 0) this.#scroll(this.element.scrollHeight);
+  }
+
+  /** Gives every record a row, without moving what is on the screen. */
+  complete() {
+    const below = this.element.scrollHeight - this.element.scrollTop;
+    this.#draw(this.records);
+    this.#scroll(this.element.scrollHeight - below);
+  }
+
+  /** @param {string} format */
+  setFormat(format) {
+    this.#format = format;
+    for (const [record, old] of this.#rows) {
+      const row = recordRow(record, format, old.querySelector("details")?.open);
+      old.replaceWith(row);
+      this.#rows.set(record, row);
+    }
+  }
+
+  /** Keeps existing rows in place, and with them the focus and the selection. @param {StreamRecord[]} records */
+  #draw(records) {
+    const rows = new Map(records.map((record) => [record, this.#rows.get(record) ?? recordRow(record, this.#format)]));
+    for (const [record, row] of this.#rows) if (!rows.has(record)) row.remove();
+    let next = this.#list.firstChild;
+    for (const row of rows.values()) {
+      if (row === next) next = row.nextSibling;
+      else this.#list.insertBefore(row, next);
+    }
+    this.#rows = rows;
+    this.placeholder.hidden = rows.size > 0;
+    this.element.style.setProperty("--digits", String(Math.max(String(records.at(-1)?.seq ?? 0).length, 3)));
+  }
+
+  /** @param {number} top */
+  #scroll(top) {
+    this.element.scrollTop = top;
+    this.#pinnedAt = this.element.scrollTop;
+  }
+
+  /** @param {KeyboardEvent} event */
+  #move(event) {
+    const lines = [...this.#list.querySelectorAll("summary")];
+    const at = lines.indexOf(/** @type {HTMLElement} */ (event.target));
+    if (at < 0 && event.target !== this.element) return;
+    const last = lines.length - 1;
+    const target = lines[{ ArrowDown: at + 1, ArrowUp: at < 0 ? last : at - 1, Home: 0, End: last }[event.key] ?? -1];
+    if (!target) return;
+    event.preventDefault();
+    target.focus();
+  }
+}

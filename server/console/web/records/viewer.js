@@ -1,0 +1,242 @@
+/** @import { StreamRef } from "../api/types.js" */
+/** @import { QueryChanges, View } from "../app/location.js" */
+import { hasCode } from "../api/errors.js";
+import { describeStream } from "../api/resources.js";
+import { keyOf, setKey } from "../api/session.js";
+import { setQuery } from "../app/location.js";
+import { firstCommands } from "../basins/first-commands.js";
+import { retentionText } from "../config/fields.js";
+import { capitalize, localMinute } from "../text/format.js";
+import { empty, facts, muted, row } from "../ui/blocks.js";
+import { button, enable, segmented } from "../ui/controls.js";
+import { fill, h } from "../ui/dom.js";
+import { failure } from "../ui/notice.js";
+import { followControl, positionForm } from "./controls.js";
+import { keyBar } from "./key.js";
+import { RecordList } from "./list.js";
+import { liveTail } from "./live.js";
+import { readPage } from "./paging.js";
+
+const FORMATS = { text: "Text", json: "JSON", hex: "Hex" };
+const LATEST = { seq: null, time: null, before: null, follow: null };
+
+/** A stream's records: one page of them, or the live tail. */
+export class RecordViewer {
+  #ref;
+  #view;
+  #list;
+  /** Ends the current load or live tail. */
+  #task = new AbortController();
+  /** @type {"loading" | "page" | "following" | "paused" | "failed"} */
+  #mode = "loading";
+  /** The sequence number after those shown. */
+  #next = 0n;
+  #tail = 0n;
+  /** @type {string | undefined} */
+  #createdAt;
+  #live = followControl(() => this.#toggle());
+  #problem = h("div", { class: "slot region" });
+  #key = h("div", { class: "slot" });
+  #extent = muted();
+  #tailText = h("span", {}, "–");
+  #older = button("Older", () => this.#jump({ before: this.#list.records[0]?.seq ?? this.#next }));
+  #newer = button("Newer", () => this.#jump({ seq: this.#next }));
+  summary = h("div", { class: "summary" });
+
+  /** @param {StreamRef} ref @param {View} view */
+  constructor(ref, view) {
+    this.#ref = ref;
+    this.#view = view;
+    const format = Object.keys(FORMATS).find((name) => name === view.query.get("format")) ?? "text";
+    this.#list = new RecordList(format, () => this.#pause());
+    const formats = segmented("Format", FORMATS, format, (value) => {
+      setQuery(view, { format: value });
+      this.#list.setFormat(value);
+    });
+    const position = positionForm(
+      view.query,
+      (to) => this.#jump(to),
+      (error) => this.#report(error),
+    );
+    const oldest = button("Oldest", () => this.#jump({ seq: 0n }));
+    const latest = button("Latest", () => this.#jump({ follow: view.query.get("follow") }));
+    this.element = h(
+      "section",
+      { class: "card viewer" },
+      h("div", { class: "toolbar" }, this.#live.element, row(position, formats)),
+      this.#key,
+      this.#problem,
+      this.#list.element,
+      h(
+        "div",
+        { class: "toolbar foot" },
+        this.#extent,
+        h("div", { class: "joined" }, oldest, this.#older, this.#newer, latest),
+      ),
+    );
+    void this.#load();
+  }
+
+  /** Brings a record that the user has appended into view, unless the live tail will. */
+  showAppended() {
+    if (this.#mode !== "following" && this.#mode !== "paused") this.#jump({ follow: this.#view.query.get("follow") });
+  }
+
+  #restart() {
+    this.#task.abort();
+    this.#task = new AbortController();
+    fill(this.#problem);
+    return AbortSignal.any([this.#view.signal, this.#task.signal]);
+  }
+
+  /** @param {QueryChanges} position */
+  #jump(position) {
+    setQuery(this.#view, { ...LATEST, ...position }, "pushState");
+    void this.#load();
+  }
+
+  async #load() {
+    const signal = this.#restart();
+    const { query } = this.#view;
+    this.#mode = "loading";
+    this.#live.show("");
+    this.#updatePager();
+    try {
+      const encrypted = await this.#describe(signal);
+      if (encrypted && !keyOf(this.#ref)) return this.#lock();
+      const { records, next, tail } = await readPage(this.#ref, query, signal);
+      signal.throwIfAborted();
+      [this.#mode, this.#next, this.#tail] = ["page", next, tail];
+      fill(
+        this.#list.placeholder,
+        tail === 0n
+          ? empty(
+              "No records yet",
+              "Choose Append, or write from a terminal.",
+              firstCommands({ ...this.#ref, encrypted }),
+            )
+          : empty("No records here", "This position is past the end, or its records were trimmed or have expired."),
+      );
+      this.#list.show(records, !query.has("seq") && !query.has("time"));
+      this.#updatePager();
+      if (query.get("follow") === "1") void this.#follow();
+    } catch (error) {
+      if (signal.aborted) return;
+      fill(this.#list.placeholder);
+      this.#list.show([], false);
+      this.#fail(error);
+    }
+  }
+
+  /** Shows what is known of the stream, and returns whether it is encrypted. @param {AbortSignal} signal */
+  async #describe(signal) {
+    const { info, config } = await describeStream(this.#ref, signal);
+    this.#createdAt = info?.created_at;
+    fill(
+      this.summary,
+      facts({
+        "Next record": this.#tailText,
+        Storage: capitalize(config?.storage_class ?? ""),
+        Retention: config && retentionText(config),
+        Encryption: info?.cipher,
+        Created: info && localMinute(info.created_at),
+      }),
+    );
+    if (info && !info.cipher) setKey(this.#ref, null);
+    const encrypted = Boolean(info?.cipher ?? keyOf(this.#ref));
+    this.#offerKey(encrypted);
+    return encrypted;
+  }
+
+  /** @param {boolean} offer */
+  #offerKey(offer) {
+    fill(
+      this.#key,
+      offer &&
+        keyBar(
+          this.#ref,
+          () => this.#load(),
+          (error) => this.#report(error),
+        ),
+    );
+  }
+
+  #lock() {
+    this.#mode = "failed";
+    this.#offerKey(true);
+    fill(this.#list.placeholder, empty("This stream is encrypted", "Enter its key to read and append records."));
+    this.#list.show([], false);
+    this.#updatePager();
+  }
+
+  /** @param {unknown} error */
+  #fail(error) {
+    // A token that cannot list learns of the encryption only from this error.
+    if (hasCode(error, "bad_header") && /encryption/.test(String(error))) return this.#lock();
+    // Appends would accept the wrong key, so it must not stay in use.
+    if (hasCode(error, "decryption_failed")) setKey(this.#ref, null);
+    // A token that can only append may need a key too.
+    if (hasCode(error, "decryption_failed") || (hasCode(error, "permission_denied") && !this.#createdAt))
+      this.#offerKey(true);
+    this.#mode = "failed";
+    this.#updatePager();
+    this.#report(error);
+  }
+
+  /** @param {unknown} error */
+  #report(error) {
+    fill(
+      this.#problem,
+      failure(error, () => this.#load()),
+    );
+  }
+
+  #toggle() {
+    if (this.#mode === "following") this.#pause();
+    else if (this.#mode === "paused") {
+      setQuery(this.#view, { ...LATEST, follow: "1" });
+      void this.#follow();
+    } else this.#jump({ follow: "1" });
+  }
+
+  async #follow() {
+    const signal = this.#restart();
+    this.#mode = "following";
+    this.#list.scrollToEnd();
+    const cursor = { next: this.#next, last: this.#list.records.at(-1), createdAt: this.#createdAt };
+    try {
+      await liveTail(this.#ref, cursor, signal, (fresh, { state, note, tail }) => {
+        this.#live.show(state, note);
+        if (fresh.records.length === 0 && tail <= this.#tail) return;
+        if (tail > this.#tail) this.#tail = tail;
+        this.#next = cursor.next;
+        this.#list.extend(fresh);
+        this.#updatePager();
+      });
+    } catch (error) {
+      this.#live.show("Stopped");
+      this.#list.complete();
+      this.#fail(error);
+    }
+  }
+
+  #pause() {
+    if (this.#mode !== "following") return;
+    this.#task.abort();
+    this.#mode = "paused";
+    this.#live.show("Paused");
+    this.#list.complete();
+    this.#updatePager();
+    setQuery(this.#view, { ...LATEST, before: this.#next || null });
+  }
+
+  #updatePager() {
+    const [first] = this.#list.records;
+    const ready = this.#mode !== "loading" && this.#mode !== "failed";
+    this.#list.element.ariaBusy = this.#mode === "loading" ? "true" : null;
+    enable(this.#older, ready && first !== undefined && first.seq > 0n && first.missing === 0n);
+    enable(this.#newer, this.#mode === "paused" || (this.#mode === "page" && this.#next < this.#tail));
+    fill(this.#extent, first && `Records ${first.seq} to ${this.#list.records.at(-1)?.seq}`);
+    if (ready) fill(this.#tailText, String(this.#tail));
+  }
+}

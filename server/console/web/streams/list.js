@@ -1,0 +1,50 @@
+/** @import { View } from "../app/location.js" */
+import { nullIfDenied } from "../api/errors.js";
+import { basinConfig, createStream, listStreams } from "../api/resources.js";
+import { go, streamHref } from "../app/location.js";
+import { resourceColumns } from "../basins/columns.js";
+import { firstCommands } from "../basins/first-commands.js";
+import { streamEditor } from "../config/fields.js";
+import { badge, empty, muted } from "../ui/blocks.js";
+import { disclosure, field, input } from "../ui/controls.js";
+import { formDialog } from "../ui/dialog.js";
+import { listing } from "../ui/listing.js";
+import { region } from "../ui/region.js";
+
+/** @param {string} basin */
+export function createStreamDialog(basin) {
+  const name = input({ required: true });
+  const editor = streamEditor({});
+  const submit = async () => {
+    const ref = { basin, stream: name.value };
+    await createStream(ref, editor.changes() ?? {});
+    return streamHref(ref);
+  };
+  formDialog(
+    "New stream",
+    { action: "Create stream", submit, done: go },
+    field("Name", name, "Up to 512 bytes. A shared prefix, as in orders/eu, groups streams for search and tokens."),
+    disclosure("Override the basin's defaults", editor.content),
+  );
+}
+
+/** @param {string} basin @param {View} view */
+export function streamList(basin, view) {
+  const link = (/** @type {string} */ stream) => streamHref({ basin, stream });
+  const none = async (/** @type {AbortSignal} */ signal) => {
+    const encrypted = Boolean((await basinConfig(basin, signal).catch(nullIfDenied))?.stream_cipher);
+    return empty("No streams yet", "Choose New stream, or start from a terminal.", firstCommands({ basin, encrypted }));
+  };
+  return listing(view, {
+    noun: "stream",
+    list: (query, signal) => listStreams(basin, query, signal),
+    name: (stream) => stream.name,
+    columns: resourceColumns("stream", link, [
+      "Encryption",
+      ({ cipher }) => (cipher ? badge(cipher, "info") : muted("None")),
+      "optional",
+    ]),
+    none: () => region(view.signal, none).element,
+    byName: ["Open", (name) => go(link(name))],
+  }).element;
+}
