@@ -1,0 +1,135 @@
+import { once } from "node:events";
+import { createServer, request } from "node:http";
+import { expect, test, uniqueName } from "./support.js";
+
+test("a token that can only read opens its stream by name, and each refusal is explained", async ({
+  ui,
+  cluster,
+  stream,
+}) => {
+  await stream.append(["mine"]);
+  await ui.open(cluster, "", (await stream.token(["read"])).token);
+  for (const [noun, name] of [
+    ["basin", stream.basin],
+    ["stream", "events"],
+  ]) {
+    await expect(ui.alert).toContainText(`This needs list-${noun}s`);
+    await ui.field(`Name of the ${noun}`).fill(name);
+    await ui.button("Open").click();
+  }
+  await expect(ui.bodies).toHaveText(["mine"]);
+  await ui.submit("Append", { Body: "no" });
+  await expect(ui.alert).toContainText("This needs append");
+  const refusals = {
+    [`${stream.route}-other`]: "read",
+    [`${stream.route}/settings`]: "get-stream-config",
+    [`${stream.route}/usage`]: "stream-metrics",
+    usage: "account-metrics",
+    tokens: "list-access-tokens",
+    cell: "account-metrics",
+  };
+  for (const [route, permission] of Object.entries(refusals)) {
+    await ui.go(route);
+    await expect(ui.alert).toContainText(`This needs ${permission}`);
+  }
+});
+
+test("an expired or revoked token leads to sign-in and back", async ({ ui, page, cluster, api, stream }) => {
+  await stream.append(["a"]);
+  const { id, token } = await stream.token(["read"]);
+  await ui.open(cluster, `${stream.route}?format=hex&follow=1`, token);
+  const url = page.url();
+  await expect(ui.live).toHaveText("Live");
+  await api.revokeToken(id);
+  await expect(ui.alert).toContainText("expired or was revoked");
+  await ui.field("Access token").fill(token);
+  await ui.button("Sign in").click();
+  await expect(ui.alert.last()).toContainText("Token not accepted");
+
+  // On a slow machine the token can expire before it is used, so each attempt doubles its lifetime.
+  let lifetime = 1500;
+  await expect(async () => {
+    lifetime *= 2;
+    const brief = await stream.token(["read"], { expires_at: new Date(Date.now() + lifetime).toISOString() });
+    await ui.field("Access token").fill(brief.token);
+    await page.keyboard.press("Enter");
+    await expect(ui.live).toHaveText("Live", { timeout: lifetime });
+  }).toPass();
+  await expect(ui.alert).toContainText("expired or was revoked");
+  await expect(ui.rows).toHaveCount(0);
+
+  await ui.signIn(cluster.rootToken);
+  await expect(ui.bodies).toHaveText(["61"]);
+  await expect(ui.live).toHaveText("Live");
+  expect(page.url()).toBe(url);
+  await ui.button("Sign out").click();
+  await expect(ui.title).toHaveText("Sign in");
+  expect(await page.evaluate(() => sessionStorage.length)).toBe(0);
+});
+
+test("a token is issued with the chosen scope, and revoked with its descendants", async ({
+  ui,
+  page,
+  cluster,
+  api,
+  stream,
+}) => {
+  const id = uniqueName("app");
+  const listed = async () => (await api.request("GET", `/v1/access-tokens?prefix=${id}`)).access_tokens;
+  await ui.open(cluster, "tokens/new");
+  await ui.field("Token ID").fill(id);
+  await ui.field("Valid for").fill("2d");
+  for (const [label, kind, name] of [
+    ["Basins", "exact", stream.basin],
+    ["Streams", "prefix", "ev"],
+    ["Tokens", "prefix", id],
+  ]) {
+    await ui.field(label).selectOption(kind);
+    await ui.field(`${label}: name or prefix`).fill(name);
+  }
+  await ui.button("Nothing").click();
+  await ui.field("Stream read").check();
+  await ui.field("issue-access-token").check();
+  await ui.button("Issue token").click();
+  const secret = await ui.snippet("Secret");
+  const none = { read: false, write: false };
+  expect((await listed())[0].scope).toEqual({
+    basins: { exact: stream.basin },
+    streams: { prefix: "ev" },
+    access_tokens: { prefix: id },
+    op_groups: { account: none, basin: none, stream: { read: true, write: false } },
+    ops: ["issue-access-token"],
+  });
+  await api.withToken(secret).issueToken({ ops: ["read"] }, { id: `${id}/child` });
+  await ui.button("Done").click();
+  await page.getByRole("searchbox").fill(id);
+  await expect(page.locator("tbody tr")).toHaveText([/ev\*.*stream: read.*In 2 days/, new RegExp(`Issued by ${id}`)]);
+  expect(await page.content()).not.toContain(secret);
+  await ui.button(`Revoke ${id}`).click();
+  await ui.dialog.getByRole("checkbox").check();
+  await ui.button("Revoke token").click();
+  await expect(page.getByText("No matching tokens")).toBeVisible();
+  expect(await listed()).toEqual([]);
+});
+
+test("the console and its read links work behind a path prefix", async ({ ui, cluster, stream }) => {
+  const proxy = createServer((incoming, outgoing) => {
+    const { url, method, headers } = incoming;
+    if (!url.startsWith("/prefix/")) return outgoing.writeHead(404).end();
+    const upstream = request(cluster.url + url.slice("/prefix".length), { method, headers }, (response) =>
+      response.pipe(outgoing.writeHead(response.statusCode, response.headers)),
+    );
+    incoming.pipe(upstream).on("error", () => outgoing.destroy());
+  });
+  await once(proxy.listen(0, "127.0.0.1"), "listening");
+  try {
+    await stream.append(["shared"]);
+    await ui.open({ url: `http://127.0.0.1:${proxy.address().port}/prefix` }, stream.route, cluster.rootToken);
+    await expect(ui.bodies).toHaveText(["shared"]);
+    await ui.submit("Create read link", { "Valid for": "10m" });
+    const response = await fetch(await ui.snippet(/^URL/));
+    expect((await response.json()).records).toMatchObject([{ body: "shared" }]);
+  } finally {
+    proxy.close().closeAllConnections();
+  }
+});

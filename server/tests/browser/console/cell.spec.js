@@ -1,0 +1,46 @@
+import { mkdirSync } from "node:fs";
+import { orders, repeat } from "./sample.js";
+import { expect, setHidden, test } from "./support.js";
+
+const section = (page, name) => page.getByRole("region", { name, exact: true });
+
+test("the cell shows load, and a lost node with its remedy", async ({ ui, page, cluster, stream }) => {
+  await ui.open(cluster, "cell");
+  const nodes = section(page, "Nodes").locator("tbody tr");
+  await expect(nodes).toHaveText([/Alive.*zone-1/, /Alive.*zone-2/, /Alive.*zone-3/]);
+  await expect(section(page, "Express zones").locator("tbody tr")).toHaveCount(3);
+  const stop = repeat(200, () => stream.append(orders(200)));
+  try {
+    await expect(section(page, "Top streams")).toContainText(`${stream.basin} / events`);
+    await expect(section(page, "Channels")).toContainText("iB/s");
+  } finally {
+    await stop();
+  }
+  await cluster.nodes[2].kill();
+  await expect(page.locator(".verdict")).toHaveText("Degraded");
+  await expect(nodes.last()).toContainText(/Silent|Expired/);
+  await expect(section(page, "Conditions")).toContainText(/member_silent.*Remedy: \w/);
+});
+
+test("a standalone node shows its backups, and is polled only while visible", async ({ ui, page, standalone }) => {
+  const target = test.info().outputPath("backups");
+  mkdirSync(target);
+  const cell = await standalone({ auth: false, args: [`--backup=file://${target}`] });
+  await page.clock.install();
+  await ui.open(cell, "cell", null);
+  await expect(page.locator(".stat").first()).toContainText(/Standalone node.*Healthy/);
+  await expect(section(page, "Backups")).toContainText(target);
+  await expect(section(page, "Backups").locator("tbody tr")).toHaveCount(1);
+
+  await cell.nodes[0].kill();
+  await expect(ui.alert).toContainText("Cannot reach the node");
+  await setHidden(page, true);
+  await cell.heal();
+  const requests = [];
+  page.on("request", (request) => requests.push(request.url()));
+  await page.clock.runFor(10_000);
+  await expect(ui.alert).toBeVisible();
+  expect(requests).toEqual([]);
+  await setHidden(page, false);
+  await expect(ui.alert).toBeHidden();
+});

@@ -1,0 +1,95 @@
+import { BASE64, base64, expect, numbers, setHidden, streamRoute, test } from "./support.js";
+
+test("killing the node that serves a live tail causes no gap and no duplicate", async ({
+  ui,
+  page,
+  cluster,
+  stream,
+}) => {
+  await ui.open(cluster, stream.route);
+  await ui.button("Follow").click();
+  await expect(ui.live).toHaveText("Live");
+  const victim = cluster.balancer.nodeServing();
+  for (let at = 0; at < 200; at += 10) {
+    if (at === 100) await expect(ui.seqs.last()).toHaveText("99");
+    await Promise.all([stream.append(numbers(at, at + 10)), at === 100 && victim.kill()]);
+  }
+  await expect(ui.seqs.last()).toHaveText("199");
+  expect(cluster.balancer.nodeServing()).not.toBe(victim);
+  await ui.button("Pause").click();
+  await expect(ui.bodies).toHaveText(numbers(0, 200));
+  await expect(page.locator(".gap")).toHaveCount(0);
+});
+
+test("a pause ends the session, and resuming marks what was trimmed meanwhile", async ({
+  ui,
+  page,
+  cluster,
+  stream,
+}) => {
+  await stream.append(numbers(0, 2));
+  await ui.open(cluster, `${stream.route}?follow=1`);
+  await expect(ui.live).toHaveText("Live");
+  await ui.rows.first().click();
+  await expect(ui.live).toHaveText("Paused");
+  await expect(page).toHaveURL(/\?before=2$/);
+  await expect(() => expect(() => cluster.balancer.nodeServing()).toThrow()).toPass();
+  await stream.append(numbers(2, 7));
+  await stream.append([{ headers: [["", base64("trim")]], body: base64([0, 0, 0, 0, 0, 0, 0, 5]) }], BASE64);
+  await ui.button("Resume").click();
+  await expect(ui.seqs).toHaveText(["0", "1", "5", "6", "7"]);
+  await expect(page.locator(".gap")).toHaveText("Records 2 to 4 were trimmed or have expired");
+});
+
+test("a silent connection is replaced", async ({ ui, page, cluster, stream }) => {
+  await page.clock.install();
+  await stream.append(["0"]);
+  await ui.open(cluster, `${stream.route}?follow=1`);
+  await expect(ui.live).toHaveText("Live");
+  [...cluster.balancer.connections].findLast(({ request }) => request.includes("text/event-stream")).socket.cork();
+  await stream.append(["1"]);
+  await Promise.all([page.waitForRequest(/records\?seq_num=1$/), page.clock.fastForward(30_000)]);
+  await expect(ui.bodies).toHaveText(["0", "1"]);
+});
+
+test("a hidden tab draws nothing and keeps only the newest records", async ({ ui, page, cluster, stream }) => {
+  await stream.append(["0"]);
+  await ui.open(cluster, `${stream.route}?follow=1`);
+  await expect(ui.live).toHaveText("Live");
+  await setHidden(page, true);
+  for (const at of [1, 1001, 2001]) await stream.append(numbers(at, at + 1000));
+  await expect(ui.bodies).toHaveText(["0"]);
+  await setHidden(page, false);
+  await expect(ui.seqs.last()).toHaveText("3000");
+  await ui.rows.last().hover();
+  await page.mouse.wheel(0, -200);
+  await expect(ui.live).toHaveText("Paused");
+  expect(await ui.bodies.allTextContents()).toEqual(numbers(2001, 3001));
+});
+
+for (const ops of [["read", "list-streams"], ["read"]]) {
+  test(`a recreated or deleted stream stops the live tail (${ops})`, async ({ ui, standalone }) => {
+    const cell = await standalone({ args: ["--deletion-grace=100ms"] });
+    const { api } = cell;
+    const basin = await api.createBasin();
+    const create = async (bodies) => {
+      await expect(() => api.createStream(basin, "s")).toPass({ intervals: [100] });
+      await api.append(basin, "s", bodies);
+    };
+    await create(["old"]);
+    const { token } = await api.issueToken({ basins: { exact: basin }, streams: { exact: "s" }, ops });
+    await ui.open(cell, `${streamRoute(basin, "s")}?follow=1`, token);
+    await ui.button("Pause").click();
+    await api.request("DELETE", "/v1/streams/s", { basin });
+    await create(["new", "newer"]);
+    await ui.button("Resume").click();
+    await expect(ui.alert).toContainText("deleted and created again");
+    await expect(ui.bodies).toHaveText(["old"]);
+    await ui.button("Reload").click();
+    await expect(ui.bodies).toHaveText(["new", "newer"]);
+    await expect(ui.live).toHaveText("Live");
+    await api.request("DELETE", "/v1/streams/s", { basin });
+    await expect(ui.live).toHaveText("Stopped");
+    await expect(ui.alert).toContainText(/was deleted|not found/);
+  });
+}

@@ -1,0 +1,155 @@
+import { execFile } from "node:child_process";
+import { promisify } from "node:util";
+import { expect, numbers, streamPath, streamRoute, test, uniqueName } from "./support.js";
+
+test("create, append and inspect with the keyboard alone", async ({ ui, page, cluster, api }) => {
+  const { keyboard } = page;
+  const activate = async (target) => {
+    for (let presses = 0; !(await target.evaluate((element) => element.matches(":focus"))); presses++) {
+      expect(presses).toBeLessThan(20);
+      await keyboard.press("Tab");
+    }
+    await keyboard.press("Enter");
+  };
+  const basin = uniqueName("keys");
+  await ui.open(cluster, "");
+  for (const [action, name] of [
+    ["New basin", basin],
+    ["New stream", "a/b"],
+  ]) {
+    await activate(ui.button(action));
+    await keyboard.type(`${name}\n`);
+    await expect(ui.title).toHaveText(name);
+  }
+  await activate(ui.button("Append"));
+  await keyboard.type("héllo");
+  await activate(ui.button("Add header"));
+  await keyboard.type("kind");
+  await keyboard.press("Control+Enter");
+  await expect(ui.bodies).toHaveText(["héllo"]);
+  await expect(ui.button("Append")).toBeFocused();
+  await keyboard.press("/");
+  await expect(ui.field("Position")).toBeFocused();
+  await activate(page.locator(".scroller"));
+  await keyboard.press("ArrowDown");
+  await keyboard.press("Enter");
+  await expect(page.locator(".body")).toHaveText("héllo");
+  const { records } = await api.request("GET", `${streamPath("a/b")}/records?seq_num=0`, { basin });
+  expect(records).toMatchObject([{ body: "héllo", headers: [["kind", ""]] }]);
+});
+
+test("search and paging are kept in the URL", async ({ ui, page, cluster, api, stream }) => {
+  const names = numbers(100, 153).map((number) => `a+b/${number}`);
+  await Promise.all(names.map((name) => api.createStream(stream.basin, name)));
+  await ui.open(cluster, `basins/${stream.basin}`);
+  await page.getByRole("searchbox").fill("a+b/");
+  await expect(page).toHaveURL(/prefix=/);
+  await ui.button("Next").click();
+  await page.reload();
+  await expect(ui.names).toHaveText(names.slice(50));
+  await expect(ui.button("Next")).toBeDisabled();
+  await ui.button("Previous").click();
+  await expect(ui.names).toHaveText(names.slice(0, 50));
+  await page.goBack();
+  await expect(ui.names).toHaveText(names.slice(50));
+});
+
+test("configuring sends only what changed", async ({ ui, page, cluster, api, stream }) => {
+  const save = async () => {
+    const [response] = await Promise.all([
+      page.waitForResponse((r) => r.request().method() === "PATCH"),
+      ui.button("Save changes").click(),
+    ]);
+    return response.request().postDataJSON();
+  };
+  await ui.open(cluster, `${stream.route}/settings`);
+  await ui.field("Retention").fill("soon");
+  await ui.field("Timestamps").selectOption("arrival");
+  await ui.button("Save changes").click();
+  await expect(ui.alert).toContainText("Retention must be a duration");
+  await stream.request("PATCH", "", { timestamping: { uncapped: true } });
+  await ui.field("Retention").fill("36h");
+  expect(await save()).toEqual({ retention_policy: { age: 129_600 }, timestamping: { mode: "arrival" } });
+  await expect(ui.field("Future timestamps")).toHaveValue("true");
+  await ui.field("Retention").clear();
+  expect(await save()).toEqual({ retention_policy: null });
+  await expect(ui.field("Retention")).toHaveValue("7d");
+
+  await ui.go(`basins/${stream.basin}/settings`);
+  await ui.field("Create missing streams on read").check();
+  await ui.field("Retention").fill("forever");
+  const changes = { create_stream_on_read: true, default_stream_config: { retention_policy: { infinite: {} } } };
+  expect(await save()).toEqual(changes);
+  expect(await api.request("GET", `/v1/basins/${stream.basin}`)).toMatchObject(changes);
+
+  await test.step("looking at a missing stream does not create it", async () => {
+    await ui.go(streamRoute(stream.basin, "typo"));
+    await expect(ui.alert).toContainText("Stream not found");
+    expect((await api.request("GET", "/v1/streams", { basin: stream.basin })).streams).toHaveLength(1);
+  });
+});
+
+test("fence, trim and delete need confirmation", async ({ ui, page, cluster, api, stream }) => {
+  await stream.append(numbers(0, 3));
+  await stream.request("PATCH", "", { timestamping: { mode: "client-require" } });
+  await ui.open(cluster, stream.route);
+  await ui.submit("Fence", { "New fencing token": "writer-2" });
+  await expect(ui.rows.last()).toContainText("Set the fencing token to writer-2");
+  await ui.submit("Trim", { "Delete records before sequence number": "2" });
+  await expect(ui.rows.last()).toContainText("Delete the records before 2");
+  await expect(ui.seqs).toHaveText(numbers(2, 5));
+
+  await ui.button("Append").click();
+  await page.getByText("Conditions and timestamp").click();
+  await ui.field("Timestamp").fill("1");
+  await ui.field("Fencing token").fill("writer-1");
+  await ui.button("Append").click();
+  await expect(ui.alert).toContainText('fencing token is "writer-2"');
+
+  await ui.go(`${stream.route}/settings`);
+  await ui.button("Delete stream").click();
+  await page.keyboard.press("Enter");
+  await expect(ui.dialog).toBeHidden();
+  expect(await stream.records()).toHaveLength(3);
+  await ui.submit("Delete stream");
+  await expect(ui.title).toHaveText(stream.basin);
+  await expect(stream.records()).rejects.toThrow(/stream_(not_found|deletion_pending)/);
+
+  await ui.link("Settings").click();
+  await ui.submit("Delete basin", { "Type the basin's name to confirm": "another" });
+  await expect(ui.alert).toHaveText("The name does not match.");
+  await ui.dialog.getByRole("textbox").fill(stream.basin);
+  await page.keyboard.press("Enter");
+  await expect(ui.title).toHaveText("Basins");
+  await expect(api.createStream(stream.basin, "late")).rejects.toThrow(/basin_(not_found|deletion_pending)/);
+});
+
+for (const auth of [false, true]) {
+  test(`the first commands work with authentication ${auth ? "on" : "off"}`, async ({
+    ui,
+    page,
+    context,
+    standalone,
+  }) => {
+    const cell = await standalone({ auth });
+    await context.grantPermissions(["clipboard-read", "clipboard-write"]);
+    const runAll = async (heading) => {
+      await expect(page.getByText(heading)).toBeVisible();
+      let script = "";
+      for (const copy of await page.getByRole("button", { name: /^Copy/ }).all()) {
+        await copy.click();
+        script += `${await page.evaluate(() => navigator.clipboard.readText())}\n`;
+      }
+      expect(script).not.toContain(cell.rootToken);
+      const env = { PATH: process.env.PATH, S2_ACCESS_TOKEN: cell.rootToken };
+      expect((await promisify(execFile)("sh", ["-ec", script], { env })).stdout).toContain('"body":"hello"');
+    };
+    await ui.open(cell, "", auth ? cell.rootToken : null);
+    await runAll("No basins yet");
+    const name = "it's $HOME/(a) [1-2]*!";
+    await cell.api.createStream("my-basin", name);
+    await ui.go(`${streamRoute("my-basin", name)}?follow=1`);
+    await runAll("No records yet");
+    await expect(ui.bodies).toHaveText(["hello"]);
+  });
+}

@@ -1,0 +1,126 @@
+import { execFileSync } from "node:child_process";
+import { readdirSync, readFileSync } from "node:fs";
+import { gzipSync } from "node:zlib";
+import { expect, test } from "@playwright/test";
+import { errorFrom } from "../../../console/web/api/errors.js";
+import { parseJson, writeJson } from "../../../console/web/api/json.js";
+import { EventParser } from "../../../console/web/api/sse.js";
+import { href, parseRoute } from "../../../console/web/app/location.js";
+import { RecordBuffer } from "../../../console/web/records/buffer.js";
+import { headOf, sizeOf, toBase64, toText } from "../../../console/web/text/bytes.js";
+import { duration, localTime } from "../../../console/web/text/format.js";
+import { spellInvisible } from "../../../console/web/text/invisible.js";
+import { layOutJson } from "../../../console/web/text/json-layout.js";
+import { InputError, parseDuration, parseHex, parseTime, parseU64 } from "../../../console/web/text/parse.js";
+import { quote } from "../../../console/web/text/shell.js";
+import { axisTop, bucketize, periodOf } from "../../../console/web/usage/series.js";
+
+const MAX = 2n ** 64n - 1n;
+
+test("events are the same at every chunk size", () => {
+  const text = ": hi\n\nevent: batch\r\nid: 1\r\ndata: a\r\ndata:b\r\n\r\ndata: [DONE]\n\nevent: batch\ndata: cut\n";
+  for (let size = 1; size <= text.length; size++) {
+    const parser = new EventParser();
+    const events = text.match(new RegExp(`.{1,${size}}`, "gs")).flatMap((chunk) => parser.push(chunk));
+    expect(events).toEqual([
+      { type: "batch", data: "a\nb" },
+      { type: "", data: "[DONE]" },
+    ]);
+  }
+});
+
+test("a u64 survives JSON, and strings that look like one are untouched", () => {
+  const text = writeJson({ seq_num: MAX, name: '"seq_num":1', absent: undefined, list: [null, 2] });
+  expect(parseJson(text)).toEqual({ seq_num: String(MAX), name: '"seq_num":1', list: [null, 2] });
+  expect(localTime(MAX)).toBe(String(MAX));
+});
+
+test("JSON layout changes only white space", () => {
+  const layOut = (text) => Array.from(layOutJson(text, true), ([, token]) => token).join("");
+  const value = { a: [1, {}, [], { 'b":': "x\\,{" }], c: null };
+  expect(layOut(JSON.stringify(value))).toBe(JSON.stringify(value, null, 2));
+  const exact = `{"a":${MAX},"a":1.10,"b":1e999,"c":"\\u0041"}`;
+  expect(layOut(exact).replace(/\s/g, "")).toBe(exact);
+  expect(layOut("[".repeat(10_000)).length).toBeLessThan(500_000);
+});
+
+test("invisible characters are spelled out, but emoji stay whole", () => {
+  expect(spellInvisible("a\0\n\x1b\u202eb\u200d\ufeff\u{e0041}")).toBe(
+    "a\\x00\\n\\x1b\\u{202e}b\\u{200d}\\u{feff}\\u{e0041}",
+  );
+  const ordinary = "é 日本 \u{1f469}\u200d\u{1f4bb} \u2764\ufe0f";
+  expect(spellInvisible(ordinary)).toBe(ordinary);
+});
+
+test("text cut inside a character is still text", () => {
+  expect(["", "a", "ab", "abc"].map((text) => sizeOf(toBase64(text)))).toEqual([0, 1, 2, 3]);
+  expect(toText(headOf(toBase64("\ufeffa€"), 5), true)).toBe("\ufeffa");
+  expect(toText(headOf(toBase64("a€"), 2))).toBeNull();
+});
+
+test("input is parsed exactly or refused", () => {
+  expect(parseU64(String(MAX), "")).toBe(MAX);
+  expect(parseU64(" 1,200 ", "")).toBe(1200n);
+  expect(duration(parseDuration("48h", ""))).toBe("2d");
+  expect(parseTime("15m", 1_000_000)).toBe(100_000n);
+  expect(parseTime("1970-01-01T01:00:01+01:00", 0)).toBe(1000n);
+  expect(parseTime(localTime(1_798_277_151_423), 0)).toBe(1_798_277_151_423n);
+  const refused = [
+    [parseU64, ["", "-1", "1,5", "1e3", "0x10", String(MAX + 1n)]],
+    [parseDuration, ["7", "0d", "1.5h", `${MAX}d`]],
+    [parseTime, ["soon", "2026-02-30", "2026-13-01", "2026-01-01 25:00"]],
+    [parseHex, ["f", "0g"]],
+  ];
+  for (const [parse, texts] of refused)
+    for (const text of texts) expect(() => parse(text, 0), text).toThrow(InputError);
+});
+
+test("names survive the URL and the shell", () => {
+  for (const name of ["a/b?c#d%2F&+", 'it\'s $HOME "*" \\ !\n', "~"]) {
+    expect(parseRoute(`${href("basins", name)}?x=1`).path).toEqual(["basins", name]);
+    expect(execFileSync("sh", ["-c", `printf %s ${quote(name)}`], { encoding: "utf8" })).toBe(name);
+  }
+});
+
+test("errors tell whether a request may have been applied", () => {
+  const maybe = (text) =>
+    ["read", "append", "change"].filter((effect) => Object.assign(errorFrom(502, text), { effect }).maybeApplied);
+  expect(maybe('{"code":"hot_server"}')).toEqual([]);
+  expect(maybe('{"seq_num_mismatch":0}')).toEqual([]);
+  expect(maybe('{"code":"unavailable"}')).toEqual(["change"]);
+  expect(maybe('{"code":"other"}')).toEqual(["append", "change"]);
+  expect(maybe("<h1>Bad Gateway</h1>")).toEqual(["append", "change"]);
+});
+
+test("the buffer keeps the newest records within both bounds", () => {
+  const kept = (content) => {
+    const buffer = new RecordBuffer();
+    for (let seq = 0; seq < 1500; seq++) buffer.push([{ seq, headers: [], body: "", ...content }]);
+    return [buffer.records[0].seq, buffer.records.length];
+  };
+  expect(kept({})).toEqual([500, 1000]);
+  expect(kept({ body: "x".repeat(1 << 20) })).toEqual([1492, 8]);
+  expect(kept({ headers: [["", "x".repeat(9 << 20)]] })).toEqual([1499, 1]);
+});
+
+test("counters are summed and gauges carried forward", () => {
+  const period = periodOf(250_000, 60, 4);
+  const points = [
+    [0, 9],
+    [120, 1],
+    [150, 2],
+    [240, 5],
+  ];
+  expect(bucketize(points, period, false)).toEqual([0, 3, 0, 5]);
+  expect(bucketize(points, period, true)).toEqual([9, 2, 2, 5]);
+  expect([axisTop(0, false), axisTop(530, false), axisTop(1025, true)]).toEqual([2, 600, 2048]);
+});
+
+test("the console is under 150 KiB, compressed file by file", () => {
+  const root = new URL("../../../console/web/", import.meta.url);
+  const files = readdirSync(root, { recursive: true }).filter((name) => /\.(html|js|css|svg)$/.test(name));
+  const bytes = files.reduce((sum, name) => sum + gzipSync(readFileSync(new URL(name, root))).length, 0);
+  console.log(`${files.length} files, ${(bytes / 1024).toFixed(1)} KiB`);
+  expect(files).toContain("main.js");
+  expect(bytes).toBeLessThan(150 << 10);
+});
