@@ -18,9 +18,9 @@ function toBatch(wire, from) {
   let next = from;
   const records = (wire.records ?? []).map(({ seq_num, timestamp, headers = [], body = "" }) => {
     const seq = BigInt(seq_num);
-    const missing = seq - (next ?? seq);
+    const afterGap = seq > (next ?? seq);
     next = seq + 1n;
-    return { seq, timestamp: BigInt(timestamp), headers, body, missing };
+    return { seq, timestamp: BigInt(timestamp), headers, body, afterGap };
   });
   return { records, tail: wire.tail ? BigInt(wire.tail.seq_num) : null };
 }

@@ -55,8 +55,8 @@ export interface WireBatch {
 export interface StreamRecord extends Content {
   seq: bigint;
   timestamp: bigint;
-  /** How many requested records just before this one were trimmed or have expired. */
-  missing: bigint;
+  /** Whether requested records before this one were trimmed or have expired. */
+  afterGap: boolean;
 }
 
 export interface Batch {

@@ -3,7 +3,7 @@
 import { serverNow } from "../api/http.js";
 import { localTime } from "../text/format.js";
 import { parseTime, parseU64 } from "../text/parse.js";
-import { badge, muted, row } from "../ui/blocks.js";
+import { badge, muted } from "../ui/blocks.js";
 import { button, input, select } from "../ui/controls.js";
 import { fill, h } from "../ui/dom.js";
 import { inlineForm } from "../ui/form.js";
@@ -50,7 +50,7 @@ export function followControl(toggle) {
   const status = h("span", { role: "status", "aria-label": "Live tail" });
   const remark = muted();
   return {
-    element: row(action, status, remark),
+    element: h("div", { class: "live" }, action, status, remark),
     /** @param {string} state Empty when not following. */
     show(state, note = "") {
       if (remark.textContent !== note) fill(remark, note);

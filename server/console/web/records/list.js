@@ -4,6 +4,7 @@ import { RecordBuffer } from "./buffer.js";
 import { columnHeads, recordRow } from "./row.js";
 
 const ROW_PX = 28;
+const ROWS_PER_FRAME = 50;
 
 /** The scrolling list. Its rows are always the newest of its records, with none left out in between. */
 export class RecordList {
@@ -13,6 +14,7 @@ export class RecordList {
   #list = h("ol", { class: "records" });
   #format;
   #pinnedAt = 0;
+  #completing = 0;
   /** Holds what is shown instead of records. */
   placeholder = h("div", { class: "slot" }, h("p", { class: "loading" }, "Loading…"));
   element = h(
@@ -62,11 +64,12 @@ export class RecordList {
     if (this.#rows.size > 0) this.#scroll(this.element.scrollHeight);
   }
 
-  /** Gives every record a row, without moving what is on the screen. */
+  /** Gives every record a row, a few per frame, without moving what is on the screen. */
   complete() {
     const below = this.element.scrollHeight - this.element.scrollTop;
-    this.#draw(this.records);
+    this.#draw(this.records.slice(-this.#rows.size - ROWS_PER_FRAME));
     this.#scroll(this.element.scrollHeight - below);
+    if (this.#rows.size < this.records.length) this.#completing = requestAnimationFrame(() => this.complete());
   }
 
   /** @param {string} format */
@@ -81,6 +84,7 @@ export class RecordList {
 
   /** Keeps existing rows in place, and with them the focus and the selection. @param {StreamRecord[]} records */
   #draw(records) {
+    cancelAnimationFrame(this.#completing);
     const rows = new Map(records.map((record) => [record, this.#rows.get(record) ?? recordRow(record, this.#format)]));
     for (const [record, row] of this.#rows) if (!rows.has(record)) row.remove();
     let next = this.#list.firstChild;

@@ -26,7 +26,7 @@ export function columnHeads() {
 
 /** One line that expands. @param {StreamRecord} record @param {string} format */
 export function recordRow(record, format, open = false) {
-  const { seq, timestamp, headers, body, missing } = record;
+  const { seq, timestamp, headers, body, afterGap } = record;
   const content = commandPreview(record) ?? [chips(headers), h("span", { class: "text" }, bodyPreview(body, format))];
   const line = h(
     "summary",
@@ -40,10 +40,8 @@ export function recordRow(record, format, open = false) {
   details.addEventListener("toggle", () => {
     line.nextSibling?.remove();
     if (details.open) details.append(recordDetail(record, format));
+    if (line.matches(":focus")) details.scrollIntoView({ block: "nearest" });
   });
-  const gone =
-    missing === 1n
-      ? `Record ${seq - 1n} was trimmed or has expired`
-      : `Records ${seq - missing} to ${seq - 1n} were trimmed or have expired`;
-  return h("li", {}, missing > 0n && h("p", { class: "gap" }, gone), details);
+  const gone = `Records before ${seq} were trimmed or have expired`;
+  return h("li", {}, afterGap && h("p", { class: "gap" }, gone), details);
 }

@@ -7,7 +7,7 @@ import { setQuery } from "../app/location.js";
 import { firstCommands } from "../basins/first-commands.js";
 import { retentionText } from "../config/fields.js";
 import { capitalize, localMinute } from "../text/format.js";
-import { empty, facts, muted, row } from "../ui/blocks.js";
+import { empty, facts, muted } from "../ui/blocks.js";
 import { button, enable, segmented } from "../ui/controls.js";
 import { fill, h } from "../ui/dom.js";
 import { failure } from "../ui/notice.js";
@@ -38,7 +38,7 @@ export class RecordViewer {
   #problem = h("div", { class: "slot region" });
   #key = h("div", { class: "slot" });
   #extent = muted();
-  #tailText = h("span", {}, "–");
+  #tailText = h("span", { class: "number" }, "–");
   #older = button("Older", () => this.#jump({ before: this.#list.records[0]?.seq ?? this.#next }));
   #newer = button("Newer", () => this.#jump({ seq: this.#next }));
   summary = h("div", { class: "summary" });
@@ -63,7 +63,7 @@ export class RecordViewer {
     this.element = h(
       "section",
       { class: "card viewer" },
-      h("div", { class: "toolbar" }, this.#live.element, row(position, formats)),
+      h("div", { class: "toolbar" }, this.#live.element, formats, position),
       this.#key,
       this.#problem,
       this.#list.element,
@@ -234,7 +234,7 @@ export class RecordViewer {
     const [first] = this.#list.records;
     const ready = this.#mode !== "loading" && this.#mode !== "failed";
     this.#list.element.ariaBusy = this.#mode === "loading" ? "true" : null;
-    enable(this.#older, ready && first !== undefined && first.seq > 0n && first.missing === 0n);
+    enable(this.#older, ready && first !== undefined && first.seq > 0n && !first.afterGap);
     enable(this.#newer, this.#mode === "paused" || (this.#mode === "page" && this.#next < this.#tail));
     fill(this.#extent, first && `Records ${first.seq} to ${this.#list.records.at(-1)?.seq}`);
     if (ready) fill(this.#tailText, String(this.#tail));

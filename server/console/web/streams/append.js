@@ -1,5 +1,5 @@
 /** @import { AppendInput, StreamRef } from "../api/types.js" */
-import { append } from "../api/records.js";
+import { append, read, tailOf } from "../api/records.js";
 import { keyOf } from "../api/session.js";
 import { streamHref } from "../app/location.js";
 import { toBase64 } from "../text/bytes.js";
@@ -9,6 +9,9 @@ import { row } from "../ui/blocks.js";
 import { button, disclosure, field, input, segmented } from "../ui/controls.js";
 import { formDialog } from "../ui/dialog.js";
 import { h } from "../ui/dom.js";
+import { toast } from "../ui/toast.js";
+
+const CHECK_MS = 15_000;
 
 /** @param {string} text @param {string} encoding */
 function encodeBody(text, encoding) {
@@ -92,6 +95,31 @@ function newDraft(stream) {
   return { stream, content, read };
 }
 
+/**
+ * A browser resends a request by itself when a reused connection breaks before the response, and no script can prevent
+ * that. So this looks for a copy afterwards, if the token may read. The check never fails the append.
+ * @param {StreamRef} ref
+ * @param {AppendInput} batch
+ */
+async function appendWatched(ref, batch) {
+  const before = await tailOf(ref, AbortSignal.timeout(CHECK_MS)).catch(() => null);
+  const seq = await append(ref, batch);
+  if (before === null || before >= seq) return seq;
+  const between = await read(ref, { seq_num: before, count: seq - before }, AbortSignal.timeout(CHECK_MS)).catch(
+    () => null,
+  );
+  const [sent] = batch.records;
+  const copy = between?.records.find(
+    (other) => other.seq < seq && other.body === sent?.body && String(other.headers) === String(sent.headers),
+  );
+  if (copy)
+    toast(
+      `Record ${copy.seq} is identical to record ${seq}. The browser may have sent it twice after a broken connection.`,
+      true,
+    );
+  return seq;
+}
+
 /** @type {ReturnType<typeof newDraft> | null} Outlives the dialog, so that a look at the stream or a sign-in loses nothing. */
 let unsent = null;
 
@@ -100,7 +128,7 @@ export function appendDialog(ref, done) {
   const draft = unsent?.stream === streamHref(ref) ? unsent : newDraft(streamHref(ref));
   unsent = draft;
   const submit = async () => {
-    const seq = await append(ref, draft.read());
+    const seq = await appendWatched(ref, draft.read());
     if (unsent === draft) unsent = null;
     return `Appended record ${seq}.`;
   };

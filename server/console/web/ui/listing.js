@@ -59,11 +59,12 @@ export function listing(view, { noun, list, name, columns, none, byName }) {
   const pager = h("div", { class: "joined", hidden: true }, first, previous, next);
   const summary = muted();
   summary.role = "status";
+  const refresh = button("", () => results.reload(), { kind: "quiet small", icon: "refresh", label: "Refresh" });
   const toolbar = h(
     "div",
     { class: "toolbar" },
     h("div", { class: "search" }, icon("search"), search),
-    row(summary, pager),
+    row(summary, refresh, pager),
   );
 
   /** @param {AbortSignal} signal */

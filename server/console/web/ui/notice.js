@@ -14,7 +14,7 @@ const TITLES = {
   stream_deletion_pending: "The stream was deleted",
   stream_recreated: "The stream was deleted and created again",
   resource_already_exists: "That name is taken",
-  condition_failed: "Nothing was appended",
+  condition_failed: "The append's condition is not met",
   decryption_failed: "Wrong encryption key",
   network: "Cannot reach the node",
   not_implemented: "Not available on this cell",
@@ -47,7 +47,7 @@ export function failure(error, reload) {
         : "Check the current state before you try again.";
     return notice("warn", `The ${error.effect} may have been applied`, `${message} ${advice}`);
   }
-  const outcome = error.temporary && error.effect !== "read" && " Nothing was applied, so it is safe to try again.";
+  const outcome = error.temporary && error.effect !== "read" && " The node did not apply it. Try again shortly.";
   return notice(
     "bad",
     TITLES[error.code] ?? "The request failed",

@@ -1,7 +1,7 @@
 /** @import { Series } from "../api/types.js" */
 /** @import { Period } from "./series.js" */
 /** @import { Column } from "../ui/blocks.js" */
-import { byteSize, compact, count, localMinute } from "../text/format.js";
+import { byteSize, compact, count, localMinute, roughly } from "../text/format.js";
 import { muted, table } from "../ui/blocks.js";
 import { disclosure } from "../ui/controls.js";
 import { fill, h, svg } from "../ui/dom.js";
@@ -106,7 +106,7 @@ export function chart({ title, bytes, gauge }, series, period) {
   explore(plot, buckets, (x) => {
     const pick = (/** @type {number[]} */ values) =>
       amount(x === null && !gauge ? sum(values) : (values.at(x ?? -1) ?? 0));
-    const overall = gauge ? "at the last sample" : "in total";
+    const overall = gauge ? "at the last sample" : `in total, ${roughly(step * 1000)} per bar`;
     fill(headline, h("strong", {}, pick(totals)), " ", muted(x === null ? overall : time(x)));
     const keys = layers.map(({ name, values }, depth) =>
       h("span", {}, h("span", { class: `dot color-${depth}` }), ` ${name} `, muted(pick(values))),

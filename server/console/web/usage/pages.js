@@ -58,7 +58,10 @@ function withRange(view, load) {
     setQuery(view, { range: name });
     void content.reload();
   });
-  const refresh = row(muted("Nodes report once a minute."), button("Refresh", content.reload));
+  const refresh = row(
+    h("span", { class: "muted optional" }, "Nodes report once a minute."),
+    button("", content.reload, { icon: "refresh", label: "Refresh" }),
+  );
   return [h("div", { class: "row spread" }, choice, refresh), content.element];
 }
 

@@ -1,5 +1,4 @@
-import { once } from "node:events";
-import { createServer, request } from "node:http";
+import { withProxy } from "./proxy.js";
 import { expect, test, uniqueName } from "./support.js";
 
 test("a token that can only read opens its stream by name, and each refusal is explained", async ({
@@ -113,23 +112,12 @@ test("a token is issued with the chosen scope, and revoked with its descendants"
 });
 
 test("the console and its read links work behind a path prefix", async ({ ui, cluster, stream }) => {
-  const proxy = createServer((incoming, outgoing) => {
-    const { url, method, headers } = incoming;
-    if (!url.startsWith("/prefix/")) return outgoing.writeHead(404).end();
-    const upstream = request(cluster.url + url.slice("/prefix".length), { method, headers }, (response) =>
-      response.pipe(outgoing.writeHead(response.statusCode, response.headers)),
-    );
-    incoming.pipe(upstream).on("error", () => outgoing.destroy());
-  });
-  await once(proxy.listen(0, "127.0.0.1"), "listening");
-  try {
+  await withProxy(cluster, async (proxy) => {
     await stream.append(["shared"]);
-    await ui.open({ url: `http://127.0.0.1:${proxy.address().port}/prefix` }, stream.route, cluster.rootToken);
+    await ui.open(proxy, stream.route);
     await expect(ui.bodies).toHaveText(["shared"]);
     await ui.submit("Create read link", { "Valid for": "10m" });
     const response = await fetch(await ui.snippet(/^URL/));
     expect((await response.json()).records).toMatchObject([{ body: "shared" }]);
-  } finally {
-    proxy.close().closeAllConnections();
-  }
+  });
 });

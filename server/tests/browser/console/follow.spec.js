@@ -38,7 +38,7 @@ test("a pause ends the session, and resuming marks what was trimmed meanwhile", 
   await stream.append([{ headers: [["", base64("trim")]], body: base64([0, 0, 0, 0, 0, 0, 0, 5]) }], BASE64);
   await ui.button("Resume").click();
   await expect(ui.seqs).toHaveText(["0", "1", "5", "6", "7"]);
-  await expect(page.locator(".gap")).toHaveText("Records 2 to 4 were trimmed or have expired");
+  await expect(page.locator(".gap")).toHaveText("Records before 5 were trimmed or have expired");
 });
 
 test("a silent connection is replaced", async ({ ui, page, cluster, stream }) => {
@@ -64,7 +64,7 @@ test("a hidden tab draws nothing and keeps only the newest records", async ({ ui
   await ui.rows.last().hover();
   await page.mouse.wheel(0, -200);
   await expect(ui.live).toHaveText("Paused");
-  expect(await ui.bodies.allTextContents()).toEqual(numbers(2001, 3001));
+  await expect.poll(() => ui.bodies.allTextContents()).toEqual(numbers(2001, 3001));
 });
 
 for (const ops of [["read", "list-streams"], ["read"]]) {

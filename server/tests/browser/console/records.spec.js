@@ -1,5 +1,6 @@
 import { randomBytes } from "node:crypto";
 import { readFileSync } from "node:fs";
+import { withProxy } from "./proxy.js";
 import { BASE64, base64, expect, numbers, streamRoute, test } from "./support.js";
 
 test("records are found by page, sequence number and time", async ({ ui, page, cluster, stream }) => {
@@ -102,6 +103,16 @@ test("an append whose response is lost is reported and not repeated", async ({ u
   await ui.button("Append").click();
   await expect(ui.field("Body")).toHaveValue("once");
   expect(await stream.records()).toMatchObject([{ body: "once" }]);
+});
+
+test("a duplicate that the browser's own resend causes is pointed out", async ({ ui, page, cluster, stream }) => {
+  let posts = 0;
+  const appendOnce = async (proxy) => {
+    await ui.open(proxy, stream.route);
+    await ui.submit("Append", { Body: "twice" });
+    await expect(page.getByText("Record 0 is identical to record 1")).toBeVisible();
+  };
+  await withProxy(cluster, appendOnce, ({ method }) => method === "POST" && posts++ === 0);
 });
 
 for (const ops of [["list-streams"], []]) {

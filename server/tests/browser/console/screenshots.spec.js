@@ -5,7 +5,7 @@ import { Cell } from "../support/cell.js";
 import { orders, repeat } from "./sample.js";
 import { BASE64, base64, expect, streamRoute, test } from "./support.js";
 
-const LOOKS = { dark: [1360, 800], narrow: [390, 844], light: [1360, 800] };
+const LOOKS = { dark: [1360, 798], narrow: [390, 844], light: [1360, 798] };
 const BASIN = "shop-production";
 const STREAMS = ["orders/eu", "orders/us", "orders/apac", "payments/captured", "inventory/berlin", "search/queries"];
 const ORDERS = streamRoute(BASIN, "orders/eu");

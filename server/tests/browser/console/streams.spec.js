@@ -146,6 +146,8 @@ for (const auth of [false, true]) {
     };
     await ui.open(cell, "", auth ? cell.rootToken : null);
     await runAll("No basins yet");
+    await ui.button("Refresh").click();
+    await expect(ui.names).toHaveText(["my-basin"]);
     const name = "it's $HOME/(a) [1-2]*!";
     await cell.api.createStream("my-basin", name);
     await ui.go(`${streamRoute("my-basin", name)}?follow=1`);
