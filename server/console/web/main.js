@@ -18,17 +18,20 @@ function leave() {
   for (const dialog of document.querySelectorAll("dialog")) dialog.remove();
 }
 
-function render() {
+async function render() {
   if (!frame) return;
   leave();
   const { path, query } = parseRoute(location.hash);
-  frame.show(path[0] ?? "basins", pageFor(path, { query, signal: view.signal }));
+  const { signal } = view;
+  frame.open(path[0] ?? "basins");
+  const build = await pageFor(path);
+  if (!signal.aborted) frame.show(build({ query, signal }));
 }
 
 function enter() {
   frame = shell();
   document.body.replaceChildren(frame.element);
-  render();
+  void render();
 }
 
 /** Leaves the URL alone, so that signing in returns to it. @param {boolean} hadToken */
@@ -59,5 +62,7 @@ addEventListener("keydown", (event) => {
   search.focus();
 });
 
+// Fetches the first page's code while the node is asked about tokens.
+void pageFor(parseRoute(location.hash).path);
 if (!token() && (await needsToken())) signIn(false);
 else enter();

@@ -1,40 +1,59 @@
 /** @import { View } from "./location.js" */
-import { basinPage } from "../basins/basin.js";
-import { basinsPage } from "../basins/list.js";
-import { cellPage } from "../cell/page.js";
-import { streamPage } from "../streams/stream.js";
-import { issuePage } from "../tokens/issue.js";
-import { tokensPage } from "../tokens/list.js";
 import { card, empty, page } from "../ui/blocks.js";
+import { button } from "../ui/controls.js";
 import { h } from "../ui/dom.js";
-import { usagePage } from "../usage/pages.js";
+import { notice } from "../ui/notice.js";
 import { href } from "./location.js";
 
 /** @param {string[]} rest */
 const isTab = (rest) => ["", "usage", "settings"].includes(rest.join("/"));
 
-/** @param {string[]} path @param {View} view */
-export function pageFor(path, view) {
+function notFoundPage() {
+  const home = h("a", { class: "button", href: href("basins") }, "Go to basins");
+  return page({ title: "Page not found" }, card(null, empty("Nothing at this address", "Check the link.", home)));
+}
+
+/** Browsers remember a failed import, so only a reload helps. */
+function notLoadedPage() {
+  const reload = button("Reload", () => location.reload());
+  return page(
+    { title: "Page not loaded" },
+    notice("bad", "The node cannot be reached, or has been upgraded", null, reload),
+  );
+}
+
+/** @param {string[]} path @returns {Promise<(view: View) => HTMLElement>} */
+async function importPage(path) {
   const [section, basin, part, stream, ...rest] = path;
-  if (section === "basins" && basin) {
-    if (part === "streams" && stream && isTab(rest)) return streamPage({ basin, stream }, rest[0], view);
-    if (isTab(path.slice(2))) return basinPage(basin, part, view);
+  if (section === "basins" && basin && part === "streams" && stream && isTab(rest)) {
+    const { streamPage } = await import("../streams/stream.js");
+    return (view) => streamPage({ basin, stream }, rest[0], view);
+  }
+  if (section === "basins" && basin && isTab(path.slice(2))) {
+    const { basinPage } = await import("../basins/basin.js");
+    return (view) => basinPage(basin, part, view);
   }
   switch (path.join("/")) {
     case "":
     case "basins":
-      return basinsPage(view);
+      return (await import("../basins/list.js")).basinsPage;
     case "tokens":
-      return tokensPage(view);
+      return (await import("../tokens/list.js")).tokensPage;
     case "tokens/new":
-      return issuePage();
+      return (await import("../tokens/issue.js")).issuePage;
     case "usage":
-      return usagePage(view);
+      return (await import("../usage/pages.js")).usagePage;
     case "cell":
-      return cellPage(view);
-    default: {
-      const home = h("a", { class: "button", href: href("basins") }, "Go to basins");
-      return page({ title: "Page not found" }, card(null, empty("Nothing at this address", "Check the link.", home)));
-    }
+      return (await import("../cell/page.js")).cellPage;
+    default:
+      return notFoundPage;
   }
+}
+
+/** Loads a page's code on first use, and returns the function that builds it. @param {string[]} path */
+export function pageFor(path) {
+  return importPage(path).catch((error) => {
+    console.error(error);
+    return notLoadedPage;
+  });
 }

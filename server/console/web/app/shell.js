@@ -35,9 +35,13 @@ export function shell() {
   );
   return {
     element: h("div", { class: "shell" }, sidebar, main, toasts),
-    /** @param {string} section @param {HTMLElement} page */
-    show(section, page) {
+    /** @param {string} section */
+    open(section) {
       for (const link of links) link.ariaCurrent = link.hash === href(section) ? "page" : null;
+      main.replaceChildren(h("p", { class: "loading" }, "Loading…"));
+    },
+    /** @param {HTMLElement} page */
+    show(page) {
       main.replaceChildren(page);
       scrollTo(0, 0);
       main.querySelector("h1")?.focus({ preventScroll: true });

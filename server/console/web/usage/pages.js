@@ -13,9 +13,10 @@ import { chart } from "./chart.js";
 import { periodOf } from "./series.js";
 
 const HOUR = { name: "1h", label: "1 hour", interval: "minute", step: 60, buckets: 60 };
+const DAY = { name: "24h", label: "24 hours", interval: "hour", step: 3600, buckets: 24 };
 const RANGES = [
   HOUR,
-  { name: "24h", label: "24 hours", interval: "hour", step: 3600, buckets: 24 },
+  DAY,
   { name: "7d", label: "7 days", interval: "hour", step: 3 * 3600, buckets: 56 },
   { name: "30d", label: "30 days", interval: "day", step: 86_400, buckets: 30 },
 ];
@@ -27,12 +28,12 @@ const MOST_BASINS = 200;
 async function fetchSet(names, set, range, signal) {
   await syncClock(signal);
   const period = periodOf(serverNow(), range.step, range.buckets);
-  // Storage has a fixed interval of up to an hour, and the reading before the period holds at its start.
-  const span = set === "storage" ? { start: period.start - 3600 } : { start: period.start, interval: range.interval };
+  // Storage has a fixed interval.
+  const interval = set === "storage" ? undefined : range.interval;
   const needs = `${["account", "basin", "stream"][names.length]}-metrics`;
   /** @type {{ values: Metric[] }} */
   const { values } = await request(["metrics", ...names.map(segment)].join("/"), {
-    query: { set, ...span, end: period.end },
+    query: { set, interval, start: period.start, end: period.end },
     signal,
     needs,
   });
@@ -41,8 +42,11 @@ async function fetchSet(names, set, range, signal) {
 
 /** @param {string[]} names @param {Record<string, string>} titles By metric set. @param {Range} range @param {AbortSignal} signal */
 async function charts(names, titles, range, signal) {
-  const cards = Object.entries(titles).map(async ([set, title]) => {
-    const { values, period } = await fetchSet(names, set, range, signal);
+  const cards = Object.entries(titles).map(async ([set, name]) => {
+    // A basin's storage is known only by the hour.
+    const widened = set === "storage" && names.length === 1 && range === HOUR;
+    const title = widened ? `${name}, last 24 hours` : name;
+    const { values, period } = await fetchSet(names, set, widened ? DAY : range, signal);
     const series = values.flatMap((metric) => metric.accumulation ?? metric.gauge ?? []);
     return card(title, chart({ title, bytes: !set.endsWith("-ops"), gauge: set === "storage" }, series, period));
   });

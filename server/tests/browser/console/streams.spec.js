@@ -124,6 +124,24 @@ test("fence, trim and delete need confirmation", async ({ ui, page, cluster, api
   await expect(api.createStream(stream.basin, "late")).rejects.toThrow(/basin_(not_found|deletion_pending)/);
 });
 
+test("bad addresses and a page that fails to load are explained", async ({ ui, page, cluster, stream }) => {
+  await ui.open(cluster, "basins/%E0%A4");
+  await expect(ui.title).toHaveText("Page not found");
+  const problems = {
+    [`${stream.route}?seq=-1&time=x`]: "must be a whole number",
+    [streamRoute(stream.basin, "..")]: "not a valid name",
+    "basins/日本": "invalid characters",
+  };
+  for (const [route, message] of Object.entries(problems)) {
+    await ui.go(route);
+    await expect(ui.alert).toContainText(message);
+  }
+  await page.route("**/tokens/list.js", (route) => route.abort(), { times: 1 });
+  await ui.go("tokens");
+  await ui.button("Reload").click();
+  await expect(ui.title).toHaveText("Tokens");
+});
+
 for (const auth of [false, true]) {
   test(`the first commands work with authentication ${auth ? "on" : "off"}`, async ({
     ui,
