@@ -1,6 +1,6 @@
 /** @import { Report } from "./types.js" */
 import { capitalize, compact, plural, sentence } from "../text/format.js";
-import { badge, card, muted, row } from "../ui/blocks.js";
+import { badge, card, muted, named, row } from "../ui/blocks.js";
 import { h } from "../ui/dom.js";
 import { byteRate, trend } from "./load.js";
 
@@ -30,7 +30,7 @@ export function overview({ verdict, cluster, nodes, traffic }, history) {
     h(
       "div",
       { class: "card stat" },
-      muted(cluster === null ? "Standalone node" : `Cluster ${cluster}`),
+      muted(cluster === null ? "Standalone node" : ["Cluster ", named(cluster)]),
       h(
         "strong",
         { role: "status" },

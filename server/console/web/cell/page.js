@@ -6,9 +6,9 @@ import { sleep } from "../api/sleep.js";
 import { localTime } from "../text/format.js";
 import { page } from "../ui/blocks.js";
 import { fill, h } from "../ui/dom.js";
-import { failure } from "../ui/notice.js";
+import { failure, notice } from "../ui/notice.js";
 import { patch } from "../ui/patch.js";
-import { conditions, overview } from "./health.js";
+import { conditions, overview, prose } from "./health.js";
 import { HISTORY } from "./load.js";
 import { backups, channels, moves, nodes, topStreams, zones } from "./tables.js";
 
@@ -47,9 +47,12 @@ export function cellPage({ signal }) {
         if (document.hidden) history = [];
         else await refresh();
       } catch (error) {
+        if (hasCode(error, "permission_denied")) {
+          const needs = prose("This needs `account-metrics`, in a token for all basins, streams and tokens.");
+          return fill(problem, notice("info", "This page is for operator tokens", needs));
+        }
         patch(problem, h("div", {}, failure(error)));
         content.classList.add("stale");
-        if (hasCode(error, "permission_denied")) return;
       }
       await sleep(POLL_MS, signal);
     }

@@ -36,6 +36,7 @@ function streamLink(ref) {
 
 /** @param {Report} report @param {Report[]} history */
 export function nodes(report, history) {
+  if (report.cluster === null) return null;
   const load = loadCell(
     history,
     (each) => each.nodes,

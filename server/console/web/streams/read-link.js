@@ -22,7 +22,9 @@ function showLink(ref, link) {
       "p",
       {},
       `Valid until ${localMinute(link.expires_at)}. `,
-      key ? "Readers also need the encryption key." : "It works in a plain EventSource.",
+      key
+        ? "Readers also need the encryption key."
+        : "It works in a plain EventSource, unless the stream is encrypted.",
     ),
     snippet("URL", url),
     snippet("Follow with curl", `curl -N -H 'accept: text/event-stream'${key} \\\n  ${quote(url)}`),

@@ -38,7 +38,7 @@ export function failure(error, reload) {
   const message = sentence(error.message);
   if (error.code === "permission_denied") {
     const needs = error.needs && [" This needs ", h("code", {}, error.needs), " and a scope that covers the request."];
-    return notice("info", "Your token does not allow this", [message, needs]);
+    return notice("info", "Permission denied", [message, needs]);
   }
   if (error.maybeApplied) {
     const advice =

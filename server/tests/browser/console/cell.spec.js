@@ -1,4 +1,5 @@
 import { mkdirSync } from "node:fs";
+import { moveStream } from "./move.js";
 import { orders, repeat } from "./sample.js";
 import { expect, setHidden, test } from "./support.js";
 
@@ -13,6 +14,8 @@ test("the cell shows load, and a lost node with its remedy", async ({ ui, page, 
   try {
     await expect(section(page, "Top streams")).toContainText(`${stream.basin} / events`);
     await expect(section(page, "Channels")).toContainText("iB/s");
+    await moveStream(cluster, stream.basin, "events");
+    await expect(section(page, "Recent moves")).toContainText(`${stream.basin} / events`);
   } finally {
     await stop();
   }
@@ -22,15 +25,19 @@ test("the cell shows load, and a lost node with its remedy", async ({ ui, page, 
   await expect(section(page, "Conditions")).toContainText(/member_silent.*Remedy: \w/);
 });
 
-test("a standalone node shows its backups, and is polled only while visible", async ({ ui, page, standalone }) => {
+test("a standalone node shows its backups, and is polled only while visible", { tag: "@slow" }, async ({
+  ui,
+  page,
+  standalone,
+}) => {
   const target = test.info().outputPath("backups");
   mkdirSync(target);
-  const cell = await standalone({ auth: false, args: [`--backup=file://${target}`] });
+  const cell = await standalone({ auth: false, args: [`--backup=file://${target}`, "--backup-every=2s"] });
   await page.clock.install();
   await ui.open(cell, "cell", null);
   await expect(page.locator(".stat").first()).toContainText(/Standalone node.*Healthy/);
   await expect(section(page, "Backups")).toContainText(target);
-  await expect(section(page, "Backups").locator("tbody tr")).toHaveCount(1);
+  await expect(section(page, "Backups").locator("tbody tr").first()).toContainText(/^\d{6}-/);
 
   await cell.nodes[0].kill();
   await expect(ui.alert).toContainText("Cannot reach the node");

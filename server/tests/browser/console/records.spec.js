@@ -105,7 +105,12 @@ test("an append whose response is lost is reported and not repeated", async ({ u
   expect(await stream.records()).toMatchObject([{ body: "once" }]);
 });
 
-test("a duplicate that the browser's own resend causes is pointed out", async ({ ui, page, cluster, stream }) => {
+test("a duplicate that the browser's own resend causes is pointed out", { tag: "@slow" }, async ({
+  ui,
+  page,
+  cluster,
+  stream,
+}) => {
   let posts = 0;
   const appendOnce = async (proxy) => {
     await ui.open(proxy, stream.route);

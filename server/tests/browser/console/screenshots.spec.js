@@ -1,7 +1,9 @@
 // Writes every page in three looks to test-results/console, or to MILLRACE_SHOTS.
 import { randomBytes } from "node:crypto";
+import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { Cell } from "../support/cell.js";
+import { moveStream } from "./move.js";
 import { orders, repeat } from "./sample.js";
 import { BASE64, base64, expect, streamRoute, test } from "./support.js";
 
@@ -118,7 +120,10 @@ async function tour(ui, page, cell, limited) {
   await shoot(page, "dialog-read-link");
   await ui.go("cell");
   // Lets the load charts collect some history.
-  for (let polls = 0; polls < 10; polls++) await page.waitForResponse("**/v1/cell");
+  for (let polls = 0; polls < 10; polls++) {
+    await page.waitForResponse("**/v1/cell");
+    if (polls === 3) await moveStream(cell, BASIN, "search/queries");
+  }
   await shoot(page, "cell");
   await cell.nodes[2].kill();
   await page.getByText("member_silent").first().waitFor();
@@ -134,7 +139,9 @@ test("screenshots of every page", { tag: "@slow" }, async ({ ui, page }) => {
   const cell = new Cell();
   let stop;
   try {
-    await cell.startCluster();
+    const backups = join(cell.directory, "backups");
+    mkdirSync(backups);
+    await cell.startCluster({ args: [`--backup=file://${backups}`, "--backup-every=30s"] });
     await ui.open(cell, "", null);
     await ui.title.waitFor();
     await shoot(page, "sign-in");

@@ -124,7 +124,12 @@ test("fence, trim and delete need confirmation", async ({ ui, page, cluster, api
   await expect(api.createStream(stream.basin, "late")).rejects.toThrow(/basin_(not_found|deletion_pending)/);
 });
 
-test("bad addresses and a page that fails to load are explained", async ({ ui, page, cluster, stream }) => {
+test("bad addresses and a page that fails to load are explained", { tag: "@slow" }, async ({
+  ui,
+  page,
+  cluster,
+  stream,
+}) => {
   await ui.open(cluster, "basins/%E0%A4");
   await expect(ui.title).toHaveText("Page not found");
   const problems = {

@@ -73,6 +73,10 @@ export const test = base.extend({
       if (request.isNavigationRequest()) origin = url.origin;
       if (url.origin !== origin) problems.push(`foreign request: ${url}`);
     });
+    page.on("response", (response) => {
+      if (response.status() === 404 && response.url().includes("/console/"))
+        problems.push(`missing: ${response.url()}`);
+    });
     await page.addInitScript(() =>
       addEventListener("securitypolicyviolation", (event) => reportError(new Error(`CSP: ${event.violatedDirective}`))),
     );
