@@ -6,9 +6,10 @@ use prost_types::field_descriptor_proto::Type;
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
 
 const S2_FILE: &str = "s2/v1/s2.proto";
-const GRPC_FILES: [&str; 5] = [
+const GRPC_FILES: [&str; 6] = [
     "millrace/v1/config.proto",
     "millrace/v1/error.proto",
+    "millrace/v1/usage.proto",
     "millrace/v1/account.proto",
     "millrace/v1/basin.proto",
     "millrace/v1/stream.proto",

@@ -235,6 +235,10 @@ bugs! {
     TokensForEver => "tokens-for-ever",
     /// A node refuses an access token that it does not know when the leader has said that there is no such one.
     TokenUnasked => "token-unasked",
+    /// A read link is accepted only for the stream that it was signed for.
+    LinkAnyStream => "link-any-stream",
+    /// A read link is refused after its expiry.
+    LinkForEver => "link-for-ever",
     /// A node requires access tokens if its cluster does, whatever its own settings say.
     SecurityOwn => "security-own",
     /// What was appended is counted once.

@@ -50,6 +50,10 @@ pub struct DevArgs {
 /// What pages in a browser need, which cannot do as other clients do.
 #[derive(Args)]
 struct BrowserArgs {
+    /// Do not serve the web console at /console
+    #[arg(long)]
+    no_console: bool,
+
     /// Domain under which basins are also served as subdomains: {basin}.DOMAIN
     ///
     /// For clients that cannot send the s2-basin header, such as EventSource. Chrome and Firefox resolve
@@ -88,6 +92,7 @@ impl BrowserArgs {
         basin_domain
             .chain(cors_origins)
             .map(|(name, value)| format!("{name}={value}"))
+            .chain([format!("--console={}", !self.no_console)])
             .collect()
     }
 }
@@ -102,6 +107,7 @@ impl From<DevArgs> for Settings {
             init_file: args.init_file,
             basin_domain: args.browsers.basin_domain,
             cors_origins: args.browsers.cors_origins,
+            console: Some(!args.browsers.no_console),
             tls_cert: args.browsers.tls_cert,
             tls_key: args.browsers.tls_key,
             tls_self: Some(args.browsers.tls_self),
@@ -124,10 +130,14 @@ fn run_node(settings: Settings) -> anyhow::Result<()> {
     let (scheme, unsigned) = (serve::scheme(&config.tls), config.tls == TlsConfig::SelfSigned);
     let data_dir = config.data_dir.clone().unwrap_or_default().display().to_string();
     let basin_domain = config.basin_domain.clone();
+    let console = config.console;
     serve::run(config, Mode::Dev, async { Ok(()) }, |addr| {
         print_examples(&format!("{scheme}://{addr}"), unsigned, &data_dir);
         if let Some(domain) = basin_domain {
             print_browser_example(scheme, &domain, addr.port());
+        }
+        if console {
+            output::announce(&format!("\nConsole: {scheme}://{addr}/console"));
         }
         output::announce("\nPress Ctrl-C to stop the node.");
     })
@@ -211,6 +221,7 @@ mod tests {
         for settings in [(*args).into(), node.settings] {
             assert_eq!(settings.basin_domain.as_deref(), Some(domain));
             assert_eq!(settings.cors_origins.as_deref(), Some(origins));
+            assert_eq!(settings.console, Some(true));
         }
     }
 }

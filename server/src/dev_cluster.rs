@@ -63,6 +63,9 @@ pub async fn run(
     }
     drop(lines);
     announce(&running, &data_dir, at(first_http, CLUSTER_PORT_DISTANCE));
+    if further.iter().any(|argument| argument == "--console=true") {
+        output::announce(&format!("Console: http://{first_http}/console\n"));
+    }
     if stored.iter().any(|argument| argument == "none") {
         output::announce(
             "All streams are served as Express streams: an append is acknowledged once it is on the disks of \

@@ -25,6 +25,9 @@ pub use self::read_response::ReadResponse;
 pub const FILE_DESCRIPTOR_SET: &[u8] =
     include_bytes!(concat!(env!("OUT_DIR"), "/millrace.v1.descriptors.bin"));
 
+/// The metadata key that holds the encoded [`StreamConfig`] in a call of `AutoCreateService`.
+pub const STREAM_CONFIG_KEY: &str = "millrace-stream-config-bin";
+
 /// A message that decodes and makes no sense. The text is for the client, with the code `invalid`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]

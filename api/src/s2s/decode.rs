@@ -136,7 +136,8 @@ fn frame_len(&[high, middle, low]: &[u8; LENGTH_LEN]) -> Result<usize, FrameErro
     }
 }
 
-fn decompress(compression: Compression, body: Bytes) -> Result<Bytes, FrameError> {
+/// Fails if the result would exceed [`S2S_BODY_DECOMPRESSED_MAX`].
+pub fn decompress(compression: Compression, body: Bytes) -> Result<Bytes, FrameError> {
     match compression {
         Compression::None => Ok(body),
         Compression::Zstd => decompress_zstd(&body),

@@ -86,8 +86,8 @@ fn head(flags: u8, body_len: usize) -> [u8; LENGTH_LEN + FLAGS_LEN] {
     [len[1], len[2], len[3], flags]
 }
 
-/// `None` if compression would not make it smaller, or not be worth it.
-fn compress(body: &[Bytes], len: usize, compression: Compression) -> Option<Bytes> {
+/// Compresses parts of `len` bytes in all. `None` if that would not make them smaller, or not be worth it.
+pub fn compress(body: &[Bytes], len: usize, compression: Compression) -> Option<Bytes> {
     if len < S2S_COMPRESS_MIN {
         return None;
     }

@@ -4,6 +4,7 @@ pub mod admin;
 pub mod config;
 pub mod data_dir;
 pub mod node;
+mod overview;
 pub mod restore;
 pub mod security;
 pub mod telemetry;

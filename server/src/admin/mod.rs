@@ -31,6 +31,5 @@ pub(crate) mod table;
 pub mod token;
 pub mod top;
 pub mod usage;
-mod verdict;
 
 pub use millrace_server_node::admin::*;

@@ -73,9 +73,9 @@ pub struct LiteArgs {
     )]
     pub(super) wal_local_root: Option<PathBuf>,
 
-    /// Has no effect: Millrace has no dashboard
+    /// Do not serve the web console; the same as --console=false
     #[arg(long = "no-dashboard")]
-    _no_dashboard: bool,
+    pub(super) no_dashboard: bool,
 
     /// Start even if the bucket or directory holds data of `s2 lite`
     ///

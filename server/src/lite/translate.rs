@@ -38,6 +38,7 @@ pub fn translate(args: &LiteArgs, own: Settings, variables: &Variables) -> anyho
         init_file: init_file(args, &own, variables)?,
         append_bytes_in_flight: Some(inflight_bytes(args, &own, &mut warnings)?),
         linger: linger(&own, variables, &mut warnings)?,
+        console: Some(!args.no_dashboard && own.console.unwrap_or(true)),
         log: log_filter(&own, variables, &mut warnings),
         ..storage(main.as_ref(), &own)?
     };

@@ -109,6 +109,48 @@ async fn a_token_is_known_everywhere_at_once_and_ends_everywhere_when_revoked() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_link_needs_no_metadata_write_and_works_on_every_node_until_revoked() {
+    let cell = Cell::start_with(|settings| Settings {
+        auth_grace: Some(PATIENCE),
+        ..tokens(settings)
+    })
+    .await;
+    cell.create(0, &stream("s")).await;
+    let token = issue(&cell, 0, "web").await;
+    assert_eq!(status(&cell, 0, &token).await, 200);
+    let make = async |token: &str| {
+        let made = request(&cell, 0, Method::POST, "/streams/s/read-links", token)
+            .send()
+            .await;
+        let made: Value = made.unwrap().error_for_status().unwrap().json().await.unwrap();
+        made["path"].as_str().unwrap().to_owned()
+    };
+    let path = make(&token).await;
+    let open = async |node| {
+        let request = http_client::new().get(format!("http://{}{path}", cell.http(node)));
+        request
+            .header("accept", "text/event-stream")
+            .send()
+            .await
+            .unwrap()
+    };
+    let sessions = [open(0).await, open(1).await, open(2).await];
+    let revoke = request(&cell, 1, Method::DELETE, "/access-tokens/web", ROOT);
+    assert_eq!(revoke.send().await.unwrap().status(), 204);
+    for (node, session) in sessions.into_iter().enumerate() {
+        assert_eq!(session.status(), 200);
+        let events = timeout(PATIENCE, session.text()).await.expect("it ends").unwrap();
+        assert!(events.contains("\"authn\""), "{events}");
+        assert_eq!(open(node).await.status(), 401);
+    }
+    // A node that is cut off cannot write metadata.
+    cell.wire.isolate(0, 3);
+    make(ROOT).await;
+    cell.wire.heal();
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_cut_off_goes_on_with_what_it_knows_for_a_while() {
     let cell = Cell::start_with(tokens).await;
     cell.create(0, &stream("s")).await;

@@ -27,6 +27,7 @@ mod imports;
 mod limits;
 mod moves;
 mod not_applied;
+mod overview;
 mod own_flush;
 mod pages;
 mod paused;

@@ -4,11 +4,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use anyhow::Result;
+use millrace_server::env::Env;
+use millrace_testkit::collector::Collector;
 use millrace_testkit::http_client;
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 
-use crate::support::{Node, Scratch, program};
+use crate::support::{Node, READY_WITHIN, Scratch, program};
 
 /// Whether the command succeeded, its stdout and its stderr.
 async fn run(command: &mut Command) -> Result<(bool, String, String)> {
@@ -111,5 +114,104 @@ async fn a_name_is_escaped_in_a_table_and_exact_in_json() -> Result<()> {
         serde_json::from_str::<Value>(&listed)?["access_tokens"][0]["id"],
         name
     );
+    Ok(())
+}
+
+/// Requests the URL with a trailing space, which no HTTP library would send, and waits until the stream is reset.
+async fn send_malformed_over_http2(url: &str) -> Result<()> {
+    const RST_STREAM: [u8; 9] = [0, 0, 4, 3, 0, 0, 0, 0, 1];
+    let (address, path) = url["http://".len()..].split_once('/').expect("a path");
+    let path = format!("/{path} ");
+    let len = i8::try_from(path.len())? as u8;
+    let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+    // HEADERS on stream 1: GET, http, and a literal path.
+    let headers = [0, 0, len + 4, 1, 5, 0, 0, 0, 1, 0x82, 0x86, 0x04, len];
+    let request = [
+        &b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..],
+        &settings,
+        &headers,
+        path.as_bytes(),
+    ];
+    let mut connection = Env::system().network.connect(address).await?;
+    connection.write_all(&request.concat()).await?;
+    let mut received = Vec::new();
+    while !received.ends_with(&RST_STREAM) {
+        received.push(connection.read_u8().await?);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_signature_of_a_read_link_is_in_no_log_or_trace() -> Result<()> {
+    let (scratch, collector) = (Scratch::new("links")?, Collector::start());
+    let (root, access_log) = ("r".repeat(40), scratch.path().join("access.log"));
+    let root_file = scratch.path().join("root");
+    std::fs::write(&root_file, &root)?;
+    let mut node = Node::local(scratch.path(), "node");
+    let flags = [
+        "--auth=tokens",
+        "--audit=the-audit",
+        "--log=trace",
+        "--trace-ratio=1",
+        "--otlp",
+        &collector.url(),
+    ];
+    node.args.extend(flags.map(Into::into));
+    node.args.extend([
+        "--root-token-file".into(),
+        root_file.into(),
+        "--access-log".into(),
+        access_log.clone().into(),
+    ]);
+    let server = node.start().await?;
+    let (http, api) = (http_client::new(), format!("{}/v1", server.url()));
+    let basin = http.put(format!("{api}/basins/my-basin")).bearer_auth(&root);
+    basin
+        .json(&json!({"config": {"create_stream_on_read": true}}))
+        .send()
+        .await?
+        .error_for_status()?;
+    let made = http
+        .post(format!("{api}/streams/linked/read-links"))
+        .header("s2-basin", "my-basin");
+    let made: Value = made.bearer_auth(&root).send().await?.json().await?;
+    let url = made["url"].as_str().expect("a URL");
+    for client in [
+        http.clone(),
+        http_client::builder().http2_prior_knowledge().build()?,
+    ] {
+        for (request, status) in [
+            (client.get(format!("{url}&wait=1")), 200),
+            (client.get(format!("{url}&count=x")), 400),
+            (client.get(url.replace("/records", "/unknown")), 404),
+            (client.get(url.replace("/linked/", "/other/")), 401),
+            (client.post(url), 403),
+        ] {
+            assert_eq!(request.send().await?.status(), status);
+        }
+    }
+    send_malformed_over_http2(url).await?;
+    let audit = http.get(format!("{api}/streams/events/records?seq_num=0"));
+    let audit = audit
+        .header("s2-basin", "the-audit")
+        .header("accept", "text/event-stream");
+    let mut audit = audit.bearer_auth(&root).timeout(READY_WITHIN).send().await?;
+    let mut events = String::new();
+    while !events.contains("permission_denied") {
+        events += &String::from_utf8_lossy(&audit.chunk().await?.expect("more events"));
+    }
+    server.terminate().await?;
+    for (text, expected) in [
+        (std::fs::read_to_string(&node.log)?, "TRACE"),
+        (std::fs::read_to_string(&access_log)?, "linked"),
+        (format!("{:?}", collector.traces("read")), "linked"),
+        (events, "authn"),
+    ] {
+        assert!(text.contains(expected), "{expected} is missing");
+        assert_eq!(
+            text.lines().find(|line| line.contains(&url[url.len() - 20..])),
+            None
+        );
+    }
     Ok(())
 }

@@ -116,7 +116,7 @@ pub(super) fn place(bug: Bug) -> Setup {
         Bug::CommandTooNew | Bug::RowTooNew | Bug::FinalizedUnasked | Bug::WayBackOpen => {
             ("plain", Drawn("release"))
         }
-        Bug::TokenUnasked => ("plain", Drawn("hold,partition")),
+        Bug::TokenUnasked | Bug::LinkAnyStream | Bug::LinkForEver => ("plain", Drawn("hold,partition")),
         // It knows a token that is revoked while it is cut off.
         Bug::TokensForEver => ("plain", Planned("hold:follower:1-9,hold:follower:11-19")),
         Bug::ImportOpen
@@ -234,6 +234,8 @@ pub(super) fn place(bug: Bug) -> Setup {
             bug,
             Bug::TokensForEver
                 | Bug::TokenUnasked
+                | Bug::LinkAnyStream
+                | Bug::LinkForEver
                 | Bug::UsageTwice
                 | Bug::RateUnshared
                 | Bug::IssuerUnchecked

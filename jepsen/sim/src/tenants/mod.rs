@@ -4,6 +4,7 @@
 //! | file | what must hold |
 //! |---|---|
 //! | `tokens` | a token is valid from when it was issued until it is revoked, and for the grace of a cut-off node at most; no node serves without one |
+//! | `links` | a read link is valid on every node, for its stream alone, until it expires |
 //! | `cascade` | revoking with cascade leaves no token behind, also while those tokens issue more |
 //! | `imports` | only the importer uses a stream until its import ends, which it does at the exact tail |
 //! | `usage` | what is kept of appends is what was appended |
@@ -13,6 +14,7 @@ mod cascade;
 mod door;
 mod imports;
 mod limits;
+mod links;
 mod tokens;
 pub mod usage;
 
@@ -91,9 +93,10 @@ impl Tenants {
         let tokens = tokens::run(&self.doors, rng(1), &self.findings, stop.clone());
         let cascade = cascade::run(&self.doors, rng(3), &self.findings, stop.clone());
         let imports = imports::run(&self.doors, rng(4), &self.findings, stop.clone());
+        let links = links::run(&self.doors, rng(5), &self.findings, stop.clone());
         let usage = usage::run(&counted, &self.appends, rng(2), stop.clone());
         let limits = limits::run(&limited, &self.findings, stop);
-        let ((), (), (), usage, limits) = tokio::join!(tokens, cascade, imports, usage, limits);
+        let ((), (), (), (), usage, limits) = tokio::join!(tokens, cascade, imports, links, usage, limits);
         usage.and(limits).map_err(Into::into)
     }
 }

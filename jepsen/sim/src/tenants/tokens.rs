@@ -72,7 +72,7 @@ pub async fn run(doors: &[Door], mut rng: SmallRng, findings: &Findings, stop: w
     }
 }
 
-fn pick<'a>(doors: &'a [Door], rng: &mut SmallRng) -> &'a Door {
+pub(super) fn pick<'a>(doors: &'a [Door], rng: &mut SmallRng) -> &'a Door {
     &doors[rng.random_range(0..doors.len())]
 }
 

@@ -9,6 +9,8 @@ use crate::error::ServiceError;
 
 /// Size of the flag and the length.
 pub const HEAD_LEN: usize = 5;
+/// The flag of a compressed message.
+pub const COMPRESSED: u8 = 1;
 
 /// The length of the message behind this head.
 pub fn message_len(&[_, len @ ..]: &[u8; HEAD_LEN]) -> usize {
@@ -23,7 +25,9 @@ pub(crate) fn checked_len(head: &[u8; HEAD_LEN], len_max: usize) -> Result<usize
             "the message is too large: {len} bytes exceeds the limit of {len_max}"
         )),
         (0, len) => Ok(len),
-        (1, _) => refused("the message is compressed, but the request declared no compression".into()),
+        (COMPRESSED, _) => {
+            refused("the message is compressed, but the request declared no compression".into())
+        }
         (flag, _) => refused(format!("the compression flag must be 0 or 1 (got {flag})")),
     }
 }

@@ -33,7 +33,7 @@ pub struct Incoming<M> {
 }
 
 impl<M: Message + Default> Incoming<M> {
-    /// The messages of a request: at most `len_max` bytes each, and not compressed.
+    /// The messages of a request: at most `len_max` bytes each, and decompressed by `Intake`.
     pub fn new(request: Request, len_max: usize) -> Result<Self, Status> {
         match request.headers().get(ENCODING_HEADER) {
             Some(encoding) if encoding != IDENTITY => Err(unknown_encoding()),
@@ -102,10 +102,10 @@ fn bad_proto(message: impl Into<String>) -> ServiceError {
 fn unknown_encoding() -> Status {
     let error = ServiceError::new(
         ErrorCode::NotImplemented,
-        "compressed messages are not supported; use grpc-encoding identity",
+        "unsupported grpc-encoding; use identity, gzip or zstd",
     );
     let mut status = status(&error);
-    let accepted = IDENTITY.parse().expect("letters");
+    let accepted = "identity,gzip,zstd".parse().expect("letters");
     status.metadata_mut().insert(ACCEPT_ENCODING_HEADER, accepted);
     status
 }
@@ -243,13 +243,13 @@ mod tests {
             Incoming::<AppendRequest>::new(request, LEN_MAX)
         };
         assert!(request("identity").is_ok());
-        let refused = request("gzip").err().unwrap();
+        let refused = request("snappy").err().unwrap();
         assert_eq!(refused.code(), Code::Unimplemented);
         let detail = decode_status_details(refused.details()).expect("a detail");
         assert_eq!(detail.code, "not_implemented");
         assert_eq!(
             refused.metadata().get(ACCEPT_ENCODING_HEADER).unwrap(),
-            "identity"
+            "identity,gzip,zstd"
         );
     }
 

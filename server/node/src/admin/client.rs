@@ -316,7 +316,7 @@ impl Connect for Socket {
 }
 
 /// The message of the status, or that of its cause.
-fn said(status: &Status) -> String {
+pub(crate) fn said(status: &Status) -> String {
     match (std::error::Error::source(status), status.message()) {
         (Some(source), _) => source.to_string(),
         (None, "") => format!("{:?}", status.code()),

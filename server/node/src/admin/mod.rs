@@ -15,8 +15,11 @@ mod retire;
 mod security;
 pub mod service;
 pub mod top;
-mod view;
+pub mod verdict;
+pub(crate) mod view;
 mod zones;
+
+pub use self::view::state_name;
 
 /// The generated messages and services.
 #[allow(clippy::all)]

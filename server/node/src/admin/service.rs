@@ -137,7 +137,7 @@ impl AdminService {
         member.ok_or_else(|| Status::unavailable("the node is starting or stopping"))
     }
 
-    pub(super) fn node(&self) -> Result<Arc<AdminParts>, Status> {
+    pub(crate) fn node(&self) -> Result<Arc<AdminParts>, Status> {
         let parts = self.node.parts.load_full();
         parts.ok_or_else(|| Status::unavailable("the node is starting or stopping"))
     }

@@ -87,6 +87,18 @@ fn state(member: bool, record: Option<&NodeRecord>, observed: Option<&ObservedNo
     }
 }
 
+pub fn state_name(state: pb::State) -> &'static str {
+    match state {
+        pb::State::Unknown => "unknown",
+        pb::State::Alive => "alive",
+        pb::State::Silent => "silent",
+        pb::State::Expired => "expired",
+        pb::State::Draining => "draining",
+        pb::State::Joining => "joining",
+        pb::State::Removed => "removed",
+    }
+}
+
 pub(super) fn condition(said: &Condition) -> pb::Condition {
     pb::Condition {
         name: said.name.clone(),

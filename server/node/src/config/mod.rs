@@ -165,6 +165,24 @@ pub struct Settings {
           hide_short_help = true)]
     pub no_cors: Option<bool>,
 
+    /// Serve the web console at /console [default: false; true in `dev` and `lite`]
+    ///
+    /// The console calls the API with its user's access token, and can do no more than that token.
+    #[arg(long, value_name = "BOOL", env = "MILLRACE_CONSOLE", num_args = 0..=1,
+          value_parser = BoolishValueParser::new(),
+          default_missing_value = "true", hide_possible_values = true, help_heading = "Network")]
+    pub console: Option<bool>,
+
+    /// Create and accept signed read links [default: true]
+    ///
+    /// Links are signed with the token hashes in the metadata, so anyone who can read a backup or a data directory can
+    /// forge them. To rule that out, set this to false on every node.
+    #[arg(long, value_name = "BOOL", env = "MILLRACE_READ_LINKS", num_args = 0..=1,
+          value_parser = BoolishValueParser::new(),
+          default_missing_value = "true", hide_possible_values = true, help_heading = "Network",
+          hide_short_help = true)]
+    pub read_links: Option<bool>,
+
     /// Maximum number of concurrent client connections [default: 10000]
     ///
     /// Up to 256 more are accepted while the node makes room. It closes connections that never authenticated
@@ -840,6 +858,8 @@ pub struct NodeConfig {
     pub location: LocationName,
     pub tls: TlsConfig,
     pub cors: Cors,
+    pub console: bool,
+    pub read_links: bool,
     pub init_file: Option<PathBuf>,
     pub connections: ConnectionLimits,
     pub channels: u32,
@@ -962,6 +982,8 @@ impl NodeConfig {
             audit: settings.audit,
             audit_retention: auth::audit_retention(settings.audit_retention)?,
             basin_domain: settings.basin_domain,
+            console: settings.console.unwrap_or(false),
+            read_links: settings.read_links.unwrap_or(true),
             location: LocationName::new(settings.location.as_deref().unwrap_or(LOCATION_DEFAULT))
                 .map_err(|error| ConfigError::Invalid(format!("invalid location: {error}")))?,
             tls: match (settings.tls_cert, settings.tls_key, settings.tls_self) {

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Basis, upkeep};
 use crate::admin::pb::admin_server::{AdminServer, SERVICE_NAME};
-use crate::admin::service::{AdminParts, AdminService};
+use crate::admin::service::AdminService;
 use crate::auth::root::{self, RootTokenError};
 use crate::auth::{Auth, Tokens};
 use crate::config::{AuthConfig, MetadataMode, NodeConfig};
@@ -127,14 +127,14 @@ pub async fn listen_for_owner(
     data_dir: Option<&DataDir>,
     basis: &Basis,
     api: axum::Router,
-    standalone: Option<AdminParts>,
+    standalone: Option<Arc<AdminService>>,
 ) -> Option<Server> {
     let path = data_dir?.socket();
     let router = match standalone {
-        Some(parts) => {
-            let service = AdminService::standalone(&basis.meta, security::configured(config), parts);
-            api.route_service(&format!("/{SERVICE_NAME}/{{*rpc}}"), AdminServer::new(service))
-        }
+        Some(service) => api.route_service(
+            &format!("/{SERVICE_NAME}/{{*rpc}}"),
+            AdminServer::from_arc(service),
+        ),
         None => api,
     };
     let server = match basis.env.network.listen_in(&path).await {

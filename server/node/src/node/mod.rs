@@ -43,6 +43,7 @@ use self::channels::{channel_failure, parts};
 pub use self::check::check;
 pub use self::warnings::warnings;
 use crate::admin::relay::Relay;
+use crate::admin::service::AdminService;
 use crate::auth::Auth;
 use crate::backup::Backups;
 use crate::channel::claims::{ClaimError, Claims};
@@ -76,6 +77,7 @@ use crate::node::membership::Membership;
 use crate::node::port::Port;
 use crate::node::storage::Storage;
 use crate::node::upkeep::Upkeep;
+use crate::overview::{self, Source, Totals};
 use crate::patience::retry;
 use crate::peer::channels::Channels;
 use crate::space::{Monitor, Space};
@@ -416,6 +418,7 @@ impl Node {
             limits: limits.clone(),
             audit,
             space: space.clone(),
+            read_links: config.read_links,
         }));
         let reloaded = limits.clone();
         tasks.spawn(env.process.reloads().for_each(move || reloaded.reload()));
@@ -462,8 +465,21 @@ impl Node {
             tracer: &tracer,
             parts: parts(&config, &basis, &stores, &storage, &channels, &usage),
         };
-        let standalone =
-            (!basis.in_cluster).then(|| taking_over.admin_parts(None, MoveLog::new(env.clone())));
+        let (standalone, described_by) = match membership.member() {
+            Some(member) => (
+                None,
+                Source::Cluster(Box::new(member.cluster.config().clone()), meta.clone()),
+            ),
+            None => {
+                let parts = taking_over.admin_parts(None, MoveLog::new(env.clone()));
+                let admin = Arc::new(AdminService::standalone(
+                    meta,
+                    crate::security::configured(&config),
+                    parts,
+                ));
+                (Some(admin.clone()), Source::Standalone(admin, Totals::default()))
+            }
+        };
         let taken_over = taking_over.start(&membership, &mut tasks, &stop);
         let taken_over = waiting::logged("taking over channels", causes, taken_over).await;
         if let Some(traces) = traces.take_if(|_| taken_over.is_err()) {
@@ -542,6 +558,7 @@ impl Node {
             metrics_need_token: matches!(config.auth, AuthConfig::Tokens { metrics: true, .. }),
             auth,
             metrics: Arc::new(move |exposition| metrics::render(&registry, exposition)),
+            overview: overview::provider(described_by, config.backup.clone(), env.clone()),
         };
         let api = |options: HttpOptions| {
             let grpc = grpc::router(frontend.clone(), options.auth.clone());
@@ -549,7 +566,11 @@ impl Node {
                 frontend: frontend.clone(),
                 auth: options.auth.clone(),
             };
-            let routes = http::router(entrance, config.basin_domain.as_deref());
+            let routes = http::router(
+                entrance,
+                config.basin_domain.as_deref(),
+                basis.certificates.clients.is_some(),
+            );
             web::router(routes, frontend.clone(), options).merge(grpc)
         };
         let for_owner = api(HttpOptions {
@@ -562,7 +583,7 @@ impl Node {
         }
         let socket =
             access::listen_for_owner(&config, data_dir.as_ref(), &basis, for_owner, standalone).await;
-        http.switch_to(api(options));
+        http.switch_to(api(options).merge(millrace_server_console::router(config.console)));
         let (express, claims) = (stores.express.clone(), storage.claims.clone());
         tasks.spawn(collector.run(stop.tasks.clone()));
         let upkeep = Upkeep {

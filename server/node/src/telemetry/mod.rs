@@ -59,13 +59,20 @@ where
         LogFormat::Text => lines.with_ansi(false).map_event_format(Escaped::text).boxed(),
         LogFormat::Json => lines.json().map_event_format(Escaped::json).boxed(),
     };
-    let is_logged = filter_fn(move |line| !is_work(line) && (all || !is_said_at_every_stop(line)));
+    let is_logged = filter_fn(move |line| {
+        !is_work(line) && !may_quote_url(line) && (all || !is_said_at_every_stop(line))
+    });
     let mut layers: Vec<Box<dyn Layer<Registry> + Send + Sync>> =
         vec![Box::new(lines.with_filter(is_logged))];
     layers.extend(traces.then(work_layer));
     let work = format!("{WORK}={}", if traces { "info" } else { "off" });
     let filter = filter.add_directive(work.parse().expect("a valid directive"));
     Ok(Box::new(tracing_subscriber::registry().with(layers).with(filter)))
+}
+
+/// `h2` quotes a malformed URL, which may still contain a valid read link.
+fn may_quote_url(line: &Metadata<'_>) -> bool {
+    *line.level() == Level::DEBUG && line.target() == "h2::server"
 }
 
 fn is_said_at_every_stop(line: &Metadata<'_>) -> bool {

@@ -15,6 +15,7 @@ use millrace_api::json::{AccessTokenInfo, IssueAccessTokenRequest};
 use millrace_api::name::{AccessTokenId, BasinName, InvalidName, StreamName};
 use millrace_raft::query::{AccessTokenRecord, Issuer};
 
+use super::link::Link;
 use super::tokens::Guest;
 use super::{Ending, Tokens};
 use crate::error::ServiceError;
@@ -232,6 +233,16 @@ impl Caller {
             None => self.1.as_ref().map_or_else(Ending::never, Guest::ending),
             Some(known) => known.tokens.ending(known.token.secret_hash),
         }
+    }
+
+    /// Signs a read link with the caller's token. The scope is checked whenever the link is used.
+    pub(crate) fn sign_link(&self, basin: &BasinName, stream: &StreamName, expires_at_ms: u64) -> Link {
+        Link::sign(
+            self.0.as_ref().map(|known| &known.token),
+            basin,
+            stream,
+            expires_at_ms,
+        )
     }
 
     /// The token that the caller asks for.

@@ -9,9 +9,10 @@
 //! - Nobody is asked about a known token. [`Tokens`] makes sure that this node's metadata are not older than it says, and
 //!   knows no token any more when they are.
 //! - Other nodes pass requests on that they have checked. They do so on the cluster's ports alone: no header of a client
-//!   says who somebody is, but for the secret.
+//!   says who somebody is, but for the secret, or a read link that was signed with it.
 
 mod caller;
+pub(crate) mod link;
 pub mod root;
 mod secret;
 mod tokens;
@@ -58,6 +59,18 @@ impl Auth {
         match self {
             Self::Open => Ok(Caller::anybody()),
             Self::Tokens(tokens) => tokens.caller(headers).await,
+        }
+    }
+
+    /// The caller who made this link. Does not check the link's expiry.
+    pub(crate) async fn link_holder(&self, link: &link::Link) -> Result<Caller, ServiceError> {
+        // This protects nothing, but a mangled link fails in development as it will in production.
+        if link.token.is_none() && !link.is_signed_by(None) {
+            return Err(link::invalid());
+        }
+        match self {
+            Self::Open => Ok(Caller::anybody()),
+            Self::Tokens(tokens) => tokens.link_holder(link).await,
         }
     }
 }

@@ -21,14 +21,15 @@ use arc_swap::ArcSwapOption;
 use http::HeaderMap;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::error::ErrorCode;
-use millrace_raft::error::MetaError;
+use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::group::Meta;
 use millrace_raft::query::AccessTokenRecord;
 use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, Sleep, sleep, sleep_until, timeout};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
+use super::link::{self, Link};
 use super::{Caller, Secret};
 use crate::clock::CellClock;
 use crate::env::Env;
@@ -81,7 +82,7 @@ impl Guest {
     pub(super) fn ending(&self) -> Ending {
         let in_use = self.0.clone();
         let over = Box::pin(in_use.over.clone().cancelled_owned());
-        Ending(Some(Box::new(Waiting { in_use, over })))
+        Ending(Some(Box::new(Waiting { in_use, over })), None)
     }
 }
 
@@ -127,8 +128,29 @@ impl Tokens {
         }
         let secret = Secret::of_request(headers).ok_or_else(missing)?;
         let hash = secret.hash();
+        self.identify(|| self.find(&hash), unknown).await
+    }
+
+    pub(super) async fn link_holder(self: &Arc<Self>, link: &Link) -> Result<Caller, ServiceError> {
+        if let Some(guests) = self.guests.load_full() {
+            return Ok(Caller::guest(Guest(guests)));
+        }
+        let id = link.token.as_ref().ok_or_else(link::invalid)?;
+        let signer = || {
+            let token = self.unexpired(self.meta.state().at_once(|state| state.access_token(id)))?;
+            Ok(token.filter(|token| link.is_signed_by(Some(token))))
+        };
+        self.identify(signer, link::invalid).await
+    }
+
+    /// The caller whose token `find` returns. Asks the leader before it fails with `unknown`.
+    async fn identify(
+        self: &Arc<Self>,
+        find: impl Fn() -> Result<Option<AccessTokenRecord>, ServiceError>,
+        unknown: fn() -> ServiceError,
+    ) -> Result<Caller, ServiceError> {
         if self.is_current()
-            && let Some(token) = self.find(&hash)?
+            && let Some(token) = find()?
         {
             return Ok(Caller::with(token, self.clone()));
         }
@@ -136,9 +158,7 @@ impl Tokens {
         if !self.is_current() {
             return Err(self.cut_off());
         }
-        let token = self
-            .find(&hash)?
-            .ok_or_else(|| if is_up_to_date { unknown() } else { self.cut_off() })?;
+        let token = find()?.ok_or_else(|| if is_up_to_date { unknown() } else { self.cut_off() })?;
         Ok(Caller::with(token, self.clone()))
     }
 
@@ -160,11 +180,18 @@ impl Tokens {
 
     /// The token with this secret, if it is valid.
     fn find(&self, hash: &[u8; 32]) -> Result<Option<AccessTokenRecord>, ServiceError> {
-        let like = self.meta.state().access_token_like(hash);
-        let like =
-            like.map_err(|error| ServiceError::new(ErrorCode::Storage, MetaError::from(error).to_string()))?;
+        let like = self.unexpired(self.meta.state().access_token_like(hash))?;
+        Ok(like.filter(|token| token.secret_hash.ct_eq(hash).into()))
+    }
+
+    fn unexpired(
+        &self,
+        found: Result<Option<AccessTokenRecord>, StoreError>,
+    ) -> Result<Option<AccessTokenRecord>, ServiceError> {
+        let found = found
+            .map_err(|error| ServiceError::new(ErrorCode::Storage, MetaError::from(error).to_string()))?;
         let now_ms = now_ms(&self.env, &self.clock);
-        Ok(like.filter(|token| bool::from(token.secret_hash.ct_eq(hash)) && !token.is_over(now_ms)))
+        Ok(found.filter(|token| !token.is_over(now_ms)))
     }
 
     fn is_current(&self) -> bool {
@@ -260,13 +287,13 @@ impl Tokens {
             }
         };
         let over = Box::pin(in_use.over.clone().cancelled_owned());
-        Ending(Some(Box::new(Waiting { in_use, over })))
+        Ending(Some(Box::new(Waiting { in_use, over })), None)
     }
 }
 
 /// Resolves when the caller's token is revoked or expires, or when this node cannot say any more whether it was; with the
 /// error that ends the session. May be polled again afterwards.
-pub struct Ending(Option<Box<Waiting>>);
+pub struct Ending(Option<Box<Waiting>>, Option<Pin<Box<Sleep>>>);
 
 struct Waiting {
     in_use: Arc<InUse>,
@@ -276,11 +303,16 @@ struct Waiting {
 impl Ending {
     /// Of a caller without a token.
     pub fn never() -> Self {
-        Self(None)
+        Self(None, None)
+    }
+
+    /// Also resolves when the caller's read link expires, if there is one.
+    pub(crate) fn or_at(self, link_deadline: Option<Instant>) -> Self {
+        Self(self.0, link_deadline.map(|at| Box::pin(sleep_until(at))))
     }
 
     pub fn is_never(&self) -> bool {
-        self.0.is_none()
+        self.0.is_none() && self.1.is_none()
     }
 }
 
@@ -288,6 +320,13 @@ impl Future for Ending {
     type Output = ServiceError;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<ServiceError> {
+        if self
+            .1
+            .as_mut()
+            .is_some_and(|expiry| expiry.is_elapsed() || expiry.as_mut().poll(cx).is_ready())
+        {
+            return Poll::Ready(link::expired());
+        }
         let Some(waiting) = &mut self.0 else {
             return Poll::Pending;
         };

@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use super::client::Seen;
 use super::pb;
+pub use super::state_name as state;
 use super::table::table;
 use super::verdict::Verdict;
 
@@ -269,18 +270,6 @@ pub fn nodes(nodes: &[NodeJson]) -> String {
     ];
     let rows: Vec<_> = nodes.iter().map(NodeJson::row).collect();
     table(&heading, &rows, &[0, 5, 6, 7, 8])
-}
-
-pub fn state(state: pb::State) -> &'static str {
-    match state {
-        pb::State::Unknown => "unknown",
-        pb::State::Alive => "alive",
-        pb::State::Silent => "silent",
-        pb::State::Expired => "expired",
-        pb::State::Draining => "draining",
-        pb::State::Joining => "joining",
-        pb::State::Removed => "removed",
-    }
 }
 
 /// An element of `channels --json`.

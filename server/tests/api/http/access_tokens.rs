@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use crate::http::support::{Api, Reply, TestNode, input, open, segment, unique};
 
 /// Of the operator, who made it up.
-const ROOT: &str = "the-root-token-of-the-tests-of-tokens";
+pub const ROOT: &str = "the-root-token-of-the-tests-of-tokens";
 
 pub fn node(change: impl FnOnce(&mut millrace_server::config::Settings)) -> TestNode {
     static FILE: LazyLock<tempfile::NamedTempFile> = LazyLock::new(|| {

@@ -3,7 +3,7 @@
 //! The numbers in the tests' names are those of the list of behaviours to hold. Where a behaviour is the work of a
 //! part below, that part's own tests hold it in detail and these see that it reaches the client.
 
-mod access_tokens;
+pub mod access_tokens;
 mod append;
 mod append_session;
 mod audit;
@@ -22,8 +22,10 @@ mod issuers;
 mod lagging;
 mod lifecycle;
 mod limits;
+mod links;
 mod locations;
 mod memory;
+mod overview;
 mod quotas;
 mod read;
 mod read_session;

@@ -91,7 +91,7 @@ async fn in_memory_it_needs_no_directory_and_answers_like_s2_lite() {
     assert!(place.get("/metrics").await.is_some());
     let dashboard = http_client::get(format!("http://{}/dashboard", place.address()));
     let text = dashboard.await.unwrap().text().await.unwrap();
-    assert!(text.contains("no web dashboard"), "{text}");
+    assert!(text.contains("<title>Millrace"), "{text}");
     stop(node).await;
     assert!(names(&place.path("app")).is_empty());
 }

@@ -1,11 +1,13 @@
-//! `millrace.v1.AccountService`: basins and access tokens.
+//! `millrace.v1.AccountService`: basins, access tokens, locations and usage.
 
 use millrace_api::grpc::{self, *};
+use millrace_api::name::LocationName;
 use tonic::{Request, Response, Status};
 
 use super::generated::account_service_server::AccountService;
-use super::names;
+use super::{names, usage};
 use crate::frontend::access::Entrance;
+use crate::frontend::http::locations;
 use crate::frontend::service::types::{self, CreateBasin, ProvisionOutcome};
 use crate::rpc::error::{invalid, status};
 
@@ -149,6 +151,68 @@ impl AccountService for Account {
         };
         Ok(Response::new(RevokeAccessTokenResponse { revoked }))
     }
+
+    async fn list_locations(
+        &self,
+        request: Request<ListLocationsRequest>,
+    ) -> Result<Response<ListLocationsResponse>, Status> {
+        let frontend = self.0.admitted(request.extensions())?;
+        let locations = frontend.list_locations()?.iter().map(location).collect();
+        Ok(Response::new(ListLocationsResponse { locations }))
+    }
+
+    async fn get_default_location(
+        &self,
+        request: Request<GetDefaultLocationRequest>,
+    ) -> Result<Response<LocationInfo>, Status> {
+        let frontend = self.0.admitted(request.extensions())?;
+        Ok(Response::new(location(frontend.default_location()?)))
+    }
+
+    async fn set_default_location(
+        &self,
+        request: Request<SetDefaultLocationRequest>,
+    ) -> Result<Response<LocationInfo>, Status> {
+        let frontend = self.0.admitted(request.extensions())?;
+        let name = LocationName::new(&request.get_ref().location).map_err(names::refused)?;
+        Ok(Response::new(location(frontend.set_default_location(&name)?)))
+    }
+
+    async fn get_account_usage(
+        &self,
+        request: Request<GetAccountUsageRequest>,
+    ) -> Result<Response<UsageResponse>, Status> {
+        let frontend = self.0.admitted(request.extensions())?;
+        frontend.keeps_usage()?;
+        let request = request.into_inner();
+        let metrics =
+            frontend.account_usage(usage::account_set(request.set())?, usage::asked(request.period)?);
+        Ok(Response::new(usage::response(metrics.await?)))
+    }
+
+    async fn get_basin_usage(
+        &self,
+        request: Request<GetBasinUsageRequest>,
+    ) -> Result<Response<UsageResponse>, Status> {
+        let frontend = self.0.admitted(request.extensions())?;
+        frontend.keeps_usage()?;
+        let request = request.into_inner();
+        let (basin, set) = (names::basin(&request.basin)?, usage::basin_set(request.set())?);
+        let metrics = frontend.basin_usage(&basin, set, usage::asked(request.period)?);
+        Ok(Response::new(usage::response(metrics.await?)))
+    }
+
+    async fn get_stream_usage(
+        &self,
+        request: Request<GetStreamUsageRequest>,
+    ) -> Result<Response<UsageResponse>, Status> {
+        let frontend = self.0.admitted(request.extensions())?;
+        frontend.keeps_usage()?;
+        let request = request.into_inner();
+        let (basin, stream) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
+        let metrics = frontend.stream_usage(&basin, &stream, usage::asked(request.period)?);
+        Ok(Response::new(usage::response(metrics.await?)))
+    }
 }
 
 pub(super) fn outcome(outcome: ProvisionOutcome) -> Outcome {
@@ -156,6 +220,15 @@ pub(super) fn outcome(outcome: ProvisionOutcome) -> Outcome {
         ProvisionOutcome::Created => Outcome::Created,
         ProvisionOutcome::Updated => Outcome::Updated,
         ProvisionOutcome::Noop => Outcome::Noop,
+    }
+}
+
+fn location(name: &LocationName) -> LocationInfo {
+    let info = locations::info(name);
+    LocationInfo {
+        name: name.to_string(),
+        storage_classes: info.storage_classes.unwrap_or_default(),
+        default_storage_class: info.default_storage_class.unwrap_or_default(),
     }
 }
 

@@ -22,13 +22,14 @@ use millrace_api::grpc::{
 use millrace_api::id::{StreamId, WriterId};
 use tonic::Status;
 
+use super::auto_create::AutoCreate;
 use super::names;
 use super::stream::decode;
 use crate::channel::message::AppendAck;
 use crate::error::ServiceError;
 use crate::frontend::access::Access;
 use crate::frontend::cipher::RequestKey;
-use crate::frontend::service::{AppendSession, PendingAck, SESSION_WINDOW, Writer};
+use crate::frontend::service::{AppendSession, Intent, PendingAck, SESSION_WINDOW, Writer};
 use crate::frontend::session::append::{self, Protocol};
 use crate::rpc::error::status;
 use crate::rpc::framing::put_message;
@@ -45,9 +46,13 @@ pub(super) async fn reply(
     mut requests: Incoming<AppendSessionRequest>,
     caller: Option<Caller>,
     key: RequestKey,
+    create: AutoCreate,
 ) -> Result<Response, Status> {
     let open = first(&frontend, &mut requests).await?;
     let (basin, stream) = (names::basin(&open.basin)?, names::stream(&open.stream)?);
+    create
+        .apply(&frontend, &basin, &stream, Intent::Append, Some(&key))
+        .await?;
     let opened = match open.writer {
         None => frontend.open_writer(&basin, &stream, &key).await,
         Some(message) => {

@@ -1,12 +1,15 @@
 //! `millrace.v1.BasinService`: the streams of a basin.
 
+use std::time::Duration;
+
+use millrace_api::grpc::create_read_link_request::Expiry;
 use millrace_api::grpc::{self, *};
 use tonic::{Request, Response, Status};
 
 use super::account::outcome;
 use super::generated::basin_service_server::BasinService;
 use super::names;
-use crate::frontend::access::Entrance;
+use crate::frontend::access::{Entrance, LinkExpiry};
 use crate::frontend::service::types::{self, CreateStream};
 use crate::rpc::error::{invalid, status};
 
@@ -110,6 +113,25 @@ impl BasinService for Basin {
             .await
             .map_err(|e| status(&e))?;
         Ok(Response::new(DeleteStreamResponse {}))
+    }
+
+    async fn create_read_link(
+        &self,
+        request: Request<CreateReadLinkRequest>,
+    ) -> Result<Response<CreateReadLinkResponse>, Status> {
+        let frontend = self.0.admitted(request.extensions())?;
+        let request = request.into_inner();
+        let (basin, name) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
+        let expiry = match request.expiry {
+            None => LinkExpiry::Default,
+            Some(Expiry::ExpiresInMs(ms)) => LinkExpiry::After(Duration::from_millis(ms)),
+            Some(Expiry::ExpiresAtMs(ms)) => LinkExpiry::AtMs(ms),
+        };
+        let link = frontend.read_link(&basin, &name, expiry)?;
+        Ok(Response::new(CreateReadLinkResponse {
+            path: link.path,
+            expires_at_ms: link.expires_at_ms,
+        }))
     }
 }
 

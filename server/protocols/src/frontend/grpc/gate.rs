@@ -14,7 +14,7 @@ use http_body::Frame;
 use millrace_api::limits::GRPC_APPEND_LEN_MAX;
 use tonic::Status;
 
-use super::{SMALL_LEN_MAX, operation};
+use super::{SMALL_LEN_MAX, compression, operation};
 use crate::frontend::access::Entrance;
 use crate::frontend::intake::{BodyBudget, Framing, Intake, Messages, Unreceived};
 use crate::memory::{Account, Client, Held, Memory};
@@ -24,7 +24,7 @@ use crate::rpc::reply::Refusal;
 /// For `millrace.v1`. Names are in the messages, so only the operation can be refused before those are read.
 pub(super) async fn authorized(
     State(entrance): State<Entrance>,
-    request: Request,
+    mut request: Request,
     next: Next,
 ) -> Result<Response, Refusal> {
     let access = entrance.admitted(request.extensions()).map_err(Status::from)?;
@@ -32,6 +32,7 @@ pub(super) async fn authorized(
     if let Some(operation) = operation::of(request.uri().path()) {
         access.authorize(operation, None, None).map_err(Status::from)?;
     }
+    compression::take(&mut request);
     Ok(bounded(access.memory(), access.payer(), request, next).await)
 }
 
@@ -58,13 +59,15 @@ fn framing(method: &str) -> Framing {
 
 /// Whether the replies of a method may be long, and are counted once they are built. Reads reserve before that.
 fn has_long_replies(method: &str) -> bool {
-    method.starts_with("List") || method == "ServerReflectionInfo"
+    method.starts_with("List") || method.ends_with("Usage") || method == "ServerReflectionInfo"
 }
 
 async fn bounded(memory: &Memory, client: Client, request: Request, next: Next) -> Response {
     let (framing, is_counted) = (framing(method(&request)), has_long_replies(method(&request)));
     let budget = BodyBudget::new(memory, client, request.extensions());
-    let request = request.map(|body| in_whole_messages(Messages::new(Intake::new(&budget, body), framing)));
+    let compression = compression::of(&request);
+    let messages = |body| Messages::new(Intake::new(&budget, body), framing).decompressing(compression);
+    let request = request.map(|body| in_whole_messages(messages(body)));
     let response = next.run(request).await;
     if !is_counted {
         return response;

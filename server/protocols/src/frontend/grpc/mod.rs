@@ -9,21 +9,24 @@
 //! - Calls with records are served by hand (`stream`). Generated code copies each byte once in either direction, which
 //!   was a tenth to a fifth of the server's CPU per byte.
 //! - gRPC shares the port with HTTP: paths tell the two apart. HTTP/1.1 is answered 505, because it would lose the
-//!   status. Messages are not compressed.
+//!   status.
 //! - An input that a client writes in two pieces, which protobuf would merge, is not merged: the last piece counts. No
 //!   known encoder writes that.
 //! - The headers of an append session's reply come after its first message, so a client sends that without waiting.
 
 mod account;
 mod append_session;
+mod auto_create;
 mod basin;
 pub(crate) mod codec;
+mod compression;
 mod gate;
 mod health;
 mod names;
 pub(crate) mod operation;
 mod read_session;
 mod stream;
+mod usage;
 
 use std::convert::Infallible;
 use std::sync::Arc;

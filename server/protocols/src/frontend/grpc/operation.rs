@@ -6,7 +6,7 @@ use millrace_api::access::Operation;
 pub(crate) fn of(path: &str) -> Option<Operation> {
     Some(match path.rsplit_once('/')?.1 {
         "Append" | "AppendSession" => Operation::Append,
-        "Read" | "ReadSession" => Operation::Read,
+        "Read" | "ReadSession" | "CreateReadLink" => Operation::Read,
         "CheckTail" => Operation::CheckTail,
         "CreateStream" | "EnsureStream" => Operation::CreateStream,
         "ListStreams" => Operation::ListStreams,
@@ -21,6 +21,12 @@ pub(crate) fn of(path: &str) -> Option<Operation> {
         "IssueAccessToken" => Operation::IssueAccessToken,
         "ListAccessTokens" => Operation::ListAccessTokens,
         "RevokeAccessToken" => Operation::RevokeAccessToken,
+        "ListLocations" => Operation::ListLocations,
+        "GetDefaultLocation" => Operation::GetDefaultLocation,
+        "SetDefaultLocation" => Operation::SetDefaultLocation,
+        "GetAccountUsage" => Operation::AccountMetrics,
+        "GetBasinUsage" => Operation::BasinMetrics,
+        "GetStreamUsage" => Operation::StreamMetrics,
         _ => return None,
     })
 }

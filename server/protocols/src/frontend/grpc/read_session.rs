@@ -3,34 +3,41 @@
 use axum::response::Response;
 use bytes::Bytes;
 use millrace_api::grpc::ReadResponse;
+use millrace_api::s2s::Compression;
 
+use super::compression;
 use crate::error::ServiceError;
 use crate::frontend::access::Access;
 use crate::frontend::service::types::ReadEvent;
 use crate::frontend::service::{Form, ReadSession, Rendering};
 use crate::frontend::session::read::{self, Encode};
 use crate::rpc::error::status;
-use crate::rpc::reply::{self, read_chunks};
+use crate::rpc::reply;
 
 /// The events of the session. Ends with `OK` if the session ended as requested.
-pub(super) fn reply(frontend: Access, session: Box<ReadSession>) -> Response {
-    reply::stream(|output| async move {
-        let failed = read::run(&frontend, session, &output, Messages).await?;
+pub(super) fn reply(frontend: Access, session: Box<ReadSession>, compression: Compression) -> Response {
+    let reply = reply::stream(move |output| async move {
+        let failed = read::run(&frontend, session, &output, Messages(compression)).await?;
         Ok(failed.map_or(Ok(()), |error| Err(status(&error))))
-    })
+    });
+    compression::declared(compression, reply)
 }
 
-struct Messages;
+struct Messages(Compression);
 
 impl Encode for Messages {
     const RENDERING: Rendering = Rendering::Protobuf;
 
     fn form(&self) -> Option<Form> {
-        Some(Form::Grpc)
+        Some(match self.0 {
+            Compression::None => Form::Grpc,
+            Compression::Zstd => Form::GrpcZstd,
+            Compression::Gzip => Form::GrpcGzip,
+        })
     }
 
     fn encode(&mut self, event: ReadEvent) -> Result<Vec<Bytes>, ServiceError> {
-        Ok(read_chunks(message(event)))
+        Ok(compression::records(self.0, message(event)))
     }
 }
 

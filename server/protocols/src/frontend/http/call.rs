@@ -5,14 +5,14 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use serde::Serialize;
 
-use super::{App, headers, operation};
+use super::{App, headers, links, operation};
 use crate::frontend::access::Access;
 use crate::frontend::intake::BodyBudget;
 use crate::frontend::web::failure::Failure;
 use crate::frontend::web::{media, reply};
 
 /// The first argument of every handler, so that nobody hears what else is wrong with a request before it is known who
-/// they are. There is no other way to the service.
+/// they are. The only other way to the service is [`links::read`].
 pub(super) struct Call {
     pub frontend: Access,
     pub bodies: BodyBudget,
@@ -23,17 +23,24 @@ impl FromRequestParts<App> for Call {
 
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Self, Failure> {
         let operation = operation::of(parts);
+        if links::credential(&parts.uri).is_some() {
+            return Err(app.entrance.refuse_link(&parts.extensions, operation).into());
+        }
         let frontend = app
             .entrance
             .admit(&parts.headers, &parts.extensions, operation)
             .await?
             .importing(headers::import(&parts.headers)?);
-        let bodies = BodyBudget::new(frontend.memory(), frontend.payer(), &parts.extensions);
-        Ok(Self { frontend, bodies })
+        Ok(Self::new(frontend, parts))
     }
 }
 
 impl Call {
+    pub fn new(frontend: Access, parts: &Parts) -> Self {
+        let bodies = BodyBudget::new(frontend.memory(), frontend.payer(), &parts.extensions);
+        Self { frontend, bodies }
+    }
+
     /// The response with a list, which may be long. It counts for the caller until it is sent.
     pub fn list(&self, list: &impl Serialize) -> Result<Response, Failure> {
         let body = millrace_api::json::to_vec(list);

@@ -34,7 +34,7 @@ pub(super) async fn set_default(app: Call, headers: HeaderMap, body: Body) -> Re
 }
 
 /// Both classes are always offered: a cell that has stores for only one serves the other from them too.
-fn info(name: &LocationName) -> LocationInfo {
+pub(crate) fn info(name: &LocationName) -> LocationInfo {
     let classes = [StorageClass::Standard, StorageClass::Express];
     let default = ResolvedStreamConfig::default().storage_class;
     LocationInfo {

@@ -20,7 +20,8 @@ mod call;
 mod frames;
 mod headers;
 mod imports;
-mod locations;
+mod links;
+pub(crate) mod locations;
 mod metrics;
 mod operation;
 mod provision;
@@ -44,15 +45,18 @@ use crate::frontend::access::Entrance;
 struct App {
     entrance: Entrance,
     basin_domain: Option<Arc<str>>,
+    has_tls: bool,
 }
 
 /// The routes under `/v1`, to be passed to [`web::router`](super::web::router).
 ///
 /// With the `basin_domain` `b.example.com`, requests to the host `{basin}.b.example.com` need no `s2-basin` header.
-pub fn router(entrance: Entrance, basin_domain: Option<&str>) -> Router {
+/// `has_tls` decides the scheme of read links.
+pub fn router(entrance: Entrance, basin_domain: Option<&str>, has_tls: bool) -> Router {
     let app = App {
         entrance,
         basin_domain: basin_domain.map(|domain| domain.to_ascii_lowercase().into()),
+        has_tls,
     };
     api_routes().with_state(app)
 }
@@ -81,6 +85,7 @@ fn api_routes() -> Router<App> {
             get(read::records).post(append::records),
         )
         .route("/v1/streams/{stream}/records/tail", get(read::tail))
+        .route("/v1/streams/{stream}/read-links", post(links::create))
         .route("/v1/import", get(imports::support))
         .route("/v1/imports", get(imports::list))
         .route(

@@ -9,7 +9,7 @@ pub(super) fn of(request: &Parts) -> Option<Operation> {
     let route = request.extensions.get::<MatchedPath>()?.as_str();
     Some(match (route.strip_prefix("/v1")?, request.method.as_str()) {
         ("/streams/{stream}/records", "POST") => Operation::Append,
-        ("/streams/{stream}/records", _) => Operation::Read,
+        ("/streams/{stream}/records" | "/streams/{stream}/read-links", _) => Operation::Read,
         ("/streams/{stream}/records/tail", _) => Operation::CheckTail,
         ("/streams", "POST") | ("/streams/{stream}", "PUT") => Operation::CreateStream,
         ("/streams", _) => Operation::ListStreams,

@@ -1,5 +1,6 @@
 //! Reading a stream: its tail, a batch of its records, or a session.
 
+use axum::extract::{FromRequestParts, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
 use millrace_api::access::Operation;
@@ -13,7 +14,7 @@ use super::append::create;
 use super::basin::Basin;
 use super::query::Parsed;
 use super::stream_path::StreamPath;
-use super::{Call, frames, headers, read_session, sse};
+use super::{App, Call, frames, headers, links, read_session, sse};
 use crate::error::ServiceError;
 use crate::frontend::cipher::RequestKey;
 use crate::frontend::revocable::revocable;
@@ -34,20 +35,33 @@ pub(super) async fn tail(
     Ok(reply::json(StatusCode::OK, &json::TailResponse { tail }))
 }
 
-/// `GET /streams/{stream}/records`, in the protocol that the headers ask for.
-pub(super) async fn records(
-    app: Call,
-    Basin(basin): Basin,
-    StreamPath(stream): StreamPath,
-    Parsed(query): Parsed<ReadQuery>,
-    headers: HeaderMap,
+/// `GET /streams/{stream}/records`, with a token or a read link.
+pub(super) async fn records(State(app): State<App>, request: Request) -> Result<Response, Failure> {
+    let (mut parts, _) = request.into_parts();
+    if links::credential(&parts.uri).is_some() {
+        return links::read(&app, &mut parts).await;
+    }
+    let call = Call::from_request_parts(&mut parts, &app).await?;
+    let Basin(basin) = Basin::from_request_parts(&mut parts, &app).await?;
+    let StreamPath(stream) = StreamPath::from_request_parts(&mut parts, &app).await?;
+    let Parsed(query) = Parsed::from_request_parts(&mut parts, &app).await?;
+    respond(&call, &basin, &stream, &query, &parts.headers).await
+}
+
+/// Reads in the protocol that the headers ask for.
+pub(super) async fn respond(
+    app: &Call,
+    basin: &BasinName,
+    stream: &StreamName,
+    query: &ReadQuery,
+    headers: &HeaderMap,
 ) -> Result<Response, Failure> {
     app.frontend
-        .authorize(Operation::Read, Some(&basin), Some(&stream))?;
-    match media::read_protocol(&headers) {
-        Protocol::S2s => session(&app, &basin, &stream, &query, &headers).await,
-        Protocol::EventStream => events(&app, &basin, &stream, &query, &headers).await,
-        Protocol::Unary(encoding) => unary(&app, &basin, &stream, &query, &headers, encoding).await,
+        .authorize(Operation::Read, Some(basin), Some(stream))?;
+    match media::read_protocol(headers) {
+        Protocol::S2s => session(app, basin, stream, query, headers).await,
+        Protocol::EventStream => events(app, basin, stream, query, headers).await,
+        Protocol::Unary(encoding) => unary(app, basin, stream, query, headers, encoding).await,
     }
 }
 
@@ -97,13 +111,7 @@ async fn events(
     };
     let mut session = match opened.await {
         Ok(session) => session,
-        // A browser's EventSource gives up for good after an error status. It reconnects after an error event.
-        Err(failure) if failure.is_importing() => {
-            let error = ServiceError::importing();
-            app.frontend.session_failed((&error).into());
-            let event = sse::failed(&error);
-            return Ok(reply::stream(media::EVENT_STREAM, event.into()));
-        }
+        Err(failure) if failure.is_importing() => return Ok(failure.into_event()),
         Err(failure) => return Err(failure),
     };
     session.reserve_in(app.frontend.read_memory(Rendering::Json));

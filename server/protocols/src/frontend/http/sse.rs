@@ -106,7 +106,7 @@ fn done() -> Bytes {
     out.into()
 }
 
-pub(super) fn failed(error: &ServiceError) -> Bytes {
+fn failed(error: &ServiceError) -> Bytes {
     let mut out = Vec::new();
     sse::write_error(&mut out, &error_body(error));
     out.into()

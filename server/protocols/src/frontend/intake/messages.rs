@@ -3,11 +3,15 @@
 //!
 //! Messages that arrive whole are passed on as they are; their connection counts them until more is asked for.
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, Bytes, BytesMut};
+use millrace_api::error::ErrorCode;
 use millrace_api::limits::{S2S_BODY_DECOMPRESSED_MAX, S2S_FRAME_LEN_MAX};
+use millrace_api::s2s::Compression;
+use millrace_api::s2s::decode::decompress;
 
 use super::{Intake, Unreceived};
-use crate::rpc::framing::{HEAD_LEN, message_len};
+use crate::error::ServiceError;
+use crate::rpc::framing::{COMPRESSED, HEAD_LEN, message_len, put_head};
 
 /// Bytes of an S2S frame's length. Its flags follow.
 const S2S_LENGTH_LEN: usize = 3;
@@ -84,6 +88,8 @@ impl Framing {
 pub(crate) struct Messages {
     intake: Intake,
     framing: Framing,
+    /// Of gRPC messages that have the flag.
+    compression: Compression,
     /// The incomplete message.
     partial: Vec<u8>,
     /// What follows it.
@@ -96,10 +102,16 @@ impl Messages {
         Self {
             intake,
             framing,
+            compression: Compression::None,
             partial: Vec::new(),
             received: Bytes::new(),
             has_ended: false,
         }
+    }
+
+    /// Hands gRPC messages on one at a time, decompressed.
+    pub fn decompressing(self, compression: Compression) -> Self {
+        Self { compression, ..self }
     }
 
     /// One or more whole messages, or the incomplete one that the body ends with. They count until the next call; those
@@ -110,24 +122,68 @@ impl Messages {
             self.intake.reset();
         }
         let messages = self.collect().await?;
+        let messages = messages.map(|it| self.decompressed(it)).transpose()?;
         Ok(match messages {
             Some(messages) if is_unary => Some(self.intake.attach_lease(messages)),
             messages => messages,
         })
     }
 
+    fn is_compressed(&self, message: &[u8]) -> bool {
+        self.compression != Compression::None && message.first() == Some(&COMPRESSED)
+    }
+
+    fn first(&self, bytes: &[u8]) -> Option<Size> {
+        let mut size = self.framing.first(bytes)?;
+        if self.is_compressed(bytes) {
+            size.expansion = HEAD_LEN + S2S_BODY_DECOMPRESSED_MAX;
+        }
+        Some(size)
+    }
+
+    /// What can be handed on of `received`.
+    fn whole(&self) -> Size {
+        if self.compression == Compression::None {
+            return self.framing.whole(&self.received);
+        }
+        let first = self.first(&self.received);
+        first
+            .filter(|size| size.len <= self.received.len())
+            .unwrap_or_default()
+    }
+
+    fn decompressed(&mut self, message: Bytes) -> Result<Bytes, Unreceived> {
+        if !self.is_compressed(&message) {
+            return Ok(message);
+        }
+        let refused = |why: String| Unreceived::Refused(ServiceError::new(ErrorCode::BadProto, why));
+        if message
+            .first_chunk()
+            .is_none_or(|head| HEAD_LEN + message_len(head) != message.len())
+        {
+            return Err(refused("the compressed message is truncated or too large".into()));
+        }
+        let body = decompress(self.compression, message.slice(HEAD_LEN..));
+        let body = body.map_err(|error| refused(error.to_string()))?;
+        let mut plain = BytesMut::with_capacity(HEAD_LEN + body.len());
+        put_head(body.len(), &mut plain);
+        plain.extend_from_slice(&body);
+        self.intake.lease.shrink(plain.len());
+        Ok(plain.freeze())
+    }
+
     async fn collect(&mut self) -> Result<Option<Bytes>, Unreceived> {
         let is_unary = self.framing.is_unary();
         while !self.has_ended {
             if self.partial.is_empty() {
-                let whole = self.framing.whole(&self.received);
+                let whole = self.whole();
                 if whole.len > 0 {
-                    let bytes = if is_unary { whole.len } else { whole.expansion };
+                    let bytes = whole.expansion + if is_unary { whole.len } else { 0 };
                     self.intake.reserve(bytes, bytes).await?;
                     return Ok(Some(self.received.split_to(whole.len)));
                 }
             }
-            match self.framing.first(&self.partial) {
+            match self.first(&self.partial) {
                 Some(size) if size.len == self.partial.len() => {
                     let bytes = size.len + size.expansion;
                     self.intake.reserve(bytes, bytes).await?;

@@ -95,6 +95,53 @@ async fn a_compressed_frame_counts_for_what_it_may_become() {
     }
 }
 
+fn compressed_grpc(len: usize, compression: Compression) -> Bytes {
+    let body = millrace_api::s2s::encode::compress(&[vec![7; len].into()], len, compression).unwrap();
+    [&[1][..], &u32::try_from(body.len()).unwrap().to_be_bytes(), &body]
+        .concat()
+        .into()
+}
+
+#[tokio::test]
+async fn compressed_grpc_messages_come_one_by_one_at_any_cut_and_count_in_full() {
+    for compression in [Compression::Zstd, Compression::Gzip] {
+        let all = Bytes::from(
+            [
+                compressed_grpc(9000, compression),
+                grpc(3),
+                compressed_grpc(8000, compression),
+            ]
+            .concat(),
+        );
+        for cut in 1..all.len() {
+            let memory = Memory::default();
+            let body = stalling(vec![all.slice(..cut), all.slice(cut..)]);
+            let mut messages = messages(&memory, body, STREAM).decompressing(compression);
+            for len in [9000, 3, 8000] {
+                assert_eq!(messages.next().await.unwrap().unwrap(), grpc(len));
+            }
+            assert_eq!(memory.requests.used(), grpc(8000).len());
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_compressed_grpc_message_that_is_too_large_truncated_or_damaged_is_refused() {
+    for compression in [Compression::Zstd, Compression::Gzip] {
+        let whole = compressed_grpc(9000, compression);
+        let damaged = Bytes::from_static(&[1, 0, 0, 0, 2, 7, 7]);
+        for bad in [
+            compressed_grpc(16 * MIB, compression),
+            whole.slice(..3),
+            whole.slice(..9),
+            damaged,
+        ] {
+            let mut messages = messages(&Memory::default(), bad.into(), UNARY).decompressing(compression);
+            assert_eq!(code(messages.next().await), "bad_proto");
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn more_messages_than_fit_take_turns_without_deadlock() {
     let memory = Memory::new(Sizes {

@@ -13,7 +13,7 @@ use crate::frontend::web::media::{self, ContentType};
 
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
-/// `None` for what is no traffic of the API: health checks, scrapes, reflection and CORS preflights.
+/// `None` for what is no traffic of the API: health checks, scrapes, reflection, CORS preflights and the console's files.
 ///
 /// Of the HTTP routes it knows those with records. The others name their operation once they are routed.
 pub(super) fn classify<B>(request: &Request<B>) -> Option<(Action, Protocol)> {
@@ -40,8 +40,8 @@ pub(super) fn classify<B>(request: &Request<B>) -> Option<(Action, Protocol)> {
     }
     if let Some(call) = path.strip_prefix("/millrace.v1.") {
         let action = match call {
-            "StreamService/AppendSession" => Action::AppendSession,
-            "StreamService/ReadSession" => Action::ReadSession,
+            "StreamService/AppendSession" | "AutoCreateService/AppendSession" => Action::AppendSession,
+            "StreamService/ReadSession" | "AutoCreateService/ReadSession" => Action::ReadSession,
             _ => grpc::operation::of(call).map_or(Action::Other, Action::Unary),
         };
         return Some((action, Protocol::Grpc));
@@ -49,7 +49,7 @@ pub(super) fn classify<B>(request: &Request<B>) -> Option<(Action, Protocol)> {
     let is_probe = matches!(path, "/health" | "/ping" | "/readyz" | "/livez" | "/metrics");
     let is_preflight =
         method == Method::OPTIONS && headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
-    if is_probe || is_preflight || path.starts_with("/grpc.") {
+    if is_probe || is_preflight || path.starts_with("/grpc.") || path.starts_with("/console/") {
         return None;
     }
     let protocol = if grpc::is_grpc(headers) {

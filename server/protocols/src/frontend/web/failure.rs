@@ -4,6 +4,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{self, ConditionFailed, ErrorBody, TailResponse};
+use millrace_api::sse;
 
 use super::{headers, media, reply};
 use crate::error::ServiceError;
@@ -40,6 +41,20 @@ impl Failure {
 
     pub fn is_importing(&self) -> bool {
         self.error.is_importing()
+    }
+
+    pub fn is_temporary(&self) -> bool {
+        matches!(self.error, ServiceError::Code { code, .. } if code.retryable())
+    }
+
+    /// The error as a server-sent event with status 200. A browser's EventSource reconnects after that, but gives up for
+    /// good after an error status.
+    pub fn into_event(self) -> Response {
+        let mut event = Vec::new();
+        sse::write_error(&mut event, &error_body(&self.error));
+        let mut response = reply::stream(media::EVENT_STREAM, event.into());
+        response.extensions_mut().insert(Code::from(&self.error));
+        response
     }
 
     pub fn unknown_path() -> Self {

@@ -1,7 +1,7 @@
 //! General HTTP, shared by the protocols that are served over it.
 //!
-//! - [`router`] adds `/health`, `/ping`, `/readyz`, `/livez` and `/metrics` to their routes, answers unknown paths and
-//!   methods, and applies the default `cache-control` header, compression and CORS.
+//! - [`router`] adds `/health`, `/ping`, `/readyz`, `/livez`, `/metrics` and `/v1/cell` to their routes, answers unknown
+//!   paths and methods, and applies the default `cache-control` header, compression and CORS.
 //! - Handlers read requests with `body`, `headers` and `media`, and respond with `reply` and `failure`.
 
 pub(crate) mod body;
@@ -21,6 +21,7 @@ use axum::Router;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use futures::future::BoxFuture;
 use tower::util::{MapResponseLayer, option_layer};
 
 pub use self::cache::of_cache;
@@ -30,9 +31,13 @@ pub use self::media::Exposition;
 pub use self::starting::starting;
 use crate::auth::Auth;
 use crate::config::Cors;
+use crate::error::ServiceError;
 use crate::frontend::access::Entrance;
 use crate::frontend::grpc;
 use crate::frontend::service::Frontend;
+
+/// Gives the JSON of `/v1/cell`.
+pub type CellOverview = Arc<dyn Fn() -> BoxFuture<'static, Result<Vec<u8>, ServiceError>> + Send + Sync>;
 
 /// The settings of the HTTP API.
 #[derive(Clone)]
@@ -43,14 +48,16 @@ pub struct HttpOptions {
     pub metrics_need_token: bool,
     /// Gives the text of `/metrics`.
     pub metrics: Arc<dyn Fn(Exposition) -> String + Send + Sync>,
+    pub overview: CellOverview,
 }
 
-/// The state of the metrics handler.
+/// The state of the handlers for operators.
 #[derive(Clone)]
 struct App {
     entrance: Entrance,
     metrics: Arc<dyn Fn(Exposition) -> String + Send + Sync>,
     metrics_need_token: bool,
+    overview: CellOverview,
 }
 
 /// Serves `routes`, which must have no fallback of their own; cheap to clone.
@@ -63,13 +70,12 @@ pub fn router(routes: Router, frontend: Arc<Frontend>, options: HttpOptions) -> 
             auth: options.auth,
         },
         metrics: options.metrics,
+        overview: options.overview,
         metrics_need_token: options.metrics_need_token,
     };
     let operate: Router = Router::new()
         .route("/metrics", get(operate::metrics))
-        .route("/dashboard", get(operate::no_dashboard))
-        .route("/dashboard/", get(operate::no_dashboard))
-        .route("/dashboard/{*page}", get(operate::no_dashboard))
+        .route("/v1/cell", get(operate::cell))
         .with_state(app);
     // One call of `layer`: each further call boxes every route again, and each box is cloned for every request.
     let layers = (

@@ -60,11 +60,22 @@ async fn livez(State(lifecycle): State<Lifecycle>) -> Response {
     }
 }
 
-/// For people who open the address of `s2 lite`'s dashboard.
-pub(super) async fn no_dashboard() -> Response {
-    let text = "Millrace has no web dashboard. Use the s2 CLI to browse basins and streams, and /metrics for \
-                monitoring.\n";
-    reply::bytes(StatusCode::NOT_FOUND, TEXT, text.into())
+/// `GET /v1/cell`
+pub(super) async fn cell(
+    State(app): State<App>,
+    headers: HeaderMap,
+    extensions: Extensions,
+) -> Result<Response, Failure> {
+    let access = app
+        .entrance
+        .admit(&headers, &extensions, Some(Operation::AccountMetrics))
+        .await?;
+    access.see_cell()?;
+    let report = tokio::select! {
+        report = (app.overview)() => report?,
+        why = access.ended() => return Err(why.into()),
+    };
+    Ok(reply::counted(&access.responses(), media::JSON, report)?)
 }
 
 pub(super) async fn metrics(

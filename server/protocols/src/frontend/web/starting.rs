@@ -1,22 +1,19 @@
 //! What the port answers until the node serves: health checks as always, and a retryable error to everything else.
 
 use axum::Router;
-use axum::body::Body;
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use millrace_api::error::ErrorCode;
-use millrace_api::sse;
 use millrace_server_base::lifecycle::Lifecycle;
 use tower::util::MapResponseLayer;
 
-use super::failure::{Failure, error_body};
+use super::failure::Failure;
 use super::media::{self, Protocol};
 use super::{cors, operate, reply};
 use crate::config::Cors;
 use crate::error::ServiceError;
 use crate::frontend::grpc;
-use crate::frontend::traffic::Code;
 use crate::rpc::error::not_applied;
 use crate::rpc::reply::Refusal;
 
@@ -45,12 +42,7 @@ pub(super) fn refuse(method: &Method, headers: &HeaderMap, message: &'static str
     // All of S2's SDKs know that a request with this code had no effect, so they also retry appends.
     let error = ServiceError::new(ErrorCode::HotServer, message);
     if *method == Method::GET && media::read_protocol(headers) == Protocol::EventStream {
-        // A browser's EventSource gives up for good after an error status. It reconnects after an error event.
-        let mut event = Vec::new();
-        sse::write_error(&mut event, &error_body(&error));
-        let mut response = reply::stream(media::EVENT_STREAM, Body::from(event));
-        response.extensions_mut().insert(Code::from(&error));
-        response
+        Failure::from(error).into_event()
     } else {
         Failure::from(error).into_response()
     }

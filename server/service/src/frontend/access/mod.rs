@@ -11,6 +11,7 @@ mod account;
 mod ahead;
 mod connection;
 mod import;
+mod links;
 mod records;
 mod streams;
 mod usage;
@@ -24,8 +25,10 @@ use millrace_api::error::ErrorCode;
 use millrace_api::id::StreamId;
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
 use tokio::task::futures::TaskLocalFuture;
+use tokio::time::Instant;
 
 pub use self::connection::{ConnectionUser, User};
+pub use self::links::{LinkExpiry, ReadLink};
 use crate::auth::{Auth, Caller, Ending};
 use crate::error::ServiceError;
 use crate::frontend::audit::{Actor, Audit, Subject};
@@ -67,14 +70,19 @@ impl Entrance {
             if *error == crate::auth::missing() {
                 Exchange::of(request).lacks_token();
             }
-            let by = Actor {
-                address: address(request),
-                ..Actor::default()
-            };
-            let audit = self.frontend.audit();
-            audit.refused(&by, operation, Subject::default, error);
+            self.audit_refusal(request, operation, error);
         }
         caller
+    }
+
+    /// Records that a sender without valid credentials was refused.
+    fn audit_refusal(&self, request: &Extensions, operation: Option<Operation>, error: &ServiceError) {
+        let by = Actor {
+            address: address(request),
+            ..Actor::default()
+        };
+        let audit = self.frontend.audit();
+        audit.refused(&by, operation, Subject::default, error);
     }
 
     /// For a request whose sender was looked at before: it has their [`Caller`].
@@ -98,6 +106,7 @@ impl Entrance {
             address: address(request),
             certificate: request.get::<PeerCertificate>().cloned(),
             import: None,
+            link_deadline: None,
             exchange,
         }
     }
@@ -116,6 +125,8 @@ pub struct Access {
     certificate: Option<PeerCertificate>,
     /// The import that the request names.
     import: Option<StreamId>,
+    /// When the read link of the request expires.
+    link_deadline: Option<Instant>,
     exchange: Exchange,
 }
 
@@ -125,13 +136,13 @@ impl Access {
     pub async fn ended(&self) -> ServiceError {
         tokio::select! {
             () = self.frontend.drained() => ServiceError::draining(),
-            why = self.caller.ending() => why,
+            why = self.ending() => why,
         }
     }
 
-    /// Resolves when the caller's token is not valid any more.
+    /// Resolves when the caller's token or read link is not valid any more.
     pub fn ending(&self) -> Ending {
-        self.caller.ending()
+        self.caller.ending().or_at(self.link_deadline)
     }
 
     /// Resolves when draining begins. Cancel safe.

@@ -169,7 +169,7 @@ impl Access {
             // It may wait for longer than the token is valid.
             Some(_) => tokio::select! {
                 batch = batch => batch,
-                why = self.caller.ending() => Err(why),
+                why = self.ending() => Err(why),
             },
         };
         let batch = batch.map_err(|error| self.told(error))?;

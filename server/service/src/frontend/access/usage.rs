@@ -1,6 +1,6 @@
 //! What was used. Who sees a part of the account is told of that part.
 
-use millrace_api::access::Operation;
+use millrace_api::access::{Names, Operation};
 use millrace_api::error::ErrorCode;
 use millrace_api::json::Metric;
 use millrace_api::name::{BasinName, StreamName};
@@ -61,6 +61,17 @@ impl Access {
         if !self.caller.sees_totals(Operation::AccountMetrics) {
             let why = "/metrics covers the whole account, but the access token is scoped to a part of it; use a \
                        token for all basins or for none, without an automatic stream prefix";
+            return Err(self.too_narrow(Operation::AccountMetrics, Subject::default(), why));
+        }
+        Ok(())
+    }
+
+    /// Refuses a caller who may not see the cell's overview, which names streams of all tenants.
+    pub fn see_cell(&self) -> Result<(), ServiceError> {
+        self.may(Operation::AccountMetrics, None, None, None)?;
+        if !self.caller.is_operator() || self.caller.listed(|scope| &scope.streams) != Names::all() {
+            let why =
+                "the cell overview needs an operator token: one for all basins, streams and access tokens";
             return Err(self.too_narrow(Operation::AccountMetrics, Subject::default(), why));
         }
         Ok(())

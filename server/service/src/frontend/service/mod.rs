@@ -19,6 +19,7 @@ mod convert;
 mod cut;
 pub(crate) mod fan_out;
 mod import;
+mod links;
 mod locations;
 mod owner;
 mod quotas;
@@ -89,6 +90,7 @@ pub struct ServiceParts {
     pub limits: Limits,
     pub audit: Audit,
     pub space: Space,
+    pub read_links: bool,
 }
 
 /// The service that every protocol calls. There is one for each node.
@@ -114,6 +116,7 @@ pub struct Frontend {
     limits: Limits,
     audit: Audit,
     space: Space,
+    read_links: bool,
 }
 
 impl Frontend {
@@ -136,6 +139,7 @@ impl Frontend {
             limits,
             audit,
             space,
+            read_links,
         } = parts;
         Self {
             env,
@@ -156,6 +160,7 @@ impl Frontend {
             limits,
             audit,
             space,
+            read_links,
         }
     }
 

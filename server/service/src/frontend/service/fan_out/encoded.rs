@@ -18,6 +18,8 @@ pub enum Form {
     S2s,
     S2sZstd,
     S2sGzip,
+    GrpcZstd,
+    GrpcGzip,
     Grpc,
 }
 
