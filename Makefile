@@ -79,7 +79,7 @@ test: ## Run all tests, including saved simulator runs and short crash tests on 
 
 .PHONY: clients
 clients: deps ## Test S2's CLI and its Python and TypeScript SDKs against `millrace server` and `millrace lite`
-	$(CARGO) build --locked -p millrace-server --bin millrace --example quickstart
+	$(CARGO) build --locked -p millrace-server --bin millrace --example quickstart -p millrace-client --example first_records
 	@S2=$$(scripts/s2.sh) scripts/env.sh bash -c 'scripts/clients.sh "$$CARGO_TARGET_DIR/debug/millrace"'
 	@S2=$$(scripts/s2.sh) scripts/env.sh bash -c 'scripts/clients.sh "$$CARGO_TARGET_DIR/debug/millrace" lite'
 

@@ -10,12 +10,10 @@ use millrace_api::grpc::{
     ListStreamsRequest, ReconfigureBasinRequest,
 };
 use millrace_api::name::{BasinName, RequestToken, StreamName};
-use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
 
 use crate::call::Shared;
 use crate::error::Error;
-use crate::info::{BasinInfo, Outcome, StreamInfo, outcome, present};
+use crate::info::{BasinInfo, Outcome, StreamInfo, existed, outcome, present};
 use crate::list::{ListOptions, Page, pages};
 use crate::retry::Safety;
 use crate::rpc;
@@ -26,7 +24,7 @@ use crate::stream::Stream;
 /// No method is undone by dropping its future: the request may have been sent, and may be applied.
 #[derive(Clone)]
 pub struct Basin {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     name: BasinName,
 }
 
@@ -76,6 +74,7 @@ impl Basin {
             request_token: Some(token),
         };
         let reply = self
+            .shared
             .call(Safety::Idempotent, message, async |channel, request| {
                 rpc::account(channel).create_basin(request).await
             })
@@ -93,6 +92,7 @@ impl Basin {
             location: None,
         };
         let reply = self
+            .shared
             .call(Safety::Idempotent, message, async |channel, request| {
                 rpc::account(channel).ensure_basin(request).await
             })
@@ -113,6 +113,7 @@ impl Basin {
             basin: self.name.to_string(),
         };
         let reply = self
+            .shared
             .call(Safety::Read, message, async |channel, request| {
                 rpc::account(channel).get_basin_config(request).await
             })
@@ -137,6 +138,7 @@ impl Basin {
             change: Some(change),
         };
         let reply = self
+            .shared
             .call(Safety::Idempotent, message, async |channel, request| {
                 rpc::account(channel).reconfigure_basin(request).await
             })
@@ -153,11 +155,17 @@ impl Basin {
         let message = DeleteBasinRequest {
             basin: self.name.to_string(),
         };
-        self.call(Safety::Once, message, async |channel, request| {
-            rpc::account(channel).delete_basin(request).await
-        })
-        .await?;
+        self.shared
+            .call(Safety::Once, message, async |channel, request| {
+                rpc::account(channel).delete_basin(request).await
+            })
+            .await?;
         Ok(())
+    }
+
+    /// Like [`delete`](Self::delete), but returns `false` instead of an error if the basin does not exist.
+    pub async fn delete_if_exists(&self) -> Result<bool, Error> {
+        existed(self.delete().await)
     }
 
     /// Its streams, in byte order of their names, asked for page by page as they are taken.
@@ -184,44 +192,30 @@ impl Basin {
         options: ListOptions,
     ) -> impl FuturesStream<Item = Result<StreamInfo, Error>> + Send + use<> {
         let basin = self.clone();
-        pages(options, move |page| {
+        pages(options, move |options| {
             let basin = basin.clone();
-            async move {
-                let message = ListStreamsRequest {
-                    basin: basin.name.to_string(),
-                    prefix: page.prefix,
-                    start_after: page.start_after,
-                    limit: page.limit,
-                };
-                let reply = basin
-                    .call(Safety::Read, message, |channel, request| async move {
-                        rpc::basin(channel).list_streams(request).await
-                    })
-                    .await?;
-                let items = reply.streams.into_iter().map(StreamInfo::try_from);
-                Ok(Page {
-                    items: items.collect::<Result<_, _>>()?,
-                    has_more: reply.has_more,
-                })
-            }
+            async move { basin.streams_page(options).await }
         })
     }
 
-    async fn call<M: Clone, T, F>(
-        &self,
-        safety: Safety,
-        message: M,
-        call: impl Fn(Channel, Request<M>) -> F,
-    ) -> Result<T, Error>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        let shared = &self.shared;
-        shared
-            .call(None, safety, shared.request_timeout, |channel| {
-                call(channel, shared.request(message.clone()))
+    /// One page of [`streams`](Self::streams).
+    pub async fn streams_page(&self, options: ListOptions) -> Result<Page<StreamInfo>, Error> {
+        let message = ListStreamsRequest {
+            basin: self.name.to_string(),
+            prefix: options.prefix,
+            start_after: options.start_after,
+            limit: options.page_size,
+        };
+        let reply = self
+            .shared
+            .call(Safety::Read, message, |channel, request| async move {
+                rpc::basin(channel).list_streams(request).await
             })
-            .await
+            .await?;
+        Page::new(
+            reply.streams.into_iter().map(StreamInfo::try_from),
+            reply.has_more,
+        )
     }
 }
 

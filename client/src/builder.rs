@@ -1,17 +1,19 @@
 //! The settings of a client.
 
+use std::fmt::Display;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
+use futures::{FutureExt, TryFutureExt};
+use millrace_api::s2s::Compression;
 use millrace_api::text;
-use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Certificate, ClientTlsConfig, Identity, Uri};
 
 use crate::call::Shared;
 use crate::client::Client;
+use crate::credentials::Credentials;
 use crate::edge;
 use crate::endpoints::{Endpoints, parse_endpoint};
 use crate::error::Error;
@@ -68,7 +70,9 @@ impl Tls {
 pub struct ClientBuilder {
     endpoints: Vec<String>,
     tls: Option<Tls>,
-    token: Option<String>,
+    /// An invalid token is reported by `build`.
+    credentials: Result<Credentials, Error>,
+    compression: Compression,
     connect_timeout: Duration,
     request_timeout: Duration,
     retry: RetryPolicy,
@@ -82,7 +86,8 @@ impl Default for ClientBuilder {
         Self {
             endpoints: Vec::new(),
             tls: None,
-            token: None,
+            credentials: Credentials::fixed(None),
+            compression: Compression::None,
             connect_timeout: Duration::from_secs(3),
             request_timeout: Duration::from_secs(10),
             retry: RetryPolicy::default(),
@@ -109,7 +114,36 @@ impl ClientBuilder {
 
     /// Sent with each call as a bearer token. What a file leaves around it, such as a line break, is not part of it.
     pub fn access_token(mut self, token: impl Into<String>) -> Self {
-        self.token = Some(token.into());
+        self.credentials = Credentials::fixed(Some(&token.into()));
+        self
+    }
+
+    /// Gets the access token from `provide` instead: before the first call, and again whenever a node rejects it.
+    ///
+    /// To rotate a token, make the new one available, then revoke the old one or let it expire. Calls are retried with
+    /// the new token, and sessions and producers resume without losing or repeating a record. A provider that fails,
+    /// exceeds the request timeout or returns an invalid token is asked again as far as the [`RetryPolicy`] allows. It
+    /// must not use this client.
+    ///
+    /// ```
+    /// let builder = millrace_client::Client::builder()
+    ///     .token_provider(|| tokio::fs::read_to_string("/run/secrets/millrace-token"));
+    /// ```
+    pub fn token_provider<F, E>(mut self, provide: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<String, E>> + Send + 'static,
+        E: Display,
+    {
+        let provider = move || provide().map_err(|error| error.to_string()).boxed();
+        self.credentials = Ok(Credentials::Provided(Box::new(provider), Default::default()));
+        self
+    }
+
+    /// Compresses appended and read records on the network. Default: none.
+    ///
+    /// Releases up to 1a52e65 refuse such calls with `not_implemented`.
+    pub fn compression(mut self, compression: Compression) -> Self {
+        self.compression = compression;
         self
     }
 
@@ -184,23 +218,22 @@ impl ClientBuilder {
             connector: self.connector,
         };
         let endpoints = Endpoints::new(uris, config, seed as usize)?;
-        let token = self.token.map(|token| bearer(&token)).transpose()?;
-        let shared = Shared::new(endpoints, self.retry, self.request_timeout, token, seed);
+        let shared = Shared::new(
+            endpoints,
+            self.retry,
+            self.request_timeout,
+            self.credentials?,
+            self.compression,
+            seed,
+        );
         Ok(Client::new(Arc::new(shared)))
     }
-}
-
-fn bearer(token: &str) -> Result<MetadataValue<Ascii>, Error> {
-    let mut value = MetadataValue::try_from(format!("Bearer {}", text::trim(token))).map_err(|_| {
-        Error::invalid("the access token contains characters that are not valid in an HTTP header")
-    })?;
-    value.set_sensitive(true);
-    Ok(value)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::credentials::bearer;
 
     #[test]
     fn nonsense_is_refused_before_anything_is_sent() {

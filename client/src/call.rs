@@ -1,19 +1,22 @@
 //! A call: chooses a node, asks it, and decides what to do with its answer.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use millrace_api::error::ErrorCode;
+use millrace_api::s2s::Compression;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
-use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
+use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use crate::endpoints::{Endpoints, Route};
+use crate::credentials::{Credentials, Token};
+use crate::endpoints::{Endpoints, Node, Route};
 use crate::error::Error;
 use crate::retry::{Backoff, Budget, RetryPolicy, Safety};
-use crate::trace;
 use crate::transport::PoolKind;
 
 /// The metadata field of a reply that names the node that serves the stream.
@@ -26,7 +29,8 @@ pub(crate) struct Shared {
     pub(crate) budget: Budget,
     /// Of one try, connecting included.
     pub(crate) request_timeout: Duration,
-    pub(crate) token: Option<MetadataValue<Ascii>>,
+    pub(crate) compression: Compression,
+    credentials: Credentials,
     rng: Mutex<StdRng>,
 }
 
@@ -35,7 +39,8 @@ impl Shared {
         endpoints: Endpoints,
         policy: RetryPolicy,
         request_timeout: Duration,
-        token: Option<MetadataValue<Ascii>>,
+        credentials: Credentials,
+        compression: Compression,
         seed: u64,
     ) -> Self {
         Self {
@@ -44,7 +49,8 @@ impl Shared {
             endpoints,
             policy,
             request_timeout,
-            token,
+            compression,
+            credentials,
         }
     }
 
@@ -56,24 +62,34 @@ impl Shared {
         Backoff::new(&self.policy, self.random())
     }
 
-    /// A request with credentials and trace context.
-    pub(crate) fn request<T>(&self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        if let Some(token) = &self.token {
-            request.metadata_mut().insert("authorization", token.clone());
-        }
-        trace::inject(request.metadata_mut());
-        request
+    /// For the next attempt.
+    pub(crate) async fn token(&self) -> Result<Token, Error> {
+        self.credentials.token(self.request_timeout).await
+    }
+
+    /// [`call_routed`](Self::call_routed) on any node, with the usual timeout.
+    pub(crate) async fn call<M: Clone, T, F>(
+        &self,
+        safety: Safety,
+        message: M,
+        call: impl Fn(Channel, Request<M>) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        self.call_routed(None, safety, self.request_timeout, message, call)
+            .await
     }
 
     /// Repeats a call until it succeeds, or until the policy ends it. `limit` is the time for each try. If an earlier
     /// try may have been applied, the error says so.
-    pub(crate) async fn call<T, F>(
+    pub(crate) async fn call_routed<M: Clone, T, F>(
         &self,
         route: Option<&Route>,
         safety: Safety,
         limit: Duration,
-        call: impl Fn(Channel) -> F,
+        message: M,
+        call: impl Fn(Channel, Request<M>) -> F,
     ) -> Result<T, Error>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -85,20 +101,21 @@ impl Shared {
         loop {
             tries += 1;
             let node = self.endpoints.pick(route, avoid.as_ref(), Instant::now());
-            let place = self.endpoints.place(&node, PoolKind::Calls);
-            let error = match timeout(limit, call(place.channel)).await {
-                Ok(Ok(response)) => {
+            let error = match self.attempt(&node, limit, message.clone(), &call).await {
+                Ok(response) => {
                     if tries == 1 {
                         self.budget.succeeded();
                     }
                     self.endpoints.succeeded(&node, route, owner(response.metadata()));
                     return Ok(response.into_inner());
                 }
-                Ok(Err(status)) => Error::from(status),
-                Err(_) => Error::Timeout(limit),
+                Err(error) => error,
             };
             self.endpoints.failed(&node, route, &error, Instant::now());
-            let again = safety.allows(&error) && tries < self.policy.attempts_max && self.budget.take();
+            // A rotation rejects all calls at once, and is no sign of overload.
+            let is_free = tries == 1 && error.code() == Some(ErrorCode::Authn.as_str());
+            let again =
+                safety.allows(&error) && tries < self.policy.attempts_max && (is_free || self.budget.take());
             if !again {
                 return Err(if maybe { error.after_maybe() } else { error });
             }
@@ -108,6 +125,24 @@ impl Shared {
             avoid = error.blames_node().then_some(node);
             sleep(pause).await;
         }
+    }
+
+    async fn attempt<M, T, F>(
+        &self,
+        node: &Arc<Node>,
+        limit: Duration,
+        message: M,
+        call: &impl Fn(Channel, Request<M>) -> F,
+    ) -> Result<Response<T>, Error>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let token = self.token().await?;
+        let place = self.endpoints.place(node, PoolKind::Calls);
+        let answered = timeout(limit, call(place.channel, token.request(message))).await;
+        answered
+            .map_err(|_| Error::Timeout(limit))?
+            .map_err(|status| token.failed(status.into()))
     }
 }
 

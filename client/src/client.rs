@@ -19,7 +19,7 @@ use crate::rpc;
 /// A connection to a cluster; cheap to clone, and all clones share their connections.
 #[derive(Clone)]
 pub struct Client {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
 }
 
 impl Client {
@@ -49,28 +49,27 @@ impl Client {
         &self,
         options: ListOptions,
     ) -> impl Stream<Item = Result<BasinInfo, Error>> + Send + use<> {
-        let shared = self.shared.clone();
-        pages(options, move |page| {
-            let shared = shared.clone();
-            async move {
-                let request = ListBasinsRequest {
-                    prefix: page.prefix,
-                    start_after: page.start_after,
-                    limit: page.limit,
-                };
-                let reply = shared
-                    .call(None, Safety::Read, shared.request_timeout, |channel| {
-                        let request = shared.request(request.clone());
-                        async move { rpc::account(channel).list_basins(request).await }
-                    })
-                    .await?;
-                let items = reply.basins.into_iter().map(BasinInfo::try_from);
-                Ok(Page {
-                    items: items.collect::<Result<_, _>>()?,
-                    has_more: reply.has_more,
-                })
-            }
+        let client = self.clone();
+        pages(options, move |options| {
+            let client = client.clone();
+            async move { client.basins_page(options).await }
         })
+    }
+
+    /// One page of [`basins`](Self::basins).
+    pub async fn basins_page(&self, options: ListOptions) -> Result<Page<BasinInfo>, Error> {
+        let message = ListBasinsRequest {
+            prefix: options.prefix,
+            start_after: options.start_after,
+            limit: options.page_size,
+        };
+        let reply = self
+            .shared
+            .call(Safety::Read, message, |channel, request| async move {
+                rpc::account(channel).list_basins(request).await
+            })
+            .await?;
+        Page::new(reply.basins.into_iter().map(BasinInfo::try_from), reply.has_more)
     }
 }
 

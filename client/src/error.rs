@@ -71,6 +71,9 @@ pub enum Error {
     /// The session was closed, or the runtime that it lived on is gone.
     #[error("the session is closed")]
     Closed,
+    /// The [token provider](crate::ClientBuilder::token_provider) failed; the request was not sent.
+    #[error("the token provider failed: {0}")]
+    TokenProvider(Arc<str>),
 }
 
 /// An error that the server answered with.
@@ -99,7 +102,11 @@ impl Error {
     /// Says nothing of what it did the first time: see [`may_have_happened`](Self::may_have_happened).
     pub fn retryable(&self) -> bool {
         match self {
-            Self::Unreachable(_) | Self::Broken(_) | Self::Timeout(_) | Self::WriterUnknown { .. } => true,
+            Self::Unreachable(_)
+            | Self::Broken(_)
+            | Self::Timeout(_)
+            | Self::WriterUnknown { .. }
+            | Self::TokenProvider(_) => true,
             Self::Server(error) => error.retryable,
             Self::NotApplied(cause) | Self::Unknown(cause) => cause.retryable(),
             Self::Invalid(_)
@@ -123,6 +130,7 @@ impl Error {
             | Self::SeqNumMismatch { .. }
             | Self::PastTail { .. }
             | Self::NotApplied(_)
+            | Self::TokenProvider(_)
             | Self::Closed => false,
         }
     }

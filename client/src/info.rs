@@ -1,5 +1,7 @@
 //! Descriptions of basins and streams.
 
+use std::time::{SystemTime, UNIX_EPOCH};
+
 use millrace_api::config::Cipher;
 use millrace_api::grpc;
 
@@ -100,6 +102,27 @@ pub(crate) fn outcome(number: i32) -> Result<Outcome, Error> {
         Ok(grpc::Outcome::Updated) => Ok(Outcome::Updated),
         Ok(grpc::Outcome::Noop) => Ok(Outcome::Unchanged),
         Ok(grpc::Outcome::Unspecified) | Err(_) => Err(Error::corrupt(format!("unknown outcome {number}"))),
+    }
+}
+
+/// Milliseconds since the Unix epoch; 0 for earlier times.
+pub(crate) fn unix_ms(time: SystemTime) -> u64 {
+    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    since.as_millis().try_into().unwrap_or(u64::MAX)
+}
+
+/// The result of a deletion, with `false` in place of the errors that say that there was nothing to delete.
+pub(crate) fn existed(deleted: Result<(), Error>) -> Result<bool, Error> {
+    match deleted {
+        Err(error)
+            if matches!(
+                error.code(),
+                Some("stream_not_found" | "basin_not_found" | "basin_deletion_pending")
+            ) =>
+        {
+            Ok(false)
+        }
+        deleted => deleted.map(|()| true),
     }
 }
 

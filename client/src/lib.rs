@@ -42,19 +42,25 @@ mod builder;
 mod call;
 mod class;
 mod client;
+mod credentials;
 mod edge;
 mod endpoints;
+mod environment;
 mod error;
 mod info;
+mod link;
 mod list;
+mod locations;
 mod pace;
 mod read;
 mod record;
 mod retry;
 mod rpc;
 mod stream;
+pub mod tokens;
 mod trace;
 mod transport;
+pub mod usage;
 
 pub use millrace_api::command::Command;
 pub use millrace_api::config::{
@@ -64,6 +70,7 @@ pub use millrace_api::config::{
 pub use millrace_api::name::FencingToken;
 pub use millrace_api::position::{SeqNum, StreamPosition, Timestamp};
 pub use millrace_api::record::{Header, SequencedRecord};
+pub use millrace_api::s2s::Compression;
 pub use tonic::transport::Uri;
 
 pub use self::append::{
@@ -75,7 +82,9 @@ pub use self::builder::{ClientBuilder, Tls};
 pub use self::client::Client;
 pub use self::error::{Error, ServerError};
 pub use self::info::{BasinInfo, Outcome, StreamInfo};
-pub use self::list::ListOptions;
+pub use self::link::ReadLink;
+pub use self::list::{ListOptions, Page};
+pub use self::locations::Location;
 pub use self::read::{ReadBatch, ReadOptions, ReadSession};
 pub use self::record::{Batch, Record};
 pub use self::retry::{AppendRetry, RetryPolicy};

@@ -7,9 +7,9 @@ use crate::error::Error;
 /// Which names to list. The default lists all.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ListOptions {
-    prefix: String,
-    start_after: String,
-    page_size: u32,
+    pub(crate) prefix: String,
+    pub(crate) start_after: String,
+    pub(crate) page_size: u32,
 }
 
 impl ListOptions {
@@ -36,17 +36,21 @@ impl ListOptions {
     }
 }
 
-/// What one call asks for.
-pub(crate) struct PageRequest {
-    pub(crate) prefix: String,
-    /// Exclusive.
-    pub(crate) start_after: String,
-    pub(crate) limit: u32,
+/// One page of a list, with at most [`ListOptions::page_size`] items.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Page<T> {
+    /// In byte order of their names.
+    pub items: Vec<T>,
+    /// Whether there is another page. To get it, pass the last name to [`ListOptions::start_after`].
+    pub has_more: bool,
 }
 
-pub(crate) struct Page<T> {
-    pub(crate) items: Vec<T>,
-    pub(crate) has_more: bool,
+impl<T> Page<T> {
+    pub(crate) fn new(items: impl Iterator<Item = Result<T, Error>>, has_more: bool) -> Result<Self, Error> {
+        let items = items.collect::<Result<_, _>>()?;
+        Ok(Self { items, has_more })
+    }
 }
 
 /// An item of a list, which is ordered by names.
@@ -57,7 +61,7 @@ pub(crate) trait Named {
 /// Holds one page at a time. Ends if the server announces more and then returns nothing new.
 pub(crate) fn pages<T, F>(
     options: ListOptions,
-    fetch: impl Fn(PageRequest) -> F + Send + 'static,
+    fetch: impl Fn(ListOptions) -> F + Send + 'static,
 ) -> impl Stream<Item = Result<T, Error>> + Send
 where
     T: Named + Send + 'static,
@@ -68,12 +72,7 @@ where
         let Some((mut options, fetch)) = state else {
             return Ok::<_, Error>(None);
         };
-        let page = fetch(PageRequest {
-            prefix: options.prefix.clone(),
-            start_after: options.start_after.clone(),
-            limit: options.page_size,
-        })
-        .await?;
+        let page = fetch(options.clone()).await?;
         let last = page.items.last().map(|item| item.name().to_owned());
         let next = match last {
             Some(last) if page.has_more => {
@@ -107,10 +106,10 @@ mod tests {
         (0..count).map(|i| format!("n{i:03}")).collect()
     }
 
-    async fn page(all: Vec<String>, request: PageRequest) -> Result<Page<String>, Error> {
+    async fn page(all: Vec<String>, request: ListOptions) -> Result<Page<String>, Error> {
         let mut items: Vec<_> = all.into_iter().filter(|n| *n > request.start_after).collect();
-        let has_more = items.len() > request.limit as usize;
-        items.truncate(request.limit as usize);
+        let has_more = items.len() > request.page_size as usize;
+        items.truncate(request.page_size as usize);
         Ok(Page { items, has_more })
     }
 

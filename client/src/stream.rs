@@ -10,11 +10,12 @@ use millrace_api::command::Command;
 use millrace_api::config::{StreamConfig, StreamReconfiguration};
 use millrace_api::grpc::{
     self, AppendRequest, CheckTailRequest, CreateStreamRequest, DeleteStreamRequest, EnsureStreamRequest,
-    GetStreamConfigRequest, ReadRequest, ReconfigureStreamRequest,
+    GetStreamConfigRequest, ReadRequest, ReconfigureStreamRequest, STREAM_CONFIG_KEY,
 };
 use millrace_api::name::{BasinName, FencingToken, RequestToken, StreamName};
 use millrace_api::position::{SeqNum, StreamPosition};
-use tonic::metadata::{Ascii, MetadataValue};
+use prost::Message;
+use tonic::metadata::{Ascii, Binary, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
@@ -23,7 +24,7 @@ use crate::basin::{message_error, request_token};
 use crate::call::Shared;
 use crate::endpoints::Route;
 use crate::error::Error;
-use crate::info::{Outcome, StreamInfo, outcome, present};
+use crate::info::{Outcome, StreamInfo, existed, outcome, present};
 use crate::read::{ReadBatch, ReadOptions, ReadSession};
 use crate::record::{Batch, Record};
 use crate::retry::{AppendRetry, Safety};
@@ -42,6 +43,7 @@ pub struct Stream {
     shared: Arc<Shared>,
     route: Route,
     key: Option<MetadataValue<Ascii>>,
+    auto_create: Option<MetadataValue<Binary>>,
 }
 
 impl Stream {
@@ -50,6 +52,7 @@ impl Stream {
             shared,
             route: Route { basin, stream },
             key: None,
+            auto_create: None,
         }
     }
 
@@ -78,6 +81,19 @@ impl Stream {
         key.set_sensitive(true);
         Self {
             key: Some(key),
+            ..self
+        }
+    }
+
+    /// A handle whose appends and reads give the stream this configuration, if they create it.
+    ///
+    /// They do so only in a basin with `create_stream_on_append` or `create_stream_on_read`. Unset fields come from the
+    /// basin's defaults, and an existing stream is not changed. With this handle, [`check_tail`](Self::check_tail) also
+    /// needs the `read` permission. Releases up to 1a52e65 refuse its appends and reads with `not_implemented`.
+    pub fn with_auto_create_config(self, config: StreamConfig) -> Self {
+        let encoded = grpc::StreamConfig::from(config).encode_to_vec();
+        Self {
+            auto_create: Some(MetadataValue::from_bytes(&encoded)),
             ..self
         }
     }
@@ -206,6 +222,11 @@ impl Stream {
         Ok(())
     }
 
+    /// Like [`delete`](Self::delete), but returns `false` instead of an error if the stream or its basin does not exist.
+    pub async fn delete_if_exists(&self) -> Result<bool, Error> {
+        existed(self.delete().await)
+    }
+
     /// Appends one batch; it is durable when this returns `Ok`.
     ///
     /// For one batch after the other, an [`append_session`](Self::append_session) is faster, and goes on where a
@@ -248,7 +269,9 @@ impl Stream {
         drop(batch);
         let reply = self
             .call(safety, message, async |channel, request| {
-                rpc::stream(channel).append(self.with_key(request)).await
+                rpc::stream(channel, self.shared.compression)
+                    .append(self.with_metadata(request))
+                    .await
             })
             .await?;
         AppendAck::checked(present(reply.ack, "ack")?, records)
@@ -303,7 +326,9 @@ impl Stream {
         };
         let reply = self
             .call(Safety::Read, message, async |channel, request| {
-                rpc::stream(channel).check_tail(request).await
+                rpc::stream(channel, self.shared.compression)
+                    .check_tail(self.with_config(request))
+                    .await
             })
             .await?;
         Ok(present(reply.tail, "tail")?.into())
@@ -322,10 +347,12 @@ impl Stream {
         let message = ReadRequest::new(&self.route.basin, &self.route.stream, &request);
         let reply = self
             .call_within(limit, Safety::Read, message, async |channel, request| {
-                rpc::stream(channel).read(self.with_key(request)).await
+                rpc::stream(channel, self.shared.compression)
+                    .read(self.with_metadata(request))
+                    .await
             })
             .await?;
-        ReadBatch::decode(reply.into_batch_bytes())
+        ReadBatch::decode(reply.into_batch_bytes()).map(|batch| options.filter(batch))
     }
 
     /// Reads batch after batch, across breaks of the connection; see [`ReadSession`]. Asks nobody before the first
@@ -348,7 +375,15 @@ impl Stream {
     /// # Errors
     /// [`Error::Invalid`] outside of a Tokio runtime, on which the producer lives.
     pub fn producer(&self, options: ProducerOptions) -> Result<Producer, Error> {
-        Producer::new(self.clone(), options)
+        Producer::new(self.clone(), options, None)
+    }
+
+    /// A [`producer`](Self::producer) whose records get consecutive sequence numbers from `match_seq_num` on.
+    ///
+    /// Every batch carries a [`match_seq_num`](Batch::match_seq_num). If the stream's tail is elsewhere, or another writer
+    /// appends in between, the producer ends with [`Error::SeqNumMismatch`].
+    pub fn producer_at(&self, match_seq_num: SeqNum, options: ProducerOptions) -> Result<Producer, Error> {
+        Producer::new(self.clone(), options, Some(match_seq_num))
     }
 
     pub(crate) fn shared(&self) -> &Arc<Shared> {
@@ -359,10 +394,19 @@ impl Stream {
         &self.route
     }
 
-    /// Adds the key, for calls with records.
-    pub(crate) fn with_key<T>(&self, mut request: Request<T>) -> Request<T> {
+    /// Adds the key and the configuration, for calls with records.
+    pub(crate) fn with_metadata<T>(&self, mut request: Request<T>) -> Request<T> {
         if let Some(key) = &self.key {
             request.metadata_mut().insert(KEY, key.clone());
+        }
+        self.with_config(request)
+    }
+
+    fn with_config<T>(&self, mut request: Request<T>) -> Request<T> {
+        if let Some(config) = &self.auto_create {
+            request
+                .metadata_mut()
+                .insert_bin(STREAM_CONFIG_KEY, config.clone());
         }
         request
     }
@@ -390,11 +434,8 @@ impl Stream {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let shared = &self.shared;
-        shared
-            .call(Some(&self.route), safety, limit, |channel| {
-                call(channel, shared.request(message.clone()))
-            })
+        self.shared
+            .call_routed(Some(&self.route), safety, limit, message, call)
             .await
     }
 }

@@ -119,7 +119,11 @@ struct Produced {
 }
 
 impl Producer {
-    pub(crate) fn new(stream: Stream, options: ProducerOptions) -> Result<Self, Error> {
+    pub(crate) fn new(
+        stream: Stream,
+        options: ProducerOptions,
+        match_seq_num: Option<SeqNum>,
+    ) -> Result<Self, Error> {
         let runtime = Handle::try_current()
             .map_err(|_| Error::invalid("a producer must be created inside a Tokio runtime"))?;
         let session = Arc::new(AppendSession::new(stream, AppendSessionOptions::default())?);
@@ -128,6 +132,7 @@ impl Producer {
         let (inbox, receiver) = mpsc::unbounded_channel();
         let batcher = Batcher {
             options,
+            match_seq_num,
             session: session.clone(),
         };
         runtime.spawn(batcher.run(receiver));
@@ -202,6 +207,8 @@ impl Producer {
 /// The task that makes batches. Never waits but for records and the linger: what it hands over is bounded by permits.
 struct Batcher {
     options: ProducerOptions,
+    /// For the next batch.
+    match_seq_num: Option<SeqNum>,
     session: Arc<AppendSession>,
 }
 
@@ -215,7 +222,7 @@ struct Growing {
 }
 
 impl Batcher {
-    async fn run(self, mut inbox: mpsc::UnboundedReceiver<Message>) {
+    async fn run(mut self, mut inbox: mpsc::UnboundedReceiver<Message>) {
         let mut growing = Growing::default();
         let mut linger_end = None;
         loop {
@@ -269,7 +276,7 @@ impl Batcher {
         growing.records.len() >= self.records_max() || growing.metered_bytes >= self.bytes_max()
     }
 
-    fn hand_over(&self, growing: &mut Growing) {
+    fn hand_over(&mut self, growing: &mut Growing) {
         let Growing {
             records,
             tickets,
@@ -283,6 +290,10 @@ impl Batcher {
             Ok(mut batch) => {
                 if let Some(token) = &self.options.fencing_token {
                     batch = batch.fencing_token(token);
+                }
+                if let Some(next) = &mut self.match_seq_num {
+                    batch = batch.match_seq_num(*next);
+                    *next = next.saturating_add(batch.records() as u64);
                 }
                 // An error has gone to the tickets.
                 let _ = self.session.send(&batch, waiter, Held::bytes(permit));

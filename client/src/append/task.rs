@@ -17,6 +17,7 @@ use super::outbox::{Outbox, Outgoing, Pending};
 use super::session::{Held, Progress};
 use super::ticket::Waiter;
 use crate::call::owner;
+use crate::credentials::Token;
 use crate::endpoints::Node;
 use crate::error::Error;
 use crate::info::present;
@@ -53,6 +54,7 @@ struct Call {
     requests: mpsc::Sender<AppendSessionRequest>,
     replies: Streaming<AppendSessionResponse>,
     node: Arc<Node>,
+    token: Token,
     opened: Instant,
     _place: ConnectionPermit,
 }
@@ -120,7 +122,7 @@ impl Task {
                     }
                     Left::Failed(error) => {
                         self.blame(&call.node, &error);
-                        error
+                        call.token.failed(error)
                     }
                 },
                 Err(error) => error,
@@ -187,15 +189,16 @@ impl Task {
 
     async fn try_open(&mut self, node: Arc<Node>) -> Result<(Call, AppendSessionOpened), Error> {
         let limit = self.stream.shared().request_timeout;
-        let opened = timeout(limit, self.open_at(node.clone())).await;
+        let token = self.stream.shared().token().await?;
+        let opened = timeout(limit, self.open_at(node.clone(), token.clone())).await;
         let opened = opened.unwrap_or(Err(Error::Timeout(limit)));
         if let Err(error) = &opened {
             self.blame(&node, error);
         }
-        opened
+        opened.map_err(|error| token.failed(error))
     }
 
-    async fn open_at(&self, node: Arc<Node>) -> Result<(Call, AppendSessionOpened), Error> {
+    async fn open_at(&self, node: Arc<Node>, token: Token) -> Result<(Call, AppendSessionOpened), Error> {
         let shared = self.stream.shared();
         let route = self.stream.route();
         let (requests, queue) = mpsc::channel(QUEUE);
@@ -206,8 +209,8 @@ impl Task {
         };
         let _ = requests.try_send(ask(Ask::Open(open)));
         let place = shared.endpoints.place(&node, PoolKind::Calls);
-        let response = rpc::stream(place.channel.clone())
-            .append_session(self.stream.with_key(shared.request(messages(queue))))
+        let response = rpc::stream(place.channel.clone(), shared.compression)
+            .append_session(self.stream.with_metadata(token.request(messages(queue))))
             .await?;
         let owner = owner(response.metadata()).map(str::to_owned);
         let mut replies = response.into_inner();
@@ -220,6 +223,7 @@ impl Task {
             requests,
             replies,
             node,
+            token,
             opened: Instant::now(),
             _place: place,
         };
@@ -272,6 +276,10 @@ impl Task {
                     Some(submitted) => {
                         let was_idle = self.outbox.is_empty();
                         self.outbox.push(submitted.pending);
+                        if was_idle {
+                            // The time without inputs must not use up the patience for this one.
+                            pace.progressed();
+                        }
                         if was_idle && self.writer_since.elapsed() > WRITER_AGE_MAX {
                             return Left::Idle;
                         }

@@ -22,6 +22,7 @@ pub struct ReadBatch {
     records: Vec<SequencedRecord>,
     tail: Option<StreamPosition>,
     metered_bytes: usize,
+    end: Option<SeqNum>,
 }
 
 impl ReadBatch {
@@ -55,10 +56,18 @@ impl ReadBatch {
         }
         let batch = proto::ReadBatch::decode(encoded).map_err(|error| Error::corrupt(error.to_string()))?;
         Ok(Self {
+            end: batch.records.last().map(|record| record.seq_num + 1),
             records: batch.records,
             tail: batch.tail.map(StreamPosition::from),
             metered_bytes,
         })
+    }
+
+    pub(crate) fn without_commands(mut self) -> Self {
+        self.records
+            .retain(|record| !matches!(&record.headers[..], [only] if only.name.is_empty()));
+        self.metered_bytes = self.records.iter().map(SequencedRecord::metered_bytes).sum();
+        self
     }
 
     /// The records.
@@ -91,9 +100,9 @@ impl ReadBatch {
         self.tail
     }
 
-    /// One past the last record.
+    /// One past the last record, including any [skipped](crate::ReadOptions::skip_commands) one.
     pub fn end_seq_num(&self) -> Option<SeqNum> {
-        self.records.last().map(|record| record.seq_num + 1)
+        self.end
     }
 
     /// Whether there was nothing behind it when it was sent.

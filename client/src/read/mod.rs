@@ -16,7 +16,10 @@ pub use self::session::ReadSession;
 /// Without a limit a read session follows the stream for ever. With one, it ends at the limit, or when
 /// [`wait`](Self::wait) has passed without a record; without a wait, at the tail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ReadOptions(ReadRequest);
+pub struct ReadOptions {
+    request: ReadRequest,
+    skips_commands: bool,
+}
 
 impl ReadOptions {
     /// From this sequence number, or the first one after it that is still there.
@@ -42,50 +45,72 @@ impl ReadOptions {
     /// A start beyond the tail becomes the tail, instead of an error.
     #[must_use]
     pub fn clamp(mut self) -> Self {
-        self.0.clamp = true;
+        self.request.clamp = true;
         self
     }
 
     /// Ends after so many records; 0 reads nothing.
     #[must_use]
     pub fn count(mut self, records: usize) -> Self {
-        self.0.limits.count = Some(records);
+        self.request.limits.count = Some(records);
         self
     }
 
     /// Ends before the record that would exceed so many metered bytes.
     #[must_use]
     pub fn bytes(mut self, metered_bytes: usize) -> Self {
-        self.0.limits.bytes = Some(metered_bytes);
+        self.request.limits.bytes = Some(metered_bytes);
         self
     }
 
     /// Ends before the first record with this timestamp or a later one.
     #[must_use]
     pub fn until(mut self, timestamp: Timestamp) -> Self {
-        self.0.limits.until = Some(timestamp);
+        self.request.limits.until = Some(timestamp);
         self
     }
 
     /// How long to wait at the tail for the next record.
     #[must_use]
     pub fn wait(mut self, wait: Duration) -> Self {
-        self.0.wait = Some(wait);
+        self.request.wait = Some(wait);
         self
     }
 
+    /// Leaves out command records: fences and trims.
+    ///
+    /// They still count toward [`count`](Self::count) and [`bytes`](Self::bytes), so a single read can be empty although
+    /// more records follow. Continue at [`ReadBatch::end_seq_num`].
+    #[must_use]
+    pub fn skip_commands(mut self) -> Self {
+        self.skips_commands = true;
+        self
+    }
+
+    pub(crate) fn filter(&self, batch: ReadBatch) -> ReadBatch {
+        if self.skips_commands {
+            batch.without_commands()
+        } else {
+            batch
+        }
+    }
+
     pub(crate) fn request(self) -> ReadRequest {
-        self.0
+        self.request
     }
 }
 
 impl From<ReadStart> for ReadOptions {
     fn from(start: ReadStart) -> Self {
-        Self(ReadRequest {
+        let request = ReadRequest {
             start,
             clamp: false,
             limits: ReadLimits::default(),
             wait: None,
-        })
+        };
+        Self {
+            request,
+            skips_commands: false,
+        }
     }
 }

@@ -13,11 +13,13 @@ use millrace_api::limits::HEARTBEAT_MAX;
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::read::{ReadRequest, ReadStart};
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Streaming;
 
 use super::{ReadBatch, ReadOptions};
 use crate::call::owner;
+use crate::credentials::Token;
 use crate::endpoints::Node;
 use crate::error::Error;
 use crate::pace::Pace;
@@ -41,7 +43,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(3 * HEARTBEAT_MAX.as_secs());
 ///
 /// A batch says by [`is_caught_up`](ReadBatch::is_caught_up) that nothing was behind it. If the session gets there
 /// without a record to say it with, it gives one empty batch that does. [`caught_up`](Self::caught_up) answers at any
-/// time.
+/// time. To wait for it, use [`catch_up`](Self::catch_up) or [`when_caught_up`](Self::when_caught_up).
 ///
 /// # How it ends
 ///
@@ -74,6 +76,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(3 * HEARTBEAT_MAX.as_secs());
 pub struct ReadSession {
     batches: BoxStream<'static, Result<ReadBatch, Error>>,
     place: Arc<Mutex<Reached>>,
+    arrivals: watch::Receiver<StreamPosition>,
 }
 
 /// The position of a session.
@@ -88,7 +91,10 @@ struct Reached {
 impl ReadSession {
     pub(crate) fn new(stream: Stream, options: ReadOptions) -> Self {
         let place = Arc::new(Mutex::new(Reached::default()));
+        let (arrived, arrivals) = watch::channel(StreamPosition::default());
         let reader = Reader {
+            options,
+            arrived,
             pace: Pace::new(stream.shared()),
             rest: Rest::new(options.request()),
             call: None,
@@ -101,14 +107,57 @@ impl ReadSession {
             Ok(batch.map(|batch| (batch, reader)))
         });
         Self {
-            batches: batches.boxed(),
+            batches: batches.fuse().boxed(),
             place,
+            arrivals,
         }
     }
 
     /// Whether everything that was there, as far as the server said, has been given.
     pub fn caught_up(&self) -> bool {
         reached(&self.place).caught_up
+    }
+
+    /// The session's batches until it is [caught up](Self::caught_up), or ends. Afterwards the session goes on.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/doc.rs"));
+    /// # #[tokio::main] async fn main() { with_node(|client, basin| async move {
+    /// # use millrace_client::*;
+    /// use futures::TryStreamExt;
+    /// # let stream = basin.stream("s")?;
+    ///
+    /// stream.append(Batch::new(["a", "b"])?).await?;
+    /// let mut session = stream.read_session(ReadOptions::from_seq_num(0));
+    /// let history: Vec<ReadBatch> = session.catch_up().try_collect().await?;
+    /// assert_eq!(history.into_iter().flatten().count(), 2);
+    /// # drop((client, basin)); Ok(()) }).await }
+    /// ```
+    pub fn catch_up(&mut self) -> impl FuturesStream<Item = Result<ReadBatch, Error>> + Send + Unpin {
+        stream::poll_fn(|cx| {
+            if self.caught_up() {
+                Poll::Ready(None)
+            } else {
+                self.poll_next_unpin(cx)
+            }
+        })
+    }
+
+    /// Resolves to the tail when the session hands out the batch that catches up, or at once if it is caught up now.
+    ///
+    /// The future reads nothing itself: keep taking batches, for example in another task.
+    ///
+    /// # Errors
+    /// [`Error::Closed`] if the session ends, fails or is dropped first.
+    pub fn when_caught_up(&self) -> impl Future<Output = Result<StreamPosition, Error>> + Send + use<> {
+        let (mut arrivals, is_caught_up) = (self.arrivals.clone(), self.caught_up());
+        arrivals.mark_unchanged();
+        async move {
+            if !is_caught_up {
+                arrivals.changed().await.map_err(|_| Error::Closed)?;
+            }
+            Ok(*arrivals.borrow())
+        }
     }
 
     /// The tail, as the server last said it.
@@ -186,6 +235,13 @@ impl Rest {
     /// [`Error::Corrupt`] if it repeats a record.
     fn given(&mut self, batch: &ReadBatch) -> Result<(), Error> {
         let (Some(first), Some(end)) = (batch.records().first(), batch.end_seq_num()) else {
+            // A clamped start is fixed here. After a break it would be clamped to a later tail, past unread records.
+            if let Some(tail) = batch.tail()
+                && self.request.clamp
+                && self.next.is_none_or(|next| next > tail.seq_num)
+            {
+                self.start_at(tail.seq_num);
+            }
             return Ok(());
         };
         let is_late = match self.request.start {
@@ -224,6 +280,9 @@ impl Rest {
 
 struct Reader {
     stream: Stream,
+    options: ReadOptions,
+    /// Gets the tail whenever a batch reaches it.
+    arrived: watch::Sender<StreamPosition>,
     rest: Rest,
     call: Option<Call>,
     pace: Pace,
@@ -234,6 +293,7 @@ struct Reader {
 struct Call {
     replies: Streaming<ReadResponse>,
     node: Arc<Node>,
+    token: Token,
     _place: ConnectionPermit,
 }
 
@@ -248,6 +308,7 @@ impl Reader {
                 Ok(Some(batch)) => {
                     self.pace.progressed();
                     self.rest.given(&batch)?;
+                    let batch = self.options.filter(batch);
                     if self.note(&batch) {
                         return Ok(Some(batch));
                     }
@@ -274,8 +335,11 @@ impl Reader {
         reached.next = self.rest.next;
         if let Some(tail) = batch.tail() {
             reached.tail = Some(tail);
+            if batch.is_caught_up() {
+                self.arrived.send_replace(tail);
+            }
         }
-        if !batch.is_empty() || batch.tail().is_some() {
+        if batch.end_seq_num().is_some() || batch.tail().is_some() {
             reached.caught_up = batch.is_caught_up();
         }
         !batch.is_empty() || (reached.caught_up && !was_caught_up)
@@ -307,7 +371,7 @@ impl Reader {
             None => return Err(error),
         };
         self.blame(&call.node, &error);
-        Err(error)
+        Err(call.token.failed(error))
     }
 
     /// A start that depends on the tail is fixed once, so that a break before the first record does not move it.
@@ -341,11 +405,12 @@ impl Reader {
     async fn try_open(&mut self, node: Arc<Node>) -> Result<Call, Error> {
         let shared = self.stream.shared();
         let route = self.stream.route();
+        let token = shared.token().await?;
         let message = ReadMessage::new(&route.basin, &route.stream, &self.rest.request);
         let place = shared.endpoints.place(&node, PoolKind::Read);
         let limit = shared.request_timeout;
-        let mut stub = rpc::stream(place.channel.clone());
-        let opening = stub.read_session(self.stream.with_key(shared.request(message)));
+        let mut stub = rpc::stream(place.channel.clone(), shared.compression);
+        let opening = stub.read_session(self.stream.with_metadata(token.request(message)));
         let error = match timeout(limit, opening).await {
             Ok(Ok(response)) => {
                 let owner = owner(response.metadata());
@@ -353,6 +418,7 @@ impl Reader {
                 return Ok(Call {
                     replies: response.into_inner(),
                     node,
+                    token,
                     _place: place,
                 });
             }
@@ -360,7 +426,7 @@ impl Reader {
             Err(_) => Error::Timeout(limit),
         };
         self.blame(&node, &error);
-        Err(error)
+        Err(token.failed(error))
     }
 
     fn blame(&mut self, node: &Arc<Node>, error: &Error) {
@@ -420,6 +486,20 @@ mod tests {
         let mut rest = Rest::new(ReadOptions::from_seq_num(50).clamp().request());
         rest.given(&batch(5..7)).unwrap();
         assert!(rest.given(&batch(6..7)).is_err());
+    }
+
+    #[test]
+    fn a_clamped_start_stays_at_the_first_tail_across_breaks() {
+        let heartbeat = proto::ReadBatch {
+            records: Vec::new(),
+            tail: Some(StreamPosition::new(5, 0).into()),
+        };
+        let heartbeat = ReadBatch::decode(heartbeat.encode_to_vec().into()).unwrap();
+        for options in [ReadOptions::from_seq_num(50), ReadOptions::from_timestamp(50)] {
+            let mut rest = Rest::new(options.clamp().request());
+            rest.given(&heartbeat).unwrap();
+            assert_eq!(rest.request.start, ReadStart::SeqNum(5));
+        }
     }
 
     #[test]

@@ -219,3 +219,16 @@ async fn a_matched_append_is_made_again_if_the_policy_says_so_and_ends_as_unknow
     assert_eq!(fake.calls(), 2);
     assert_eq!(fake.state().log, bodies(1));
 }
+
+#[tokio::test]
+async fn a_session_that_was_idle_for_longer_than_its_patience_still_retries() {
+    let (fake, patience) = (Fake::start().await, Duration::from_secs(3));
+    let stream = stream_of(&fake, RetryPolicy { patience, ..quick() }).await;
+    let session = stream.append_session(AppendSessionOptions::default()).unwrap();
+    session.submit(one(0)).await.unwrap().await.unwrap();
+    tokio::time::sleep(patience).await;
+    fake.state().appends = Appends::BreakAfter(1);
+    session.submit(one(1)).await.unwrap().await.unwrap();
+    assert_eq!(fake.state().log, bodies(2));
+    assert_eq!(fake.state().resumes, 1);
+}

@@ -4,6 +4,7 @@ mod append;
 mod bounds;
 mod endpoints;
 mod fake;
+mod provider;
 mod read;
 mod tls;
 #[cfg(feature = "trace-context")]

@@ -231,12 +231,22 @@ class DocsTest(unittest.TestCase):
         broken = [f"{page.relative_to(ROOT)}: {link}" for page in markdown_files() for link in broken_links(page)]
         require(not broken, "broken links:\n" + "\n".join(broken))
 
-    def test_rust_page_shows_the_compiled_example(self) -> None:
-        shown = [block.code for block in blocks((ROOT / "docs/start/rust.md").read_text()) if block.language == "rust"]
-        self.assertEqual(shown, [(ROOT / "server/examples/quickstart.rs").read_text()])
+    def test_rust_pages_show_the_compiled_examples(self) -> None:
+        for page, example in [
+            ("docs/start/rust.md", "server/examples/quickstart.rs"),
+            ("client/README.md", "client/examples/first_records.rs"),
+        ]:
+            shown = [block.code for block in blocks((ROOT / page).read_text()) if block.language == "rust"]
+            self.assertEqual(shown, [(ROOT / example).read_text()])
 
     def test_rust_example_runs(self) -> None:
-        program = MILLRACE.parent / "examples/quickstart"
+        self.run_rust_example("quickstart")
+
+    def test_millrace_client_example_runs(self) -> None:
+        self.run_rust_example("first_records")
+
+    def run_rust_example(self, name: str) -> None:
+        program = MILLRACE.parent / "examples" / name
         if not program.exists():
             self.skipTest(f"{program} is not built")
         with node("") as (_, env):

@@ -1,0 +1,207 @@
+//! Options of appends, reads, lists and deletions.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use millrace_client::*;
+use millrace_server::env::Env;
+use tokio_util::io::{InspectReader, InspectWriter};
+
+use super::stream_of;
+use crate::node::TestNode;
+
+fn client(node: &TestNode) -> Client {
+    Client::builder().endpoints([node.url()]).build().unwrap()
+}
+
+fn one(body: &str) -> Batch {
+    Batch::new([body.to_owned()]).unwrap()
+}
+
+#[tokio::test]
+async fn a_matching_producer_stops_when_another_writer_appends() {
+    let node = TestNode::start(|_| {});
+    let stream = stream_of(&client(&node)).await;
+    stream.append(one("before")).await.unwrap();
+    let options = ProducerOptions {
+        batch_records_max: 2,
+        ..ProducerOptions::default()
+    };
+    let producer = stream.producer_at(1, options).unwrap();
+    for _ in 0..5 {
+        drop(producer.produce("own").await.unwrap());
+    }
+    producer.flush().await.unwrap();
+    // Two, so that the producer's second batch would match if it were tried.
+    stream.append(Batch::new(["other"; 2]).unwrap()).await.unwrap();
+    for _ in 0..4 {
+        drop(producer.produce("late").await);
+    }
+    assert!(matches!(
+        producer.close().await,
+        Err(Error::SeqNumMismatch { next: 8 })
+    ));
+    assert_eq!(stream.check_tail().await.unwrap().seq_num, 8);
+}
+
+#[tokio::test]
+async fn skipped_commands_still_advance_a_read_and_let_it_catch_up() {
+    let node = TestNode::start(|_| {});
+    let stream = stream_of(&client(&node)).await;
+    stream.trim(0).await.unwrap();
+    stream
+        .append(Batch::new([Record::new("data").header("k", "v")]).unwrap())
+        .await
+        .unwrap();
+    stream.fence(&FencingToken::new("t").unwrap()).await.unwrap();
+    let from = |seq_num| ReadOptions::from_seq_num(seq_num).skip_commands();
+    let batch = stream.read(from(0).count(1)).await.unwrap();
+    assert_eq!(
+        (batch.len(), batch.end_seq_num(), batch.is_caught_up()),
+        (0, Some(1), false)
+    );
+
+    for (start, expected) in [(0, vec![1]), (2, vec![]), (3, vec![])] {
+        let mut session = stream.read_session(from(start));
+        let mut caught_up = session.when_caught_up().boxed();
+        assert!((&mut caught_up).now_or_never().is_none());
+        let batches: Vec<_> = session.catch_up().try_collect().await.unwrap();
+        assert_eq!(
+            batches
+                .into_iter()
+                .flatten()
+                .map(|it| it.seq_num)
+                .collect::<Vec<_>>(),
+            expected
+        );
+        assert_eq!(session.next_seq_num(), Some(3));
+        assert_eq!(session.when_caught_up().await.unwrap().seq_num, 3);
+        drop(session);
+        assert_eq!(caught_up.await.unwrap().seq_num, 3);
+    }
+    let mut short = stream.read_session(from(0).count(1));
+    assert_eq!(short.catch_up().count().await, 0);
+    assert!(matches!(short.when_caught_up().await, Err(Error::Closed)));
+}
+
+#[tokio::test]
+async fn every_call_that_creates_a_stream_gives_it_the_handles_configuration() {
+    let node = TestNode::start(|_| {});
+    let basin = client(&node).basin("auto-basin").unwrap();
+    let retention = Some(RetentionPolicy::Age(77));
+    let handle = |name| {
+        basin.stream(name).unwrap().with_auto_create_config(StreamConfig {
+            retention,
+            ..StreamConfig::default()
+        })
+    };
+    basin.ensure(BasinConfig::default()).await.unwrap();
+    assert_eq!(
+        handle("append").append(one("x")).await.unwrap_err().code(),
+        Some("stream_not_found")
+    );
+    let config = BasinConfig {
+        create_stream_on_append: true,
+        create_stream_on_read: true,
+        ..BasinConfig::default()
+    };
+    basin.ensure(config).await.unwrap();
+
+    handle("append").append(one("x")).await.unwrap();
+    let producer = handle("produce").producer(ProducerOptions::default()).unwrap();
+    producer.produce("x").await.unwrap().await.unwrap();
+    assert!(matches!(
+        handle("read").read(ReadOptions::from_seq_num(0)).await,
+        Err(Error::PastTail { .. })
+    ));
+    for (name, options) in [
+        ("follow", ReadOptions::from_seq_num(0)),
+        ("tail", ReadOptions::from_tail()),
+    ] {
+        handle(name).read_session(options).try_next().await.unwrap();
+    }
+    for name in ["append", "produce", "read", "follow", "tail"] {
+        assert_eq!(
+            handle(name).config().await.unwrap().retention,
+            retention,
+            "{name}"
+        );
+    }
+    handle("existing").create(StreamConfig::default()).await.unwrap();
+    handle("existing").append(one("x")).await.unwrap();
+    assert_ne!(handle("existing").config().await.unwrap().retention, retention);
+}
+
+#[tokio::test]
+async fn compression_shrinks_both_directions_and_followers_may_differ() {
+    let node = TestNode::start(|_| {});
+    let body = "compressible ".repeat(80_000);
+    let mut clients = Vec::new();
+    for compression in [Compression::None, Compression::Zstd, Compression::Gzip] {
+        let (bytes, address) = (Arc::new(AtomicUsize::new(0)), node.addr);
+        let counted = bytes.clone();
+        let count = move |data: &[u8]| _ = counted.fetch_add(data.len(), Ordering::Relaxed);
+        let builder = Client::builder().endpoints([node.url()]).connector(move |_| {
+            let count = count.clone();
+            async move {
+                let io = Env::system().network.connect(&address.to_string()).await?;
+                Ok(InspectReader::new(InspectWriter::new(io, count.clone()), count))
+            }
+        });
+        let stream = stream_of(&builder.compression(compression).build().unwrap()).await;
+        let mut follower = stream.read_session(ReadOptions::from_seq_num(0));
+        follower.try_next().await.unwrap();
+        clients.push((compression, stream, follower, bytes));
+    }
+    for (_, stream, ..) in &clients {
+        stream.append(one(&body)).await.unwrap();
+        let producer = stream.producer(ProducerOptions::default()).unwrap();
+        producer.produce(body.clone()).await.unwrap().await.unwrap();
+    }
+    for (compression, stream, follower, bytes) in clients {
+        let followed = follower
+            .flat_map(|batch| futures::stream::iter(batch.unwrap()))
+            .take(6);
+        let mut records: Vec<_> = followed.collect().await;
+        records.extend(stream.read(ReadOptions::from_seq_num(5)).await.unwrap());
+        assert!(records.len() == 7 && records.iter().all(|record| record.body == body));
+        assert_eq!(
+            bytes.load(Ordering::Relaxed) < body.len(),
+            compression != Compression::None
+        );
+    }
+}
+
+#[tokio::test]
+async fn lists_come_in_single_pages_and_deleting_nothing_is_no_error() {
+    let node = TestNode::start(|_| {});
+    let client = client(&node);
+    let basin = client.basin("paged-basin").unwrap();
+    let [a, b] = ["a", "b"].map(|name| basin.stream(name).unwrap());
+    assert!(!basin.delete_if_exists().await.unwrap() && !a.delete_if_exists().await.unwrap());
+    basin.create(BasinConfig::default()).await.unwrap();
+    for stream in [&a, &b] {
+        assert!(!stream.delete_if_exists().await.unwrap());
+        stream.create(StreamConfig::default()).await.unwrap();
+    }
+    for (after, name, has_more) in [("", "a", true), ("a", "b", false)] {
+        let page = basin
+            .streams_page(ListOptions::default().page_size(1).start_after(after))
+            .await
+            .unwrap();
+        assert_eq!(
+            (page.items.len(), &*page.items[0].name, page.has_more),
+            (1, name, has_more)
+        );
+    }
+    assert_eq!(
+        client.basins_page(ListOptions::default()).await.unwrap().items[0].name,
+        basin.name()
+    );
+    assert!(a.delete_if_exists().await.unwrap());
+    a.delete_if_exists().await.unwrap();
+    assert!(basin.delete_if_exists().await.unwrap());
+    b.delete_if_exists().await.unwrap();
+    basin.delete_if_exists().await.unwrap();
+}
