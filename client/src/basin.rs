@@ -164,6 +164,7 @@ impl Basin {
     }
 
     /// Like [`delete`](Self::delete), but returns `false` instead of an error if the basin does not exist.
+    /// A repeated call can return `true` until the name is free.
     pub async fn delete_if_exists(&self) -> Result<bool, Error> {
         existed(self.delete().await)
     }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use millrace_api::error::ErrorCode;
 use millrace_api::s2s::Compression;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -112,8 +111,7 @@ impl Shared {
                 Err(error) => error,
             };
             self.endpoints.failed(&node, route, &error, Instant::now());
-            // A rotation rejects all calls at once, and is no sign of overload.
-            let is_free = tries == 1 && error.code() == Some(ErrorCode::Authn.as_str());
+            let is_free = tries == 1 && error.rejects_token();
             let again =
                 safety.allows(&error) && tries < self.policy.attempts_max && (is_free || self.budget.take());
             if !again {

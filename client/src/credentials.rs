@@ -1,11 +1,12 @@
 //! The access token of a client: none, a fixed one, or one from a provider.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use millrace_api::error::ErrorCode;
+use futures::{FutureExt, TryFutureExt};
 use millrace_api::text;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -19,8 +20,15 @@ pub(crate) type Provider = Box<dyn Fn() -> BoxFuture<'static, Result<String, Str
 
 pub(crate) enum Credentials {
     Fixed(Token),
-    /// With its latest token. The lock is held while the provider runs, so that concurrent calls share the result.
-    Provided(Provider, Mutex<Option<Token>>),
+    Provided(Provider, Mutex<Latest>),
+}
+
+/// Concurrent calls take turns at its lock, and share one run of the provider.
+#[derive(Default)]
+pub(crate) struct Latest {
+    token: Option<Token>,
+    /// Outlives a call that gives up. Otherwise a queue of calls near their timeouts would restart it for ever.
+    fetch: Option<BoxFuture<'static, Result<String, String>>>,
 }
 
 /// What one attempt authenticates with.
@@ -43,25 +51,40 @@ impl Credentials {
     pub(crate) async fn token(&self, limit: Duration) -> Result<Token, Error> {
         match self {
             Self::Fixed(token) => Ok(token.clone()),
-            Self::Provided(provider, latest) => timeout(limit, provided(provider, latest))
+            Self::Provided(provider, latest) => timeout(limit, provided(provider, latest, limit))
                 .await
-                .unwrap_or_else(|_| Err(Error::TokenProvider(format!("timed out after {limit:?}").into()))),
+                .unwrap_or_else(|_| Err(Error::TokenProvider(timed_out(limit).into()))),
         }
     }
 }
 
-async fn provided(provider: &Provider, latest: &Mutex<Option<Token>>) -> Result<Token, Error> {
+fn timed_out(limit: Duration) -> String {
+    format!("timed out after {limit:?}")
+}
+
+async fn provided(provider: &Provider, latest: &Mutex<Latest>, limit: Duration) -> Result<Token, Error> {
     let mut latest = latest.lock().await;
-    if let Some(token) = latest.as_ref().filter(|token| !token.is_rejected()) {
+    if let Some(token) = latest.token.as_ref().filter(|token| !token.is_rejected()) {
         return Ok(token.clone());
     }
-    let secret = provider().await.map_err(|why| Error::TokenProvider(why.into()))?;
+    let fetch = latest.fetch.get_or_insert_with(|| {
+        // A future that has panicked must not be polled by the next call.
+        let run = AssertUnwindSafe(provider())
+            .catch_unwind()
+            .unwrap_or_else(|_| Err("it panicked".into()));
+        timeout(limit, run)
+            .unwrap_or_else(move |_| Err(timed_out(limit)))
+            .boxed()
+    });
+    let secret = fetch.await;
+    latest.fetch = None;
+    let secret = secret.map_err(|why| Error::TokenProvider(why.into()))?;
     let header = bearer(&secret).map_err(|error| Error::TokenProvider(error.to_string().into()))?;
     let token = Token {
         header: Some(header),
         is_rejected: Some(Arc::default()),
     };
-    Ok(latest.insert(token).clone())
+    Ok(latest.token.insert(token).clone())
 }
 
 impl Token {
@@ -78,8 +101,8 @@ impl Token {
     /// The error of a request with this token. If a node rejected a provider's token, the error becomes retryable, and the
     /// next attempt gets a new token. Whether the request may have been applied stays as the node said.
     pub(crate) fn failed(&self, mut error: Error) -> Error {
-        if let (Error::Server(refusal), Some(is_rejected)) = (&mut error, &self.is_rejected)
-            && refusal.code == ErrorCode::Authn.as_str()
+        if error.rejects_token()
+            && let (Error::Server(refusal), Some(is_rejected)) = (&mut error, &self.is_rejected)
         {
             is_rejected.store(true, Ordering::Relaxed);
             refusal.retryable = true;
@@ -100,4 +123,33 @@ pub(crate) fn bearer(token: &str) -> Result<MetadataValue<Ascii>, Error> {
     })?;
     value.set_sensitive(true);
     Ok(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_provider_that_hangs_once_recovers_under_steady_load() {
+        let has_hung = AtomicBool::new(false);
+        let provider = move || {
+            let millis = if has_hung.swap(true, Ordering::Relaxed) {
+                100
+            } else {
+                1 << 30
+            };
+            sleep(Duration::from_millis(millis))
+                .map(|()| Ok("secret".into()))
+                .boxed()
+        };
+        let credentials = Credentials::Provided(Box::new(provider), Mutex::default());
+        let call = async |number: u64| {
+            sleep(Duration::from_millis(10 * number)).await;
+            credentials.token(Duration::from_secs(1)).await.is_ok()
+        };
+        let results = futures::future::join_all((0..300).map(call)).await;
+        assert!(!results[0] && results[20..].iter().all(|ok| *ok), "{results:?}");
+    }
 }

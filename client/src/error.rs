@@ -160,6 +160,11 @@ impl Error {
         )
     }
 
+    /// A rotation causes this in all calls and sessions at once, so their first retry does not draw on the budget.
+    pub(crate) fn rejects_token(&self) -> bool {
+        self.code() == Some(ErrorCode::Authn.as_str())
+    }
+
     /// Whether the node that was asked should rest.
     pub(crate) fn blames_node(&self) -> bool {
         match self {
@@ -198,6 +203,14 @@ impl From<Status> for Error {
     }
 }
 
+/// A node has no message for a method that it does not know.
+fn message(status: &Status) -> String {
+    match (status.code(), status.message()) {
+        (Code::Unimplemented, "") => "the node's release does not support this call; upgrade it".into(),
+        (_, message) => message.into(),
+    }
+}
+
 fn from_detail(detail: ErrorDetail, status: &Status) -> Error {
     match detail.reason {
         Some(Reason::FencingTokenMismatch(token)) => Error::FencingTokenMismatch {
@@ -215,7 +228,7 @@ fn from_detail(detail: ErrorDetail, status: &Status) -> Error {
             Error::Server(Box::new(ServerError {
                 blames_node: draining,
                 code: detail.code,
-                message: status.message().to_owned(),
+                message: message(status),
                 retryable: detail.retryable,
                 may_have_happened: detail.may_have_happened,
                 retry_after: detail.retry_after_ms.map(Duration::from_millis),
@@ -304,6 +317,17 @@ mod tests {
         assert!(error.retryable() && !error.may_have_happened());
         assert_eq!(error.code(), Some("hot_server"));
         assert_eq!(error.retry_after(), Some(Duration::from_millis(7)));
+    }
+
+    #[test]
+    fn an_unknown_method_is_explained() {
+        let detail = ErrorDetail {
+            code: "not_implemented".into(),
+            ..ErrorDetail::default()
+        };
+        let details = encode_status_details(Code::Unimplemented as i32, "", &detail);
+        let error = Error::from(Status::with_details(Code::Unimplemented, "", details));
+        assert!(error.to_string().contains("upgrade"), "{error}");
     }
 
     #[test]

@@ -47,9 +47,10 @@ impl Pace {
         if self.since.elapsed() >= policy.patience {
             return Err(error.clone());
         }
+        let is_free = !self.waiting && error.rejects_token();
         self.waiting = true;
         let pause = self.backoff.next(error);
-        if self.shared.budget.take() {
+        if is_free || self.shared.budget.take() {
             Ok(pause)
         } else {
             Ok(pause.max(policy.delay_max))

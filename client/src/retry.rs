@@ -27,7 +27,8 @@ pub struct RetryPolicy {
     pub delay_max: Duration,
     /// Retries that the whole client has in store. A retry takes one, ten successes give one back, so that a server in
     /// trouble is not asked much more often than a healthy one. A call that finds none left fails with the error that
-    /// it has; a session waits for `delay_max` before each try. 0 never retries a call.
+    /// it has; a session waits for `delay_max` before each try. 0 never retries a call, except once to replace a
+    /// provider's rejected token.
     pub budget: u32,
     /// How long a session goes on trying while nothing moves: no ack, or no batch.
     pub patience: Duration,

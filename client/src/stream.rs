@@ -14,6 +14,7 @@ use millrace_api::grpc::{
 };
 use millrace_api::name::{BasinName, FencingToken, RequestToken, StreamName};
 use millrace_api::position::{SeqNum, StreamPosition};
+use millrace_api::s2s::Compression;
 use prost::Message;
 use tonic::metadata::{Ascii, Binary, MetadataValue};
 use tonic::transport::Channel;
@@ -89,7 +90,8 @@ impl Stream {
     ///
     /// They do so only in a basin with `create_stream_on_append` or `create_stream_on_read`. Unset fields come from the
     /// basin's defaults, and an existing stream is not changed. With this handle, [`check_tail`](Self::check_tail) also
-    /// needs the `read` permission. Releases up to 1a52e65 refuse its appends and reads with `not_implemented`.
+    /// needs the `read` permission. Releases up to 1a52e65 refuse its appends, reads and tail checks with
+    /// `not_implemented`.
     pub fn with_auto_create_config(self, config: StreamConfig) -> Self {
         let encoded = grpc::StreamConfig::from(config).encode_to_vec();
         Self {
@@ -223,6 +225,7 @@ impl Stream {
     }
 
     /// Like [`delete`](Self::delete), but returns `false` instead of an error if the stream or its basin does not exist.
+    /// A repeated call can return `true` until the name is free.
     pub async fn delete_if_exists(&self) -> Result<bool, Error> {
         existed(self.delete().await)
     }
@@ -326,7 +329,7 @@ impl Stream {
         };
         let reply = self
             .call(Safety::Read, message, async |channel, request| {
-                rpc::stream(channel, self.shared.compression)
+                rpc::stream(channel, Compression::None)
                     .check_tail(self.with_config(request))
                     .await
             })

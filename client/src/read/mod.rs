@@ -14,7 +14,8 @@ pub use self::session::ReadSession;
 /// Where a read starts and where it ends.
 ///
 /// Without a limit a read session follows the stream for ever. With one, it ends at the limit, or when
-/// [`wait`](Self::wait) has passed without a record; without a wait, at the tail.
+/// [`wait`](Self::wait) has passed without a record; without a wait, at the tail. If such a read starts at the
+/// tail, it fails with [`Error::PastTail`](crate::Error::PastTail).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadOptions {
     request: ReadRequest,

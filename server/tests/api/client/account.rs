@@ -83,7 +83,8 @@ async fn a_producer_and_a_reader_lose_and_repeat_nothing_while_tokens_rotate() {
     });
     let retry = RetryPolicy {
         budget: 0,
-        delay_max: Duration::from_millis(50),
+        // A retry that draws on the budget would fail, or wait this long.
+        delay_max: PATIENCE,
         ..RetryPolicy::default()
     };
     let stream = stream_of(&rotating.retry(retry).build().unwrap()).await;
