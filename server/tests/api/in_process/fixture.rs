@@ -19,6 +19,7 @@ use millrace_server::frontend::service::types::{CreateBasin, CreateStream};
 use millrace_server::frontend::service::{Frontend, ReadSession};
 use millrace_server::lifecycle::Lifecycle;
 use millrace_server::node::{Ended, Node};
+use millrace_server::peer::channels::Channels;
 use millrace_wal::{StoreError, ZoneStore};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -28,6 +29,7 @@ pub struct Running {
     pub frontend: Arc<Frontend>,
     pub basin: BasinName,
     pub meta: Meta,
+    pub channels: Channels,
     pub backups: Backups,
     pub lifecycle: Lifecycle,
     stop: oneshot::Sender<()>,
@@ -51,6 +53,7 @@ impl Running {
         let node = Node::start(config, env).await.expect("the node starts");
         let (frontend, meta) = (node.frontend().clone(), node.meta().clone());
         let (backups, lifecycle) = (node.backups().clone(), node.lifecycle().clone());
+        let channels = node.channels().clone();
         let basin = BasinName::new("in-process").unwrap();
         frontend
             .ensure_basin(basin.clone(), CreateBasin::default())
@@ -62,6 +65,7 @@ impl Running {
             frontend,
             basin,
             meta,
+            channels,
             backups,
             lifecycle,
             stop,

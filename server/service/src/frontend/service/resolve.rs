@@ -118,6 +118,8 @@ impl Dormant {
 impl Frontend {
     /// Creates a missing stream with the configuration in the request, if the basin allows that for such requests. An
     /// existing stream stays as it is. `key` is set if the request needs one on an encrypted stream.
+    ///
+    /// It needs no owner: the request that follows waits for one.
     pub async fn create_if_missing(
         &self,
         basin: &BasinName,
@@ -128,7 +130,7 @@ impl Frontend {
     ) -> Result<(), ServiceError> {
         self.resolve_or_create(basin, name, intent, config, key)
             .await
-            .map(|_resolved| ())
+            .map(drop)
     }
 
     /// Finds the stream, or creates it if the basin allows that. Concurrent first requests get the same stream. A `key`
@@ -140,8 +142,10 @@ impl Frontend {
         intent: Intent,
         key: Option<&RequestKey>,
     ) -> Result<Resolved, ServiceError> {
-        self.resolve_or_create(basin_name, name, intent, Named::default(), key)
-            .await
+        let record = self
+            .resolve_or_create(basin_name, name, intent, Named::default(), key)
+            .await?;
+        self.placed(&record, intent)
     }
 
     async fn resolve_or_create(
@@ -151,14 +155,14 @@ impl Frontend {
         intent: Intent,
         config: Named<StreamConfig>,
         key: Option<&RequestKey>,
-    ) -> Result<Resolved, ServiceError> {
+    ) -> Result<Arc<StreamRecord>, ServiceError> {
         self.admit()?;
         if let Ok(Some(record)) = self.look_up(basin_name, name)
             && record.deletion.is_none()
             && intent.may_use(&record)
         {
             key.map_or(Ok(()), |key| key.check(record.cipher))?;
-            return self.placed(&record, intent);
+            return Ok(record);
         }
         // Boxed, so that the future of every other request stays small.
         Box::pin(self.resolve_confirmed(basin_name, name, intent, config, key)).await
@@ -172,7 +176,7 @@ impl Frontend {
         intent: Intent,
         config: Named<StreamConfig>,
         key: Option<&RequestKey>,
-    ) -> Result<Resolved, ServiceError> {
+    ) -> Result<Arc<StreamRecord>, ServiceError> {
         let check = |cipher| key.map_or(Ok(()), |key| key.check(cipher));
         // The stream may exist already, without this node knowing it.
         if !planted(Bug::MissUnconfirmed) {
@@ -203,7 +207,7 @@ impl Frontend {
         if record.deletion.is_some() {
             return Err(self.deleting(&record).await);
         }
-        self.placed(&record, intent)
+        Ok(record)
     }
 
     /// The stream with this name in this node's metadata. Fails if its basin is missing.
