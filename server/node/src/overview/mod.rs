@@ -12,7 +12,7 @@ use std::time::Duration;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{self, Rfc3339};
 use tokio::sync::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use self::backups::BackupList;
 use self::report::{Move, Node, Rates, Report};
@@ -33,6 +33,8 @@ struct Overview {
     source: Source,
     backups: Option<BackupList>,
     env: Env,
+    /// Also holds after a request that was canceled, which leaves no report.
+    not_before: Instant,
     last: Option<(Instant, Result<Vec<u8>, ServiceError>)>,
 }
 
@@ -42,6 +44,7 @@ pub fn provider(source: Source, schedule: Option<Schedule>, env: Env) -> CellOve
         source,
         backups: schedule.map(BackupList::new),
         env,
+        not_before: Instant::now(),
         last: None,
     }));
     Arc::new(move || {
@@ -57,6 +60,8 @@ impl Overview {
         {
             return result.clone();
         }
+        sleep_until(self.not_before).await;
+        self.not_before = Instant::now() + FRESH;
         let result = self.report().await.map(|report| json::to_vec(&report));
         let result = result.map_err(|error| {
             ServiceError::new(

@@ -13,14 +13,15 @@ use super::account::Account;
 use super::basin::Basin;
 use super::generated::account_service_server::AccountServiceServer;
 use super::generated::basin_service_server::BasinServiceServer;
-use super::stream;
+use super::{auto_create, stream};
 
 /// The empty name stands for the node as a whole.
-const SERVICES: [&str; 4] = [
+const SERVICES: [&str; 5] = [
     "",
     AccountServiceServer::<Account>::NAME,
     BasinServiceServer::<Basin>::NAME,
     stream::NAME,
+    auto_create::SERVICE,
 ];
 
 pub(super) struct Health(pub Lifecycle);

@@ -80,6 +80,15 @@ impl Framing {
         all
     }
 
+    fn decompressed_max(self) -> usize {
+        match self {
+            Self::S2s => S2S_BODY_DECOMPRESSED_MAX,
+            Self::GrpcStream { len_max } | Self::GrpcUnary { len_max } => {
+                len_max.min(S2S_BODY_DECOMPRESSED_MAX)
+            }
+        }
+    }
+
     fn is_unary(self) -> bool {
         matches!(self, Self::GrpcUnary { .. })
     }
@@ -136,7 +145,7 @@ impl Messages {
     fn first(&self, bytes: &[u8]) -> Option<Size> {
         let mut size = self.framing.first(bytes)?;
         if self.is_compressed(bytes) {
-            size.expansion = HEAD_LEN + S2S_BODY_DECOMPRESSED_MAX;
+            size.expansion = HEAD_LEN + self.framing.decompressed_max();
         }
         Some(size)
     }
@@ -165,6 +174,12 @@ impl Messages {
         }
         let body = decompress(self.compression, message.slice(HEAD_LEN..));
         let body = body.map_err(|error| refused(error.to_string()))?;
+        let len_max = self.framing.decompressed_max();
+        if body.len() > len_max {
+            return Err(refused(format!(
+                "the decompressed message exceeds {len_max} bytes"
+            )));
+        }
         let mut plain = BytesMut::with_capacity(HEAD_LEN + body.len());
         put_head(body.len(), &mut plain);
         plain.extend_from_slice(&body);

@@ -132,11 +132,17 @@ async fn a_compressed_grpc_message_that_is_too_large_truncated_or_damaged_is_ref
         let damaged = Bytes::from_static(&[1, 0, 0, 0, 2, 7, 7]);
         for bad in [
             compressed_grpc(16 * MIB, compression),
+            compressed_grpc(9001, compression),
             whole.slice(..3),
             whole.slice(..9),
             damaged,
         ] {
-            let mut messages = messages(&Memory::default(), bad.into(), UNARY).decompressing(compression);
+            let mut messages = messages(
+                &Memory::default(),
+                bad.into(),
+                Framing::GrpcUnary { len_max: 9000 },
+            )
+            .decompressing(compression);
             assert_eq!(code(messages.next().await), "bad_proto");
         }
     }
