@@ -34,6 +34,8 @@ function add(className, textContent = "") {
 
 /** @type {HTMLElement | undefined} The unfinished answer. */
 let answer;
+/** @type {string | undefined} A question whose request has not succeeded. It may be stored all the same. */
+let unconfirmed;
 
 function openAnswer() {
   answer ??= Object.assign(add("answer"), { ariaBusy: "true" });
@@ -54,6 +56,7 @@ function show(message) {
   switch (message.type) {
     case "question":
       closeAnswer("This answer was interrupted.");
+      if (message.text === unconfirmed && input.value === unconfirmed) input.value = "";
       add("question", message.text);
       openAnswer();
       break;
@@ -75,7 +78,9 @@ form.addEventListener("submit", async (event) => {
   input.readOnly = true;
   problem.textContent = "";
   try {
+    unconfirmed = input.value;
     await post("questions", { text: input.value });
+    unconfirmed = undefined;
     input.value = "";
     main.scrollTop = main.scrollHeight;
   } catch (error) {

@@ -1,8 +1,19 @@
 /** @import { ErrorBody } from "./types.js" */
 import { parseJson } from "./json.js";
 
-const NOT_APPLIED = ["hot_server", "server_draining", "rate_limited", "transaction_conflict"];
-const MAYBE_APPLIED = ["network", "other", "storage", "request_timeout", "upstream_timeout", "client_hangup"];
+const TEMPORARY = [
+  "hot_server",
+  "server_draining",
+  "rate_limited",
+  "transaction_conflict",
+  "unavailable",
+  "network",
+  "other",
+  "storage",
+  "request_timeout",
+  "upstream_timeout",
+  "client_hangup",
+];
 
 /** A failed request. Besides the API's codes there are `network`, `condition_failed` and `beyond_tail`. */
 export class ApiError extends Error {
@@ -21,12 +32,12 @@ export class ApiError extends Error {
   }
 
   get temporary() {
-    return this.code === "unavailable" || NOT_APPLIED.includes(this.code) || MAYBE_APPLIED.includes(this.code);
+    return TEMPORARY.includes(this.code);
   }
 
+  /** Even a code that promises no effect may answer the browser's own resend of a request that was applied. */
   get maybeApplied() {
-    if (this.effect === "read") return false;
-    return MAYBE_APPLIED.includes(this.code) || (this.code === "unavailable" && this.effect === "change");
+    return this.effect !== "read" && this.temporary;
   }
 }
 
@@ -50,7 +61,9 @@ export function errorFrom(status, text) {
   } catch {
     body = {};
   }
-  if (typeof body.code === "string") return new ApiError(body.code, body.message ?? body.code);
+  // A position in the request's JSON means nothing to someone who filled in a form.
+  const message = String(body.message ?? body.code).replace(/ at line \d+ column \d+$/, "");
+  if (typeof body.code === "string") return new ApiError(body.code, message);
   if (body.seq_num_mismatch !== undefined) {
     return new ApiError("condition_failed", `The next sequence number is ${body.seq_num_mismatch}.`);
   }

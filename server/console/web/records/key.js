@@ -37,5 +37,10 @@ export function keyBar(ref, changed, failed) {
   const control = keyOf(ref)
     ? button("Forget key", () => use(null))
     : inlineForm(submit, key, h("button", { class: "button" }, "Use key"));
-  return h("div", { class: "toolbar" }, row(icon("lock"), muted("The key stays in memory until you reload.")), control);
+  return h(
+    "div",
+    { class: "toolbar" },
+    row(icon("lock"), muted("For encrypted streams. The key stays in memory until you reload.")),
+    control,
+  );
 }

@@ -1,4 +1,5 @@
 /** @import { AppendInput, StreamRef } from "../api/types.js" */
+import { hasCode } from "../api/errors.js";
 import { append, read, tailOf } from "../api/records.js";
 import { keyOf } from "../api/session.js";
 import { streamHref } from "../app/location.js";
@@ -103,20 +104,23 @@ function newDraft(stream) {
  */
 async function appendWatched(ref, batch) {
   const before = await tailOf(ref, AbortSignal.timeout(CHECK_MS)).catch(() => null);
-  const seq = await append(ref, batch);
-  if (before === null || before >= seq) return seq;
-  const between = await read(ref, { seq_num: before, count: seq - before }, AbortSignal.timeout(CHECK_MS)).catch(
-    () => null,
-  );
   const [sent] = batch.records;
-  const copy = between?.records.find(
-    (other) => other.seq < seq && other.body === sent?.body && String(other.headers) === String(sent.headers),
-  );
-  if (copy)
-    toast(
-      `Record ${copy.seq} is identical to record ${seq}. The browser may have sent it twice after a broken connection.`,
-      true,
+  /** @param {bigint} end @param {string} what */
+  const warnOfCopy = async (end, what) => {
+    if (before === null || before >= end) return;
+    const query = { seq_num: before, count: end - before };
+    const between = await read(ref, query, AbortSignal.timeout(CHECK_MS)).catch(() => null);
+    const copy = between?.records.find(
+      (other) => other.seq < end && other.body === sent?.body && String(other.headers) === String(sent.headers),
     );
+    const cause = "The browser may have sent it twice after a broken connection.";
+    if (copy) toast(`Record ${copy.seq} is identical to ${what}. ${cause}`, true);
+  };
+  const seq = await append(ref, batch).catch(async (error) => {
+    if (hasCode(error, "condition_failed") && before !== null) await warnOfCopy(before + 1000n, "the refused one");
+    throw error;
+  });
+  await warnOfCopy(seq, `record ${seq}`);
   return seq;
 }
 

@@ -13,7 +13,7 @@ export function page({ title, about, trail, actions }, ...content) {
     "div",
     { class: "heading" },
     crumbs && h("nav", { "aria-label": "Breadcrumb" }, crumbs),
-    h("h1", { tabindex: -1 }, title),
+    h("h1", { tabindex: -1 }, withEnds(title)),
     about && h("div", { class: "muted" }, about),
   );
   return h("div", { class: "page" }, h("div", { class: "page-head" }, heading, actions && row(actions)), content);
@@ -43,8 +43,14 @@ export const row = (...content) => h("div", { class: "row" }, content);
 /** @param {Child[]} content */
 export const muted = (...content) => h("span", { class: "muted" }, content);
 
+/** Makes spaces at either end of a name visible. @param {string} text */
+const withEnds = (text) =>
+  text
+    .split(/(^\p{Zs}+|\p{Zs}+$)/u)
+    .map((part, index) => (index % 2 ? h("span", { class: "invisible" }, "␣".repeat(part.length)) : part));
+
 /** A name that a user chose. @param {string} text */
-export const named = (text) => h("bdi", { class: "name" }, text);
+export const named = (text) => h("bdi", { class: "name" }, withEnds(text));
 
 /** @param {Child} text @param {Tone} tone */
 export const badge = (text, tone = "plain") => h("span", { class: `badge ${tone}` }, text);

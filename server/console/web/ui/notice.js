@@ -47,11 +47,5 @@ export function failure(error, reload) {
         : "Check the current state before you try again.";
     return notice("warn", `The ${error.effect} may have been applied`, `${message} ${advice}`);
   }
-  const outcome = error.temporary && error.effect !== "read" && " The node did not apply it. Try again shortly.";
-  return notice(
-    "bad",
-    TITLES[error.code] ?? "The request failed",
-    [message, outcome],
-    reload && button("Reload", reload),
-  );
+  return notice("bad", TITLES[error.code] ?? "The request failed", message, reload && button("Reload", reload));
 }

@@ -62,6 +62,14 @@ test("bad requests are refused, and a refused question stays in its field", asyn
   await expect(page.getByRole("alert")).toBeEmpty();
 });
 
+test("a stored question leaves its field even if the response is lost", async ({ chat, page }) => {
+  await chat.open({ CHAT_GENERATOR: "" });
+  await page.route("**/questions", (route) => route.fetch().then(() => route.abort()));
+  await submit(page, "Once?");
+  await expect(page.locator(".question")).toHaveText("Once?");
+  await expect(page.getByLabel("Question")).toHaveValue("");
+});
+
 test("a bad setting stops the backend with its name @slow", async ({ chat }) => {
   const settings = { CHAT_ENDPOINTS: "localhost:1", CHAT_LINK_SECONDS: "soon", S2_ACCESS_TOKEN: "wrong" };
   for (const [name, value] of Object.entries(settings))

@@ -120,6 +120,21 @@ test("a duplicate that the browser's own resend causes is pointed out", { tag: "
   await withProxy(cluster, appendOnce, ({ method }) => method === "POST" && posts++ === 0);
 });
 
+for (const [status, json, shown] of [
+  [502, { code: "hot_server", message: "no owner" }, "The append may have been applied"],
+  [412, { seq_num_mismatch: 1 }, "Record 0 is identical to the refused one"],
+]) {
+  test(`a stored append whose resend gets ${status} is not reported as lost`, async ({ ui, page, cluster, stream }) => {
+    await ui.open(cluster, stream.route);
+    await page.route("**/records", async (route) => {
+      await route.fetch();
+      await route.fulfill({ status, json });
+    });
+    await ui.submit("Append", { Body: "stored" });
+    await expect(page.getByText(shown)).toBeVisible();
+  });
+}
+
 for (const ops of [["list-streams"], []]) {
   test(`an encrypted stream asks for its key, ${ops.length ? "with" : "without"} listing`, async ({
     ui,

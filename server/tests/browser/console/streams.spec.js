@@ -178,3 +178,10 @@ for (const auth of [false, true]) {
     await expect(ui.bodies).toHaveText(["hello"]);
   });
 }
+
+test("spaces around a name are visible", async ({ ui, cluster, api }) => {
+  const basin = await api.createBasin();
+  await api.createStream(basin, " a b ");
+  await ui.open(cluster, `basins/${basin}`);
+  await expect(ui.names).toHaveText(["␣a b␣"]);
+});

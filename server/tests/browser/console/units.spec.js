@@ -85,9 +85,9 @@ test("names survive the URL and the shell", () => {
 test("errors tell whether a request may have been applied", () => {
   const maybe = (text) =>
     ["read", "append", "change"].filter((effect) => Object.assign(errorFrom(502, text), { effect }).maybeApplied);
-  expect(maybe('{"code":"hot_server"}')).toEqual([]);
+  expect(maybe('{"code":"hot_server"}')).toEqual(["append", "change"]);
   expect(maybe('{"seq_num_mismatch":0}')).toEqual([]);
-  expect(maybe('{"code":"unavailable"}')).toEqual(["change"]);
+  expect(maybe('{"code":"unavailable"}')).toEqual(["append", "change"]);
   expect(maybe('{"code":"other"}')).toEqual(["append", "change"]);
   expect(maybe("<h1>Bad Gateway</h1>")).toEqual(["append", "change"]);
 });
