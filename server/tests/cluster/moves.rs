@@ -52,7 +52,7 @@ pub fn channel_of(cell: &Cell, name: &StreamName) -> Option<ChannelId> {
 
 /// Waits until every node serves so many channels, and all nodes know that. Channels are created and handed around for a
 /// moment after the start, and a move to one without an owner is refused.
-async fn spread(cell: &Cell, each: usize) {
+pub async fn spread(cell: &Cell, each: usize) {
     let nodes = || cell.nodes.iter().flatten();
     let spread = async {
         while nodes().any(|node| node.channels.owned().len() != each) {

@@ -28,6 +28,7 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use crate::cell::{Cell, PATIENCE, batch, stream};
+use crate::moves::spread;
 
 /// Records of somebody else, of which one is enough for a flush.
 const LARGE: usize = 20 << 10;
@@ -90,6 +91,7 @@ async fn until(is_so: impl Fn() -> bool) {
 impl Scene {
     async fn new() -> Self {
         let cell = Cell::start_with(by_bytes).await;
+        spread(&cell, 2).await;
         let leader = in_time("a leader", async {
             until(|| leader_of(&cell, 0).is_some()).await;
             leader_of(&cell, 0).unwrap_or_default()
@@ -107,13 +109,16 @@ impl Scene {
             let Some(owner) = channel.owner.map(|owner| owner.node.0 as usize - 1) else {
                 continue;
             };
+            if owner == leader {
+                continue;
+            }
             let parts = Parts {
                 owner,
                 frontend: 3 - owner - leader,
                 leader,
             };
             // Sessions have a connection of their own, which is there from now on.
-            if owner != leader && cell.append(parts.frontend, &name, "first there").await.is_ok() {
+            if cell.append(parts.frontend, &name, "first there").await.is_ok() {
                 return Self {
                     cell,
                     name,

@@ -104,13 +104,22 @@ async fn a_forbidden_request_is_refused_before_its_body_is_read() {
         assert_eq!(status(&mut socket).await, 403, "{request}");
     }
     let idle = over_h2(&operator, &token);
+    let reader = over_h2(&operator, &issue(&operator, "reader", &["read"]).await);
     let files = <prost_types::FileDescriptorSet>::decode(millrace_api::grpc::FILE_DESCRIPTOR_SET).unwrap();
     let services = files.file.iter().filter(|file| file.package() == "millrace.v1");
     for service in services.flat_map(|file| &file.service) {
         for method in &service.method {
             let url = format!("{}/millrace.v1.{}/{}", node.url(), service.name(), method.name());
             let never = futures::stream::pending::<std::io::Result<Vec<u8>>>();
-            let call = idle.client.post(&url).header("content-type", "application/grpc");
+            let forbidden = if method.name() == "ListLocations" {
+                &reader
+            } else {
+                &idle
+            };
+            let call = forbidden
+                .client
+                .post(&url)
+                .header("content-type", "application/grpc");
             let reply = call.body(reqwest::Body::wrap_stream(never)).send().await.unwrap();
             assert_eq!(reply.headers()["grpc-status"], "7", "{url}");
         }

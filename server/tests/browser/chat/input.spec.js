@@ -65,7 +65,8 @@ test("bad requests are refused, and a refused question stays in its field", asyn
 test("a stored question leaves its field even if the response is lost", async ({ chat, page }) => {
   await chat.open({ CHAT_GENERATOR: "" });
   await page.route("**/questions", (route) => route.fetch().then(() => route.abort()));
-  await submit(page, "Once?");
+  await page.getByLabel("Question").fill("Once?");
+  await Promise.all([page.waitForEvent("requestfailed"), page.keyboard.press("Enter")]);
   await expect(page.locator(".question")).toHaveText("Once?");
   await expect(page.getByLabel("Question")).toHaveValue("");
 });
