@@ -78,7 +78,7 @@ exercise() {
   echo "ok: $1"
 }
 
-# exercise_program NAME COMMAND...: exercises `COMMAND dev`, and stops it.
+# exercise_program NAME COMMAND...: exercises `COMMAND dev`, checks that it has the console, and stops it.
 exercise_program() {
   rm -f log
   "${@:2}" dev --http-addr 127.0.0.1:0 --data-dir "$work/data-$1" > log 2>&1 &
@@ -86,6 +86,7 @@ exercise_program() {
   eventually grep '^listening ' log
   url=$(sed -n 's/^listening //p' log)
   exercise "$1"
+  expect "$(request /console/main.js -o /dev/null -w '%{http_code}')" 200
   kill "$node"
   wait "$node"
   node=
