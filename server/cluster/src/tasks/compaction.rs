@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::field::Empty;
 
 use super::candidates::Candidates;
+use super::unreadable::Unreadable;
 use crate::peer::channels::Channels;
 use crate::segments::compactor::interleaved::{self, Interleaved, Span};
 use crate::segments::compactor::trimmed::MostlyTrimmed;
@@ -30,8 +31,8 @@ use crate::traces::{Traced, WORK};
 
 /// Bytes that are rewritten in a second, so as not to disturb other work.
 const BYTES_PER_SECOND: u64 = 64 << 20;
-/// An object that could not be read is left out for so long.
-const UNREAD_PAUSE: Duration = Duration::from_secs(3600);
+/// An object that could not be read is left out for so many rounds at first.
+const UNREAD_ROUNDS: u32 = 10;
 /// Trimmed segments that are shortened in one round. All other compaction waits meanwhile.
 const SHORTENED_MAX: usize = 100;
 /// A stream is left alone for so long after its segment was shortened, or could not be.
@@ -55,8 +56,8 @@ pub struct Compaction {
     settled: HashMap<ChannelId, (u64, Vec<ChannelId>)>,
     /// The streams of interleaved candidates, so that each is read only once.
     interleaved: HashMap<ChannelId, HashMap<SegmentObjectId, Span>>,
-    /// Objects that could not be read, and when. A round finds at most one in each channel.
-    unread: HashMap<SegmentObjectId, Instant>,
+    /// Objects that could not be read. A round finds at most one in each channel.
+    unread: Unreadable,
 }
 
 impl Compaction {
@@ -71,7 +72,7 @@ impl Compaction {
             interval,
             begun: HashMap::new(),
             interleaved: HashMap::new(),
-            unread: HashMap::new(),
+            unread: Unreadable::new(interval.saturating_mul(UNREAD_ROUNDS)),
         }
     }
 
@@ -86,9 +87,7 @@ impl Compaction {
             self.interleaved
                 .retain(|channel, _| owned.iter().any(|(id, _)| id == channel));
             self.candidates.forget_unused();
-            let unread = self.unread.len();
-            self.unread.retain(|_, since| since.elapsed() < UNREAD_PAUSE);
-            if self.unread.len() < unread {
+            if self.unread.release(Instant::now()) {
                 self.settled.clear();
             }
             self.shortened
@@ -97,8 +96,9 @@ impl Compaction {
                 if let Some(Err(error)) = stop.run_until_cancelled(self.merge(*channel, *epoch)).await {
                     tracing::warn!(%channel, %error, "failed to merge segments; will retry");
                     // The next round leaves it out.
-                    let unread = error.unread().map(|object| (object, Instant::now()));
-                    self.unread.extend(unread);
+                    if let Some(object) = error.unread() {
+                        self.unread.failed(object, Instant::now());
+                    }
                 }
             }
             if let Some(Err(error)) = stop.run_until_cancelled(self.shorten(&owned)).await {
@@ -121,7 +121,7 @@ impl Compaction {
                 return Ok(());
             }
             let mut objects = self.candidates.of(&seen.1);
-            objects.retain(|it| !self.unread.contains_key(&it.object));
+            objects.retain(|it| !self.unread.is_left_out(it.object));
             let chosen = match room {
                 Some(room) => choose::within_room(&objects, small_bytes, room),
                 None => choose::objects(&objects, small_bytes),

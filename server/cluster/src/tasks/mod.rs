@@ -35,6 +35,7 @@ pub mod segment_repair;
 pub mod share;
 pub mod sweep;
 pub mod sweeps;
+mod unreadable;
 pub mod upgrade;
 pub mod usage;
 pub mod verify;
