@@ -101,6 +101,10 @@ impl Api {
         while at < end {
             let query = format!("seq_num={at}&count=1000");
             let (status, batch) = self.get(&records, &query, basin).await;
+            // The deletion of its basin may reach the stream after the tail was checked.
+            if batch["code"] == "stream_deletion_pending" {
+                return json!({"config": config, "created_at": created, "tail": [status, batch]});
+            }
             assert_eq!(status, 200, "{basin}/{stream} from {at}: {batch}");
             // A trim is the last record of some streams, and hides all others.
             let Some(last) = batch["records"].as_array().and_then(|batch| batch.last()) else {
