@@ -31,13 +31,17 @@ pub async fn everything(node: &str) -> Value {
         if config["stream_cipher"].is_string() {
             continue;
         }
+        let is_deleting = basin["state"] == "deleting";
         let mut streams = Map::new();
         // Of a basin that is being deleted nobody is told more.
         if status == 200 {
             for stream in api.list("streams", name).await {
                 let created = &stream["created_at"];
                 let stream = stream["name"].as_str().expect("a name");
-                streams.insert(stream.to_owned(), api.stream(name, stream, created).await);
+                streams.insert(
+                    stream.to_owned(),
+                    api.stream(name, stream, created, is_deleting).await,
+                );
             }
         }
         let shown = json!({"config": config, "state": basin["state"], "streams": streams});
@@ -89,7 +93,7 @@ impl Api {
         }
     }
 
-    async fn stream(&self, basin: &str, stream: &str, created: &Value) -> Value {
+    async fn stream(&self, basin: &str, stream: &str, created: &Value, basin_is_deleting: bool) -> Value {
         let records = ["streams", stream, "records"];
         let (_, config) = self.get(&records[..2], "", basin).await;
         let (status, tail) = self.get(&[&records[..], &["tail"]].concat(), "", basin).await;
@@ -102,7 +106,7 @@ impl Api {
             let query = format!("seq_num={at}&count=1000");
             let (status, batch) = self.get(&records, &query, basin).await;
             // The deletion of its basin may reach the stream after the tail was checked.
-            if batch["code"] == "stream_deletion_pending" {
+            if basin_is_deleting && status == 409 && batch["code"] == "stream_deletion_pending" {
                 return json!({"config": config, "created_at": created, "tail": [status, batch]});
             }
             assert_eq!(status, 200, "{basin}/{stream} from {at}: {batch}");
