@@ -27,7 +27,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::cell::{Cell, PATIENCE, express, free_ports, stream};
 use crate::certificates::{identity, make};
-use crate::moves::cluster;
+use crate::moves::{cluster, spread};
 use crate::processes::{BASIN, append};
 use crate::stored::Stored;
 
@@ -130,17 +130,6 @@ async fn until(what: &str, holds: impl AsyncFn() -> bool) {
 async fn until_all_nodes_use(cell: &Cell, caches: u64) {
     let used = async || cell.counted("millrace_cache_zone_caches").await == 3 * caches;
     until("every node knows the caches", used).await;
-}
-
-/// Until then `cluster status` may fail.
-async fn until_channels_are_spread(cell: &Cell) {
-    let spread = async || {
-        cell.nodes
-            .iter()
-            .flatten()
-            .all(|node| node.channels.owned().len() == 2)
-    };
-    until("each node has its channels", spread).await;
 }
 
 /// Whether each chunk was read for its footer and for one piece, and no more.
@@ -308,7 +297,8 @@ async fn a_cache_reads_express_chunks_from_the_replica_stores() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cache_with_an_empty_or_a_foreign_bucket_is_not_used_and_is_reported() {
     let (cell, other) = tokio::join!(Cell::start_with(in_chunks), Cell::start_with(in_chunks));
-    until_channels_are_spread(&cell).await;
+    // Until then `cluster status` may fail.
+    spread(&cell, 2).await;
     let (name, written) = write(&cell, "ours").await;
     write(&other, "theirs").await;
     let (empty, ports, by_caches) = (tempfile::tempdir().unwrap(), free_ports(2), Reads::default());
@@ -399,7 +389,8 @@ async fn the_program_runs_as_a_cache_with_the_settings_file_of_the_nodes() {
     until("the cache is ready", is_ready).await;
     until_all_nodes_use(&cell, 1).await;
     assert!(shows(http, "/v1/basins", "is a cache").await);
-    until_channels_are_spread(&cell).await;
+    // Until then `cluster status` may fail.
+    spread(&cell, 2).await;
     let (name, written) = write(&cell, "record").await;
     assert_reads(&cell, &name, &written).await;
     let downloads = "\nmillrace_chunk_cache_downloads_total ";
