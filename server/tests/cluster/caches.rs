@@ -27,7 +27,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::cell::{Cell, PATIENCE, express, free_ports, stream};
 use crate::certificates::{identity, make};
-use crate::moves::{cluster, spread};
+use crate::moves::cluster;
 use crate::processes::{BASIN, append};
 use crate::stored::Stored;
 
@@ -297,8 +297,6 @@ async fn a_cache_reads_express_chunks_from_the_replica_stores() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cache_with_an_empty_or_a_foreign_bucket_is_not_used_and_is_reported() {
     let (cell, other) = tokio::join!(Cell::start_with(in_chunks), Cell::start_with(in_chunks));
-    // Until then `cluster status` may fail.
-    spread(&cell, 2).await;
     let (name, written) = write(&cell, "ours").await;
     write(&other, "theirs").await;
     let (empty, ports, by_caches) = (tempfile::tempdir().unwrap(), free_ports(2), Reads::default());
@@ -389,8 +387,6 @@ async fn the_program_runs_as_a_cache_with_the_settings_file_of_the_nodes() {
     until("the cache is ready", is_ready).await;
     until_all_nodes_use(&cell, 1).await;
     assert!(shows(http, "/v1/basins", "is a cache").await);
-    // Until then `cluster status` may fail.
-    spread(&cell, 2).await;
     let (name, written) = write(&cell, "record").await;
     assert_reads(&cell, &name, &written).await;
     let downloads = "\nmillrace_chunk_cache_downloads_total ";

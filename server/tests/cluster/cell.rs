@@ -104,13 +104,21 @@ pub fn express(settings: Settings) -> Settings {
 }
 
 impl Cell {
-    /// Starts three nodes at once, each in a zone of its own; all of them serve when this returns.
+    /// Starts three nodes at once, each in a zone of its own; each serves its share of the channels when this returns.
     pub async fn start() -> Self {
         Self::start_with(|settings| settings).await
     }
 
     /// The same with other settings.
     pub async fn start_with(change: impl Fn(Settings) -> Settings + Send + Sync + 'static) -> Self {
+        let cell = Self::start_unsettled(change).await;
+        cell.settle().await;
+        cell
+    }
+
+    /// Returns as soon as the nodes answer. Channels are still created and reassigned for a moment, which can refuse a
+    /// move, fail `cluster status`, or leave an orphaned segment in the store.
+    pub async fn start_unsettled(change: impl Fn(Settings) -> Settings + Send + Sync + 'static) -> Self {
         let change: Change = Arc::new(change);
         let dir = tempfile::tempdir().unwrap();
         let at = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
@@ -153,7 +161,25 @@ impl Cell {
         cell
     }
 
-    /// The same at cluster version 2, where a move carries unflushed records through the metadata.
+    /// Waits until every node serves its share of the channels, and all nodes know that.
+    async fn settle(&self) {
+        let settings = self.settings();
+        let classes = usize::from(settings.store.is_some()) + usize::from(settings.express.is_some());
+        let share = settings.channels.expect("a number of channels") as usize * classes;
+        let nodes = || self.nodes.iter().flatten();
+        let spread = async {
+            while nodes().any(|node| node.channels.owned().len() < share) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        let spread = tokio::time::timeout(PATIENCE, spread).await;
+        spread.expect("every node serves its share of the channels");
+        for node in nodes() {
+            node.meta.linearize().await.expect("a leader");
+        }
+    }
+
+    /// Starts at cluster version 2, where a move carries unflushed records through the metadata.
     pub async fn start_at_version_2(change: impl Fn(Settings) -> Settings + Send + Sync + 'static) -> Self {
         let cell = Self::start_with(move |settings| Settings {
             finalize_after: Some(FinalizeAfter(None)),

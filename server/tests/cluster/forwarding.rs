@@ -15,7 +15,8 @@ use crate::cell::{Cell, PATIENCE, batch, stream};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_answers_for_every_stream() {
-    let cell = Cell::start().await;
+    // Clients need not wait for the first assignment of channels.
+    let cell = Cell::start_unsettled(|settings| settings).await;
     for n in 0..9 {
         let name = stream(format!("s/{n}"));
         cell.create(n % 3, &name).await;

@@ -50,21 +50,6 @@ pub fn channel_of(cell: &Cell, name: &StreamName) -> Option<ChannelId> {
     open.map(|open| open.channel)
 }
 
-/// Waits until every node serves so many channels, and all nodes know that. Channels are created and handed around for a
-/// moment after the start, and a move to one without an owner is refused.
-pub async fn spread(cell: &Cell, each: usize) {
-    let nodes = || cell.nodes.iter().flatten();
-    let spread = async {
-        while nodes().any(|node| node.channels.owned().len() != each) {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(PATIENCE, spread).await.expect("channels are spread");
-    for node in nodes() {
-        node.meta.linearize().await.expect("a leader");
-    }
-}
-
 /// So long that streams are heavy however slow the machine is.
 fn body(number: u64) -> String {
     format!("{number:0>1024}")
@@ -164,7 +149,6 @@ async fn a_stream_moves_at_cluster_version_2() {
 
 /// Moves a stream from channel to channel, under a session and a follower and beside busy neighbors.
 async fn wander(cell: &Cell, neighbors: usize) {
-    spread(cell, 2).await;
     let name = stream("wanders");
     let neighbors: Vec<_> = (0..neighbors)
         .map(|it| stream(format!("neighbor-{it}")))
@@ -210,7 +194,6 @@ async fn wander(cell: &Cell, neighbors: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_channels_exchange_many_streams_at_once() {
     let cell = Cell::start().await;
-    spread(&cell, 2).await;
     let names: Vec<_> = (0..8).map(|it| stream(format!("swapped-{it}"))).collect();
     for name in &names {
         cell.create(0, name).await;
@@ -265,7 +248,6 @@ async fn a_stream_that_moved_and_is_not_used_any_more_rests() {
         ..settings
     })
     .await;
-    spread(&cell, 2).await;
     let name = stream("tired");
     cell.create(0, &name).await;
     // Through a session, whose inputs have numbers.
@@ -346,7 +328,6 @@ async fn full_channels_get_another_one_that_takes_streams_from_them() {
         ..settings
     })
     .await;
-    spread(&cell, 1).await;
     let names: Vec<_> = (0..12).map(|it| stream(format!("busy-{it}"))).collect();
     for name in &names {
         cell.create(0, name).await;

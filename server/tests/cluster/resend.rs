@@ -28,7 +28,6 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use crate::cell::{Cell, PATIENCE, batch, stream};
-use crate::moves::spread;
 
 /// Records of somebody else, of which one is enough for a flush.
 const LARGE: usize = 20 << 10;
@@ -91,7 +90,6 @@ async fn until(is_so: impl Fn() -> bool) {
 impl Scene {
     async fn new() -> Self {
         let cell = Cell::start_with(by_bytes).await;
-        spread(&cell, 2).await;
         let leader = in_time("a leader", async {
             until(|| leader_of(&cell, 0).is_some()).await;
             leader_of(&cell, 0).unwrap_or_default()

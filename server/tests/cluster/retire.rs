@@ -43,9 +43,6 @@ async fn three_channels(change: fn(Settings) -> Settings) -> Cell {
         ..change(settings)
     })
     .await;
-    let served = || records(&cell).iter().filter(|it| it.activated).count();
-    let classes = 1 + usize::from(cell.settings().express.is_some());
-    until("all channels are served", async || served() == 3 * classes).await;
     cluster(&cell, &["upgrade", "finalize"]).await;
     cell
 }
