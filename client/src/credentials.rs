@@ -127,9 +127,36 @@ pub(crate) fn bearer(token: &str) -> Result<MetadataValue<Ascii>, Error> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::AtomicUsize;
+
     use tokio::time::sleep;
 
     use super::*;
+    use crate::error::ServerError;
+
+    #[tokio::test(start_paused = true)]
+    async fn callers_that_are_refused_the_same_token_share_one_replacement() {
+        let fetches = AtomicUsize::new(0);
+        let provider = move || {
+            let secret = fetches.fetch_add(1, Ordering::Relaxed).to_string();
+            sleep(Duration::from_millis(100)).map(|()| Ok(secret)).boxed()
+        };
+        let credentials = Credentials::Provided(Box::new(provider), Mutex::default());
+        let token = async || credentials.token(Duration::from_secs(1)).await.unwrap();
+        let refusal = Error::Server(Box::new(ServerError {
+            code: "authn".into(),
+            message: String::new(),
+            retryable: false,
+            may_have_happened: false,
+            retry_after: None,
+            blames_node: false,
+        }));
+        let (early, late) = tokio::join!(token(), token());
+        for refused in [early, late] {
+            assert!(refused.failed(refusal.clone()).retryable());
+            assert_eq!(token().await.header.unwrap(), "Bearer 1");
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_provider_that_hangs_once_recovers_under_steady_load() {

@@ -25,11 +25,29 @@ fn client(node: &TestNode, token: &str) -> Client {
         .unwrap()
 }
 
+/// A client without a retry budget whose provider returns the current secret, and the number of its fetches.
+fn rotating(node: &TestNode, secret: watch::Receiver<String>) -> (Client, Arc<AtomicUsize>) {
+    let fetches = Arc::new(AtomicUsize::new(0));
+    let counted = fetches.clone();
+    let builder = Client::builder().endpoints([node.url()]).token_provider(move || {
+        let secret = secret.borrow().clone();
+        counted.fetch_add(1, Ordering::Relaxed);
+        std::future::ready(Ok::<_, Error>(secret))
+    });
+    let retry = RetryPolicy {
+        budget: 0,
+        // A retry that draws on the budget would fail, or wait longer than a test does.
+        delay_max: PATIENCE * 10,
+        ..RetryPolicy::default()
+    };
+    (builder.retry(retry).build().unwrap(), fetches)
+}
+
 async fn issue(client: &Client, id: &str) -> String {
     client.issue_token(NewToken::new(id, Scope::all())).await.unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_are_issued_listed_and_revoked() {
     let node = node(|_| {});
     let root = client(&node, ROOT);
@@ -70,27 +88,27 @@ async fn tokens_are_issued_listed_and_revoked() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_producer_and_a_reader_lose_and_repeat_nothing_while_tokens_rotate() {
     let node = node(|_| {});
     let root = client(&node, ROOT);
     let (current, secret) = watch::channel(issue(&root, "0").await);
-    let fetches = Arc::new(AtomicUsize::new(0));
-    let counted = fetches.clone();
-    let rotating = Client::builder().endpoints([node.url()]).token_provider(move || {
-        counted.fetch_add(1, Ordering::Relaxed);
-        std::future::ready(Ok::<_, Error>(secret.borrow().clone()))
-    });
-    let retry = RetryPolicy {
-        budget: 0,
-        // A retry that draws on the budget would fail, or wait this long.
-        delay_max: PATIENCE,
-        ..RetryPolicy::default()
-    };
-    let stream = stream_of(&rotating.retry(retry).build().unwrap()).await;
-    let batches = stream.read_session(ReadOptions::from_seq_num(0));
+    // A session outlives its token for a moment, so only a provider of its own shows that it has changed tokens.
+    let (writing, by_writer) = rotating(&node, secret.clone());
+    let (reading, by_reader) = rotating(&node, secret);
+    let fetches = || [&by_writer, &by_reader].map(|count| count.load(Ordering::Relaxed));
+    let stream = stream_of(&writing).await;
+    let followed = reading
+        .basin(stream.basin())
+        .unwrap()
+        .stream(stream.name())
+        .unwrap();
+    followed.check_tail().await.unwrap();
+    let batches = followed.read_session(ReadOptions::from_seq_num(0));
+    let (count, mut read) = watch::channel(0);
     let bodies = batches
         .flat_map(|batch| futures::stream::iter(batch.unwrap()))
+        .inspect(move |_| count.send_modify(|count| *count += 1))
         .map(|record| record.body);
     let reader = tokio::spawn(
         bodies
@@ -108,25 +126,34 @@ async fn a_producer_and_a_reader_lose_and_repeat_nothing_while_tokens_rotate() {
         for next in 1..=4 {
             current.send_replace(issue(&root, &next.to_string()).await);
             root.revoke_token(&(next - 1).to_string()).await.unwrap();
-            while fetches.load(Ordering::Relaxed) <= next {
+            while fetches().iter().any(|count| *count <= next) {
                 for _ in 0..20 {
                     sent.push(sent.len().to_string());
                     drop(producer.produce(sent[sent.len() - 1].clone()).await.unwrap());
                 }
                 sleep(Duration::from_millis(2)).await;
             }
+            // Both sessions must use the new token before it is revoked: a second rejection in a row needs the budget.
+            sent.push(sent.len().to_string());
+            drop(producer.produce(sent[sent.len() - 1].clone()).await.unwrap());
             producer.flush().await.unwrap();
+            read.wait_for(|count| *count >= sent.len()).await.unwrap();
         }
     };
     timeout(PATIENCE, rotations).await.unwrap();
+    assert_eq!(fetches(), [5, 5], "once per token");
     current.send_replace(ROOT.into());
     root.revoke_token("4").await.unwrap();
     stream.append(Batch::new(["end"]).unwrap()).await.unwrap();
     assert_eq!(timeout(PATIENCE, reader).await.unwrap().unwrap(), sent);
-    assert_eq!(fetches.load(Ordering::Relaxed), 6, "once per token");
+    assert_eq!(
+        by_writer.load(Ordering::Relaxed),
+        6,
+        "a single call replaces its token too"
+    );
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_link_works_without_a_token_and_is_not_printed() {
     let node = node(|_| {});
     let stream = stream_of(&client(&node, ROOT)).await;
@@ -145,7 +172,7 @@ async fn a_read_link_works_without_a_token_and_is_not_printed() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn usage_and_locations_are_reported() {
     let node = node(|settings| settings.housekeeping_interval = Some(Duration::from_secs(1)));
     let root = client(&node, ROOT);

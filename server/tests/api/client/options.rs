@@ -19,7 +19,7 @@ fn one(body: &str) -> Batch {
     Batch::new([body.to_owned()]).unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_matching_producer_stops_when_another_writer_appends() {
     let node = TestNode::start(|_| {});
     let stream = stream_of(&client(&node)).await;
@@ -45,7 +45,7 @@ async fn a_matching_producer_stops_when_another_writer_appends() {
     assert_eq!(stream.check_tail().await.unwrap().seq_num, 8);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn skipped_commands_still_advance_a_read_and_let_it_catch_up() {
     let node = TestNode::start(|_| {});
     let stream = stream_of(&client(&node)).await;
@@ -85,7 +85,7 @@ async fn skipped_commands_still_advance_a_read_and_let_it_catch_up() {
     assert!(matches!(short.when_caught_up().await, Err(Error::Closed)));
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_call_that_creates_a_stream_gives_it_the_handles_configuration() {
     let node = TestNode::start(|_| {});
     let basin = client(&node).basin("auto-basin").unwrap();
@@ -133,7 +133,7 @@ async fn every_call_that_creates_a_stream_gives_it_the_handles_configuration() {
     assert_ne!(handle("existing").config().await.unwrap().retention, retention);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn compression_shrinks_both_directions_and_followers_may_differ() {
     let node = TestNode::start(|_| {});
     let body = "compressible ".repeat(80_000);
@@ -173,7 +173,7 @@ async fn compression_shrinks_both_directions_and_followers_may_differ() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lists_come_in_single_pages_and_deleting_nothing_is_no_error() {
     let node = TestNode::start(|_| {});
     let client = client(&node);
