@@ -168,7 +168,8 @@ impl Cell {
         let share = settings.channels.expect("a number of channels") as usize * classes;
         let nodes = || self.nodes.iter().flatten();
         let spread = async {
-            while nodes().any(|node| node.channels.owned().len() < share) {
+            // Nodes that want no channels still serve some until a worker joins.
+            while share > 0 && nodes().any(|node| node.channels.owned().len() != share) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };

@@ -28,21 +28,14 @@ impl Placed {
         let name = stream("placed");
         cell.create(0, &name).await;
         let placed = async {
-            let owners = || {
-                let channels = cell.meta(0).state().channels().unwrap().into_iter();
-                let served = channels.filter(|it| it.activated);
-                let owners = served.filter_map(|it| Some((it.channel, it.owner?.node.0 as usize - 1)));
-                owners.collect::<Vec<_>>()
-            };
-            while !owners().windows(2).any(|pair| pair[0].1 != pair[1].1) {
-                sleep(Duration::from_millis(20)).await;
-            }
             cell.append(0, &name, "first").await.unwrap();
             cell.meta(0).linearize().await.unwrap();
             let state = cell.meta(0).state();
             let basin = state.basin(&cell.basin).unwrap().unwrap();
             let open = state.stream(basin.id, &name).unwrap().unwrap().open.unwrap();
-            let owners = owners();
+            let served = state.channels().unwrap().into_iter().filter(|it| it.activated);
+            let owners = served.filter_map(|it| Some((it.channel, it.owner?.node.0 as usize - 1)));
+            let owners: Vec<_> = owners.collect();
             let (_, owner) = *owners.iter().find(|it| it.0 == open.channel).unwrap();
             (owner, *owners.iter().find(|it| it.1 != owner).unwrap())
         };
