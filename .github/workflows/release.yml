@@ -71,7 +71,7 @@ jobs:
           name: dist
           path: dist
       - run: sudo apt-get update && sudo apt-get install --yes debian-archive-keyring
-      - run: sudo scripts/dist/check.sh dist tarball wheel deb image compose
+      - run: sudo dev/scripts/dist/check.sh dist tarball wheel deb image compose
 
   github:
     if: github.event_name == 'push'

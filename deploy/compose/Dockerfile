@@ -8,10 +8,10 @@ COPY . .
 ENV MILLRACE_CACHE=/cache CARGO_TARGET_DIR=/cache/target
 # The commit that `millrace --version` reports.
 ARG MILLRACE_COMMIT
-RUN scripts/deps.sh build python \
- && scripts/env.sh cargo build --locked --release -p millrace-server \
- && scripts/env.sh scripts/strip.sh release \
- && scripts/dist/root.sh /cache/target/release/stripped/millrace /image
+RUN dev/scripts/deps.sh build python \
+ && dev/scripts/env.sh cargo build --locked --release -p millrace-server \
+ && dev/scripts/env.sh dev/scripts/strip.sh release \
+ && dev/scripts/dist/root.sh /cache/target/release/stripped/millrace /image
 
 FROM scratch AS root
 COPY --from=build /image /

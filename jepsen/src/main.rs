@@ -468,7 +468,7 @@ fn earlier(named: &Path) -> anyhow::Result<PathBuf> {
     let program = std::path::absolute(named)?;
     ensure!(
         program.is_file(),
-        "there is no {}: `scripts/release.sh COMMIT` makes the program of a release, and says where it is",
+        "there is no {}: `dev/scripts/release.sh COMMIT` makes the program of a release, and says where it is",
         program.display()
     );
     Ok(program)

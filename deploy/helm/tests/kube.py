@@ -59,7 +59,7 @@ def api(path: str, method: str = "GET", body: Any = None) -> Any:
 
 
 def start() -> None:
-    """The processes end with the process namespace of scripts/chart.sh."""
+    """The processes end with the process namespace of dev/scripts/chart.sh."""
     for name in [name for name in os.environ if name.lower().endswith("_proxy") or name.startswith("HELM_")]:
         del os.environ[name]
     config = os.environ["KUBECONFIG"] = os.path.abspath("kubeconfig")

@@ -1,1 +1,1 @@
-../../../testkit/src/known.rs
+../../../dev/testkit/src/known.rs

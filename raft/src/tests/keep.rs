@@ -1,4 +1,4 @@
-//! Writes the log of a release that is to be kept, see [`super::kept`]. `scripts/keep.sh` asks for it.
+//! Writes the log of a release that is to be kept, see [`super::kept`]. `dev/scripts/keep.sh` asks for it.
 
 use std::ops::Range;
 use std::path::Path;
@@ -258,7 +258,7 @@ impl Recorder {
 }
 
 #[test]
-#[ignore = "writes what scripts/keep.sh keeps"]
+#[ignore = "writes what dev/scripts/keep.sh keeps"]
 fn keep_a_log() {
     let known = Known::read(&[Path::new(env!("CARGO_MANIFEST_DIR")).join("proto")]);
     let mut runner = TestRunner::deterministic();

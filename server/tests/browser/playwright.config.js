@@ -1,4 +1,4 @@
-// Used by scripts/browser.sh.
+// Used by dev/scripts/browser.sh.
 import { defineConfig } from "@playwright/test";
 
 export default defineConfig({

@@ -15,7 +15,7 @@ use crate::processes::{Process, ready};
 /// Needs the command `openssl`.
 pub fn make(dir: &Path, names: &[&str]) {
     if let Err(error) = Command::new("openssl").arg("version").output() {
-        panic!("openssl cannot be run, `scripts/deps.sh openssl` installs it: {error}");
+        panic!("openssl cannot be run, `dev/scripts/deps.sh openssl` installs it: {error}");
     }
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/cluster-certificates.sh");
     let made = Command::new(script).arg(dir).args(names).output().unwrap();

@@ -10,7 +10,7 @@ use prost_reflect::{DynamicMessage, ReflectMessage, Value};
 
 use crate::known::Known;
 
-/// The directories in `releases/`, with the newest cluster version that each release knows.
+/// The directories in `dev/releases/`, with the newest cluster version that each release knows.
 pub const RELEASES: [(&str, Version); 2] = [("030deb2", Version::FIRST), ("1a52e65", Version(2))];
 /// The command that finalises an upgrade.
 pub const SET_VERSION: &str = "Command.33";
@@ -58,7 +58,7 @@ pub struct Earlier {
 
 impl Earlier {
     pub fn read((name, version): (&'static str, Version)) -> Self {
-        let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../releases");
+        let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../dev/releases");
         let known = Known::read(&[releases.join(name).join("proto")]);
         Self { name, version, known }
     }

@@ -75,7 +75,7 @@ export class Cell {
    */
   async #add(role, { auth = true, args = [], env = {} } = {}) {
     const program = process.env.MILLRACE_BIN;
-    if (!program) throw new Error("MILLRACE_BIN is not set: run these tests with scripts/browser.sh");
+    if (!program) throw new Error("MILLRACE_BIN is not set: run these tests with dev/scripts/browser.sh");
     const data = join(this.directory, `node-${this.nodes.length + 1}`);
     const command = ["server", `--data-dir=${data}`, `--http-addr=${await freeAddress()}`, ...role, ...args];
     const tokens = auth && { MILLRACE_AUTH: "tokens", MILLRACE_ROOT_TOKEN_FILE: join(this.directory, "root-token") };

@@ -20,7 +20,7 @@ use crate::upgrade::shown::everything;
 
 /// Builds it unless it is cached.
 pub async fn program_of(release: &str) -> PathBuf {
-    let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/release.sh"));
+    let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../dev/scripts/release.sh"));
     let output = script.arg(release).output().await.expect("the script runs");
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap().trim().into()
@@ -40,7 +40,7 @@ pub async fn millrace(args: &[&str]) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the programs of earlier releases, which scripts/release.sh builds"]
+#[ignore = "needs the programs of earlier releases, which dev/scripts/release.sh builds"]
 async fn a_backup_before_finalizing_has_what_earlier_releases_acknowledged() {
     for release in releases::all() {
         let dir = tempfile::tempdir().unwrap();

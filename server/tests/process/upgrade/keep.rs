@@ -1,4 +1,4 @@
-//! Writes the data of a release that is to be kept, with the program that `MILLRACE_BIN` names. `scripts/keep.sh` asks for
+//! Writes the data of a release that is to be kept, with the program that `MILLRACE_BIN` names. `dev/scripts/keep.sh` asks for
 //! it.
 
 use std::fs;
@@ -52,7 +52,7 @@ fn keep(name: &str, dir: &Path, shown: &Value) -> Result<()> {
 }
 
 #[tokio::test]
-#[ignore = "writes what scripts/keep.sh keeps"]
+#[ignore = "writes what dev/scripts/keep.sh keeps"]
 async fn keep_a_node() -> Result<()> {
     let scratch = Scratch::new("keep-node")?;
     let dir = scratch.path().join("kept");
@@ -114,7 +114,7 @@ async fn start(nodes: [Node; 3]) -> Result<Vec<Server>> {
 }
 
 #[tokio::test]
-#[ignore = "writes what scripts/keep.sh keeps"]
+#[ignore = "writes what dev/scripts/keep.sh keeps"]
 async fn keep_a_cluster() -> Result<()> {
     let scratch = Scratch::new("keep-cluster")?;
     let servers = start([1, 2, 3].map(|number| member(scratch.path(), number, &HASTY))).await?;

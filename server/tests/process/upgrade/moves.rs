@@ -63,7 +63,7 @@ async fn moving(operator: &Operator, rng: &mut SmallRng, step: impl Future<Outpu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the programs of earlier releases, which scripts/release.sh builds"]
+#[ignore = "needs the programs of earlier releases, which dev/scripts/release.sh builds"]
 async fn a_session_does_not_notice_moves_before_during_and_after_a_rolling_upgrade() {
     let scratch = Scratch::new("upgrade-moves").unwrap();
     let plan = Plan {

@@ -1,0 +1,115 @@
+#!/usr/bin/env bash
+# Packages one `millrace` binary, which must be built from this checkout and run on this machine. `make dist` runs it.
+#
+#   dev/scripts/dist/build.sh PROGRAM OUT_DIR [tarball|deb|image|wheel]...      default: all four
+#
+# The results replace those of earlier runs in OUT_DIR.
+set -euo pipefail
+# shellcheck source=dev/scripts/dist/common.sh
+source "$(dirname "${BASH_SOURCE[0]}")/common.sh"
+
+[ $# -ge 2 ] || usage
+program=$(realpath -m "$1") out=$(realpath -m "$2") parts=("${@:3}")
+[ ${#parts[@]} -gt 0 ] || parts=(tarball deb image wheel)
+for part in "${parts[@]}"; do
+  [[ $part =~ ^(tarball|deb|image|wheel)$ ]] || usage
+done
+[[ -f $program && -x $program ]] || die "$program is not an executable file; build one with \`make build\`"
+printed=$("$program" --version)
+[[ $printed =~ ^millrace[a-z-]*\ ([0-9]+\.[0-9]+\.[0-9]+)($|\ ) ]] \
+  || die "expected \"millrace X.Y.Z\" from $program --version, got \"$printed\""
+version=${BASH_REMATCH[1]}
+
+cd "$repo"
+dev/scripts/deps.sh "${parts[@]/#/dist-}"
+export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
+work=$(mktemp -d "${TMPDIR:-/tmp}/millrace-dist.XXXXXX")
+trap 'chmod -R u+w "$work"; rm -rf "$work"' EXIT
+mkdir "$work/out"
+
+# Writes the program with its completions and manual pages below the installation prefix $1.
+prefix() {
+  install -D -m 755 "$program" "$1/bin/millrace"
+  mkdir -p "$1"/share/{bash-completion/completions,zsh/site-functions,fish/vendor_completions.d}
+  "$program" completions bash > "$1/share/bash-completion/completions/millrace"
+  "$program" completions zsh > "$1/share/zsh/site-functions/_millrace"
+  "$program" completions fish > "$1/share/fish/vendor_completions.d/millrace.fish"
+  "$program" completions --man "$1/share/man/man1"
+  licenses "$1/share/doc/millrace"
+  install -D -m 644 -t "$1/share/doc/millrace/examples" deploy/systemd/*
+  install -m 755 -t "$1/share/doc/millrace/examples" deploy/cluster-certificates.sh
+  install -D -m 644 -t "$1/share/millrace/prometheus" deploy/prometheus/millrace.rules.yaml
+  install -D -m 644 -t "$1/share/millrace/grafana" deploy/grafana/millrace.json
+}
+
+archive() { tar --create --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" "$@"; }
+
+tarball() {
+  local name
+  name=millrace-$version-linux-$(uname -m)
+  prefix "$work/$name"
+  archive -C "$work" -zf "$work/out/$name.tar.gz" "$name"
+}
+
+deb() {
+  local source=$work/deb/millrace
+  prefix "$source/usr"
+  mv "$source"/usr/share/zsh/{site-functions,vendor-completions}
+  # debian/copyright has these two, and the package installs the others for real.
+  rm "$source"/usr/share/doc/millrace/{LICENSE-*,examples/{environment,millrace.service}}
+  cp -r deploy/debian deploy/systemd/environment "$source"
+  sed 's|/usr/local/bin/|/usr/bin/|' deploy/systemd/millrace.service > "$source/debian/millrace.service"
+  cat LICENSE-MIT >> "$source/debian/copyright"
+  printf 'millrace (%s) stable; urgency=medium\n\n  * Package %s.\n\n -- %s  %s\n' "$version" "$printed" \
+    "$(sed -n 's/^Maintainer: //p' deploy/debian/control)" "$(date -uR -d "@$SOURCE_DATE_EPOCH")" \
+    > "$source/debian/changelog"
+  (cd "$source" && DH_QUIET=1 dpkg-buildpackage --build=binary --no-sign --no-check-builddeps)
+  mv "$work"/deb/*.deb "$work/out"
+}
+
+image() {
+  local buildah=(buildah --root "$work/storage" --runroot "$work/run" --storage-driver vfs)
+  local name=docker.io/library/millrace:$version layout=$work/layout manifest
+  dev/scripts/dist/root.sh "$program" "$work/root"
+  "${buildah[@]}" build --quiet --pull-never --isolation chroot --timestamp "$SOURCE_DATE_EPOCH" --tag millrace \
+    --build-context "root=$work/root" --build-arg MILLRACE_COMMIT= --label "org.opencontainers.image.version=$version" \
+    deploy/compose
+  "${buildah[@]}" push --quiet --compression-format gzip millrace "oci:$layout:$name"
+  # Docker's classic image store reads manifest.json instead of the OCI index.
+  manifest=$(jq -r '.manifests[0].digest | sub(":"; "/")' "$layout/index.json")
+  jq --arg name "$name" 'def file: "blobs/" + (.digest | sub(":"; "/"));
+    [{Config: (.config | file), RepoTags: [$name], Layers: (.layers | map(file))}]' \
+    "$layout/blobs/$manifest" > "$layout/manifest.json"
+  archive -C "$layout" -f "$work/out/millrace-$version-image-$(dpkg --print-architecture).tar" \
+    oci-layout index.json manifest.json blobs
+}
+
+wheel() {
+  local name=millrace_server-$version platform
+  local info=$work/wheel/$name.dist-info
+  install_python_tools
+  install -D -m 755 "$program" "$work/wheel/$name.data/scripts/millrace"
+  licenses "$info/licenses"
+  sed "s/@VERSION@/$version/" deploy/wheel/METADATA > "$info/METADATA"
+  printf '%s\n' 'Wheel-Version: 1.0' 'Generator: millrace' 'Root-Is-Purelib: false' \
+    "Tag: py3-none-linux_$(uname -m)" > "$info/WHEEL"
+  "$python_tools/bin/wheel" pack --dest-dir "$work/out" "$work/wheel"
+  # The oldest platform that has every library and symbol version that the program needs.
+  platform=$("$python_tools/bin/auditwheel" show "$work"/out/*.whl | tr '\n' ' ' \
+    | sed -n 's/.*consistent with the following platform tag: "\([^"]*\)".*/\1/p')
+  [[ $platform = manylinux_* ]] || die "$program fits no manylinux platform (auditwheel says \"$platform\")"
+  "$python_tools/bin/wheel" tags --remove --platform-tag "$platform" "$work"/out/*.whl
+}
+
+for part in "${parts[@]}"; do
+  echo "building the $part" >&2
+  "$part" > /dev/null
+done
+
+mkdir -p "$out"
+# Earlier results go too, so that all files contain the same binary.
+rm -f "$out"/millrace{-*-linux-*.tar.gz,-*-image-*.tar,_*.deb,_server-*.whl}
+mv "$work"/out/* "$out"
+cd "$out"
+sha256sum millrace[-_]* > SHA256SUMS
+du -h --apparent-size "$out"/millrace[-_]*
