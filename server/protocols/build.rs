@@ -13,7 +13,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .extern_path(".millrace.v1", "::millrace_api::grpc")
         .emit_rerun_if_changed(false)
         .build_client(false)
-        .codec_path("crate::frontend::grpc::codec::Codec")
+        .codec_path("crate::grpc::codec::Codec")
         .compile_fds(protox::compile(SERVICES, [&protos])?)?;
     Ok(())
 }

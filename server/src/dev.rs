@@ -5,10 +5,11 @@ use std::path::PathBuf;
 
 use bytesize::ByteSize;
 use clap::Args;
-use millrace_server::config::{
+use millrace_server::output;
+use millrace_server_base::cgroup;
+use millrace_server_node::config::{
     DATA_DIR_DEFAULT, HTTP_ADDR_DEFAULT, MemoryLimit, Settings, TlsConfig, parse_addr, parse_memory,
 };
-use millrace_server::{cgroup, output};
 
 use crate::serve::{self, Mode};
 use crate::{dev_cluster, memory};

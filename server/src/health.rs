@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clap::Args;
 use millrace_api::printable;
-use millrace_server::config::{HTTP_ADDR_DEFAULT, parse_addr};
 use millrace_server::output;
+use millrace_server_node::config::{HTTP_ADDR_DEFAULT, parse_addr};
 use reqwest::redirect::Policy;
 use url::Url;
 
@@ -107,9 +107,9 @@ mod tests {
     use std::io::{BufRead, BufReader, Write};
     use std::net::TcpListener;
 
-    use millrace_server::config::{NodeConfig, Settings};
-    use millrace_server::env::Env;
-    use millrace_server::node::Node;
+    use millrace_server_base::env::Env;
+    use millrace_server_node::config::{NodeConfig, Settings};
+    use millrace_server_node::node::Node;
 
     use super::*;
 

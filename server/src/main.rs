@@ -41,8 +41,8 @@ use millrace_server::admin::storage::args::StorageArgs;
 use millrace_server::admin::token::args::TokenArgs;
 use millrace_server::admin::top::TopArgs;
 use millrace_server::admin::usage::args::UsageArgs;
-use millrace_server::env::Env;
 use millrace_server::output;
+use millrace_server_base::env::Env;
 
 use crate::dev::DevArgs;
 use crate::lite::LiteArgs;
@@ -230,7 +230,7 @@ fn run_operator<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::
 #[cfg(test)]
 mod tests {
     use clap::Args;
-    use millrace_server::config::Settings;
+    use millrace_server_node::config::Settings;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use bytesize::ByteSize;
-use millrace_server::config::{MEMORY_MIN, MemoryLimit, NodeConfig};
+use millrace_server_node::config::{MEMORY_MIN, MemoryLimit, NodeConfig};
 
 /// What the process of `millrace dev --nodes` keeps for itself.
 const PARENT_BYTES: u64 = 8 << 20;

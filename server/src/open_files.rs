@@ -1,6 +1,6 @@
 //! The limit of open files: raises it, and divides it so that connections cannot take the descriptors that storage needs.
 
-use millrace_server::config::NodeConfig;
+use millrace_server_node::config::NodeConfig;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Storage, metadata and outgoing connections get a quarter of the limit, up to this many.
@@ -45,7 +45,7 @@ fn divide(limit: usize, config: &mut NodeConfig) {
 
 #[cfg(test)]
 mod tests {
-    use millrace_server::config::Settings;
+    use millrace_server_node::config::Settings;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 //!
 //! Platforms set them for every process, so one that cannot be honored is a warning and never stops a start.
 
-use millrace_server::config::otlp_collector;
+use millrace_server_node::config::otlp_collector;
 use url::Url;
 
 const ENDPOINT: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";

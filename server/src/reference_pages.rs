@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use clap::{Arg, Command, CommandFactory};
-use millrace_server::config::{NodeConfig, Settings};
-use millrace_server::env::Env;
-use millrace_server::node::Node;
+use millrace_server_base::env::Env;
+use millrace_server_node::config::{NodeConfig, Settings};
+use millrace_server_node::node::Node;
 use millrace_testkit::http_client;
 
 use crate::Cli;

@@ -3,13 +3,15 @@
 use std::net::SocketAddr;
 
 use anyhow::Context;
-use millrace_server::config::{
+use millrace_server::output;
+use millrace_server_base::cgroup;
+use millrace_server_base::env::Env;
+use millrace_server_node::config::{
     ClusterConfig, ConfigError, NodeConfig, Settings, TRACE_RATIO_DEFAULT, TlsConfig, TracesConfig,
 };
-use millrace_server::env::Env;
-use millrace_server::node::cache::Cache;
-use millrace_server::node::{Ended, Node, NodeError};
-use millrace_server::{cgroup, output, telemetry};
+use millrace_server_node::node::cache::Cache;
+use millrace_server_node::node::{Ended, Node, NodeError};
+use millrace_server_node::telemetry;
 use tokio_util::sync::CancellationToken;
 
 use crate::{memory, misplaced, open_files, otel, signals};

@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory};
-use millrace_server::config::{ConfigError, Settings};
-use millrace_server::{node, output};
+use millrace_server::output;
+use millrace_server_node::config::{ConfigError, Settings};
+use millrace_server_node::node;
 
 use crate::serve::{self, Mode};
 use crate::{Cli, exit_with};

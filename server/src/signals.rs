@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use millrace_server::process::Process;
+use millrace_server_base::process::Process;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Time between two looks at the terminal. Some terminals send SIGHUP before they close.

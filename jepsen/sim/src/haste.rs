@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use millrace_jepsen::workload::Workload;
-use millrace_server::config::Settings;
+use millrace_server_node::config::Settings;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 

@@ -1,6 +1,6 @@
 //! Where a cluster keeps its records.
 
-use millrace_server::config::EXPRESS_ZONES;
+use millrace_server_node::config::EXPRESS_ZONES;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 

@@ -53,7 +53,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use millrace_api::bug::Bug;
 use millrace_api::config::StorageClass;
 use millrace_jepsen::workload::Workload;
-use millrace_server::config::MetadataMode;
+use millrace_server_node::config::MetadataMode;
 use rand_of_mad_turmoil::SeedableRng;
 
 use crate::faults::{Kind, Series};

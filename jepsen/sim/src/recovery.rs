@@ -17,9 +17,9 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use millrace_jepsen::workload::Workload;
-use millrace_server::config::NodeConfig;
-use millrace_server::env::Env;
-use millrace_server::node::recover::{Loss, RecoverError, look};
+use millrace_server_base::env::Env;
+use millrace_server_node::config::NodeConfig;
+use millrace_server_node::node::recover::{Loss, RecoverError, look};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use turmoil::Sim;

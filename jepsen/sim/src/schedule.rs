@@ -17,7 +17,7 @@ use clap::ValueEnum;
 use millrace_api::id::{ChannelId, NodeId, StreamId};
 use millrace_raft::error::StoreError;
 use millrace_raft::query::{ChannelRecord, View};
-use millrace_server::config::Role;
+use millrace_server_node::config::Role;
 
 use crate::cluster::{SimNode, members};
 use crate::events::Moment;

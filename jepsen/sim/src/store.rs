@@ -14,7 +14,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use millrace_api::segment::SEGMENT_PREFIX;
-use millrace_server::env::Stores;
+use millrace_server_base::env::Stores;
 use millrace_wal::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore};
 use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::SmallRng;

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use millrace_server::config::{AppendLimits, FlushLimits, NodeConfig};
+use millrace_server_node::config::{AppendLimits, FlushLimits, NodeConfig};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 

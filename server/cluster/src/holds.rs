@@ -12,10 +12,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use millrace_server_base::space::Space;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use crate::space::Space;
 
 /// A hold outlasts grants without it for this many leases, because a new leader has not heard from the holder yet.
 const LEASES_MISSING_MAX: u32 = 2;

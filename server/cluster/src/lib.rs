@@ -1,14 +1,294 @@
 //! Membership, leases, replica stores and background tasks of the Millrace server.
+//!
+//! A node as one of several: its way to the others, and its registrations as an owner of channels.
+//!
+//! Consensus, heartbeats and leases run on threads of their own, with a port of their own. Requests for
+//! channels go to another port, on the threads that serve clients.
 
 pub mod backup;
-pub mod cluster;
+pub mod caches;
+mod disks;
+pub mod heartbeat;
 pub mod holds;
+pub mod identity;
+pub mod leader;
+pub mod ownership;
 pub mod recover;
+pub mod registration;
+pub mod removal;
 pub mod tasks;
 pub mod zones;
 
-use millrace_server_base::{
-    clock, config, deadline, env, lifecycle, limits, memory, metrics, rpc, space, text_file, traces, usage,
-};
-use millrace_server_channel::{channel, peer};
-use millrace_server_segments::segments;
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use axum::Router;
+use futures::stream::{self, Stream};
+use millrace_raft::error::MetaError;
+use millrace_raft::group::{Blocking, Fresh, GroupRuntime, MemberSlot, Meta, MetaOptions};
+use millrace_raft::grpc::{self, Connect, GrpcTransport, Tls, TlsError};
+use millrace_raft::identity::{ClusterId, DirectoryId};
+use millrace_server_base::config::ClusterConfig;
+use millrace_server_base::config::TlsFiles;
+use millrace_server_base::env::{BoxedIo, Env, Listener};
+use millrace_server_base::lifecycle::condition::NO_LEASE;
+use millrace_server_base::text_file;
+use millrace_server_channel::peer::directory::Peers;
+use millrace_server_channel::peer::heartbeats::HeartbeatService;
+use millrace_server_segments::cache::zone::ZonePeers;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
+
+use self::caches::Caches;
+use crate::zones::disk::serve::ZoneService;
+
+/// Pause after a failed accept, or a registration that the group did not take.
+const PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Debug, thiserror::Error)]
+pub enum ClusterError {
+    #[error("failed to listen on {addr} for cluster traffic: {cause}")]
+    Listen { addr: SocketAddr, cause: io::Error },
+    #[error("failed to read {path}: {cause}")]
+    File { path: PathBuf, cause: io::Error },
+    #[error("invalid cluster TLS identity for this node: {0}")]
+    Tls(#[from] TlsError),
+    #[error(transparent)]
+    Identity(#[from] identity::IdentityError),
+    #[error("metadata: {0}")]
+    Meta(#[from] MetaError),
+    #[error(transparent)]
+    Wal(#[from] millrace_wal::WalError),
+}
+
+/// The way to the other nodes of the cluster.
+pub struct Cluster {
+    pub meta: Meta,
+    /// This node's disk, if it is a zone for the others.
+    pub disk: ZoneService,
+    /// Answers heartbeats on the cluster port.
+    pub heartbeats: HeartbeatService,
+    pub caches: Caches,
+    /// The threads of the metadata group, which do no work for clients.
+    pub runtime: GroupRuntime,
+    config: ClusterConfig,
+    env: Env,
+    slot: MemberSlot,
+    tls: Option<Tls>,
+}
+
+impl Cluster {
+    /// Becomes a member of the metadata group, with the data in `dir`. Waits until the group has a leader and this
+    /// node's state is as new as the group's was then.
+    ///
+    /// Members find this one in `slot`, and `routes` on its cluster address from the start, so that a node that waits
+    /// can say so. `tls` holds the files of `config.tls`; the caller keeps it up to date.
+    pub async fn open(
+        config: ClusterConfig,
+        tls: Option<Tls>,
+        env: Env,
+        dir: PathBuf,
+        slot: MemberSlot,
+        routes: Routes,
+    ) -> Result<Self, ClusterError> {
+        let runtime = GroupRuntime::start(env.blocking)?;
+        let transport =
+            GrpcTransport::new(Connector(env.clone()), tls.clone(), slot.clone(), runtime.clone());
+        let listener = listen(&env, config.cluster_addr).await?;
+        let heartbeats = HeartbeatService::default();
+        let caches = Caches::new(slot.clone(), config.lease.ttl);
+        let routes = routes.into_axum_router().merge(caches.clone().router());
+        let routes = Routes::from(routes.merge(heartbeats.clone().router()));
+        runtime.spawn(grpc::serve(
+            accepted(listener),
+            routes,
+            slot.clone(),
+            tls.clone(),
+            config.connections_max,
+        ));
+        let fresh = if config.peers.is_empty() {
+            Fresh::Join
+        } else {
+            Fresh::Form {
+                peers: config.peers.clone(),
+            }
+        };
+        let options = MetaOptions {
+            cluster: Some(ClusterId::of_name(&config.name)),
+            directory: Some(DirectoryId(env.random_u128())),
+            address: config.cluster_advertise.clone(),
+            transport: Arc::new(transport),
+            fresh,
+            blocking: env.blocking,
+            runtime: Some(runtime.clone()),
+            slot: slot.clone(),
+            timing: config.timing,
+            release: env.release.clone(),
+            knowledge: env.knowledge.clone(),
+            ..MetaOptions::new(dir, config.node)
+        };
+        let meta = Meta::open(options).await?;
+        wait_for_group(&meta).await?;
+        Ok(Self {
+            meta,
+            disk: ZoneService::new(env.process.buffers.transfer_bytes),
+            heartbeats,
+            caches,
+            runtime,
+            config,
+            env,
+            slot,
+            tls,
+        })
+    }
+
+    pub fn config(&self) -> &ClusterConfig {
+        &self.config
+    }
+
+    /// The way to the channels of other nodes.
+    pub fn peers(&self, stop: CancellationToken) -> Result<Peers, ClusterError> {
+        let heartbeats = self.transport_on(self.runtime.clone());
+        Ok(Peers::new(self.meta.clone(), self.transport()?, heartbeats, stop))
+    }
+
+    /// The nodes of this one's zone, for its cache. There is nobody left after `stop`.
+    pub fn cache_peers(&self, stop: CancellationToken) -> Result<ZonePeers, ClusterError> {
+        let (node, zone) = (self.config.node, self.config.zone.clone());
+        let transport = self.transport()?;
+        let (meta, caches) = (self.meta.clone(), self.caches.known());
+        Ok(ZonePeers::new(node, zone, meta, caches, transport, stop))
+    }
+
+    /// Connections of their own, driven by the threads that serve clients and not by those of consensus.
+    fn transport(&self) -> Result<GrpcTransport, ClusterError> {
+        Ok(self.transport_on(GroupRuntime::start(Blocking::Inline)?))
+    }
+
+    fn transport_on(&self, runtime: GroupRuntime) -> GrpcTransport {
+        let connector = Connector(self.env.clone());
+        GrpcTransport::new(connector, self.tls.clone(), self.slot.clone(), runtime)
+    }
+
+    /// Takes in what other nodes ask of this one, until `stop`; answers the address under which they reach it.
+    pub async fn serve(&self, services: Router, stop: CancellationToken) -> Result<String, ClusterError> {
+        let listener = listen(&self.env, self.config.forward_addr).await?;
+        let port = listener.local_addr().map_err(|cause| ClusterError::Listen {
+            addr: self.config.forward_addr,
+            cause,
+        })?;
+        let host = self
+            .config
+            .cluster_advertise
+            .rsplit_once(':')
+            .map_or("", |(host, _)| host);
+        let address = self
+            .config
+            .forward_advertise
+            .clone()
+            .unwrap_or_else(|| format!("{host}:{}", port.port()));
+        let served = grpc::serve(
+            accepted(listener),
+            Routes::from(services),
+            self.slot.clone(),
+            self.tls.clone(),
+            self.config.connections_max,
+        );
+        tokio::spawn(async move {
+            tokio::select! {
+                () = served => {}
+                () = stop.cancelled() => {}
+            }
+        });
+        Ok(address)
+    }
+}
+
+/// Waits until the group has a leader and this node's state is as new as the group's was then.
+async fn wait_for_group(meta: &Meta) -> Result<(), MetaError> {
+    let begun = Instant::now();
+    let (mut told, mut warned) = (false, false);
+    let mut applied = meta.applied_index();
+    while let Err(error) = meta.linearize().await {
+        if !error.retryable() {
+            return Err(error);
+        }
+        let before = std::mem::replace(&mut applied, meta.applied_index());
+        // A new member hears from the leader long before it has a snapshot, and with it the list of members.
+        if applied > before || (meta.members().is_empty() && meta.metrics().leader.is_some()) {
+            tracing::info!(applied, "catching up with the metadata group");
+            sleep(PAUSE).await;
+            continue;
+        }
+        if !told {
+            tracing::info!(%error, "waiting for the metadata group");
+            told = true;
+        }
+        // Nothing watches over the node yet.
+        if !warned && begun.elapsed() >= NO_LEASE.after {
+            tracing::error!(
+                condition = NO_LEASE.name,
+                %error,
+                "this node cannot start without a quorum (a majority of the voters): start the other \
+                 voters, or fix the network between them. If the majority is gone for good, see `millrace \
+                 recover --help`"
+            );
+            warned = true;
+        }
+        sleep(PAUSE).await;
+    }
+    if warned {
+        tracing::info!(condition = NO_LEASE.name, lasted = ?begun.elapsed(), "quorum restored");
+    }
+    Ok(())
+}
+
+async fn listen(env: &Env, addr: SocketAddr) -> Result<Box<dyn Listener>, ClusterError> {
+    let listener = env.network.listen(addr).await;
+    listener.map_err(|cause| ClusterError::Listen { addr, cause })
+}
+
+/// The identity that the files hold.
+pub fn read_tls(files: &TlsFiles) -> Result<Tls, ClusterError> {
+    let read = |read: fn(&Path) -> io::Result<String>, path: &PathBuf| {
+        read(path).map_err(|cause| ClusterError::File {
+            path: path.clone(),
+            cause,
+        })
+    };
+    let authority = read(text_file::read_certificates, &files.authority)?;
+    let certificate = read(text_file::read_certificates, &files.certificate)?;
+    let key = read(text_file::read_key, &files.key)?;
+    Ok(Tls::from_pem(
+        authority.as_bytes(),
+        certificate.as_bytes(),
+        key.as_bytes(),
+    )?)
+}
+
+fn accepted(
+    listener: Box<dyn Listener>,
+) -> impl Stream<Item = io::Result<(BoxedIo, SocketAddr)>> + Send + 'static {
+    stream::unfold(listener, |listener| async move {
+        let accepted = listener.accept().await;
+        if accepted.is_err() {
+            sleep(PAUSE).await;
+        }
+        Some((accepted, listener))
+    })
+}
+
+/// Connections as the environment makes them.
+pub struct Connector(pub Env);
+
+#[async_trait]
+impl Connect for Connector {
+    async fn connect(&self, address: &str) -> io::Result<Box<dyn grpc::Io>> {
+        Ok(Box::new(self.0.network.connect(address).await?))
+    }
+}

@@ -10,10 +10,11 @@ use millrace_raft::identity::{ClusterId, DirectoryId};
 use millrace_raft::offline::Founder;
 pub use millrace_server_cluster::backup::restore::{Request, RestoreError, Step};
 
-use crate::backup::restore::{Layout, Place, Plan};
+use millrace_server_base::env::Env;
+use millrace_server_cluster::backup::restore::{Layout, Place, Plan};
+
 use crate::config::{ClusterConfig, ExpressZone, MetadataMode, NodeConfig};
 use crate::data_dir::{DataDir, RESTORING, metadata_in, zone_in};
-use crate::env::Env;
 
 /// A cell that is ready to start.
 #[derive(Debug, Clone)]

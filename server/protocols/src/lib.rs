@@ -1,7 +1,10 @@
 //! The listener and the HTTP and gRPC APIs of the Millrace server.
+//!
+//! The protocols that clients speak. Each translates requests into the operations of `millrace-server-service`.
 
-pub mod frontend;
-
-use millrace_server_base::{config, env, error, memory, metrics, rpc, tls, traces};
-use millrace_server_channel::channel;
-use millrace_server_service::auth;
+pub mod grpc;
+pub mod http;
+mod intake;
+pub mod listener;
+mod revocable;
+pub mod web;

@@ -1,11 +1,21 @@
 //! The operations of the Millrace server, with authentication, sessions, audit and encryption.
+//!
+//! ```text
+//!  connection ─► listener ─┬─► http ─┬─► access ─► operations ─► channels, metadata, stores
+//!                          └─► grpc ─┘                  ▲
+//!                                └─ session ────────────┘ (append and read sessions, the same for all protocols)
+//! ```
+//! [`audit`] notes what callers change. [`cipher`] encrypts and decrypts what clients give a key for.
+//! [`traffic`] counts requests and writes the access log.
+//!
+//! [`operations`] has the operations, in domain types, and [`access`] lets each caller do what they may. `http` and
+//! `grpc`, in `millrace-server-protocols`, only translate requests and answers. Nothing
+//! here knows whether the owner of a stream is this node or another one.
 
+pub mod access;
+pub mod audit;
 pub mod auth;
-pub mod frontend;
-
-use millrace_server_base::{
-    clock, config, env, error, lifecycle, limits, memory, metrics, patience, rpc, socket, space, striped,
-    text_file, top, traces, usage,
-};
-use millrace_server_channel::{channel, peer};
-use millrace_server_segments::segments;
+pub mod cipher;
+pub mod operations;
+pub mod session;
+pub mod traffic;

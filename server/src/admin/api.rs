@@ -8,13 +8,13 @@ use anyhow::{Context, bail};
 use bytes::Bytes;
 use millrace_api::json::{self, ErrorBody};
 use millrace_api::printable;
+use millrace_server_base::socket;
 use millrace_server_base::text_file;
 use reqwest::{Certificate, Client, ClientBuilder, Method, StatusCode, header};
 use tonic::Code;
 use url::Url;
 
 use super::{client, pb};
-use crate::socket;
 
 /// Time to connect, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

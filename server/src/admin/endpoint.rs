@@ -7,15 +7,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use millrace_server_base::env::Env;
+use millrace_server_base::socket;
+use millrace_server_node::config::{ConfigError, HTTP_ADDR_DEFAULT, Settings};
+use millrace_server_node::data_dir::socket_in;
 use url::Url;
 
 use super::api::{Api, Trust};
 use super::args::ReachArgs;
 use super::client::NO_TIMEOUT;
-use crate::config::{ConfigError, HTTP_ADDR_DEFAULT, Settings};
-use crate::data_dir::socket_in;
-use crate::env::Env;
-use crate::{output, socket};
+use crate::output;
 
 /// Time for one request, from connecting to the end of the response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

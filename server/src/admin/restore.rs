@@ -6,16 +6,16 @@ use anyhow::{Context, bail};
 use clap::{Arg, Args};
 use millrace_api::json::Rfc3339;
 use millrace_api::name::BasinName;
+use millrace_server_base::env::Env;
+use millrace_server_cluster::backup::BackupError;
+use millrace_server_cluster::zones::redacted;
+use millrace_server_node::config::{NodeConfig, Settings};
+use millrace_server_node::restore::{Request, Restored, Step, restore};
 use serde_json::json;
 
 use super::backup::args::{At, Target};
 use super::backup::console::{Console, Scratch, count, size, until_interrupted};
 use super::backup::{choose, open};
-use crate::backup::BackupError;
-use crate::config::{NodeConfig, Settings};
-use crate::env::Env;
-use crate::restore::{Request, Restored, Step, restore};
-use crate::zones::redacted;
 
 /// Restore a backup as a new cell
 ///

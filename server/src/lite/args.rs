@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use bytesize::ByteSize;
 use clap::builder::BoolishValueParser;
 use clap::{Arg, Args};
-use millrace_server::config::Settings;
+use millrace_server_node::config::Settings;
 
 /// The settings of `millrace server` that the help lists: those that `s2 lite` has too, and authentication.
 const LISTED_SETTINGS: [&str; 7] = [

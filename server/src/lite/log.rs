@@ -1,6 +1,6 @@
 //! `RUST_LOG`, as it was written for `s2 lite`.
 
-use millrace_server::telemetry::log_filter;
+use millrace_server_node::telemetry::log_filter;
 use tracing::level_filters::LevelFilter;
 
 /// Log targets that stand for `s2 lite` as a whole.

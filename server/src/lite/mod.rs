@@ -15,8 +15,8 @@ mod translate;
 
 use std::collections::BTreeMap;
 
-use millrace_server::cgroup;
-use millrace_server::config::{Cors, MemoryLimit, TlsConfig};
+use millrace_server_base::cgroup;
+use millrace_server_node::config::{Cors, MemoryLimit, TlsConfig};
 
 pub use self::args::LiteArgs;
 pub use self::existing::has_s2_lite_data;

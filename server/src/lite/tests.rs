@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use clap::{CommandFactory, Parser};
-use millrace_server::config::{MetadataMode, NodeConfig, Settings};
+use millrace_server_node::config::{MetadataMode, NodeConfig, Settings};
 use millrace_wal::zone::documented::{Cloud, DocumentedStore, Weather};
 use millrace_wal::{Payload, StoreEnvOptions, open_url};
 

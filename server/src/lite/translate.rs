@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use bytesize::ByteSize;
-use millrace_server::config::{MetadataMode, Settings};
+use millrace_server_node::config::{MetadataMode, Settings};
 
 use super::location::Location;
 use super::{LiteArgs, Variables, aws, log};

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use millrace_server::config::{NodeConfig, Settings};
-use millrace_server::env::{Env, Stores};
-use millrace_server::node::{Ended, Node};
+use millrace_server_base::env::{Env, Stores};
+use millrace_server_node::config::{NodeConfig, Settings};
+use millrace_server_node::node::{Ended, Node};
 use millrace_wal::{StoreError, ZoneStore};
 use tokio::sync::oneshot;
 

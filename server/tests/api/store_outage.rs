@@ -9,12 +9,12 @@ use millrace_api::error::ErrorCode;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_api::proto;
 use millrace_api::read::{ReadQuery, ReadRequest};
-use millrace_server::config::{NodeConfig, Settings};
-use millrace_server::env::Env;
-use millrace_server::error::ServiceError;
-use millrace_server::frontend::service::Frontend;
-use millrace_server::frontend::service::types::CreateBasin;
-use millrace_server::node::Node;
+use millrace_server_base::env::Env;
+use millrace_server_base::error::ServiceError;
+use millrace_server_node::config::{NodeConfig, Settings};
+use millrace_server_node::node::Node;
+use millrace_server_service::operations::Frontend;
+use millrace_server_service::operations::types::CreateBasin;
 use millrace_wal::MemoryStore;
 use millrace_wal::fault::{Cut, Fault, FaultStore, Faults, Op, Rule};
 

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use millrace_server::config::{AuthMode, Settings};
+use millrace_server_node::config::{AuthMode, Settings};
 use millrace_testkit::http_client;
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};

@@ -10,7 +10,7 @@ use millrace_jepsen::live::ports::Ports;
 use millrace_raft::group::{Blocking, GroupRuntime};
 use millrace_raft::grpc::{Connect, Io, OperatorTransport};
 use millrace_raft::identity::ClusterId;
-use millrace_server::env::Env;
+use millrace_server_base::env::Env;
 use millrace_testkit::http_client;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};

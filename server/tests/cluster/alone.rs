@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use millrace_api::name::BasinName;
-use millrace_server::config::{NodeConfig, Settings};
-use millrace_server::env::Env;
-use millrace_server::frontend::service::types::{CreateBasin, CreateStream};
-use millrace_server::node::Node;
+use millrace_server_base::env::Env;
+use millrace_server_node::config::{NodeConfig, Settings};
+use millrace_server_node::node::Node;
+use millrace_server_service::operations::types::{CreateBasin, CreateStream};
 use millrace_wal::open_url;
 
 use crate::cell::{batch, free_ports, stream};

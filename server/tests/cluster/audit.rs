@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use millrace_server::config::Settings;
+use millrace_server_node::config::Settings;
 use millrace_testkit::http_client;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};

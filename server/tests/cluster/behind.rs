@@ -11,8 +11,8 @@ use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
 use millrace_raft::command::{ActivateStream, DeleteStream, ReconfigureStream};
 use millrace_raft::group::Role;
 use millrace_raft::query::StreamRecord;
-use millrace_server::config::Settings;
-use millrace_server::error::ServiceError;
+use millrace_server_base::error::ServiceError;
+use millrace_server_node::config::Settings;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cell::{Cell, PATIENCE, stream};

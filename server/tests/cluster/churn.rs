@@ -5,7 +5,7 @@ use std::time::Duration;
 use millrace_api::config::{BasinReconfiguration, Named, StorageClass, StreamConfig};
 use millrace_api::id::StreamId;
 use millrace_raft::command::{CreateActiveStream, CreateMode, CreateStream};
-use millrace_server::config::Settings;
+use millrace_server_node::config::Settings;
 use tokio::time::{Instant, sleep};
 
 use crate::cell::{Cell, PATIENCE, stream};

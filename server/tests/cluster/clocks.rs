@@ -6,8 +6,8 @@ use bytesize::ByteSize;
 use millrace_api::batch::AppendBatch;
 use millrace_api::config::StreamConfig;
 use millrace_api::proto::{AppendInput, AppendRecord};
-use millrace_server::env::Env;
-use millrace_server::frontend::service::types::CreateStream;
+use millrace_server_base::env::Env;
+use millrace_server_service::operations::types::CreateStream;
 use tokio::time::sleep;
 
 use crate::cell::{Cell, stream};

@@ -7,10 +7,10 @@ use millrace_api::error::ErrorCode;
 use millrace_api::limits::HEARTBEAT_MAX;
 use millrace_api::name::StreamName;
 use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
-use millrace_server::error::ServiceError;
-use millrace_server::frontend::cipher::RequestKey;
-use millrace_server::frontend::service::ReadSession;
-use millrace_server::frontend::service::types::ReadEvent;
+use millrace_server_base::error::ServiceError;
+use millrace_server_service::cipher::RequestKey;
+use millrace_server_service::operations::ReadSession;
+use millrace_server_service::operations::types::ReadEvent;
 use millrace_wal::fault::{Op, Rule};
 use tokio::time::{Instant, sleep, timeout};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use millrace_api::name::StreamName;
-use millrace_server::config::Settings;
+use millrace_server_node::config::Settings;
 use tokio::time::{sleep, timeout};
 
 use crate::cell::{Cell, PATIENCE, stream};

@@ -8,10 +8,10 @@ use millrace_api::error::ErrorCode;
 use millrace_api::name::StreamName;
 use millrace_api::proto;
 use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
-use millrace_server::error::ServiceError;
-use millrace_server::frontend::cipher::RequestKey;
-use millrace_server::frontend::service::Writer;
-use millrace_server::frontend::service::types::CreateBasin;
+use millrace_server_base::error::ServiceError;
+use millrace_server_service::cipher::RequestKey;
+use millrace_server_service::operations::Writer;
+use millrace_server_service::operations::types::CreateBasin;
 use prost::Message;
 
 use crate::cell::{Cell, batch, stream};

@@ -1,7 +1,7 @@
 //! A node goes, and the others take over what it owned.
 
 use futures::StreamExt;
-use millrace_server::frontend::cipher::RequestKey;
+use millrace_server_service::cipher::RequestKey;
 
 use crate::cell::{Cell, PATIENCE, batch, stream};
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 use futures::StreamExt;
 use millrace_api::error::ErrorCode;
 use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
-use millrace_server::config::Settings;
-use millrace_server::error::ServiceError;
-use millrace_server::frontend::cipher::RequestKey;
-use millrace_server::frontend::service::types::ReadEvent;
+use millrace_server_base::error::ServiceError;
+use millrace_server_node::config::Settings;
+use millrace_server_service::cipher::RequestKey;
+use millrace_server_service::operations::types::ReadEvent;
 use millrace_wal::fault::{Op, Rule};
 
 use crate::cell::{Cell, PATIENCE, batch, stream};

@@ -5,12 +5,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use millrace_raft::group::Meta;
-use millrace_server::config::{NodeConfig, Role, Settings};
-use millrace_server::env::Env;
-use millrace_server::node::{Ended, Node};
-use millrace_server::zones::express::{ZoneState, ZoneView};
-use millrace_server::zones::location::Location;
-use millrace_server::zones::relocate::Relocation;
+use millrace_server_base::env::Env;
+use millrace_server_cluster::zones::express::{ZoneState, ZoneView};
+use millrace_server_cluster::zones::location::Location;
+use millrace_server_cluster::zones::relocate::Relocation;
+use millrace_server_node::config::{NodeConfig, Role, Settings};
+use millrace_server_node::node::{Ended, Node};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 

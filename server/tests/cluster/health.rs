@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use millrace_api::config::{StorageClass, StreamConfig};
 use millrace_jepsen::live::ports::Ports;
-use millrace_server::frontend::service::types::CreateStream;
+use millrace_server_service::operations::types::CreateStream;
 use millrace_testkit::http_client;
 use millrace_wal::fault::{Fault, Op, Rule};
 use reqwest::header::{ACCEPT, CONTENT_TYPE};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use millrace_raft::version::VERSION_MAX;
-use millrace_server::config::Settings;
+use millrace_server_node::config::Settings;
 use millrace_testkit::http_client;
 use reqwest::Method;
 use serde_json::{Value, json};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use millrace_server::config::Settings;
+use millrace_server_node::config::Settings;
 use millrace_testkit::http_client;
 use serde_json::json;
 use tokio::time::{Instant, sleep};

@@ -6,9 +6,9 @@ use bytesize::ByteSize;
 use futures::future::{join, join_all};
 use millrace_api::id::ChannelId;
 use millrace_api::name::StreamName;
-use millrace_server::config::Settings;
-use millrace_server::frontend::cipher::RequestKey;
-use millrace_server::frontend::service::{AppendSession, PendingAck};
+use millrace_server_node::config::Settings;
+use millrace_server_service::cipher::RequestKey;
+use millrace_server_service::operations::{AppendSession, PendingAck};
 use millrace_wal::fault::{Fault, Op, Rule};
 use tokio::time::{sleep, timeout};
 

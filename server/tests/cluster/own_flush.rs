@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use millrace_api::name::StreamName;
 use millrace_raft::query::StreamRecord;
-use millrace_server::config::Settings;
+use millrace_server_node::config::Settings;
 
 use crate::cell::{Cell, stream};
 use crate::moves::cluster;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use millrace_server::config::Settings;
+use millrace_server_node::config::Settings;
 use tokio::time::{sleep, timeout};
 
 use crate::cell::{Cell, PATIENCE, stream};

@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use millrace_raft::command::SetVersion;
 use millrace_raft::version::{VERSION_MAX, Version};
-use millrace_server::config::{FinalizeAfter, Settings};
-use millrace_server::frontend::service::types::CreateStream;
+use millrace_server_node::config::{FinalizeAfter, Settings};
+use millrace_server_service::operations::types::CreateStream;
 use millrace_testkit::http_client;
 use tokio::time::{Instant, sleep};
 

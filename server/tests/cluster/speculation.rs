@@ -6,11 +6,11 @@ use bytesize::ByteSize;
 use futures::future::{join, join3};
 use millrace_api::id::{ChannelId, StreamId};
 use millrace_api::name::StreamName;
-use millrace_server::channel::message::Refusal;
-use millrace_server::channel::speculation::departures::CUT_MAX;
-use millrace_server::config::Settings;
-use millrace_server::frontend::cipher::RequestKey;
-use millrace_server::peer::channels::Channels;
+use millrace_server_channel::message::Refusal;
+use millrace_server_channel::peer::channels::Channels;
+use millrace_server_channel::speculation::departures::CUT_MAX;
+use millrace_server_node::config::Settings;
+use millrace_server_service::cipher::RequestKey;
 use millrace_wal::fault::{Fault, Gate, Op, Rule};
 use tokio::time::{sleep, timeout};
 

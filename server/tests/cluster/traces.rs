@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use millrace_api::name::StreamName;
 use millrace_client::{Batch, Client, ReadOptions};
-use millrace_server::config::Settings;
+use millrace_server_node::config::Settings;
 use millrace_testkit::collector::{Collector, Trace};
 use opentelemetry::Context;
 use opentelemetry::trace::{

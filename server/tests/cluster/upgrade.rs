@@ -5,7 +5,7 @@ use std::time::Duration;
 use millrace_api::id::NodeId;
 use millrace_raft::command::SetVersion;
 use millrace_raft::version::{Release, VERSION_MAX, Version};
-use millrace_server::config::{FinalizeAfter, Settings};
+use millrace_server_node::config::{FinalizeAfter, Settings};
 use tokio::time::{Instant, sleep};
 
 use crate::cell::{Cell, PATIENCE, stream};

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use millrace_server::env::{Ambient, BoxedIo, Disk, Env, Listener, Network, Stores};
+use millrace_server_base::env::{Ambient, BoxedIo, Disk, Env, Listener, Network, Stores};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 

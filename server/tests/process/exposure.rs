@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use anyhow::Result;
-use millrace_server::env::Env;
+use millrace_server_base::env::Env;
 use millrace_testkit::collector::Collector;
 use millrace_testkit::http_client;
 use serde_json::{Value, json};

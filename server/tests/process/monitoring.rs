@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
-use millrace_server::lifecycle::condition::RULES;
+use millrace_server_base::lifecycle::condition::RULES;
 use millrace_testkit::http_client;
 use serde_json::json;
 use tokio::time::{Instant, sleep};

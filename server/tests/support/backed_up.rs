@@ -3,12 +3,12 @@
 use millrace_api::name::{BasinName, StreamName};
 use millrace_api::proto;
 use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
-use millrace_server::backup::archive::Archive;
-use millrace_server::backup::format::Manifest;
-use millrace_server::config::{NodeConfig, Settings};
-use millrace_server::env::Env;
-use millrace_server::node::Node;
-use millrace_server::restore::{Request, restore};
+use millrace_server_base::env::Env;
+use millrace_server_cluster::backup::archive::Archive;
+use millrace_server_cluster::backup::format::Manifest;
+use millrace_server_node::config::{NodeConfig, Settings};
+use millrace_server_node::node::Node;
+use millrace_server_node::restore::{Request, restore};
 use prost::Message;
 use tempfile::TempDir;
 

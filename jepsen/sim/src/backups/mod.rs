@@ -21,8 +21,8 @@ mod trouble;
 
 use std::time::Duration;
 
-use millrace_server::config::Settings;
-use millrace_server::env::Ambient;
+use millrace_server_base::env::Ambient;
+use millrace_server_node::config::Settings;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use turmoil::Sim;

@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use millrace_api::bug::Bug;
-use millrace_server::config::MetadataMode;
+use millrace_server_node::config::MetadataMode;
 use parking_lot::Mutex;
 
 use self::places::{note, place};

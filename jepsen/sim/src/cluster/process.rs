@@ -6,12 +6,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use millrace_raft::error::MetaError;
-use millrace_server::cluster::ClusterError;
-use millrace_server::config::{ConfigError, NodeConfig, Role, Settings};
-use millrace_server::env::Env;
-use millrace_server::node::cache::Cache;
-use millrace_server::node::{Ended, Node, NodeError};
-use millrace_server::zones::standard::StoreError;
+use millrace_server_base::env::Env;
+use millrace_server_cluster::ClusterError;
+use millrace_server_cluster::zones::standard::StoreError;
+use millrace_server_node::config::{ConfigError, NodeConfig, Role, Settings};
+use millrace_server_node::node::cache::Cache;
+use millrace_server_node::node::{Ended, Node, NodeError};
 use tokio::sync::Notify;
 
 use super::{HTTP_PORT, Shape, Shown, World, host};

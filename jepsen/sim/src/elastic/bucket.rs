@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use millrace_server::env::{Env, Stores};
+use millrace_server_base::env::{Env, Stores};
 use millrace_wal::format::decode_header;
 use millrace_wal::marker::MARKER_KEY;
 use millrace_wal::{ChunkBuilder, ChunkId, CreateOutcome, Marker, Payload, ReadRange, StoreError, ZoneStore};

@@ -4,7 +4,7 @@ mod bucket;
 
 use std::time::Duration;
 
-use millrace_server::config::{Role, Settings};
+use millrace_server_node::config::{Role, Settings};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use millrace_server::config::{EXPRESS_ZONES, Role};
+use millrace_server_node::config::{EXPRESS_ZONES, Role};
 use rand::Rng;
 use rand::rngs::SmallRng;
 use turmoil::Sim;

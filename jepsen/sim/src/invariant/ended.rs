@@ -10,7 +10,7 @@ use millrace_api::name::BasinName;
 use millrace_raft::error::StoreError;
 use millrace_raft::query::{Holder, View};
 use millrace_raft::version::VERSION_MAX;
-use millrace_server::usage;
+use millrace_server_base::usage;
 
 use super::walk::{self, Walked};
 use crate::lifetimes::SHORT_SECS;

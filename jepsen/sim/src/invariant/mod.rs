@@ -37,7 +37,7 @@ use millrace_api::segment::SEGMENT_PREFIX;
 use millrace_raft::error::StoreError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::ChannelRecord;
-use millrace_server::peer::channels::Owned;
+use millrace_server_channel::peer::channels::Owned;
 
 pub use self::ended::Ending;
 pub use self::settled::Settling;

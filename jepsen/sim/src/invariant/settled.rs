@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use millrace_raft::error::StoreError;
 use millrace_raft::query::{NodeRecord, PackedSegment, StreamRecord, View};
-use millrace_server::segments::compactor::choose;
+use millrace_server_segments::compactor::choose;
 
 /// From the end of the clients.
 const WITHIN: Duration = Duration::from_secs(60);

@@ -6,7 +6,7 @@ use anyhow::ensure;
 use millrace_api::config::StorageClass;
 use millrace_raft::group::Meta;
 use millrace_raft::query::ChannelRecord;
-use millrace_server::usage::counter::Counter;
+use millrace_server_base::usage::counter::Counter;
 
 use crate::tenants::usage::Appends;
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use millrace_client::{Basin, Error};
-use millrace_server::config::IndexPace;
+use millrace_server_node::config::IndexPace;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;

@@ -10,7 +10,7 @@ use futures::stream::FuturesUnordered;
 use millrace_api::id::{ChannelId, StreamId};
 use millrace_raft::command::{CloseChannel, Command, ReopenChannel};
 use millrace_raft::group::Meta;
-use millrace_server::peer::channels::Channels;
+use millrace_server_channel::peer::channels::Channels;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};

@@ -16,12 +16,12 @@ use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::ChannelRecord;
 use millrace_raft::version::VERSION_MAX;
-use millrace_server::config::Role;
-use millrace_server::peer::channels::Channels;
-use millrace_server::zones::express::ExpressZones;
-use millrace_server::zones::location::Location;
-use millrace_server::zones::relocate::Relocation;
-use millrace_server::zones::replace::ReplaceError;
+use millrace_server_channel::peer::channels::Channels;
+use millrace_server_cluster::zones::express::ExpressZones;
+use millrace_server_cluster::zones::location::Location;
+use millrace_server_cluster::zones::relocate::Relocation;
+use millrace_server_cluster::zones::replace::ReplaceError;
+use millrace_server_node::config::Role;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 

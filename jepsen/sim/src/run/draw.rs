@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use millrace_api::config::StorageClass;
 use millrace_jepsen::workload::Workload;
-use millrace_server::config::{EXPRESS_ZONES, MetadataMode};
+use millrace_server_node::config::{EXPRESS_ZONES, MetadataMode};
 use rand::rngs::{SmallRng, StdRng};
 use rand::{Rng, SeedableRng};
 

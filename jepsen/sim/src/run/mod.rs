@@ -12,8 +12,8 @@ use millrace_api::config::StorageClass;
 use millrace_jepsen::live::judge::judge;
 use millrace_jepsen::workload::{Workload, retention};
 use millrace_raft::group::Meta;
-use millrace_server::config::{EXPRESS_ZONES, FlushLimits, MetadataMode, Role};
-use millrace_server::env::Ambient;
+use millrace_server_base::env::Ambient;
+use millrace_server_node::config::{EXPRESS_ZONES, FlushLimits, MetadataMode, Role};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
@@ -543,7 +543,7 @@ fn oracle(seen: &Seen, workload: Workload, clocks_agree: bool) -> anyhow::Result
 
 #[cfg(test)]
 mod tests {
-    use millrace_server::config::LeaseTiming;
+    use millrace_server_node::config::LeaseTiming;
 
     use super::*;
 

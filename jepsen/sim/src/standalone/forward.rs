@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use millrace_server::env::{BoxedIo, Network};
+use millrace_server_base::env::{BoxedIo, Network};
 use tokio::io::{copy, split};
 use tokio::time::timeout;
 

@@ -9,7 +9,7 @@ mod forward;
 use std::path::Path;
 
 use millrace_raft::group::Thresholds;
-use millrace_server::config::{AuthMode, MetadataMode, NodeConfig, Settings};
+use millrace_server_node::config::{AuthMode, MetadataMode, NodeConfig, Settings};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use turmoil::Sim;

@@ -22,7 +22,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use millrace_client::{Basin, Error};
-use millrace_server::config::{AuthMode, Settings};
+use millrace_server_node::config::{AuthMode, Settings};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;

@@ -12,13 +12,13 @@ use futures::FutureExt;
 use futures::future::Either;
 use millrace_api::batch::AppendBatch;
 use millrace_api::id::StreamId;
+use millrace_server_base::traces::Trace;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
-use crate::channel::admission::{Admission, Holder};
-use crate::channel::handle::{ChannelHandle, Pending};
-use crate::channel::message::{AppendAck, Source};
-use crate::traces::Trace;
+use crate::admission::{Admission, Holder};
+use crate::handle::{ChannelHandle, Pending};
+use crate::message::{AppendAck, Source};
 
 /// Lines that are kept before those at whose end nobody waits are looked for.
 const LINES_MIN: usize = 64;
@@ -136,7 +136,7 @@ mod tests {
     use millrace_api::proto::{AppendInput, AppendRecord};
 
     use super::*;
-    use crate::channel::message::Request;
+    use crate::message::Request;
 
     const ROOM: usize = 64 * 1024;
 

@@ -8,18 +8,18 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, Epoch, NodeId, StreamId};
 use millrace_raft::error::StoreError;
 use millrace_raft::group::Meta;
+use millrace_server_base::metrics::{Registry, Samples};
 use millrace_wal::EpochProgress;
 use tokio::sync::watch;
 
-use crate::channel::handle::ChannelHandle;
-use crate::channel::lease::Lease;
-use crate::channel::message::Refusal;
-use crate::channel::moving::Moved;
-use crate::channel::speculation::Router;
-use crate::channel::stats::{AllStats, ChannelStats};
-use crate::metrics::{Registry, Samples};
+use crate::handle::ChannelHandle;
+use crate::lease::Lease;
+use crate::message::Refusal;
+use crate::moving::Moved;
 use crate::peer::directory::Peers;
 use crate::peer::rendezvous;
+use crate::speculation::Router;
+use crate::stats::{AllStats, ChannelStats};
 
 /// Every channel of the cell, as this node sees them. Clones share one view.
 #[derive(Clone)]

@@ -11,20 +11,20 @@ use millrace_api::name::FencingToken;
 use millrace_api::position::StreamPosition;
 use millrace_api::read::Seek;
 use millrace_raft::query::Fencing;
+use millrace_server_base::rpc::messages::Malformed;
+use millrace_server_base::traces::{Span, Trace, Tracer};
 use millrace_wal::Frame;
 use opentelemetry::trace::{SpanId, TraceId};
 
 use super::pb::{self, link_reply::Reply, read, refusal};
-use crate::channel::handle::ReadBounds;
-use crate::channel::log::{ChunkLog, Extent, LogPosition};
-use crate::channel::message::AppendAck;
-use crate::channel::message::{ReadReply, ReadView, Refusal, Source};
-use crate::channel::moving::Moved;
-use crate::channel::speculation::cut::Cut;
-use crate::channel::trims::Spare;
-use crate::channel::writers::WriterInput;
-use crate::rpc::messages::Malformed;
-use crate::traces::{Span, Trace, Tracer};
+use crate::handle::ReadBounds;
+use crate::log::{ChunkLog, Extent, LogPosition};
+use crate::message::AppendAck;
+use crate::message::{ReadReply, ReadView, Refusal, Source};
+use crate::moving::Moved;
+use crate::speculation::cut::Cut;
+use crate::trims::Spare;
+use crate::writers::WriterInput;
 
 pub fn append(batch: &AppendBatch, source: &Source) -> pb::Append {
     pb::Append {

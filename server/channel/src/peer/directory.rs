@@ -8,6 +8,7 @@ use millrace_api::id::{ChannelId, NodeId};
 use millrace_raft::group::Meta;
 use millrace_raft::grpc::{Channel, GrpcTransport};
 use millrace_raft::network::Peer;
+use millrace_server_base::rpc::messages::MESSAGE_MAX;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -15,9 +16,8 @@ use tokio_util::sync::CancellationToken;
 use super::heartbeats::cluster_port;
 use super::link::{self, Opened};
 use super::pb::{self, peer_client::PeerClient};
-use crate::channel::handle::ChannelHandle;
-use crate::channel::handle::Outgoing;
-use crate::rpc::messages::MESSAGE_MAX;
+use crate::handle::ChannelHandle;
+use crate::handle::Outgoing;
 
 /// Links to one node: one for appends, which must not wait behind long reads, and one for everything else, which must
 /// not wait behind appends that need room.

@@ -11,12 +11,12 @@ use millrace_api::id::NodeId;
 use millrace_raft::group::Meta;
 use millrace_raft::network::Peer;
 use millrace_raft::version::Version;
+use millrace_server_base::rpc::incoming::Incoming;
+use millrace_server_base::rpc::messages::MESSAGE_MAX;
+use millrace_server_base::rpc::reply::{self, Refusal};
 use tonic::Status;
 
 use super::serve::Heartbeats;
-use crate::rpc::incoming::Incoming;
-use crate::rpc::messages::MESSAGE_MAX;
-use crate::rpc::reply::{self, Refusal};
 
 /// From this cluster version on, every node answers heartbeats on its cluster port. Before it, they go to the forward
 /// port.

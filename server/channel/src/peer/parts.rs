@@ -9,12 +9,12 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
 use http_body::Frame;
+use millrace_server_base::rpc::chunks::join_small;
+use millrace_server_base::rpc::framing::{HEAD_LEN, field_len, framed, put_field_head, put_head};
 use prost::Message;
 use tokio::sync::mpsc;
 
 use super::pb::{self, link_reply, link_request};
-use crate::rpc::chunks::join_small;
-use crate::rpc::framing::{HEAD_LEN, field_len, framed, put_field_head, put_head};
 
 /// Field numbers of `peer.proto`.
 const REQUEST_APPEND: u32 = 4;
@@ -123,12 +123,12 @@ mod tests {
     use std::convert::Infallible;
 
     use axum::body::Body;
+    use millrace_server_base::rpc::framing::HEAD_LEN;
+    use millrace_server_base::rpc::messages::{Malformed, Messages, PIECES_MAX};
     use proptest::prelude::*;
 
     use super::*;
     use crate::peer::pb::{self, link_reply::Reply, link_request};
-    use crate::rpc::framing::HEAD_LEN;
-    use crate::rpc::messages::{Malformed, Messages, PIECES_MAX};
 
     fn incoming<M: Message + Default>(pieces: Vec<Bytes>) -> Messages<Body, M> {
         let pieces = pieces.into_iter().map(Ok::<_, Infallible>);

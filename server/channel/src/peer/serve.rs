@@ -19,6 +19,14 @@ use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
 use millrace_api::id::{ChannelId, StreamId, StreamletId};
 use millrace_raft::group::Meta;
+use millrace_server_base::rpc::framing::put_message;
+use millrace_server_base::rpc::incoming::Incoming;
+use millrace_server_base::rpc::messages::MESSAGE_MAX;
+use millrace_server_base::rpc::messages::Malformed;
+use millrace_server_base::rpc::messages::Messages;
+use millrace_server_base::rpc::output::{Broken, Output};
+use millrace_server_base::rpc::reply::{self, Refusal as Refused};
+use millrace_server_base::traces::{Trace, Tracer};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
@@ -26,18 +34,10 @@ use super::appends::Appends;
 use super::codec;
 use super::parts::reply_parts;
 use super::pb::{self, link_reply::Reply, link_request};
-use crate::channel::admission::Admission;
-use crate::channel::handle::{ChannelHandle, ReadBounds};
-use crate::channel::message::{Refusal, SessionGate, Source};
+use crate::admission::Admission;
+use crate::handle::{ChannelHandle, ReadBounds};
+use crate::message::{Refusal, SessionGate, Source};
 use crate::peer::channels::Channels;
-use crate::rpc::framing::put_message;
-use crate::rpc::incoming::Incoming;
-use crate::rpc::messages::MESSAGE_MAX;
-use crate::rpc::messages::Malformed;
-use crate::rpc::messages::Messages;
-use crate::rpc::output::{Broken, Output};
-use crate::rpc::reply::{self, Refusal as Refused};
-use crate::traces::{Trace, Tracer};
 
 /// Requests of one link that are answered at a time. While there are as many, no more are read from it.
 const ANSWERING_MAX: usize = 8192;

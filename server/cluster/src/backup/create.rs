@@ -7,6 +7,8 @@ use millrace_api::bug::{Bug, planted};
 use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::query::View;
 use millrace_raft::state::kv::Read;
+use millrace_server_base::metrics::Counter;
+use millrace_server_base::traces::{Traced, WORK};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -17,8 +19,6 @@ use super::copy::Copier;
 use super::flush::Flush;
 use super::format::{Manifest, ObjectRef};
 use super::{BackupError, Phase, Progress, Runner};
-use crate::metrics::Counter;
-use crate::traces::{Traced, WORK};
 
 /// Time for a flush beyond `flush-interval`: enough for an election and a takeover.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(120);

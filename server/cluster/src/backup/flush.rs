@@ -19,12 +19,12 @@ use millrace_api::id::{ChannelId, StreamId};
 use millrace_api::position::SeqNum;
 use millrace_raft::group::Blocking;
 use millrace_raft::query::StreamRecord;
+use millrace_server_channel::message::Refusal;
+use millrace_server_channel::peer::channels::Channels;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{BackupError, Phase, Progress};
-use crate::channel::message::Refusal;
-use crate::peer::channels::Channels;
 use crate::tasks::cell::Cell;
 
 /// Rows of the metadata that are read at a time.

@@ -5,13 +5,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
+use millrace_server_base::metrics::{Counter, Registry};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{BackupError, Created, Progress};
-use crate::metrics::{Counter, Registry};
 
 /// Backups that may wait for the one that is running.
 const WAITING_MAX: usize = 8;

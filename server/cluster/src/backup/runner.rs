@@ -7,6 +7,12 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use millrace_api::config::StorageClass;
+use millrace_server_base::clock::CellClock;
+use millrace_server_base::config::zone_numbers;
+use millrace_server_base::deadline::sleep_until;
+use millrace_server_base::env::Env;
+use millrace_server_base::traces::{Traced, WORK};
+use millrace_server_channel::peer::channels::Channels;
 use millrace_wal::Use;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -19,14 +25,8 @@ use super::create::{Creation, unless_canceled};
 use super::handle::{Order, Stats};
 use super::prune::{PruneOptions, prune};
 use super::{BackupError, Created, Orders, OwnPlaces, Progress, Schedule};
-use crate::clock::CellClock;
-use crate::config::zone_numbers;
-use crate::deadline::sleep_until;
-use crate::env::Env;
 use crate::holds::Holds;
-use crate::peer::channels::Channels;
 use crate::tasks::cell::Cell;
-use crate::traces::{Traced, WORK};
 use crate::zones::redacted;
 
 pub struct Runner {

@@ -3,9 +3,9 @@
 use millrace_api::id::NodeId;
 use millrace_raft::error::MetaError;
 use millrace_raft::identity::Fenced;
+use millrace_server_channel::claims::ClaimError;
 
-use crate::channel::claims::ClaimError;
-use crate::cluster::ClusterError;
+use crate::ClusterError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {

@@ -22,17 +22,17 @@ use millrace_api::id::{ChunkSeq, Epoch, NodeId, Nonce};
 use millrace_raft::group::Meta;
 use millrace_raft::offline::Survivor;
 use millrace_raft::query::is_transient;
+use millrace_server_base::config::LeaseTiming;
+use millrace_server_base::lifecycle::Lifecycle;
+use millrace_server_channel::claims::{Claims, has_fence};
+use millrace_server_channel::peer::channels::Channels;
+use millrace_server_channel::wals::Wals;
 use millrace_wal::{Chunk, ChunkId, ChunkKind, ChunkMeta, Claim, CreateOutcome, Payload, StoreError};
 use tokio::time::sleep;
 
 use super::RecoverError;
 use super::stores::{Copies, Reachable};
 use super::survey::{CLASSES, extents};
-use crate::channel::claims::{Claims, has_fence};
-use crate::channel::wals::Wals;
-use crate::config::LeaseTiming;
-use crate::lifecycle::Lifecycle;
-use crate::peer::channels::Channels;
 use crate::tasks::cell::retry;
 
 /// The seal of a recovery. It stops writers, but unlike other seals it does not say where the epoch ended.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::{Connector, read_tls};
 use millrace_api::id::NodeId;
 use millrace_raft::group::{Blocking, GroupRuntime, MemberSlot};
 use millrace_raft::grpc::GrpcTransport;
@@ -12,7 +13,6 @@ use millrace_raft::record::Members;
 use tokio::time::timeout;
 
 use super::{Loss, RecoverError, Setup};
-use crate::cluster::{Connector, read_tls};
 
 /// Time for a voter's address to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -44,11 +44,12 @@ pub use self::error::RecoverError;
 use self::plan::Plan;
 pub use self::report::{Loss, Report, StreamLabel, ZoneReport};
 pub(crate) use self::rewrite::EPOCHS_SKIPPED;
+use millrace_server_base::config::{ClusterConfig, ExpressConfig};
+use millrace_server_base::env::Env;
+use millrace_server_channel::claims::check_stopped;
+
 use self::stores::Reachable;
 use self::survey::{ObjectCache, Survey};
-use crate::channel::claims::check_stopped;
-use crate::config::{ClusterConfig, ExpressConfig};
-use crate::env::Env;
 
 /// How long the stores are watched for new chunks before the report.
 const WATCH_FOR: Duration = Duration::from_secs(2);

@@ -8,13 +8,13 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::ZoneGen;
 use millrace_raft::offline::Survivor;
 use millrace_raft::query::ChannelRecord;
+use millrace_server_base::config::{ExpressZone, STANDARD_ZONE, zone_numbers};
+use millrace_server_base::env::Env;
 use millrace_wal::{
     ChunkId, DiskOptions, LogSettings, Marker, Payload, ReadRange, StoreError, Use, ZoneStore, read_marker,
 };
 
 use super::{RecoverError, Setup, ZoneReport};
-use crate::config::{ExpressZone, STANDARD_ZONE, zone_numbers};
-use crate::env::Env;
 use crate::tasks::cell::{Area, retry};
 use crate::zones::disk::local::ZoneDisk;
 use crate::zones::location::in_effect;

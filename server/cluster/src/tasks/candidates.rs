@@ -12,9 +12,8 @@ use millrace_raft::error::StoreError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::SegmentObjectRecord;
 use millrace_raft::store::changed::{ChangeFeed, Changed};
-
-use crate::segments::compactor::choose;
-use crate::segments::compactor::interleaved::is_interleaved;
+use millrace_server_segments::compactor::choose;
+use millrace_server_segments::compactor::interleaved::is_interleaved;
 
 /// Objects that are read at a time.
 const PAGE: usize = 1000;

@@ -10,12 +10,12 @@ use millrace_api::id::ChannelId;
 use millrace_api::segment::{SEGMENT_PREFIX, SegmentObjectId};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
+use millrace_server_base::config::STANDARD_ZONE;
+use millrace_server_base::config::zone_numbers;
+use millrace_server_channel::wals::{NoWal, Wals};
 use millrace_wal::{ChunkId, StoreError, Zone, ZoneStore};
 use tokio::time::timeout;
 
-use crate::channel::wals::{NoWal, Wals};
-use crate::config::STANDARD_ZONE;
-use crate::config::zone_numbers;
 use crate::zones::stores::Stores;
 
 /// Attempts at a request to a store that may succeed later.

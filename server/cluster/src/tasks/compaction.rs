@@ -7,7 +7,7 @@
 //! ```
 //!
 //! So the metadata of a stream do not grow with its age, and the store does not keep what nobody may read. What to join
-//! is decided in [`crate::segments::compactor`].
+//! is decided in [`millrace_server_segments::compactor`].
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -17,17 +17,17 @@ use millrace_api::id::{ChannelId, Epoch, FlushSeq, StreamId};
 use millrace_api::segment::SegmentObjectId;
 use millrace_raft::error::StoreError;
 use millrace_raft::query::{SegmentObjectRecord, heir};
+use millrace_server_base::traces::{Traced, WORK};
+use millrace_server_channel::peer::channels::Channels;
+use millrace_server_segments::compactor::interleaved::{self, Interleaved, Span};
+use millrace_server_segments::compactor::trimmed::MostlyTrimmed;
+use millrace_server_segments::compactor::{Compactor, MergeError, MergeName, Written, choose};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::field::Empty;
 
 use super::candidates::Candidates;
 use super::unreadable::Unreadable;
-use crate::peer::channels::Channels;
-use crate::segments::compactor::interleaved::{self, Interleaved, Span};
-use crate::segments::compactor::trimmed::MostlyTrimmed;
-use crate::segments::compactor::{Compactor, MergeError, MergeName, Written, choose};
-use crate::traces::{Traced, WORK};
 
 /// Bytes that are rewritten in a second, so as not to disturb other work.
 const BYTES_PER_SECOND: u64 = 64 << 20;

@@ -24,15 +24,15 @@ use millrace_raft::command::{
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::StreamRecord;
+use millrace_server_base::config::Task;
+use millrace_server_base::env::Env;
+use millrace_server_channel::peer::channels::Channels;
+use millrace_server_segments::manifest::Chains;
 use parking_lot::{Mutex, MutexGuard};
 use tokio_util::sync::CancellationToken;
 
 use super::share::Share;
 use super::{rounds, tolerate_refusal};
-use crate::config::Task;
-use crate::env::Env;
-use crate::peer::channels::Channels;
-use crate::segments::manifest::Chains;
 use crate::tasks::retention::tolerate_unread;
 
 /// Time between two looks for marks.

@@ -15,6 +15,7 @@ use millrace_raft::command::*;
 use millrace_raft::group::{Meta, MetaOptions};
 use millrace_raft::query::{ChannelRecord, Fencing, Slot};
 use millrace_raft::version::VERSION_MAX;
+use millrace_server_channel::claims::Claims;
 use millrace_wal::marker::MARKER_KEY;
 use millrace_wal::{
     Chunk, ChunkId, ChunkKind, Marker, MemoryStore, Payload, SegmentObjectBuilder, Wal, WalOptions, Zone,
@@ -22,13 +23,12 @@ use millrace_wal::{
 };
 
 use super::cell::Cell;
-use crate::channel::claims::Claims;
-pub use crate::channel::fixture::{CHANNEL, STREAM, batch};
-use crate::channel::fixture::{chunk, claims_apart, meta};
-use crate::channel::wals::Wals;
-use crate::env::Env;
-use crate::segments::cache::{PageCache, PageCacheOptions};
-use crate::segments::manifest::Chains;
+use millrace_server_base::env::Env;
+pub use millrace_server_channel::fixture::{CHANNEL, STREAM, batch};
+use millrace_server_channel::fixture::{chunk, claims_apart, meta};
+use millrace_server_channel::wals::Wals;
+use millrace_server_segments::cache::{PageCache, PageCacheOptions};
+use millrace_server_segments::manifest::Chains;
 
 pub const NODE: NodeId = NodeId(1);
 const CELL: u128 = 7;

@@ -14,12 +14,11 @@ use millrace_raft::command::{INDEX_LIMIT_MAX, IndexStreams, RebuildStreamIndex};
 use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::group::{Meta, Role};
 use millrace_raft::query::{IndexCheck, IndexPhase, IndexVerdict, View};
+use millrace_server_base::clock::CellClock;
+use millrace_server_base::metrics::{Counter, Registry};
+use millrace_server_base::space::Space;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
-
-use crate::clock::CellClock;
-use crate::metrics::{Counter, Registry};
-use crate::space::Space;
 
 /// Time between two looks for work.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -203,8 +202,9 @@ fn built(meta: &Meta) -> Result<f64, StoreError> {
 
 #[cfg(test)]
 mod tests {
+    use millrace_server_base::env::Env;
+
     use super::*;
-    use crate::env::Env;
     use crate::tasks::fixture::Fixture;
 
     const DAY_MS: u64 = 24 * 3600 * 1000;

@@ -14,6 +14,9 @@ use millrace_api::segment::SegmentObjectId;
 use millrace_raft::command::ForgetObjects;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
+use millrace_server_base::config::Task;
+use millrace_server_base::env::Env;
+use millrace_server_channel::claims::Claims;
 use millrace_wal::ZoneStore;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -21,9 +24,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::share::Share;
 use super::{rounds, tolerate_refusal};
-use crate::channel::claims::Claims;
-use crate::config::Task;
-use crate::env::Env;
 use crate::holds::Holds;
 
 /// Time between two looks for dead objects.

@@ -1,5 +1,5 @@
 //! Packs segments into manifests: when a stream has many segments, the rows of the oldest go into an object in the
-//! store. So the metadata stay small, however long the stream is. See [`crate::segments::manifest`].
+//! store. So the metadata stay small, however long the stream is. See [`millrace_server_segments::manifest`].
 //!
 //! The nodes that own a channel share the streams, because each writes manifests under the names of one. A node
 //! reads all streams of its share when it gets that share, and afterwards only long streams that have changed.
@@ -12,13 +12,13 @@ use millrace_api::position::SeqNum;
 use millrace_api::segment::SegmentObjectId;
 use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::query::{ChainLink, PackedSegment, StreamRecord};
+use millrace_server_base::config::Task;
+use millrace_server_channel::peer::channels::Channels;
+use millrace_server_segments::manifest::{ChainError, Chains};
 use tokio_util::sync::CancellationToken;
 
 use super::long_streams::LongStreams;
 use super::share::Crew;
-use crate::config::Task;
-use crate::peer::channels::Channels;
-use crate::segments::manifest::{ChainError, Chains};
 
 /// Rows of a stream that are read at a time.
 const LINKS: usize = 1000;

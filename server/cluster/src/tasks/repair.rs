@@ -18,14 +18,14 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, ChunkSeq, Epoch};
 use millrace_raft::error::StoreError;
 use millrace_raft::group::Meta;
+use millrace_server_base::traces::{WORK, fail};
+use millrace_server_channel::peer::channels::Channels;
+use millrace_server_channel::wals::Wals;
 use millrace_wal::{ChunkId, Repaired, Wal};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info_span};
 
-use crate::channel::wals::Wals;
-use crate::peer::channels::Channels;
-use crate::traces::{WORK, fail};
 use crate::zones::express::ExpressZones;
 
 /// Time between two looks. A chunk is looked for only in the look after the one that saw it durable, because its copies

@@ -16,8 +16,7 @@ use millrace_api::segment::SegmentObjectId;
 use millrace_raft::command::SetDuties;
 use millrace_raft::error::StoreError;
 use millrace_raft::query::{NodeRecord, StateReader};
-
-use crate::config::{Task, Tasks};
+use millrace_server_base::config::{Task, Tasks};
 
 /// One of several equal parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use millrace_api::id::NodeId;
+use millrace_server_base::config::Task;
+use millrace_server_base::space::Space;
+use millrace_server_channel::claims::Claims;
 use tokio_util::sync::CancellationToken;
 
 use super::share::Share;
-use crate::channel::claims::Claims;
-use crate::config::Task;
 use crate::holds::Holds;
-use crate::space::Space;
 use crate::tasks::cell::{Cell, ObjectPath};
 use crate::tasks::sweep::{Remark, Scope, Sweep, SweepError, remove};
 

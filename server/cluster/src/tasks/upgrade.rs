@@ -10,11 +10,11 @@ use millrace_api::id::NodeId;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{Asked, Meta, Role, Upgrade};
 use millrace_raft::query::NodeRecord;
+use millrace_server_base::clock::CellClock;
+use millrace_server_base::config::FinalizeAfter;
 use tokio_util::sync::CancellationToken;
 
 use super::rounds;
-use crate::clock::CellClock;
-use crate::config::FinalizeAfter;
 
 /// Time between two looks at the members, within these bounds as long as the upgrade is to wait.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -113,9 +113,9 @@ mod tests {
     use millrace_raft::group::MetaOptions;
     use millrace_raft::identity::{Identity, Introduction, Member};
     use millrace_raft::version::{Release, VERSION_MAX, Version};
+    use millrace_server_base::env::Env;
 
     use super::*;
-    use crate::env::Env;
 
     const NODE: NodeId = NodeId(1);
     const HOUR: Duration = Duration::from_secs(3600);

@@ -20,13 +20,12 @@ use millrace_raft::command::FoldUsage;
 use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::group::{Meta, Role};
 use millrace_raft::query::Holder;
+use millrace_server_base::metrics::Registry;
+use millrace_server_base::usage::SINCE;
+use millrace_server_base::usage::reports::Reports;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
-
-use crate::metrics::Registry;
-use crate::usage::SINCE;
-use crate::usage::reports::Reports;
 
 /// Streams that are read at a time, and basins that are folded with one command.
 const PAGE: usize = 512;
@@ -270,11 +269,12 @@ impl StorageUsage {
 
 #[cfg(test)]
 mod tests {
+    use millrace_server_base::clock::CellClock;
+    use millrace_server_base::env::Env;
+    use millrace_server_base::usage::Usage;
+
     use super::*;
-    use crate::clock::CellClock;
-    use crate::env::Env;
     use crate::tasks::fixture::{Fixture, NODE, STREAM};
-    use crate::usage::Usage;
 
     fn storage_usage(meta: &Meta) -> StorageUsage {
         let env = Env::system();

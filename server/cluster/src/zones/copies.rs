@@ -8,11 +8,10 @@ use millrace_api::segment::{SEGMENT_PREFIX, SegmentObjectId};
 use millrace_raft::error::StoreError as StateError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::View;
+use millrace_server_base::env::Env;
 use millrace_wal::segment::Manifest;
 use millrace_wal::{Payload, ReadRange, StoreError, ZoneStore};
 use tokio::time::timeout;
-
-use crate::env::Env;
 
 pub(super) const CLAIM_PREFIX: &str = "claims/";
 /// Keys or rows that are read at a time.

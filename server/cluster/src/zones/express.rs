@@ -26,6 +26,11 @@ use millrace_api::id::ZoneGen;
 use millrace_raft::error::StoreError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::ZoneRow;
+use millrace_server_base::config::{ExpressZone as Place, zone_numbers};
+use millrace_server_base::env::Env;
+use millrace_server_base::metrics::{Registry, Samples};
+use millrace_server_base::space::Space;
+use millrace_server_channel::wals::Wals;
 use millrace_wal::{Wal, WalOptions, Zone};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -38,11 +43,6 @@ use super::guard::Guard;
 use super::location::in_effect;
 use super::look::Looking;
 use super::source::{Source, Sources};
-use crate::channel::wals::Wals;
-use crate::config::{ExpressZone as Place, zone_numbers};
-use crate::env::Env;
-use crate::metrics::{Registry, Samples};
-use crate::space::Space;
 
 pub use super::look::ZoneState;
 

@@ -4,9 +4,8 @@ use std::fmt;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::NodeId;
+use millrace_server_base::config::ExpressZone;
 use url::Url;
-
-use crate::config::ExpressZone;
 
 const DISK: &str = "disk://";
 const LEN_MAX: usize = 1024;

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use millrace_raft::group::Meta;
 use millrace_raft::version::Version;
+use millrace_server_base::config::{FlushLimits, TrimGrace};
 use millrace_wal::LogSettings;
-
-use crate::config::{FlushLimits, TrimGrace};
 
 /// From this version on log files are salted. Earlier releases cannot open such files.
 const SALTED_SINCE: Version = Version(3);

@@ -9,13 +9,13 @@ use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::ZoneRecord;
 use millrace_raft::refused::Refused;
+use millrace_server_base::config::ExpressZone;
+use millrace_server_base::env::Env;
 use millrace_wal::zone::PreflightError;
 use millrace_wal::{ChunkId, Marker, StoreError, ZoneStore, create_marker, preflight, read_marker};
 use tokio::time::timeout;
 
 use super::source::Source;
-use crate::config::ExpressZone;
-use crate::env::Env;
 
 /// A store that takes longer to show its marker counts as one that does not answer.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(5);

@@ -36,8 +36,7 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::ZoneGen;
 use millrace_api::printable::without_userinfo;
 use millrace_raft::query::ZoneRecord;
-
-use crate::config::{STANDARD_ZONE, zone_numbers};
+use millrace_server_base::config::{STANDARD_ZONE, zone_numbers};
 
 /// Replica stores that must have a chunk before it is durable.
 pub const EXPRESS_QUORUM: usize = 2;

@@ -12,13 +12,13 @@ use millrace_raft::command::{Command, RegisterZone, RelocateZone};
 use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::query::{EpochState, View};
 use millrace_raft::version::Version;
+use millrace_server_base::config::zone_numbers;
+use millrace_server_channel::claims::Claims;
+use millrace_server_channel::wals::Wals;
 use millrace_wal::read_marker;
 
 use super::express::{ExpressZones, ZoneState};
 use super::look::colliding;
-use crate::channel::claims::Claims;
-use crate::channel::wals::Wals;
-use crate::config::zone_numbers;
 
 /// Why a store is not accepted.
 #[derive(Debug, thiserror::Error)]

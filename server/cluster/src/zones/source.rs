@@ -6,15 +6,15 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use millrace_api::id::{NodeId, ZoneGen};
+use millrace_server_base::config::ExpressZone;
+use millrace_server_base::env::Env;
+use millrace_server_base::env::Stores;
+use millrace_server_base::space::Space;
+use millrace_server_channel::peer::directory::Peers;
 use millrace_wal::{Blocking, DiskOptions, LogSettings, StoreError, ZoneStore};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::ExpressZone;
-use crate::env::Env;
-use crate::env::Stores;
-use crate::peer::directory::Peers;
-use crate::space::Space;
 use crate::zones::disk::local::ZoneDisk;
 use crate::zones::disk::remote::RemoteDisk;
 use crate::zones::disk::serve::ZoneService;

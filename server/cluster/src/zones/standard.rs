@@ -20,6 +20,8 @@ use millrace_raft::group::Meta;
 use millrace_raft::query::ZoneRecord;
 use millrace_raft::refused::Refused;
 use millrace_raft::version::Version;
+use millrace_server_base::config::STANDARD_ZONE;
+use millrace_server_base::env::Env;
 use millrace_server_base::patience::MayPass;
 use millrace_wal::zone::{PreflightError, answered};
 use millrace_wal::{
@@ -28,8 +30,6 @@ use millrace_wal::{
 use tokio::time::{Instant, sleep};
 
 use super::redacted;
-use crate::config::STANDARD_ZONE;
-use crate::env::Env;
 
 /// Registered for a cell without a standard store. Random generations never have this number.
 pub(crate) const NO_STORE: ZoneGen = ZoneGen(0);

@@ -11,16 +11,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_raft::group::Meta;
+use millrace_server_base::config::ExpressConfig;
+use millrace_server_base::env::Env;
+use millrace_server_base::space::Space;
+use millrace_server_channel::wals::{RecordedGens, Wals};
+use millrace_server_segments::SegmentTarget;
 use millrace_wal::{Wal, WalError, WalOptions, Zone};
 
 use super::express::ExpressZones;
 use super::mirror::{self, MirroredStore};
 use super::source::{Disks, Sources};
-use crate::channel::wals::{RecordedGens, Wals};
-use crate::config::ExpressConfig;
-use crate::env::Env;
-use crate::segments::SegmentTarget;
-use crate::space::Space;
 
 /// A segment object in a standard store is closed when it has so many bytes.
 const OBJECT_BYTES: u64 = 64 << 20;

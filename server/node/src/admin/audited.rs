@@ -1,11 +1,10 @@
 //! Puts operators' commands that change something into the audit.
 
 use millrace_raft::grpc::Remote;
+use millrace_server_base::socket::PeerAddr;
+use millrace_server_service::audit::{Actor, Audit, Detail, Subject};
 use serde_json::Value;
 use tonic::{Code, Request, Status};
-
-use crate::frontend::audit::{Actor, Audit, Detail, Subject};
-use crate::socket::PeerAddr;
 
 /// A command, and who sent it.
 pub(super) struct Audited {

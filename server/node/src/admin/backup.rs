@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use futures::stream::{self, BoxStream, StreamExt};
 use millrace_api::id::NodeId;
+use millrace_server_cluster::backup::archive::ArchiveError;
+use millrace_server_cluster::backup::{BackupError, Backups, Created, Progress, Running};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use crate::admin::pb::{self, backup_event::Event};
-use crate::backup::archive::ArchiveError;
-use crate::backup::{BackupError, Backups, Created, Progress, Running};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 

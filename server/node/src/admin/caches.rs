@@ -1,8 +1,9 @@
 //! The dedicated caches, as operators see them.
 
+use millrace_server_cluster::caches::Heard;
+
 use super::pb;
 use super::view::condition;
-use crate::cluster::caches::Heard;
 
 pub(super) fn described(heard: Vec<Heard>) -> Vec<pb::Cache> {
     let described = heard.into_iter().map(|Heard { cache, said, in_use }| pb::Cache {

@@ -14,6 +14,9 @@ use millrace_api::printable;
 use millrace_raft::group::{Blocking, GroupRuntime};
 use millrace_raft::grpc::{Channel, Connect, Io, OperatorTransport};
 use millrace_raft::identity::ClusterId;
+use millrace_server_base::env::Env;
+use millrace_server_base::socket;
+use millrace_server_cluster::{Connector, read_tls};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, timeout_at};
@@ -21,9 +24,6 @@ use tonic::{Code, Response, Status};
 
 use super::args::Reach;
 use super::pb::{self, admin_client::AdminClient};
-use crate::cluster::{Connector, read_tls};
-use crate::env::Env;
-use crate::socket;
 
 /// The timeout of commands that have no time limit.
 pub const NO_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);

@@ -5,6 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, BoxStream, StreamExt};
+use millrace_server_cluster::tasks::cell::Cell;
+use millrace_server_cluster::tasks::segment_repair::lacking;
+use millrace_server_cluster::tasks::sweep::run::{SweepEvent, SweepRun, Swept};
+use millrace_server_cluster::tasks::verify::{Checked, Verify, VerifyEvent};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -12,10 +16,6 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use crate::admin::pb;
-use crate::tasks::cell::Cell;
-use crate::tasks::segment_repair::lacking;
-use crate::tasks::sweep::run::{SweepEvent, SweepRun, Swept};
-use crate::tasks::verify::{Checked, Verify, VerifyEvent};
 
 /// Events that wait for a slow operator.
 const EVENTS: usize = 256;

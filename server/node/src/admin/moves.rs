@@ -4,11 +4,11 @@ use millrace_api::id::{ChannelId, StreamId};
 use millrace_api::name::{BasinName, StreamName};
 use millrace_raft::error::StoreError;
 use millrace_raft::query::StateReader;
+use millrace_server_channel::message::Refusal;
+use millrace_server_cluster::leader::balance::{Change, Entry, Outcome};
 use tonic::Status;
 
 use super::pb::{self, MoveStreamRequest};
-use crate::channel::message::Refusal;
-use crate::cluster::leader::balance::{Change, Entry, Outcome};
 
 /// The stream, and the channel that it is on.
 pub fn find(state: &StateReader, request: &MoveStreamRequest) -> Result<(StreamId, ChannelId), Status> {

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use millrace_server_base::env::Env;
 
 use super::client::Client;
 use crate::config::{
     CLUSTER_NAME_DEFAULT, ConfigError, DATA_DIR_DEFAULT, MetadataMode, Settings, TlsFiles, tls_files,
 };
 use crate::data_dir::socket_in;
-use crate::env::Env;
 
 /// The node that is asked if the settings name a cluster but none of its addresses.
 const NODE_DEFAULT: &str = "127.0.0.1:9080";

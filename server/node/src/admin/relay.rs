@@ -4,6 +4,7 @@ use axum::Router;
 use axum::body::{Body, to_bytes};
 use http::header::CONTENT_TYPE;
 use millrace_raft::grpc::Remote;
+use millrace_server_base::socket::{PeerAddr, PeerCertificate};
 use tokio::runtime::Handle;
 use tonic::{Request, Status};
 use tower::ServiceExt;
@@ -11,7 +12,6 @@ use tower::ServiceExt;
 use super::audited::fingerprint;
 use super::client::MESSAGE_BYTES_MAX;
 use super::pb;
-use crate::socket::{PeerAddr, PeerCertificate};
 
 /// The paths that operators may request, with everything below them.
 const PATHS: [&str; 2] = ["/v1/access-tokens", "/v1/metrics"];

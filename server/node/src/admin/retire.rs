@@ -4,13 +4,13 @@ use millrace_api::id::ChannelId;
 use millrace_raft::command::{CloseChannel, ReopenChannel};
 use millrace_raft::group::Meta;
 use millrace_raft::query::ChannelRecord;
+use millrace_server_cluster::leader::balance::Change;
+use millrace_server_cluster::leader::supply::RetireError;
 use serde_json::json;
 use tonic::Status;
 
 use super::audited::Audited;
 use super::service::{AdminParts, status};
-use crate::cluster::leader::balance::Change;
-use crate::cluster::leader::supply::RetireError;
 
 const WHY: &str = "requested by an operator";
 

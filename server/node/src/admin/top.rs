@@ -1,10 +1,10 @@
 //! A node's answer to `millrace top`, in both directions.
 
+use millrace_server_base::top::{Bounds, ByMeasure, Estimates, Kind};
+use millrace_server_service::traffic::Traffic;
 use tonic::Status;
 
 use super::pb;
-use crate::frontend::traffic::Traffic;
-use crate::top::{Bounds, ByMeasure, Estimates, Kind};
 
 pub fn request(kind: Kind) -> pb::TopRequest {
     let kind = match kind {

@@ -8,10 +8,10 @@ use millrace_api::id::{ChannelId, Epoch, NodeId};
 use millrace_raft::group::{Asked, Upgrade};
 use millrace_raft::identity::Member;
 use millrace_raft::query::{ChannelRecord, NodeRecord, is_transient};
+use millrace_server_channel::peer::pb::Condition;
+use millrace_server_cluster::leader::observed::ObservedNode;
 
 use super::pb;
-use crate::cluster::leader::observed::ObservedNode;
-use crate::peer::pb::Condition;
 
 /// The cluster at one moment, as this node knows it.
 pub struct View {

@@ -1,16 +1,16 @@
 //! Replaces the store of a zone with one at a URL.
 
 use millrace_api::id::ZoneGen;
+use millrace_server_cluster::zones::express::ExpressZones;
+use millrace_server_cluster::zones::location::Location;
+use millrace_server_cluster::zones::relocate::Relocation;
+use millrace_server_cluster::zones::replace::ReplaceError;
 use serde_json::json;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Status};
 
 use super::pb;
 use super::service::{AdminService, status};
-use crate::zones::express::ExpressZones;
-use crate::zones::location::Location;
-use crate::zones::relocate::Relocation;
-use crate::zones::replace::ReplaceError;
 
 impl AdminService {
     pub(super) async fn relocate(

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use millrace_server_service::auth::Secret;
 use serde::Deserialize;
 
 use super::{ConfigError, Settings};
-use crate::auth::Secret;
 
 const GRACE_DEFAULT: Duration = Duration::from_secs(60);
 

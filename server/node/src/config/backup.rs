@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use millrace_server_cluster::backup::{OwnPlaces, Schedule};
+
 use super::{ConfigError, ExpressZone, NodeConfig, Settings};
-use crate::backup::{OwnPlaces, Schedule};
 
 const EVERY_DEFAULT: Duration = Duration::from_secs(3600);
 const EVERY_MIN: Duration = Duration::from_secs(1);

@@ -4,10 +4,10 @@
 //! variables.
 
 use bytesize::ByteSize;
+use millrace_server_base::cgroup;
+use millrace_server_cluster::zones::EXPRESS_QUORUM;
 
 use super::{ConfigError, ExpressZone, MemoryLimit, NodeConfig, Role, Settings};
-use crate::cgroup;
-use crate::zones::EXPRESS_QUORUM;
 
 /// Assumed where the system does not say how much memory there is.
 const MEMORY_UNKNOWN: u64 = 2 << 30;

@@ -6,10 +6,10 @@
 use std::fmt;
 
 use bytesize::ByteSize;
+use millrace_server_base::memory::{Buffers, Sizes};
+use millrace_server_segments::compactor::choose::small_bytes;
 
 use super::{ConfigError, NodeConfig};
-use crate::memory::{Buffers, Sizes};
-use crate::segments::compactor::choose::small_bytes;
 
 const MIB: u64 = 1 << 20;
 /// The least memory that a node starts with.
@@ -353,9 +353,9 @@ fn size(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use millrace_api::limits::HTTP_JSON_APPEND_MAX;
+    use millrace_server_base::memory::{Client, Memory};
 
     use super::*;
-    use crate::memory::{Client, Memory};
 
     const BUCKET: &str = "store = 's3://bucket'\n";
     const MEMBER: &str = "store = 's3://bucket'\nexpress = 'disk://1,disk://2,disk://3'\nnode-id = 1\n\

@@ -10,13 +10,12 @@ use clap::Args;
 use clap::builder::BoolishValueParser;
 use millrace_api::name::{BasinName, LocationName};
 use millrace_raft::group::Thresholds;
+use millrace_server_base::space::SpaceOptions;
+use millrace_server_base::text_file;
+use millrace_server_cluster::backup::Schedule;
+use millrace_server_service::auth::Secret;
 use millrace_wal::segment::CHAIN_ENTRIES_MAX;
 use serde::Deserialize;
-
-use crate::auth::Secret;
-use crate::backup::Schedule;
-use crate::space::SpaceOptions;
-use crate::text_file;
 
 mod auth;
 mod backup;
@@ -38,8 +37,8 @@ pub use self::cluster::{parse_peers, tls_files};
 pub use self::memory::{MEMORY_MIN, MemoryConfig, MemoryLimit, parse_memory};
 pub use self::metadata::MetadataMode;
 pub use self::traces::{RATIO_DEFAULT as TRACE_RATIO_DEFAULT, collector as otlp_collector};
-pub use crate::tasks::index::IndexPace;
 pub use millrace_server_base::config::*;
+pub use millrace_server_cluster::tasks::index::IndexPace;
 
 /// Declares the settings, and how one level of precedence is laid over another, from the same list.
 macro_rules! settings {

@@ -3,8 +3,9 @@
 use std::fmt;
 use std::path::Path;
 
+use millrace_server_cluster::zones::redacted;
+
 use super::{ConfigError, NodeConfig, Settings};
-use crate::zones::redacted;
 
 /// Parses a settings file. An error gives the position, but does not quote the line as the parser's own does.
 pub(super) fn parse_settings(path: &Path, text: &str) -> Result<Settings, ConfigError> {

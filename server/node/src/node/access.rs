@@ -6,6 +6,10 @@ use std::time::Duration;
 
 use millrace_raft::error::MetaError;
 use millrace_raft::version::Version;
+use millrace_server_base::patience::retry;
+use millrace_server_protocols::listener::Server;
+use millrace_server_service::auth::root::{self, RootTokenError};
+use millrace_server_service::auth::{Auth, Tokens};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -13,12 +17,8 @@ use tokio_util::sync::CancellationToken;
 use super::{Basis, upkeep};
 use crate::admin::pb::admin_server::{AdminServer, SERVICE_NAME};
 use crate::admin::service::AdminService;
-use crate::auth::root::{self, RootTokenError};
-use crate::auth::{Auth, Tokens};
 use crate::config::{AuthConfig, MetadataMode, NodeConfig};
 use crate::data_dir::DataDir;
-use crate::frontend::listener::Server;
-use crate::patience::retry;
 use crate::security::{self, Follower, Policy, SecurityError};
 
 /// From this version of the cluster on all nodes look at tokens.

@@ -5,11 +5,10 @@ use std::time::Duration;
 use millrace_api::name::{AccessTokenId, BasinName};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
+use millrace_server_cluster::tasks::deletion::Deletion;
+use millrace_server_service::audit::{Actor, Audit, Subject};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-
-use crate::frontend::audit::{Actor, Audit, Subject};
-use crate::tasks::deletion::Deletion;
 
 const PAUSE: Duration = Duration::from_millis(200);
 

@@ -5,19 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use millrace_server_base::env::Env;
+use millrace_server_base::lifecycle::Lifecycle;
+use millrace_server_base::metrics::Registry;
+use millrace_server_cluster::caches::dedicated::{CacheState, Dedicated, DedicatedOptions};
+use millrace_server_protocols::listener::Server;
+use millrace_server_protocols::web;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::certificates::Certificates;
 use super::port::Port;
 use super::{Ended, NodeError};
-use crate::cluster::caches::dedicated::{CacheState, Dedicated, DedicatedOptions};
 use crate::config::{ConfigError, NodeConfig};
-use crate::env::Env;
-use crate::frontend::listener::Server;
-use crate::frontend::web;
-use crate::lifecycle::Lifecycle;
-use crate::metrics::Registry;
 use crate::telemetry::{conditions, metrics};
 
 /// Time for health checks and scrapes that are under way at a stop.

@@ -9,16 +9,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_raft::grpc::Tls as ClusterTls;
+use millrace_server_base::env::Env;
+use millrace_server_base::process::Reloads;
+use millrace_server_base::tls::{self, Tls};
+use millrace_server_cluster::{identity, read_tls};
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::NodeError;
-use crate::cluster::{identity, read_tls};
 use crate::config::{ClusterConfig, NodeConfig, TlsConfig};
-use crate::env::Env;
-use crate::process::Reloads;
 use crate::telemetry::conditions::certificate::{self, Certificate};
-use crate::tls::{self, Tls};
 
 /// Time between two looks at the files. A change counts once two looks have found the same.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);

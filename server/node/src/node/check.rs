@@ -1,20 +1,20 @@
 //! What can be said of a node's settings without starting it.
 
+use millrace_server_base::env::Env;
+use millrace_server_base::limits;
+use millrace_server_base::tls;
+use millrace_server_base::traces;
+use millrace_server_cluster::identity;
+use millrace_server_cluster::zones::redacted;
+use millrace_server_cluster::zones::standard::StoreError;
+use millrace_server_service::auth::root;
+use millrace_server_service::traffic::access_log;
 use millrace_wal::Use;
 
 use super::NodeError;
 use super::access::AccessError;
-use crate::auth::root;
-use crate::cluster::identity;
 use crate::config::{AuthConfig, ConfigError, ExpressZone, NodeConfig};
-use crate::env::Env;
-use crate::frontend::traffic::access_log;
-use crate::limits;
 use crate::node::init_file::Declaration;
-use crate::tls;
-use crate::traces;
-use crate::zones::redacted;
-use crate::zones::standard::StoreError;
 
 /// Reads the files that the settings name, and the URLs of stores. Starts, writes and asks nothing.
 ///

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Each has a replica of the metadata, like every node, in a directory that is empty at each start. Of one that has
-//! left nothing is kept: see [`Control`](crate::cluster::leader::Control).
+//! left nothing is kept: see [`Control`](millrace_server_cluster::leader::Control).
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use millrace_api::id::NodeId;
 use millrace_raft::command::{RegisterFrontend, RegisterWorker};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{MemberSlot, Meta};
+use millrace_server_base::env::Env;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin::args::Reach;
 use crate::admin::client::Client;
 use crate::admin::pb;
 use crate::config::{ClusterConfig, Role};
-use crate::env::Env;
 use crate::node::NodeError;
 
 /// Before another member is asked.
@@ -169,9 +169,9 @@ mod tests {
     use std::pin::pin;
 
     use millrace_raft::group::MetaOptions;
+    use millrace_server_cluster::zones::standard;
 
     use super::*;
-    use crate::zones::standard;
 
     #[tokio::test]
     async fn a_frontend_waits_until_a_new_cluster_has_a_store() {

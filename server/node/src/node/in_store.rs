@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use millrace_api::id::NodeId;
 use millrace_raft::group::{Clock, Log, Meta, StandaloneOptions, StoreLog};
+use millrace_server_base::env::{Ambient, Env};
+use millrace_server_base::traces;
+use millrace_server_cluster::zones::standard;
 use millrace_wal::ZoneStore;
 use tokio::time::timeout;
 
 use super::membership::Membership;
 use super::{NodeError, waiting};
 use crate::config::NodeConfig;
-use crate::env::{Ambient, Env};
-use crate::traces;
-use crate::zones::standard;
 
 /// Long enough for the log to ask the store for its lease again.
 const SUPERSEDED_WITHIN: Duration = Duration::from_secs(3);

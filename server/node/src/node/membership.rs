@@ -8,24 +8,24 @@ use millrace_api::id::NodeId;
 use millrace_raft::group::{MemberSlot, Meta, MetaOptions};
 use millrace_raft::grpc;
 use millrace_raft::record::Security;
+use millrace_server_base::clock::CellClock;
+use millrace_server_base::env::Env;
+use millrace_server_base::space::Space;
+use millrace_server_channel::peer::directory::Peers;
+use millrace_server_cluster::zones::source::Disks;
+use millrace_server_cluster::{Cluster, ClusterError};
+use millrace_server_segments::cache::zone::ZonePeers;
 use millrace_wal::{LogSettings, ZoneStore};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::admin::pb::admin_server::AdminServer;
 use crate::admin::service::{AdminService, AdminSlot};
-use crate::clock::CellClock;
-use crate::cluster::{Cluster, ClusterError};
 use crate::config::{ClusterConfig, ConfigError, NodeConfig, Role};
 use crate::data_dir::DataDir;
-use crate::env::Env;
 use crate::node::NodeError;
 use crate::node::frontend::{Joining, removed};
-use crate::peer::directory::Peers;
 use crate::security;
-use crate::segments::cache::zone::ZonePeers;
-use crate::space::Space;
-use crate::zones::source::Disks;
 
 pub enum Membership {
     Alone,

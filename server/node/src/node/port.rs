@@ -3,17 +3,17 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
+use millrace_server_base::env::Env;
+use millrace_server_base::lifecycle::Lifecycle;
+use millrace_server_base::tls::Tls;
+use millrace_server_protocols::listener::Server;
+use millrace_server_protocols::web;
+use millrace_server_service::traffic::Traffic;
+use millrace_server_service::traffic::access_log::AccessLog;
 use tokio::time::{Instant, sleep};
 
 use super::{NodeError, listen};
 use crate::config::NodeConfig;
-use crate::env::Env;
-use crate::frontend::listener::Server;
-use crate::frontend::traffic::Traffic;
-use crate::frontend::traffic::access_log::AccessLog;
-use crate::frontend::web;
-use crate::lifecycle::Lifecycle;
-use crate::tls::Tls;
 
 /// A former process may release its port a moment after the data directory.
 const PATIENCE: Duration = Duration::from_secs(1);

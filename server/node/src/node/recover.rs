@@ -1,15 +1,15 @@
 //! Forced recovery of a stopped node, from its settings.
 
 use millrace_raft::identity::Fenced;
+use millrace_server_base::env::Env;
+use millrace_server_channel::claims::{ClaimError, has_fence};
 use millrace_server_cluster::recover::{self, Setup};
 pub use millrace_server_cluster::recover::{Loss, Progress, RecoverError, Report};
+use millrace_server_cluster::zones::redacted;
 use millrace_wal::{LogSettings, Use, WalOptions};
 
-use crate::channel::claims::{ClaimError, has_fence};
 use crate::config::NodeConfig;
 use crate::data_dir::DataDir;
-use crate::env::Env;
-use crate::zones::redacted;
 
 /// A recovery that has changed nothing yet. It keeps the data directory locked.
 pub struct Recovery {

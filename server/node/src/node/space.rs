@@ -3,9 +3,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use millrace_raft::group::Meta;
-
-use crate::peer::channels::Channels;
-use crate::space::{Load, Monitor};
+use millrace_server_base::space::{Load, Monitor};
+use millrace_server_channel::peer::channels::Channels;
 
 pub(super) async fn monitor(monitor: Monitor, channels: Channels, meta: Meta) {
     monitor.run(|| load(&channels, &meta)).await;

@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
-use crate::channel::chunk_reader::ChunkReader;
-use crate::channel::claims::{Claims, VoterClaims};
-use crate::channel::flusher::Flusher;
-use crate::channel::gc::{Garbage, GarbageCollector};
+use millrace_server_channel::chunk_reader::ChunkReader;
+use millrace_server_channel::claims::{Claims, VoterClaims};
+use millrace_server_channel::flusher::Flusher;
+use millrace_server_channel::gc::{Garbage, GarbageCollector};
+use millrace_server_cluster::zones::stores::Stores;
+use millrace_server_segments::cache::zone::ZonePeers;
+use millrace_server_segments::cache::{PageCache, PageCacheOptions};
+use millrace_server_segments::reader::SegmentReader;
+
 use crate::config::{ClusterConfig, ExpressZone, MetadataMode, NodeConfig};
 use crate::node::Basis;
-use crate::segments::cache::zone::ZonePeers;
-use crate::segments::cache::{PageCache, PageCacheOptions};
-use crate::segments::reader::SegmentReader;
-use crate::zones::stores::Stores;
 
 #[derive(Clone)]
 pub struct Storage {

@@ -3,32 +3,32 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use millrace_server_base::usage::Usage;
+use millrace_server_base::usage::reports::{INTERVAL_MAX, Reports};
+use millrace_server_channel::peer::channels::Channels;
+use millrace_server_cluster::backup::{Orders, Runner};
+use millrace_server_cluster::tasks::cell::Cell;
+use millrace_server_cluster::tasks::compaction::Compaction;
+use millrace_server_cluster::tasks::deletion::Deletion;
+use millrace_server_cluster::tasks::objects::DeadObjects;
+use millrace_server_cluster::tasks::pack::Packing;
+use millrace_server_cluster::tasks::repair::Repair;
+use millrace_server_cluster::tasks::retention::Retention;
+use millrace_server_cluster::tasks::segment_repair::SegmentRepair;
+use millrace_server_cluster::tasks::sweeps::Sweeps;
+use millrace_server_cluster::tasks::upgrade::Finalizing;
+use millrace_server_cluster::tasks::usage::{StorageUsage, StoredBytes};
+use millrace_server_cluster::zones::stores::Stores;
+use millrace_server_segments::compactor::Compactor;
+use millrace_server_segments::compactor::trimmed::MostlyTrimmed;
+use millrace_server_segments::manifest::Chains;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::backup::{Orders, Runner};
 use crate::config::{ClusterConfig, NodeConfig};
 use crate::node::Basis;
 use crate::node::storage::Storage;
-use crate::peer::channels::Channels;
-use crate::segments::compactor::Compactor;
-use crate::segments::compactor::trimmed::MostlyTrimmed;
-use crate::segments::manifest::Chains;
-use crate::tasks::cell::Cell;
-use crate::tasks::compaction::Compaction;
-use crate::tasks::deletion::Deletion;
-use crate::tasks::objects::DeadObjects;
-use crate::tasks::pack::Packing;
-use crate::tasks::repair::Repair;
-use crate::tasks::retention::Retention;
-use crate::tasks::segment_repair::SegmentRepair;
-use crate::tasks::sweeps::Sweeps;
-use crate::tasks::upgrade::Finalizing;
-use crate::tasks::usage::{StorageUsage, StoredBytes};
-use crate::usage::Usage;
-use crate::usage::reports::{INTERVAL_MAX, Reports};
-use crate::zones::stores::Stores;
 
 /// The store is not listed more often, whatever is asked for.
 const SWEEP_INTERVAL_MIN: Duration = Duration::from_secs(1);

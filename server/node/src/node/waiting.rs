@@ -3,10 +3,9 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use millrace_server_base::space::Space;
+use millrace_server_channel::wals::Wals;
 use tokio::time::{Instant, sleep};
-
-use crate::channel::wals::Wals;
-use crate::space::Space;
 
 const FIRST_AFTER: Duration = Duration::from_secs(5);
 const AGAIN_AFTER: Duration = Duration::from_secs(30);

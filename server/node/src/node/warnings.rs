@@ -2,8 +2,9 @@
 
 use std::net::SocketAddr;
 
+use millrace_server_base::limits;
+
 use crate::config::{AuthConfig, Cors, NodeConfig, TlsConfig};
-use crate::limits;
 
 /// What `millrace server --check` prints. Reads the limits file.
 pub fn warnings(config: &NodeConfig) -> Vec<String> {

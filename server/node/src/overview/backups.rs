@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use millrace_api::json::Rfc3339;
+use millrace_server_base::env::Env;
+use millrace_server_cluster::backup::Schedule;
+use millrace_server_cluster::backup::archive::{Archive, Listing};
+use millrace_server_cluster::backup::format::Manifest;
+use millrace_server_cluster::zones::redacted;
 use millrace_wal::Use;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::report::{Backup, Backups};
-use crate::backup::Schedule;
-use crate::backup::archive::{Archive, Listing};
-use crate::backup::format::Manifest;
-use crate::env::Env;
-use crate::zones::redacted;
 
 /// A listing reads every manifest, so it is not repeated sooner than this, or than the schedule's interval.
 const PAUSE: Duration = Duration::from_secs(60);

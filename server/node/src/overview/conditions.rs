@@ -1,9 +1,10 @@
 //! The conditions of the whole cell, each with its remedy.
 
+use millrace_server_base::lifecycle::condition::{CHANNEL_UNSERVED, MEMBER_SILENT, NO_LEASE};
+
 use super::report::Condition;
 use crate::admin::pb::{self, State};
 use crate::admin::verdict::Verdict;
-use crate::lifecycle::condition::{CHANNEL_UNSERVED, MEMBER_SILENT, NO_LEASE};
 
 const UNKNOWN: &str = "A newer release reports this condition. See its troubleshooting page.";
 
@@ -111,8 +112,9 @@ fn remedy(name: &str) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use millrace_server_base::lifecycle::condition::RULES;
+
     use super::*;
-    use crate::lifecycle::condition::RULES;
 
     #[test]
     fn every_condition_has_a_remedy() {

@@ -17,13 +17,14 @@ use tokio::time::{Instant, sleep_until};
 use self::backups::BackupList;
 use self::report::{Move, Node, Rates, Report};
 pub use self::source::{Source, Totals};
+use millrace_server_base::env::Env;
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::top::{ByMeasure, Estimates};
+use millrace_server_cluster::backup::Schedule;
+use millrace_server_protocols::web::CellOverview;
+
 use crate::admin::top;
 use crate::admin::verdict::verdict;
-use crate::backup::Schedule;
-use crate::env::Env;
-use crate::error::ServiceError;
-use crate::frontend::web::CellOverview;
-use crate::top::{ByMeasure, Estimates};
 
 /// A report is reused for this long, so that the number of viewers does not matter to the cluster.
 const FRESH: Duration = Duration::from_secs(1);

@@ -3,11 +3,11 @@
 //! Node IDs are strings, because those of frontends and workers do not fit a JavaScript number.
 
 use millrace_api::json::Rfc3339;
+use millrace_server_base::top::{ByMeasure, Estimates};
 use serde::Serialize;
 
 use crate::admin::pb::{self, moved_stream::Outcome};
 use crate::admin::view::state_name;
-use crate::top::{ByMeasure, Estimates};
 
 /// Streams that are listed for each of the three measures.
 const TOP_STREAMS: usize = 10;

@@ -7,6 +7,8 @@ use std::time::Duration;
 use anyhow::Context;
 use futures::future::join_all;
 use millrace_raft::group::Meta;
+use millrace_server_base::env::Env;
+use millrace_server_base::top::Kind;
 use tokio::time::Instant;
 use tonic::{Request, Status};
 
@@ -17,8 +19,6 @@ use crate::admin::pb::{self, admin_server::Admin};
 use crate::admin::service::AdminService;
 use crate::admin::top;
 use crate::config::ClusterConfig;
-use crate::env::Env;
-use crate::top::Kind;
 
 /// For finding the leader and one more round of requests.
 const TIMEOUT: Duration = Duration::from_secs(8);

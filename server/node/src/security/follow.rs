@@ -7,16 +7,16 @@ use millrace_api::bug::{Bug, planted};
 use millrace_api::name::BasinName;
 use millrace_raft::error::MetaError;
 use millrace_raft::record::Security;
+use millrace_server_base::env::Env;
+use millrace_server_base::lifecycle::Lifecycle;
+use millrace_server_service::audit::Audit;
+use millrace_server_service::auth::Tokens;
+use millrace_server_service::operations::Frontend;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::Policy;
-use crate::auth::Tokens;
-use crate::env::Env;
-use crate::frontend::audit::Audit;
-use crate::frontend::service::Frontend;
-use crate::lifecycle::Lifecycle;
 
 /// Time between two looks at this node's metadata.
 const INTERVAL: Duration = Duration::from_millis(200);

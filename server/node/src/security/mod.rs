@@ -27,9 +27,10 @@ use millrace_raft::record::Security;
 use millrace_raft::version::Version;
 
 pub use self::follow::Follower;
+use millrace_server_base::env::Env;
+use millrace_server_base::patience::retry;
+
 use crate::config::{AuthConfig, ClusterConfig, NodeConfig};
-use crate::env::Env;
-use crate::patience::retry;
 
 /// From this version of the cluster on, the settings are recorded.
 const RECORDED_SINCE: Version = RaiseSecurity::SINCE;

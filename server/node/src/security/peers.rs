@@ -10,13 +10,13 @@ use futures::future::join_all;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::record::Security;
+use millrace_server_base::env::Env;
 use tokio::time::sleep;
 
 use super::{RECORDED_SINCE, SecurityError, has_had_tokens};
 use crate::admin::args::Reach;
 use crate::admin::client::Client;
 use crate::config::ClusterConfig;
-use crate::env::Env;
 
 /// For one round of questions.
 const TIMEOUT: Duration = Duration::from_secs(4);

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
+use millrace_server_base::cgroup;
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
-
-use crate::cgroup;
 
 /// The share is that of so much time at least, however often it is asked for.
 const WINDOW: Duration = Duration::from_secs(5);

@@ -30,6 +30,19 @@ const SERVER_CRATES: [&str; 7] = [
     "node",
 ];
 
+/// Module paths of earlier releases, and where those modules are now. The first match applies.
+const MOVED_MODULES: [(&str, &str); 6] = [
+    ("millrace_server_channel::channel", "millrace_server_channel"),
+    ("millrace_server_cluster::cluster", "millrace_server_cluster"),
+    ("millrace_server_protocols::frontend", "millrace_server_protocols"),
+    ("millrace_server_segments::segments", "millrace_server_segments"),
+    (
+        "millrace_server_service::frontend::service",
+        "millrace_server_service::operations",
+    ),
+    ("millrace_server_service::frontend", "millrace_server_service"),
+];
+
 /// Reads the filter. A word that is no level would be the name of a source to `tracing`, and would silence all others.
 ///
 /// # Errors
@@ -49,15 +62,26 @@ pub fn log_filter(text: &str) -> Result<EnvFilter, String> {
 
 /// Makes `millrace_server::channel=debug` apply to that module in whichever crate of the server it is.
 fn in_every_server_crate(directive: &str) -> String {
-    let mut directives = directive.to_owned();
+    let mut directives = with_current_path(directive);
     let module = directive.trim().strip_prefix("millrace_server::");
     // A span's fields may contain commas, so this may be only a part of a directive.
     if let Some(module) = module.filter(|module| module.contains('[') == module.contains(']')) {
         for name in SERVER_CRATES {
-            directives += &format!(",millrace_server_{name}::{module}");
+            directives.push(',');
+            directives += &with_current_path(&format!("millrace_server_{name}::{module}"));
         }
     }
     directives
+}
+
+/// Rewrites a directive that names a module by its path in an earlier release.
+fn with_current_path(directive: &str) -> String {
+    let moved = MOVED_MODULES.iter().find_map(|(earlier, current)| {
+        let rest = directive.trim().strip_prefix(earlier)?;
+        let whole_name = rest.is_empty() || rest.starts_with([':', '=', '[']);
+        whole_name.then(|| format!("{current}{rest}"))
+    });
+    moved.unwrap_or_else(|| directive.to_owned())
 }
 
 /// What has more than a word is judged by its own syntax.
@@ -88,14 +112,27 @@ mod tests {
             let subscriber = tracing_subscriber::registry().with(log_filter(filter).unwrap());
             tracing::subscriber::with_default(subscriber, || {
                 [
-                    tracing::enabled!(target: "millrace_server_channel::channel::task", Level::DEBUG),
-                    tracing::enabled!(target: "millrace_server_channel::peer", Level::DEBUG),
+                    tracing::enabled!(target: "millrace_server_channel::task", Level::DEBUG),
+                    tracing::enabled!(target: "millrace_server_service::operations::read", Level::DEBUG),
                 ]
             })
         };
         assert_eq!(enabled("info"), [false, false]);
         assert_eq!(enabled("info,millrace_server=debug"), [true, true]);
         assert_eq!(enabled("info,millrace_server::channel=debug"), [true, false]);
+        assert_eq!(
+            enabled("info,millrace_server_channel::channel::task=debug"),
+            [true, false]
+        );
+        assert_eq!(enabled("info,millrace_server::frontend=debug"), [false, true]);
+        assert_eq!(
+            enabled("info,millrace_server::frontend::service::read=debug"),
+            [false, true]
+        );
+        assert_eq!(
+            enabled("info,millrace_server::frontend::http=debug"),
+            [false, false]
+        );
     }
 
     #[test]

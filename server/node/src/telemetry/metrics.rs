@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use millrace_raft::group::{CommandCost, Meta, Role};
+use millrace_server_base::env::Env;
+use millrace_server_base::metrics::{Registry, Samples};
+use millrace_server_protocols::web::Exposition;
 
 use super::{exposition, process};
 use crate::config::{NodeConfig, TlsConfig};
-use crate::env::Env;
-use crate::frontend::web::Exposition;
-use crate::metrics::{Registry, Samples};
 use crate::node::Basis;
 use crate::node::certificates::Certificates;
 

@@ -17,8 +17,9 @@ use tracing_subscriber::{Layer, Registry, fmt};
 
 use self::escaped::Escaped;
 pub use self::filter::log_filter;
+use millrace_server_base::traces::{WORK, is_work, work_layer};
+
 use crate::config::LogFormat;
-use crate::traces::{WORK, is_work, work_layer};
 
 /// Where the library for consensus has an ERROR for every request that meets its stopped core, as at each ordinary stop.
 /// If the core fails, the metadata group says so itself, once. These lines are shown with the level `debug`.

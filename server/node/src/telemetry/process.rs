@@ -2,11 +2,11 @@
 
 use std::fs;
 
+use millrace_server_base::env::Env;
+use millrace_server_base::metrics::Registry;
 use rustix::process::{Resource, getrlimit};
 
 use super::busy::{self, Busy};
-use crate::env::Env;
-use crate::metrics::Registry;
 
 pub fn register(env: &Env, registry: &mut Registry) {
     let help = "Always 1; the labels name the release and its commit";

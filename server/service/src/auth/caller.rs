@@ -14,12 +14,12 @@ use millrace_api::error::ErrorCode;
 use millrace_api::json::{AccessTokenInfo, IssueAccessTokenRequest};
 use millrace_api::name::{AccessTokenId, BasinName, InvalidName, StreamName};
 use millrace_raft::query::{AccessTokenRecord, Issuer};
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::memory::Client;
 
 use super::link::Link;
 use super::tokens::Guest;
 use super::{Ending, Tokens};
-use crate::error::ServiceError;
-use crate::memory::Client;
 
 /// Most recorded issuers of one token. Each is stored with it, and charged for its requests.
 pub const ISSUERS_MAX: usize = 16;

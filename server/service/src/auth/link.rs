@@ -15,10 +15,9 @@ use millrace_api::bug::{Bug, planted};
 use millrace_api::error::ErrorCode;
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
 use millrace_raft::query::AccessTokenRecord;
+use millrace_server_base::error::ServiceError;
 use ring::hmac;
 use subtle::ConstantTimeEq;
-
-use crate::error::ServiceError;
 
 const FORMAT: u8 = 1;
 /// Separates these signatures from any other use of the key.

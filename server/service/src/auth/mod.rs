@@ -21,8 +21,7 @@ mod totals;
 use std::sync::Arc;
 
 use http::HeaderMap;
-
-use crate::error::ServiceError;
+use millrace_server_base::error::ServiceError;
 
 pub use self::caller::{Caller, Commands, ISSUERS_MAX, NewToken};
 pub use self::secret::Secret;

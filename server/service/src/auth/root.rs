@@ -19,11 +19,11 @@ use millrace_raft::command::InstallRootToken;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::AccessTokenRecord;
+use millrace_server_base::env::Env;
+use millrace_server_base::patience::retry;
+use millrace_server_base::text_file;
 
 use super::Secret;
-use crate::env::Env;
-use crate::patience::retry;
-use crate::text_file;
 
 const ID: &str = "root";
 

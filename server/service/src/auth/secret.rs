@@ -5,9 +5,8 @@ use std::fmt;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use http::{HeaderMap, header};
+use millrace_server_base::env::Env;
 use sha2::{Digest, Sha256};
-
-use crate::env::Env;
 
 /// Tells people, and programs that look for leaked secrets, what it is.
 const PREFIX: &str = "millrace_";

@@ -24,6 +24,9 @@ use millrace_api::error::ErrorCode;
 use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::group::Meta;
 use millrace_raft::query::AccessTokenRecord;
+use millrace_server_base::clock::CellClock;
+use millrace_server_base::env::Env;
+use millrace_server_base::error::ServiceError;
 use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
 use tokio::time::{Instant, Sleep, sleep, sleep_until, timeout};
@@ -31,9 +34,6 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use super::link::{self, Link};
 use super::{Caller, Secret};
-use crate::clock::CellClock;
-use crate::env::Env;
-use crate::error::ServiceError;
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(300);
 /// Whoever shows an unknown token waits no longer than this for the leader.

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use millrace_server_cluster::backup::format::BackupId;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::admin::args::ReachArgs;
-use crate::backup::format::BackupId;
 
 /// Take, list, verify and prune backups
 ///

@@ -9,15 +9,15 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use bytesize::ByteSize;
 use millrace_api::printable;
+use millrace_server_base::env::Env;
+use millrace_server_cluster::backup::verify::VerifyEvent;
+use millrace_server_node::data_dir::create_private;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
 use crate::admin::progress::Progress;
-use crate::backup::verify::VerifyEvent;
-use crate::data_dir::create_private;
-use crate::env::Env;
 use crate::output;
 
 /// Time between two reports of progress, on a terminal and in a log.

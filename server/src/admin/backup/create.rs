@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use millrace_api::json::Rfc3339;
+use millrace_server_base::env::Env;
+use millrace_server_cluster::zones::redacted;
 use serde_json::json;
 use tokio::time::timeout_at;
 use tonic::{Code, Status, Streaming};
@@ -13,8 +15,6 @@ use crate::admin::args::ReachArgs;
 use crate::admin::client::{Client, NO_TIMEOUT};
 use crate::admin::pb;
 use crate::admin::pb::backup_event::Event;
-use crate::env::Env;
-use crate::zones::redacted;
 
 pub async fn run(url: &str, reach: &ReachArgs, env: Env) -> anyhow::Result<()> {
     if url.starts_with('/') {

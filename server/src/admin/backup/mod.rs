@@ -8,18 +8,18 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use millrace_api::json::Rfc3339;
+use millrace_server_base::env::Env;
+use millrace_server_cluster::backup::archive::Archive;
+use millrace_server_cluster::backup::format::Manifest;
+use millrace_server_cluster::backup::prune::{self, PruneOptions};
+use millrace_server_cluster::backup::verify::{self, VerifyEvent};
+use millrace_server_cluster::zones::redacted;
 use millrace_wal::Use;
 use serde_json::{Value, json};
 
 use self::args::{At, BackupArgs, BackupCommand, Target};
 use self::console::{Console, Scratch, count, size, until_interrupted};
 use super::table::table;
-use crate::backup::archive::Archive;
-use crate::backup::format::Manifest;
-use crate::backup::prune::{self, PruneOptions};
-use crate::backup::verify::{self, VerifyEvent};
-use crate::env::Env;
-use crate::zones::redacted;
 
 /// Runs the command. `false` if it found a problem in the target.
 ///

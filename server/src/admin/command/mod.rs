@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use millrace_api::printable;
+use millrace_server_base::env::Env;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Response, Status};
@@ -25,7 +26,6 @@ use super::args::{ClusterArgs, ClusterCommand, SecurityCommand, UpgradeCommand, 
 use super::client::{Client, NO_TIMEOUT, Seen};
 use super::pb::admin_client::AdminClient;
 use super::progress::Progress;
-use crate::env::Env;
 use crate::output;
 
 /// Time for commands that are answered at once.

@@ -5,6 +5,9 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use futures::future::join_all;
 use millrace_api::config::StorageClass;
+use millrace_server_cluster::zones::location::Location;
+use millrace_server_cluster::zones::replace::ReplaceError;
+use millrace_server_node::config::zone_numbers;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
@@ -13,9 +16,6 @@ use super::drain::lives;
 use super::zones::MemberView;
 use crate::admin::client::Seen;
 use crate::admin::pb::{self, State};
-use crate::config::zone_numbers;
-use crate::zones::location::Location;
-use crate::zones::replace::ReplaceError;
 
 /// A node of an earlier release calls a new store blank until its next look, which is sooner than this.
 const BLANK_FOR: Duration = Duration::from_secs(15);

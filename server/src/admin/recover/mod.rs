@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::{Arg, Args};
+use millrace_server_base::env::Env;
+use millrace_server_node::config::{NodeConfig, Settings};
+use millrace_server_node::node::recover::{self, Report};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::print::Outcome;
 use super::progress::Progress;
-use crate::config::{NodeConfig, Settings};
-use crate::env::Env;
-use crate::node::recover::{self, Report};
 use crate::output;
 
 /// Between two lines of progress where standard error is no terminal.

@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 
 use millrace_api::id::NodeId;
 use millrace_api::printable;
+use millrace_server_node::node::recover::{Loss, Report};
 use serde_json::{Value, json};
-
-use crate::node::recover::{Loss, Report};
 
 /// Losses that the text lists. The JSON has all.
 const LISTED_MAX: usize = 20;

@@ -10,6 +10,8 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use millrace_api::printable;
+use millrace_server_base::env::Env;
+use millrace_server_cluster::zones::redacted;
 use millrace_wal::segment::SEGMENT_OBJECT_LEN_MAX;
 use millrace_wal::{LogSettings, ReadRange, Use};
 use serde_json::json;
@@ -19,8 +21,6 @@ use self::print::Printer;
 use self::source::Worker;
 use super::inspect::Inspection;
 use crate::admin::pb;
-use crate::env::Env;
-use crate::zones::redacted;
 
 /// Runs the command. `false` if it did what was asked, and what it found is not as it should be.
 ///

@@ -9,13 +9,13 @@ use millrace_api::json::{
     self, AccessTokenInfo, IssueAccessTokenRequest, IssueAccessTokenResponse, ListAccessTokensResponse,
     RevokeAccessTokensResponse, Rfc3339,
 };
+use millrace_server_base::env::Env;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use self::args::{IssueArgs, TokenArgs, TokenCommand};
 use super::api::Api;
 use super::endpoint::Fallback;
 use super::table::table;
-use crate::env::Env;
 use crate::output;
 
 const PATH: &str = "access-tokens";

@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use futures::future::join_all;
 use millrace_api::printable;
+use millrace_server_base::env::Env;
 use millrace_server_base::top::{ByMeasure, Estimates, Kind, Measure};
 use millrace_server_node::admin::top::{rates, request};
 use serde::Serialize;
@@ -18,7 +19,6 @@ use tonic::{Code, Status};
 use super::args::ReachArgs;
 use super::client::Client;
 use super::pb;
-use crate::env::Env;
 use crate::output;
 
 const TIMEOUT: Duration = Duration::from_secs(15);

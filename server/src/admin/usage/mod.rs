@@ -8,13 +8,13 @@ use std::ops::Range;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::Method;
 use millrace_api::json::{self, Metric, MetricsResponse, Point};
+use millrace_server_base::env::Env;
 use serde::Serialize;
 
 use self::args::UsageArgs;
 use super::api::Api;
 use super::endpoint::Fallback;
 use super::table::table;
-use crate::env::Env;
 use crate::output;
 
 /// Longest period that one request asks for. Older servers accept no more.

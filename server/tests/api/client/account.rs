@@ -8,7 +8,7 @@ use futures::{StreamExt, TryStreamExt};
 use millrace_client::tokens::{Names, NewToken, Operation, Scope};
 use millrace_client::usage::{BasinUsage, Interval, Period, Series, Unit};
 use millrace_client::*;
-use millrace_server::env::Env;
+use millrace_server_base::env::Env;
 use millrace_testkit::http_client;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};

@@ -4,7 +4,7 @@ use bytesize::ByteSize;
 use futures::StreamExt;
 use futures::future::{join, join_all};
 use millrace_client::{BasinConfig, Batch, Client, ReadOptions, StreamConfig};
-use millrace_server::config::MEMORY_MIN;
+use millrace_server_node::config::MEMORY_MIN;
 
 use crate::node::TestNode;
 

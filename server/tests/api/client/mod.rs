@@ -11,7 +11,7 @@ mod proxy;
 use std::time::Duration;
 
 use millrace_client::{BasinConfig, Client, Stream, StreamConfig};
-use millrace_server::node::Ended;
+use millrace_server_node::node::Ended;
 
 use crate::node::TestNode;
 

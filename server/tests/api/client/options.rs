@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use millrace_client::*;
-use millrace_server::env::Env;
+use millrace_server_base::env::Env;
 use tokio_util::io::{InspectReader, InspectWriter};
 
 use super::stream_of;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use millrace_api::grpc::resource_set::Matching;
 use millrace_api::grpc::*;
-use millrace_server::config::AuthMode;
+use millrace_server_node::config::AuthMode;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Request};
 use tonic_health::pb::HealthCheckRequest;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use millrace_server::node::Ended;
+use millrace_server_node::node::Ended;
 use tonic::Code;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;

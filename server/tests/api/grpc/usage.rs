@@ -6,7 +6,7 @@ use std::process::Output;
 use std::time::Duration;
 
 use millrace_api::proto;
-use millrace_server::env::Env;
+use millrace_server_base::env::Env;
 use millrace_testkit::http_client;
 use millrace_testkit::metrics::{Metrics, settles};
 use serde_json::{Value, json};

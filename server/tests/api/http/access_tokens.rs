@@ -16,14 +16,14 @@ use crate::http::support::{Api, Reply, TestNode, input, open, segment, unique};
 /// Of the operator, who made it up.
 pub const ROOT: &str = "the-root-token-of-the-tests-of-tokens";
 
-pub fn node(change: impl FnOnce(&mut millrace_server::config::Settings)) -> TestNode {
+pub fn node(change: impl FnOnce(&mut millrace_server_node::config::Settings)) -> TestNode {
     static FILE: LazyLock<tempfile::NamedTempFile> = LazyLock::new(|| {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), format!("{ROOT}\n")).expect("it is written");
         file
     });
     TestNode::start(|settings| {
-        settings.auth = Some(millrace_server::config::AuthMode::Tokens);
+        settings.auth = Some(millrace_server_node::config::AuthMode::Tokens);
         settings.root_token_file = Some(FILE.path().to_owned());
         change(settings);
     })

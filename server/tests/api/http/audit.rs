@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use millrace_server::config::{NodeConfig, Settings};
-use millrace_server::env::Env;
-use millrace_server::node::Node;
+use millrace_server_base::env::Env;
+use millrace_server_node::config::{NodeConfig, Settings};
+use millrace_server_node::node::Node;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 

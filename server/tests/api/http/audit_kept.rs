@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use millrace_api::command::Command;
 use millrace_api::proto::AppendInput;
-use millrace_server::config::Settings;
+use millrace_server_node::config::Settings;
 use serde_json::{Value, json};
 
 use crate::http::access_tokens::{operator_of, user};

@@ -1,6 +1,6 @@
 //! A standalone node goes by its own settings.
 
-use millrace_server::config::AuthMode;
+use millrace_server_node::config::AuthMode;
 use millrace_testkit::http_client;
 
 use crate::node::TestNode;

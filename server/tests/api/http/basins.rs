@@ -1,6 +1,6 @@
 //! Behaviours 1 and 16 to 32.
 
-use millrace_server::config::FinalizeAfter;
+use millrace_server_node::config::FinalizeAfter;
 use reqwest::Method;
 use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use millrace_server::config::{FinalizeAfter, Settings};
+use millrace_server_node::config::{FinalizeAfter, Settings};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

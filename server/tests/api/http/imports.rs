@@ -5,7 +5,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use millrace_client::{Batch, Client, RetryPolicy};
-use millrace_server::config::{FinalizeAfter, Settings};
+use millrace_server_node::config::{FinalizeAfter, Settings};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
-use millrace_server::config::Settings;
+use millrace_server_node::config::Settings;
 use millrace_wal::fault::{Cut, FaultStore, Faults, Op, Rule};
 use millrace_wal::{MemoryStore, ZoneStore};
 use reqwest::Method;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use millrace_api::proto::AppendAck;
 use millrace_api::s2s::Frame;
-use millrace_server::node::Ended;
+use millrace_server_node::node::Ended;
 use prost::Message;
 use serde_json::json;
 

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::time::Duration;
 
-use millrace_server::env::Env;
+use millrace_server_base::env::Env;
 use serde_json::json;
 use tempfile::NamedTempFile;
 use tokio::time::{Instant, sleep};

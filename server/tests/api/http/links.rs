@@ -1,6 +1,6 @@
 //! Read links, as their holders use them: without any header.
 
-use millrace_server::config::FinalizeAfter;
+use millrace_server_node::config::FinalizeAfter;
 use millrace_testkit::http_client;
 use reqwest::{Method, Response};
 use serde_json::{Value, json};

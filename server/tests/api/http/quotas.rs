@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use millrace_server::config::FinalizeAfter;
+use millrace_server_node::config::FinalizeAfter;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 

@@ -1,8 +1,8 @@
 //! A root token file that changes between starts.
 
-use millrace_server::config::{AuthMode, NodeConfig, Settings};
-use millrace_server::env::Env;
-use millrace_server::node::Node;
+use millrace_server_base::env::Env;
+use millrace_server_node::config::{AuthMode, NodeConfig, Settings};
+use millrace_server_node::node::Node;
 
 use crate::http::support::TestNode;
 use crate::node::settings;

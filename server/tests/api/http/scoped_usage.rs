@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use millrace_server::env::Env;
+use millrace_server_base::env::Env;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 

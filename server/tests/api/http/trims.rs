@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use millrace_api::proto::{AppendInput, AppendRecord, Header};
-use millrace_server::config::Settings;
+use millrace_server_node::config::Settings;
 
 use crate::http::support::{Api, Session, input, open, texts};
 use crate::node::TestNode;

@@ -1,6 +1,6 @@
 //! Periods and metric sets of `/v1/metrics`. What is counted is tested in `grpc/usage.rs`.
 
-use millrace_server::env::Env;
+use millrace_server_base::env::Env;
 use serde_json::json;
 
 use crate::http::support::Api;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use millrace_server::backup::BackupError;
-use millrace_server::backup::verify::verify;
-use millrace_server::config::{MetadataMode, Settings};
-use millrace_server::env::Env;
+use millrace_server_base::env::Env;
+use millrace_server_cluster::backup::BackupError;
+use millrace_server_cluster::backup::verify::verify;
+use millrace_server_node::config::{MetadataMode, Settings};
 use millrace_wal::fault::{Cut, Fault, Faults, Gate, Op, Rule};
 use tokio::time::sleep;
 

@@ -7,7 +7,7 @@ use millrace_api::config::{Patch, RetentionPolicy, StreamReconfiguration};
 use millrace_api::name::StreamName;
 use millrace_api::proto;
 use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
-use millrace_server::config::Settings;
+use millrace_server_node::config::Settings;
 use prost::Message;
 use tokio::time::sleep;
 

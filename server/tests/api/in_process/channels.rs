@@ -2,7 +2,7 @@
 
 use millrace_raft::command::CloseChannel;
 use millrace_raft::query::ChannelPhase;
-use millrace_server::frontend::service::Intent;
+use millrace_server_service::operations::Intent;
 
 use crate::in_process::fixture::{Running, stream};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use millrace_server::env::{Ambient, Env};
+use millrace_server_base::env::{Ambient, Env};
 use tokio::time::sleep;
 
 use crate::in_process::fixture::{Running, stream};

@@ -1,6 +1,6 @@
 //! A node's whole life on the stores of each cloud, while they lose answers, are busy and list in short pages.
 
-use millrace_server::config::Settings;
+use millrace_server_node::config::Settings;
 use millrace_wal::zone::documented::{Cloud, DocumentedStore, Weather};
 
 use crate::in_process::fixture::{Running, stream};

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use millrace_server::config::{NodeConfig, Settings};
-use millrace_server::node::Node;
+use millrace_server_node::config::{NodeConfig, Settings};
+use millrace_server_node::node::Node;
 
 use crate::in_process::fixture::{Running, stream, with_files};
 use crate::in_process::segments::{files, hasty, read_all, settled};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use millrace_server::config::Settings;
+use millrace_server_node::config::Settings;
 use tokio::time::sleep;
 
 use crate::in_process::chains::{indexes, packing};

@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures::StreamExt;
 use millrace_api::error::ErrorCode;
 use millrace_api::name::{BasinName, StreamName};
-use millrace_server::error::ServiceError;
-use millrace_server::frontend::service::types::{CreateBasin, CreateStream};
+use millrace_server_base::error::ServiceError;
+use millrace_server_service::operations::types::{CreateBasin, CreateStream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 

@@ -14,9 +14,9 @@ use millrace_api::id::{ChannelId, Epoch, FlushSeq};
 use millrace_api::name::StreamName;
 use millrace_api::proto::AppendInput;
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
-use millrace_server::config::Settings;
-use millrace_server::env::{Ambient, Disk, Env};
-use millrace_server::space::BALLAST_FILE;
+use millrace_server_base::env::{Ambient, Disk, Env};
+use millrace_server_base::space::BALLAST_FILE;
+use millrace_server_node::config::Settings;
 use tokio::time::{sleep, timeout};
 
 use crate::in_process::fixture::{Running, stream, with_files};

@@ -14,8 +14,8 @@ use bytesize::ByteSize;
 use millrace_api::id::{ChannelId, Epoch, FlushSeq};
 use millrace_api::name::StreamName;
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
-use millrace_server::config::Settings;
-use millrace_server::env::Env;
+use millrace_server_base::env::Env;
+use millrace_server_node::config::Settings;
 use millrace_wal::fault::{Faults, Op, Rule};
 use tokio::time::{sleep, timeout};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use millrace_api::config::StorageClass;
-use millrace_server::frontend::cipher::RequestKey;
+use millrace_server_service::cipher::RequestKey;
 use millrace_wal::fault::{Gate, Op, Rule};
 use tokio::time::timeout;
 

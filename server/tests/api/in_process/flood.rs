@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use millrace_server::frontend::cipher::RequestKey;
+use millrace_server_service::cipher::RequestKey;
 use tokio::time::sleep;
 
 use crate::in_process::fixture::{Running, batch, in_memory, stream};

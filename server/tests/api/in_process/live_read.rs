@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use bytesize::ByteSize;
 use futures::poll;
-use millrace_server::frontend::service::types::ReadEvent;
-use millrace_server::frontend::service::{Form, ReadSession};
+use millrace_server_service::operations::types::ReadEvent;
+use millrace_server_service::operations::{Form, ReadSession};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::in_process::fixture::{Running, in_memory, stream};

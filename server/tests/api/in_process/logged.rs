@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use millrace_server::env::Env;
+use millrace_server_base::env::Env;
 
 use crate::in_process::fixture::{Running, stream};
 use crate::in_process::segments::{eventually, files, hasty, read_all};
@@ -16,7 +16,7 @@ fn bodies(held: Vec<(u64, Vec<u8>)>) -> Vec<String> {
 async fn files_of_before_are_found_and_go_with_their_flush() {
     let dir = tempfile::tempdir().unwrap();
     let name = stream("moved");
-    let slow = |settings: &mut millrace_server::config::Settings| {
+    let slow = |settings: &mut millrace_server_node::config::Settings| {
         settings.flush_interval = Some(Duration::from_secs(3600));
     };
     let node = Running::start(dir.path(), slow).await;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use millrace_api::batch::AppendBatch;
 use millrace_api::proto;
-use millrace_server::config::Settings;
-use millrace_server::env::Env;
+use millrace_server_base::env::Env;
+use millrace_server_node::config::Settings;
 use millrace_wal::fault::{Faults, Op, Rule};
 
 use crate::in_process::fixture::{Running, stream};

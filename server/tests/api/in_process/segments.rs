@@ -9,9 +9,9 @@ use millrace_api::config::{Patch, RetentionPolicy, StreamConfig, StreamReconfigu
 use millrace_api::name::StreamName;
 use millrace_api::proto;
 use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
-use millrace_server::config::Settings;
-use millrace_server::error::ServiceError;
-use millrace_server::frontend::service::types::{ListRequest, ReadEvent};
+use millrace_server_base::error::ServiceError;
+use millrace_server_node::config::Settings;
+use millrace_server_service::operations::types::{ListRequest, ReadEvent};
 use millrace_wal::FrameKind;
 use millrace_wal::format::decode_chunk;
 use prost::Message;

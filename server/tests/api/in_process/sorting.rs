@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use millrace_api::name::StreamName;
 use millrace_api::read::ReadStart;
-use millrace_server::config::Settings;
+use millrace_server_node::config::Settings;
 use tokio::time::sleep;
 
 use crate::in_process::fixture::{Running, stream};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use millrace_server::config::Settings;
-use millrace_server::env::Env;
+use millrace_server_base::env::Env;
+use millrace_server_node::config::Settings;
 use millrace_wal::fault::{Fault, Faults, Op, Rule};
 use tokio::time::{sleep, timeout};
 

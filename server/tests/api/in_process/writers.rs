@@ -1,9 +1,9 @@
 //! Sessions whose inputs are numbered, across breaks of every kind.
 
-use millrace_server::channel::message::AppendAck;
-use millrace_server::error::ServiceError;
-use millrace_server::frontend::cipher::RequestKey;
-use millrace_server::frontend::service::Writer;
+use millrace_server_base::error::ServiceError;
+use millrace_server_channel::message::AppendAck;
+use millrace_server_service::cipher::RequestKey;
+use millrace_server_service::operations::Writer;
 
 use crate::in_process::fixture::{Running, batch, in_memory, stream};
 use crate::in_process::segments::{hasty, settled};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use millrace_server::env::{Env, Stores};
+use millrace_server_base::env::{Env, Stores};
 use millrace_wal::fault::{FaultStore, Faults};
 use millrace_wal::{MemoryStore, StoreError, ZoneStore};
 

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use millrace_server::config::AuthMode;
+use millrace_server_node::config::AuthMode;
 use s2_sdk::S2;
 use s2_sdk::types::{
     AccessTokenId, AccessTokenScopeInput, BasinMatcher, CreateBasinInput, CreateStreamInput,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::StreamExt;
-use millrace_server::node::Ended;
+use millrace_server_node::node::Ended;
 use s2_sdk::S2;
 use s2_sdk::error::{AppendConditionFailed, AppendError};
 use s2_sdk::types::{

@@ -13,7 +13,7 @@ use crate::support::program;
 
 /// Writes `cert.pem` and `key.pem` into the directory `name`. Returns a client that trusts only this certificate.
 fn certificate(place: &Place, name: &str, days: i64) -> reqwest::Client {
-    let now = millrace_server::env::Env::system().now();
+    let now = millrace_server_base::env::Env::system().now();
     let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
     params.not_after = OffsetDateTime::UNIX_EPOCH + now + Duration::days(days);
     let key = KeyPair::generate().unwrap();
@@ -37,7 +37,7 @@ async fn days_left(place: &Place, client: &reqwest::Client) -> Option<u64> {
         .find_map(|line| line.strip_prefix(name))?
         .parse()
         .ok()?;
-    let now = millrace_server::env::Env::system().now().as_secs();
+    let now = millrace_server_base::env::Env::system().now().as_secs();
     Some(ends.checked_sub(now)?.div_ceil(24 * 3600))
 }
 

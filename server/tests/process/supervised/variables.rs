@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use millrace_server::env::Env;
-use millrace_server::tls::Tls;
+use millrace_server_base::env::Env;
+use millrace_server_base::tls::Tls;
 use millrace_testkit::collector::Collector;
 use millrace_wal::zone::documented::{Cloud, DocumentedStore, Weather};
 use tokio::process::Command;

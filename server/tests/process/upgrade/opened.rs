@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use millrace_api::name::AccessTokenId;
 use millrace_raft::group::Meta;
-use millrace_server::config::{AuthMode, NodeConfig, Settings};
-use millrace_server::node::{Ended, Node};
-use millrace_server::zones::express::ExpressZones;
+use millrace_server_cluster::zones::express::ExpressZones;
+use millrace_server_node::config::{AuthMode, NodeConfig, Settings};
+use millrace_server_node::node::{Ended, Node};
 use millrace_testkit::http_client;
 use millrace_testkit::releases;
 use serde_json::{Value, json};

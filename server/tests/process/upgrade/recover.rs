@@ -8,11 +8,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::join_all;
 use millrace_raft::version::VERSION_MAX;
-use millrace_server::config::{NodeConfig, Settings};
-use millrace_server::env::{BoxedIo, Env, Listener, Network};
-use millrace_server::node::{Node, recover};
-use millrace_server::zones::location::Location;
-use millrace_server::zones::relocate::Relocation;
+use millrace_server_base::env::{BoxedIo, Env, Listener, Network};
+use millrace_server_cluster::zones::location::Location;
+use millrace_server_cluster::zones::relocate::Relocation;
+use millrace_server_node::config::{NodeConfig, Settings};
+use millrace_server_node::node::{Node, recover};
 use millrace_testkit::releases::{self, Release};
 
 use crate::upgrade::keep::{CLUSTER, MEMBERS, ZONES};

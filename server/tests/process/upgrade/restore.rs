@@ -1,10 +1,10 @@
 //! Cells at the cluster versions of earlier releases, backed up and restored.
 
 use millrace_raft::version::VERSION_MAX;
-use millrace_server::backup::archive::Archive;
-use millrace_server::config::{MetadataMode, NodeConfig, Settings};
-use millrace_server::node::Node;
-use millrace_server::restore::{Request, restore};
+use millrace_server_cluster::backup::archive::Archive;
+use millrace_server_node::config::{MetadataMode, NodeConfig, Settings};
+use millrace_server_node::node::Node;
+use millrace_server_node::restore::{Request, restore};
 use millrace_testkit::releases;
 use millrace_wal::Use;
 

@@ -12,7 +12,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::{Request, client, server};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use millrace_server::env::BoxedIo;
+use millrace_server_base::env::BoxedIo;
 use millrace_testkit::known::{Known, Seen};
 use millrace_testkit::releases;
 use parking_lot::Mutex;

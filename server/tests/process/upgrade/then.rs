@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use millrace_server::env::{Ambient, BoxedIo, Env, Listener, Network};
+use millrace_server_base::env::{Ambient, BoxedIo, Env, Listener, Network};
 use parking_lot::Mutex;
 
 use crate::upgrade::sent::Tap;

@@ -6,10 +6,10 @@ use tokio::sync::oneshot::error::TryRecvError;
 use tokio::time::{advance, sleep};
 
 use super::*;
-use crate::channel::admission::Permit;
-use crate::channel::handle::Outgoing;
-use crate::channel::message::AppendAck;
-use crate::channel::message::Source;
+use crate::admission::Permit;
+use crate::handle::Outgoing;
+use crate::message::AppendAck;
+use crate::message::Source;
 
 const MOVED: ChannelId = ChannelId(1);
 const STAYS: ChannelId = ChannelId(2);

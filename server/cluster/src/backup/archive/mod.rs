@@ -18,9 +18,10 @@ use millrace_wal::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore};
 
 pub use self::draft::{Draft, StoredRows};
 pub use self::error::ArchiveError;
+use millrace_server_base::env::{Ambient, Env};
+
 use self::requests::{Pages, patiently};
 use super::format::{BackupId, CONTROL_PREFIX, Content, Control, FileKey, Manifest, PartHash};
-use crate::env::{Ambient, Env};
 
 /// Small files that are read, written or deleted at a time.
 pub(super) const REQUESTS: usize = 16;

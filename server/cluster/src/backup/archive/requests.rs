@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use backon::{ExponentialBuilder, Retryable};
+use millrace_server_base::env::Ambient;
 use millrace_wal::zone::PreflightError;
 use millrace_wal::{StoreError, ZoneStore, preflight};
 use tokio::time::timeout;
-
-use crate::env::Ambient;
 
 const RETRIES: usize = 7;
 /// The pause after the first attempt; it doubles with each.

@@ -11,6 +11,8 @@ use futures::stream::FuturesUnordered;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 use millrace_raft::group::Blocking;
+use millrace_server_base::config::EXPRESS_ZONES;
+use millrace_server_base::metrics::Counter;
 use millrace_wal::segment::Manifest as ChainIndex;
 use millrace_wal::{ReadRange, StoreError};
 use tokio::sync::{Semaphore, watch};
@@ -20,8 +22,6 @@ use tokio::time::Instant;
 use super::archive::{ArchiveError, Draft};
 use super::format::ObjectRef;
 use super::{BackupError, Phase, Progress};
-use crate::config::EXPRESS_ZONES;
-use crate::metrics::Counter;
 use crate::tasks::cell::{Cell, retry};
 
 const OBJECTS_AT_ONCE: usize = 16;

@@ -1,13 +1,13 @@
 use std::sync::Arc;
 
 use millrace_raft::command::{DropSegments, ForgetObjects};
+use millrace_server_base::env::Env;
 use millrace_wal::fault::{Fault, FaultStore, Faults, Op, Rule};
 use millrace_wal::{MemoryStore, ZoneStore};
 
 use super::*;
 use crate::backup::archive::Archive;
 use crate::backup::create::live_objects;
-use crate::env::Env;
 use crate::tasks::fixture::{Fixture, STREAM};
 
 type Ids = BTreeSet<SegmentObjectId>;

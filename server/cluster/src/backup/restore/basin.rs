@@ -22,13 +22,13 @@ use millrace_raft::state::table::{
     StreamCounts, StreamNames, Streams, Table, TrimmedStreams, VersionTable,
 };
 use millrace_raft::state::txn::Txn;
+use millrace_server_segments::manifest;
 use millrace_wal::segment::{Run, SegmentFooter, SegmentSuffix};
 use millrace_wal::{FormatError, Frame, Payload, SegmentObjectBuilder};
 
 use super::RestoreError;
 use crate::backup::archive::ArchiveError;
 use crate::backup::verify::{Contents, Objects, empty_rows};
-use crate::segments::manifest;
 
 /// Streams, or rows of one stream, that are read at a time.
 const PAGE: usize = 1000;

@@ -24,10 +24,10 @@ use millrace_raft::state::table::{
     Zones,
 };
 use millrace_raft::state::txn::{Changes, Txn};
+use millrace_server_base::config::STANDARD_ZONE;
 use tokio::task::yield_now;
 
 use super::{Layout, Marked, RestoreError};
-use crate::config::STANDARD_ZONE;
 use crate::zones::standard::NO_STORE;
 
 /// Rows that are read and changed at a time.

@@ -25,10 +25,11 @@ use parking_lot::Mutex;
 pub use self::error::RestoreError;
 use self::stores::Origin;
 pub use self::stores::{Layout, Marked, Place};
+use millrace_server_base::env::Env;
+
 use super::archive::Archive;
 use super::format::{Manifest, ObjectRef};
 use super::verify::{Contents, VerifyEvent};
-use crate::env::Env;
 use crate::zones::disk::OBJECT_BYTES_MAX;
 
 /// What to restore.

@@ -12,6 +12,8 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::{NodeId, ZoneGen};
 use millrace_api::name::BasinName;
 use millrace_api::segment::{SEGMENT_PREFIX, SegmentObjectId};
+use millrace_server_base::config::{STANDARD_ZONE, zone_numbers};
+use millrace_server_base::env::Env;
 use millrace_wal::marker::MARKER_KEY;
 use millrace_wal::{
     DiskOptions, LogSettings, Marker, Payload, StoreError, Use, ZoneStore, create_marker, read_marker,
@@ -21,8 +23,6 @@ use sha2::{Digest, Sha256};
 use super::{Request, RestoreError};
 use crate::backup::archive::requests::{Pages, check_fit, patiently};
 use crate::backup::format::BackupId;
-use crate::config::{STANDARD_ZONE, zone_numbers};
-use crate::env::Env;
 use crate::zones::disk::local::{TWO_LOGS_KEY, ZoneDisk};
 use crate::zones::redacted;
 

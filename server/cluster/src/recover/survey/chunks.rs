@@ -9,11 +9,11 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, ChunkSeq, Epoch, StreamletId};
 use millrace_api::position::SeqNum;
 use millrace_raft::offline::Survivor;
+use millrace_server_channel::cut_mark::CutMark;
 use millrace_wal::format::decode_chunk;
 use millrace_wal::{ChunkId, ChunkKind, DecodedChunk, Frame, FrameHeader, FrameKind, StoreError};
 
 use super::{Commands, Survey, commands};
-use crate::channel::cut_mark::CutMark;
 use crate::recover::stores::{Content, Copies, read};
 use crate::recover::{Loss, RecoverError, fence};
 use crate::zones::EXPRESS_QUORUM;

@@ -19,11 +19,12 @@ use self::chunks::Missing;
 pub use self::chunks::{Batch, Cut, Source, decode, extents};
 use self::objects::is_later;
 pub use self::objects::{FoundRun, ObjectCache};
+use millrace_server_channel::brought::Brought;
+use millrace_server_channel::recovery::commands_in;
+
 use super::rewrite::EPOCHS_SKIPPED;
 use super::stores::Reachable;
 use super::{Loss, RecoverError, Setup};
-use crate::channel::brought::Brought;
-use crate::channel::recovery::commands_in;
 
 pub const CLASSES: [StorageClass; 2] = [StorageClass::Standard, StorageClass::Express];
 

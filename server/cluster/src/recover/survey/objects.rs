@@ -12,10 +12,10 @@ use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 use millrace_raft::apply::rewrite::NewSegment;
 use millrace_raft::offline::Survivor;
 use millrace_raft::query::ChannelRecord;
+use millrace_server_channel::recovery::commands_in;
 use millrace_wal::{Frame, verify_object};
 
 use super::{Commands, Survey};
-use crate::channel::recovery::commands_in;
 use crate::recover::stores::{Content, Reachable};
 use crate::recover::{Loss, RecoverError, Setup};
 

@@ -13,6 +13,8 @@ use millrace_raft::group::Timing;
 use millrace_raft::query::StreamRecord;
 use millrace_raft::record::StreamletRow;
 use millrace_raft::state::table::{ChannelStreamlets, Streams};
+use millrace_server_base::config::{BalanceConfig, LeaseTiming};
+use millrace_server_channel::fixture::{chunk, meta};
 use millrace_wal::{
     Chunk, ChunkBuilder, ChunkId, ChunkKind, ChunkMeta, CreateOutcome, Frame, FrameFlags, FrameHeader,
     FrameWriter, MemoryStore, ReadRange, SegmentObjectBuilder, ZoneStore, verify_object,
@@ -21,8 +23,6 @@ use prost::Message;
 
 use super::stores::Copies;
 use super::*;
-use crate::channel::fixture::{chunk, meta};
-use crate::config::{BalanceConfig, LeaseTiming};
 use crate::tasks::fixture::{CHANNEL, Fixture, NODE, STREAM, batch};
 
 const WINDOW: u64 = 4;
@@ -46,7 +46,7 @@ impl Scene {
             node: NODE,
             zone: String::new(),
             peers: Vec::new(),
-            role: crate::config::Role::Node,
+            role: millrace_server_base::config::Role::Node,
             joins: None,
             cluster_addr: address,
             cluster_advertise: String::new(),

@@ -8,9 +8,9 @@ use millrace_raft::command::{
     ActivateChannel, AssignChannel, CompleteMove, CreateChannel, OfferStream, SetVersion, WithdrawOffer,
 };
 use millrace_raft::version::Version;
+use millrace_server_channel::cut_mark::CutMark;
 
 use super::*;
-use crate::channel::cut_mark::CutMark;
 
 /// The streamlet of the fixture's frames.
 const OLD: StreamletId = StreamletId(1);

@@ -9,6 +9,9 @@ use millrace_raft::command::{
 };
 use millrace_raft::group::{Meta, MetaOptions};
 use millrace_raft::query::Slot;
+use millrace_server_base::config::ExpressZone;
+use millrace_server_base::env::{Env, Stores};
+use millrace_server_channel::wals::Wals;
 use millrace_wal::{MemoryStore, Payload, StoreError, WalOptions, ZoneStore};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
@@ -16,9 +19,6 @@ use tokio::time::timeout;
 use tracing::subscriber::DefaultGuard;
 
 use super::*;
-use crate::channel::wals::Wals;
-use crate::config::ExpressZone;
-use crate::env::{Env, Stores};
 use crate::zones::source::Sources;
 
 const NODE: NodeId = NodeId(1);

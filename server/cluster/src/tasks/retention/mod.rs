@@ -25,6 +25,11 @@ use millrace_raft::command::{DeleteEmptyStream, ForgetExpiredTokens};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::{ChainLink, StreamRecord, TrimmedSegment};
+use millrace_server_base::clock::CellClock;
+use millrace_server_base::config::Task;
+use millrace_server_channel::peer::channels::Channels;
+use millrace_server_segments::compactor::trimmed::MostlyTrimmed;
+use millrace_server_segments::manifest::{ChainError, Chains};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
@@ -33,11 +38,6 @@ use tokio_util::sync::CancellationToken;
 use super::share::{Crew, Share, ranges};
 use super::young_trims::YoungTrims;
 use super::{rounds, tolerate_refusal};
-use crate::clock::CellClock;
-use crate::config::Task;
-use crate::peer::channels::Channels;
-use crate::segments::compactor::trimmed::MostlyTrimmed;
-use crate::segments::manifest::{ChainError, Chains};
 
 /// Time between two looks for streams whose trim point has moved.
 const TRIM_INTERVAL: Duration = Duration::from_secs(1);

@@ -6,10 +6,10 @@ use millrace_api::name::AccessTokenId;
 use millrace_raft::command::{FlushedRecords, IssueToken, SetVersion};
 use millrace_raft::query::AccessTokenRecord;
 use millrace_raft::version::Version;
+use millrace_server_base::env::Env;
 use millrace_wal::ReadRange;
 
 use super::*;
-use crate::env::Env;
 use crate::tasks::fixture::{Fixture, NODE, STREAM};
 
 fn retention(fixture: &Fixture) -> Retention {

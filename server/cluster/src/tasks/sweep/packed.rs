@@ -6,11 +6,11 @@ use bytes::Bytes;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::segment::SegmentObjectId;
 use millrace_raft::query::{ManifestNames, View};
+use millrace_server_segments::checked::read_checked;
 use millrace_wal::segment::Manifest;
 use millrace_wal::{FormatError, ReadRange, StoreError, ZoneStore};
 
 use super::judge::{Orphan, Remark, Unknown};
-use crate::segments::checked::read_checked;
 use crate::tasks::cell::retry;
 
 /// Rows of the metadata that are read at a time.

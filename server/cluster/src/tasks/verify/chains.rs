@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use millrace_raft::command::PackChain;
 use millrace_raft::query::{ChainLink, ManifestRecord, PackedSegment};
+use millrace_server_segments::manifest;
 use millrace_wal::ReadRange;
 use millrace_wal::segment::{Run, SegmentFooter, SegmentSuffix};
 use tokio::sync::Semaphore;
@@ -15,7 +16,6 @@ use super::heal::Healed;
 use super::objects::READS;
 use super::source::{ANY_COPY, Source};
 use super::{Broken, FAULTS_MAX, Promise, VerifyError};
-use crate::segments::manifest;
 use crate::tasks::cell::ObjectPath;
 
 /// Bytes that are first read from the end of an object.

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use millrace_raft::group::Blocking;
 use millrace_raft::query::StateReader;
+use millrace_server_base::config::STANDARD_ZONE;
 use millrace_wal::{ReadRange, StoreError, ZoneStore};
 
 use super::{VerifyError, blocking};
-use crate::config::STANDARD_ZONE;
 use crate::tasks::cell::{Area, Cell, ObjectPath, retry};
 
 #[derive(Clone)]

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use millrace_api::id::{ChannelId, ChunkSeq, Epoch};
 use millrace_raft::query::ChannelRecord;
+use millrace_server_channel::wals::NoWal;
 use millrace_wal::format::{CHUNK_LEN_MAX, decode_chunk};
 use millrace_wal::{ChunkId, ReadRange, StoreError};
 
 use super::heal::{Healed, Wanting, heal};
 use super::{Broken, Phase, Progress, Promise, Report, Verify, VerifyError, blocking};
-use crate::channel::wals::NoWal;
 use crate::tasks::cell::{Area, Cell, ObjectPath, retry};
 
 /// Chunks that are read at a time.

@@ -7,6 +7,10 @@ use std::task::{Context, Poll};
 use bytes::{Bytes, BytesMut};
 use http_body::{Frame, SizeHint};
 use millrace_raft::grpc::Channel;
+use millrace_server_base::rpc::calls;
+use millrace_server_base::rpc::chunks::join_small;
+use millrace_server_base::rpc::framing::{HEAD_LEN, field_len, put_field_head, put_head};
+use millrace_server_base::rpc::messages::Messages;
 use millrace_wal::{Payload, StoreError};
 use prost::Message;
 use tonic::body::Body;
@@ -14,10 +18,6 @@ use tonic::client::GrpcService;
 use tonic::{Code, Status};
 
 use super::{PIECE_LEN_MAX, pb};
-use crate::rpc::calls;
-use crate::rpc::chunks::join_small;
-use crate::rpc::framing::{HEAD_LEN, field_len, put_field_head, put_head};
-use crate::rpc::messages::Messages;
 
 /// The field number of a create's piece in `zone.proto`.
 const CREATE_PIECE: u32 = 4;

@@ -15,10 +15,9 @@ use std::path::Path;
 use async_trait::async_trait;
 use bytes::Bytes;
 use millrace_api::segment::SEGMENT_PREFIX;
+use millrace_server_base::space::Space;
 use millrace_wal::marker::MARKER_KEY;
 use millrace_wal::{CreateOutcome, DiskOptions, DiskStore, Payload, ReadRange, StoreError, ZoneStore};
-
-use crate::space::Space;
 
 /// The directory of the log of segments.
 const SEGMENTS_DIR: &str = "segments";

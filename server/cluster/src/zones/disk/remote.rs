@@ -7,6 +7,8 @@ use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use millrace_api::id::{NodeId, ZoneGen};
 use millrace_raft::grpc::Channel;
+use millrace_server_base::rpc::framing::framed;
+use millrace_server_channel::peer::directory::Peers;
 use millrace_wal::zone::{DISK_OBJECT_BYTES_MAX, check_key, check_prefix};
 use millrace_wal::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore};
 use parking_lot::Mutex;
@@ -15,8 +17,6 @@ use tokio::sync::Semaphore;
 use super::call::{call, create_parts, next, only};
 use super::pb::{self, get_request, get_response};
 use super::{LIST_PAGE, OBJECT_BYTES_MAX};
-use crate::peer::directory::Peers;
-use crate::rpc::framing::framed;
 
 const CREATE: &str = "http://millrace.zone/millrace.zone.v1.Zone/Create";
 const GET: &str = "http://millrace.zone/millrace.zone.v1.Zone/Get";

@@ -13,6 +13,12 @@ use axum::response::Response;
 use axum::routing::any;
 use bytes::{Bytes, BytesMut};
 use millrace_api::id::ZoneGen;
+use millrace_server_base::memory::Buffers;
+use millrace_server_base::rpc::framing::put_message;
+use millrace_server_base::rpc::incoming::Incoming;
+use millrace_server_base::rpc::messages::Messages;
+use millrace_server_base::rpc::output::Broken;
+use millrace_server_base::rpc::reply::{self, Refusal};
 use millrace_wal::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
@@ -23,12 +29,6 @@ use super::call::piece_parts;
 use super::local::ZoneDisk;
 use super::pb::{self, get_request, get_response};
 use super::{LIST_PAGE, OBJECT_BYTES_MAX, PIECE_LEN_MAX};
-use crate::memory::Buffers;
-use crate::rpc::framing::put_message;
-use crate::rpc::incoming::Incoming;
-use crate::rpc::messages::Messages;
-use crate::rpc::output::Broken;
-use crate::rpc::reply::{self, Refusal};
 
 /// The unit in which the bytes of objects on their way are counted.
 const ROOM_UNIT: u64 = 1024;

@@ -8,6 +8,9 @@ use millrace_raft::group::MemberSlot;
 use millrace_raft::group::Timing;
 use millrace_raft::grpc;
 use millrace_raft::identity::PeerAddress;
+use millrace_server_base::config::{Balance, BalanceConfig, ClusterConfig, LeaseTiming};
+use millrace_server_base::env::Env;
+use millrace_server_channel::peer::directory::Peers;
 use millrace_wal::{CreateOutcome, DiskOptions, Payload, ReadRange, StoreError, ZoneStore, conformance};
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
@@ -15,10 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::local::ZoneDisk;
 use super::remote::RemoteDisk;
 use super::{LIST_PAGE, OBJECT_BYTES_MAX};
-use crate::cluster::Cluster;
-use crate::config::{Balance, BalanceConfig, ClusterConfig, LeaseTiming};
-use crate::env::Env;
-use crate::peer::directory::Peers;
+use crate::Cluster;
 
 const NODE: NodeId = NodeId(1);
 const ZONE: ZoneGen = ZoneGen(77);
@@ -58,7 +58,7 @@ impl Served {
                 mode: Balance::Off,
                 ..BalanceConfig::default()
             },
-            role: crate::config::Role::Node,
+            role: millrace_server_base::config::Role::Node,
             joins: None,
         };
         let slot = MemberSlot::default();

@@ -24,13 +24,12 @@ use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use millrace_api::config::StorageClass;
+use millrace_server_base::config::EXPRESS_ZONES;
+use millrace_server_channel::wals::Wals;
 use millrace_wal::{CreateOutcome, Payload, ReadRange, StoreError, Wal, ZoneStore};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-
-use crate::channel::wals::Wals;
-use crate::config::EXPRESS_ZONES;
 
 /// An object in the replica stores is closed at this size. It is smaller than elsewhere, because objects on their way
 /// to three stores at a time are in memory.

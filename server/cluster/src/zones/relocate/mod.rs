@@ -19,6 +19,7 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::{NodeId, ZoneGen};
 use millrace_raft::command::RelocateZone;
 use millrace_raft::query::is_transient;
+use millrace_server_base::config::{ExpressZone, STANDARD_ZONE, zone_numbers};
 use millrace_wal::marker::MARKER_KEY;
 use millrace_wal::{Marker, ZoneStore, preflight, read_marker};
 
@@ -29,7 +30,6 @@ use super::location::{Location, is_nested, is_same_store};
 use super::look::Looking;
 use super::replace::{ReplaceError, written_without};
 use super::{is_given_up, redacted};
-use crate::config::{ExpressZone, STANDARD_ZONE, zone_numbers};
 
 const PROBE_PREFIX: &str = "probe/";
 /// Keys that are listed at a time.

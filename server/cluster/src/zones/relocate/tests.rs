@@ -4,6 +4,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use millrace_api::id::{ChannelId, Incarnation};
 use millrace_raft::command::{AssignChannel, CreateChannel, RegisterZone, SetVersion};
+use millrace_server_base::env::{Env, Stores};
+use millrace_server_channel::wals::Wals;
 use millrace_wal::{MemoryStore, Payload, ReadRange, StoreError, WalOptions, create_marker};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
@@ -11,8 +13,6 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::channel::wals::Wals;
-use crate::env::{Env, Stores};
 use crate::tasks::fixture::{Fixture, NODE};
 use crate::zones::source::Sources;
 

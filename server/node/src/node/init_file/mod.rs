@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 
 use millrace_api::config::{BasinConfig, Named, StreamConfig};
 use millrace_api::name::{BasinName, InvalidName, StreamName};
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::patience::retry;
+use millrace_server_base::text_file;
+use millrace_server_service::operations::Frontend;
+use millrace_server_service::operations::types::{CreateBasin, ProvisionOutcome};
 
 use self::spec::Spec;
 use crate::config::{ConfigError, parse_toml};
-use crate::error::ServiceError;
-use crate::frontend::service::Frontend;
-use crate::frontend::service::types::{CreateBasin, ProvisionOutcome};
-use crate::patience::retry;
-use crate::text_file;
 
 /// What the file declares, checked.
 #[derive(Debug, PartialEq)]

@@ -1,14 +1,14 @@
 //! Dedicated caches: what one sees of itself, and what a node sees of them.
 
+use millrace_server_base::env::Env;
+use millrace_server_base::lifecycle::Lifecycle;
+use millrace_server_base::lifecycle::condition::{CACHE_STORE_UNUSABLE, CACHE_UNUSED};
+use millrace_server_cluster::caches::dedicated::CacheState;
 use tokio::time::{Instant, sleep};
 
 use super::machine::see_certificate;
 use super::tracker::{Sighting, Tracker};
 use super::{INTERVAL, Watch, tell};
-use crate::cluster::caches::dedicated::CacheState;
-use crate::env::Env;
-use crate::lifecycle::Lifecycle;
-use crate::lifecycle::condition::{CACHE_STORE_UNUSABLE, CACHE_UNUSED};
 use crate::node::certificates::Certificates;
 
 impl Watch {

@@ -3,12 +3,11 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use millrace_server_base::text_file;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use time::PrimitiveDateTime;
 use time::macros::format_description;
-
-use crate::text_file;
 
 const INTEGER: u8 = 0x02;
 const UTC_TIME: u8 = 0x17;

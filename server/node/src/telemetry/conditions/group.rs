@@ -3,16 +3,16 @@
 use millrace_raft::error::StoreError;
 use millrace_raft::group::Behind;
 use millrace_raft::query::{ChannelRecord, NodeRecord, is_transient};
-
-use super::Watch;
-use super::tracker::Sighting;
-use crate::cluster::leader::Control;
-use crate::config::Task;
-use crate::lifecycle::condition::{
+use millrace_server_base::lifecycle::condition::{
     CHANNEL_UNSERVED, MEMBER_BEHIND, MEMBER_SILENT, NO_LEASE, REMOVED, SECURITY_DIFFERS, STUCK,
     TASK_UNASSIGNED,
 };
-use crate::tasks::share::Crew;
+use millrace_server_cluster::leader::Control;
+use millrace_server_cluster::tasks::share::Crew;
+
+use super::Watch;
+use super::tracker::Sighting;
+use crate::config::Task;
 
 /// Channels that are named. Of more, there is only the number.
 const NAMED_MAX: usize = 8;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use millrace_api::id::NodeId;
+use millrace_server_base::lifecycle::condition::{LIMITS_DIFFER, LIMITS_INVALID};
 
 use super::Watch;
 use super::tracker::Sighting;
-use crate::lifecycle::condition::{LIMITS_DIFFER, LIMITS_INVALID};
 
 impl Watch {
     pub(super) fn see_limits(&self) -> impl Iterator<Item = Sighting> {

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
+use millrace_server_base::env::Disk;
+use millrace_server_base::lifecycle::condition::{
+    CERTIFICATE_ENDS, CERTIFICATE_ENDS_SOON, CLOCK_OFF, DISK_FULL, DISK_LOW, DISK_RESERVE_REACHED, Rule,
+};
+
 use super::Watch;
 use super::certificate::Certificate;
 use super::tracker::Sighting;
-use crate::env::Disk;
-use crate::lifecycle::condition::{
-    CERTIFICATE_ENDS, CERTIFICATE_ENDS_SOON, CLOCK_OFF, DISK_FULL, DISK_LOW, DISK_RESERVE_REACHED, Rule,
-};
 
 /// Of a disk, in percent. There is a condition when less is free.
 static FREE: [(u64, &Rule); 2] = [(10, &DISK_LOW), (3, &DISK_FULL)];

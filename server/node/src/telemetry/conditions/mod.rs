@@ -7,7 +7,7 @@
 //!  machine  disks, clock, certificates┘            └─► Lifecycle ─► /readyz, metrics, heartbeats, `cluster status`
 //! ```
 //!
-//! [`condition`](crate::lifecycle::condition) has the rules. What takes long or may hang is asked apart from the rest.
+//! [`condition`](millrace_server_base::lifecycle::condition) has the rules. What takes long or may hang is asked apart from the rest.
 
 pub(crate) mod cache;
 pub(crate) mod certificate;
@@ -22,25 +22,25 @@ use std::time::Duration;
 
 use millrace_api::id::NodeId;
 use millrace_raft::group::Meta;
+use millrace_server_base::clock::CellClock;
+use millrace_server_base::env::Env;
+use millrace_server_base::lifecycle::Lifecycle;
+use millrace_server_base::lifecycle::condition::BACKUP_FAILING;
+use millrace_server_base::limits::Limits;
+use millrace_server_base::space::Space;
+use millrace_server_channel::peer::channels::Channels;
+use millrace_server_channel::wals::Wals;
+use millrace_server_cluster::backup::Backups;
+use millrace_server_cluster::leader::Control;
+use millrace_server_cluster::zones::express::ExpressZones;
+use millrace_server_segments::cache::PageCache;
 use tokio::time::{Instant, sleep};
 use tracing::Level;
 
 use self::tracker::{Change, Sighting, Tracker};
-use crate::backup::Backups;
-use crate::channel::wals::Wals;
-use crate::clock::CellClock;
-use crate::cluster::leader::Control;
 use crate::config::NodeConfig;
-use crate::env::Env;
-use crate::lifecycle::Lifecycle;
-use crate::lifecycle::condition::BACKUP_FAILING;
-use crate::limits::Limits;
 use crate::node::certificates::Certificates;
-use crate::peer::channels::Channels;
 use crate::security::Policy;
-use crate::segments::cache::PageCache;
-use crate::space::Space;
-use crate::zones::express::ExpressZones;
 
 /// Time between two looks.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -4,11 +4,13 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytesize::ByteSize;
 use millrace_api::config::StorageClass;
+use millrace_server_base::lifecycle::condition::{
+    STORE_REFUSES, UNFLUSHED, ZONE_FOREIGN, ZONE_LACKS, ZONE_REFUSES,
+};
+use millrace_server_cluster::zones::express::{ZoneState, ZoneView};
 
 use super::Watch;
 use super::tracker::Sighting;
-use crate::lifecycle::condition::{STORE_REFUSES, UNFLUSHED, ZONE_FOREIGN, ZONE_LACKS, ZONE_REFUSES};
-use crate::zones::express::{ZoneState, ZoneView};
 
 impl Watch {
     pub(super) fn see_stores(&self) -> Vec<Sighting> {

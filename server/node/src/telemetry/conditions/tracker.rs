@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use millrace_server_base::lifecycle::condition::{Condition, Rule, Unready};
 use tokio::time::Instant;
-
-use crate::lifecycle::condition::{Condition, Rule, Unready};
 
 /// Something that is not as it should be at this moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -136,8 +135,11 @@ impl Seen {
 
 #[cfg(test)]
 mod tests {
+    use millrace_server_base::lifecycle::condition::{
+        DISK_LOW, NO_LEASE, STORE_REFUSES, ZONE_FOREIGN, ZONE_LACKS,
+    };
+
     use super::*;
-    use crate::lifecycle::condition::{DISK_LOW, NO_LEASE, STORE_REFUSES, ZONE_FOREIGN, ZONE_LACKS};
 
     fn began(rule: &'static Rule, why: &str) -> Change {
         let why = why.to_owned();

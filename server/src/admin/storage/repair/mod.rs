@@ -16,6 +16,13 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use millrace_api::id::{NodeId, Nonce, StreamId};
 use millrace_raft::group::Meta;
+use millrace_server_base::env::Env;
+use millrace_server_channel::claims::Claims;
+use millrace_server_channel::losses::{Content, Survey};
+use millrace_server_channel::wals::Wals;
+use millrace_server_cluster::zones::{redacted, standard};
+use millrace_server_node::config::MetadataMode;
+use millrace_server_node::data_dir::create_private;
 use millrace_wal::zone::PreflightError;
 use millrace_wal::{ChunkBuilder, ChunkId, ChunkKind, ChunkMeta, Salvage, StoreError, Wal, WalOptions};
 
@@ -25,13 +32,6 @@ use self::swap::Swap;
 use super::args::RepairArgs;
 use super::print::Printer;
 use super::source::Stopped;
-use crate::channel::claims::Claims;
-use crate::channel::losses::{Content, Survey};
-use crate::channel::wals::Wals;
-use crate::config::MetadataMode;
-use crate::data_dir::create_private;
-use crate::env::Env;
-use crate::zones::{redacted, standard};
 
 /// `false` if there is damage that was not repaired.
 pub async fn run(args: RepairArgs, env: Env) -> anyhow::Result<bool> {

@@ -1,0 +1,102 @@
+//! Copies of one directory against the stores that they share.
+
+use std::path::Path;
+
+use millrace_wal::MemoryStore;
+use millrace_wal::fault::{Cut, Fault, FaultStore, Faults, Op, Rule};
+
+use super::*;
+use crate::fixture::claims;
+
+const ANY_AGE: Duration = Duration::MAX;
+
+fn copy(from: &Path) -> tempfile::TempDir {
+    let copy = tempfile::tempdir().unwrap();
+    std::fs::copy(from.join(FILE), copy.path().join(FILE)).unwrap();
+    copy
+}
+
+fn is_old_copy(claimed: Result<(), ClaimError>) -> bool {
+    matches!(claimed, Err(ClaimError::OldCopy(_)))
+}
+
+async fn keys(store: &MemoryStore) -> Vec<String> {
+    store.list("claims/", None, usize::MAX).await.unwrap()
+}
+
+#[tokio::test]
+async fn the_directory_that_was_used_last_goes_on_and_every_other_copy_is_refused() {
+    let memory = Arc::new(MemoryStore::new());
+    let store: [Arc<dyn ZoneStore>; 1] = [memory.clone()];
+    let first = tempfile::tempdir().unwrap();
+    claims(first.path(), &store).renew(ANY_AGE).await.unwrap();
+    let second = copy(first.path());
+    for _ in 0..3 {
+        claims(second.path(), &store).renew(ANY_AGE).await.unwrap();
+    }
+    for _ in 0..2 {
+        assert!(is_old_copy(claims(first.path(), &store).renew(ANY_AGE).await));
+    }
+    let empty = tempfile::tempdir().unwrap();
+    assert!(is_old_copy(claims(empty.path(), &store).renew(ANY_AGE).await));
+    claims(second.path(), &store).renew(ANY_AGE).await.unwrap();
+    assert_eq!(keys(&memory).await.len(), 1, "only the newest claim is kept");
+}
+
+#[tokio::test]
+async fn a_process_that_goes_on_beside_a_copy_finds_out_before_it_deletes() {
+    let store: [Arc<dyn ZoneStore>; 1] = [Arc::new(MemoryStore::new())];
+    let directory = tempfile::tempdir().unwrap();
+    let older = claims(directory.path(), &store);
+    older.renew(ANY_AGE).await.unwrap();
+    let copied = copy(directory.path());
+    let newer = claims(copied.path(), &store);
+    newer.renew(ANY_AGE).await.unwrap();
+    older.renew(ANY_AGE).await.expect("an earlier claim is enough");
+    assert!(is_old_copy(older.renew(Duration::ZERO).await));
+    assert!(matches!(older.lost().await, ClaimError::OldCopy(_)));
+    newer.renew(Duration::ZERO).await.unwrap();
+}
+
+/// A directory that forgot the claim that counts would refuse itself for ever.
+#[tokio::test(start_paused = true)]
+async fn no_number_of_failed_starts_makes_a_directory_forget_itself() {
+    let faults = Faults::new(1);
+    let store: [Arc<dyn ZoneStore>; 1] = [Arc::new(FaultStore::new(
+        Arc::new(MemoryStore::new()),
+        faults.clone(),
+    ))];
+    let directory = tempfile::tempdir().unwrap();
+    claims(directory.path(), &store).renew(ANY_AGE).await.unwrap();
+    let rule = faults.add(Rule::new(Fault::FailBefore).op(Op::Create));
+    for _ in 0..300 {
+        let claims = claims(directory.path(), &store);
+        assert!(timeout(PAUSE / 2, claims.renew(ANY_AGE)).await.is_err());
+    }
+    faults.remove(rule);
+    claims(directory.path(), &store).renew(ANY_AGE).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn of_three_zones_two_are_enough_to_go_on_and_to_refuse_a_copy() {
+    let faults: [_; 3] = std::array::from_fn(|at| Faults::new(at as u64));
+    let stores = faults.each_ref().map(|faults| -> Arc<dyn ZoneStore> {
+        Arc::new(FaultStore::new(Arc::new(MemoryStore::new()), faults.clone()))
+    });
+    let directory = tempfile::tempdir().unwrap();
+    faults[0].cut(Cut::Silent);
+    claims(directory.path(), &stores).renew(ANY_AGE).await.unwrap();
+    let copied = copy(directory.path());
+    claims(directory.path(), &stores).renew(ANY_AGE).await.unwrap();
+    faults[0].heal();
+    faults[1].cut(Cut::Silent);
+    // The replica store without the claim cannot speak for the silent one.
+    let old = claims(copied.path(), &stores);
+    assert!(
+        timeout(Duration::from_secs(60), old.renew(ANY_AGE))
+            .await
+            .is_err()
+    );
+    claims(directory.path(), &stores).renew(ANY_AGE).await.unwrap();
+    assert!(is_old_copy(old.renew(ANY_AGE).await));
+}

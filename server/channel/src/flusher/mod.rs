@@ -1,0 +1,264 @@
+//! Carries out flushes: moves what channels have made durable from chunks into segments.
+//!
+//! ```text
+//!  FlushPlan ─► gather: records by stream ─► build: segment objects ─► upload ─► CommitFlush ─► Done
+//!               a portion at a time          joins small streams       store,    names them in
+//!                                                                      cache     the metadata
+//! ```
+//!
+//! - Until the commit nobody reads the objects. If it is refused, nobody ever will, and the sweep deletes them.
+//! - The same commit is proposed again until the group has answered: a lost answer is no reason for another flush.
+//! - A flush of many streams takes several commits, of which only the last moves the checkpoint: a replay passes over
+//!   what is in segments.
+//! - An own flush waits for no turn and writes small objects. It may upload records that are not durable yet, under
+//!   [tentative](SegmentObjectId::is_tentative) names, but commits only when they are: a replay must meet their inputs.
+//! - If a node dies before the commit, the next owner flushes the same records again.
+//! - While the metadata group cannot be reached nothing is flushed, and channels throttle appends at eight times
+//!   `flush-bytes`.
+
+mod build;
+mod gather;
+mod room;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::{self, StreamExt};
+use millrace_api::id::{ChannelId, Epoch, FlushSeq};
+use millrace_api::segment::{SegmentObjectId, SegmentOrigin, TENTATIVE_PART};
+use millrace_raft::command::{CommitFlush, FlushedObject};
+use millrace_raft::error::MetaError;
+use millrace_raft::group::Meta;
+use millrace_raft::query::Slot;
+use millrace_raft::refused::Refused;
+use millrace_server_base::clock::CellClock;
+use millrace_server_base::traces::{Traced, WORK, fail};
+use millrace_server_segments::SegmentTarget;
+use millrace_server_segments::cache::PageCache;
+use millrace_wal::segment::SegmentObject;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio_util::sync::CancellationToken;
+use tracing::{Instrument, Span, info_span};
+
+use self::build::Built;
+use self::gather::{Gathering, Records};
+use crate::flush::{FlushKind, FlushPlan, OWN_OBJECT_BYTES};
+use crate::log::LogPosition;
+use crate::wals::Wals;
+
+/// Flushes that a node works on at a time. Each holds a portion of its records in memory.
+const AT_A_TIME: usize = 2;
+/// Objects of one flush that are written at a time.
+const UPLOADS: usize = 4;
+/// The same for an own flush.
+const OWN_UPLOADS: usize = 16;
+/// The first wait between attempts. Each following one is twice as long.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+/// The longest wait between attempts.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// Flushes for all channels of a node.
+#[derive(Clone)]
+pub struct Flusher {
+    pub clock: CellClock,
+    meta: Meta,
+    wals: Wals,
+    /// Where segment objects go, and how large they get.
+    to: SegmentTarget,
+    cache: Arc<PageCache>,
+    /// Bounds the flushes in memory to [`AT_A_TIME`].
+    turns: Arc<Semaphore>,
+}
+
+/// A flush that is in the metadata.
+#[derive(Debug, Clone, Copy)]
+pub struct Done {
+    /// The number of its last commit.
+    pub seq: FlushSeq,
+    /// The log index of its last commit.
+    pub log_index: u64,
+}
+
+/// Why a flush failed for good. Everything else is waited for.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum FlushError {
+    #[error("rejected: {0}")]
+    Refused(#[from] Refused),
+    #[error("the metadata group has stopped")]
+    Closed,
+}
+
+impl Flusher {
+    /// Segments go to the store `to`, and at once into the cache.
+    pub fn new(clock: CellClock, meta: Meta, wals: Wals, to: SegmentTarget, cache: Arc<PageCache>) -> Self {
+        Self {
+            clock,
+            meta,
+            wals,
+            to,
+            cache,
+            turns: Arc::new(Semaphore::new(AT_A_TIME)),
+        }
+    }
+
+    /// Flushes what the plan says, as the owner of the channel in `epoch`. `Ok` means that the metadata name all of it.
+    /// Nothing is committed before `durable` has fired.
+    ///
+    /// Dropping the future leaves the outcome unknown, because a commit may be under way. The epoch's owner must not
+    /// begin another flush then.
+    pub async fn flush(
+        &self,
+        channel: ChannelId,
+        epoch: Epoch,
+        mut plan: FlushPlan,
+        durable: CancellationToken,
+    ) -> Result<Done, FlushError> {
+        let mut done = Done {
+            seq: plan.seq,
+            log_index: 0,
+        };
+        let mut gathering = Gathering::new(channel, &mut plan);
+        loop {
+            let turn = if plan.kind == FlushKind::Own {
+                None
+            } else {
+                let turn = self.turns.acquire().instrument(info_span!(target: WORK, "wait"));
+                Some(turn.await.expect("it is never closed"))
+            };
+            let span = info_span!(target: WORK, "gather");
+            match gathering.next(&self.wals).instrument(span.clone()).await {
+                Ok(records) => {
+                    drop(span);
+                    let is_last = records.is_last;
+                    self.write((channel, epoch), &plan, records, &mut done, turn, &durable)
+                        .await?;
+                    if is_last {
+                        return Ok(done);
+                    }
+                }
+                // The chunk may be damaged for good: other channels flush meanwhile.
+                Err(unread) => {
+                    drop(turn);
+                    fail(&span, &format!("failed to read chunk {unread}"));
+                    gather::readable(&self.wals, unread).instrument(span).await;
+                }
+            }
+        }
+    }
+
+    /// Writes the records into objects and commits them. `done` is the last commit so far, and is moved on.
+    async fn write(
+        &self,
+        (channel, epoch): (ChannelId, Epoch),
+        plan: &FlushPlan,
+        records: Records,
+        done: &mut Done,
+        mut turn: Option<SemaphorePermit<'_>>,
+        durable: &CancellationToken,
+    ) -> Result<(), FlushError> {
+        let (object_bytes, uploads) = match plan.kind {
+            FlushKind::Own => (self.to.object_bytes.min(OWN_OBJECT_BYTES), OWN_UPLOADS),
+            FlushKind::Ordinary | FlushKind::Heavy => (self.to.object_bytes, UPLOADS),
+        };
+        let first_part = plan.awaits.map_or(0, |_| TENTATIVE_PART);
+        let is_last = records.is_last;
+        let mut shares = records.shares().peekable();
+        while let Some(mut share) = shares.next() {
+            let room = match room::reserve(&self.to.space, &share) {
+                Some(room) => room,
+                None => {
+                    // The flush of another channel may be what frees the space.
+                    drop(turn.take());
+                    room::wait(&self.to.space, &self.meta, channel, &mut share)
+                        .instrument(info_span!(target: WORK, "wait"))
+                        .await
+                }
+            };
+            let id = |part: u32| SegmentObjectId {
+                channel,
+                epoch,
+                origin: SegmentOrigin::Flush,
+                seq: done.seq,
+                part: first_part + part,
+            };
+            let Built { objects, streams } =
+                info_span!(target: WORK, "build").in_scope(|| build::objects(share, object_bytes, id));
+            let bytes: u64 = objects.iter().map(|object| object.payload.len()).sum();
+            let span = info_span!(target: WORK, "upload", millrace.objects = objects.len() as i64,
+                millrace.bytes = bytes as i64);
+            stream::iter(&objects)
+                .for_each_concurrent(uploads, |object| self.upload(object))
+                .instrument(span)
+                .await;
+            drop(room);
+            if !durable.is_cancelled() {
+                durable
+                    .cancelled()
+                    .instrument(info_span!(target: WORK, "wait"))
+                    .await;
+            }
+            let objects = objects.iter().map(|object| FlushedObject {
+                part: object.id.part,
+                len: object.payload.len(),
+            });
+            let is_last = is_last && shares.peek().is_none();
+            let command = CommitFlush {
+                channel,
+                epoch,
+                flush_seq: done.seq,
+                from: slot(plan.from),
+                // Until the last commit a replay has to see all chunks; it passes over what is in segments.
+                through: slot(if is_last { plan.through } else { plan.from }),
+                objects: objects.collect(),
+                streams,
+                now_ms: self.clock.later_ms(),
+            };
+            done.log_index = self
+                .propose(command)
+                .traced(info_span!(target: WORK, "commit"))
+                .await?;
+            if !is_last {
+                done.seq.0 += 1;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns when the object is stored, however long that takes.
+    async fn upload(&self, object: &SegmentObject) {
+        let key = object.id.to_string();
+        let mut pause = PAUSE_MIN;
+        while let Err(error) = self.to.store.upload(&key, &object.payload).await {
+            tracing::warn!(key, %error, "failed to write a segment object; will retry");
+            fail(&Span::current(), &error);
+            tokio::time::sleep(pause).await;
+            pause = (2 * pause).min(PAUSE_MAX);
+        }
+        self.cache.insert_fresh(object.id, &object.payload).await;
+    }
+
+    /// Proposes the commit until the group has decided; returns its log index.
+    async fn propose(&self, command: CommitFlush) -> Result<u64, FlushError> {
+        let mut pause = PAUSE_MIN;
+        loop {
+            match self.meta.propose(command.clone()).await {
+                Ok(flushed) => return Ok(flushed.log_index),
+                Err(MetaError::Refused(refused)) => return Err(refused.into()),
+                Err(MetaError::Closed(_)) => return Err(FlushError::Closed),
+                Err(error) => {
+                    tracing::info!(channel = %command.channel, %error, "failed to commit a flush to metadata; will retry");
+                    fail(&Span::current(), &error);
+                    tokio::time::sleep(pause).await;
+                    pause = (2 * pause).min(PAUSE_MAX);
+                }
+            }
+        }
+    }
+}
+
+fn slot(position: LogPosition) -> Slot {
+    Slot {
+        epoch: position.epoch,
+        slot: position.slot,
+    }
+}

@@ -1,0 +1,217 @@
+//! The garbage collector of the WAL: deletes chunks that are in segments, once no reader can still be sent to them.
+//!
+//! ```text
+//!  flush committed ─► Garbage::release ─► grace for readers ─► claim on the store ─► delete
+//! ```
+//!
+//! An old copy of this node's metadata would need the deleted chunks. So a claim that is younger than the flush comes
+//! first: it shuts such copies out. What is not deleted before the node ends is deleted by the channel's next owner.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use millrace_api::id::ChannelId;
+use millrace_server_base::deadline::sleep_until;
+use millrace_wal::{ChunkId, StoreError, Wal};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::claims::Claims;
+use crate::wals::Wals;
+
+/// Chunks that are deleted in one step.
+const STEP: usize = 256;
+/// Before a single store is asked again.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// Attempts at deleting from several replica stores. The sweep deletes what remains in one that does not answer.
+const ATTEMPTS_AT_SEVERAL: u32 = 2;
+
+/// Tells the garbage collector what is not needed any more.
+#[derive(Clone)]
+pub struct Garbage(mpsc::UnboundedSender<Due>);
+
+/// Something to delete, once the grace after `at` has passed.
+struct Due {
+    at: Instant,
+    what: What,
+    attempts: u32,
+}
+
+enum What {
+    Chunks(Vec<ChunkId>),
+    /// Everything before this chunk in its epoch, which an earlier owner may have left.
+    Before(ChunkId),
+}
+
+impl What {
+    fn channel(&self) -> Option<ChannelId> {
+        match self {
+            Self::Chunks(chunks) => chunks.first().map(|chunk| chunk.channel),
+            Self::Before(checkpoint) => Some(checkpoint.channel),
+        }
+    }
+}
+
+/// Deletes what its [`Garbage`] was told, in order.
+pub struct GarbageCollector {
+    wals: Wals,
+    claims: Claims,
+    grace: Duration,
+    told: mpsc::UnboundedReceiver<Due>,
+}
+
+impl Garbage {
+    /// Readers have `grace` to finish what they began.
+    pub fn new(wals: Wals, claims: Claims, grace: Duration) -> (Self, GarbageCollector) {
+        let (garbage, told) = mpsc::unbounded_channel();
+        (
+            Self(garbage),
+            GarbageCollector {
+                wals,
+                claims,
+                grace,
+                told,
+            },
+        )
+    }
+
+    /// The metadata do not point to these chunks any more.
+    pub fn release(&self, chunks: Vec<ChunkId>) {
+        if !chunks.is_empty() {
+            self.tell(What::Chunks(chunks));
+        }
+    }
+
+    /// A replay of the channel begins with the checkpoint, so that nothing before it is needed.
+    pub fn release_before(&self, checkpoint: ChunkId) {
+        self.tell(What::Before(checkpoint));
+    }
+
+    fn tell(&self, what: What) {
+        let at = Instant::now();
+        // Without a receiver the node is stopping.
+        let _ = self.0.send(Due {
+            at,
+            what,
+            attempts: 0,
+        });
+    }
+}
+
+impl GarbageCollector {
+    pub async fn run(mut self, stop: CancellationToken) {
+        let mut waiting: VecDeque<Due> = VecDeque::new();
+        loop {
+            let due = waiting.front().map(|due| due.at + self.grace);
+            tokio::select! {
+                () = stop.cancelled() => return,
+                told = self.told.recv() => match told {
+                    Some(due) => waiting.push_back(due),
+                    None => return,
+                },
+                () = sleep_until(due), if due.is_some() => {
+                    if let Some(due) = waiting.pop_front() {
+                        tokio::select! {
+                            () = stop.cancelled() => return,
+                            left = self.collect(due) => waiting.extend(left),
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// Deletes one item. Returns it if it has to be tried again, behind everything else: a replica store that does not
+    /// answer is no reason to leave other chunks in those that do.
+    async fn collect(&self, due: Due) -> Option<Due> {
+        let channel = due.what.channel()?;
+        let (zones, error) = match self.wals.of_channel(channel) {
+            Ok(wal) => match self.delete_from(&wal, &due).await {
+                Ok(()) => return None,
+                Err(error) => (wal.gens().len(), error.to_string()),
+            },
+            Err(error) => (0, error.to_string()),
+        };
+        let attempts = due.attempts + 1;
+        if zones > 1 && attempts == ATTEMPTS_AT_SEVERAL {
+            tracing::info!(%channel, error, "failed to delete flushed chunks in a zone; leaving them to the orphan sweep");
+            return None;
+        }
+        tracing::info!(%channel, error, "failed to delete flushed chunks; will retry");
+        if zones <= 1 {
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        let at = Instant::now();
+        Some(Due { at, attempts, ..due })
+    }
+
+    async fn delete_from(&self, wal: &Wal, due: &Due) -> Result<(), StoreError> {
+        // Metadata from before the flush need what is deleted here.
+        let claimed = self.claims.renew(due.at.elapsed()).await;
+        claimed.map_err(|error| StoreError::Retry(error.to_string()))?;
+        match &due.what {
+            What::Chunks(chunks) => {
+                let mut deleted = Ok(());
+                // A replica store that does not answer is no reason to leave the rest in the others.
+                for step in chunks.chunks(STEP) {
+                    deleted = deleted.and(wal.delete(step).await);
+                }
+                deleted
+            }
+            What::Before(checkpoint) => self.delete_before(wal, *checkpoint).await,
+        }
+    }
+
+    /// Every slot below the checkpoint has a chunk: a seal of the epoch can only be behind it.
+    async fn delete_before(&self, wal: &Wal, checkpoint: ChunkId) -> Result<(), StoreError> {
+        loop {
+            let left = wal.objects_before(checkpoint, STEP).await?;
+            if left.is_empty() {
+                return Ok(());
+            }
+            wal.delete(&left).await?;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use millrace_api::id::{ChunkSeq, Epoch, ZoneGen};
+    use millrace_wal::fault::{Cut, FaultStore, Faults};
+    use millrace_wal::{MemoryStore, Payload, WalOptions, Zone, ZoneStore};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_zone_keeps_no_chunks_in_the_others() {
+        const GRACE: Duration = Duration::from_secs(1);
+        let zones: [_; 3] = std::array::from_fn(|_| (Arc::new(MemoryStore::new()), Faults::new(1)));
+        let stores = zones.iter().enumerate().map(|(at, (memory, faults))| {
+            let store = FaultStore::new(memory.clone(), faults.clone());
+            Zone::new(Arc::new(store), ZoneGen(at as u128))
+        });
+        let wal = Wal::new(stores.collect(), 2, WalOptions::default()).unwrap();
+        let chunks = (0..100).map(|slot| ChunkId::new(ChannelId(1), Epoch(1), ChunkSeq(slot)));
+        let dir = tempfile::tempdir().unwrap();
+        let claims = crate::fixture::claims_apart(dir.path());
+        let (garbage, collector) = Garbage::new(Wals::only(wal), claims, GRACE);
+        for chunk in chunks {
+            for (memory, _) in &zones {
+                let created = memory.create(&chunk.key(), &Payload::from(vec![])).await;
+                created.expect("memory takes it");
+            }
+            garbage.release(vec![chunk]);
+        }
+        zones[1].1.cut(Cut::Silent);
+        let stop = CancellationToken::new();
+        let running = tokio::spawn(collector.run(stop.clone()));
+        let counts = || zones.each_ref().map(|(memory, _)| memory.object_count());
+        tokio::time::sleep(2 * GRACE + WalOptions::default().create_timeout).await;
+        assert_eq!(counts(), [0, 100, 0], "while the zone is silent");
+        stop.cancel();
+        running.await.unwrap();
+    }
+}

@@ -1,0 +1,324 @@
+//! The node's heartbeat: asks the leader for the right to answer, hears which channels to own, and registers again
+//! when this one is over.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use millrace_api::id::{ChannelId, NodeId};
+use millrace_raft::group::{Leadership, Meta};
+use millrace_server_base::clock::{CellClock, MedianClock};
+use millrace_server_base::env::Env;
+use millrace_server_base::lifecycle::Lifecycle;
+use millrace_server_base::lifecycle::condition::{Condition, Status};
+use millrace_server_base::limits::Limits;
+use millrace_server_base::space::Space;
+use millrace_server_channel::claims::VoterClaims;
+use millrace_server_channel::lease::Lease;
+use millrace_server_channel::peer::channels::Channels;
+use millrace_server_channel::peer::directory::Peers;
+use millrace_server_channel::peer::pb::{self, heartbeat_response::Answer};
+use millrace_server_channel::peer::serve::Heartbeats;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio_util::sync::CancellationToken;
+
+use crate::disks;
+use crate::holds::Holds;
+use crate::leader::{Control, limited};
+use crate::registration::Registration;
+
+/// A heartbeat that was not granted is tried again after this part of the interval.
+const RETRIES_PER_BEAT: u32 = 4;
+
+/// What was written longer ago counts little in the rate that is told.
+const AVERAGED_OVER: Duration = Duration::from_secs(4);
+
+/// Conditions that a heartbeat tells, the gravest first, and bytes of what it says of each.
+const CONDITIONS_MAX: usize = 16;
+const WHY_BYTES_MAX: usize = 400;
+
+/// One registration of the node.
+pub struct HeartbeatTask {
+    pub registration: Registration,
+    pub env: Env,
+    pub meta: Meta,
+    /// Asked without a network when this node leads itself.
+    pub control: Control,
+    pub peers: Peers,
+    pub channels: Channels,
+    pub lease: Lease,
+    pub clock: CellClock,
+    pub lifecycle: Lifecycle,
+    pub limits: Limits,
+    pub space: Space,
+    pub holds: Holds,
+    pub voter_claims: Option<VoterClaims>,
+}
+
+/// The group has expired this registration, or another process has it.
+#[derive(Debug)]
+pub struct Over;
+
+impl HeartbeatTask {
+    /// Beats until `stop`, or until this registration is over. A node that the cluster has left behind cannot see which channels
+    /// are its own. It falls silent, so that the leader frees all of them.
+    pub async fn run(self, stop: CancellationToken) -> Result<(), Over> {
+        let every = self.control.heartbeat_interval();
+        let mut beats = interval(every);
+        beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut rates = Rates::default();
+        let mut silent = false;
+        let (mut channels, mut leadership) = (self.meta.channels_changed(), self.meta.leadership());
+        let mut left_behind = self.meta.left_behind();
+        let mut draining = false;
+        // Asked instead of the leader that this node knows.
+        let mut whom = None;
+        loop {
+            if left_behind.borrow().is_some() {
+                stop.cancelled().await;
+                return Ok(());
+            }
+            tokio::select! {
+                _ = beats.tick() => {}
+                // There may be a channel to take over, or another leader that knows nothing of this node yet.
+                Ok(()) = channels.changed() => {}
+                Ok(()) = leadership.changed() => whom = None,
+                () = self.lifecycle.drained(), if !draining => {}
+                Ok(()) = left_behind.changed() => {}
+                () = stop.cancelled() => return Ok(()),
+            }
+            draining = self.lifecycle.is_draining();
+            // This task has threads of its own. If those of the channels hang, the lease must run out, so that other nodes
+            // take the channels over.
+            if self.lifecycle.is_stuck() {
+                continue;
+            }
+            let asked = self.lease.ask();
+            let request = self.request(&mut rates);
+            let tells = draining;
+            let answer = tokio::select! {
+                answer = self.ask(whom, request, every * 2) => answer,
+                () = stop.cancelled() => return Ok(()),
+            };
+            match answer {
+                Some(Answer::Granted(granted)) => {
+                    self.lease.grant(asked, Duration::from_millis(granted.ttl_ms));
+                    self.act_upon(granted);
+                    silent = false;
+                    if tells {
+                        self.registration.departure_is_known();
+                    }
+                }
+                Some(Answer::Ended(ended)) => {
+                    self.lease.give_up();
+                    if ended.removed {
+                        self.lifecycle.leave_cluster();
+                    }
+                    return Err(Over);
+                }
+                Some(Answer::NotLeader(_)) | None => {
+                    whom = if self.lease.is_valid() {
+                        None
+                    } else {
+                        self.other_than(whom, answer)
+                    };
+                    beats.reset_after(every / RETRIES_PER_BEAT);
+                    if !silent && !self.lease.is_valid() {
+                        silent = true;
+                        tracing::info!(
+                            "no leader has granted this node a lease; reads and tail checks are waiting"
+                        );
+                    }
+                }
+            }
+        }
+    }
+
+    /// Whom to ask next, after somebody who did not grant a lease: a node that was removed is told of no new leader, and
+    /// only the leader tells it that it was removed. `None` is whoever leads as far as this node knows.
+    fn other_than(&self, asked: Option<NodeId>, answer: Option<Answer>) -> Option<NodeId> {
+        if let Some(Answer::NotLeader(pb::NotLeader { leader: Some(leader) })) = answer {
+            return Some(NodeId(leader));
+        }
+        let members = self.meta.members().into_iter().map(|member| member.node);
+        let others: BTreeSet<_> = members
+            .filter(|node| *node != self.registration.owner.node)
+            .collect();
+        match asked {
+            Some(asked) => others.into_iter().find(|node| *node > asked),
+            None => others.into_iter().next(),
+        }
+    }
+
+    /// Gives up when another leader is known: whoever led may be gone without a word, and the next one expires nodes that
+    /// it does not hear soon.
+    async fn ask(
+        &self,
+        whom: Option<NodeId>,
+        request: pb::HeartbeatRequest,
+        timeout: Duration,
+    ) -> Option<Answer> {
+        let mut leadership = self.meta.leadership();
+        let known = leadership.borrow().leader;
+        let leader = whom.or(known)?;
+        let replaced = async {
+            let other = |now: &Leadership| now.leader.is_some() && now.leader != known;
+            if leadership.wait_for(other).await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        };
+        tokio::select! {
+            answer = self.ask_leader(leader, request, timeout) => answer,
+            () = replaced => None,
+        }
+    }
+
+    async fn ask_leader(
+        &self,
+        leader: NodeId,
+        request: pb::HeartbeatRequest,
+        timeout: Duration,
+    ) -> Option<Answer> {
+        if leader == self.registration.owner.node {
+            return self.control.heartbeat(request).await.answer;
+        }
+        match self.peers.heartbeat(leader, request, timeout).await {
+            Ok(response) => response.answer,
+            Err(error) => {
+                tracing::debug!(%leader, %error, "heartbeat to the leader failed");
+                None
+            }
+        }
+    }
+
+    fn request(&self, rates: &mut Rates) -> pb::HeartbeatRequest {
+        let (owned, now) = (self.channels.owned(), Instant::now());
+        let loads = owned.iter().map(|(channel, owned)| {
+            let loads = owned.stats.loads.lock().clone();
+            let streams = loads.streams.iter().map(|(stream, load)| pb::StreamLoad {
+                stream: stream.to_bytes().to_vec().into(),
+                load: *load,
+            });
+            pb::ChannelLoad {
+                channel: channel.0,
+                epoch: owned.epoch.0,
+                bytes_per_second: rates.of(*channel, owned.stats.metered_bytes.get(), now),
+                load: loads.sum,
+                streams: streams.collect(),
+            }
+        });
+        pb::HeartbeatRequest {
+            node: self.registration.owner.node.0,
+            incarnation: self.registration.owner.incarnation.to_bytes().to_vec().into(),
+            channels: loads.collect(),
+            avoid: self
+                .registration
+                .excluded()
+                .iter()
+                .map(|channel| channel.0)
+                .collect(),
+            draining: self.lifecycle.is_draining() || self.lifecycle.is_cordoned(),
+            now_ms: self.env.now_ms(),
+            conditions: told(&self.lifecycle.conditions()),
+            demands: limited::told(self.limits.demands()),
+            limits: limited::digest(&self.limits, &self.meta),
+            disk: disks::told(self.registration.owner.node, &self.space, &self.meta),
+            hold: self.holds.own(),
+            workers_wanted: self.control.workers_wanted(),
+            claim_wanted: self.voter_claims.as_ref().and_then(VoterClaims::wanted),
+            claimed_through: self.voter_claims.as_ref().and_then(VoterClaims::claimed),
+        }
+    }
+
+    fn act_upon(&self, granted: pb::Granted) {
+        self.control.caches().hear(&granted);
+        self.lifecycle.hear_tokens_required(granted.tokens_required);
+        self.control.hear_workers_wanted(granted.workers_wanted);
+        if let Some(claims) = &self.voter_claims {
+            claims.hear(granted.claim_wanted, granted.claimed_through);
+        }
+        let loads: BTreeMap<ChannelId, u64> = granted
+            .loads
+            .iter()
+            .map(|load| (ChannelId(load.channel), load.bytes_per_second))
+            .collect();
+        self.channels.set_loads(loads);
+        if let Some(spare) = &granted.spare {
+            self.channels
+                .set_spare(spare.channels.iter().copied().map(ChannelId).collect());
+        }
+        if let Some(clocks) = granted.clocks {
+            self.clock.hear(MedianClock {
+                earlier_ms: clocks.earlier_ms,
+                later_ms: clocks.later_ms,
+            });
+        }
+        self.holds
+            .hear(granted.hold, Duration::from_millis(granted.ttl_ms));
+        self.limits.hear(limited::heard(&granted.demands));
+        self.space
+            .hear(self.registration.owner.node, disks::heard(&granted.disks));
+        if !self.lifecycle.is_draining() {
+            let assigned = granted.wanted.into_iter().map(ChannelId);
+            self.registration.assign(assigned.collect());
+        }
+    }
+}
+
+/// What operators are to hear of that the leader does not see by itself.
+pub fn told(conditions: &[Condition]) -> Vec<pb::Condition> {
+    let told = conditions.iter().filter(|seen| seen.rule.status != Status::Known);
+    let told = told.map(|seen| pb::Condition {
+        name: seen.rule.name.to_owned(),
+        why: seen.why[..seen.why.floor_char_boundary(WHY_BYTES_MAX)].to_owned(),
+        degrades: seen.rule.status == Status::Degraded,
+    });
+    told.take(CONDITIONS_MAX).collect()
+}
+
+/// Bytes a second from counters that only grow. Streams write in bursts, and one more or less must not double the rate.
+#[derive(Default)]
+struct Rates(BTreeMap<ChannelId, Rate>);
+
+struct Rate {
+    at: Instant,
+    total: u64,
+    bytes_per_second: f64,
+}
+
+impl Rates {
+    fn of(&mut self, channel: ChannelId, total: u64, now: Instant) -> u64 {
+        let rate = self.0.entry(channel).or_insert(Rate {
+            at: now,
+            total,
+            bytes_per_second: 0.0,
+        });
+        let passed = now.duration_since(rate.at).as_secs_f64();
+        if passed > 0.0 {
+            let since = total.saturating_sub(rate.total) as f64 / passed;
+            let weight = 1.0 - (-passed / AVERAGED_OVER.as_secs_f64()).exp();
+            rate.bytes_per_second += weight * (since - rate.bytes_per_second);
+            (rate.at, rate.total) = (now, total);
+        }
+        rate.bytes_per_second as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_does_not_follow_single_bursts() {
+        let (mut rates, start) = (Rates::default(), Instant::now());
+        // 7,500 bytes a second, and sometimes two bursts between two beats.
+        let seen = (0..300).map(|beat| {
+            let now = beat * 200;
+            rates.of(ChannelId(1), now / 133 * 1000, start + Duration::from_millis(now))
+        });
+        let settled: Vec<u64> = seen.skip(100).collect();
+        assert!(
+            settled.iter().all(|rate| (7000..8000).contains(rate)),
+            "{settled:?}"
+        );
+    }
+}

@@ -1,0 +1,145 @@
+//! `millrace.v1.BasinService`: the streams of a basin.
+
+use std::time::Duration;
+
+use millrace_api::grpc::create_read_link_request::Expiry;
+use millrace_api::grpc::{self, *};
+use millrace_server_base::rpc::error::{invalid, status};
+use millrace_server_service::access::{Entrance, LinkExpiry};
+use millrace_server_service::operations::types::{self, CreateStream};
+use tonic::{Request, Response, Status};
+
+use super::account::outcome;
+use super::generated::basin_service_server::BasinService;
+use super::names;
+
+pub(super) struct Basin(pub Entrance);
+
+#[tonic::async_trait]
+impl BasinService for Basin {
+    async fn create_stream(
+        &self,
+        request: Request<CreateStreamRequest>,
+    ) -> Result<Response<CreateStreamResponse>, Status> {
+        let frontend = self.0.admitted(request.extensions())?;
+        let request = request.into_inner();
+        let (basin, name) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
+        let create = CreateStream {
+            config: request.config.unwrap_or_default().try_into().map_err(invalid)?,
+            request_token: names::request_token(request.request_token)?,
+        };
+        let done = frontend.create_stream(&basin, name, create).await;
+        let done = done.map_err(|e| status(&e))?;
+        Ok(Response::new(CreateStreamResponse {
+            outcome: outcome(done.outcome).into(),
+            stream: Some(info(done.item)),
+        }))
+    }
+
+    async fn ensure_stream(
+        &self,
+        request: Request<EnsureStreamRequest>,
+    ) -> Result<Response<EnsureStreamResponse>, Status> {
+        let frontend = self.0.admitted(request.extensions())?;
+        let request = request.into_inner();
+        let (basin, name) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
+        let config = request.config.unwrap_or_default().try_into().map_err(invalid)?;
+        let done = frontend.ensure_stream(&basin, name, config).await;
+        let done = done.map_err(|e| status(&e))?;
+        Ok(Response::new(EnsureStreamResponse {
+            outcome: outcome(done.outcome).into(),
+            stream: Some(info(done.item)),
+        }))
+    }
+
+    async fn list_streams(
+        &self,
+        request: Request<ListStreamsRequest>,
+    ) -> Result<Response<ListStreamsResponse>, Status> {
+        let frontend = self.0.admitted(request.extensions())?;
+        let request = request.into_inner();
+        let basin = names::basin(&request.basin)?;
+        let list = names::list(request.prefix, request.start_after, request.limit);
+        list.check_streams().map_err(names::refused)?;
+        let page = frontend
+            .list_streams(&basin, list)
+            .await
+            .map_err(|e| status(&e))?;
+        Ok(Response::new(ListStreamsResponse {
+            streams: page.items.into_iter().map(info).collect(),
+            has_more: page.has_more,
+        }))
+    }
+
+    async fn get_stream_config(
+        &self,
+        request: Request<GetStreamConfigRequest>,
+    ) -> Result<Response<GetStreamConfigResponse>, Status> {
+        let frontend = self.0.admitted(request.extensions())?;
+        let request = request.get_ref();
+        let (basin, name) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
+        let config = frontend
+            .stream_config(&basin, &name)
+            .await
+            .map_err(|e| status(&e))?;
+        Ok(Response::new(GetStreamConfigResponse {
+            config: Some(config.into()),
+        }))
+    }
+
+    async fn reconfigure_stream(
+        &self,
+        request: Request<ReconfigureStreamRequest>,
+    ) -> Result<Response<ReconfigureStreamResponse>, Status> {
+        let frontend = self.0.admitted(request.extensions())?;
+        let request = request.into_inner();
+        let (basin, name) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
+        let change = request.change.unwrap_or_default().try_into().map_err(invalid)?;
+        let config = frontend.reconfigure_stream(&basin, &name, change).await;
+        Ok(Response::new(ReconfigureStreamResponse {
+            config: Some(config.map_err(|e| status(&e))?.into()),
+        }))
+    }
+
+    async fn delete_stream(
+        &self,
+        request: Request<DeleteStreamRequest>,
+    ) -> Result<Response<DeleteStreamResponse>, Status> {
+        let frontend = self.0.admitted(request.extensions())?;
+        let request = request.get_ref();
+        let (basin, name) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
+        frontend
+            .delete_stream(&basin, &name)
+            .await
+            .map_err(|e| status(&e))?;
+        Ok(Response::new(DeleteStreamResponse {}))
+    }
+
+    async fn create_read_link(
+        &self,
+        request: Request<CreateReadLinkRequest>,
+    ) -> Result<Response<CreateReadLinkResponse>, Status> {
+        let frontend = self.0.admitted(request.extensions())?;
+        let request = request.into_inner();
+        let (basin, name) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
+        let expiry = match request.expiry {
+            None => LinkExpiry::Default,
+            Some(Expiry::ExpiresInMs(ms)) => LinkExpiry::After(Duration::from_millis(ms)),
+            Some(Expiry::ExpiresAtMs(ms)) => LinkExpiry::AtMs(ms),
+        };
+        let link = frontend.read_link(&basin, &name, expiry)?;
+        Ok(Response::new(CreateReadLinkResponse {
+            path: link.path,
+            expires_at_ms: link.expires_at_ms,
+        }))
+    }
+}
+
+fn info(stream: types::StreamInfo) -> grpc::StreamInfo {
+    grpc::StreamInfo {
+        name: stream.name.to_string(),
+        created_at_ms: stream.created_at_ms,
+        deleted_at_ms: stream.deleted_at_ms,
+        cipher: stream.cipher.map(|cipher| Cipher::from(cipher).into()),
+    }
+}

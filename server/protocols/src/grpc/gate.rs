@@ -1,0 +1,149 @@
+//! What stands between a call's head and its service: authorization by the method, and the memory of its messages.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use axum::BoxError;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::HeaderMap;
+use axum::middleware::Next;
+use axum::response::Response;
+use bytes::Bytes;
+use http_body::Frame;
+use millrace_api::limits::GRPC_APPEND_LEN_MAX;
+use millrace_server_base::memory::{Account, Client, Held, Memory};
+use millrace_server_base::rpc::error::status;
+use millrace_server_base::rpc::reply::Refusal;
+use millrace_server_service::access::Entrance;
+use tonic::Status;
+
+use super::{SMALL_LEN_MAX, compression, operation};
+use crate::intake::{BodyBudget, Framing, Intake, Messages, Unreceived};
+
+/// For `millrace.v1`. Names are in the messages, so only the operation can be refused before those are read.
+pub(super) async fn authorized(
+    State(entrance): State<Entrance>,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, Refusal> {
+    let access = entrance.admitted(request.extensions()).map_err(Status::from)?;
+    // An unknown method is refused without reading a message.
+    if let Some(operation) = operation::of(request.uri().path()) {
+        access.authorize(operation, None, None).map_err(Status::from)?;
+    }
+    compression::take(&mut request);
+    Ok(bounded(access.memory(), access.payer(), request, next).await)
+}
+
+/// For the services that need no token.
+pub(super) async fn open(State(memory): State<Memory>, request: Request, next: Next) -> Response {
+    let client = Client::at(request.extensions());
+    bounded(&memory, client, request, next).await
+}
+
+fn method(request: &Request) -> &str {
+    request.uri().path().rsplit('/').next().unwrap_or_default()
+}
+
+/// The limits are those of the method's decoder.
+fn framing(method: &str) -> Framing {
+    let (large, small) = (GRPC_APPEND_LEN_MAX, SMALL_LEN_MAX);
+    match method {
+        "Append" => Framing::GrpcUnary { len_max: large },
+        "AppendSession" => Framing::GrpcStream { len_max: large },
+        "ServerReflectionInfo" => Framing::GrpcStream { len_max: small },
+        _ => Framing::GrpcUnary { len_max: small },
+    }
+}
+
+/// Whether the replies of a method may be long, and are counted once they are built. Reads reserve before that.
+fn has_long_replies(method: &str) -> bool {
+    method.starts_with("List") || method.ends_with("Usage") || method == "ServerReflectionInfo"
+}
+
+async fn bounded(memory: &Memory, client: Client, request: Request, next: Next) -> Response {
+    let (framing, is_counted) = (framing(method(&request)), has_long_replies(method(&request)));
+    let budget = BodyBudget::new(memory, client, request.extensions());
+    let compression = compression::of(&request);
+    let messages = |body| Messages::new(Intake::new(&budget, body), framing).decompressing(compression);
+    let request = request.map(|body| in_whole_messages(messages(body)));
+    let response = next.run(request).await;
+    if !is_counted {
+        return response;
+    }
+    let account = memory.responses.of(client);
+    response.map(|body| Body::new(Counted { body, account }))
+}
+
+fn in_whole_messages(messages: Messages) -> Body {
+    Body::from_stream(futures::stream::try_unfold(messages, |mut messages| async move {
+        let next = messages.next().await;
+        match next {
+            Ok(whole) => Ok(whole.map(|whole| (whole, messages))),
+            Err(Unreceived::Broken(error)) => Err(error.into_inner()),
+            Err(Unreceived::Refused(error)) => Err(BoxError::from(status(&error))),
+        }
+    }))
+}
+
+/// A reply whose messages count until they are sent. It ends with an error if there is no memory for one.
+struct Counted {
+    body: Body,
+    account: Account,
+}
+
+impl http_body::Body for Counted {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let mut frame = match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
+            Some(Ok(frame)) => frame,
+            other => return Poll::Ready(other),
+        };
+        if let Some(Err(error)) = frame.data_mut().map(|data| Held::now(&self.account, data)) {
+            self.body = Body::empty();
+            let mut trailers = HeaderMap::new();
+            let added = status(&error).add_header(&mut trailers);
+            added.expect("a status is escaped where a header cannot hold it");
+            frame = Frame::trailers(trailers);
+        }
+        Poll::Ready(Some(Ok(frame)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt;
+    use millrace_server_base::memory::Sizes;
+    use tonic::Code;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_long_reply_counts_until_it_is_dropped_and_is_refused_beyond_the_share() {
+        let memory = Memory::new(Sizes {
+            responses: 100_000,
+            ..Sizes::default()
+        });
+        let reply = || Counted {
+            body: Body::from(vec![7; 40_000]),
+            account: memory.responses.of(Client::Local),
+        };
+        let unread = reply().frame().await.unwrap().unwrap();
+        assert!(unread.is_data() && memory.responses.used() >= 40_000);
+        let refused = reply().frame().await.unwrap().unwrap();
+        let status = Status::from_header_map(refused.trailers_ref().unwrap()).unwrap();
+        assert_eq!(status.code(), Code::Unavailable);
+        drop(unread);
+        assert_eq!(memory.responses.used(), 0);
+    }
+}

@@ -1,0 +1,146 @@
+//! Appends to a stream: one batch, or a session.
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, Version, header};
+use axum::response::Response;
+use bytes::Bytes;
+use millrace_api::access::Operation;
+use millrace_api::batch::{AppendBatch, AppendError};
+use millrace_api::json;
+use millrace_api::name::{BasinName, StreamName};
+use millrace_api::proto;
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::rpc::output::written_by;
+use millrace_server_service::cipher::RequestKey;
+use millrace_server_service::operations::Intent;
+use prost::Message;
+
+use super::basin::Basin;
+use super::stream_path::StreamPath;
+use super::{Call, append_session, headers};
+use crate::intake::Intake;
+use crate::revocable::revocable;
+use crate::web::body::Kind;
+use crate::web::failure::Failure;
+use crate::web::media::{self, ContentType, Encoding};
+use crate::web::{body, reply};
+
+/// `POST /streams/{stream}/records`, in the protocol of the content type.
+///
+/// Its future is allocated and copied for every request, so whatever a plain append does not need is boxed.
+pub(super) async fn records(
+    app: Call,
+    Basin(basin): Basin,
+    StreamPath(stream): StreamPath,
+    request: Request,
+) -> Result<Response, Failure> {
+    app.frontend
+        .authorize(Operation::Append, Some(&basin), Some(&stream))?;
+    let (app, basin, stream) = (&app, &basin, &stream);
+    let (parts, body) = request.into_parts();
+    let key = RequestKey::of(&parts.headers)?;
+    // The batch counts until it is answered.
+    let (batch, _lease) = match media::content_type(&parts.headers) {
+        ContentType::S2s => {
+            create(app, basin, stream, Intent::Append, &parts.headers, Some(&key)).await?;
+            return Box::pin(session(app, basin, stream, &parts, body, &key)).await;
+        }
+        ContentType::Protobuf => {
+            let received = body::receive(&app.bodies, &parts.headers, body, Kind::Protobuf).await?;
+            (AppendBatch::decode(received.bytes)?, received.lease)
+        }
+        _ => {
+            let format = headers::format(&parts.headers)?;
+            body::json_append(&app.bodies, &parts.headers, body, format).await?
+        }
+    };
+    let needed = key.needed_by(&batch);
+    create(app, basin, stream, Intent::Append, &parts.headers, needed).await?;
+    let caller = app.frontend.caller(&parts.headers);
+    let ack = app
+        .frontend
+        .append_for(caller, &key, basin, stream, batch)
+        .await?;
+    Ok(match media::reply_encoding(&parts.headers) {
+        Encoding::Json => reply::json(
+            StatusCode::OK,
+            &json::AppendAck::from(proto::AppendAck::from(&ack)),
+        ),
+        Encoding::Protobuf => {
+            let message = Bytes::from(proto::AppendAck::from(&ack).encode_to_vec());
+            reply::bytes(StatusCode::OK, media::PROTOBUF, message)
+        }
+    })
+}
+
+/// Creates a missing stream with the configuration in the request, if there is one.
+pub(super) async fn create(
+    app: &Call,
+    basin: &BasinName,
+    stream: &StreamName,
+    intent: Intent,
+    headers: &HeaderMap,
+    key: Option<&RequestKey>,
+) -> Result<(), Failure> {
+    match headers::stream_config(headers)? {
+        None => Ok(()),
+        Some(config) => {
+            let created = Box::pin(app.frontend.create_if_missing(basin, stream, intent, config, key));
+            Ok(created.await?)
+        }
+    }
+}
+
+async fn session(
+    app: &Call,
+    basin: &BasinName,
+    stream: &StreamName,
+    parts: &Parts,
+    body: Body,
+    key: &RequestKey,
+) -> Result<Response, Failure> {
+    let caller = app.frontend.caller(&parts.headers);
+    let session = app
+        .frontend
+        .append_session(basin, stream, key)
+        .await?
+        .called_by(caller);
+    let frontend = app.frontend.clone();
+    let intake = Intake::new(&app.bodies, body);
+    let body = written_by(|output| append_session::run(frontend, session, intake, output));
+    let mut response = revocable(&app.frontend, reply::stream(media::S2S, body));
+    if parts.version < Version::HTTP_2 {
+        // A session that fails leaves input unread, so that its connection cannot carry another request. The client
+        // has to know in time.
+        response
+            .headers_mut()
+            .insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    Ok(response)
+}
+
+impl From<AppendError> for Failure {
+    fn from(error: AppendError) -> Self {
+        ServiceError::new(error.code(), error.to_string()).into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn future_size<F: Future>(_handler: fn(Call, Basin, StreamPath, Request) -> F) -> usize {
+        size_of::<F>()
+    }
+
+    #[test]
+    fn the_future_of_an_append_is_small() {
+        let size = future_size(records);
+        assert!(
+            size <= 4096,
+            "the future takes {size} bytes; box the branches that a plain append does not take"
+        );
+    }
+}

@@ -1,0 +1,92 @@
+//! `/v1/basins`: list, create, configure, delete.
+
+use axum::body::Body;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::Response;
+use millrace_api::access::Operation;
+use millrace_api::json::{self, Rfc3339};
+use millrace_server_service::operations::types::{BasinInfo, CreateBasin};
+
+use super::provision::provisioned;
+use super::query::{ListQuery, Parsed};
+use super::stream_path::BasinPath;
+use super::{Call, headers};
+use crate::web::body::{optional_json, required_json};
+use crate::web::failure::Failure;
+use crate::web::reply;
+
+pub(super) async fn list(app: Call, Parsed(query): Parsed<ListQuery>) -> Result<Response, Failure> {
+    let page = app.frontend.list_basins(query.of_basins()?).await?;
+    let basins = page.items.into_iter().map(info).collect();
+    app.list(&json::ListBasinsResponse {
+        basins,
+        has_more: page.has_more,
+    })
+}
+
+pub(super) async fn create(app: Call, headers: HeaderMap, body: Body) -> Result<Response, Failure> {
+    app.frontend.authorize(Operation::CreateBasin, None, None)?;
+    let request_token = headers::request_token(&headers)?;
+    let request: json::CreateBasinRequest = required_json(&app.bodies, &headers, body).await?;
+    let create = CreateBasin {
+        config: request.config.map(Into::into).unwrap_or_default(),
+        location: request.location,
+        request_token,
+    };
+    let done = app.frontend.create_basin(request.basin, create).await?;
+    Ok(provisioned(done.outcome, StatusCode::OK, &info(done.item)))
+}
+
+pub(super) async fn ensure(
+    app: Call,
+    BasinPath(basin): BasinPath,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Failure> {
+    app.frontend
+        .authorize(Operation::CreateBasin, Some(&basin), None)?;
+    app.frontend
+        .authorize(Operation::ReconfigureBasin, Some(&basin), None)?;
+    let request: Option<json::EnsureBasinRequest> = optional_json(&app.bodies, &headers, body).await?;
+    let request = request.unwrap_or_default();
+    let create = CreateBasin {
+        config: request.config.map(Into::into).unwrap_or_default(),
+        location: request.location,
+        request_token: None,
+    };
+    let done = app.frontend.ensure_basin(basin, create).await?;
+    Ok(provisioned(done.outcome, StatusCode::OK, &info(done.item)))
+}
+
+pub(super) async fn config(app: Call, BasinPath(basin): BasinPath) -> Result<Response, Failure> {
+    let config = app.frontend.basin_config(&basin).await?;
+    Ok(reply::json(StatusCode::OK, &json::BasinConfig::from(config)))
+}
+
+pub(super) async fn reconfigure(
+    app: Call,
+    BasinPath(basin): BasinPath,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Failure> {
+    app.frontend
+        .authorize(Operation::ReconfigureBasin, Some(&basin), None)?;
+    let change: json::BasinReconfiguration = required_json(&app.bodies, &headers, body).await?;
+    let config = app.frontend.reconfigure_basin(&basin, change.into()).await?;
+    Ok(reply::json(StatusCode::OK, &json::BasinConfig::from(config)))
+}
+
+pub(super) async fn delete(app: Call, BasinPath(basin): BasinPath) -> Result<Response, Failure> {
+    app.frontend.delete_basin(&basin).await?;
+    Ok(reply::empty(StatusCode::ACCEPTED))
+}
+
+fn info(basin: BasinInfo) -> json::BasinInfo {
+    let created_at = Rfc3339(basin.created_at_ms);
+    json::BasinInfo::new(
+        basin.name,
+        Some(basin.location),
+        created_at,
+        basin.deleted_at_ms.map(Rfc3339),
+    )
+}

@@ -1,0 +1,46 @@
+//! `/v1/locations`: list, default.
+
+use axum::body::Body;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::Response;
+use millrace_api::access::Operation;
+use millrace_api::config::{ResolvedStreamConfig, StorageClass};
+use millrace_api::json::LocationInfo;
+use millrace_api::name::LocationName;
+
+use super::Call;
+use crate::web::body::required_json;
+use crate::web::failure::Failure;
+use crate::web::reply;
+
+pub(super) async fn list(app: Call) -> Result<Response, Failure> {
+    let all: Vec<_> = app.frontend.list_locations()?.iter().map(info).collect();
+    Ok(reply::json(StatusCode::OK, &all))
+}
+
+pub(super) async fn default(app: Call) -> Result<Response, Failure> {
+    Ok(reply::json(
+        StatusCode::OK,
+        &info(app.frontend.default_location()?),
+    ))
+}
+
+pub(super) async fn set_default(app: Call, headers: HeaderMap, body: Body) -> Result<Response, Failure> {
+    app.frontend
+        .authorize(Operation::SetDefaultLocation, None, None)?;
+    let name: LocationName = required_json(&app.bodies, &headers, body).await?;
+    let chosen = app.frontend.set_default_location(&name)?;
+    Ok(reply::json(StatusCode::OK, &info(chosen)))
+}
+
+/// Both classes are always offered: a cell that has stores for only one serves the other from them too.
+pub(crate) fn info(name: &LocationName) -> LocationInfo {
+    let classes = [StorageClass::Standard, StorageClass::Express];
+    let default = ResolvedStreamConfig::default().storage_class;
+    LocationInfo {
+        name: name.clone(),
+        is_private: false,
+        storage_classes: Some(classes.map(|class| class.name().to_owned()).into()),
+        default_storage_class: Some(default.name().to_owned()),
+    }
+}

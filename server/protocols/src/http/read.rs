@@ -1,0 +1,201 @@
+//! Reading a stream: its tail, a batch of its records, or a session.
+
+use axum::extract::{FromRequestParts, Request, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::Response;
+use millrace_api::access::Operation;
+use millrace_api::json;
+use millrace_api::name::{BasinName, StreamName};
+use millrace_api::read::{InvalidRead, ReadQuery, ReadRequest};
+use millrace_api::s2s::Compression;
+use millrace_api::scan::ScanError;
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::rpc::output::written_by;
+use millrace_server_service::cipher::RequestKey;
+use millrace_server_service::operations::types::RecordBatch;
+use millrace_server_service::operations::{Intent, Rendering};
+
+use super::append::create;
+use super::basin::Basin;
+use super::query::Parsed;
+use super::stream_path::StreamPath;
+use super::{App, Call, frames, headers, links, read_session, sse};
+use crate::revocable::revocable;
+use crate::web::failure::Failure;
+use crate::web::media::{self, Encoding, Protocol};
+use crate::web::reply;
+
+/// `GET /streams/{stream}/records/tail`
+pub(super) async fn tail(
+    app: Call,
+    Basin(basin): Basin,
+    StreamPath(stream): StreamPath,
+) -> Result<Response, Failure> {
+    let tail = app.frontend.check_tail(&basin, &stream).await?;
+    Ok(reply::json(StatusCode::OK, &json::TailResponse { tail }))
+}
+
+/// `GET /streams/{stream}/records`, with a token or a read link.
+pub(super) async fn records(State(app): State<App>, request: Request) -> Result<Response, Failure> {
+    let (mut parts, _) = request.into_parts();
+    if links::credential(&parts.uri).is_some() {
+        return links::read(&app, &mut parts).await;
+    }
+    let call = Call::from_request_parts(&mut parts, &app).await?;
+    let Basin(basin) = Basin::from_request_parts(&mut parts, &app).await?;
+    let StreamPath(stream) = StreamPath::from_request_parts(&mut parts, &app).await?;
+    let Parsed(query) = Parsed::from_request_parts(&mut parts, &app).await?;
+    respond(&call, &basin, &stream, &query, &parts.headers).await
+}
+
+/// Reads in the protocol that the headers ask for.
+pub(super) async fn respond(
+    app: &Call,
+    basin: &BasinName,
+    stream: &StreamName,
+    query: &ReadQuery,
+    headers: &HeaderMap,
+) -> Result<Response, Failure> {
+    app.frontend
+        .authorize(Operation::Read, Some(basin), Some(stream))?;
+    match media::read_protocol(headers) {
+        Protocol::S2s => session(app, basin, stream, query, headers).await,
+        Protocol::EventStream => events(app, basin, stream, query, headers).await,
+        Protocol::Unary(encoding) => unary(app, basin, stream, query, headers, encoding).await,
+    }
+}
+
+async fn session(
+    app: &Call,
+    basin: &BasinName,
+    stream: &StreamName,
+    query: &ReadQuery,
+    headers: &HeaderMap,
+) -> Result<Response, Failure> {
+    let key = RequestKey::of(headers)?;
+    let request = ReadRequest::session(query)?;
+    let compression = accepted_compression(headers);
+    create(app, basin, stream, Intent::Read, headers, Some(&key)).await?;
+    let caller = app.frontend.caller(headers);
+    let session = app
+        .frontend
+        .read_session_for(caller, &key, basin, stream, request);
+    let session = Box::new(session.await?);
+    let body = written_by(|output| read_session::run(app.frontend.clone(), session, compression, output));
+    Ok(revocable(&app.frontend, reply::stream(media::S2S, body)))
+}
+
+async fn events(
+    app: &Call,
+    basin: &BasinName,
+    stream: &StreamName,
+    query: &ReadQuery,
+    headers: &HeaderMap,
+) -> Result<Response, Failure> {
+    let key = RequestKey::of(headers)?;
+    let format = headers::format(headers)?;
+    let seen = headers::last_event_id(headers)?;
+    let request = ReadRequest::session(query)?;
+    let request = seen.map_or(request, |seen| request.resume(seen));
+    if seen.is_some() && (request.limits.count == Some(0) || request.limits.bytes == Some(0)) {
+        // Where the stream ends by now does not matter to it.
+        return Ok(nothing_left());
+    }
+    let opened = async {
+        create(app, basin, stream, Intent::Read, headers, Some(&key)).await?;
+        let caller = app.frontend.caller(headers);
+        let session = app
+            .frontend
+            .read_session_for(caller, &key, basin, stream, request);
+        Ok::<_, Failure>(Box::new(session.await?))
+    };
+    let mut session = match opened.await {
+        Ok(session) => session,
+        Err(failure) if failure.is_importing() => return Ok(failure.into_event()),
+        Err(failure) => return Err(failure),
+    };
+    session.reserve_in(app.frontend.read_memory(Rendering::Json));
+    let mut first = None;
+    if seen.is_some() && !request.limits.is_unlimited() {
+        // What is left of the limits may be less than the next record. There is an event soon if it is not.
+        first = Some(tokio::select! {
+            event = session.next() => match event {
+                Some(event) => event.map_err(|error| app.frontend.told(error))?,
+                None => return Ok(nothing_left()),
+            },
+            why = app.frontend.ended() => return Err(why.into()),
+        });
+    }
+    let events = sse::Events::new(format, seen);
+    let body = written_by(|output| sse::run(app.frontend.clone(), session, first, events, output));
+    Ok(revocable(&app.frontend, reply::stream(media::EVENT_STREAM, body)))
+}
+
+/// For a client that returns and has everything that it asked for. It tells browsers not to return again; they do so
+/// after any other end of events.
+fn nothing_left() -> Response {
+    reply::empty(StatusCode::NO_CONTENT)
+}
+
+async fn unary(
+    app: &Call,
+    basin: &BasinName,
+    stream: &StreamName,
+    query: &ReadQuery,
+    headers: &HeaderMap,
+    encoding: Encoding,
+) -> Result<Response, Failure> {
+    let key = RequestKey::of(headers)?;
+    let request = ReadRequest::unary(query)?;
+    // Protobuf carries bytes as they are, so that the format does not matter; a wrong one is an error even then.
+    let format = headers::format(headers)?;
+    create(app, basin, stream, Intent::Read, headers, Some(&key)).await?;
+    let caller = app.frontend.caller(headers);
+    let mut memory = app.frontend.read_memory(match encoding {
+        Encoding::Protobuf => Rendering::Protobuf,
+        Encoding::Json => Rendering::Json,
+    });
+    let batch = app
+        .frontend
+        .read_for(caller, &key, basin, stream, request, &mut memory)
+        .await?;
+    let (content_type, mut chunks) = match encoding {
+        Encoding::Protobuf => (media::PROTOBUF, frames::read_batch(batch)),
+        Encoding::Json => {
+            let mut body = Vec::with_capacity(json_capacity(&batch));
+            json::write_read_batch(&mut body, parts(&batch), batch.tail, format)?;
+            body.shrink_to_fit();
+            (media::JSON, vec![body.into()])
+        }
+    };
+    let held = memory.until_sent(&mut chunks);
+    Ok(reply::holding(held, reply::parts(content_type, chunks)))
+}
+
+/// The encoded records of a batch, for the functions of the API crate.
+pub(super) fn parts(batch: &RecordBatch) -> impl Iterator<Item = &[u8]> {
+    batch.parts.iter().map(|part| &part[..])
+}
+
+/// Approximate length of the batch as JSON: text in base64, and some 64 bytes around each record.
+pub(super) fn json_capacity(batch: &RecordBatch) -> usize {
+    128 + batch.metered_bytes * 4 / 3 + batch.count * 64
+}
+
+fn accepted_compression(headers: &HeaderMap) -> Compression {
+    let values = headers.get_all(header::ACCEPT_ENCODING).into_iter();
+    let offers: Vec<_> = values.filter_map(|value| value.to_str().ok()).collect();
+    Compression::from_accept_encoding(&offers.join(","))
+}
+
+impl From<ScanError> for Failure {
+    fn from(error: ScanError) -> Self {
+        ServiceError::from(error).into()
+    }
+}
+
+impl From<InvalidRead> for Failure {
+    fn from(error: InvalidRead) -> Self {
+        ServiceError::invalid(error.to_string()).into()
+    }
+}

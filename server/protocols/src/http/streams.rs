@@ -1,0 +1,109 @@
+//! `/v1/streams`: list, create, configure, delete.
+
+use axum::body::Body;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::Response;
+use millrace_api::access::Operation;
+use millrace_api::json::{self, Rfc3339};
+use millrace_server_service::operations::types::{CreateStream, StreamInfo};
+
+use super::basin::Basin;
+use super::provision::provisioned;
+use super::query::{ListQuery, Parsed};
+use super::stream_path::StreamPath;
+use super::{Call, headers};
+use crate::web::body::{optional_json, required_json};
+use crate::web::failure::Failure;
+use crate::web::reply;
+
+pub(super) async fn list(
+    app: Call,
+    Basin(basin): Basin,
+    Parsed(query): Parsed<ListQuery>,
+) -> Result<Response, Failure> {
+    let page = app.frontend.list_streams(&basin, query.of_streams()?).await?;
+    let streams = page.items.into_iter().map(info).collect();
+    app.list(&json::ListStreamsResponse {
+        streams,
+        has_more: page.has_more,
+    })
+}
+
+pub(super) async fn create(
+    app: Call,
+    Basin(basin): Basin,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Failure> {
+    app.frontend
+        .authorize(Operation::CreateStream, Some(&basin), None)?;
+    let request_token = headers::request_token(&headers)?;
+    let request: json::CreateStreamRequest = required_json(&app.bodies, &headers, body).await?;
+    let create = CreateStream {
+        config: request.config.map(Into::into).unwrap_or_default(),
+        request_token,
+    };
+    let done = app.frontend.create_stream(&basin, request.stream, create).await?;
+    Ok(provisioned(done.outcome, StatusCode::CREATED, &info(done.item)))
+}
+
+pub(super) async fn ensure(
+    app: Call,
+    Basin(basin): Basin,
+    StreamPath(stream): StreamPath,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Failure> {
+    app.frontend
+        .authorize(Operation::ReconfigureStream, Some(&basin), Some(&stream))?;
+    app.frontend
+        .authorize(Operation::CreateStream, Some(&basin), Some(&stream))?;
+    let config: Option<json::StreamConfig> = optional_json(&app.bodies, &headers, body).await?;
+    let config = config.map(Into::into).unwrap_or_default();
+    let done = app.frontend.ensure_stream(&basin, stream, config).await?;
+    Ok(provisioned(done.outcome, StatusCode::OK, &info(done.item)))
+}
+
+pub(super) async fn config(
+    app: Call,
+    Basin(basin): Basin,
+    StreamPath(stream): StreamPath,
+) -> Result<Response, Failure> {
+    let config = app.frontend.stream_config(&basin, &stream).await?;
+    Ok(reply::json(StatusCode::OK, &json::StreamConfig::from(config)))
+}
+
+pub(super) async fn reconfigure(
+    app: Call,
+    Basin(basin): Basin,
+    StreamPath(stream): StreamPath,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Failure> {
+    app.frontend
+        .authorize(Operation::ReconfigureStream, Some(&basin), Some(&stream))?;
+    let change: json::StreamReconfiguration = required_json(&app.bodies, &headers, body).await?;
+    let config = app
+        .frontend
+        .reconfigure_stream(&basin, &stream, change.into())
+        .await?;
+    Ok(reply::json(StatusCode::OK, &json::StreamConfig::from(config)))
+}
+
+pub(super) async fn delete(
+    app: Call,
+    Basin(basin): Basin,
+    StreamPath(stream): StreamPath,
+) -> Result<Response, Failure> {
+    app.frontend.delete_stream(&basin, &stream).await?;
+    Ok(reply::empty(StatusCode::ACCEPTED))
+}
+
+fn info(stream: StreamInfo) -> json::StreamInfo {
+    json::StreamInfo {
+        name: stream.name,
+        created_at: Rfc3339(stream.created_at_ms),
+        deleted_at: stream.deleted_at_ms.map(Rfc3339),
+        cipher: stream.cipher,
+    }
+}

@@ -1,0 +1,383 @@
+//! One HTTP/1.1 connection: requests one after another, bodies in both directions at once.
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::body::{Body, Bytes, HttpBody};
+use axum::http::{HeaderName, HeaderValue, Method, Version, header};
+use axum::response::Response;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use http_body::{Frame, SizeHint};
+use hyper::body::Incoming;
+use hyper::server::conn::http1::Builder;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use millrace_relay::rare;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tower::Service;
+
+use super::head_timer::HeadTimer;
+use super::peer::{Busy, Peer};
+use super::probe::Probe;
+use super::routes::Routes;
+use super::{hangup, last_call, observe};
+use crate::web::media::{self, Protocol};
+
+/// All headers of a request together. An escaped stream name of 512 bytes takes 1.5 KiB.
+const HEAD_BYTES_MAX: usize = 64 * 1024;
+/// Bytes that are read, or queued for writing, at a time: a quarter of the largest batch. So large bodies take few
+/// system calls, and an idle client holds little memory.
+const BUFFER_BYTES_MAX: usize = 256 * 1024;
+/// How long a client may go on sending after the last answer.
+const LINGER: Duration = Duration::from_secs(1);
+/// How much it may send in that time.
+const LINGER_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
+const CLOSE: HeaderValue = HeaderValue::from_static("close");
+
+/// Serves requests until the client leaves, until no complete request has come for `idle_timeout`, or, once the
+/// connection is closing, until the current one is answered.
+pub(super) async fn serve<T>(
+    io: T,
+    routes: Routes,
+    peer: Arc<Peer>,
+    idle_timeout: Duration,
+) -> hyper::Result<()>
+where
+    T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+{
+    let persistence = Persistence::new(idle_timeout);
+    let (io, hangup) = hangup::watch(io);
+    let in_read_session = Arc::new(AtomicBool::new(false));
+    let has_closed = Arc::new(AtomicBool::new(false));
+    let service = {
+        let (peer, in_read_session, has_closed) = (peer.clone(), in_read_session.clone(), has_closed.clone());
+        service_fn(move |mut request: hyper::Request<Incoming>| {
+            let is_read = is_read_session(&request);
+            in_read_session.store(is_read, Ordering::Relaxed);
+            let busy = peer.begin(&mut request);
+            answer(
+                &routes,
+                persistence.clone(),
+                busy,
+                is_read.then(|| has_closed.clone()),
+                request,
+            )
+        })
+    };
+    let mut connection = Builder::new()
+        .timer(HeadTimer::new(idle_timeout))
+        // Time for the head of a request, counted from the end of the request before it.
+        .header_read_timeout(idle_timeout)
+        .max_header_size(HEAD_BYTES_MAX)
+        .max_buf_size(BUFFER_BYTES_MAX)
+        // A client may end its own direction after the request and still wait for acknowledgements.
+        .half_close(true)
+        .serve_connection(TokioIo::new(io), service);
+    let last_call = pin!(last_call(&peer.closing).fuse());
+    let mut last_call = rare(last_call);
+    let ended = poll_fn(|cx| {
+        if last_call.poll_unpin(cx).is_ready() {
+            Pin::new(&mut connection).graceful_shutdown();
+        }
+        if let Poll::Ready(ended) = connection.poll_without_shutdown(cx) {
+            return Poll::Ready(ended);
+        }
+        // A reader that closes its side may have left. Its session must not count until a heartbeat fails.
+        if in_read_session.load(Ordering::Relaxed)
+            && !has_closed.load(Ordering::Relaxed)
+            && peer.activity().requests > 0
+            && hangup.poll(cx).is_ready()
+        {
+            has_closed.store(true, Ordering::Relaxed);
+            // The response starts its probes when it is polled again.
+            cx.waker().wake_by_ref();
+        }
+        Poll::Pending
+    })
+    .await;
+    if ended.as_ref().is_err_and(hyper::Error::is_parse) {
+        peer.refused_head();
+    }
+    // A statement of its own, so that the response is dropped before the wait.
+    let io = connection.into_parts().io.into_inner();
+    linger(io).await;
+    ended
+}
+
+fn is_read_session(request: &hyper::Request<Incoming>) -> bool {
+    request.method() == Method::GET && !matches!(media::read_protocol(request.headers()), Protocol::Unary(_))
+}
+
+type ResponseFuture = BoxFuture<'static, Result<Response<Answer>, Infallible>>;
+
+/// What an answer says about the future of its connection. HTTP/1.1 cannot close a connection without the chance that a
+/// request is on its way, so clients have to know beforehand.
+#[derive(Clone)]
+struct Persistence {
+    /// The value of `keep-alive`, for clients that use it.
+    promise: HeaderValue,
+}
+
+impl Persistence {
+    fn new(idle_timeout: Duration) -> Self {
+        // A tenth less than the actual time, to allow for the way of a request.
+        let seconds = (idle_timeout * 9 / 10).as_secs();
+        let promise = HeaderValue::try_from(format!("timeout={seconds}")).expect("plain text");
+        Self { promise }
+    }
+
+    fn tell(self, peer: &Peer, response: &mut Response, asked: bool) {
+        let headers = response.headers_mut();
+        if peer.closing.is_cancelled() {
+            headers.insert(header::CONNECTION, CLOSE);
+        } else if asked && !headers.contains_key(header::CONNECTION) {
+            headers.insert(header::CONNECTION, HeaderValue::from_static("keep-alive"));
+            headers.insert(KEEP_ALIVE, self.promise);
+        }
+    }
+}
+
+/// Whether the client wants to send further requests. hyper handles HTTP/1.0.
+fn asks_to_stay(request: &hyper::Request<Incoming>) -> bool {
+    let close = |value: &HeaderValue| {
+        let mut options = value.as_bytes().split(|byte| *byte == b',');
+        options.any(|option| option.trim_ascii().eq_ignore_ascii_case(b"close"))
+    };
+    request.version() == Version::HTTP_11 && !request.headers().get_all(header::CONNECTION).iter().any(close)
+}
+
+/// If a refusal does not wait for the rest of the request, it says that the connection ends. Otherwise the client would
+/// send its next request here, and nobody would read it.
+fn answer(
+    routes: &Routes,
+    persistence: Persistence,
+    busy: Busy,
+    reader_has_closed: Option<Arc<AtomicBool>>,
+    request: hyper::Request<Incoming>,
+) -> ResponseFuture {
+    let stays = asks_to_stay(&request);
+    let reader = reader_has_closed.map(|has_closed| (request.uri().clone(), has_closed));
+    let read = Arc::new(AtomicBool::new(request.body().is_end_stream()));
+    let request = request.map(|inner| {
+        Body::new(Watched {
+            inner,
+            read: read.clone(),
+        })
+    });
+    // A router is always ready.
+    let handler = routes.current().clone().call(request);
+    Box::pin(async move {
+        let mut response = handler.await?;
+        observe::response(busy.exchange(), &response);
+        if !response.status().is_success() && !read.load(Ordering::Relaxed) {
+            response.headers_mut().insert(header::CONNECTION, CLOSE);
+        }
+        persistence.tell(busy.peer(), &mut response, stays);
+        let probe = reader.and_then(|(uri, has_closed)| Probe::of(&uri, response.headers(), has_closed));
+        Ok(response.map(|body| Answer {
+            body,
+            probe,
+            _busy: busy,
+        }))
+    })
+}
+
+/// The body of a response. The connection is busy until hyper drops it.
+struct Answer {
+    body: Body,
+    /// Set for a read session.
+    probe: Option<Probe>,
+    _busy: Busy,
+}
+
+impl HttpBody for Answer {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        match &mut self.probe {
+            Some(probe) if polled.is_pending() => {
+                let probed = ready!(probe.poll(cx));
+                return Poll::Ready(Some(probed.map(Frame::data).map_err(axum::Error::new)));
+            }
+            Some(probe) => probe.restart(),
+            None => {}
+        }
+        polled
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// The body of a request, which notes when all of it was read.
+struct Watched {
+    inner: Incoming,
+    read: Arc<AtomicBool>,
+}
+
+impl HttpBody for Watched {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        let frame = ready!(Pin::new(&mut self.inner).poll_frame(cx));
+        if frame.is_none() || self.inner.is_end_stream() {
+            self.read.store(true, Ordering::Relaxed);
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.inner.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.inner.size_hint()
+    }
+}
+
+/// Ends our side of the connection, then discards what still arrives. Closing a socket with unread input resets it, and
+/// a reset destroys answers that the client has not read yet: the terminal frame of a session, or the refusal of a
+/// request whose body is still on its way.
+async fn linger<T: AsyncRead + AsyncWrite + Unpin>(mut io: T) {
+    let swallow = async {
+        io.shutdown().await?;
+        let mut scratch = vec![0; 16 * 1024];
+        let mut left = LINGER_BYTES_MAX;
+        while left > 0 {
+            match io.read(&mut scratch).await? {
+                0 => break,
+                read => left = left.saturating_sub(read),
+            }
+        }
+        Ok::<(), std::io::Error>(())
+    };
+    // Nobody is left who could use an error or a time-out.
+    let _ = tokio::time::timeout(LINGER, swallow).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::Router;
+    use axum::routing::get;
+    use millrace_server_base::config::ConnectionLimits;
+    use tokio::io::DuplexStream;
+    use tokio::task::JoinHandle;
+    use tokio::time::{Instant, sleep};
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+
+    type Served = JoinHandle<hyper::Result<()>>;
+
+    /// A connection as a node has it, and what ends the node.
+    fn connection() -> (DuplexStream, Served, CancellationToken) {
+        let (client, server) = tokio::io::duplex(64 * 1024);
+        let peer = Peer::alone();
+        let shutdown = peer.closing.clone();
+        let slow = || async {
+            sleep(Duration::from_secs(200)).await;
+            "answer"
+        };
+        let router = Router::new()
+            .route("/", get(|| async { "answer" }))
+            .route("/slow", get(slow));
+        let idle_timeout = ConnectionLimits::default().idle_timeout;
+        let served = tokio::spawn(serve(server, Routes::new(router), peer, idle_timeout));
+        (client, served, shutdown)
+    }
+
+    async fn ask(client: &mut DuplexStream, headers: &str) -> String {
+        ask_for(client, "/", headers).await
+    }
+
+    async fn ask_for(client: &mut DuplexStream, path: &str, headers: &str) -> String {
+        let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\n{headers}\r\n");
+        client.write_all(request.as_bytes()).await.unwrap();
+        let mut answer = Vec::new();
+        while !answer.ends_with(b"answer") {
+            assert_ne!(client.read_buf(&mut answer).await.unwrap(), 0, "closed");
+        }
+        String::from_utf8(answer).unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_rests_for_longer_than_proxies_keep_theirs() {
+        let (mut client, served, _shutdown) = connection();
+        for _ in 0..3 {
+            let answer = ask(&mut client, "").await;
+            assert!(answer.contains("keep-alive: timeout=67\r\n"), "{answer}");
+            sleep(Duration::from_secs(67)).await;
+        }
+        ask(&mut client, "").await;
+        let rests = Instant::now();
+        assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
+        assert_eq!(rests.elapsed().as_secs(), 75);
+        assert!(served.await.unwrap().unwrap_err().is_timeout());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_time_for_a_head_starts_again_after_a_request_that_outlasts_it() {
+        let (mut client, served, _shutdown) = connection();
+        ask(&mut client, "").await;
+        sleep(Duration::from_secs(10)).await;
+        ask_for(&mut client, "/slow", "").await;
+        let answered = Instant::now();
+        // Part of a head earns no time.
+        sleep(Duration::from_secs(60)).await;
+        client.write_all(b"GET / HTTP/1.1\r\n").await.unwrap();
+        client.read_to_end(&mut Vec::new()).await.unwrap();
+        assert_eq!(answered.elapsed().as_secs(), 75);
+        assert!(served.await.unwrap().unwrap_err().is_timeout());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_on_its_way_when_the_node_stops_is_answered_as_the_last() {
+        let (mut client, served, shutdown) = connection();
+        ask(&mut client, "").await;
+        shutdown.cancel();
+        sleep(Duration::from_millis(100)).await;
+        let answer = ask(&mut client, "").await;
+        assert!(answer.contains("connection: close\r\n"), "{answer}");
+        assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
+        drop(client);
+        served.await.unwrap().unwrap();
+
+        let (mut client, _served, shutdown) = connection();
+        ask(&mut client, "").await;
+        shutdown.cancel();
+        assert_eq!(
+            client.read(&mut [0]).await.unwrap(),
+            0,
+            "one that rests is closed"
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn nothing_is_promised_to_a_client_that_leaves() {
+        let (mut client, _served, _shutdown) = connection();
+        let answer = ask(&mut client, "connection: TE, Close\r\n").await;
+        assert!(!answer.contains("keep-alive"), "{answer}");
+    }
+}

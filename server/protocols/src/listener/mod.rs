@@ -1,0 +1,281 @@
+//! Connections of clients: accepts them, tells HTTP/1.1 from HTTP/2, serves a router on each, and ends them all.
+//!
+//! ```text
+//!  accept (places) ─► stall ─► TLS ─► sniff ─┬─► http1 (hangup) ──────────────► router
+//!                                            └─► http2 (joined frames) ◄─ gather
+//! ```
+//!
+//! One port serves both versions, with or without TLS: HTTP/2 clients are known by the preface that they send first.
+//! Everything that a connection may hold is limited: the number of connections, the time for a handshake, for the
+//! next request and for taking a response, the size of heads and windows.
+
+mod cut_log;
+mod eviction;
+mod gather;
+mod hangup;
+mod head_timer;
+mod http1;
+mod http2;
+mod joined;
+mod observe;
+mod peer;
+mod places;
+mod probe;
+mod routes;
+mod sniff;
+mod stall;
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use millrace_relay::rare;
+use millrace_server_base::config::ConnectionLimits;
+use millrace_server_base::env::{BoxedIo, Listener};
+use millrace_server_base::metrics::Registry;
+use millrace_server_base::tls::Tls;
+use millrace_server_service::traffic::Traffic;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use self::cut_log::CutLog;
+use self::peer::Peer;
+use self::places::Places;
+use self::routes::Routes;
+use self::stall::Impatient;
+
+/// Time for a TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause after a failed accept. The cause may be one connection, or a temporary lack of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// How long idle connections are kept after a stop has begun. A request that was on its way is still answered, and the
+/// answer says that the connection ends. A client that finds a closed connection does not know whether its request was
+/// applied.
+const LAST_CALL: Duration = Duration::from_millis(500);
+
+/// A port that is served. Dropping this closes the port and all connections.
+pub struct Server {
+    addr: SocketAddr,
+    routes: Routes,
+    places: Arc<Places>,
+    connections: TaskTracker,
+    shutdown: CancellationToken,
+    cut: CancellationToken,
+}
+
+impl Server {
+    /// Serves `router` on the connections of the listener. Without `tls` they are plain.
+    pub fn start(
+        listener: Box<dyn Listener>,
+        tls: Option<Tls>,
+        router: Router,
+        limits: ConnectionLimits,
+    ) -> io::Result<Self> {
+        Self::start_counting(listener, tls, router, limits, None)
+    }
+
+    /// The same, with every request of the API counted in `traffic`.
+    pub fn start_counting(
+        listener: Box<dyn Listener>,
+        tls: Option<Tls>,
+        router: Router,
+        limits: ConnectionLimits,
+        traffic: Option<Traffic>,
+    ) -> io::Result<Self> {
+        let server = Self {
+            addr: listener.local_addr()?,
+            routes: Routes::new(router),
+            places: Places::new(limits),
+            connections: TaskTracker::new(),
+            shutdown: CancellationToken::new(),
+            cut: CancellationToken::new(),
+        };
+        let acceptor = Acceptor {
+            listener,
+            places: server.places.clone(),
+            traffic,
+            cut_log: CutLog::default(),
+            connections: server.connections.clone(),
+            shutdown: server.shutdown.clone(),
+            cut: server.cut.clone(),
+            connection: Connection {
+                routes: server.routes.clone(),
+                tls,
+                idle_timeout: limits.idle_timeout,
+                wide: Arc::new(Semaphore::new(limits.wide.min(Semaphore::MAX_PERMITS))),
+                narrow_window: limits.narrow_window,
+            },
+        };
+        server.connections.spawn(acceptor.run());
+        Ok(server)
+    }
+
+    /// Serves all further requests with `router`, also on open connections. Panics if it is called twice.
+    pub fn switch_to(&self, router: Router) {
+        self.routes.replace(router);
+    }
+
+    /// Adds the metrics of its connections.
+    pub fn register(&self, registry: &mut Registry) {
+        self.places.register(registry);
+    }
+
+    /// The address with the actual port.
+    pub fn local_addr(&self) -> SocketAddr {
+        self.addr
+    }
+
+    /// Accepts no more connections and requests, lets those under way finish, and after `wait` closes the rest. No
+    /// connection is left when this returns.
+    pub async fn stop(self, wait: Duration) {
+        self.shutdown.cancel();
+        self.connections.close();
+        if tokio::time::timeout(wait, self.connections.wait()).await.is_err() {
+            // Without a wait, not even the acceptor has had the time to end.
+            if !wait.is_zero() {
+                tracing::warn!(
+                    connections = self.connections.len(),
+                    "shutdown timeout reached; closing the remaining connections"
+                );
+            }
+            self.cut.cancel();
+            self.connections.wait().await;
+        }
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.shutdown.cancel();
+        self.cut.cancel();
+    }
+}
+
+struct Acceptor {
+    listener: Box<dyn Listener>,
+    places: Arc<Places>,
+    traffic: Option<Traffic>,
+    cut_log: CutLog,
+    connections: TaskTracker,
+    shutdown: CancellationToken,
+    cut: CancellationToken,
+    connection: Connection,
+}
+
+impl Acceptor {
+    /// Runs until the shutdown, then closes the port.
+    async fn run(self) {
+        tokio::select! {
+            biased;
+            () = self.shutdown.cancelled() => {}
+            () = self.places.make_room() => {}
+            () = self.accept() => {}
+        }
+    }
+
+    /// Never returns.
+    async fn accept(&self) {
+        loop {
+            // The permit comes first, so that connections beyond the limit take no file descriptor.
+            let permit = self.places.permit().await;
+            match self.listener.accept().await {
+                Ok((io, addr)) => self.spawn(io, addr, permit),
+                Err(error) => {
+                    tracing::warn!(%error, "failed to accept a connection");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    fn spawn(&self, io: BoxedIo, addr: SocketAddr, permit: OwnedSemaphorePermit) {
+        let connection = self.connection.clone();
+        let peer = Peer::new(
+            addr,
+            &self.shutdown,
+            &self.cut,
+            self.cut_log.clone(),
+            self.traffic.clone(),
+        );
+        let place = self.places.take(permit, peer.clone());
+        millrace_relay::spawn(self.connections.track_future(async move {
+            let _place = place;
+            let cut = pin!(peer.cut.cancelled());
+            tokio::select! {
+                () = connection.serve(io, &peer) => {}
+                () = rare(cut) => {}
+            }
+        }));
+    }
+}
+
+#[derive(Clone)]
+struct Connection {
+    routes: Routes,
+    tls: Option<Tls>,
+    idle_timeout: Duration,
+    /// See [`ConnectionLimits::wide`].
+    wide: Arc<Semaphore>,
+    narrow_window: u32,
+}
+
+/// Ready when idle connections have been kept for long enough after `shutdown`.
+async fn last_call(shutdown: &CancellationToken) {
+    shutdown.cancelled().await;
+    tokio::time::sleep(LAST_CALL).await;
+}
+
+impl Connection {
+    /// Logs failures for debugging only: the client or the network causes them.
+    async fn serve(self, io: BoxedIo, peer: &Arc<Peer>) {
+        if let Err(error) = self.try_serve(io, peer).await {
+            tracing::debug!(peer = %peer.addr, error, "connection ended");
+        }
+        if peer.congestion.has_stalled() {
+            peer.log_cut("closed a connection: the client stopped reading its responses");
+        }
+    }
+
+    async fn try_serve(
+        self,
+        io: BoxedIo,
+        peer: &Arc<Peer>,
+    ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        let io = Impatient::new(io, peer.congestion.clone());
+        let io = match &self.tls {
+            None => Box::new(io) as BoxedIo,
+            Some(tls) => {
+                let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.acceptor().accept(io));
+                let stream = tokio::select! {
+                    done = handshake => done??,
+                    () = peer.closing.cancelled() => return Ok(()),
+                };
+                Box::new(stream) as BoxedIo
+            }
+        };
+        let sniffed = tokio::select! {
+            sniffed = sniff::sniff(io, self.idle_timeout) => sniffed?,
+            () = last_call(&peer.closing) => return Ok(()),
+        };
+        match sniffed {
+            sniff::Sniffed::Http1(io) => {
+                http1::serve(io, self.routes, peer.clone(), self.idle_timeout).await?;
+            }
+            sniff::Sniffed::Http2(io) => {
+                // Held until the connection ends.
+                let wide = self.wide.try_acquire_owned().ok();
+                let window = wide.is_none().then_some(self.narrow_window);
+                http2::serve(io, self.routes, peer.clone(), self.idle_timeout, window).await?;
+            }
+            sniff::Sniffed::Closed => {}
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

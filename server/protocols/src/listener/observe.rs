@@ -1,0 +1,174 @@
+//! What the metrics and the access log learn from the head of a request and from its response.
+
+use http::{HeaderMap, HeaderName, Method, Request, Response, StatusCode, Version, header};
+use millrace_api::access::Operation;
+use millrace_api::error::ErrorCode;
+use millrace_api::grpc::decode_status_details;
+use millrace_api::grpc::error_detail::Reason;
+use millrace_server_service::traffic::{Action, Code, Exchange, Protocol};
+use tonic::Status;
+
+use crate::grpc;
+use crate::web::media::{self, ContentType};
+
+const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+
+/// `None` for what is no traffic of the API: health checks, scrapes, reflection, CORS preflights and the console's files.
+///
+/// Of the HTTP routes it knows those with records. The others name their operation once they are routed.
+pub(super) fn classify<B>(request: &Request<B>) -> Option<(Action, Protocol)> {
+    let (path, headers, method) = (request.uri().path(), request.headers(), request.method());
+    let http = match request.version() {
+        Version::HTTP_2 => Protocol::Http2,
+        _ => Protocol::Http1,
+    };
+    let stream = path.strip_prefix("/v1/streams/");
+    let stream = stream.and_then(|rest| rest.strip_suffix("/records"));
+    let is_records = stream.is_some_and(|stream| !stream.contains('/'));
+    if is_records && method == Method::POST {
+        return Some(match media::content_type(headers) {
+            ContentType::S2s => (Action::AppendSession, Protocol::S2s),
+            _ => (Action::Unary(Operation::Append), http),
+        });
+    }
+    if is_records && (method == Method::GET || method == Method::HEAD) {
+        return Some(match media::read_protocol(headers) {
+            media::Protocol::S2s => (Action::ReadSession, Protocol::S2s),
+            media::Protocol::EventStream => (Action::ReadSession, Protocol::Sse),
+            media::Protocol::Unary(_) => (Action::Unary(Operation::Read), http),
+        });
+    }
+    if let Some(call) = path.strip_prefix("/millrace.v1.") {
+        let action = match call {
+            "StreamService/AppendSession" | "AutoCreateService/AppendSession" => Action::AppendSession,
+            "StreamService/ReadSession" | "AutoCreateService/ReadSession" => Action::ReadSession,
+            _ => grpc::operation::of(call).map_or(Action::Other, Action::Unary),
+        };
+        return Some((action, Protocol::Grpc));
+    }
+    let is_probe = matches!(path, "/health" | "/ping" | "/readyz" | "/livez" | "/metrics");
+    let is_preflight =
+        method == Method::OPTIONS && headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
+    if is_probe || is_preflight || path.starts_with("/grpc.") || path.starts_with("/console/") {
+        return None;
+    }
+    let protocol = if grpc::is_grpc(headers) {
+        Protocol::Grpc
+    } else {
+        http
+    };
+    Some((Action::Other, protocol))
+}
+
+/// The head of the response is ready.
+pub(super) fn response<B>(exchange: &Exchange, response: &Response<B>) {
+    let Some(protocol) = exchange.protocol() else {
+        return;
+    };
+    let code = match (response.extensions().get::<Code>(), response.status()) {
+        (Some(code), _) => *code,
+        (None, StatusCode::OK) if protocol == Protocol::Grpc => grpc_code(response.headers()),
+        (None, StatusCode::NOT_FOUND) => Code::UnknownPath,
+        (None, StatusCode::HTTP_VERSION_NOT_SUPPORTED) => Code::Api(ErrorCode::NotImplemented),
+        (None, status) if status.is_client_error() => Code::Api(ErrorCode::Invalid),
+        (None, status) if status.is_server_error() => Code::Api(ErrorCode::Other),
+        (None, _) => Code::Ok,
+    };
+    exchange.answered(code);
+}
+
+/// The response ends with these trailers.
+pub(super) fn trailers(exchange: &Exchange, trailers: &HeaderMap) {
+    match grpc_code(trailers) {
+        Code::Ok => {}
+        code => exchange.failed(code),
+    }
+}
+
+fn grpc_code(headers: &HeaderMap) -> Code {
+    if headers.get(GRPC_STATUS).is_none_or(|status| status == "0") {
+        return Code::Ok;
+    }
+    let status = Status::from_header_map(headers);
+    // Every failure of the service has a detail. One without comes from a request that broke off.
+    let Some(detail) = status.and_then(|status| decode_status_details(status.details())) else {
+        return Code::HANGUP;
+    };
+    match detail.reason {
+        Some(Reason::FencingTokenMismatch(_)) => Code::FencingTokenMismatch,
+        Some(Reason::SeqNumMismatch(_)) => Code::SeqNumMismatch,
+        Some(Reason::ReadPastTail(_)) => Code::ReadPastTail,
+        Some(Reason::WriterUnknown(_)) => Code::WriterUnknown,
+        None => {
+            let known = ErrorCode::ALL.iter().find(|code| code.as_str() == detail.code);
+            Code::Api(known.copied().unwrap_or(ErrorCode::Other))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::response::IntoResponse;
+    use millrace_api::name::FencingToken;
+    use millrace_api::position::StreamPosition;
+    use millrace_server_base::error::ServiceError;
+    use millrace_server_base::rpc::error::status;
+
+    use super::*;
+    use crate::web::failure::Failure;
+
+    #[test]
+    fn an_error_has_the_same_code_over_http_and_grpc() {
+        let conditions = [
+            ServiceError::FencingTokenMismatch {
+                actual: FencingToken::new("t").unwrap(),
+            },
+            ServiceError::SeqNumMismatch { next: 0 },
+            ServiceError::ReadPastTail {
+                tail: StreamPosition::new(1, 2),
+            },
+            ServiceError::WriterUnknown,
+        ];
+        let coded = ErrorCode::ALL.iter().map(|code| ServiceError::new(*code, "why"));
+        for error in coded.chain(conditions) {
+            let expected = Code::from(&error);
+            let mut trailers = HeaderMap::new();
+            status(&error).add_header(&mut trailers).unwrap();
+            assert_eq!(grpc_code(&trailers), expected);
+            let response = Failure::from(error).into_response();
+            assert_eq!(response.extensions().get::<Code>(), Some(&expected));
+        }
+    }
+
+    #[test]
+    fn requests_are_classified_by_their_heads() {
+        let of = |method: &str, path: &str, content_type: &str| {
+            let request = Request::builder().method(method).uri(path);
+            classify(&request.header("content-type", content_type).body(()).unwrap())
+        };
+        let (records, other) = ("/v1/streams/s/records", Some((Action::Other, Protocol::Http1)));
+        let append = Action::Unary(Operation::Append);
+        assert_eq!(of("POST", records, media::JSON), Some((append, Protocol::Http1)));
+        assert_eq!(
+            of("POST", records, media::S2S),
+            Some((Action::AppendSession, Protocol::S2s))
+        );
+        assert_eq!(
+            of("GET", records, media::S2S),
+            Some((Action::ReadSession, Protocol::S2s))
+        );
+        assert_eq!(of("GET", "/v1/streams/records", media::S2S), other);
+        assert_eq!(of("POST", "/v1/streams/a/b/records", media::JSON), other);
+        let call = |path: &str| of("POST", path, "application/grpc");
+        assert_eq!(
+            call("/millrace.v1.StreamService/Append"),
+            Some((append, Protocol::Grpc))
+        );
+        assert_eq!(call("/made.Up/Append"), Some((Action::Other, Protocol::Grpc)));
+        assert_eq!(call("/grpc.health.v1.Health/Check"), None);
+        assert_eq!(of("GET", "/readyz", ""), None);
+        assert_eq!(of("OPTIONS", records, ""), other);
+        let preflight = Request::options(records).header(header::ACCESS_CONTROL_REQUEST_METHOD, "POST");
+        assert_eq!(classify(&preflight.body(()).unwrap()), None);
+    }
+}

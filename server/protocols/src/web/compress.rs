@@ -1,0 +1,136 @@
+//! Compression of replies that are sent whole.
+//!
+//! Sessions bypass it. They compress their own frames and must not wait for a compressor, which also takes about as
+//! much memory as all that HTTP/2 keeps for a session. Server-sent events are not compressed.
+//!
+//! A reply is compressed at once, so that a client that does not read it holds its bytes and no compressor.
+
+use std::convert::Infallible;
+use std::task::{Context, Poll};
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use futures::future::{self, AndThen, BoxFuture, Either, Ready, TryFutureExt};
+use http_body_util::BodyExt;
+use millrace_api::error::ErrorCode;
+use millrace_server_base::memory::Held;
+use tower::{Layer, Service};
+use tower_http::CompressionLevel;
+use tower_http::compression::predicate::{And, NotForContentType, Predicate, SizeAbove};
+use tower_http::compression::{Compression, CompressionBody, ResponseFuture};
+
+use super::failure::Failure;
+use super::media::{self, ContentType};
+
+/// Shorter replies are not compressed.
+const COMPRESS_ABOVE: u16 = 1024;
+
+type Which = And<SizeAbove, NotForContentType>;
+
+/// Wraps a service in [`Compress`].
+#[derive(Clone)]
+pub(super) struct CompressLayer;
+
+impl<S> Layer<S> for CompressLayer {
+    type Service = Compress<S>;
+
+    fn layer(&self, service: S) -> Compress<S> {
+        Compress(service)
+    }
+}
+
+/// Compresses the replies of a service, except those of sessions.
+#[derive(Clone)]
+pub(super) struct Compress<S>(S);
+
+impl<S> Service<Request> for Compress<S>
+where
+    S: Service<Request, Response = Response, Error = Infallible>,
+{
+    type Response = Response;
+    type Error = Infallible;
+    type Future = Either<S::Future, Compressed<S::Future>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.0.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: Request) -> Self::Future {
+        if media::content_type(request.headers()) == ContentType::S2s {
+            return Either::Left(self.0.call(request));
+        }
+        // It borrows the service, because a second copy would be cloned for every request.
+        let mut compression = Compression::new(&mut self.0)
+            // At level 1, gzip has only fixed Huffman codes, which save nothing on base64.
+            .quality(CompressionLevel::Precise(2))
+            .compress_when(SizeAbove::new(COMPRESS_ABOVE + 1).and(NotForContentType::SSE));
+        Either::Right(compression.call(request).and_then(finish as Finish))
+    }
+}
+
+type Compressed<F> = AndThen<ResponseFuture<F, Which>, Finishing, Finish>;
+type Finish = fn(http::Response<CompressionBody<Body>>) -> Finishing;
+type Finishing =
+    Either<Ready<Result<Response, Infallible>>, BoxFuture<'static, Result<Response, Infallible>>>;
+
+fn finish(response: http::Response<CompressionBody<Body>>) -> Finishing {
+    if response.headers().contains_key(header::CONTENT_ENCODING) {
+        Either::Right(Box::pin(collected(response.map(Body::new))))
+    } else {
+        Either::Left(future::ok(response.map(CompressionBody::into_inner)))
+    }
+}
+
+async fn collected(response: Response) -> Result<Response, Infallible> {
+    let (mut head, body) = response.into_parts();
+    let bytes = match body.collect().await {
+        Ok(collected) => collected.to_bytes(),
+        Err(error) => {
+            let message = format!("failed to compress the response: {error}");
+            return Ok(Failure::new(ErrorCode::Other, message).into_response());
+        }
+    };
+    let bytes = match head.extensions.remove::<Held>() {
+        Some(held) => held.attach(bytes),
+        None => bytes,
+    };
+    Ok(Response::from_parts(head, Body::from(bytes)))
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::Router;
+    use axum::routing::get;
+    use millrace_server_base::memory::{Client, Memory};
+    use tower::ServiceExt;
+
+    use super::*;
+    use crate::web::reply;
+
+    #[tokio::test]
+    async fn a_compressed_reply_counts_until_it_is_sent() {
+        let memory = Memory::default();
+        let account = memory.responses.of(Client::Local);
+        let list = move || future::ready(reply::counted(&account, media::JSON, vec![b' '; 100_000]).unwrap());
+        let router: Router = Router::new().route("/", get(list)).layer(CompressLayer);
+        let request = http::Request::get("/").header(header::ACCEPT_ENCODING, "zstd");
+        let response = router
+            .oneshot(request.body(Body::empty()).unwrap())
+            .await
+            .unwrap();
+        let unsent = response
+            .into_body()
+            .frame()
+            .await
+            .unwrap()
+            .unwrap()
+            .into_data()
+            .unwrap();
+        assert_eq!(zstd::decode_all(&unsent[..]).unwrap().len(), 100_000);
+        assert!(memory.responses.used() > 0);
+        drop(unsent);
+        assert_eq!(memory.responses.used(), 0);
+    }
+}

@@ -1,0 +1,108 @@
+//! General HTTP, shared by the protocols that are served over it.
+//!
+//! - [`router`] adds `/health`, `/ping`, `/readyz`, `/livez`, `/metrics` and `/v1/cell` to their routes, answers unknown
+//!   paths and methods, and applies the default `cache-control` header, compression and CORS.
+//! - Handlers read requests with `body`, `headers` and `media`, and respond with `reply` and `failure`.
+
+pub(crate) mod body;
+mod cache;
+mod compress;
+mod cors;
+pub(crate) mod failure;
+pub(crate) mod headers;
+pub(crate) mod media;
+mod operate;
+pub(crate) mod reply;
+mod starting;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::http::HeaderMap;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use futures::future::BoxFuture;
+use tower::util::{MapResponseLayer, option_layer};
+
+pub use self::cache::of_cache;
+use self::compress::CompressLayer;
+use self::failure::Failure;
+pub use self::media::Exposition;
+pub use self::starting::starting;
+use millrace_server_base::config::Cors;
+use millrace_server_base::error::ServiceError;
+use millrace_server_service::access::Entrance;
+use millrace_server_service::auth::Auth;
+use millrace_server_service::operations::Frontend;
+
+use crate::grpc;
+
+/// Gives the JSON of `/v1/cell`.
+pub type CellOverview = Arc<dyn Fn() -> BoxFuture<'static, Result<Vec<u8>, ServiceError>> + Send + Sync>;
+
+/// The settings of the HTTP API.
+#[derive(Clone)]
+pub struct HttpOptions {
+    pub cors: Cors,
+    pub auth: Auth,
+    /// Whether `/metrics` needs a token, too.
+    pub metrics_need_token: bool,
+    /// Gives the text of `/metrics`.
+    pub metrics: Arc<dyn Fn(Exposition) -> String + Send + Sync>,
+    pub overview: CellOverview,
+}
+
+/// The state of the handlers for operators.
+#[derive(Clone)]
+struct App {
+    entrance: Entrance,
+    metrics: Arc<dyn Fn(Exposition) -> String + Send + Sync>,
+    metrics_need_token: bool,
+    overview: CellOverview,
+}
+
+/// Serves `routes`, which must have no fallback of their own; cheap to clone.
+///
+/// Routes that are merged into the result, as those of gRPC are, get none of its layers.
+pub fn router(routes: Router, frontend: Arc<Frontend>, options: HttpOptions) -> Router {
+    let app = App {
+        entrance: Entrance {
+            frontend: frontend.clone(),
+            auth: options.auth,
+        },
+        metrics: options.metrics,
+        overview: options.overview,
+        metrics_need_token: options.metrics_need_token,
+    };
+    let operate: Router = Router::new()
+        .route("/metrics", get(operate::metrics))
+        .route("/v1/cell", get(operate::cell))
+        .with_state(app);
+    // One call of `layer`: each further call boxes every route again, and each box is cloned for every request.
+    let layers = (
+        option_layer(cors::layer(options.cors)),
+        MapResponseLayer::new(reply::uncached),
+        CompressLayer,
+    );
+    let router = routes
+        .merge(operate)
+        .merge(operate::probes(frontend.lifecycle().clone()))
+        .fallback(unknown_path)
+        .method_not_allowed_fallback(unknown_method)
+        .layer(layers);
+    // Builds the fallback handlers and their layers once; otherwise axum does that for every request.
+    router.with_state(())
+}
+
+/// Answers gRPC clients in their own way: their services are paths, too.
+async fn unknown_path(headers: HeaderMap) -> Response {
+    if grpc::is_grpc(&headers) {
+        grpc::unknown_service()
+    } else {
+        Failure::unknown_path().into_response()
+    }
+}
+
+async fn unknown_method() -> Failure {
+    Failure::unknown_method()
+}

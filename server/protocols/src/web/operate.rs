@@ -1,0 +1,105 @@
+//! Endpoints for operators and load balancers, outside the API.
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{Extensions, HeaderMap, StatusCode};
+use axum::response::Response;
+use axum::routing::get;
+use millrace_api::access::Operation;
+use millrace_server_base::lifecycle::Lifecycle;
+use millrace_server_base::memory::Client;
+
+use super::failure::Failure;
+use super::{App, media, reply};
+
+const TEXT: &str = "text/plain; charset=utf-8";
+
+/// The health checks. They need nothing but the node's state, so they are served during startup, too.
+pub(super) fn probes(lifecycle: Lifecycle) -> Router {
+    Router::new()
+        .route("/health", get(health))
+        .route("/ping", get(health))
+        .route("/readyz", get(readyz))
+        .route("/livez", get(livez))
+        .with_state(lifecycle)
+}
+
+/// 200 while the node can serve, else 503.
+async fn health(State(lifecycle): State<Lifecycle>) -> Response {
+    if lifecycle.is_ready() {
+        reply::bytes(StatusCode::OK, TEXT, "OK".into())
+    } else {
+        reply::bytes(StatusCode::SERVICE_UNAVAILABLE, TEXT, "not ready".into())
+    }
+}
+
+/// 503 if another node would do better. Every condition that holds has a line, whatever the status.
+async fn readyz(State(lifecycle): State<Lifecycle>) -> Response {
+    let mut conditions = lifecycle.conditions();
+    conditions.retain(|condition| condition.holds);
+    let (status, first) = if conditions.iter().any(|condition| condition.unready) {
+        (StatusCode::SERVICE_UNAVAILABLE, "not ready")
+    } else {
+        (StatusCode::OK, "ready")
+    };
+    let lines = conditions.iter().map(|condition| {
+        // Stores may have said anything.
+        let why = condition.why.replace(['\r', '\n'], " ");
+        format!("{}: {why}\n", condition.rule.name)
+    });
+    let text = format!("{first}\n{}", lines.collect::<String>());
+    reply::bytes(status, TEXT, text.into())
+}
+
+/// 503 if only a restart helps.
+async fn livez(State(lifecycle): State<Lifecycle>) -> Response {
+    if lifecycle.is_stuck() {
+        reply::bytes(StatusCode::SERVICE_UNAVAILABLE, TEXT, "stuck\n".into())
+    } else {
+        reply::bytes(StatusCode::OK, TEXT, "alive\n".into())
+    }
+}
+
+/// `GET /v1/cell`
+pub(super) async fn cell(
+    State(app): State<App>,
+    headers: HeaderMap,
+    extensions: Extensions,
+) -> Result<Response, Failure> {
+    let access = app
+        .entrance
+        .admit(&headers, &extensions, Some(Operation::AccountMetrics))
+        .await?;
+    access.see_cell()?;
+    let report = tokio::select! {
+        report = (app.overview)() => report?,
+        why = access.ended() => return Err(why.into()),
+    };
+    Ok(reply::counted(&access.responses(), media::JSON, report)?)
+}
+
+pub(super) async fn metrics(
+    State(app): State<App>,
+    headers: HeaderMap,
+    extensions: Extensions,
+) -> Result<Response, Failure> {
+    if app.metrics_need_token || app.entrance.auth.guards_metrics() {
+        let admitted = app
+            .entrance
+            .admit(&headers, &extensions, Some(Operation::AccountMetrics));
+        admitted.await?.see_metrics()?;
+    }
+    let exposition = media::exposition(&headers);
+    let text = (app.metrics)(exposition);
+    let account = app
+        .entrance
+        .frontend
+        .memory()
+        .responses
+        .of(Client::at(&extensions));
+    Ok(reply::counted(
+        &account,
+        exposition.content_type(),
+        text.into_bytes(),
+    )?)
+}

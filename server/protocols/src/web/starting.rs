@@ -1,0 +1,49 @@
+//! What the port answers until the node serves: health checks as always, and a retryable error to everything else.
+
+use axum::Router;
+use axum::http::{HeaderMap, Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use millrace_api::error::ErrorCode;
+use millrace_server_base::config::Cors;
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::lifecycle::Lifecycle;
+use millrace_server_base::rpc::error::not_applied;
+use millrace_server_base::rpc::reply::Refusal;
+use tower::util::MapResponseLayer;
+
+use super::failure::Failure;
+use super::media::{self, Protocol};
+use super::{cors, operate, reply};
+use crate::grpc;
+
+const STARTING: &str = "this node is starting and did not apply the request; retry or use another node";
+
+/// The router of a node that is starting.
+pub fn starting(lifecycle: Lifecycle, cors: Cors) -> Router {
+    let router = operate::probes(lifecycle.clone())
+        .route("/metrics", get(|| async { StatusCode::SERVICE_UNAVAILABLE }))
+        .fallback(|method: Method, headers: HeaderMap| async move { refuse(&method, &headers, STARTING) })
+        .layer(MapResponseLayer::new(reply::uncached));
+    let router = match cors::layer(cors) {
+        Some(cors) => router.layer(cors),
+        None => router,
+    };
+    router.merge(grpc::health_router(lifecycle))
+}
+
+/// Tells a client of any protocol that nothing was applied, so that it may try elsewhere.
+pub(super) fn refuse(method: &Method, headers: &HeaderMap, message: &'static str) -> Response {
+    if grpc::is_grpc(headers) {
+        // `millrace-client` turns to another node after this code, and reads in the detail that nothing was applied.
+        let error = ServiceError::new(ErrorCode::Unavailable, message);
+        return Refusal::from(not_applied(&error)).into_response();
+    }
+    // All of S2's SDKs know that a request with this code had no effect, so they also retry appends.
+    let error = ServiceError::new(ErrorCode::HotServer, message);
+    if *method == Method::GET && media::read_protocol(headers) == Protocol::EventStream {
+        Failure::from(error).into_event()
+    } else {
+        Failure::from(error).into_response()
+    }
+}

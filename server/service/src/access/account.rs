@@ -1,0 +1,164 @@
+//! Basins, locations and access tokens.
+
+use millrace_api::access::{Names, Operation};
+use millrace_api::config::{BasinConfig, BasinReconfiguration, Named};
+use millrace_api::json::{AccessTokenInfo, IssueAccessTokenRequest};
+use millrace_api::name::{AccessTokenId, BasinName, LocationName};
+use millrace_server_base::error::ServiceError;
+
+use super::{Access, narrowed};
+use crate::audit::Subject;
+use crate::auth::Secret;
+use crate::operations::types::{BasinInfo, CreateBasin, ListRequest, Page, Provisioned};
+
+impl Access {
+    fn may_on_basin(&self, operation: Operation, basin: &BasinName) -> Result<(), ServiceError> {
+        self.may(operation, Some(basin), None, None)
+    }
+
+    /// Shows basins within the caller's scope only.
+    pub async fn list_basins(&self, request: ListRequest) -> Result<Page<BasinInfo>, ServiceError> {
+        self.may(Operation::ListBasins, None, None, None)?;
+        let names = self.caller.listed(|scope| &scope.basins);
+        let Some(request) = narrowed(request, &names) else {
+            return Ok(Page::empty());
+        };
+        let mut page = self.frontend.list_basins(request.clone()).await?;
+        if let [only] = &page.items[..]
+            && page.has_more
+            && self.is_hidden(&only.name)
+        {
+            // An empty page would have no name to go on from.
+            let start_after = only.name.to_string();
+            let behind = ListRequest {
+                start_after,
+                ..request
+            };
+            page = self.frontend.list_basins(behind).await?;
+        }
+        page.items.retain(|basin| !self.is_hidden(&basin.name));
+        Ok(page.within(&names, |basin| &basin.name))
+    }
+
+    pub async fn create_basin(
+        &self,
+        name: BasinName,
+        request: CreateBasin,
+    ) -> Result<Provisioned<BasinInfo>, ServiceError> {
+        self.may_on_basin(Operation::CreateBasin, &name)?;
+        let tokens = self.caller.lineage().cloned().collect();
+        self.asked(self.frontend.create_basin_by(tokens, name, request))
+            .await
+    }
+
+    pub async fn ensure_basin(
+        &self,
+        name: BasinName,
+        request: CreateBasin,
+    ) -> Result<Provisioned<BasinInfo>, ServiceError> {
+        self.may_on_basin(Operation::CreateBasin, &name)?;
+        self.may_on_basin(Operation::ReconfigureBasin, &name)?;
+        let tokens = self.caller.lineage().cloned().collect();
+        self.asked(self.frontend.ensure_basin_by(tokens, name, request))
+            .await
+    }
+
+    pub async fn basin_config(&self, name: &BasinName) -> Result<Named<BasinConfig>, ServiceError> {
+        self.may_on_basin(Operation::GetBasinConfig, name)?;
+        self.frontend.basin_config(name).await
+    }
+
+    pub async fn reconfigure_basin(
+        &self,
+        name: &BasinName,
+        change: Named<BasinReconfiguration>,
+    ) -> Result<Named<BasinConfig>, ServiceError> {
+        self.may_on_basin(Operation::ReconfigureBasin, name)?;
+        self.asked(self.frontend.reconfigure_basin(name, change)).await
+    }
+
+    pub async fn delete_basin(&self, name: &BasinName) -> Result<(), ServiceError> {
+        self.may_on_basin(Operation::DeleteBasin, name)?;
+        self.asked(self.frontend.delete_basin(name)).await
+    }
+
+    pub fn list_locations(&self) -> Result<&[LocationName], ServiceError> {
+        self.may(Operation::ListLocations, None, None, None)?;
+        Ok(self.frontend.list_locations())
+    }
+
+    pub fn default_location(&self) -> Result<&LocationName, ServiceError> {
+        self.may(Operation::GetDefaultLocation, None, None, None)?;
+        Ok(self.frontend.default_location())
+    }
+
+    pub fn set_default_location(&self, name: &LocationName) -> Result<&LocationName, ServiceError> {
+        self.may(Operation::SetDefaultLocation, None, None, None)?;
+        self.frontend.set_default_location(name)
+    }
+
+    /// Refused for whatever goes beyond the caller's own token.
+    pub async fn issue_token(&self, request: IssueAccessTokenRequest) -> Result<Secret, ServiceError> {
+        self.caller.check()?;
+        let subject = Subject::access_token(&request.id);
+        let refused = |error: &ServiceError| {
+            if error.status() == 403 {
+                let (by, audit) = (self.actor(), self.frontend.audit());
+                audit.refused(&by, Some(Operation::IssueAccessToken), || subject, error);
+            }
+        };
+        let token = self.caller.new_token(request).inspect_err(refused)?;
+        self.asked(self.frontend.issue_token(token)).await
+    }
+
+    /// Shows tokens within the caller's scope only.
+    pub async fn list_tokens(&self, request: ListRequest) -> Result<Page<AccessTokenInfo>, ServiceError> {
+        self.may(Operation::ListAccessTokens, None, None, None)?;
+        self.frontend
+            .list_tokens(request, |token| self.caller.sees(token))
+            .await
+    }
+
+    pub async fn revoke_token(&self, id: AccessTokenId) -> Result<(), ServiceError> {
+        self.may(Operation::RevokeAccessToken, None, None, Some(&id))?;
+        let seen = |token: &_| self.caller.sees(token);
+        self.asked(self.frontend.revoke_token(id, seen)).await
+    }
+
+    /// Refused if a token below this one is outside the caller's scope.
+    pub async fn revoke_token_tree(&self, id: AccessTokenId) -> Result<u64, ServiceError> {
+        self.may(Operation::RevokeAccessToken, None, None, Some(&id))?;
+        let subject = Subject::access_token(&id);
+        let is_seen = |token: &_| self.caller.sees(token).is_some();
+        let revoked = self.asked(self.frontend.revoke_token_tree(id, is_seen)).await;
+        revoked.inspect_err(|error| {
+            if error.status() == 403 {
+                let (by, audit) = (self.actor(), self.frontend.audit());
+                audit.refused(&by, Some(Operation::RevokeAccessToken), || subject, error);
+            }
+        })
+    }
+}
+
+impl<T> Page<T> {
+    pub(super) fn empty() -> Self {
+        Self {
+            items: Vec::new(),
+            has_more: false,
+        }
+    }
+
+    /// Without names that only begin like the one that is allowed.
+    pub(super) fn within<N: std::ops::Deref<Target = str>>(
+        self,
+        names: &Names,
+        name: impl Fn(&T) -> &N,
+    ) -> Self {
+        let mut items = self.items;
+        items.retain(|item| names.contain(name(item)));
+        Self {
+            items,
+            has_more: self.has_more && matches!(names, Names::Prefix(_)),
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! Imports. An importer needs the right to create the stream, in addition to the rights for its appends and reads.
+
+use millrace_api::access::Operation;
+use millrace_api::error::ErrorCode;
+use millrace_api::id::StreamId;
+use millrace_api::json::{
+    BasinImport, BeginImportRequest, EndImportRequest, IMPORT_HEADER, ImportId, StreamImport,
+};
+use millrace_api::name::{BasinName, StreamName};
+use millrace_api::position::{SeqNum, StreamPosition};
+use millrace_server_base::error::ServiceError;
+
+use super::Access;
+use crate::operations::types::{ListRequest, Page, Provisioned};
+use crate::operations::{ImportOf, Intent};
+
+impl Access {
+    /// The same caller, whose request names this import, or none.
+    pub fn importing(self, import: Option<ImportId>) -> Self {
+        Self {
+            import: import.map(|id| id.0),
+            ..self
+        }
+    }
+
+    /// `plain`, unless the request names an import. The stream's name is whole.
+    pub(super) fn intent(
+        &self,
+        plain: Intent,
+        basin: &BasinName,
+        stream: &StreamName,
+    ) -> Result<Intent, ServiceError> {
+        let Some(id) = self.import else { return Ok(plain) };
+        self.may(Operation::CreateStream, Some(basin), Some(stream), None)?;
+        Ok(Intent::Import(id))
+    }
+
+    /// The stream's whole name and the import, for a step that must name one.
+    fn enter_import(
+        &self,
+        basin: &BasinName,
+        stream: &StreamName,
+    ) -> Result<(StreamName, StreamId), ServiceError> {
+        let whole = self.enter(Operation::CreateStream, basin, stream)?;
+        let id = self.import.ok_or_else(|| {
+            let why = format!("the {IMPORT_HEADER} header is required and must contain the import's ID");
+            ServiceError::new(ErrorCode::BadHeader, why)
+        })?;
+        Ok((whole, id))
+    }
+
+    /// The result of a step, under the caller's name for the stream.
+    fn import_shown_as(
+        &self,
+        name: StreamName,
+        done: Result<StreamImport, ServiceError>,
+    ) -> Result<StreamImport, ServiceError> {
+        let stream = done.map_err(|error| self.told(error))?;
+        Ok(StreamImport { name, ..stream })
+    }
+
+    pub async fn imports_enabled(&self) -> Result<bool, ServiceError> {
+        self.frontend.imports_enabled().await
+    }
+
+    pub async fn basin_import(&self, name: &BasinName) -> Result<BasinImport, ServiceError> {
+        self.may(Operation::GetBasinConfig, Some(name), None, None)?;
+        self.frontend.basin_import(name).await
+    }
+
+    pub async fn set_basin_import(
+        &self,
+        name: &BasinName,
+        wanted: BasinImport,
+    ) -> Result<BasinImport, ServiceError> {
+        self.may(Operation::ReconfigureBasin, Some(name), None, None)?;
+        self.asked(self.frontend.set_basin_import(name, wanted)).await
+    }
+
+    /// Shows the same streams as [`Access::list_streams`].
+    pub async fn list_imports(
+        &self,
+        basin: &BasinName,
+        request: ListRequest,
+    ) -> Result<Page<StreamImport>, ServiceError> {
+        let (names, whole) = self.listed_streams(basin, request)?;
+        let Some(whole) = whole else {
+            self.frontend.require_basin(basin).await?;
+            return Ok(Page::empty());
+        };
+        let page = self.frontend.list_imports(basin, whole).await?;
+        let page = page.within(&names, |stream| &stream.name);
+        let shown = |stream: StreamImport| {
+            let name = self.caller.shown(&stream.name)?;
+            Some(StreamImport { name, ..stream })
+        };
+        Ok(Page {
+            items: page.items.into_iter().filter_map(shown).collect(),
+            has_more: page.has_more,
+        })
+    }
+
+    pub async fn stream_import(
+        &self,
+        basin: &BasinName,
+        name: StreamName,
+    ) -> Result<StreamImport, ServiceError> {
+        let whole = self.enter(Operation::ListStreams, basin, &name)?;
+        let found = self.frontend.stream_import(basin, &whole).await;
+        self.import_shown_as(name, found)
+    }
+
+    pub async fn begin_import(
+        &self,
+        basin: &BasinName,
+        name: StreamName,
+        request: BeginImportRequest,
+    ) -> Result<Provisioned<StreamImport>, ServiceError> {
+        let whole = self.enter(Operation::CreateStream, basin, &name)?;
+        let done = self
+            .asked(self.frontend.begin_import(basin, &whole, request))
+            .await;
+        let Provisioned { outcome, item } = done.map_err(|error| self.told(error))?;
+        Ok(Provisioned {
+            outcome,
+            item: StreamImport { name, ..item },
+        })
+    }
+
+    pub async fn skip_import(
+        &self,
+        basin: &BasinName,
+        name: StreamName,
+        to: StreamPosition,
+    ) -> Result<StreamImport, ServiceError> {
+        let (ref stream, id) = self.enter_import(basin, &name)?;
+        self.may(Operation::Trim, Some(basin), Some(stream), None)?;
+        let step = self.frontend.skip_import(ImportOf { basin, stream, id }, to);
+        self.import_shown_as(name, self.asked(step).await)
+    }
+
+    pub async fn note_import_verified(
+        &self,
+        basin: &BasinName,
+        name: StreamName,
+        verified: SeqNum,
+    ) -> Result<StreamImport, ServiceError> {
+        let (ref stream, id) = self.enter_import(basin, &name)?;
+        let import = ImportOf { basin, stream, id };
+        self.import_shown_as(name, self.frontend.note_import_verified(import, verified).await)
+    }
+
+    pub async fn end_import(
+        &self,
+        basin: &BasinName,
+        name: StreamName,
+        request: EndImportRequest,
+    ) -> Result<StreamImport, ServiceError> {
+        let (ref stream, id) = self.enter_import(basin, &name)?;
+        if !request.fencing_token.is_empty() {
+            self.may(Operation::Fence, Some(basin), Some(stream), None)?;
+        }
+        let step = self.frontend.end_import(ImportOf { basin, stream, id }, request);
+        self.import_shown_as(name, self.asked(step).await)
+    }
+
+    pub async fn abandon_import(&self, basin: &BasinName, name: &StreamName) -> Result<(), ServiceError> {
+        self.enter(Operation::DeleteStream, basin, name)?;
+        let (ref stream, id) = self.enter_import(basin, name)?;
+        let step = self.frontend.abandon_import(ImportOf { basin, stream, id });
+        self.asked(step).await.map_err(|error| self.told(error))
+    }
+}

@@ -1,0 +1,119 @@
+//! Streams: list, create, configure, delete.
+
+use millrace_api::access::{Names, Operation};
+use millrace_api::config::{Named, ResolvedStreamConfig, StreamConfig, StreamReconfiguration};
+use millrace_api::name::{BasinName, StreamName};
+use millrace_server_base::error::ServiceError;
+
+use super::{Access, narrowed};
+use crate::operations::types::{CreateStream, ListRequest, Page, Provisioned, StreamInfo};
+
+impl Access {
+    /// Shows streams within the caller's scope only, under the names that they have for them.
+    pub async fn list_streams(
+        &self,
+        basin: &BasinName,
+        request: ListRequest,
+    ) -> Result<Page<StreamInfo>, ServiceError> {
+        let (names, whole) = self.listed_streams(basin, request)?;
+        let Some(whole) = whole else {
+            self.frontend.require_basin(basin).await?;
+            return Ok(Page::empty());
+        };
+        let page = self.frontend.list_streams(basin, whole).await?;
+        let page = page.within(&names, |stream| &stream.name);
+        let shown = |stream: StreamInfo| {
+            let name = self.caller.shown(&stream.name)?;
+            Some(StreamInfo { name, ..stream })
+        };
+        Ok(Page {
+            items: page.items.into_iter().filter_map(shown).collect(),
+            has_more: page.has_more,
+        })
+    }
+
+    /// The names that the caller may see, and the request for them with whole names; `None` if it has none of them.
+    pub(super) fn listed_streams(
+        &self,
+        basin: &BasinName,
+        request: ListRequest,
+    ) -> Result<(Names, Option<ListRequest>), ServiceError> {
+        self.may(Operation::ListStreams, Some(basin), None, None)?;
+        let names = self.caller.listed(|scope| &scope.streams);
+        let prefix = self.caller.stream_prefix();
+        let whole = ListRequest {
+            prefix: format!("{prefix}{}", request.prefix),
+            // Also passes over a stream that is named like the prefix: without it, nothing is left of the name.
+            start_after: format!("{prefix}{}", request.start_after),
+            limit: request.limit,
+        };
+        let whole = narrowed(whole, &names);
+        Ok((names, whole))
+    }
+
+    pub async fn create_stream(
+        &self,
+        basin: &BasinName,
+        name: StreamName,
+        request: CreateStream,
+    ) -> Result<Provisioned<StreamInfo>, ServiceError> {
+        let whole = self.enter(Operation::CreateStream, basin, &name)?;
+        let done = self
+            .asked(self.frontend.create_stream(basin, whole, request))
+            .await;
+        self.shown_as(name, done)
+    }
+
+    pub async fn ensure_stream(
+        &self,
+        basin: &BasinName,
+        name: StreamName,
+        config: Named<StreamConfig>,
+    ) -> Result<Provisioned<StreamInfo>, ServiceError> {
+        self.enter(Operation::ReconfigureStream, basin, &name)?;
+        let whole = self.enter(Operation::CreateStream, basin, &name)?;
+        let done = self
+            .asked(self.frontend.ensure_stream(basin, whole, config))
+            .await;
+        self.shown_as(name, done)
+    }
+
+    fn shown_as(
+        &self,
+        name: StreamName,
+        done: Result<Provisioned<StreamInfo>, ServiceError>,
+    ) -> Result<Provisioned<StreamInfo>, ServiceError> {
+        let Provisioned { outcome, item } = done.map_err(|error| self.told(error))?;
+        Ok(Provisioned {
+            outcome,
+            item: StreamInfo { name, ..item },
+        })
+    }
+
+    pub async fn stream_config(
+        &self,
+        basin: &BasinName,
+        name: &StreamName,
+    ) -> Result<Named<ResolvedStreamConfig>, ServiceError> {
+        let whole = self.enter(Operation::GetStreamConfig, basin, name)?;
+        let config = self.frontend.stream_config(basin, &whole).await;
+        config.map_err(|error| self.told(error))
+    }
+
+    pub async fn reconfigure_stream(
+        &self,
+        basin: &BasinName,
+        name: &StreamName,
+        change: Named<StreamReconfiguration>,
+    ) -> Result<Named<ResolvedStreamConfig>, ServiceError> {
+        let whole = self.enter(Operation::ReconfigureStream, basin, name)?;
+        let change = self.frontend.reconfigure_stream(basin, &whole, change);
+        self.asked(change).await.map_err(|error| self.told(error))
+    }
+
+    pub async fn delete_stream(&self, basin: &BasinName, name: &StreamName) -> Result<(), ServiceError> {
+        let whole = self.enter(Operation::DeleteStream, basin, name)?;
+        let deleted = self.asked(self.frontend.delete_stream(basin, &whole)).await;
+        deleted.map_err(|error| self.told(error))
+    }
+}

@@ -1,0 +1,266 @@
+//! The audit: who created, changed, trimmed or deleted what, and what was refused, as records of a stream.
+//!
+//! ```text
+//!  access, service, admin ─► Audit ─► queue ─► writer ─► stream `events` of a basin that nobody else changes
+//!                              └─ what does not fit is counted, and told with the next
+//! ```
+//!
+//! - A change waits for a place in the queue before it is made, so a flood of changes is slowed down and hides none. Only
+//!   while the audit cannot be written are changes left out. No request fails because of it.
+//! - Refusals are samples with places of their own, so that strangers cannot fill the store or hold anybody up.
+//! - What a node has noted and not written yet when it ends is lost.
+
+mod entry;
+mod event;
+mod room;
+mod sampling;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwapOption;
+use millrace_api::access::Operation;
+use millrace_api::batch::AppendBatch;
+use millrace_api::command::Command;
+use millrace_api::id::NodeId;
+use millrace_api::json::Rfc3339;
+use millrace_api::name::{BasinName, StreamName};
+use millrace_raft::command::Proposal;
+use millrace_raft::error::MetaError;
+use millrace_raft::group::Meta;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+pub use self::entry::Entry;
+use self::event::{Action, Event};
+pub use self::event::{Actor, Detail, Subject};
+use self::room::{Place, Room};
+use self::sampling::Sampling;
+pub use self::writer::{AuditError, Writer};
+use millrace_server_base::env::Env;
+use millrace_server_base::error::ServiceError;
+
+use crate::auth::{Caller, Commands};
+
+/// Changes that wait to be written, and those other than trims that are under way.
+const CHANGES_MAX: usize = 4096;
+/// Refusals that wait to be written.
+const REFUSALS_MAX: usize = 1024;
+const DONE: &str = "done";
+
+tokio::task_local! {
+    /// Whose request this task carries out.
+    static BY: (Actor, Caller);
+}
+
+/// Notes events, if there is an audit. Clones share it.
+#[derive(Clone, Default)]
+pub struct Audit(Arc<ArcSwapOption<Shared>>);
+
+struct Shared {
+    basin: BasinName,
+    node: NodeId,
+    env: Env,
+    /// Bounded by the places.
+    queue: mpsc::UnboundedSender<(Event, Place)>,
+    changes: Room,
+    refusals: Room,
+    sampling: Mutex<Sampling>,
+    left_out: Mutex<u64>,
+}
+
+impl Audit {
+    /// An audit in this basin, and who writes it.
+    pub fn new(basin: BasinName, node: NodeId, env: Env) -> (Self, Writer) {
+        let (queue, events) = mpsc::unbounded_channel();
+        let audit = Self(Arc::new(ArcSwapOption::from_pointee(Shared {
+            basin: basin.clone(),
+            node,
+            env,
+            queue,
+            changes: Room::new(CHANGES_MAX),
+            refusals: Room::new(REFUSALS_MAX),
+            sampling: Mutex::new(Sampling::new(Instant::now())),
+            left_out: Mutex::new(0),
+        })));
+        (audit, Writer::new(basin, events))
+    }
+
+    /// From now on, this and its clones note events where `other` does, or nowhere. The former writer ends when it has
+    /// written what it has.
+    pub fn switch_to(&self, other: &Self) {
+        self.0.store(other.0.load_full());
+    }
+
+    /// Whether the audit is in this basin.
+    pub fn is_in(&self, basin: &str) -> bool {
+        self.0
+            .load()
+            .as_ref()
+            .is_some_and(|shared| *shared.basin == *basin)
+    }
+
+    /// Carries out a request of this caller, whose name is on whatever it changes.
+    /// Also while there is no audit: the cluster may turn it on during a session.
+    pub fn asked_by<F: Future>(
+        by: (Actor, Caller),
+        request: F,
+    ) -> tokio::task::futures::TaskLocalFuture<(Actor, Caller), F> {
+        BY.scope(by, request)
+    }
+
+    /// Whose request this task carries out: see [`Self::asked_by`].
+    pub fn asker() -> Actor {
+        let actor = BY.try_with(|(actor, _)| actor.clone());
+        actor.unwrap_or_default()
+    }
+
+    /// Fails if the asker's token is not valid any more. Nothing was proposed then, and a retry is told `authn`.
+    fn check_asker() -> Result<(), MetaError> {
+        match BY.try_with(|(_, caller)| caller.check()) {
+            Ok(Err(error)) => Err(MetaError::Retry(
+                format!("after waiting for the audit log: {error}").into(),
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Proposes a command, and notes each thing that was changed by it. That happens also if the client is gone by then.
+    pub async fn propose<P, C>(
+        &self,
+        meta: &Meta,
+        command: P,
+        changed: impl FnOnce(&P::Reply) -> C + Send + 'static,
+    ) -> Result<P::Reply, MetaError>
+    where
+        P: Proposal + Send + 'static,
+        P::Reply: Send + 'static,
+        C: IntoIterator<Item = (Operation, Subject)> + 'static,
+    {
+        let Some(shared) = self.0.load_full() else {
+            return meta.propose(command).await;
+        };
+        let mut place = shared.changes.free_place();
+        if place.is_none() {
+            place = shared.changes.place().await;
+            Self::check_asker()?;
+        }
+        let mut first = Some(place);
+        let (by, meta) = (Self::asker(), meta.clone());
+        let proposed = tokio::spawn(async move {
+            let reply = meta.propose(command).await?;
+            let changes = Vec::from_iter(changed(&reply));
+            for (operation, subject) in changes {
+                let place = match first.take() {
+                    Some(place) => place,
+                    None => shared.changes.place().await,
+                };
+                let action = Action {
+                    by: by.clone(),
+                    operation: Some(operation.as_str()),
+                    subject,
+                };
+                shared.note(place, action, DONE);
+            }
+            Ok(reply)
+        });
+        proposed
+            .await
+            .unwrap_or_else(|_| Err(MetaError::Unknown("this node is stopping".into())))
+    }
+
+    /// Waits for a place for a change that is no command of the metadata. Cancel safe.
+    pub async fn begin(&self, by: Actor, operation: &'static str, subject: Subject) -> Entry {
+        let Some(shared) = self.0.load_full() else {
+            return Entry::default();
+        };
+        let action = Action {
+            by,
+            operation: Some(operation),
+            subject,
+        };
+        Entry::begin(shared, action).await
+    }
+
+    /// The same for one attempt to append a batch. The entry is empty unless the batch trims.
+    pub async fn begin_append(
+        &self,
+        by: impl FnOnce() -> Actor,
+        batch: &AppendBatch,
+        (basin, stream): (&BasinName, &StreamName),
+    ) -> Entry {
+        let trim_point = |(_, command): &(usize, Command)| match command {
+            Command::Trim(point) => Some(*point),
+            Command::Fence(_) => None,
+        };
+        let highest = batch.commands().iter().filter_map(trim_point).max();
+        let Some(trim_point) = highest.filter(|_| self.0.load().is_some()) else {
+            return Entry::default();
+        };
+        let subject = Subject::stream(basin, stream).with(Detail::Trim { trim_point });
+        // In memory of its own: few appends trim.
+        Box::pin(self.begin(by(), Operation::Trim.as_str(), subject))
+            .await
+            .without_place()
+    }
+
+    /// Refuses a batch with commands that this caller may not append there.
+    pub fn allow(
+        &self,
+        by: &Actor,
+        commands: Commands,
+        batch: &AppendBatch,
+        (basin, stream): (&BasinName, &StreamName),
+    ) -> Result<(), ServiceError> {
+        let allowed = commands.allow(batch);
+        if let Err(error) = &allowed {
+            let subject = || Subject::stream(basin, stream);
+            self.refused(by, commands.denied(batch), subject, error);
+        }
+        allowed
+    }
+
+    /// Somebody was refused, for want of a valid token or of a right.
+    pub fn refused(
+        &self,
+        by: &Actor,
+        operation: Option<Operation>,
+        subject: impl FnOnce() -> Subject,
+        error: &ServiceError,
+    ) {
+        let Some(shared) = self.0.load_full() else { return };
+        if !shared.sampling.lock().takes(by, Instant::now()) {
+            *shared.left_out.lock() += 1;
+            return;
+        }
+        let action = Action {
+            by: by.clone(),
+            operation: operation.map(Operation::as_str),
+            subject: subject(),
+        };
+        shared.note(shared.refusals.free_place(), action, error.kind());
+    }
+}
+
+impl Shared {
+    /// Without a place the event is only counted.
+    fn note(&self, place: Option<Place>, action: Action, outcome: &'static str) {
+        let mut left_out = self.left_out.lock();
+        let Some(place) = place else {
+            *left_out += 1;
+            return;
+        };
+        let event = Event {
+            at: Rfc3339(self.env.now_ms()),
+            node: self.node.0,
+            action,
+            outcome,
+            left_out: std::mem::take(&mut *left_out),
+        };
+        // An error: the node stops.
+        let _ = self.queue.send((event, place));
+    }
+}

@@ -1,0 +1,183 @@
+use std::time::Duration;
+
+use millrace_api::error::ErrorCode;
+use millrace_api::proto::AppendInput;
+use millrace_raft::command::SetVersion;
+use millrace_raft::group::MetaOptions;
+use millrace_raft::version::VERSION_MAX;
+use millrace_server_base::clock::CellClock;
+use millrace_server_channel::message::Refusal;
+use serde_json::{Value, json};
+use tokio::sync::oneshot;
+use tokio::time::{advance, sleep};
+
+use super::*;
+use crate::auth::{Auth, Tokens};
+
+fn basin() -> BasinName {
+    BasinName::new("the-audit").unwrap()
+}
+
+fn audit() -> (Audit, Writer) {
+    Audit::new(basin(), NodeId(7), Env::system())
+}
+
+/// Takes the waiting events, without their times.
+fn written(writer: &mut Writer) -> Vec<Value> {
+    let text = |event: Event| {
+        let mut text = serde_json::to_value(event).unwrap();
+        text.as_object_mut().unwrap().remove("at");
+        text
+    };
+    writer.waiting().into_iter().map(text).collect()
+}
+
+async fn change(audit: &Audit) {
+    let entry = audit.begin(Actor::default(), "change", Subject::default()).await;
+    entry.around(async { Ok::<(), ()>(()) }, |_| false).await.unwrap();
+}
+
+fn refuse(audit: &Audit, address: &str) {
+    let by = Actor {
+        address: Some(address.parse().unwrap()),
+        ..Actor::default()
+    };
+    let error = ServiceError::new(ErrorCode::Authn, "who are you?");
+    audit.refused(&by, Some(Operation::Read), Subject::default, &error);
+}
+
+#[tokio::test(start_paused = true)]
+async fn refusals_are_samples_and_what_is_left_out_is_told() {
+    let (audit, mut writer) = audit();
+    (0..1000).for_each(|_| refuse(&audit, "192.0.2.1:5"));
+    advance(sampling::MINUTE).await;
+    refuse(&audit, "0.0.0.0:0");
+    let events = written(&mut writer);
+    assert_eq!(events.len(), 11);
+    assert_eq!(
+        events[0],
+        json!({"node": 7, "address": "192.0.2.1:5", "operation": "read", "outcome": "authn"})
+    );
+    assert_eq!(events[10]["left_out"], 990);
+    assert_eq!(events[10]["address"], "local");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_of_changes_waits_for_a_slow_writer_and_hides_nothing() {
+    const CHANGES: usize = 5 * CHANGES_MAX;
+    let (audit, mut writer) = audit();
+    for _ in 0..CHANGES {
+        let audit = audit.clone();
+        tokio::spawn(async move { change(&audit).await });
+    }
+    let mut events = Vec::new();
+    for _ in 0..5 {
+        sleep(room::PATIENCE - Duration::from_secs(1)).await;
+        refuse(&audit, "192.0.2.1:5");
+        let step = written(&mut writer);
+        assert_eq!(step.len(), CHANGES_MAX + 1);
+        events.extend(step);
+    }
+    assert!(events.iter().all(|event| event.get("left_out").is_none()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn changes_go_on_while_the_audit_cannot_be_written() {
+    let (audit, mut writer) = audit();
+    let began = Instant::now();
+    for _ in 0..CHANGES_MAX + 100 {
+        change(&audit).await;
+    }
+    assert!(began.elapsed() < 2 * room::PATIENCE, "only the first one waits");
+    assert_eq!(written(&mut writer).len(), CHANGES_MAX);
+    change(&audit).await;
+    assert_eq!(written(&mut writer)[0]["left_out"], 100);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_trim_that_may_have_happened_is_noted_although_its_client_is_gone() {
+    let (audit, mut writer) = audit();
+    let input = AppendInput {
+        records: vec![Command::Trim(9).to_record(), Command::Trim(3).to_record()],
+        ..AppendInput::default()
+    };
+    let batch = AppendBatch::from_proto(input).unwrap();
+    let (basin, stream) = (basin(), StreamName::new("s").unwrap());
+    for refusal in [Refusal::Deleting, Refusal::Unknown] {
+        let entry = audit
+            .begin_append(Actor::default, &batch, (&basin, &stream))
+            .await;
+        let (answer, reply) = oneshot::channel();
+        drop(entry.watch(reply));
+        answer.send(Err(refusal)).unwrap();
+    }
+    sleep(Duration::from_secs(1)).await;
+    let trim = json!({
+        "node": 7, "operation": "trim", "basin": "the-audit", "stream": "s", "trim_point": 9, "outcome": "other"
+    });
+    assert_eq!(written(&mut writer), [trim]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn trims_that_wait_for_their_channel_take_no_place_and_are_all_noted_later() {
+    const TRIMS: usize = CHANGES_MAX + 100;
+    let (audit, mut writer) = audit();
+    let input = AppendInput {
+        records: vec![Command::Trim(1).to_record()],
+        ..AppendInput::default()
+    };
+    let batch = AppendBatch::from_proto(input).unwrap();
+    let (basin, stream) = (basin(), StreamName::new("s").unwrap());
+    let mut stalled = Vec::new();
+    for _ in 0..TRIMS {
+        let entry = audit
+            .begin_append(Actor::default, &batch, (&basin, &stream))
+            .await;
+        let (answer, reply) = oneshot::channel();
+        drop(entry.watch(reply));
+        stalled.push(answer);
+    }
+    change(&audit).await;
+    assert_eq!(
+        written(&mut writer),
+        [json!({"node": 7, "operation": "change", "outcome": "done"})]
+    );
+    drop(stalled);
+    for count in [CHANGES_MAX, TRIMS - CHANGES_MAX] {
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(written(&mut writer).len(), count);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_that_waited_for_the_audit_is_not_made_if_its_caller_lost_access_meanwhile() {
+    let dir = tempfile::tempdir().unwrap();
+    let meta = Meta::open(MetaOptions::new(dir.path().join("meta"), NodeId::ALONE))
+        .await
+        .unwrap();
+    let env = Env::system();
+    let clock = CellClock::alone(env.ambient.clone());
+    let tokens = Arc::new(Tokens::new(meta.clone(), env, clock, Duration::from_secs(60)));
+    tokens.require(false, false);
+    let guest = Auth::Tokens(tokens.clone());
+    let guest = guest.caller(&http::HeaderMap::new()).await.unwrap();
+    let mut session_end = guest.ending();
+
+    let (audit, mut writer) = audit();
+    for _ in 0..CHANGES_MAX {
+        change(&audit).await;
+    }
+    let version = meta.version().unwrap();
+    assert_ne!(version, VERSION_MAX);
+    let proposed = audit.propose(&meta, SetVersion { version: VERSION_MAX }, |()| None);
+    let mut proposed = std::pin::pin!(Audit::asked_by((Actor::default(), guest), proposed));
+    assert!(futures::poll!(&mut proposed).is_pending());
+    assert!(futures::poll!(&mut session_end).is_pending());
+
+    tokens.require(true, false);
+    written(&mut writer);
+    assert!(matches!(proposed.await, Err(MetaError::Retry(_))));
+    assert_eq!(meta.version().unwrap(), version);
+    assert!(futures::poll!(session_end).is_ready());
+    meta.shutdown().await;
+}

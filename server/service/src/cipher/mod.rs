@@ -1,0 +1,175 @@
+//! Encryption with keys that clients give along with their requests.
+//!
+//! ```text
+//!  s2-encryption-key ─► RequestKey ── cipher of the stream ─► StreamKey ─┬─► encrypt: before a batch goes to the channel
+//!                                                                        └─► decrypt: before records go to the client
+//! ```
+//!
+//! Both happen on the node that the client talks to, and everything behind it holds ciphertext: channels, stores,
+//! caches, replies that followers share. A key lives as long as its request, is never written anywhere, and is
+//! overwritten when it goes. [`millrace_api::encrypted`] describes what is stored.
+
+mod stream_key;
+
+use std::fmt;
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use http::{HeaderMap, HeaderName};
+use millrace_api::batch::AppendBatch;
+use millrace_api::config::Cipher;
+use millrace_api::error::ErrorCode;
+use millrace_api::id::StreamId;
+use zeroize::Zeroizing;
+
+pub use self::stream_key::StreamKey;
+use millrace_server_base::error::ServiceError;
+
+/// The header of an HTTP request, and the metadata of a gRPC call, that hold the key.
+const HEADER: HeaderName = HeaderName::from_static("s2-encryption-key");
+/// 32 bytes in base64.
+const TEXT_LEN_MAX: usize = 44;
+const KEY_LEN: usize = 32;
+
+/// The key that a request carries, if it does. Only encrypted streams look at what it is.
+#[derive(Clone, Default)]
+pub struct RequestKey(Option<Arc<Zeroizing<String>>>);
+
+impl fmt::Debug for RequestKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("RequestKey")
+    }
+}
+
+impl RequestKey {
+    pub const NONE: Self = Self(None);
+
+    /// The key in the headers of a request. If there are several the first counts, because proxies append theirs.
+    pub fn of(headers: &HeaderMap) -> Result<Self, ServiceError> {
+        let Some(value) = headers.get(HEADER) else {
+            return Ok(Self::NONE);
+        };
+        let refused = |why| ServiceError::new(ErrorCode::BadHeader, format!("{HEADER} {why}"));
+        let text = value
+            .to_str()
+            .map_err(|_| refused("must contain only visible ASCII characters"))?
+            .trim();
+        match text.len() {
+            1..=TEXT_LEN_MAX => Ok(Self(Some(Arc::new(Zeroizing::new(text.to_owned()))))),
+            _ => Err(refused(
+                "must be 1 to 44 characters long (32 bytes in padded base64)",
+            )),
+        }
+    }
+
+    /// Refuses a key that is of no use on a stream with this cipher.
+    pub fn check(&self, cipher: Option<Cipher>) -> Result<(), ServiceError> {
+        match cipher {
+            None => Ok(()),
+            Some(cipher) => self.decode(cipher).map(drop),
+        }
+    }
+
+    /// The key for one stream; `None` if it is not encrypted.
+    pub fn for_stream(
+        &self,
+        stream: StreamId,
+        cipher: Option<Cipher>,
+    ) -> Result<Option<StreamKey>, ServiceError> {
+        let Some(cipher) = cipher else {
+            return Ok(None);
+        };
+        Ok(Some(StreamKey::derive(&*self.decode(cipher)?, cipher, stream)))
+    }
+
+    /// The key that a batch needs: none if it has no data, because commands stay clear.
+    pub fn needed_by(&self, batch: &AppendBatch) -> Option<&Self> {
+        (!batch.has_only_commands()).then_some(self)
+    }
+
+    fn decode(&self, cipher: Cipher) -> Result<Zeroizing<[u8; KEY_LEN]>, ServiceError> {
+        let refused = |why| {
+            let message = format!("the stream is encrypted with {}: {HEADER} {why}", cipher.name());
+            ServiceError::new(ErrorCode::BadHeader, message)
+        };
+        let Some(text) = &self.0 else {
+            return Err(refused("is required and must contain its key"));
+        };
+        // What the decoder wants to have for 44 characters.
+        let mut decoded = Zeroizing::new([0; TEXT_LEN_MAX / 4 * 3]);
+        match STANDARD.decode_slice(text.as_bytes(), &mut *decoded) {
+            Ok(KEY_LEN) => {
+                let mut key = Zeroizing::new([0; KEY_LEN]);
+                key.copy_from_slice(&decoded[..KEY_LEN]);
+                Ok(key)
+            }
+            _ => Err(refused("must be 32 bytes in padded base64")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderValue;
+
+    use super::*;
+
+    const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
+
+    fn given(value: &[u8]) -> Result<RequestKey, ServiceError> {
+        let value = HeaderValue::from_bytes(value).unwrap();
+        RequestKey::of(&HeaderMap::from_iter([(HEADER, value)]))
+    }
+
+    fn refusal(result: Result<impl fmt::Debug, ServiceError>) -> String {
+        match result.unwrap_err() {
+            ServiceError::Code {
+                code: ErrorCode::BadHeader,
+                message,
+                ..
+            } => message,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn a_header_of_another_length_is_refused_wherever_it_goes() {
+        for value in ["", "  ", &"A".repeat(45)] {
+            assert!(refusal(given(value.as_bytes())).contains("s2-encryption-key"));
+        }
+        refusal(given(b"\xff"));
+        for value in ["A", KEY, &format!(" {KEY} ")] {
+            assert!(given(value.as_bytes()).unwrap().check(None).is_ok());
+        }
+    }
+
+    #[test]
+    fn an_encrypted_stream_takes_32_bytes_and_says_what_it_is_encrypted_with() {
+        for (cipher, name) in [
+            (Cipher::Aegis256, "aegis-256"),
+            (Cipher::Aes256Gcm, "aes-256-gcm"),
+        ] {
+            assert!(given(KEY.as_bytes()).unwrap().check(Some(cipher)).is_ok());
+            let unpadded = KEY.trim_end_matches('=');
+            let short = STANDARD.encode([7; 31]);
+            let long = STANDARD.encode([7; 33]);
+            for wrong in ["A", "!", unpadded, &short, &long] {
+                let message = refusal(given(wrong.as_bytes()).unwrap().check(Some(cipher)));
+                assert!(
+                    message.contains(name) && !message.contains(&format!(" {wrong}")),
+                    "{message}"
+                );
+            }
+            assert!(refusal(RequestKey::NONE.check(Some(cipher))).contains(name));
+        }
+    }
+
+    #[test]
+    fn nothing_of_a_key_is_shown() {
+        let key = given(KEY.as_bytes()).unwrap();
+        assert_eq!(format!("{key:?}"), "RequestKey");
+        let of_stream = key.for_stream(StreamId(7), Some(Cipher::Aegis256)).unwrap();
+        assert_eq!(format!("{:?}", of_stream.unwrap()), "StreamKey");
+    }
+}

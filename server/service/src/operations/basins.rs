@@ -1,0 +1,233 @@
+//! Basins: list, create, configure, delete.
+
+use millrace_api::access::Operation;
+use millrace_api::config::{BasinConfig, BasinReconfiguration, Named};
+use millrace_api::error::ErrorCode;
+use millrace_api::id::BasinId;
+use millrace_api::json;
+use millrace_api::limits::LIST_PAGE_MAX;
+use millrace_api::name::{AccessTokenId, BasinName, RequestToken};
+use millrace_raft::command::{self, CreateBasinBy, CreateMode, DeleteBasin, ReconfigureBasin};
+use millrace_raft::query::BasinRecord;
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::limits::LimitKey;
+use millrace_server_base::usage::counter::Counter;
+use serde::Serialize;
+use sha2::{Digest, Sha256};
+
+use super::convert::{basin_info, provisioned_basin};
+use super::types::{BasinInfo, CreateBasin, ListRequest, Page, Provisioned};
+use super::{Frontend, change_error, read_error};
+use crate::audit::Subject;
+
+impl Frontend {
+    /// Basins in byte order of their names, deleting ones included.
+    pub async fn list_basins(&self, request: ListRequest) -> Result<Page<BasinInfo>, ServiceError> {
+        self.admit()?;
+        self.linearize().await?;
+        let page = self
+            .meta
+            .state()
+            .list_basins(&request.prefix, &request.start_after, page_limit(request.limit))
+            .map_err(|error| read_error(&error.into()))?;
+        self.usage.account_did(Counter::ListBasins);
+        Ok(Page {
+            items: page
+                .items
+                .iter()
+                .map(|basin| basin_info(basin, &self.location))
+                .collect(),
+            has_more: page.has_more,
+        })
+    }
+
+    /// Creates the basin. Fails if the name is taken, unless the same request created it.
+    pub async fn create_basin(
+        &self,
+        name: BasinName,
+        request: CreateBasin,
+    ) -> Result<Provisioned<BasinInfo>, ServiceError> {
+        self.create_basin_by(Vec::new(), name, request).await
+    }
+
+    /// The same for a caller. A new basin counts against the limits of `tokens`: the caller's and its issuers.
+    pub async fn create_basin_by(
+        &self,
+        tokens: Vec<AccessTokenId>,
+        name: BasinName,
+        request: CreateBasin,
+    ) -> Result<Provisioned<BasinInfo>, ServiceError> {
+        let requested = (
+            json::BasinConfig::from(request.config.clone()),
+            request.location.as_deref(),
+        );
+        let request_key = request
+            .request_token
+            .as_ref()
+            .map(|token| request_key(token, &requested));
+        self.provision_basin(tokens, name, request, CreateMode::CreateOnly { request_key })
+            .await
+    }
+
+    /// Creates the basin, or replaces its configuration as a whole.
+    pub async fn ensure_basin(
+        &self,
+        name: BasinName,
+        request: CreateBasin,
+    ) -> Result<Provisioned<BasinInfo>, ServiceError> {
+        self.ensure_basin_by(Vec::new(), name, request).await
+    }
+
+    /// The same for a caller: see [`Self::create_basin_by`].
+    pub async fn ensure_basin_by(
+        &self,
+        tokens: Vec<AccessTokenId>,
+        name: BasinName,
+        request: CreateBasin,
+    ) -> Result<Provisioned<BasinInfo>, ServiceError> {
+        self.provision_basin(tokens, name, request, CreateMode::Ensure)
+            .await
+    }
+
+    async fn provision_basin(
+        &self,
+        tokens: Vec<AccessTokenId>,
+        name: BasinName,
+        request: CreateBasin,
+        mode: CreateMode,
+    ) -> Result<Provisioned<BasinInfo>, ServiceError> {
+        self.admit()?;
+        let Named { config, class_name } = request.config;
+        config
+            .default_stream_config
+            .validate()
+            .map_err(|e| ServiceError::invalid(e.to_string()))?;
+        let location = self.location_to_store(&name, request.location).await?;
+        let quotas = self.basin_quotas(&name, &tokens).await?;
+        let subject = Subject::basin(&name);
+        let create = command::CreateBasin {
+            name,
+            id: BasinId(self.env.random_u128()),
+            config,
+            class_name,
+            location,
+            mode,
+            now_ms: self.env.now_ms(),
+        };
+        let noted = |reply: &command::BasinProvisioned| subject.provisioned(reply.outcome);
+        let reply = match quotas {
+            Some(quotas) => {
+                let command = CreateBasinBy {
+                    create,
+                    tokens,
+                    quotas,
+                };
+                self.audit.propose(&self.meta, command, noted).await
+            }
+            None => self.audit.propose(&self.meta, create, noted).await,
+        };
+        let reply = reply.inspect_err(|error| self.limits.note_failure(LimitKey::Basins, error));
+        let reply = reply.map_err(|error| change_error(&error))?;
+        self.usage.account_did(Counter::basin_provisioned(reply.outcome));
+        Ok(provisioned_basin(&reply, &self.location))
+    }
+
+    /// The configuration, also of a deleting basin.
+    pub async fn basin_config(&self, name: &BasinName) -> Result<Named<BasinConfig>, ServiceError> {
+        self.admit()?;
+        self.linearize().await?;
+        let basin = self.basin(name)?;
+        self.usage.account_did(Counter::GetBasinConfig);
+        Ok(config_of(basin))
+    }
+
+    /// Changes single fields, and returns the new configuration. Existing streams keep theirs.
+    pub async fn reconfigure_basin(
+        &self,
+        name: &BasinName,
+        Named {
+            config: change,
+            class_name,
+        }: Named<BasinReconfiguration>,
+    ) -> Result<Named<BasinConfig>, ServiceError> {
+        self.admit()?;
+        change
+            .apply(&BasinConfig::default())
+            .default_stream_config
+            .validate()
+            .map_err(|error| ServiceError::invalid(error.to_string()))?;
+        let command = ReconfigureBasin {
+            name: name.clone(),
+            change,
+            class_name,
+        };
+        let subject = Subject::basin(name);
+        let reply = self
+            .audit
+            .propose(&self.meta, command, |_| {
+                Some((Operation::ReconfigureBasin, subject))
+            })
+            .await
+            .map_err(|error| change_error(&error))?;
+        self.usage.account_did(Counter::ReconfigureBasin);
+        Ok(config_of(reply.basin))
+    }
+
+    /// Marks the basin as deleting: nothing is created in it any more. Background tasks delete its streams and free its
+    /// name.
+    pub async fn delete_basin(&self, name: &BasinName) -> Result<(), ServiceError> {
+        self.admit()?;
+        self.linearize().await?;
+        let command = DeleteBasin {
+            name: name.clone(),
+            // The command may arrive late, when the name belongs to another basin.
+            id: Some(self.basin(name)?.id),
+            now_ms: self.env.now_ms(),
+        };
+        let subject = Subject::basin(name);
+        self.audit
+            .propose(&self.meta, command, |_| Some((Operation::DeleteBasin, subject)))
+            .await
+            .map_err(|error| change_error(&error))?;
+        self.usage.account_did(Counter::DeleteBasin);
+        Ok(())
+    }
+
+    /// The basin, according to this node's metadata.
+    pub(super) fn basin(&self, name: &BasinName) -> Result<BasinRecord, ServiceError> {
+        let found = self
+            .meta
+            .state()
+            .basin(name)
+            .map_err(|error| read_error(&error.into()))?;
+        found.ok_or_else(|| {
+            ServiceError::new(ErrorCode::BasinNotFound, format!("basin {name:?} does not exist"))
+        })
+    }
+}
+
+fn config_of(basin: BasinRecord) -> Named<BasinConfig> {
+    Named {
+        config: basin.config,
+        class_name: basin.class_name,
+    }
+}
+
+/// The page size for a requested limit.
+pub(super) fn page_limit(limit: usize) -> usize {
+    if (1..=LIST_PAGE_MAX).contains(&limit) {
+        limit
+    } else {
+        LIST_PAGE_MAX
+    }
+}
+
+/// Identifies a create request: a repetition has the same token and the same content. The content is hashed as JSON,
+/// which later releases write in the same way.
+pub(super) fn request_key(token: &RequestToken, requested: &impl Serialize) -> [u8; 32] {
+    let mut hash = Sha256::new();
+    hash.update((token.len() as u64).to_be_bytes());
+    hash.update(token.as_bytes());
+    hash.update(serde_json::to_vec(requested).expect("configurations have a JSON form"));
+    hash.finalize().into()
+}

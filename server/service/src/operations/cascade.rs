@@ -1,0 +1,142 @@
+//! Revoking a token together with all tokens below it: those that it issued, directly or through others.
+
+use std::collections::BTreeSet;
+
+use millrace_api::access::Operation;
+use millrace_api::error::ErrorCode;
+use millrace_api::name::AccessTokenId;
+use millrace_raft::command::{RevokeTokenTree, TokensRevoked};
+use millrace_raft::query::{AccessTokenRecord, Issuer};
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::usage::counter::Counter;
+
+use super::quotas::too_early;
+use super::{Frontend, change_error, read_error};
+use crate::audit::Subject;
+use crate::auth::{ISSUERS_MAX, now_ms};
+
+impl Frontend {
+    /// Revokes the valid token with this ID and the tokens below it. If there is none, revokes those below earlier tokens
+    /// with the ID, so a repetition finishes what an interrupted call began. Returns how many were revoked.
+    pub async fn revoke_token_tree(
+        &self,
+        id: AccessTokenId,
+        is_seen: impl Fn(&AccessTokenRecord) -> bool,
+    ) -> Result<u64, ServiceError> {
+        self.admit()?;
+        self.linearize().await?;
+        if !self.keeps_counts().await? {
+            return Err(too_early("revoking with cascade"));
+        }
+        let mut revoked = 0;
+        for top in self.tops(&id, is_seen).await? {
+            loop {
+                let command = RevokeTokenTree { top: top.clone() };
+                let step = match self.audit.propose(&self.meta, command, audited).await {
+                    Ok(step) => step,
+                    Err(error) if revoked == 0 => return Err(change_error(&error)),
+                    Err(error) => {
+                        let why = format!("revoked {revoked} tokens, and more may remain; retry: {error}");
+                        return Err(ServiceError::new(ErrorCode::Other, why));
+                    }
+                };
+                revoked += step.ids.len() as u64;
+                if step.done {
+                    break;
+                }
+            }
+        }
+        self.usage.account_did(Counter::RevokeAccessToken);
+        Ok(revoked)
+    }
+
+    /// The tokens that the ID means. Refuses a caller who could not revoke each token below them by itself.
+    async fn tops(
+        &self,
+        id: &AccessTokenId,
+        is_seen: impl Fn(&AccessTokenRecord) -> bool,
+    ) -> Result<BTreeSet<Issuer>, ServiceError> {
+        let not_found = || {
+            let message =
+                format!("access token {id:?} does not exist, and no token lists it among its issuers");
+            ServiceError::new(ErrorCode::AccessTokenNotFound, message)
+        };
+        let now_ms = now_ms(&self.env, &self.clock);
+        let found = self.meta.state().at_once(|state| state.access_token(id));
+        let valid = match found.map_err(|error| read_error(&error.into()))? {
+            Some(token) if token.is_over(now_ms) => None,
+            Some(token) if !is_seen(&token) => return Err(not_found()),
+            token => token,
+        };
+        if let Some(valid) = &valid {
+            must_be_within_reach(id, &valid.issuers)?;
+        }
+        let (mut tops, mut after) = (
+            valid
+                .iter()
+                .map(|token| token.as_issuer())
+                .collect::<BTreeSet<_>>(),
+            None,
+        );
+        // An earlier token with the ID is meant too if the valid one descends from it. Otherwise a leaked token could
+        // have itself replaced by a decoy, and keep its other descendants.
+        let is_meant = |top: &Issuer| {
+            valid
+                .as_ref()
+                .is_none_or(|valid| valid.as_issuer() == *top || valid.issuers.contains(top))
+        };
+        loop {
+            let step = self
+                .meta
+                .state()
+                .at_once(|state| state.access_tokens_below(id, after.as_ref()));
+            let mut step = step.map_err(|error| read_error(&error.into()))?;
+            for (top, token) in &step {
+                if token.is_over(now_ms) || !is_meant(top) {
+                    continue;
+                }
+                if !is_seen(token) {
+                    let why = "cannot revoke with cascade: the token has issued tokens outside this access token's \
+                               scope; use a token with a wider scope";
+                    return Err(ServiceError::new(ErrorCode::PermissionDenied, why));
+                }
+                if let Some((issuer, above)) = token.issuers.split_first()
+                    && issuer == top
+                {
+                    must_be_within_reach(id, above)?;
+                }
+                tops.insert(top.clone());
+            }
+            after = step.pop();
+            if after.is_none() {
+                break;
+            }
+            tokio::task::yield_now().await;
+        }
+        if tops.is_empty() {
+            Err(not_found())
+        } else {
+            Ok(tops)
+        }
+    }
+}
+
+/// Refuses a cascade from a token with these issuers if the chains of its descendants have no room for it. An earlier
+/// holder of the ID among the oldest links is revoked too, and covers them all.
+fn must_be_within_reach(id: &AccessTokenId, issuers: &[Issuer]) -> Result<(), ServiceError> {
+    const KEPT: usize = ISSUERS_MAX - 1;
+    match issuers.last_chunk::<KEPT>() {
+        Some(oldest) if oldest.iter().all(|issuer| issuer.id != *id) => Err(ServiceError::invalid(format!(
+            "cannot revoke {id:?} with cascade: it has {KEPT} or more issuers, so not all of its descendants \
+             record it. Nothing was revoked; cascade from one of its {KEPT} oldest issuers (the last ones in \
+             the token list), or revoke it without cascade"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// One event of the audit for each token.
+fn audited(step: &TokensRevoked) -> Vec<(Operation, Subject)> {
+    let event = |id| (Operation::RevokeAccessToken, Subject::access_token(id));
+    step.ids.iter().map(event).collect()
+}

@@ -1,0 +1,35 @@
+//! What read links need from the node: whether they are enabled, and the time.
+
+use millrace_api::error::ErrorCode;
+use millrace_raft::version::Version;
+use millrace_server_base::error::ServiceError;
+
+use super::quotas::needs_version_3;
+use super::{Frontend, read_error};
+
+const SINCE: Version = Version(3);
+
+impl Frontend {
+    pub(crate) fn accepts_links(&self) -> Result<(), ServiceError> {
+        if self.read_links {
+            return Ok(());
+        }
+        let why = "read links are disabled on this node (read-links = false)";
+        Err(ServiceError::new(ErrorCode::NotImplemented, why))
+    }
+
+    /// A link must work on every node, and earlier releases would reject it.
+    pub(crate) fn makes_links(&self) -> Result<(), ServiceError> {
+        self.accepts_links()?;
+        if self.meta.version().map_err(|error| read_error(&error))? < SINCE {
+            let why = needs_version_3("creating read links");
+            return Err(ServiceError::new(ErrorCode::NotImplemented, why));
+        }
+        Ok(())
+    }
+
+    /// The time by which links expire, as tokens do.
+    pub(crate) fn link_time_ms(&self) -> u64 {
+        crate::auth::now_ms(&self.env, &self.clock)
+    }
+}

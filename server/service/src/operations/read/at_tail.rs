@@ -1,0 +1,88 @@
+//! A session at the tail of its stream, where most sessions are most of the time.
+//!
+//! One that wants all that comes, for ever, is there like every other: it is sent what was written down for all. Readers
+//! of encrypted streams get it each for themselves, because each has a key of its own; so do those whose reads are limited.
+
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use millrace_api::error::ErrorCode;
+use millrace_api::read::Seek;
+use millrace_server_base::error::ServiceError;
+
+use super::{Extent, FirstRecord, ReadSession, Source, sounded};
+use crate::operations::fan_out::encoded::Form;
+use crate::operations::types::ReadEvent;
+
+impl ReadSession {
+    /// Whether the session waits with all others for the next record.
+    pub fn is_at_tail(&self) -> bool {
+        self.extent == Extent::Endless
+            && self.key.is_none()
+            && self.read_limits().is_none()
+            && self.live
+            && !self.ended
+            && self.frames.is_empty()
+            && !self.source.is_stored()
+            && self.search.is_none()
+            && self.confirming.is_none()
+            && !self.uses_memory()
+    }
+
+    /// Adds the next records for a session [at the tail](Self::is_at_tail) to `out`, in the form that `encode` gives it.
+    /// `false` where there is more to do than to pass it on, which [`next`](Self::next) does.
+    pub fn poll_at_tail(
+        &mut self,
+        cx: &mut Context<'_>,
+        form: Form,
+        mut encode: impl FnMut(ReadEvent) -> Result<Vec<Bytes>, ServiceError>,
+        out: &mut VecDeque<Bytes>,
+    ) -> Poll<bool> {
+        let (Seek::SeqNum(seq_num), None) = (self.seek, self.read_limits()) else {
+            return Poll::Ready(false);
+        };
+        if let Source::Unknown = self.source {
+            let (channel, stream) = (&self.resolved.channel, self.resolved.stream);
+            self.source = Source::Asked(self.frontend.followed.wait(channel, stream, seq_num));
+        }
+        let Source::Asked(asked) = &mut self.source else {
+            return Poll::Ready(false);
+        };
+        if let Poll::Ready(answered) = asked.poll_answered(cx) {
+            self.source = Source::Unknown;
+            let frontend = &self.frontend;
+            let encode = |event: ReadEvent| -> Result<Vec<Bytes>, ServiceError> {
+                let mut chunks = encode(event)?;
+                if frontend.hold_for_followers(&mut chunks) {
+                    return Ok(chunks);
+                }
+                // No client sees it: each session then reads by itself, within its own share.
+                Err(ServiceError::new(
+                    ErrorCode::HotServer,
+                    "no memory for a shared reply",
+                ))
+            };
+            let written = answered
+                .as_ref()
+                .and_then(|answered| answered.written(form, encode));
+            let Some(written) = written else {
+                return Poll::Ready(false);
+            };
+            out.extend(written.chunks.iter().cloned());
+            self.used.streamed(written.batches, written.metered_bytes);
+            self.tally
+                .read(written.at, written.batches, written.metered_bytes);
+            self.look_at(written.view);
+            self.wanted = FirstRecord::at(written.end);
+            self.seek = Seek::SeqNum(written.end);
+            // Time is looked at once for all.
+            self.heartbeat_at = written.at + self.heartbeat_after;
+            return Poll::Ready(true);
+        }
+        // What is said then, the owner has to confirm.
+        ready!(pin!(sounded(self.alarm.as_mut(), self.heartbeat_at)).poll(cx));
+        Poll::Ready(false)
+    }
+}

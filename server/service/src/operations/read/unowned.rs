@@ -1,0 +1,43 @@
+//! Going on while nobody serves the stream.
+//!
+//! A reader that lags is mostly owed records that were flushed long ago, though their owner would have answered them from
+//! memory. Metadata name their segments, whoever owns the stream, or nobody.
+
+use millrace_api::read::Seek;
+use millrace_server_channel::message::ReadView;
+
+use super::{Extent, ReadSession, Source};
+
+impl ReadSession {
+    /// Reads on in the segments that this node's metadata name, if they have more for the session than the last time.
+    ///
+    /// What is last in them is left for the next owner, who alone can say whether it reaches the tail.
+    pub(super) fn read_on_without_owner(&mut self) -> bool {
+        let (basin, name) = &self.names;
+        let Ok(Some(record)) = self.frontend.look_up(basin, name) else {
+            return false;
+        };
+        let (stream, flushed) = (self.resolved.stream, record.tail);
+        let has_more = flushed.seq_num > self.wanted.seq_num.max(self.read_without_owner);
+        let is_there = record.id == stream && record.deletion.is_none();
+        if self.extent == Extent::OneReply || !matches!(self.seek, Seek::SeqNum(_)) || !is_there || !has_more
+        {
+            return false;
+        }
+        self.read_without_owner = flushed.seq_num;
+        // The session is owed what is left out, too, and what was trimmed since it began.
+        let trim = self.view.map_or(record.trim, |view| view.trim);
+        let view = ReadView {
+            tail: flushed,
+            trim,
+            trim_point: record.trim.max(trim),
+        };
+        self.look_at(view);
+        let stored =
+            self.frontend
+                .in_segments(stream, self.seek, view, flushed.seq_num, 0, self.trace.clone());
+        self.source = Source::Stored(stored.without_last());
+        self.search = None;
+        true
+    }
+}

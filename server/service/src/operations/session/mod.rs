@@ -1,0 +1,525 @@
+//! Sessions of appends to one stream, across changes of its owner.
+//!
+//! Inputs of a session are numbered under a writer (see [`millrace_server_channel::writers`]), so that what has no
+//! acknowledgement when an owner goes away is sent to the next one again and applied once. Where that cannot be known
+//! the session says so and ends. If the owner has forgotten the writer and nothing is in doubt, it goes on under a new one.
+//! A node that is alone has no other owner: its own sessions go without numbers.
+
+mod attempts;
+mod redirect;
+mod under_way;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use millrace_api::batch::{AppendBatch, Form};
+use millrace_api::bug::{Bug, planted};
+use millrace_api::config::StorageClass;
+use millrace_api::id::{StreamId, WriterId};
+use millrace_api::name::{BasinName, StreamName};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use self::attempts::{Attempts, Next, NotApplied};
+pub use self::under_way::Writer;
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::limits::{Charge, LimitedSession};
+use millrace_server_base::traces::{Caller, Span};
+use millrace_server_channel::admission::{Admission, Holder, Permit};
+use millrace_server_channel::message::{AppendAck, Refusal, SessionGate};
+use millrace_server_channel::writers::WriterInput;
+
+use self::under_way::{Failure, Input, Numbering, UnderWay};
+use super::owner::{OWNER_TIMEOUT, Search, is_unowned};
+use super::resolve::{Intent, Resolved};
+use super::{Frontend, refusal_error};
+use crate::audit::{Actor, Audit, Entry};
+use crate::auth::{self, Commands};
+use crate::cipher::{RequestKey, StreamKey};
+use crate::traffic::Submitted;
+
+/// A writer of which nothing is under way is renewed before it is used again after this long.
+const WRITER_AGE_MAX: Duration = Duration::from_secs(10);
+
+impl Frontend {
+    /// Opens a session on an existing stream, or on one that the basin lets appends create.
+    pub async fn append_session(
+        self: &Arc<Self>,
+        basin: &BasinName,
+        stream: &StreamName,
+        key: &RequestKey,
+    ) -> Result<AppendSession, ServiceError> {
+        self.append_session_as(Intent::Append, basin, stream, key).await
+    }
+
+    /// The same for a caller that may be the stream's importer.
+    pub(crate) async fn append_session_as(
+        self: &Arc<Self>,
+        intent: Intent,
+        basin: &BasinName,
+        stream: &StreamName,
+        key: &RequestKey,
+    ) -> Result<AppendSession, ServiceError> {
+        if !self.in_cluster {
+            let resolved = self.resolve(basin, stream, intent, Some(key)).await?;
+            return self.session(basin, stream, resolved, Numbering::None, key);
+        }
+        let (resolved, writer) = self.new_writer(basin, stream, intent, Some(key)).await?;
+        let own = Numbering::Own {
+            writer,
+            opened: Instant::now(),
+        };
+        self.session(basin, stream, resolved, own, key)
+    }
+
+    /// Opens a session whose inputs the caller numbers, so that it outlives breaks: see [`Writer`].
+    pub async fn open_writer(
+        self: &Arc<Self>,
+        basin: &BasinName,
+        stream: &StreamName,
+        key: &RequestKey,
+    ) -> Result<(AppendSession, Writer), ServiceError> {
+        let (resolved, writer) = self.new_writer(basin, stream, Intent::Append, Some(key)).await?;
+        let session = self.session(
+            basin,
+            stream,
+            resolved,
+            Numbering::Callers { resumed: false },
+            key,
+        )?;
+        Ok((session, writer))
+    }
+
+    /// Goes on with a writer in a new session. Inputs that were not acknowledged are to be submitted again, in
+    /// order and under their numbers.
+    pub async fn resume_writer(
+        self: &Arc<Self>,
+        basin: &BasinName,
+        stream: &StreamName,
+        writer: Writer,
+        key: &RequestKey,
+    ) -> Result<AppendSession, ServiceError> {
+        let mut asking = self.asking(basin, stream, Intent::Append, Some(key));
+        let resolved = asking.owner().await?;
+        if resolved.stream != writer.stream {
+            return Err(ServiceError::WriterUnknown);
+        }
+        self.session(basin, stream, resolved, Numbering::Callers { resumed: true }, key)
+    }
+
+    async fn new_writer(
+        &self,
+        basin: &BasinName,
+        stream: &StreamName,
+        intent: Intent,
+        key: Option<&RequestKey>,
+    ) -> Result<(Resolved, Writer), ServiceError> {
+        let (resolved, tail) = self.owner_and_tail(basin, stream, intent, key).await?;
+        let writer = Writer {
+            // 0 stands for none.
+            id: WriterId((self.env.random_u128() as u64).max(1)),
+            stream: resolved.stream,
+            opened_at: tail.seq_num,
+        };
+        Ok((resolved, writer))
+    }
+
+    fn session(
+        self: &Arc<Self>,
+        basin: &BasinName,
+        stream: &StreamName,
+        resolved: Resolved,
+        numbering: Numbering,
+        key: &RequestKey,
+    ) -> Result<AppendSession, ServiceError> {
+        Ok(AppendSession {
+            caller: parking_lot::Mutex::new(None),
+            who: auth::Caller::anybody(),
+            commands: Commands::ALL,
+            limited: None,
+            shared: Arc::new(Shared {
+                key: key.for_stream(resolved.stream, resolved.cipher)?,
+                frontend: self.clone(),
+                by: Audit::asker(),
+                basin: basin.clone(),
+                name: stream.clone(),
+                stream: resolved.stream,
+                class: self.class_of(&resolved),
+                by_importer: resolved.by_importer,
+                holder: resolved.holder(),
+                admission: self.admission(),
+                under_way: Mutex::new(UnderWay {
+                    channel: resolved.channel,
+                    gate: SessionGate::default(),
+                    numbering,
+                    next: 1,
+                    acked_through: 0,
+                    inputs: VecDeque::new(),
+                }),
+            }),
+        })
+    }
+}
+
+/// A session of appends to one stream, applied in the order of submission.
+///
+/// After the first input that fails nothing submitted later is applied. Dropping the session does not undo what was
+/// submitted.
+pub struct AppendSession {
+    shared: Arc<Shared>,
+    /// Until the first input. In memory of its own: few sessions have one.
+    caller: parking_lot::Mutex<Option<Box<Caller>>>,
+    who: auth::Caller,
+    /// Those that it takes.
+    commands: Commands,
+    /// Set if the node has a limits file.
+    limited: Option<LimitedSession>,
+}
+
+/// An append on its way. Dropping it does not undo the append.
+pub struct PendingAck {
+    shared: Arc<Shared>,
+    /// In memory of its own: few sessions have limits.
+    charge: Option<Box<Charge>>,
+    pub(crate) submitted: Submitted,
+}
+
+struct Shared {
+    frontend: Arc<Frontend>,
+    /// Who opened the session, for the audit.
+    by: Actor,
+    basin: BasinName,
+    name: StreamName,
+    stream: StreamId,
+    class: StorageClass,
+    by_importer: bool,
+    holder: Holder,
+    /// Set if the stream is encrypted.
+    key: Option<StreamKey>,
+    admission: Admission,
+    under_way: Mutex<UnderWay>,
+}
+
+impl AppendSession {
+    /// The session of a caller who may not append every command, within these limits.
+    pub fn of_caller(self, who: auth::Caller, limited: Option<LimitedSession>) -> Self {
+        let commands = who.commands(&self.shared.basin, &self.shared.name);
+        Self {
+            who,
+            commands,
+            limited,
+            ..self
+        }
+    }
+
+    /// Waits until the limits allow for the batch, the node stops, or the caller's token is not valid any more.
+    async fn wait_for_limits(
+        &self,
+        limited: &LimitedSession,
+        batch: &AppendBatch,
+    ) -> Result<Charge, ServiceError> {
+        tokio::select! {
+            allowed = limited.append(batch, self.shared.admission.timeout) => allowed,
+            () = self.shared.frontend.drained() => Err(ServiceError::draining()),
+            why = self.who.ending() => Err(why),
+        }
+    }
+
+    /// The session's first input is a part of its caller's trace. Later ones may have traces of their own: a session may
+    /// last for ever, and a trace may not.
+    pub fn called_by(self, caller: Option<Caller>) -> Self {
+        Self {
+            caller: parking_lot::Mutex::new(caller.map(Box::new)),
+            ..self
+        }
+    }
+
+    /// Begins the span of the next input, if it is to be traced.
+    fn trace(&self) -> Option<Box<Span>> {
+        let Shared {
+            frontend,
+            basin,
+            name,
+            ..
+        } = &*self.shared;
+        if !frontend.tracer.is_on() {
+            return None;
+        }
+        let caller = self.caller.lock().take();
+        frontend.trace("append", caller.map(|caller| *caller), (basin, name))
+    }
+
+    /// Waits for room, then hands the batch over. Acks are to be awaited one after the other, in the order of
+    /// submission.
+    ///
+    /// Not cancel safe: a cancelled call may have handed its batch over.
+    pub fn submit(
+        &self,
+        batch: AppendBatch,
+    ) -> impl Future<Output = Result<PendingAck, ServiceError>> + Send + '_ {
+        self.hand_over(batch, None)
+    }
+
+    /// The same for the writer's input `number`. Acks up to `acked_through` are not asked for again.
+    ///
+    /// # Errors
+    ///
+    /// Of the ack: [`ServiceError::WriterUnknown`] if the input may have been applied when it was sent before.
+    pub fn submit_numbered(
+        &self,
+        writer: &Writer,
+        batch: AppendBatch,
+        number: u64,
+        acked_through: u64,
+    ) -> impl Future<Output = Result<PendingAck, ServiceError>> + Send + '_ {
+        let number = WriterInput {
+            writer: writer.id,
+            opened_at: writer.opened_at,
+            number,
+            acked_through,
+        };
+        self.hand_over(batch, Some(number))
+    }
+
+    /// Without a number the session gives one, if it numbers its inputs.
+    #[expect(
+        clippy::manual_async_fn,
+        reason = "an `async fn` has room for its arguments twice, and sessions that wait here are many"
+    )]
+    fn hand_over(
+        &self,
+        batch: AppendBatch,
+        number: Option<WriterInput>,
+    ) -> impl Future<Output = Result<PendingAck, ServiceError>> + Send + '_ {
+        async move {
+            let shared = &self.shared;
+            let (by, audit) = (&shared.by, &shared.frontend.audit);
+            audit.allow(by, self.commands, &batch, (&shared.basin, &shared.name))?;
+            let charge = match self.limited.as_ref().filter(|limited| limited.is_limited()) {
+                // In memory of its own: few sessions have limits.
+                Some(limited) => Some(Box::pin(self.wait_for_limits(limited, &batch)).await?),
+                None => None,
+            };
+            let submitted = Submitted {
+                received: Instant::now(),
+                class: shared.class,
+                metered_bytes: batch.metered_bytes(),
+            };
+            let batch = match &shared.key {
+                Some(key) => key.encrypt(&batch, || shared.frontend.env.random_u128()),
+                None => batch,
+            };
+            let batch = batch.with_importer(shared.by_importer);
+            let span = self.trace();
+            let room = span.as_ref().map(|span| span.part("room"));
+            let entry = shared.audited(&batch).await;
+            if !batch.commands().is_empty() {
+                // It may have waited for the audit.
+                self.who.check()?;
+            }
+            let holder = Holder {
+                client: Some(self.who.client()),
+                ..shared.holder
+            };
+            let permit = match shared.admission.at_once(holder, &batch) {
+                Some(permit) => permit,
+                None => {
+                    let permit = shared.admission.permit(holder, &batch).await?;
+                    self.who.check()?;
+                    permit
+                }
+            };
+            let mut under_way = shared.under_way.lock().await;
+            let number = match number {
+                Some(number) => Some(number),
+                None => shared.number(&mut under_way).await?,
+            };
+            let bytes = match number {
+                Some(_) => batch.input().clone(),
+                None => Bytes::new(),
+            };
+            let place = under_way.channel.place().await;
+            drop(room);
+            let trace = span.as_deref().map(Span::below);
+            let reply = place.append(shared.stream, batch, under_way.source(number), permit, trace);
+            under_way.submitted(Input {
+                number,
+                bytes,
+                attempts: Attempts::first(entry.watch(reply)),
+                span,
+            });
+            Ok(PendingAck {
+                shared: shared.clone(),
+                charge: charge.map(|charge| Box::new(charge.sent())),
+                submitted,
+            })
+        }
+    }
+}
+
+impl PendingAck {
+    /// Waits until the append is durable or has failed. While the stream has no owner it waits for one, and for
+    /// storage at most for the node's append timeout.
+    pub async fn wait(self) -> Result<AppendAck, ServiceError> {
+        let outcome = match self.shared.oldest().await {
+            Ok(Ok(ack)) => Ok(ack),
+            // In memory of its own: it is rare, and sessions that wait are many.
+            Ok(Err(refused)) => Box::pin(self.shared.search(refused)).await,
+            Err(failure) => Err(failure),
+        };
+        let outcome = outcome.map_err(ServiceError::from);
+        if let Some(charge) = self.charge {
+            charge.settle(&outcome);
+        }
+        outcome
+    }
+}
+
+impl Shared {
+    fn intent(&self) -> Intent {
+        Intent::Append.or_import(self.by_importer, self.stream)
+    }
+
+    /// The audit's entry for one attempt to append the batch.
+    async fn audited(&self, batch: &AppendBatch) -> Entry {
+        let (audit, names) = (&self.frontend.audit, (&self.basin, &self.name));
+        audit.begin_append(|| self.by.clone(), batch, names).await
+    }
+
+    /// What becomes of the oldest input.
+    async fn oldest(&self) -> Result<Result<AppendAck, Refusal>, Failure> {
+        let (next, gate) = {
+            let mut under_way = self.under_way.lock().await;
+            let next = under_way.inputs.front_mut().map(|input| input.attempts.next());
+            (next, under_way.gate.clone())
+        };
+        let settled = match next {
+            Some(Next::Await(reply)) => self.answer(reply, &gate).await,
+            // There was no room to send it again together with the inputs before it.
+            Some(Next::Send) => Ok(Err(Refusal::NotHere { applied: 0 })),
+            Some(Next::GiveUp) | None => Err(refusal_error(Refusal::Unknown)),
+        };
+        let mut under_way = self.under_way.lock().await;
+        if matches!(settled, Ok(Ok(_))) {
+            under_way.acknowledged();
+        }
+        settled.map_err(|error| under_way.failure(error))
+    }
+
+    /// Looks for the stream's owner until the oldest input is taken there or must not be sent again.
+    async fn search(&self, mut refused: Refusal) -> Result<AppendAck, Failure> {
+        let mut search = Search::new(OWNER_TIMEOUT);
+        loop {
+            {
+                let mut under_way = self.under_way.lock().await;
+                under_way.note(&refused);
+                let renews = under_way.can_be_numbered_anew(&refused);
+                if renews.is_none() && !under_way.can_be_sent_again(&refused) {
+                    return Err(under_way.failure(refusal_error(refused)));
+                }
+                // What the former owner refused because of an earlier refusal is sent again too.
+                under_way.gate = SessionGate::default();
+                let found = async {
+                    search.again(&self.frontend, refused).await?;
+                    if renews.is_some() {
+                        self.renew(&mut under_way, renews).await?;
+                    }
+                    self.go_on(&mut under_way, &mut search).await
+                };
+                let found = found.await;
+                found.map_err(|error| under_way.failure(error))?;
+            }
+            match self.oldest().await? {
+                Ok(ack) => return Ok(ack),
+                Err(again) => refused = again,
+            }
+        }
+    }
+
+    /// The number of the session's next input, if it numbers them.
+    async fn number(&self, under_way: &mut UnderWay) -> Result<Option<WriterInput>, ServiceError> {
+        let Numbering::Own { opened, .. } = &under_way.numbering else {
+            return Ok(None);
+        };
+        if under_way.inputs.is_empty() && opened.elapsed() > WRITER_AGE_MAX {
+            // In memory of its own, since it is rare.
+            Box::pin(self.renew(under_way, None)).await?;
+        }
+        Ok(under_way.next_number())
+    }
+
+    /// Another writer, for a session of which nothing under way can be applied under the present one.
+    async fn renew(&self, under_way: &mut UnderWay, oldest: Option<NotApplied>) -> Result<(), ServiceError> {
+        let (resolved, writer) = self
+            .frontend
+            .new_writer(&self.basin, &self.name, self.intent(), None)
+            .await?;
+        if resolved.stream != self.stream {
+            return Err(refusal_error(Refusal::NotFound));
+        }
+        under_way.channel = resolved.channel;
+        under_way.number_anew(writer, Instant::now(), oldest);
+        Ok(())
+    }
+
+    /// Finds who serves the stream now and sends again what has no acknowledgement, as far as there is room for it. The
+    /// rest is sent when the inputs before it are acknowledged.
+    async fn go_on(&self, under_way: &mut UnderWay, search: &mut Search) -> Result<(), ServiceError> {
+        let resolved = loop {
+            match self
+                .frontend
+                .resolve(&self.basin, &self.name, self.intent(), None)
+                .await
+            {
+                Ok(resolved) => break resolved,
+                Err(error) if is_unowned(&error) => search.again(&self.frontend, Refusal::Stopped).await?,
+                Err(error) => return Err(error),
+            }
+        };
+        if resolved.stream != self.stream {
+            return Err(ServiceError::WriterUnknown);
+        }
+        under_way.channel = search.redirect(&self.frontend, resolved).channel;
+        for input in &mut under_way.inputs {
+            input.attempts.supersede();
+        }
+        for index in 0..under_way.inputs.len() {
+            let batch = self.batch_of(&under_way.inputs[index]);
+            let entry = self.audited(&batch).await;
+            let permit = match self.admission.permit(self.holder, &batch).await {
+                Ok(permit) => permit,
+                Err(error) if index == 0 || planted(Bug::ResentAsRefused) => return Err(error),
+                Err(_) => break,
+            };
+            self.send_again(under_way, index, batch, permit, entry).await;
+        }
+        Ok(())
+    }
+
+    fn batch_of(&self, input: &Input) -> AppendBatch {
+        let form = match self.key {
+            Some(_) => Form::Encrypted,
+            None => Form::Clear,
+        };
+        let batch = AppendBatch::decode_as(form, input.bytes.clone()).expect("it was decoded before");
+        batch.with_importer(self.by_importer)
+    }
+
+    /// Makes another attempt with the input at `index`.
+    async fn send_again(
+        &self,
+        under_way: &mut UnderWay,
+        index: usize,
+        batch: AppendBatch,
+        permit: Permit,
+        entry: Entry,
+    ) {
+        let source = under_way.source(under_way.inputs[index].number);
+        let place = under_way.channel.place().await;
+        let trace = under_way.inputs[index].span.as_deref().map(Span::below);
+        let reply = place.append(self.stream, batch, source, permit, trace);
+        under_way.inputs[index].attempts.sent_again(entry.watch(reply));
+    }
+}

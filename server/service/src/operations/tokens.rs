@@ -1,0 +1,102 @@
+//! Access tokens: issue, list, revoke. Who may do that is looked at before.
+
+use millrace_api::access::Operation;
+use millrace_api::error::ErrorCode;
+use millrace_api::json::AccessTokenInfo;
+use millrace_api::name::AccessTokenId;
+use millrace_raft::command::{IssueToken, RevokeToken};
+use millrace_raft::query::AccessTokenRecord;
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::limits::LimitKey;
+use millrace_server_base::usage::counter::Counter;
+
+use super::basins::page_limit;
+use super::types::{ListRequest, Page};
+use super::{Frontend, change_error, read_error};
+use crate::audit::Subject;
+use crate::auth::{NewToken, Secret, now_ms};
+
+impl Frontend {
+    /// Issues the token, and returns its secret, which nobody can learn later.
+    pub async fn issue_token(&self, token: NewToken) -> Result<Secret, ServiceError> {
+        self.admit()?;
+        let now_ms = now_ms(&self.env, &self.clock);
+        if token
+            .expires_at
+            .as_ref()
+            .is_some_and(|expiry| expiry.has_come(now_ms))
+        {
+            return Err(ServiceError::invalid("expires_at must be in the future"));
+        }
+        let (issuers, quotas) = self.token_quotas(token.issuers, now_ms).await?;
+        let secret = Secret::random(&self.env);
+        let token = AccessTokenRecord {
+            id: token.id,
+            secret_hash: secret.hash(),
+            scope: token.scope,
+            auto_prefix: token.auto_prefix,
+            stream_prefix: token.stream_prefix,
+            expires_at: token.expires_at,
+            issuers,
+        };
+        let subject = Subject::issued(&token);
+        let noted = |_: &_| Some((Operation::IssueAccessToken, subject));
+        let command = IssueToken {
+            token,
+            now_ms,
+            quotas,
+        };
+        let issued = self.audit.propose(&self.meta, command, noted).await;
+        let issued = issued.inspect_err(|error| self.limits.note_failure(LimitKey::Tokens, error));
+        issued.map_err(|error| change_error(&error))?;
+        self.usage.account_did(Counter::IssueAccessToken);
+        Ok(secret)
+    }
+
+    /// Valid tokens in byte order of their ids, as they are `seen`. The others leave no trace.
+    pub async fn list_tokens(
+        &self,
+        request: ListRequest,
+        seen: impl Fn(&AccessTokenRecord) -> Option<AccessTokenInfo>,
+    ) -> Result<Page<AccessTokenInfo>, ServiceError> {
+        self.admit()?;
+        self.linearize().await?;
+        let now_ms = now_ms(&self.env, &self.clock);
+        let shown = |token: &AccessTokenRecord| !token.is_over(now_ms) && seen(token).is_some();
+        let page = self.meta.state().at_once(|state| {
+            let limit = page_limit(request.limit);
+            state.list_access_tokens(&request.prefix, &request.start_after, limit, shown)
+        });
+        let page = page.map_err(|error| read_error(&error.into()))?;
+        self.usage.account_did(Counter::ListAccessTokens);
+        Ok(Page {
+            items: page.items.iter().filter_map(seen).collect(),
+            has_more: page.has_more,
+        })
+    }
+
+    /// Revokes a token that is `seen`: it fails from now on, here at once and elsewhere within a second.
+    pub async fn revoke_token(
+        &self,
+        id: AccessTokenId,
+        seen: impl Fn(&AccessTokenRecord) -> Option<AccessTokenInfo>,
+    ) -> Result<(), ServiceError> {
+        self.admit()?;
+        self.linearize().await?;
+        let now_ms = now_ms(&self.env, &self.clock);
+        let found = self.meta.state().at_once(|state| state.access_token(&id));
+        let found = found.map_err(|error| read_error(&error.into()))?;
+        let meant = found.filter(|token| !token.is_over(now_ms) && seen(token).is_some());
+        let Some(AccessTokenRecord { secret_hash, .. }) = meant else {
+            let message = format!("access token {id:?} does not exist");
+            return Err(ServiceError::new(ErrorCode::AccessTokenNotFound, message));
+        };
+        let subject = Subject::access_token(&id);
+        let noted = |_: &_| Some((Operation::RevokeAccessToken, subject));
+        let command = RevokeToken { id, secret_hash };
+        let revoked = self.audit.propose(&self.meta, command, noted).await;
+        revoked.map_err(|error| change_error(&error))?;
+        self.usage.account_did(Counter::RevokeAccessToken);
+        Ok(())
+    }
+}

@@ -1,0 +1,190 @@
+//! An append session: inputs and acknowledgements travel at the same time, on one request.
+//!
+//! ```text
+//!  client ─► Protocol::next ─► submit ─► channel
+//!                                 │ PendingAck, in a queue of at most SESSION_WINDOW
+//!  client ◄─ put_ack ◄─ deliver ◄─┘
+//! ```
+//!
+//! - Each input gets one acknowledgement, in the order of the inputs.
+//! - The first failure ends the session, after all earlier acknowledgements. Nothing that came later is applied.
+//! - After the client has ended its side, the remaining acknowledgements are delivered, and the session ends.
+//! - A node that stops takes no further input, delivers the remaining acknowledgements, and reports `server_draining`. The
+//!   same happens when the caller's token is not valid any more, with `authn`.
+
+use std::pin::pin;
+use std::task::Poll;
+
+use bytes::BytesMut;
+use futures::poll;
+use millrace_relay::rare;
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::rpc::output::{Broken, Output};
+use millrace_server_base::rpc::queue::{Receiver, Sender, queue};
+use millrace_server_channel::message::AppendAck;
+use tokio::time::Instant;
+
+use crate::access::Access;
+use crate::operations::{AppendSession, PendingAck, SESSION_WINDOW};
+use crate::traffic::Appends;
+
+/// Acknowledgements that are ready together leave in one piece of up to this many bytes.
+const ACK_CHUNK_BYTES: usize = 16 * 1024;
+
+/// How a protocol carries an append session.
+pub trait Protocol: Send {
+    type Input: Send;
+    /// The part of an input that its acknowledgement repeats.
+    type Note: Send;
+    /// Why a session ended early.
+    type Failure: From<ServiceError> + Send;
+
+    /// The next input; `None` when the client has ended its side. Cancel safe.
+    fn next(&mut self) -> impl Future<Output = Result<Option<Self::Input>, Self::Failure>> + Send;
+
+    /// Hands an input to the session.
+    fn submit(
+        &mut self,
+        session: &AppendSession,
+        input: Self::Input,
+    ) -> impl Future<Output = Result<(Self::Note, PendingAck), ServiceError>> + Send;
+
+    /// Appends an encoded acknowledgement to `out`.
+    fn put_ack(note: Self::Note, ack: &AppendAck, out: &mut BytesMut);
+}
+
+/// What the input side passes to the output side, in order.
+enum Owed<P: Protocol> {
+    Ack(P::Note, PendingAck),
+    /// The last item.
+    Failed(P::Failure),
+}
+
+/// Runs the session until either side ends it. Returns the failure that ended it, which the caller reports to the
+/// client; `None` if every input was acknowledged.
+///
+/// Takes references, because a future that takes a value has room for it twice, and there are many waiting sessions.
+pub async fn run<P: Protocol>(
+    frontend: &Access,
+    session: &AppendSession,
+    protocol: &mut P,
+    output: &Output,
+) -> Result<Option<P::Failure>, Broken> {
+    let (owed, to_deliver) = queue(SESSION_WINDOW as usize);
+    let mut deliver = pin!(deliver::<P>(frontend, to_deliver, output));
+    tokio::select! {
+        // In the order that the queue asks for.
+        biased;
+        () = take_inputs(frontend, session, protocol, owed) => deliver.await,
+        delivered = deliver.as_mut() => delivered,
+    }
+}
+
+/// Ends when no more inputs are taken. That drops `owed`, which ends the output side.
+async fn take_inputs<P: Protocol>(
+    frontend: &Access,
+    session: &AppendSession,
+    protocol: &mut P,
+    owed: Sender<Owed<P>>,
+) {
+    let ended = pin!(frontend.ended());
+    let mut ended = rare(ended);
+    while let Ok(room) = owed.room().await {
+        let submitted = match next_input(&mut ended, protocol).await {
+            Ok(None) => return,
+            // Boxed, so that the many sessions that wait for an input have no room for it.
+            Ok(Some(input)) => Box::pin(protocol.submit(session, input)),
+            Err(failure) => return room.send(Owed::Failed(failure)),
+        };
+        match submitted.await {
+            Ok((note, pending)) => room.send(Owed::Ack(note, pending)),
+            Err(error) => return room.send(Owed::Failed(frontend.told(error).into())),
+        }
+    }
+}
+
+/// The next input, or the failure that ends the session, which may come from outside.
+async fn next_input<P: Protocol>(
+    ended: impl Future<Output = ServiceError>,
+    protocol: &mut P,
+) -> Result<Option<P::Input>, P::Failure> {
+    tokio::select! {
+        biased;
+        why = ended => Err(why.into()),
+        input = protocol.next() => input,
+    }
+}
+
+/// Writes each acknowledgement as soon as it and all before it are known.
+async fn deliver<P: Protocol>(
+    frontend: &Access,
+    mut owed: Receiver<Owed<P>>,
+    output: &Output,
+) -> Result<Option<P::Failure>, Broken> {
+    let mut chunk = Chunk {
+        bytes: BytesMut::new(),
+        output,
+        known_at: None,
+    };
+    let mut counted = Appends::new(frontend.exchange().clone());
+    let failure = loop {
+        let next = match owed.try_recv() {
+            Some(next) => Some(next),
+            None => {
+                chunk.send().await?;
+                owed.recv().await
+            }
+        };
+        let (note, pending) = match next {
+            None => break None,
+            Some(Owed::Failed(failure)) => break Some(failure),
+            Some(Owed::Ack(note, pending)) => (note, pending),
+        };
+        counted.awaits(pending.submitted);
+        match chunk.until_known(pending).await? {
+            Ok(ack) => {
+                counted.settled(*chunk.known_at.get_or_insert_with(Instant::now), true);
+                P::put_ack(note, &ack, &mut chunk.bytes);
+            }
+            Err(error) => {
+                counted.settled(Instant::now(), false);
+                break Some(frontend.told(error).into());
+            }
+        }
+        if chunk.bytes.len() >= ACK_CHUNK_BYTES {
+            chunk.send().await?;
+        }
+    };
+    chunk.send().await?;
+    Ok(failure)
+}
+
+/// Acknowledgements that leave in one piece.
+struct Chunk<'a> {
+    bytes: BytesMut,
+    output: &'a Output,
+    /// When they were known. One look at the clock serves all of them.
+    known_at: Option<Instant>,
+}
+
+impl Chunk<'_> {
+    async fn send(&mut self) -> Result<(), Broken> {
+        self.known_at = None;
+        if !self.bytes.is_empty() {
+            let room = self.output.room().await?;
+            // Gives the buffer away with its spare capacity, so that a waiting session keeps none.
+            room.send(std::mem::take(&mut self.bytes).freeze());
+        }
+        Ok(())
+    }
+
+    /// Waits for one acknowledgement. Sends what is ready if it has to wait.
+    async fn until_known(&mut self, pending: PendingAck) -> Result<Result<AppendAck, ServiceError>, Broken> {
+        let mut outcome = Box::pin(pending.wait());
+        if let Poll::Ready(outcome) = poll!(outcome.as_mut()) {
+            return Ok(outcome);
+        }
+        self.send().await?;
+        Ok(outcome.await)
+    }
+}

@@ -1,0 +1,123 @@
+//! A read session: events are written as they come, until the client leaves or the session ends.
+//!
+//! At the tail the session passes on replies that are encoded once for all followers: see
+//! [`crate::operations::fan_out`].
+
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use futures::FutureExt;
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::rpc::output::{Broken, Output, Source};
+use tokio::task::yield_now;
+
+use crate::access::Access;
+use crate::auth::Ending;
+use crate::operations::types::ReadEvent;
+use crate::operations::{Form, ReadSession, Rendering};
+
+/// After a batch of this size, the session waits until the connection has taken it. Otherwise a slow reader would hold
+/// as many batches as [`Output`] queues, all from its client's share of memory.
+const LARGE_BATCH_BYTES: usize = 128 * 1024;
+
+/// How a protocol writes events.
+pub trait Encode: Send {
+    const RENDERING: Rendering;
+
+    /// Set if the protocol writes an event in the same way for every session. Only then encoded replies can be shared.
+    fn form(&self) -> Option<Form>;
+
+    fn encode(&mut self, event: ReadEvent) -> Result<Vec<Bytes>, ServiceError>;
+}
+
+/// Writes the events of the session. Returns the failure that ended it, which the caller reports to the client; `None`
+/// if it ended as requested.
+pub async fn run<E: Encode + 'static>(
+    frontend: &Access,
+    mut session: Box<ReadSession>,
+    output: &Output,
+    encoder: E,
+) -> Result<Option<ServiceError>, Broken> {
+    session.reserve_in(frontend.read_memory(E::RENDERING));
+    let mut reading = Reading {
+        session,
+        encoder,
+        chunks: VecDeque::new(),
+        ending: frontend.ending(),
+    };
+    let mut drained = pin!(frontend.drained());
+    loop {
+        // Boxed, so that the many sessions that wait at the tail have no room for it.
+        let next = Box::pin(reading.session.next());
+        let event = tokio::select! {
+            biased;
+            () = drained.as_mut() => Some(Err(ServiceError::draining())),
+            why = &mut reading.ending => Some(Err(why)),
+            event = next => event.map(|event| event.map_err(|error| frontend.told(error))),
+        };
+        let Some(event) = event else {
+            return Ok(None);
+        };
+        match event.and_then(|event| encode(&mut reading.session, &mut reading.encoder, event)) {
+            Ok(chunks) => {
+                let len: usize = chunks.iter().map(Bytes::len).sum();
+                for chunk in chunks {
+                    output.send(chunk).await?;
+                }
+                if len >= LARGE_BATCH_BYTES {
+                    // The body runs this code again only when its queue is empty.
+                    yield_now().await;
+                }
+            }
+            Err(error) => return Ok(Some(error)),
+        }
+        if reading.encoder.form().is_some() && reading.session.is_at_tail() {
+            reading = output.write_from(reading).await?;
+        }
+    }
+}
+
+/// Encodes the session's latest event. A batch keeps its memory until it is sent.
+pub fn encode(
+    session: &mut ReadSession,
+    encoder: &mut impl Encode,
+    event: ReadEvent,
+) -> Result<Vec<Bytes>, ServiceError> {
+    let is_batch = matches!(event, ReadEvent::Batch(_));
+    let mut chunks = encoder.encode(event)?;
+    if is_batch {
+        session.until_sent(&mut chunks);
+    }
+    Ok(chunks)
+}
+
+struct Reading<E> {
+    session: Box<ReadSession>,
+    encoder: E,
+    /// Encoded records from the tail that were not sent yet.
+    chunks: VecDeque<Bytes>,
+    /// Of the caller's token.
+    ending: Ending,
+}
+
+impl<E: Encode> Source for Reading<E> {
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        loop {
+            if let Some(chunk) = self.chunks.pop_front() {
+                return Poll::Ready(Some(chunk));
+            }
+            let Some(form) = self.encoder.form() else {
+                return Poll::Ready(None);
+            };
+            if self.ending.poll_unpin(cx).is_ready() {
+                return Poll::Ready(None);
+            }
+            let encode = |event| self.encoder.encode(event);
+            if !ready!(self.session.poll_at_tail(cx, form, encode, &mut self.chunks)) {
+                return Poll::Ready(None);
+            }
+        }
+    }
+}
