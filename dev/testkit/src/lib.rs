@@ -8,3 +8,4 @@ pub mod known;
 pub mod linear;
 pub mod metrics;
 pub mod releases;
+pub mod wait;
