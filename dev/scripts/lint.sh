@@ -3,7 +3,7 @@
 #
 #   Python                   ruff check and ruff format --check; mypy --strict, except on tests
 #   shell                    ShellCheck
-#   TypeScript, JavaScript   Biome; tsc --strict, except on tests (tsconfig.json for browsers, tsconfig.node.json)
+#   TypeScript, JavaScript   Biome; tsc --strict, except on tests (dev/tsconfig.json for browsers, dev/tsconfig.node.json)
 #   CSS                      Biome
 #
 # ruff and mypy are installed from PyPI into the cache on first use; Biome and tsc by dev/scripts/node.sh.
@@ -86,8 +86,8 @@ done < <(git ls-files -z)
 failed=()
 if [ ${#python[@]} -gt 0 ]; then
   install_tools
-  "$venv/bin/python" -m ruff check --no-cache "${python[@]}" || failed+=("ruff check")
-  "$venv/bin/python" -m ruff format --no-cache --check "${python[@]}" || failed+=("ruff format")
+  "$venv/bin/python" -m ruff check --no-cache --config dev/ruff.toml "${python[@]}" || failed+=("ruff check")
+  "$venv/bin/python" -m ruff format --no-cache --config dev/ruff.toml --check "${python[@]}" || failed+=("ruff format")
   # One file at a time, because scripts in different folders may share a name. Errors in imported files are not reported,
   # so excluded files stay excluded. Third-party packages are not installed here and have the type Any.
   for file in "${typed[@]}"; do
@@ -103,7 +103,7 @@ if [ ${#web[@]} -gt 0 ]; then
 fi
 if [ ${#typed_web[@]} -gt 0 ]; then
   checked=
-  for project in tsconfig.json tsconfig.node.json; do
+  for project in dev/tsconfig.json dev/tsconfig.node.json; do
     dev/scripts/node.sh tsc --project "$project" || failed+=("tsc $project")
     checked+=$(dev/scripts/node.sh tsc --project "$project" --listFilesOnly || true)$'\n'
   done
