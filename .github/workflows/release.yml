@@ -21,13 +21,7 @@ defaults:
 
 jobs:
   test:
-    runs-on: ubuntu-24.04
-    steps:
-      - uses: actions/checkout@v4
-        with:
-          fetch-depth: 0
-          persist-credentials: false
-      - run: bash .ci/run
+    uses: ./.github/workflows/ci.yml
 
   build:
     runs-on: ubuntu-24.04

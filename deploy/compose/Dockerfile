@@ -9,8 +9,7 @@ ENV MILLRACE_CACHE=/cache CARGO_TARGET_DIR=/cache/target
 # The commit that `millrace --version` reports.
 ARG MILLRACE_COMMIT
 RUN dev/scripts/deps.sh build python \
- && dev/scripts/env.sh cargo build --locked --release -p millrace-server \
- && dev/scripts/env.sh dev/scripts/strip.sh release \
+ && dev/scripts/env.sh build_release \
  && dev/scripts/dist/root.sh /cache/target/release/stripped/millrace /image
 
 FROM scratch AS root

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# What the machine must have besides Rust. Installs what is missing on Debian and its relatives; elsewhere says what
-# to install and fails.
+# What the machine must have besides Rust. Installs what is missing on Debian and its relatives. Elsewhere, or without
+# permission to install, it says what is missing and fails.
 #
-#   dev/scripts/deps.sh [build|s3|openssl|make|lint|browser|python|wrk|dist-PART|check-PART]…      default: build
+#   dev/scripts/deps.sh [build|s3|openssl|make|lint|browser|python|wrk|faults|chart|dist-PART|check-PART]…      default: build
 #
 #   build   a C++ compiler and libclang with its headers: RocksDB is C++, its Rust bindings are generated
 #   s3      Python with venv, and curl: the S3 server that tests start (dev/scripts/s3-server.sh)
@@ -10,6 +10,8 @@
 #   lint    Python with venv, git and ShellCheck: dev/scripts/lint.sh
 #   browser Chromium and a font: dev/scripts/browser.sh
 #   wrk     wrk and strace: server/bench/others/unary.py and churn.py
+#   faults  iproute2 and libfaketime: partitions and clock faults of live clusters
+#   chart   runc, socat and iproute2: dev/scripts/chart.sh
 #   make    make itself, for those who came without it
 #   python  Python with venv
 #   dist-PART, check-PART   the tools for one part of dev/scripts/dist/build.sh and dev/scripts/dist/check.sh
@@ -53,11 +55,23 @@ need() {
   done
 }
 
+rust_problem=
+
+check_rust() {
+  local needed found
+  needed=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' "$(dirname "${BASH_SOURCE[0]}")/../../Cargo.toml")
+  if ! has cargo || ! found=$(rustc --version | cut -d ' ' -f 2); then
+    rust_problem="Rust $needed or later"
+  elif ! printf '%s\n' "$needed" "$found" | sort -CV; then
+    rust_problem="Rust $needed or later (found $found)"
+  fi
+}
+
 want() {
   case "$1" in
     build)
-      has cargo || { echo "deps.sh: no cargo: install Rust first, https://rustup.rs" >&2; exit 1; }
-      if ! { has c++ || has g++ || has clang++; } || ! has ar || ! has strip; then
+      check_rust
+      if ! echo '#include <concepts>' | "${CXX:-c++}" -std=c++20 -E -x c++ - > /dev/null 2>&1 || ! has ar || ! has strip; then
         missing+=("a C++20 compiler and binutils")
         packages+=(g++)
       fi
@@ -84,6 +98,8 @@ want() {
       ;;
     browser) has chromium || { missing+=(chromium); packages+=(chromium fonts-dejavu-core); } ;;
     wrk) need wrk strace python3 ;;
+    faults) need ip:iproute2 faketime ;;
+    chart) want openssl; want dist-image; need runc socat ip:iproute2 ;;
     make) has make || { missing+=(make); packages+=(make); } ;;
     python) python3 -c 'import venv, ensurepip' 2>/dev/null || { missing+=("python3 with venv"); packages+=(python3-venv); } ;;
     dist-tarball | dist-wheel) want python ;;
@@ -100,10 +116,14 @@ want() {
 
 [ $# -gt 0 ] || set -- build
 for group in "$@"; do want "$group"; done
-[ ${#packages[@]} -gt 0 ] || exit 0
-
 list=$(printf '%s, ' "${missing[@]}")
 list=${list%, }
+
+if [ -n "$rust_problem" ]; then
+  echo "deps.sh: missing: $rust_problem${list:+, $list}. Install Rust first: https://rustup.rs" >&2
+  exit 1
+fi
+[ ${#packages[@]} -gt 0 ] || exit 0
 
 if ! has apt-get; then
   cat >&2 <<TEXT
@@ -116,15 +136,22 @@ TEXT
   exit 1
 fi
 
+# cannot_install REASON
+cannot_install() {
+  echo "deps.sh: missing: $list." >&2
+  echo "$1. Ask an administrator to run: apt-get install ${packages[*]/LIBCLANG/libclang-dev}" >&2
+  exit 1
+}
+
 as_root=()
 if [ "$(id -u)" -ne 0 ]; then
-  has sudo || { echo "deps.sh: missing: $list. Neither root nor sudo: install ${packages[*]/LIBCLANG/libclang-dev}" >&2; exit 1; }
+  has sudo || cannot_install "Installing needs root, and there is no sudo"
   as_root=(sudo)
 fi
 
 echo "deps.sh: installing $list" >&2
 export DEBIAN_FRONTEND=noninteractive
-"${as_root[@]}" apt-get update -qq
+"${as_root[@]}" apt-get update -qq || cannot_install "${as_root[*]}${as_root[*]:+ }apt-get update failed"
 names=()
 for package in "${packages[@]}"; do
   if [ "$package" = LIBCLANG ]; then
@@ -135,4 +162,5 @@ for package in "${packages[@]}"; do
     names+=("$package")
   fi
 done
-"${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${names[@]}" >&2
+"${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${names[@]}" >&2 \
+  || cannot_install "apt-get install failed"

@@ -1,27 +1,61 @@
 #!/usr/bin/env bash
-# The build environment, in one place: where Cargo puts its output and which RocksDB archive it links.
+# The build environment: where Cargo puts its output, which RocksDB archive it links, and which features it enables.
 #
-#   dev/scripts/env.sh COMMAND…      run a command in it (the archive is built first if there is none)
-#   source dev/scripts/env.sh        set the same variables in your own shell
+#   dev/scripts/env.sh cargo …      run Cargo, or another function of this file, in the repository's root
+#   source dev/scripts/env.sh       define them in your own shell
 #
-# Every variable can be set beforehand and is then left alone:
-#   CARGO_TARGET_DIR             default: <cache>/target, outside the working copy
-#   ROCKSDB_LIB_DIR              default: <cache>/rocksdb-<version>-<features>, see dev/scripts/rocksdb.sh
-#   MILLRACE_CACHE               <cache>; default: ${XDG_CACHE_HOME:-$HOME/.cache}/millrace
-#
-# Use one environment for all builds of a working copy: Cargo rebuilds what depends on a variable that changed.
+# Variables that are already set are left alone:
+#   MILLRACE_CACHE      default: ${XDG_CACHE_HOME:-$HOME/.cache}/millrace
+#   CARGO_TARGET_DIR    default: $MILLRACE_CACHE/target, outside the working copy
+#   ROCKSDB_LIB_DIR     a directory with librocksdb.a; default: the one that dev/scripts/rocksdb.sh builds
 
 MILLRACE_ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 export MILLRACE_ROOT
 export MILLRACE_CACHE="${MILLRACE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/millrace}"
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$MILLRACE_CACHE/target}"
-export ROCKSDB_LIB_DIR="${ROCKSDB_LIB_DIR:-$("$MILLRACE_ROOT/dev/scripts/rocksdb.sh" path)}"
-export ROCKSDB_STATIC=1
+
+# Cargo recompiles a crate whenever its features differ. These options select the same features for the program as for
+# the tests, so that they share one build; `make check` verifies that. They leave out jemalloc, which is slow to compile.
+DEV_BUILD=(--locked --workspace --no-default-features --features
+  'millrace-raft/probe,millrace-wal/testing,millrace-server-base/testing,millrace-server-channel/testing')
+
+# Cargo, with the RocksDB archive for the profile that the arguments select. The archive is built if it is missing.
+cargo() {
+  local kind=dev rocksdb="$MILLRACE_ROOT/dev/scripts/rocksdb.sh" argument
+  for argument in "$@"; do
+    case $argument in
+      --) break ;;
+      install | -r | --release | --profile* | --cargo-profile*) kind=release ;;
+    esac
+  done
+  case ${1:-} in
+    check | clean | clippy | fmt | metadata | tree) ;;
+    *) [[ " $* " = *" --version "* ]] || "$rocksdb" build "$kind" || return ;;
+  esac
+  ROCKSDB_LIB_DIR=$("$rocksdb" path "$kind") ROCKSDB_STATIC=1 command cargo "$@"
+}
+
+# Runs a command with the commit that `millrace --version` reports.
+with_commit() {
+  MILLRACE_COMMIT=${MILLRACE_COMMIT:-$(git describe --always --dirty --abbrev=7 --exclude='*' 2> /dev/null)} "$@"
+}
+
+# Builds `millrace` in $CARGO_TARGET_DIR/debug.
+build_dev() { cargo build "${DEV_BUILD[@]}" --bin millrace "$@"; }
+
+# Builds `millrace`, `millrace-jepsen` and `millrace-sim` in $CARGO_TARGET_DIR/checks.
+build_checks() {
+  cargo build --locked --profile checks -p millrace-server -p millrace-jepsen -p millrace-sim --features millrace-sim/bugs "$@"
+}
+
+# Builds `millrace` and its debug symbols in $CARGO_TARGET_DIR/release/stripped.
+build_release() {
+  with_commit cargo build --locked --release -p millrace-server && "$MILLRACE_ROOT/dev/scripts/strip.sh" "$CARGO_TARGET_DIR/release"
+}
 
 if [ "${BASH_SOURCE[0]}" = "$0" ]; then
   set -euo pipefail
   [ $# -gt 0 ] || { sed -n '2,/^$/s/^# \{0,1\}//p' "$0"; exit 2; }
-  "$MILLRACE_ROOT/dev/scripts/rocksdb.sh" build
   cd "$MILLRACE_ROOT"
-  exec "$@"
+  "$@"
 fi

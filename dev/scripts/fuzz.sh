@@ -1,20 +1,33 @@
 #!/usr/bin/env bash
-# Runs every fuzz target for a while; a crash stays as a file under jepsen/fuzz/artifacts and fails the run.
+# Runs each fuzz target for a while. A crash fails the run, and its input stays in jepsen/fuzz/artifacts.
 #
-#   dev/scripts/fuzz.sh [SECONDS]     default 60, per target
+#   dev/scripts/fuzz.sh SECONDS          each target for that long
+#   dev/scripts/fuzz.sh TARGET FILE      repeat one input
+#
+# cargo-fuzz is installed into the cache on first use. Without a sanitizer it works on stable Rust; the parsers have no
+# unsafe code.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-
-cargo +nightly fuzz --version >/dev/null 2>&1 || {
-  echo "fuzz.sh: needs nightly Rust and cargo-fuzz: rustup toolchain install nightly && cargo install cargo-fuzz" >&2
-  exit 1
-}
 source dev/scripts/env.sh
-dev/scripts/rocksdb.sh build
-# Sanitizers change the flags of everything: a target directory of its own keeps the others' builds.
+
+version=0.13.2
+tool=$MILLRACE_CACHE/cargo-fuzz-$version
+[ -x "$tool/bin/cargo-fuzz" ] \
+  || env -u CARGO_TARGET_DIR cargo install --locked --quiet --debug --root "$tool" --version "$version" cargo-fuzz
+
+# Coverage instrumentation changes the flags of every crate.
 export CARGO_TARGET_DIR="$CARGO_TARGET_DIR/fuzz"
-cd jepsen
-for target in $(cargo +nightly fuzz list); do
-  printf '\n== %s\n' "$target"
-  cargo +nightly fuzz run "$target" -- -max_total_time="${1:-60}" -print_final_stats=1
-done
+fuzz() { "$tool/bin/cargo-fuzz" "$1" --fuzz-dir jepsen/fuzz "${@:2}"; }
+run() { fuzz run --sanitizer none --codegen-units 16 "$@"; }
+
+case $# in
+  1)
+    targets=$(fuzz list)
+    for target in $targets; do
+      printf '\n== %s\n' "$target"
+      run "$target" -- -max_total_time="$1" -print_final_stats=1
+    done
+    ;;
+  2) run "$@" ;;
+  *) sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//p}' "$0"; exit 2 ;;
+esac

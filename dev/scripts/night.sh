@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Searches for some hours: new seeds in the simulator and new rounds of live clusters, in turns. Keeps what fails.
 #
-#   dev/scripts/env.sh dev/scripts/night.sh HOURS [DIR]     [default: night/DATE below the cache]
+#   dev/scripts/night.sh HOURS [DIR]     [default: night/DATE below the cache]
 #
 # DIR has the programs that were tried, so that a failure can be repeated after others were built:
 #
@@ -12,6 +12,7 @@
 # Ends with status 1 if something failed. An interrupt ends the night early.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+source dev/scripts/env.sh
 
 hours=${1:?"HOURS is missing"}
 dir=${2:-$MILLRACE_CACHE/night/$(date +%Y-%m-%dT%H%M%S)}
@@ -22,7 +23,7 @@ minutes_max=10
 live=(--moves -- --flush-interval 500ms --flush-bytes 1MiB --reader-grace 500ms --housekeeping-interval 1s)
 
 mkdir -p "$dir"
-cp "$CARGO_TARGET_DIR"/faults/{millrace,millrace-jepsen} "$CARGO_TARGET_DIR/sim/millrace-sim" "$dir/"
+cp "$CARGO_TARGET_DIR"/checks/{millrace,millrace-jepsen,millrace-sim} "$dir/"
 : >"$dir/failed"
 began=$(date +%s)
 end=$(awk -v began="$began" -v hours="$hours" 'BEGIN { printf "%d", began + hours * 3600 }')

@@ -33,8 +33,10 @@ if [ ! -x "$program" ]; then
   echo "release.sh: building $1; once on this machine" >&2
   git -C "$root" worktree add --quiet --detach "$work/tree" "$commit" >&2
   # What this working copy links may not be what that one does.
+  scripts=$work/tree/dev/scripts
+  [ -d "$scripts" ] || scripts=$work/tree/scripts   # up to 2f63f1d
   env -u ROCKSDB_LIB_DIR -u ROCKSDB_STATIC CARGO_TARGET_DIR="$work/target" MILLRACE_COMMIT="${commit:0:7}" \
-    "$work/tree/scripts/env.sh" cargo build --locked --release -p millrace-server --bin millrace >&2
+    "$scripts/env.sh" cargo build --locked --release -p millrace-server --bin millrace >&2
   # In whole or not at all.
   mkdir "$work/done"
   strip -o "$work/done/millrace" "$work/target/release/millrace"

@@ -1,8 +1,10 @@
 #!/usr/bin/env bash
 # RocksDB's C++ as one static archive, built once per machine and kept in the cache folder.
 #
-#   dev/scripts/rocksdb.sh path      print the folder that holds (or will hold) librocksdb.a
-#   dev/scripts/rocksdb.sh build     build it from the locked crate, unless it is there
+#   dev/scripts/rocksdb.sh path KIND      print the folder that holds (or will hold) librocksdb.a
+#   dev/scripts/rocksdb.sh build KIND     build it from the locked crate, unless it is there
+#
+# KIND is `dev`, which compiles in a third of the time, or `release`.
 #
 # With the archive at hand a clean build of the workspace compiles none of it. The folder's name carries RocksDB's
 # version (from Cargo.lock), the compression features (from Cargo.toml) and how it is built (`build_id` below), so that a
@@ -26,7 +28,11 @@ features=$(sed -n 's/^rocksdb *= *{.*features *= *\[\([^]]*\)\].*/\1/p' "$root/C
 
 # Another one for every change of the flags or the way in which it is compiled.
 build_id=2
-name="rocksdb-$version-$features-$build_id"
+case "${2:-}" in
+  dev) optimization=(-Og -DXXH_NO_INLINE_HINTS=1) name="rocksdb-$version-$features-$build_id-dev" duration="about 2 minutes" ;;
+  release) optimization=(-O3) name="rocksdb-$version-$features-$build_id" duration="about 5 minutes" ;;
+  *) die "usage: rocksdb.sh path|build dev|release" ;;
+esac
 dir="${ROCKSDB_LIB_DIR:-$cache/$name}"
 
 # The directory of a locked crate's source.
@@ -48,7 +54,7 @@ build() {
   fi
   [ -s "$dir/librocksdb.a" ] && return 0
 
-  echo "rocksdb.sh: building RocksDB $version ($features); once on this machine, 3 to 10 minutes" >&2
+  echo "rocksdb.sh: building RocksDB $version ($features); once on this machine, $duration on two cores" >&2
   local started=$SECONDS target="$cache/rocksdb-build" sources lz4 temp
   sources=$(source_of librocksdb-sys)
   lz4=$(source_of lz4-sys)/liblz4/lib
@@ -60,7 +66,7 @@ build() {
     <(grep -v '^util/build_version.cc$' "$sources/rocksdb_lib_sources.txt")
   cp "$sources/build_version.cc" "$target"
   # As the crate's own build script does it on Linux.
-  local flags=(-std=c++20 -O3 -fPIC -ffunction-sections -fdata-sections -w -include cstdint
+  local flags=(-std=c++20 "${optimization[@]}" -fPIC -ffunction-sections -fdata-sections -w -include cstdint
     -I"$sources/rocksdb/include" -I"$sources/rocksdb" -I"$sources" -I"$lz4"
     -DNDEBUG=1 -DLZ4=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX -DROCKSDB_PLATFORM_POSIX
     -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT

@@ -123,7 +123,6 @@ if [ "${1:-}" != --inside ]; then
   done
   dev/scripts/deps.sh build s3
   source dev/scripts/env.sh
-  dev/scripts/rocksdb.sh build
   packages="$MILLRACE_CACHE/stores-$(echo "$azurite $s3rver ${moto[*]} $node" | sha256sum | cut -c 1-12)"
   if [ ! -d "$packages" ]; then
     mkdir -p "$MILLRACE_CACHE"
@@ -137,8 +136,7 @@ if [ "${1:-}" != --inside ]; then
   fi
   work=$(mktemp -d "${TMPDIR:-/tmp}/millrace-stores.XXXXXX")
   trap 'rm -rf "$work"' EXIT
-  cargo test --locked --no-run -p millrace-wal --lib 2>&1 | tee "$work/built"
-  cargo test --locked --no-run -p millrace-server --test process 2>&1 | tee -a "$work/built"
+  with_commit cargo test "${DEV_BUILD[@]}" --no-run --lib --test process 2>&1 | tee "$work/built"
   unshare -rn true || die "this machine does not let a user have a network of his own (unshare -rn)"
   MILLRACE_STORES_BUILT="$work/built" unshare -rn "$0" --inside "$packages" "$work" "$@"
   exit

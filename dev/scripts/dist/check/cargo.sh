@@ -9,6 +9,6 @@ if [ -x "$INSTALL_ROOT/bin/millrace" ]; then
   echo "using $INSTALL_ROOT, which has $("$INSTALL_ROOT/bin/millrace" --version)"
 else
   "$repo/dev/scripts/deps.sh" build
-  "$repo/dev/scripts/env.sh" dev/scripts/package.sh program
+  "$repo/dev/scripts/package.sh" program
 fi
 exercise_program cargo "$INSTALL_ROOT/bin/millrace"

@@ -1,0 +1,248 @@
+#!/usr/bin/env bash
+# The parts of `make verify`, in the order in which it runs them. Each is a function with a description after `##`.
+#
+#   dev/scripts/parts.sh PART [ARGUMENTS]      the same as: make PART ARGS="ARGUMENTS"
+#
+#   PROGRAM   test this `millrace` instead of building one, in the parts that start it as a process
+#   ROUNDS    kills of `crash`, `bucket` and `stores`; rounds of `jepsen` and `upgrade`
+#   SEEDS     A..B for `sim`, instead of the saved runs
+#   RELEASE   the commit that `upgrade` starts from; default: each one in dev/releases
+#
+# A part that cannot run on this machine prints why, and exits with status 77.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+source dev/scripts/env.sh
+source dev/scripts/s3-scratch.sh
+source dev/scripts/ignored-tests.sh
+
+work=$(mktemp -d "${TMPDIR:-/tmp}/millrace-part.XXXXXX")
+trap 's3_end; rm -rf "$work"' EXIT
+trap 'exit 130' INT
+trap 'exit 143' TERM
+
+jepsen=$CARGO_TARGET_DIR/checks/millrace-jepsen
+sim=$CARGO_TARGET_DIR/checks/millrace-sim
+installed=$MILLRACE_CACHE/installed
+
+skip() { echo "$*"; exit 77; }
+need_root() { [ "$EUID" -eq 0 ] || skip "needs root"; }
+
+# These two build the programs of a profile, and set MILLRACE_BIN to the server to test.
+use_dev() {
+  dev/scripts/deps.sh build
+  [ -n "${PROGRAM:-}" ] || with_commit build_dev "$@"
+  MILLRACE_BIN=$(realpath "${PROGRAM:-$CARGO_TARGET_DIR/debug/millrace}")
+  export MILLRACE_BIN
+}
+
+use_checks() {
+  dev/scripts/deps.sh build
+  with_commit build_checks
+  MILLRACE_BIN=$(realpath "${PROGRAM:-$CARGO_TARGET_DIR/checks/millrace}")
+  export MILLRACE_BIN
+}
+
+# Partitions and clock faults need root anyway. Without it they are reported as skipped.
+install_fault_tools() { [ "$EUID" -ne 0 ] || dev/scripts/deps.sh faults; }
+
+part_check() { ## Formatting, lints and types
+  local status=0
+  dev/scripts/deps.sh build
+  cargo fmt --all -- --check || status=1
+  dev/scripts/lint.sh || status=1
+  dev/scripts/same-features.sh || status=1
+  # Clippy links nothing, so jemalloc is not compiled.
+  JEMALLOC_OVERRIDE=/dev/null cargo clippy --locked --workspace --all-targets --test '*' --all-features -- -D warnings || status=1
+  return $status
+}
+
+part_test() { ## Unit tests, the API through every transport, and a few simulator runs
+  dev/scripts/test.sh "$@"
+}
+
+part_slow-tests() { ## [ci] Clusters, real processes, short live faults, and tests that need an S3 server
+  local status=0 reasons
+  dev/scripts/deps.sh s3 openssl
+  dev/scripts/test.sh --test cluster --test process --test jepsen "$@" || status=1
+  s3_begin
+  mapfile -t reasons < <(available_prerequisites)
+  run_ignored_tests slow "${reasons[@]}" || status=1
+  MILLRACE_CRASH_STORE=s3 MILLRACE_CRASH_S3_URL=$MILLRACE_TEST_S3_URL \
+    dev/scripts/test.sh --test process -- --exact crash::acknowledged_records_survive_kill_9 || status=1
+  return $status
+}
+
+part_doc-tests() { ## [ci] Examples in Rust documentation, and that every crate can be packaged
+  use_dev
+  dev/scripts/test.sh --doc --quiet
+  dev/scripts/package.sh crates --no-verify --quiet
+}
+
+part_clients() { ## [ci] S2's Python and TypeScript SDKs, and the examples in the docs
+  use_dev --example quickstart --example first_records
+  dev/scripts/clients.sh "$MILLRACE_BIN"
+}
+
+part_browser() { ## [ci] The console, read links and the chat example in Chromium; arguments go to Playwright
+  use_dev
+  [ $# -gt 0 ] || set -- --grep-invert @slow
+  dev/scripts/browser.sh "$MILLRACE_BIN" "$@"
+}
+
+part_runbooks() { ## [ci] The commands of docs/operate/runbooks.md on real nodes; -k NAME selects
+  use_dev
+  dev/scripts/deps.sh s3 openssl
+  python3 -B server/tests/runbooks/test_runbooks.py "$@"
+}
+
+part_regressions() { ## [ci] The saved simulator runs that once found a bug
+  use_dev --bin millrace-sim
+  "$CARGO_TARGET_DIR/debug/millrace-sim" bank --jobs "$(nproc)" --dir jepsen/sim/bank --brief "$@"
+}
+
+part_bench-tests() { ## [ci] Unit tests of the benchmark runner
+  dev/scripts/deps.sh python
+  python3 -B -m unittest discover -s dev/bench "$@"
+}
+
+part_long-tests() { ## Rust tests that take minutes
+  run_ignored_tests "takes minutes"
+}
+
+part_model() { ## Every interleaving of the protocol models; "seal --drop RULE" disables one rule
+  dev/scripts/deps.sh build
+  cargo build "${DEV_BUILD[@]}" --bin millrace-model
+  "$CARGO_TARGET_DIR/debug/millrace-model" "$@"
+}
+
+part_checks-build() { ## The optimized programs that the following parts share
+  use_checks
+}
+
+part_sim() { ## All saved simulator runs, or SEEDS=100..200
+  use_checks
+  local runs=(--dir jepsen/sim/bank)
+  [ -z "${SEEDS:-}" ] || runs=(--seeds "$SEEDS")
+  "$sim" bank --jobs "$(nproc)" "${runs[@]}" "$@"
+}
+
+part_new-seeds() { ## 100 simulator runs that were never tried before
+  local first=$(($(date +%s) * 1000000))
+  SEEDS=${SEEDS:-$first..$((first + 100))} part_sim "$@"
+}
+
+part_bugs() { ## The simulator finds each planted bug; --only NAME selects
+  use_checks
+  "$sim" bugs --jobs "$(nproc)" "$@"
+}
+
+part_jepsen() { ## A live cluster under kills, pauses, partitions, and clock and disk faults
+  install_fault_tools
+  use_checks
+  "$jepsen" live --millrace "$MILLRACE_BIN" ${ROUNDS:+--rounds "$ROUNDS"} "$@"
+}
+
+part_upgrade() { ## Rolling upgrades and rollbacks under load, from each earlier release
+  use_checks
+  local release old moves
+  for release in ${RELEASE:-dev/releases/*}; do
+    release=${release##*/}
+    old=$(dev/scripts/release.sh "$release")
+    # Streams move throughout, except beside 030deb2, which cannot move them.
+    case $release in 030deb2*) moves=() ;; *) moves=(--moves) ;; esac
+    "$jepsen" live --also "$old" --nemesis release --workload followers,sessions --rounds "${ROUNDS:-2}" "${moves[@]}" "$@"
+    "$jepsen" measure upgrade --also "$old" --rolls "${ROLLS:-4}" "${moves[@]}"
+  done
+  run_ignored_tests "needs the programs of earlier releases"
+}
+
+part_crash() { ## kill -9 of a standalone node under load, on a directory and on an S3 server
+  use_checks
+  dev/scripts/crash.sh "${ROUNDS:-50}"
+}
+
+part_bucket() { ## Kills and takeovers of a node with --metadata store, on an S3 server
+  use_checks
+  s3_begin
+  MILLRACE_JEPSEN_STORE=$MILLRACE_TEST_S3_URL "$jepsen" bucket --kills "${ROUNDS:-20}" "$@"
+}
+
+part_stores() { ## Store conformance and kills on Azurite, Moto and s3rver; an argument selects one
+  unshare -rn true || skip "needs permission to create a network namespace (unshare -rn)"
+  use_checks
+  dev/scripts/stores.sh "$@"
+}
+
+part_hostile() { ## Misbehaving clients beside a well-behaved tenant; --only KIND selects
+  use_checks
+  "$jepsen" hostile "$@"
+}
+
+part_memory() { ## A node with 256 MiB takes 10 GiB and serves them to 100 readers; needs 12 GiB of disk
+  use_checks
+  "$jepsen" memory "$@"
+}
+
+part_scale() { ## Autoscaling from 3 to 8 to 3 nodes under load and kills; --plot FILE.svg draws it
+  use_checks
+  "$jepsen" scale "$@"
+}
+
+part_cli() { ## S2's command line and SDKs, against `millrace server` and `millrace lite`
+  use_dev
+  S2=$(dev/scripts/s2.sh)
+  export S2
+  dev/scripts/clients.sh "$MILLRACE_BIN"
+  dev/scripts/clients.sh "$MILLRACE_BIN" lite
+}
+
+part_copy() { ## `millrace copy` from `s2 lite` under writes and kills
+  use_checks
+  MILLRACE=$MILLRACE_BIN MILLRACE_JEPSEN=$jepsen python3 -B dev/bench/run.py copy-kills "$@"
+}
+
+part_slow-browser() { ## The browser tests that take minutes, and the console's screenshots
+  use_checks
+  dev/scripts/browser.sh "$MILLRACE_BIN" --grep @slow "$@"
+}
+
+part_monitoring() { ## Alerts and dashboard queries, on a Prometheus that scrapes a cluster
+  use_checks
+  dev/scripts/monitoring.sh "$MILLRACE_BIN"
+}
+
+part_chart() { ## The Helm chart on a Kubernetes control plane; Values, Standalone or Cluster selects
+  need_root
+  command -v micromamba > /dev/null || skip "needs micromamba"
+  dev/scripts/deps.sh chart
+  use_checks
+  dev/scripts/chart.sh "$MILLRACE_BIN" "$@"
+}
+
+part_fuzz() { ## Each fuzz target for 20 seconds, or as many as the argument says
+  dev/scripts/fuzz.sh "${1:-20}"
+}
+
+part_crates() { ## Each crate builds from its package
+  dev/scripts/package.sh crates
+}
+
+part_install() { ## `cargo install --git` of the last commit gives a working program
+  # Kept for the part `packages`, and until the next commit.
+  "$installed/bin/millrace" --version 2> /dev/null | grep -qF "$(git rev-parse --short=7 HEAD)" || rm -rf "$installed"
+  INSTALL_ROOT=$installed dev/scripts/dist/check.sh dist cargo
+}
+
+part_packages() { ## The tarball, wheel, Debian package and image of that program, installed and used
+  need_root
+  if [ -z "${PROGRAM:-}" ]; then
+    part_install
+    dev/scripts/strip.sh "$installed/bin"
+  fi
+  [ $# -gt 0 ] || set -- tarball wheel deb image compose
+  dev/scripts/dist/build.sh "${PROGRAM:-$installed/bin/stripped/millrace}" "$work/dist"
+  dev/scripts/dist/check.sh "$work/dist" "$@"
+}
+
+declare -F "part_${1:-}" > /dev/null || { echo "parts.sh: no part named \"${1:-}\"; see make verify ARGS=--list" >&2; exit 2; }
+"part_$1" "${@:2}"
