@@ -42,7 +42,7 @@ night: checks-build ## Run new simulator seeds and live faults for HOURS=8, and 
 	@dev/scripts/night.sh $(HOURS)
 
 fix: deps ## Format the Rust code and apply clippy's automatic fixes
-	$(ENV) cargo clippy --workspace --all-targets --test '*' --all-features --fix --allow-dirty --allow-staged
+	$(ENV) clippy --fix --allow-dirty --allow-staged
 	cargo fmt --all
 
 docs: ## Regenerate the reference pages for settings, commands and metrics

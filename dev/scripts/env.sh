@@ -35,6 +35,13 @@ cargo() {
   ROCKSDB_LIB_DIR=$("$rocksdb" path "$kind") ROCKSDB_STATIC=1 command cargo "$@"
 }
 
+# Clippy on all code. It links nothing, so jemalloc need not be compiled.
+clippy() {
+  local -x JEMALLOC_OVERRIDE=/dev/null
+  # --all-targets leaves out the test programs with `test = false`.
+  cargo clippy --workspace --all-features --all-targets "$@" && cargo clippy --workspace --all-features --test '*' "$@"
+}
+
 # Runs a command with the commit that `millrace --version` reports.
 with_commit() {
   MILLRACE_COMMIT=${MILLRACE_COMMIT:-$(git describe --always --dirty --abbrev=7 --exclude='*' 2> /dev/null)} "$@"

@@ -60,5 +60,5 @@ run_ignored_tests() {
     [ -n "$found" ] || { echo "no test is marked #[ignore = \"$reason…\"]" >&2; return 1; }
     mapfile -t -O ${#names[@]} names <<< "$found"
   done
-  dev/scripts/test.sh --tests --test '*' -- --ignored "${names[@]}"
+  dev/scripts/test.sh --lib --bins --test '*' -- --ignored "${names[@]}"
 }

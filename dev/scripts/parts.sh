@@ -51,8 +51,7 @@ part_check() { ## Formatting, lints and types
   cargo fmt --all -- --check || status=1
   dev/scripts/lint.sh || status=1
   dev/scripts/same-features.sh || status=1
-  # Clippy links nothing, so jemalloc is not compiled.
-  JEMALLOC_OVERRIDE=/dev/null cargo clippy --locked --workspace --all-targets --test '*' --all-features -- -D warnings || status=1
+  clippy --locked -- -D warnings || status=1
   return $status
 }
 
@@ -60,10 +59,10 @@ part_test() { ## Unit tests, the API through every transport, and a few simulato
   dev/scripts/test.sh "$@"
 }
 
-part_slow-tests() { ## [ci] Clusters, real processes, short live faults, and tests that need an S3 server
+part_slow-tests() { ## [ci] Clusters, real processes, short live faults, models, and tests that need an S3 server
   local status=0 reasons
   dev/scripts/deps.sh s3 openssl
-  dev/scripts/test.sh --test cluster --test process --test jepsen "$@" || status=1
+  dev/scripts/test.sh --test cluster --test process --test jepsen --test model "$@" || status=1
   s3_begin
   mapfile -t reasons < <(available_prerequisites)
   run_ignored_tests slow "${reasons[@]}" || status=1

@@ -4,7 +4,7 @@
 #   dev/scripts/test.sh                         the tests of `make test`
 #   dev/scripts/test.sh ARGUMENTS OF cargo test   for example: -p millrace-wal --lib quorum, or --test cluster failover
 #
-# The test programs `cluster`, `process` and `jepsen` run only if --test names them.
+# The test programs `cluster`, `process`, `jepsen` and `model` run only if --test names them.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
