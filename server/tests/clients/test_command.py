@@ -1,4 +1,4 @@
-"""S2's command against a node, as people and their scripts use it. `make clients` builds it and starts the node."""
+"""S2's command against a node, as people and their scripts use it. `make cli` builds it and starts the node."""
 
 import base64
 import json
@@ -19,7 +19,7 @@ def spec(basin: str, retention: str) -> str:
     return json.dumps({"basins": [{"name": basin, "config": config, "streams": streams}]})
 
 
-@unittest.skipUnless(COMMAND, "there is no s2 command: `make clients` builds it once")
+@unittest.skipUnless(COMMAND, "there is no s2 command: `make cli` builds it once")
 class CommandTest(unittest.TestCase):
     def setUp(self) -> None:
         self.home = Path(self.enterContext(tempfile.TemporaryDirectory()))

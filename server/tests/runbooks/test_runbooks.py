@@ -320,7 +320,7 @@ def main() -> int:
         results = pool.map(passes, names, chunksize=1)
         pool.close()
         pool.join()
-    # In the form that dev/scripts/test.sh counts.
+    # In the form that .ci/run counts.
     print(f"test result: {results.count(True)} passed; {results.count(False)} failed")
     return 0 if all(results) else 1
 

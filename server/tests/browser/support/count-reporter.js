@@ -1,4 +1,4 @@
-/** Prints the line that dev/scripts/test.sh counts. */
+/** Prints the line that .ci/run counts. */
 export default class CountReporter {
   /** @type {import("@playwright/test/reporter").TestCase[]} */
   #tests = [];
