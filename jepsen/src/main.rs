@@ -14,20 +14,15 @@ use millrace_jepsen::capped;
 use millrace_jepsen::check::{self, Verdict, timeline};
 use millrace_jepsen::history;
 use millrace_jepsen::hostile;
-use millrace_jepsen::live::bucket;
-use millrace_jepsen::live::cluster::Plan;
+use millrace_jepsen::live::cluster::{Metadata, Plan};
 use millrace_jepsen::live::run::{Run, Until, run_dir};
 use millrace_jepsen::live::scale;
+use millrace_jepsen::live::standalone;
 use millrace_jepsen::live::zones;
 use millrace_jepsen::measure::backup::backups;
-use millrace_jepsen::measure::balance::balance;
-use millrace_jepsen::measure::creations::creations;
-use millrace_jepsen::measure::forwarding::forwarding;
 use millrace_jepsen::measure::hot_moves::{self, hot_moves};
-use millrace_jepsen::measure::moves::moves;
 use millrace_jepsen::measure::replica::replica;
 use millrace_jepsen::measure::restart::restart;
-use millrace_jepsen::measure::resume::{Way, Who, resume};
 use millrace_jepsen::measure::upgrade::upgrades;
 use millrace_jepsen::nemesis::Nemesis;
 use millrace_jepsen::workload::Workload;
@@ -55,6 +50,8 @@ struct Cli {
 enum Command {
     /// Run a cluster of real processes, do things to it, and judge what its clients saw
     Live(Live),
+    /// Kill a standalone node under load, restart it on its data directory, and judge what its clients saw
+    Crash(Standalone),
     /// Kill and supersede a standalone node that has its metadata in the store, and judge what its clients saw
     Bucket(Bucket),
     /// Let an autoscaler grow a cell from three nodes to eight and shrink it again, and judge what its clients saw
@@ -65,7 +62,7 @@ enum Command {
     Memory(Memory),
     /// Judge the history of one stream
     Check(Check),
-    /// Measure a cluster of real processes
+    /// Measure a cluster of real processes, for `make bench` and the rolling upgrade check
     Measure(Measure),
     /// Simulate clusters, for the seeds of `--seeds A..B` or those in `--dir`: `millrace-sim bank`
     Sim(Simulator),
@@ -160,23 +157,28 @@ struct Live {
 /// every stream is read again, every acknowledged creation is looked up, and `millrace storage verify` runs.
 #[derive(Args)]
 struct Bucket {
-    /// The program to test [default: the `millrace` beside this one]
-    #[arg(long, value_name = "PATH", env = "MILLRACE_BIN")]
-    millrace: Option<PathBuf>,
-    /// An S3 server to store on, s3://BUCKET?endpoint=http://HOST:PORT…; credentials come from the environment
-    /// [default: a directory]
-    #[arg(long, value_name = "URL", env = "MILLRACE_JEPSEN_STORE")]
-    store: Option<String>,
-    /// Kills of a serving process. Some of the following starts are killed as well
-    #[arg(long, default_value_t = 200, value_name = "N")]
-    kills: u64,
+    #[command(flatten)]
+    node: Standalone,
     /// Takeovers from a suspended process [default: a tenth of --kills]
     #[arg(long, value_name = "N")]
     suspensions: Option<u64>,
     /// Takeovers from a running process [default: a twentieth of --kills]
     #[arg(long, value_name = "N")]
     overlaps: Option<u64>,
-    /// Independent nodes that share the work, since each mostly waits for a lease to end
+}
+
+#[derive(Args)]
+struct Standalone {
+    /// The program to test [default: the `millrace` beside this one]
+    #[arg(long, value_name = "PATH", env = "MILLRACE_BIN")]
+    millrace: Option<PathBuf>,
+    /// The URL of a store, in which each node uses a new prefix [default: a directory]
+    #[arg(long, value_name = "URL", env = "MILLRACE_JEPSEN_STORE")]
+    store: Option<String>,
+    /// Kills of a serving process. Some of the following starts are killed as well
+    #[arg(long, default_value_t = 200, value_name = "N")]
+    kills: u64,
+    /// Independent nodes that share the work
     #[arg(long, default_value_t = 3, value_name = "N")]
     jobs: usize,
     /// Decides all choices, though not their timing [default: random, and printed]
@@ -293,7 +295,8 @@ struct Memory {
     further: Vec<String>,
 }
 
-/// All nodes and their clients share this machine, on loopback.
+/// All nodes and their clients share this machine, on loopback. Except for `upgrade`, the output is JSON for
+/// `dev/bench/run.py`.
 #[derive(Args)]
 struct Measure {
     #[command(subcommand)]
@@ -310,9 +313,6 @@ struct Measure {
     /// Directory for data and logs [default: a new one below the system's for temporary files]
     #[arg(long, global = true)]
     dir: Option<PathBuf>,
-    /// Print the figures as JSON
-    #[arg(long, global = true)]
-    json: bool,
     /// Further arguments for `millrace server`
     #[arg(last = true, global = true)]
     further: Vec<String>,
@@ -320,30 +320,9 @@ struct Measure {
 
 #[derive(Subcommand)]
 enum What {
-    /// How long writers wait when a node goes
-    Resume {
-        /// How it goes
-        #[arg(long)]
-        way: Way,
-        /// Which goes
-        #[arg(long)]
-        who: Who,
-        #[arg(long, default_value_t = 50, value_name = "N")]
-        rounds: usize,
-    },
-    /// What it costs to ask a node that is not the owner
-    Forwarding {
-        #[arg(long, default_value_t = 5, value_name = "N")]
-        rounds: usize,
-    },
-    /// How fast streams are made, listed, and there again after a restart
-    Creations {
-        #[arg(long, default_value_t = 100_000, value_name = "N")]
-        streams: usize,
-    },
     /// How long a standalone node with its metadata in the store takes to serve again, after a stop and after a kill
     Restart {
-        #[arg(long, default_value_t = 100_000, value_name = "N")]
+        #[arg(long, value_name = "N")]
         streams: usize,
         /// An S3 server to store on, s3://BUCKET?endpoint=http://HOST:PORT… [default: a directory, see --shape]
         #[arg(long, value_name = "URL", env = "MILLRACE_JEPSEN_STORE")]
@@ -352,38 +331,15 @@ enum What {
     /// Backups of one node to a directory: rate beside a plain copy, memory, append latency, and a second backup
     Backup {
         /// Size of the records; the disk needs three times as much
-        #[arg(long, default_value_t = 1024, value_name = "N")]
+        #[arg(long, value_name = "N")]
         mib: u64,
-        #[arg(long, default_value_t = 3, value_name = "N")]
-        rounds: usize,
-    },
-    /// How the load of a cluster is evened out, when all streams are on one node and one has a quarter of all appends
-    Balance {
-        /// How long it is watched; a new leader looks on for a minute before it has streams move
-        #[arg(long, default_value = "5m", value_parser = humantime::parse_duration, value_name = "DURATION")]
-        lasts: Duration,
-        /// Draw what each node took over time
-        #[arg(long, value_name = "FILE.svg")]
-        plot: Option<PathBuf>,
-    },
-    /// What clients notice while their streams change their channels again and again
-    ///
-    /// The status is 1 if one of them saw an error or missed a record.
-    Moves {
-        #[arg(long, default_value_t = 100, value_name = "N")]
-        times: usize,
     },
     /// How long a fast writer waits when its stream moves between busy channels
-    ///
-    /// The default of --shape is `standard` here. The status is 1 if a writer saw an error or a record is wrong.
     HotMoves(hot_moves::Options),
     /// What a stream costs every replica of the metadata, in processor time and bytes
     Replica {
-        #[arg(long, default_value_t = 50_000, value_name = "N")]
+        #[arg(long, value_name = "N")]
         streams: usize,
-        /// How often each stream is flushed after its first append
-        #[arg(long, default_value_t = 4, value_name = "N")]
-        rounds: usize,
     },
     /// What clients notice while a cluster changes to another release and back, node by node
     ///
@@ -401,6 +357,9 @@ enum What {
         /// Have the streams change their channels all the time; the earlier release must support that
         #[arg(long)]
         moves: bool,
+        /// Print the report as JSON
+        #[arg(long)]
+        json: bool,
     },
 }
 
@@ -422,6 +381,7 @@ struct Check {
 fn main() -> ExitCode {
     let said = match Cli::parse().command {
         Command::Live(live) => live.run(),
+        Command::Crash(crash) => crash.run(Metadata::Disk, 0, 0),
         Command::Bucket(bucket) => bucket.run(),
         Command::Scale(scale) => scale.run(),
         Command::Hostile(hostile) => hostile.run(),
@@ -549,16 +509,25 @@ impl Live {
 
 impl Bucket {
     fn run(self) -> anyhow::Result<u8> {
+        let suspensions = self.suspensions.unwrap_or(self.node.kills.div_ceil(10));
+        let overlaps = self.overlaps.unwrap_or(self.node.kills.div_ceil(20));
+        self.node.run(Metadata::Store, suspensions, overlaps)
+    }
+}
+
+impl Standalone {
+    fn run(self, metadata: Metadata, suspensions: u64, overlaps: u64) -> anyhow::Result<u8> {
         let seed = self.seed.unwrap_or_else(drawn);
         // Below --dir, because it is removed afterwards.
-        let dir = self.dir.map(|dir| dir.join(format!("bucket-{seed:016x}")));
-        let run = bucket::Run {
+        let dir = self.dir.map(|dir| dir.join(format!("standalone-{seed:016x}")));
+        let run = standalone::Run {
             program: millrace(self.millrace)?,
             dir: run_dir(dir, seed),
             store: self.store,
             kills: self.kills,
-            suspensions: self.suspensions.unwrap_or(self.kills.div_ceil(10)),
-            overlaps: self.overlaps.unwrap_or(self.kills.div_ceil(20)),
+            metadata,
+            suspensions,
+            overlaps,
             jobs: self.jobs,
             seed,
         };
@@ -710,59 +679,40 @@ impl Measure {
             channels: 2,
             further: self.further,
         };
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(2)
-            .enable_all()
-            .build()?;
-        let mut good = true;
-        let (text, json) = runtime.block_on(async {
-            match self.what {
-                What::Resume { way, who, rounds } => {
-                    let told = |victim, pause| eprintln!("node {}: {pause:?}", victim + 1);
-                    figures(resume(plan, way, who, rounds, told).await?)
-                }
-                What::Forwarding { rounds } => figures(forwarding(plan, rounds).await?),
-                What::Backup { mib, rounds } => figures(backups(plan, mib, rounds).await?),
-                What::Balance { lasts, plot } => {
-                    let found = balance(plan, lasts).await?;
-                    if let Some(file) = &plot {
-                        found.plot(file)?;
-                    }
-                    figures(found)
-                }
-                What::Moves { times } => {
-                    let found = moves(plan, times).await?;
-                    good = found.is_good();
-                    figures(found)
-                }
-                What::HotMoves(options) => {
-                    let found = hot_moves(plan, options, |line| eprintln!("{line}")).await?;
-                    good = found.is_good();
-                    figures(found)
-                }
-                What::Replica { streams, rounds } => figures(replica(plan, streams, rounds).await?),
-                What::Creations { streams } => figures(creations(plan, streams).await?),
-                What::Restart { streams, store } => {
-                    let store = plan.store.clone().or(store);
-                    figures(restart(Plan { store, ..plan }, streams).await?)
-                }
-                What::Upgrade {
-                    rolls,
-                    pause_max,
-                    moves,
-                    ..
-                } => {
-                    let found = upgrades(plan, rolls, moves, |pass| eprintln!("{pass}")).await?;
-                    good = found.is_good(pause_max);
-                    figures(found)
-                }
+        let report = match self.what {
+            What::Backup { mib } => serde_json::to_string(&until_signal(backups(plan, mib))?)?,
+            What::HotMoves(options) => {
+                serde_json::to_string(&until_signal(hot_moves(plan, options, |line| {
+                    eprintln!("{line}")
+                }))?)?
             }
-        })?;
-        println!("{}", if self.json { json } else { text });
-        if !good {
-            eprintln!("files in {}", dir.display());
-            return Ok(BROKEN);
-        }
+            What::Replica { streams } => serde_json::to_string(&until_signal(replica(plan, streams))?)?,
+            What::Restart { streams, store } => {
+                let store = plan.store.clone().or(store);
+                serde_json::to_string(&until_signal(restart(Plan { store, ..plan }, streams))?)?
+            }
+            What::Upgrade {
+                rolls,
+                pause_max,
+                moves,
+                json,
+                ..
+            } => {
+                let found = until_signal(upgrades(plan, rolls, moves, |pass| eprintln!("{pass}")))?;
+                let report = if json {
+                    serde_json::to_string_pretty(&found)?
+                } else {
+                    found.to_string()
+                };
+                if !found.is_good(pause_max) {
+                    println!("{report}");
+                    eprintln!("files in {}", dir.display());
+                    return Ok(BROKEN);
+                }
+                report
+            }
+        };
+        println!("{report}");
         std::fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display()))?;
         Ok(GOOD)
     }

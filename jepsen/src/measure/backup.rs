@@ -1,7 +1,6 @@
 //! Measures backups of one node to a directory: their rate beside a plain copy of the same objects, their memory, and
 //! what appends notice.
 
-use std::fmt;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,12 +13,12 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use millrace_client::{Batch, Stream};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use tokio::process::Command;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
-use super::{Distribution, STARTS_WITHIN, basin, start};
+use super::{Distribution, Row, STARTS_WITHIN, basin, start};
 use crate::live::cluster::{Cluster, Plan};
 
 const MIB: f64 = 1_048_576.0;
@@ -29,25 +28,11 @@ const STREAMS: u64 = 8;
 const COPIES_AT_ONCE: usize = 4;
 /// Between two timed appends.
 const APPEND_PAUSE: Duration = Duration::from_millis(1);
-
-/// Rates are medians of the rounds.
-#[derive(Debug, Serialize)]
-pub struct Backups {
-    objects: u64,
-    bytes: u64,
-    backup_mib_per_second: f64,
-    plain_mib_per_second: f64,
-    /// Peak resident memory of the node after a restart, and after the first backup.
-    idle_mib: f64,
-    peak_mib: f64,
-    /// Of the unchanged cell, to the same target.
-    second: Created,
-    appends_alone: Distribution,
-    appends_beside: Distribution,
-}
+/// Rates are medians of so many rounds.
+const ROUNDS: usize = 3;
 
 /// What `millrace backup create --json` prints.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Deserialize)]
 pub(super) struct Created {
     took_ms: u64,
     copied_objects: u64,
@@ -56,16 +41,16 @@ pub(super) struct Created {
     metadata_bytes_written: u64,
 }
 
-/// Appends `mib` of records, then measures each figure `rounds` times.
+/// Appends `mib` of records, then measures each figure repeatedly.
 ///
 /// # Errors
 /// The node or a backup failed.
-pub async fn backups(mut plan: Plan, mib: u64, rounds: usize) -> anyhow::Result<Backups> {
+pub async fn backups(mut plan: Plan, mib: u64) -> anyhow::Result<Vec<Row>> {
     ensure!(
         plan.store.is_none(),
         "a plain copy cannot be compared with --shape"
     );
-    ensure!(mib > 0 && rounds > 0, "--mib and --rounds must be at least 1");
+    ensure!(mib > 0, "--mib must be at least 1");
     plan.nodes = 1;
     // Without compaction, every round copies the same objects.
     plan.further.push("--housekeeping-interval=24h".to_owned());
@@ -85,7 +70,7 @@ pub async fn backups(mut plan: Plan, mib: u64, rounds: usize) -> anyhow::Result<
     fs::remove_dir_all(&target)?;
 
     let (mut backed_up, mut copied) = (Vec::new(), Vec::new());
-    for _ in 0..rounds {
+    for _ in 0..ROUNDS {
         copied.push(plain_copy(&segments, &target).await?);
         fs::remove_dir_all(&target)?;
         backed_up.push(Duration::from_millis(create(&cluster, &target).await?.took_ms));
@@ -101,17 +86,30 @@ pub async fn backups(mut plan: Plan, mib: u64, rounds: usize) -> anyhow::Result<
     }
     cluster.kill_all().await;
     let rate = |times: Vec<Duration>| first.copied_bytes as f64 / MIB / Distribution::of(times).quantile(0.5);
-    Ok(Backups {
-        objects: first.copied_objects,
-        bytes: first.copied_bytes,
-        backup_mib_per_second: rate(backed_up),
-        plain_mib_per_second: rate(copied),
-        idle_mib,
-        peak_mib,
-        second,
-        appends_alone: Distribution::of(alone),
-        appends_beside: Distribution::of(beside),
-    })
+    let rates = [
+        ("MiB/s", rate(backed_up)),
+        ("plain copy MiB/s", rate(copied)),
+        ("peak MiB before", idle_mib),
+        ("peak MiB", peak_mib),
+    ];
+    Ok(vec![
+        Row::new("backup", &rates),
+        first.row("first backup"),
+        second.row("second backup"),
+        Row::quantiles("appends alone", alone),
+        Row::quantiles("appends beside a backup", beside),
+    ])
+}
+
+impl Created {
+    fn row(&self, name: &str) -> Row {
+        let figures = [
+            ("ms", self.took_ms as f64),
+            ("objects copied", self.copied_objects as f64),
+            ("metadata bytes written", self.metadata_bytes_written as f64),
+        ];
+        Row::new(name, &figures)
+    }
 }
 
 async fn fill(cluster: &Cluster, mib: u64) -> anyhow::Result<()> {
@@ -197,39 +195,4 @@ fn peak_mib(cluster: &Cluster) -> anyhow::Result<f64> {
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<f64>().ok());
     Ok(kib.context("the node's status has no VmHWM")? / 1024.0)
-}
-
-impl fmt::Display for Backups {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (backup, plain) = (self.backup_mib_per_second, self.plain_mib_per_second);
-        let (alone, beside, second) = (&self.appends_alone, &self.appends_beside, &self.second);
-        writeln!(
-            f,
-            "backup of {:.0} MiB in {} objects",
-            self.bytes as f64 / MIB,
-            self.objects
-        )?;
-        writeln!(
-            f,
-            "  rate: {backup:.0} MiB/s, {:.0} % of a plain copy ({plain:.0} MiB/s)",
-            100.0 * backup / plain
-        )?;
-        writeln!(
-            f,
-            "  peak memory: {:.0} MiB, of which {:.0} MiB before the backup",
-            self.peak_mib, self.idle_mib
-        )?;
-        writeln!(
-            f,
-            "  second backup: {} objects and {} bytes of metadata in {} ms",
-            second.copied_objects, second.metadata_bytes_written, second.took_ms
-        )?;
-        writeln!(f, "  appends alone: {alone}")?;
-        writeln!(f, "  appends beside a backup: {beside}")?;
-        write!(
-            f,
-            "  p99 grows by a factor of {:.2}",
-            beside.quantile(0.99) / alone.quantile(0.99)
-        )
-    }
 }

@@ -3,16 +3,13 @@
 //! The window of a move lasts from the start of `millrace cluster move` until a batch that was submitted after its end is
 //! acknowledged. Each is followed by an equally long window without a move.
 
-use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::heavy::Heavy;
-use super::{Distribution, basin, start};
+use super::{Row, basin, start};
 use crate::live::BASIN;
 use crate::live::admin::{Operator, Said, sound};
 use crate::live::cluster::Plan;
@@ -28,42 +25,24 @@ const SETS_UP_WITHIN: Duration = Duration::from_secs(60);
 const SETTINGS: [(&str, &str); 2] = [("--balance", "off"), ("--reader-grace", "10s")];
 
 /// The load and the number of moves.
-#[derive(Debug, Clone, Copy, Serialize, clap::Args)]
+#[derive(Debug, Clone, Copy, clap::Args)]
 pub struct Options {
     /// Moves to attempt
-    #[arg(long, default_value_t = 100, value_name = "N")]
+    #[arg(long, value_name = "N")]
     times: usize,
     /// MiB per second that the moving stream writes
-    #[arg(long, default_value_t = 20.0, value_name = "MIB")]
+    #[arg(long, value_name = "MIB")]
     rate: f64,
     /// MiB per second that the other streams of each channel write
-    #[arg(long, default_value_t = 4.0, value_name = "MIB")]
+    #[arg(long, value_name = "MIB")]
     neighbor_rate: f64,
-}
-
-/// See the module.
-#[derive(Debug, Serialize)]
-pub struct HotMoves {
-    options: Options,
-    moved: usize,
-    /// How often each reason was given.
-    refused: BTreeMap<String, usize>,
-    /// MiB per second that were acknowledged; for the neighbors, per channel.
-    rate: f64,
-    neighbor_rate: f64,
-    windows: Distribution,
-    /// The longest gap between acknowledgements in each window.
-    moving: Distribution,
-    calm: Distribution,
-    /// Errors of writers, and records that are not as they were acknowledged.
-    wrong: Vec<String>,
 }
 
 /// Moves the stream round the channels of three nodes, with its writer at the first node. `told` hears of each attempt.
 ///
 /// # Errors
-/// The cluster could not be set up.
-pub async fn hot_moves(plan: Plan, options: Options, mut told: impl FnMut(&str)) -> anyhow::Result<HotMoves> {
+/// The cluster could not be set up, a writer saw an error, or a record is wrong. Refused moves are only counted.
+pub async fn hot_moves(plan: Plan, options: Options, mut told: impl FnMut(&str)) -> anyhow::Result<Vec<Row>> {
     ensure!(options.times > 0, "--times must be at least 1");
     for (flag, rate) in [
         ("--rate", options.rate),
@@ -74,13 +53,7 @@ pub async fn hot_moves(plan: Plan, options: Options, mut told: impl FnMut(&str))
             "{flag} must be from 0.1 to 10000 (got {rate})"
         );
     }
-    let store = plan.store.clone().or_else(|| Some("shape=standard".to_owned()));
-    let plan = Plan {
-        store,
-        channels: 1,
-        ..plan
-    };
-    let mut cluster = start(plan.with_defaults(&SETTINGS)).await?;
+    let mut cluster = start(Plan { channels: 1, ..plan }.with_defaults(&SETTINGS)).await?;
     sound(&cluster, SETS_UP_WITHIN).await?;
     let operator = Operator::of(&cluster);
     let (mut channels, mut neighbors) = (Vec::new(), Vec::new());
@@ -104,7 +77,7 @@ pub async fn hot_moves(plan: Plan, options: Options, mut told: impl FnMut(&str))
     }
     sleep(WARM_UP).await;
 
-    let (mut moved, mut refused, mut wrong) = (0, BTreeMap::new(), Vec::new());
+    let mut moved = 0;
     let (mut windows, mut moving, mut calm) = (Vec::new(), Vec::new(), Vec::new());
     let first = Instant::now();
     for attempt in 1..=options.times {
@@ -112,19 +85,14 @@ pub async fn hot_moves(plan: Plan, options: Options, mut told: impl FnMut(&str))
         let outcome = match move_to(&operator, HOT, &channels[(moved + 1) % channels.len()]).await {
             Ok(()) => {
                 moved += 1;
-                "moved"
+                "moved".to_owned()
             }
-            Err(error) => {
-                *refused.entry(format!("{error:#}")).or_insert(0_usize) += 1;
-                "refused"
-            }
+            Err(error) => format!("refused ({error:#})"),
         };
-        if !hot.acknowledges_next(ANSWERS_WITHIN).await {
-            wrong.push(format!(
-                "no acknowledgement within {ANSWERS_WITHIN:?} of move {attempt}"
-            ));
-            break;
-        }
+        ensure!(
+            hot.acknowledges_next(ANSWERS_WITHIN).await,
+            "no acknowledgement within {ANSWERS_WITHIN:?} of move {attempt}"
+        );
         let window = began.elapsed();
         sleep(SETTLE).await;
         let calm_began = Instant::now();
@@ -146,22 +114,22 @@ pub async fn hot_moves(plan: Plan, options: Options, mut told: impl FnMut(&str))
     neighbors.push(hot);
     neighbors.iter().for_each(Heavy::stop);
     for writer in neighbors {
-        if let Err(error) = writer.verify().await {
-            wrong.push(format!("{error:#}"));
-        }
+        writer.verify().await?;
     }
     cluster.kill_all().await;
-    Ok(HotMoves {
-        options,
-        moved,
-        refused,
-        rate,
-        neighbor_rate,
-        windows: Distribution::of(windows),
-        moving: Distribution::of(moving),
-        calm: Distribution::of(calm),
-        wrong,
-    })
+    ensure!(moved > 0, "every move was refused");
+    let load = [
+        ("moves", moved as f64),
+        ("refused", (options.times - moved) as f64),
+        ("MiB/s", rate),
+        ("neighbors' MiB/s per channel", neighbor_rate),
+    ];
+    Ok(vec![
+        Row::new("load", &load),
+        Row::quantiles("longest gap with a move", moving),
+        Row::quantiles("longest gap without", calm),
+        Row::quantiles("length of the windows", windows),
+    ])
 }
 
 async fn move_to(operator: &Operator, stream: &str, channel: &str) -> anyhow::Result<()> {
@@ -173,44 +141,4 @@ async fn move_to(operator: &Operator, stream: &str, channel: &str) -> anyhow::Re
         "this program does not move streams"
     );
     Ok(())
-}
-
-impl HotMoves {
-    /// No writer saw an error, and every record is as it was acknowledged. Refusals and gaps are figures, not failures.
-    pub fn is_good(&self) -> bool {
-        self.wrong.is_empty() && self.moved > 0
-    }
-}
-
-impl fmt::Display for HotMoves {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let refused: usize = self.refused.values().sum();
-        writeln!(f, "{} moves, {refused} refused", self.moved)?;
-        for (reason, times) in &self.refused {
-            writeln!(f, "  {times} times: {reason}")?;
-        }
-        writeln!(
-            f,
-            "the stream wrote {:.1} of {} MiB/s, and the neighbors in each channel {:.1} of {} MiB/s",
-            self.rate, self.options.rate, self.neighbor_rate, self.options.neighbor_rate
-        )?;
-        writeln!(f, "{:<28}    min    p50    p90    p99    max", "ms")?;
-        for (name, values) in [
-            ("longest gap with a move", &self.moving),
-            ("longest gap without one", &self.calm),
-            ("length of the windows", &self.windows),
-        ] {
-            write!(f, "{name:<28}")?;
-            for share in [0.0, 0.5, 0.9, 0.99, 1.0] {
-                write!(f, "{:>7.0}", values.quantile(share) * 1000.0)?;
-            }
-            writeln!(f)?;
-        }
-        let added = (self.moving.quantile(0.5) - self.calm.quantile(0.5)) * 1000.0;
-        writeln!(f, "a move changes the median by {added:+.0} ms")?;
-        for wrong in &self.wrong {
-            writeln!(f, "WRONG: {wrong}")?;
-        }
-        write!(f, "{} errors", self.wrong.len())
-    }
 }

@@ -1,17 +1,12 @@
-//! Measures a cluster of real processes.
+//! Measures a cluster of real processes: for `dev/bench/run.py`, which prints the [`Row`]s, and for the upgrade check.
 //!
 //! Everything is on loopback: no network is cut here, and a network namespace would cost time of its own.
 
 pub mod backup;
-pub mod balance;
-pub mod creations;
-pub mod forwarding;
 mod heavy;
 pub mod hot_moves;
-pub mod moves;
 pub mod replica;
 pub mod restart;
-pub mod resume;
 pub mod steady;
 pub mod upgrade;
 
@@ -28,6 +23,38 @@ use crate::live::network::Network;
 use crate::live::{BASIN, builder_of};
 
 const STARTS_WITHIN: Duration = Duration::from_secs(120);
+
+/// One row of a benchmark's table.
+#[derive(Debug, Serialize)]
+pub struct Row {
+    name: String,
+    /// Column headings and their values.
+    figures: Vec<(&'static str, f64)>,
+}
+
+impl Row {
+    fn new(name: &str, figures: &[(&'static str, f64)]) -> Self {
+        Self {
+            name: name.to_owned(),
+            figures: figures.to_vec(),
+        }
+    }
+
+    fn quantiles(name: &str, durations: Vec<Duration>) -> Self {
+        let distribution = Distribution::of(durations);
+        let shares = [
+            ("min ms", 0.0),
+            ("p50 ms", 0.5),
+            ("p90 ms", 0.9),
+            ("p99 ms", 0.99),
+            ("max ms", 1.0),
+        ];
+        Self::new(
+            name,
+            &shares.map(|(heading, share)| (heading, distribution.quantile(share) * 1000.0)),
+        )
+    }
+}
 
 /// Durations in order.
 #[derive(Debug, Clone, Default, Serialize)]

@@ -4,21 +4,21 @@
 //! those of the rows in a backup. The time of `apply` alone, which one thread spends, comes from the follower's metrics.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use millrace_client::{Basin, Batch, Error, ListOptions, StreamConfig};
-use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::{backup, basin, start};
+use super::{Row, backup, basin, start};
 use crate::live::admin::{ask, leader, sound};
 use crate::live::cluster::{Cluster, Plan};
 use crate::live::edge;
 
 const CALLS_IN_FLIGHT: usize = 128;
+/// How often each stream is flushed after its first append.
+const FLUSHES: usize = 4;
 const IDLE: Duration = Duration::from_secs(5);
 const WITHIN: Duration = Duration::from_secs(120);
 /// Streams stay active, and nothing else writes to the metadata.
@@ -29,38 +29,6 @@ const SETTINGS: [(&str, &str); 4] = [
     ("--balance", "off"),
 ];
 
-/// See the module.
-#[derive(Debug, Serialize)]
-pub struct Replica {
-    streams: usize,
-    rounds: usize,
-    creation: Cost,
-    /// Of the first append: the stream's activation and its first flush.
-    activation: Cost,
-    /// Of each later flush, which adds a segment.
-    flush: Cost,
-    deletion: Cost,
-    /// Of the whole run, by command.
-    commands: BTreeMap<String, Applied>,
-}
-
-/// The entries of one command.
-#[derive(Debug, Serialize)]
-struct Applied {
-    entries: f64,
-    /// Without writing the rows.
-    us_per_entry: f64,
-}
-
-/// For one stream.
-#[derive(Debug, Serialize)]
-struct Cost {
-    cpu_us: f64,
-    /// Elapsed time of applying entries and writing their rows.
-    apply_us: f64,
-    bytes: f64,
-}
-
 struct Meter {
     cluster: Cluster,
     follower: usize,
@@ -69,15 +37,13 @@ struct Meter {
     bytes: u64,
 }
 
-/// Creates so many streams, then appends a record to each and waits for the flushes, `rounds` + 1 times, then deletes them.
+/// Creates so many streams, then appends a record to each and waits for the flushes, repeatedly, then deletes them.
+/// Each row is the cost of one stream.
 ///
 /// # Errors
 /// The cluster or a call failed.
-pub async fn replica(plan: Plan, streams: usize, rounds: usize) -> anyhow::Result<Replica> {
-    ensure!(
-        streams > 0 && rounds > 0,
-        "--streams and --rounds must be at least 1"
-    );
+pub async fn replica(plan: Plan, streams: usize) -> anyhow::Result<Vec<Row>> {
+    ensure!(streams > 0, "--streams must be at least 1");
     let cluster = start(Plan { channels: 1, ..plan }.with_defaults(&SETTINGS)).await?;
     sound(&cluster, WITHIN).await?;
     let leads = leader(&cluster).await.context("no node leads")?;
@@ -93,17 +59,21 @@ pub async fn replica(plan: Plan, streams: usize, rounds: usize) -> anyhow::Resul
         cluster,
         follower,
     };
-    let replica = Replica {
-        streams,
-        rounds,
-        creation: meter.measure(&basin, Call::Create, streams, 1).await?,
-        activation: meter.measure(&basin, Call::Append, streams, 1).await?,
-        flush: meter.measure(&basin, Call::Append, streams, rounds).await?,
-        deletion: meter.measure(&basin, Call::Delete, streams, 1).await?,
-        commands: meter.commands().await?,
-    };
+    let mut rows = Vec::new();
+    for (name, call, rounds) in [
+        ("creation", Call::Create, 1),
+        ("first append and flush", Call::Append, 1),
+        ("each further flush", Call::Append, FLUSHES),
+        ("deletion and purge", Call::Delete, 1),
+    ] {
+        rows.push(Row::new(
+            name,
+            &meter.measure(&basin, call, streams, rounds).await?,
+        ));
+    }
+    rows.extend(meter.commands().await?);
     meter.cluster.kill_all().await;
-    Ok(replica)
+    Ok(rows)
 }
 
 #[derive(Clone, Copy)]
@@ -131,7 +101,7 @@ impl Meter {
         call: Call,
         streams: usize,
         rounds: usize,
-    ) -> anyhow::Result<Cost> {
+    ) -> anyhow::Result<[(&'static str, f64); 3]> {
         let (began, before) = (Instant::now(), self.cluster.cpu_seconds_of(self.follower)?);
         let applying = self.apply_seconds().await?;
         for _ in 0..rounds {
@@ -151,11 +121,11 @@ impl Meter {
         let bytes = metadata_bytes(&self.cluster).await?;
         let grown = bytes as f64 - std::mem::replace(&mut self.bytes, bytes) as f64;
         let calls = (streams * rounds) as f64;
-        Ok(Cost {
-            cpu_us: cpu * 1e6 / calls,
-            apply_us: applying * 1e6 / calls,
-            bytes: grown / calls,
-        })
+        Ok([
+            ("CPU µs", cpu * 1e6 / calls),
+            ("apply µs", applying * 1e6 / calls),
+            ("metadata bytes", grown / calls),
+        ])
     }
 
     /// Waits until everything is flushed, and every node has applied that.
@@ -187,17 +157,16 @@ impl Meter {
         Ok(deciding + writing.await?)
     }
 
-    async fn commands(&self) -> anyhow::Result<BTreeMap<String, Applied>> {
+    /// The time to apply an entry of each command, without writing its rows.
+    async fn commands(&self) -> anyhow::Result<Vec<Row>> {
         let entries = self.by_command("millrace_raft_apply_entries_total").await?;
         let seconds = self.by_command("millrace_raft_apply_seconds_total").await?;
-        let commands = entries.into_iter().filter_map(|(command, entries)| {
-            let us_per_entry = seconds.get(&command)? * 1e6 / entries;
-            Some((
-                command,
-                Applied {
-                    entries,
-                    us_per_entry,
-                },
+        let applied = entries.into_iter().filter(|(_, entries)| *entries > 0.0);
+        let commands = applied.filter_map(|(command, entries)| {
+            let micros = seconds.get(&command)? * 1e6 / entries;
+            Some(Row::new(
+                &command,
+                &[("entries", entries), ("µs per entry", micros)],
             ))
         });
         Ok(commands.collect())
@@ -238,47 +207,4 @@ async fn purged(basin: &Basin) -> anyhow::Result<()> {
 async fn metadata_bytes(cluster: &Cluster) -> anyhow::Result<u64> {
     let target = std::path::absolute(cluster.plan().dir.join("backup"))?;
     Ok(backup::create(cluster, &target).await?.metadata_bytes)
-}
-
-impl fmt::Display for Replica {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "cost of one stream to each replica, over {} streams",
-            self.streams
-        )?;
-        for (
-            name,
-            Cost {
-                cpu_us,
-                apply_us,
-                bytes,
-            },
-        ) in [
-            ("creation", &self.creation),
-            ("first append and flush", &self.activation),
-            ("each further flush", &self.flush),
-            ("deletion and purge", &self.deletion),
-        ] {
-            write!(
-                f,
-                "\n  {name:<24}{cpu_us:>7.1} µs, apply {apply_us:>6.1} µs, {bytes:>6.0} bytes"
-            )?;
-        }
-        write!(f, "\napply per entry, without writing the rows")?;
-        for (
-            command,
-            Applied {
-                entries,
-                us_per_entry,
-            },
-        ) in &self.commands
-        {
-            write!(
-                f,
-                "\n  {command:<24}{us_per_entry:>9.1} µs, {entries:>8.0} entries"
-            )?;
-        }
-        Ok(())
-    }
 }

@@ -1,49 +1,34 @@
 //! Measures how long a standalone node with its metadata in the store takes to serve again.
 
-use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::try_join_all;
-use millrace_client::BasinConfig;
-use serde::Serialize;
+use anyhow::ensure;
+use futures::{StreamExt, TryStreamExt, stream};
+use millrace_client::{BasinConfig, ListOptions, StreamConfig};
 use tokio::time::Instant;
 
-use super::creations::{CLIENTS, create, list};
-use super::{Distribution, STARTS_WITHIN, basin};
+use super::{Row, STARTS_WITHIN, basin};
 use crate::live::cluster::{Cluster, Plan};
 
 /// Restarts of each kind.
 const TIMES: usize = 5;
+const CREATIONS_IN_FLIGHT: usize = 64;
 
-/// From the start of a process without a data directory until its health check passes.
-#[derive(Debug, Clone, Serialize)]
-pub struct Restarts {
-    streams: usize,
-    after_stop: Distribution,
-    after_kill: Distribution,
-}
-
-impl fmt::Display for Restarts {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "restart with {} streams\n  after a stop: {}\n  after a kill: {}",
-            self.streams, self.after_stop, self.after_kill
-        )
-    }
-}
-
-/// Creates the streams, restarts the node repeatedly, and checks that it still has them.
-pub async fn restart(plan: Plan, streams: usize) -> anyhow::Result<Restarts> {
+/// Creates the streams, restarts the node repeatedly, and checks that it still has them. A restart lasts from the start of
+/// a process without a data directory until its health check passes.
+pub async fn restart(plan: Plan, streams: usize) -> anyhow::Result<Vec<Row>> {
     let mut cluster = Cluster::standalone(Plan { nodes: 1, ..plan }).await?;
     start(&mut cluster).await?;
-    basin(&cluster, 0)?.ensure(BasinConfig::default()).await?;
-    let (next, mut clients) = (Arc::default(), Vec::new());
-    for _ in 0..CLIENTS {
-        clients.push(create(basin(&cluster, 0)?, Arc::clone(&next), streams));
-    }
-    try_join_all(clients).await?;
+    let client = &basin(&cluster, 0)?;
+    client.ensure(BasinConfig::default()).await?;
+    stream::iter(0..streams)
+        .map(|number| async move {
+            let stream = client.stream(format!("created/{number:08}"))?;
+            stream.create(StreamConfig::default()).await.map(drop)
+        })
+        .buffer_unordered(CREATIONS_IN_FLIGHT)
+        .try_collect::<()>()
+        .await?;
     let (mut after_stop, mut after_kill) = (Vec::new(), Vec::new());
     for _ in 0..TIMES {
         cluster.kill(0).await?;
@@ -51,13 +36,18 @@ pub async fn restart(plan: Plan, streams: usize) -> anyhow::Result<Restarts> {
         cluster.stop(0, STARTS_WITHIN).await?;
         after_stop.push(start(&mut cluster).await?);
     }
-    list(&basin(&cluster, 0)?, streams).await?;
+    let client = basin(&cluster, 0)?;
+    let listed: Vec<_> = client.streams(ListOptions::default()).try_collect().await?;
+    ensure!(
+        listed.len() == streams,
+        "{} of {streams} streams are listed",
+        listed.len()
+    );
     cluster.kill_all().await;
-    Ok(Restarts {
-        streams,
-        after_stop: Distribution::of(after_stop),
-        after_kill: Distribution::of(after_kill),
-    })
+    Ok(vec![
+        Row::quantiles("restart after a stop", after_stop),
+        Row::quantiles("restart after a kill", after_kill),
+    ])
 }
 
 async fn start(cluster: &mut Cluster) -> anyhow::Result<Duration> {

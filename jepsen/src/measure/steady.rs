@@ -11,8 +11,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesOrdered;
 use futures::{FutureExt, StreamExt};
 use millrace_client::{
-    AppendAck, AppendSession, AppendSessionOptions, Batch, Client, Error, FencingToken, ReadOptions, Stream,
-    StreamConfig,
+    AppendAck, AppendSession, AppendSessionOptions, Batch, Client, Error, ReadOptions, Stream, StreamConfig,
 };
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -38,8 +37,6 @@ pub enum By {
     Calls,
     /// In a session, without waiting for acknowledgements.
     Session,
-    /// The same, with every batch for the one place that it has, and under a fencing token.
-    Matched,
 }
 
 /// What a client noticed since it was last asked.
@@ -101,11 +98,8 @@ impl Pair {
     pub async fn begin(cluster: &Cluster, by: By) -> anyhow::Result<Self> {
         let nodes = (0..cluster.len()).map(|node| format!("http://{}", cluster.http(node)));
         let client = Client::builder().endpoints(nodes).build()?;
-        let stream = client.basin(BASIN)?.stream(name(by))?;
+        let stream = client.basin(BASIN)?.stream(format!("steady/{by:?}"))?;
         stream.ensure(StreamConfig::default()).await?;
-        if by == By::Matched {
-            stream.fence(&token()).await?;
-        }
         let (writer, follower, followed) = (Notes::default(), Notes::default(), Followed::default());
         let (over, until) = watch::channel(false);
         let pair = Self {
@@ -130,16 +124,11 @@ impl Pair {
         Ok(pair)
     }
 
-    /// Of the stream.
-    pub fn name(&self) -> String {
-        name(self.by)
-    }
-
     /// What both noticed since the last call of this.
     pub fn notice(&self) -> [Noticed; 2] {
         let names = match self.by {
             By::Calls => ["appends", "their follower"],
-            By::Session | By::Matched => ["session", "its follower"],
+            By::Session => ["session", "its follower"],
         };
         [self.writer.take(names[0]), self.follower.take(names[1])]
     }
@@ -221,11 +210,7 @@ fn send(
     session: &mut Option<Arc<AppendSession>>,
     number: u64,
 ) -> Result<BoxFuture<'static, Result<AppendAck, Error>>, Error> {
-    let mut batch = Batch::new([number.to_string()])?;
-    if by == By::Matched {
-        // Behind the record that has set the token.
-        batch = batch.match_seq_num(number + 1).fencing_token(&token());
-    }
+    let batch = Batch::new([number.to_string()])?;
     if by == By::Calls {
         let stream = stream.clone();
         return Ok(async move { stream.append(batch).await }.boxed());
@@ -263,14 +248,6 @@ async fn follow(stream: Stream, notes: Notes, followed: Followed) {
         }
         sleep(AFTER_ERROR).await;
     }
-}
-
-fn name(by: By) -> String {
-    format!("steady/{by:?}")
-}
-
-fn token() -> FencingToken {
-    FencingToken::new("steady").expect("a token")
 }
 
 fn losses(acked: &[Acked], followed: &[Bytes]) -> Vec<String> {

@@ -5,12 +5,11 @@ import resource
 import select
 import signal
 import subprocess
-from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from servers import find
+from programs import find
 
 SCRIPT = Path(__file__).with_name("posts.lua")
 TIMEOUT_SECONDS = 60
@@ -44,10 +43,6 @@ class Sent:
     client_cpu_seconds: float
 
 
-def program() -> str:
-    return find("WRK", "wrk", "install the package wrk")
-
-
 def send(
     port: int,
     request: Request,
@@ -57,20 +52,16 @@ def send(
     first: int = 0,
     count: int = UNLIMITED,
     seconds: float = UNLIMITED,
-    progress: Callable[[int], None] = lambda _: None,
 ) -> Sent:
-    """Sends to the streams in turn, beginning with `first`, until `count` requests are sent or `seconds` have passed.
-
-    `progress` gets the number of requests sent so far, about once a second.
-    """
+    """Sends to the streams in turn, beginning with `first`, until `count` requests are sent or `seconds` pass."""
     options = ["-t1", f"-c{connections}", f"-d{UNLIMITED}s", "--timeout", f"{TIMEOUT_SECONDS}s", "-s", str(SCRIPT)]
     script = [*request.around_number(port), *map(str, [first, streams, count, seconds, connections])]
-    command = [program(), *options, f"http://127.0.0.1:{port}", "--", *script]
+    command = [find("WRK", "wrk", "wrk"), *options, f"http://127.0.0.1:{port}", "--", *script]
     cpu_before = _cpu_seconds_of_children()
     # Unbuffered, so that `select` sees every line that has not been read.
     with subprocess.Popen(command, bufsize=0, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as wrk:
         try:
-            report = _follow(wrk, progress)
+            report = _follow(wrk)
             wrk.wait()
         finally:
             wrk.kill()
@@ -85,7 +76,7 @@ def send(
     return Sent(report["sent"], report["seconds"], report["p50_us"] / 1000, report["p99_us"] / 1000, cpu)
 
 
-def _follow(wrk: subprocess.Popen[bytes], progress: Callable[[int], None]) -> dict[str, Any]:
+def _follow(wrk: subprocess.Popen[bytes]) -> dict[str, Any]:
     """Merges the script's reports, and stops wrk once the last response has arrived."""
     assert wrk.stdout is not None
     report: dict[str, Any] = {}
@@ -103,8 +94,6 @@ def _follow(wrk: subprocess.Popen[bytes], progress: Callable[[int], None]) -> di
         report |= fields
         if "seconds" in fields:
             wrk.send_signal(signal.SIGINT)
-        elif "sent" in fields:
-            progress(fields["sent"])
     raise RuntimeError(f"the server left a request unanswered for {TIMEOUT_SECONDS} s")
 
 

@@ -5,12 +5,20 @@ import hashlib
 import random
 import threading
 import time
+from argparse import ArgumentParser, Namespace
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
-from servers import FAILURES, Client, Process, Server, free_port, stream_path
+from copy_rate import Target
+from http_client import FAILURES, Client
+from options import Benchmark, add_number
+from processes import Process, free_port
+from programs import millrace
+from report import Row, Table, progress
+from s2 import S2Lite, create_basin
+from servers import Instance, running
 
 BASINS = {"plain-basin": None, "aegis-basin": "aegis-256", "gcm-basin": "aes-256-gcm"}
 KEY = base64.b64encode(bytes(range(32))).decode()
@@ -31,6 +39,15 @@ class Stream:
     tail: int = 0
     # The highest trim point that was sent, acknowledged or not.
     trim_point: int = 0
+
+
+def connect(port: int, basin: str) -> Client:
+    key = {"s2-encryption-key": KEY} if BASINS[basin] else {}
+    return Client(port, {"s2-basin": basin, "s2-format": "base64", **key})
+
+
+def stream_path(stream: str) -> str:
+    return f"/v1/streams/{quote(stream, safe='')}"
 
 
 def encode(data: bytes) -> str:
@@ -60,40 +77,43 @@ def next_batch(stream: Stream, rng: random.Random) -> list[dict[str, Any]]:
 
 def write(port: int, streams: list[Stream], stop: threading.Event, rng: random.Random) -> None:
     """Appends to more and more of the streams, so that some are created during the copy."""
-    clients = {basin: Client(port, basin, KEY if cipher else None) for basin, cipher in BASINS.items()}
+    clients = {basin: connect(port, basin) for basin in BASINS}
     started = time.monotonic()
     while not stop.wait(0.005):
         stream = rng.choice(streams[: 3 + int(time.monotonic() - started) // 3])
         records = next_batch(stream, rng)
         with suppress(*FAILURES):
             path = f"{stream_path(stream.name)}/records"
-            status, ack = clients[stream.basin].send("POST", path, {"records": records})
-            if status != 200:
+            response = clients[stream.basin].send("POST", path, {"records": records})
+            if response.status != 200:
                 continue
+            ack = response.body
             stream.tail = ack["end"]["seq_num"]
             times = {ack["start"]["seq_num"]: ack["start"]["timestamp"], stream.tail - 1: ack["end"]["timestamp"]}
             for number, record in enumerate(records, ack["start"]["seq_num"]):
                 stream.acknowledged[number] = (times.get(number), content_hash(record))
 
 
-def view(server: Server, stream: Stream) -> tuple[dict[int, tuple[int, str]], dict[str, Any]]:
+def view(server: Instance, stream: Stream) -> tuple[dict[int, tuple[int, str]], dict[str, Any]]:
     """The records of a stream, and everything else that a client can see of it."""
-    client = Client(server.port, stream.basin, KEY if BASINS[stream.basin] else None)
+    client = connect(server.port, stream.basin)
     path = stream_path(stream.name)
     records: dict[int, tuple[int, str]] = {}
     start = 0
     while True:
-        status, batch = client.send("GET", f"{path}/records?seq_num={start}")
-        check(status in (200, 416), f"{stream.name}: reading the {server.name} failed: {batch}")
+        response = client.send("GET", f"{path}/records?seq_num={start}")
+        batch = response.body
+        check(response.status in (200, 416), f"{stream.name}: reading the {server.name} failed: {batch}")
         if not batch.get("records"):
             break
         for record in batch["records"]:
             records[record["seq_num"]] = (record["timestamp"], content_hash(record))
             start = record["seq_num"] + 1
-    config = client.ok("GET", path)
+    config = client.ok("GET", path).body
+    fenced = client.send("POST", f"{path}/records", {"records": [{}], "fencing_token": "wrong"})
     return records, {
-        "tail": client.ok("GET", f"{path}/records/tail"),
-        "token": client.send("POST", f"{path}/records", {"records": [{}], "fencing_token": "wrong"}),
+        "tail": client.ok("GET", f"{path}/records/tail").body,
+        "token": (fenced.status, fenced.body),
         "retention": config["retention_policy"],
         "timestamping": config["timestamping"],
     }
@@ -104,7 +124,7 @@ def check(condition: bool, message: str) -> None:
         raise RuntimeError(message)
 
 
-def compare(source: Server, target: Server, stream: Stream) -> int:
+def compare(source: Instance, target: Instance, stream: Stream) -> int:
     """Returns how many acknowledged records the target has."""
     (originals, expected), (copies, found) = view(source, stream), view(target, stream)
     check(found == expected, f"{stream.name}: the source has {expected}, the target {found}")
@@ -120,13 +140,12 @@ def compare(source: Server, target: Server, stream: Stream) -> int:
     return len(stream.acknowledged.keys() & copies.keys())
 
 
-def run(program: str, source: Server, target: Server, directory: Path, kills: int, seed: int) -> None:
+def copy_with_kills(source: Instance, target: Instance, kills: int, seed: int) -> Row:
     rng = random.Random(seed)
     for basin, cipher in BASINS.items():
         defaults = {"retention_policy": {"age": 86400}, "timestamping": {"mode": "arrival"}}
-        config = {"stream_cipher": cipher, "create_stream_on_append": True, "default_stream_config": defaults}
-        Client(source.port, "").ok("POST", "basins", {"basin": basin, "config": config})
-    keys = directory / "keys.toml"
+        create_basin(source.port, basin, stream_cipher=cipher, default_stream_config=defaults)
+    keys = target.directory / "keys.toml"
     keys.write_text("".join(f'{basin} = "{KEY}"\n' for basin, cipher in BASINS.items() if cipher))
     streams = [
         Stream(rng.choice(list(BASINS)), f"logs/{number} ü", trims=rng.random() < 0.5)
@@ -136,8 +155,8 @@ def run(program: str, source: Server, target: Server, directory: Path, kills: in
     with ExitStack() as cleanup:
 
         def copier(name: str, *arguments: str) -> Process:
-            command = [program, "copy", source.url, target.url, "--keys", str(keys), *arguments]
-            process = Process(name, directory, command)
+            command = [millrace(), "copy", source.url, target.url, "--keys", str(keys), *arguments]
+            process = Process(name, target.directory, command)
             cleanup.callback(process.kill)
             process.start()
             return process
@@ -156,7 +175,7 @@ def run(program: str, source: Server, target: Server, directory: Path, kills: in
             time.sleep(rng.uniform(1, 4))
             check(follower.is_running(), f"the copy ended:\n{follower.output()[-3000:]}")
             victim = (source, target, follower)[number % 3]
-            print(f"kill {number + 1} of {kills}: {victim.name}", flush=True)
+            progress(f"kill {number + 1} of {kills}: {victim.name}")
             victim.kill()
             time.sleep(rng.uniform(0, 2))
             victim.start()
@@ -183,4 +202,21 @@ def run(program: str, source: Server, target: Server, directory: Path, kills: in
     present = sum(compare(source, target, stream) for stream in written)
     check(present > 0, "no record was acknowledged")
     total = sum(len(stream.acknowledged) for stream in written)
-    print(f"{len(written)} streams are equal: {present} of {total} acknowledged records, and the others were trimmed")
+    return {"seed": str(seed), "equal streams": len(written), "records copied": present, "trimmed": total - present}
+
+
+def add_options(parser: ArgumentParser) -> None:
+    add_number(parser, "--kills", 30, "kills of source, target and copier in turn")
+    parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="repeats the choices")
+
+
+def run(options: Namespace) -> list[Table]:
+    table = Table()
+    for seed in range(options.seed, options.seed + options.rounds):
+        progress(f"seed {seed}")
+        with running(S2Lite(), options.dir) as source, running(Target(), options.dir) as target:
+            table.add(copy_with_kills(source, target, options.kills, seed))
+    return [table]
+
+
+BENCHMARK = Benchmark("copy-kills", "a check: copies from s2 lite under writes and kills", add_options, run)

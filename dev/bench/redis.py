@@ -5,7 +5,8 @@ import re
 from pathlib import Path
 
 from load import BODY_BYTES, Answers, Load
-from servers import Server, find
+from programs import find
+from servers import Server
 from wire import Connection, drive
 
 ADDED = re.compile(rb"\$\d+\r\n\d+-\d+\r\n")
@@ -23,12 +24,12 @@ class Redis(Server):
     connections = 10
 
     def program(self) -> str:
-        return find("REDIS_SERVER", "redis-server", "install Debian's package of that name")
+        return find("REDIS_SERVER", "redis-server", "redis")
 
-    def commands(self, directory: Path, port: int) -> list[list[str]]:
+    def command(self, directory: Path, port: int) -> list[str]:
         # Snapshots add nothing to a log that is synced.
         log = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""]
-        return [[self.program(), "--bind", "127.0.0.1", "--port", str(port), "--dir", str(directory), *log]]
+        return [self.program(), "--bind", "127.0.0.1", "--port", str(port), "--dir", str(directory), *log]
 
     def drive(self, port: int, load: Load) -> Answers:
         count = min(self.connections, load.streams)

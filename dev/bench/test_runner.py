@@ -1,4 +1,4 @@
-"""python3 -m unittest discover -s server/bench/others"""
+"""python3 -m unittest discover -s dev/bench"""
 
 import re
 import shutil
@@ -9,9 +9,9 @@ from pathlib import Path
 
 import nats
 import redis
-from floor import WireFloor
 from load import Load
-from quiet import uploads
+from report import Table, in_turns
+from servers import running
 from synced import waits_for_sync
 from wire import Connection
 
@@ -40,33 +40,29 @@ class Acknowledgements(unittest.TestCase):
         self.assertEqual(self.counted(nats.STORED, said), [(7, 1), (7, 3), (8, 2)])
 
 
-class Loads(unittest.TestCase):
-    def test_a_rate_is_kept_and_all_is_acknowledged(self) -> None:
-        with tempfile.TemporaryDirectory() as directory:
-            figures = WireFloor().measure(Load("", warm_up=0.1, duration=0.4, streams=7, rate=500), Path(directory))
-        self.assertAlmostEqual(figures.appends, 250, delta=1)
-        self.assertAlmostEqual(figures.records_s, 500, delta=50)
+class Reports(unittest.TestCase):
+    def test_the_order_alternates(self) -> None:
+        self.assertEqual("".join(in_turns("abc", 3)), "abccbaabc")
 
-
-class Uploads(unittest.TestCase):
-    def metrics(self, seconds: float, counts: list[int]) -> str:
-        bounds = zip(["0.002", "0.004", "0.008", "+Inf"], counts, strict=True)
-        lines = [f'millrace_wal_put_seconds_bucket{{le="{bound}",zone="0"}} {count}' for bound, count in bounds]
-        return "\n".join([f'millrace_wal_put_seconds_sum{{zone="0"}} {seconds}', *lines])
-
-    def test_only_those_between_two_readings_count(self) -> None:
-        mean, p99 = uploads(self.metrics(5, [0, 0, 0, 7]), self.metrics(5.3, [10, 98, 100, 107]))
-        self.assertAlmostEqual(mean, 3)
-        self.assertAlmostEqual(p99, 6)
+    def test_runs_with_the_same_labels_share_a_row_of_medians(self) -> None:
+        runs = [("a", 9000, 0.5), ("b", 12.34, 7), ("a", 1000, 0.125), ("a", 2000, 0.75)]
+        table = Table({"server": server, "rate": rate, "ms": ms} for server, rate, ms in runs)
+        lines = ["| server | rate  | ms   |", "| ------ | ----- | ---- |", "| a      | 2,000 | 0.50 |"]
+        self.assertEqual(table.markdown().splitlines(), [*lines, "| b      | 12.3  | 7    |"])
 
 
 class LateRedis(redis.Redis):
-    def commands(self, directory: Path, port: int) -> list[list[str]]:
-        return [[*command, "--appendfsync", "everysec"] for command in super().commands(directory, port)]
+    def command(self, directory: Path, port: int) -> list[str]:
+        return [*super().command(directory, port), "--appendfsync", "everysec"]
 
 
 @unittest.skipUnless(shutil.which("redis-server") and shutil.which("strace"), "needs redis-server and strace")
-class Synced(unittest.TestCase):
+class OnRedis(unittest.TestCase):
+    def test_a_rate_is_kept_and_all_is_acknowledged(self) -> None:
+        with tempfile.TemporaryDirectory() as directory, running(redis.Redis(), Path(directory)) as instance:
+            answers = redis.Redis().drive(instance.port, Load("", warm_up=0.1, duration=0.4, streams=7, rate=500))
+        self.assertAlmostEqual(answers.appends, 250, delta=1)
+
     def test_a_server_that_answers_first_is_found_out(self) -> None:
         with tempfile.TemporaryDirectory() as directory:
             self.assertIs(waits_for_sync(redis.Redis(), Path(directory)), True)

@@ -1,4 +1,4 @@
-"""python3 -m unittest discover -s server/bench/others"""
+"""python3 -m unittest discover -s dev/bench"""
 
 import json
 import shutil
@@ -35,6 +35,7 @@ class Handler(BaseHTTPRequestHandler):
     def respond(self, status: int, content: object) -> None:
         body = json.dumps(content).encode()
         self.send_response(status)
+        self.send_header("content-type", "application/json")
         self.send_header("content-length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)

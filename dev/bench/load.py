@@ -28,13 +28,3 @@ class Answers:
     ack_p99_ms: float
     appends: int
     client_cores: float
-
-
-@dataclass(frozen=True)
-class Figures(Answers):
-    """With what the server used for the whole load. Absent where it is a part of the client."""
-
-    server_cores: float | None = None
-    server_cpu_us: float | None = None
-    busiest_cpu_us: float | None = None
-    server_peak_mib: float | None = None

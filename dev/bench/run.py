@@ -1,0 +1,54 @@
+#!/usr/bin/env python3
+"""Runs one benchmark on fresh servers and prints its tables. README.md describes the methods."""
+
+import argparse
+import signal
+import sys
+from http.client import HTTPException
+
+import appends
+import churn
+import copy_kills
+import copy_rate
+import measure
+import store_requests
+import versus
+from options import add_common
+from report import publish
+
+BENCHMARKS = [
+    *versus.BENCHMARKS,
+    *appends.BENCHMARKS,
+    churn.BENCHMARK,
+    store_requests.BENCHMARK,
+    *measure.BENCHMARKS,
+    copy_rate.BENCHMARK,
+    copy_kills.BENCHMARK,
+]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, epilog="NAME --help lists the options of a benchmark.")
+    names = parser.add_subparsers(dest="benchmark", metavar="NAME", title="benchmarks")
+    for benchmark in BENCHMARKS:
+        subparser = names.add_parser(benchmark.name, help=benchmark.summary, description=benchmark.summary)
+        benchmark.add_options(subparser)
+        add_common(subparser, benchmark.rounds)
+    options = parser.parse_args()
+    if options.benchmark is None:
+        parser.print_help()
+        return
+    [benchmark] = [benchmark for benchmark in BENCHMARKS if benchmark.name == options.benchmark]
+    # Unwinds the stack, which stops the servers.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    try:
+        options.dir.mkdir(parents=True, exist_ok=True)
+        publish(benchmark.run(options), options)
+    except (RuntimeError, OSError, HTTPException) as failure:
+        sys.exit(f"{benchmark.name}: {failure}")
+    except KeyboardInterrupt:
+        sys.exit(130)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,104 @@
+"""The interface of a server under test, and how one is started."""
+
+import re
+import shutil
+import socket
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from http_client import FAILURES
+from load import Answers, Load
+from processes import Process, free_port
+from programs import output
+from report import progress
+
+START_SECONDS = 120
+
+
+class Server:
+    name: str
+    # Its durability setting, in its own terms.
+    durability = "default"
+
+    def program(self) -> str:
+        """Installs or builds the program if necessary."""
+        raise NotImplementedError
+
+    def command(self, directory: Path, port: int) -> list[str]:
+        """Listens on this port of 127.0.0.1 and keeps its data in the directory."""
+        raise NotImplementedError
+
+    def is_ready(self, port: int) -> bool:
+        """Called once its port is open."""
+        return True
+
+    def prepare(self, port: int, load: Load) -> None:
+        """Creates the streams, if they must exist before the load. Not measured."""
+
+    def drive(self, port: int, load: Load) -> Answers:
+        """Appends to the streams."""
+        raise NotImplementedError
+
+    def verify(self, port: int, load: Load, answers: Answers) -> None:
+        """Fails unless the streams hold what was acknowledged, where `drive` does not check that. Not measured."""
+
+    def version(self) -> str:
+        text = output(self.program(), "--version")
+        found = re.search(r"\d+\.\d+\.\d+", text)
+        return found[0] if found else text.strip()
+
+
+class Instance(Process):
+    """The process of a server. Its port may be changed between starts."""
+
+    def __init__(self, server: Server, directory: Path) -> None:
+        super().__init__(server.name, directory, [])
+        self.server, self.port = server, free_port()
+
+    @property
+    def url(self) -> str:
+        return f"http://127.0.0.1:{self.port}"
+
+    def start(self) -> None:
+        """Returns once it serves."""
+        self.command = self.server.command(self.directory, self.port)
+        super().start()
+        deadline = time.monotonic() + START_SECONDS
+        while self.is_running() and time.monotonic() < deadline:
+            with suppress(*FAILURES):
+                socket.create_connection(("127.0.0.1", self.port)).close()
+                if self.server.is_ready(self.port):
+                    return
+            time.sleep(0.05)
+        raise RuntimeError(f"{self.name} did not start:\n{self.output()[-3000:]}")
+
+
+@contextmanager
+def scratch(name: str, parent: Path) -> Iterator[Path]:
+    """A new directory, which is removed afterwards unless the run failed."""
+    directory, failed = Path(tempfile.mkdtemp(prefix=f"bench-{name}-", dir=parent)), False
+    try:
+        yield directory
+    except Exception:
+        failed = True
+        progress(f"data and logs are kept in {directory}")
+        raise
+    finally:
+        if not failed:
+            shutil.rmtree(directory)
+
+
+@contextmanager
+def running(server: Server, parent: Path) -> Iterator[Instance]:
+    """Starts the server in an empty directory, and stops it afterwards."""
+    server.program()
+    with scratch(server.name, parent) as directory:
+        instance = Instance(server, directory)
+        try:
+            instance.start()
+            yield instance
+        finally:
+            instance.stop()
