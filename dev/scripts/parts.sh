@@ -99,8 +99,8 @@ part_regressions() { ## [ci] The saved simulator runs that once found a bug
   "$CARGO_TARGET_DIR/debug/millrace-sim" bank --jobs "$(nproc)" --dir jepsen/sim/bank --brief "$@"
 }
 
-part_bench-tests() { ## [ci] Unit tests of the benchmark runner
-  dev/scripts/deps.sh python
+part_bench-tests() { ## Tests of the benchmark runner
+  dev/scripts/deps.sh wrk redis
   python3 -B -m unittest discover -s dev/bench "$@"
 }
 
