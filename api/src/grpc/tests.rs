@@ -1,15 +1,18 @@
 use bytes::{Buf, Bytes, BytesMut};
+use millrace_testkit::codecs::{Codecs, Rules, Sample, Value};
 use proptest::prelude::*;
 use prost::Message;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::*;
+use crate::access::Operation;
 use crate::batch::AppendBatch;
 use crate::config::{self, Named, Patch, RetentionPolicy};
 use crate::name::{BasinName, StreamName};
 use crate::position::StreamPosition;
-use crate::proto;
-use crate::read::{self, ReadLimits, ReadStart};
 use crate::test_data::{encode_records, number, sequenced_records, valid_input};
+use crate::{json, proto, read};
 
 /// `ReadResponse` and `AppendRequest` as a plain generator has them.
 #[derive(Clone, PartialEq, Message)]
@@ -224,124 +227,131 @@ fn a_detail_is_found_among_others_and_its_absence_is_none() {
     assert_eq!(decode_status_details(b"\xff\xff"), None);
 }
 
-fn any_stream_config() -> impl Strategy<Value = config::StreamConfig> {
-    let class = prop_oneof![
-        Just(config::StorageClass::Standard),
-        Just(config::StorageClass::Express)
-    ];
-    let retention = prop_oneof![
-        number().prop_map(RetentionPolicy::Age),
-        Just(RetentionPolicy::Infinite)
-    ];
-    let mode = prop_oneof![
-        Just(config::TimestampingMode::ClientPrefer),
-        Just(config::TimestampingMode::ClientRequire),
-        Just(config::TimestampingMode::Arrival)
-    ];
-    use proptest::option::of;
-    (
-        of(class),
-        of(retention),
-        of(mode),
-        of(any::<bool>()),
-        of(number()),
-    )
-        .prop_map(
-            |(
-                storage_class,
-                retention,
-                timestamping_mode,
-                timestamping_uncapped,
-                delete_on_empty_min_age_secs,
-            )| {
-                config::StreamConfig {
-                    storage_class,
-                    retention,
-                    timestamping_mode,
-                    timestamping_uncapped,
-                    delete_on_empty_min_age_secs,
-                }
-            },
-        )
-}
+const RULES: Rules = Rules {
+    package: "millrace.v1",
+    valid_forms,
+    never_empty: &[
+        "AccessTokenInfo.scope",
+        "AccessTokenScope.op_groups",
+        "AccessTokenScope.op_groups.*",
+        "BasinConfig.default_stream_config",
+        "BasinReconfiguration.clear_stream_cipher",
+        "StreamConfig.retention_infinite",
+        "StreamReconfiguration.set",
+    ],
+    renamed: &[
+        ("BasinReconfiguration.clear_stream_cipher", "clear"),
+        ("ReadRequest.basin", ""),
+        ("ReadRequest.stream", ""),
+        ("ReadRequest.wait_ms", "wait"),
+    ],
+};
 
-fn any_cipher() -> impl Strategy<Value = config::Cipher> {
-    prop_oneof![Just(config::Cipher::Aegis256), Just(config::Cipher::Aes256Gcm)]
-}
-
-fn any_stream_change() -> impl Strategy<Value = config::StreamReconfiguration> {
-    fn patch<T>(value: Option<T>, clear: bool) -> Patch<T> {
-        match value {
-            Some(value) => Patch::Set(value),
-            None if clear => Patch::Clear,
-            None => Patch::Keep,
+fn valid_forms(sample: Sample) -> Vec<Sample> {
+    let text = |text: &str| Value::String(text.into());
+    match sample.name().as_str() {
+        "StreamConfig" => vec![sample.without(&["storage_class_name"])],
+        "BasinConfig" => {
+            let mut named = sample.get("default_stream_config");
+            let default = named.as_message_mut().unwrap();
+            default.clear_field_by_name("storage_class");
+            default.set_field_by_name("storage_class_name", text("cold"));
+            vec![sample.with("default_stream_config", named), sample]
         }
+        "StreamReconfiguration" => {
+            let empty = sample.only(&[]).get("set");
+            let mut cleared = sample.get("clear").as_list().unwrap().to_vec();
+            let one = Value::List(cleared[..1].to_vec());
+            cleared.sort_by_key(Value::as_enum_number);
+            cleared.dedup();
+            let clear = |fields| sample.with("set", empty.clone()).with("clear", fields);
+            vec![
+                sample.without(&["clear"]),
+                clear(one),
+                clear(Value::List(cleared)),
+            ]
+        }
+        "AccessTokenInfo" => vec![sample.with("expires_at", text("2030-01-02T03:04:05.000000006Z"))],
+        "AccessTokenScope" => {
+            let operations = Operation::ALL.iter().map(|operation| text(operation.as_str()));
+            vec![sample.with("ops", Value::List(operations.collect()))]
+        }
+        _ => vec![sample],
     }
-    (any_stream_config(), any::<[bool; 5]>()).prop_map(|(set, clear)| config::StreamReconfiguration {
-        storage_class: patch(set.storage_class, clear[0]),
-        retention: patch(set.retention, clear[1]),
-        timestamping_mode: patch(set.timestamping_mode, clear[2]),
-        timestamping_uncapped: patch(set.timestamping_uncapped, clear[3]),
-        delete_on_empty_min_age_secs: patch(set.delete_on_empty_min_age_secs, clear[4]),
-    })
 }
 
-fn any_basin_config() -> impl Strategy<Value = config::BasinConfig> {
-    let cipher = proptest::option::of(any_cipher());
-    (any_stream_config(), cipher, any::<bool>(), any::<bool>()).prop_map(
-        |(default_stream_config, stream_cipher, create_stream_on_append, create_stream_on_read)| {
-            config::BasinConfig {
-                default_stream_config,
-                stream_cipher,
-                create_stream_on_append,
-                create_stream_on_read,
-            }
-        },
-    )
+/// The value after it was written as JSON and read again.
+fn through_json<T: Serialize + DeserializeOwned>(value: T) -> T {
+    json::parse(&json::to_vec(&value)).unwrap()
 }
 
-fn any_patch<T: Clone + std::fmt::Debug>(value: impl Strategy<Value = T>) -> impl Strategy<Value = Patch<T>> {
-    prop_oneof![Just(Patch::Keep), Just(Patch::Clear), value.prop_map(Patch::Set)]
-}
-
-fn any_basin_change() -> impl Strategy<Value = config::BasinReconfiguration> {
-    use proptest::option::of;
-    let parts = (
-        any_patch(any_stream_change()),
-        any_patch(any_cipher()),
-        of(any::<bool>()),
-        of(any::<bool>()),
+#[test]
+fn every_field_survives_its_message_and_its_json() {
+    let mut codecs = Codecs::new(env!("CARGO_MANIFEST_DIR"), RULES);
+    codecs.check_message(
+        "BasinConfig",
+        |message: BasinConfig| Named::<config::BasinConfig>::try_from(message),
+        |named| Named::<config::BasinConfig>::from(through_json(json::BasinConfig::from(named))).into(),
     );
-    parts.prop_map(
-        |(default_stream_config, stream_cipher, create_stream_on_append, create_stream_on_read)| {
-            config::BasinReconfiguration {
-                default_stream_config,
-                stream_cipher,
-                create_stream_on_append,
-                create_stream_on_read,
-            }
+    codecs.check_message(
+        "StreamReconfiguration",
+        |message: StreamReconfiguration| Named::<config::StreamReconfiguration>::try_from(message),
+        |named| {
+            let json = through_json(json::StreamReconfiguration::from(named));
+            Named::<config::StreamReconfiguration>::from(json).config.into()
         },
-    )
+    );
+    codecs.check_message(
+        "BasinReconfiguration",
+        |message: BasinReconfiguration| config::BasinReconfiguration::try_from(message),
+        Into::into,
+    );
+    codecs.check_message(
+        "AccessTokenInfo",
+        |message: AccessTokenInfo| {
+            let issuers = message
+                .issuers
+                .iter()
+                .map(|id| id.parse())
+                .collect::<Result<_, _>>()?;
+            let request = through_json(json::IssueAccessTokenRequest::try_from(message)?);
+            Ok::<_, InvalidMessage>(json::AccessTokenInfo {
+                id: request.id,
+                expires_at: request.expires_at,
+                auto_prefix_streams: request.auto_prefix_streams.unwrap(),
+                scope: request.scope,
+                issuers,
+            })
+        },
+        |info| through_json(info).into(),
+    );
+    codecs.check_message(
+        "ReadRequest",
+        |message: ReadRequest| {
+            let names = (BasinName::new(&message.basin)?, StreamName::new(&message.stream)?);
+            read::ReadRequest::try_from(&message).map(|request| (names, request))
+        },
+        |((basin, stream), request)| ReadRequest::new(&basin, &stream, &request),
+    );
+    codecs.check_message(
+        "ErrorDetail",
+        |detail: ErrorDetail| decode_status_details(&encode_status_details(5, "text", &detail)).ok_or("lost"),
+        |detail| detail,
+    );
+    codecs.finish(&[]);
 }
 
-fn any_read() -> impl Strategy<Value = read::ReadRequest> {
-    use proptest::option::of;
-    let start = prop_oneof![
-        number().prop_map(ReadStart::SeqNum),
-        number().prop_map(ReadStart::Timestamp),
-        number().prop_map(ReadStart::TailOffset)
-    ];
-    let limits = (of(any::<usize>()), of(any::<usize>()), of(number()));
-    (start, any::<bool>(), limits, of(any::<u32>()))
-        .prop_map(|(start, clamp, (count, bytes, until), wait)| read::ReadRequest {
-            start,
-            clamp,
-            limits: ReadLimits { count, bytes, until },
-            wait: wait.map(|ms| std::time::Duration::from_millis(ms.into())),
-        })
-        .prop_filter("until is after a timestamp", |request| {
-            !matches!((request.start, request.limits.until), (ReadStart::Timestamp(from), Some(until)) if until <= from)
-        })
+#[test]
+fn clearing_the_default_stream_config_is_sent_as_clearing_each_field() {
+    let change = config::BasinReconfiguration {
+        default_stream_config: Patch::Clear,
+        ..Default::default()
+    };
+    let decoded = config::BasinReconfiguration::try_from(BasinReconfiguration::from(change)).unwrap();
+    for sample in Codecs::new(env!("CARGO_MANIFEST_DIR"), RULES).samples("BasinConfig") {
+        let current = config::BasinConfig::try_from(sample.transcode_to::<BasinConfig>().unwrap()).unwrap();
+        assert_eq!(decoded.apply(&current), change.apply(&current));
+    }
 }
 
 proptest! {
@@ -396,44 +406,5 @@ proptest! {
         if let Ok(response) = ReadResponse::decode(Bytes::from(encoded)) {
             let _ = response.decode_batch();
         }
-    }
-
-    #[test]
-    fn stream_configurations_survive_their_message(config in any_stream_config()) {
-        let message = StreamConfig::decode(&StreamConfig::from(config).encode_to_vec()[..]).unwrap();
-        prop_assert_eq!(config::StreamConfig::try_from(message), Ok(config));
-    }
-
-    #[test]
-    fn basin_configurations_survive_their_message(config in any_basin_config()) {
-        let message = BasinConfig::decode(&BasinConfig::from(config).encode_to_vec()[..]).unwrap();
-        prop_assert_eq!(config::BasinConfig::try_from(message), Ok(config));
-    }
-
-    #[test]
-    fn stream_changes_survive_their_message(change in any_stream_change()) {
-        let encoded = StreamReconfiguration::from(change).encode_to_vec();
-        let message = StreamReconfiguration::decode(&encoded[..]).unwrap();
-        prop_assert_eq!(config::StreamReconfiguration::try_from(message), Ok(change));
-    }
-
-    #[test]
-    fn basin_changes_do_the_same_after_their_message(
-        change in any_basin_change(),
-        current in any_basin_config(),
-    ) {
-        let encoded = BasinReconfiguration::from(change).encode_to_vec();
-        let message = BasinReconfiguration::decode(&encoded[..]).unwrap();
-        let decoded = config::BasinReconfiguration::try_from(message).unwrap();
-        prop_assert_eq!(decoded.apply(&current), change.apply(&current));
-    }
-
-    #[test]
-    fn reads_survive_their_message(request in any_read()) {
-        let basin = BasinName::new("some-basin").unwrap();
-        let stream = StreamName::new("s").unwrap();
-        let encoded = ReadRequest::new(&basin, &stream, &request).encode_to_vec();
-        let message = ReadRequest::decode(&encoded[..]).unwrap();
-        prop_assert_eq!(read::ReadRequest::try_from(&message), Ok(request));
     }
 }

@@ -561,39 +561,6 @@ fn text_of(records: &[record::SequencedRecord], format: Format) -> Vec<Sequenced
     records.iter().map(record).collect()
 }
 
-fn any_change() -> impl Strategy<Value = config::StreamReconfiguration> {
-    fn patch<T: Clone + std::fmt::Debug>(value: impl Strategy<Value = T>) -> impl Strategy<Value = Patch<T>> {
-        (0..3, value).prop_map(|(kind, value)| match kind {
-            0 => Patch::Keep,
-            1 => Patch::Clear,
-            _ => Patch::Set(value),
-        })
-    }
-    let policy = prop_oneof![
-        any::<u64>().prop_map(config::RetentionPolicy::Age),
-        Just(config::RetentionPolicy::Infinite)
-    ];
-    let mode = prop::sample::select(vec![TimestampingMode::ClientPrefer, TimestampingMode::Arrival]);
-    (
-        patch(Just(StorageClass::Standard)),
-        patch(policy),
-        patch(mode),
-        patch(any::<bool>()),
-        patch(any::<u64>()),
-    )
-        .prop_map(
-            |(storage_class, retention, timestamping_mode, timestamping_uncapped, min_age)| {
-                config::StreamReconfiguration {
-                    storage_class,
-                    retention,
-                    timestamping_mode,
-                    timestamping_uncapped,
-                    delete_on_empty_min_age_secs: min_age,
-                }
-            },
-        )
-}
-
 proptest! {
     #[test]
     fn written_read_batches_read_back(
@@ -655,13 +622,6 @@ proptest! {
             Ok(()) => prop_assert!(parse::<ReadBatch>(&out[4..]).is_ok()),
             Err(_) => prop_assert_eq!(out, b"kept"),
         }
-    }
-
-    #[test]
-    fn reconfigurations_survive_their_json(change in any_change()) {
-        let json = StreamReconfiguration::from(Named::from(change));
-        let parsed = parse::<StreamReconfiguration>(&to_vec(&json)).unwrap();
-        prop_assert_eq!(plain::<config::StreamReconfiguration>(parsed), change);
     }
 
     #[test]

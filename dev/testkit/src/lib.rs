@@ -2,10 +2,12 @@
 //!
 //! This crate depends on no other crate of the workspace, so that any of them can use it.
 
+pub mod codecs;
 pub mod collector;
 pub mod http_client;
 pub mod known;
 pub mod linear;
 pub mod metrics;
 pub mod releases;
+pub mod seed;
 pub mod wait;

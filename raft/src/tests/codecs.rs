@@ -1,20 +1,15 @@
-use millrace_api::id::{ChannelId, Epoch, FlushSeq, StreamId};
-use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
-use millrace_testkit::known::Known;
 use openraft::EntryPayload;
 use proptest::prelude::*;
-use proptest::strategy::ValueTree;
-use proptest::test_runner::TestRunner;
 use prost::Message;
 use prost_reflect::{DynamicMessage, ReflectMessage, Value};
 
-use super::random;
-use crate::codec::forward::{decode_propose, encode_propose};
+use super::{every_field, random};
+use crate::codec::DecodeError;
+use crate::codec::forward::decode_propose;
 use crate::codec::log::*;
-use crate::identity::DirectoryId;
 use crate::record::{LogPosition, MemberNode};
 use crate::state::table::{CellTable, Table};
-use crate::types::{Entry, LeaderId, Vote};
+use crate::types::Entry;
 
 /// A field 900, which no message has.
 const UNKNOWN: [u8; 3] = [0xa2, 0x38, 0x00];
@@ -47,45 +42,6 @@ proptest! {
         bytes[at] ^= flip;
         let _ = decode_entry(&bytes);
     }
-
-    #[test]
-    fn a_vote_is_what_was_encoded(term in any::<u64>(), node_id in any::<u64>(), committed in any::<bool>()) {
-        let vote = Vote { leader_id: LeaderId { term, node_id }, committed };
-        prop_assert_eq!(decode_vote(&encode_vote(&vote)).unwrap(), vote);
-    }
-}
-
-/// Not among the random ones: it leaves objects that count what nobody knows of any more.
-#[test]
-fn an_index_that_is_dropped_is_named_as_it_was() {
-    let command = crate::command::DropIndex {
-        stream: StreamId(7),
-        index: SegmentObjectId {
-            channel: ChannelId(1),
-            epoch: Epoch(2),
-            origin: SegmentOrigin::Index,
-            seq: FlushSeq(3),
-            part: 4,
-        },
-        now_ms: 5,
-    };
-    let entry = entry(EntryPayload::Normal(command.into()));
-    assert_eq!(decode_entry(&encode_entry(&entry)).unwrap(), entry);
-}
-
-#[test]
-fn blank_and_membership_entries_round_trip() {
-    let member = |n: u64| MemberNode {
-        address: format!("host:{n}"),
-        directory: (n > 1).then_some(DirectoryId(n.into())),
-    };
-    let nodes: std::collections::BTreeMap<u64, MemberNode> = (1..5).map(|n| (n, member(n))).collect();
-    let joint = vec![[1, 2].into(), [2, 3].into()];
-    let membership = openraft::Membership::new(joint, nodes).unwrap();
-    for payload in [EntryPayload::Blank, EntryPayload::Membership(membership)] {
-        let entry = entry(payload);
-        assert_eq!(decode_entry(&encode_entry(&entry)).unwrap(), entry);
-    }
 }
 
 /// Puts the unknown field into one of the messages that a message consists of, itself included: the one behind `before`
@@ -107,37 +63,28 @@ fn put_unknown(message: &mut DynamicMessage, before: &mut usize) -> bool {
     })
 }
 
-/// Has every message in an encoded one get the unknown field, one after the other; answers how many there are.
-fn with_unknown(known: &Known, name: &str, bytes: &[u8], refused: impl Fn(&[u8])) -> usize {
-    let message = DynamicMessage::decode(known.message(name), bytes).unwrap();
-    assert_eq!(message.encode_to_vec().len(), bytes.len(), "the same without it");
-    let changed = (0..).map(|at| {
-        let (mut message, mut before) = (message.clone(), at);
-        put_unknown(&mut message, &mut before).then(|| refused(&message.encode_to_vec()))
-    });
-    changed.take_while(Option::is_some).count()
-}
-
 #[test]
 fn a_field_of_a_later_release_is_refused_wherever_it_stands() {
-    let known = Known::read(&[std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("proto")]);
-    let drawn = proptest::collection::vec(random::command(), 300);
-    let drawn = drawn.new_tree(&mut TestRunner::deterministic()).unwrap();
-    let is_refused = |error: Option<crate::codec::DecodeError>| {
+    let is_refused = |error: Option<DecodeError>| {
         let said = error.expect("it is refused").to_string();
         assert!(said.contains("a field from a newer release"), "{said}");
     };
-    for command in drawn.current() {
-        let proposal = encode_propose([&command].into_iter(), std::time::Duration::ZERO);
-        let there = with_unknown(&known, "millrace.raft.v1.ProposeRequest", &proposal, |bytes| {
-            is_refused(decode_propose(bytes).err());
-        });
-        assert!(there >= 3, "the request, the command and its kind");
-        let bytes = encode_entry(&entry(EntryPayload::Normal(command)));
-        with_unknown(&known, "millrace.raft.v1.Entry", &bytes, |bytes| {
-            is_refused(decode_entry(bytes).err());
-        });
-    }
+    let codecs = every_field::codecs();
+    let check = |name: &str, decode: fn(&[u8]) -> Option<DecodeError>| {
+        for sample in codecs.samples(name) {
+            assert_eq!(decode(&sample.encode_to_vec()), None);
+            for at in 0.. {
+                let (mut message, mut before) = (sample.clone(), at);
+                if !put_unknown(&mut message, &mut before) {
+                    assert!(at >= 3, "every sample has at least three messages");
+                    break;
+                }
+                is_refused(decode(&message.encode_to_vec()));
+            }
+        }
+    };
+    check("ProposeRequest", |bytes| decode_propose(bytes).err());
+    check("Entry", |bytes| decode_entry(bytes).err());
     let row = [CellTable::encode(&7), UNKNOWN.to_vec()].concat();
     is_refused(CellTable::decode(&(), &row).err());
 }

@@ -5,25 +5,17 @@ use std::time::Duration;
 use millrace_api::id::*;
 use proptest::prelude::*;
 
-use super::harness::{Model, basin_name, create_basin, create_stream, delete_stream, stream_name};
+use super::harness::{Model, create_basin, create_stream, delete_stream, stream_name};
 use super::random::{command, commands, steer};
 use crate::codec::forward::*;
-use crate::command::change::Change;
 use crate::command::outcome::Decided;
 use crate::command::outcome::Undone;
-use crate::command::{DeleteStream, PurgeStream, Response, StateChecksum};
+use crate::command::{DeleteStream, PurgeStream};
 use crate::error::{MetaError, StoreError};
 use crate::group::{Meta, MetaOptions};
-use crate::identity::*;
 use crate::network::Call;
 use crate::refused::Refused;
-use crate::version::{Release, Version};
-
-fn there_and_back(answer: Result<Decided, Undone>) -> (String, String) {
-    let said = format!("{:?}", [&answer]);
-    let bytes = encode_answers(&[answer]);
-    (said, format!("{:?}", decode_answers(&bytes).unwrap()))
-}
+use crate::version::Version;
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
@@ -68,177 +60,25 @@ proptest! {
 }
 
 #[test]
-fn every_refusal_arrives_as_it_was() {
-    let (basin, stream) = (basin_name, || stream_name("s"));
-    let (channel, epoch, node) = (ChannelId(1), Epoch(2), NodeId(3));
-    let (incarnation, streamlet) = (Incarnation(4), StreamletId(5));
-    let all = [
-        Refused::BasinNotFound(basin()),
-        Refused::BasinDeletionPending(basin()),
-        Refused::BasinExists(basin()),
-        Refused::StreamNotFound(stream()),
-        Refused::StreamDeletionPending(stream()),
-        Refused::StreamExists(stream()),
-        Refused::StreamGone,
-        Refused::Invalid("why".into()),
-        Refused::IdTaken,
-        Refused::CellInitialized { cell_id: 6 },
-        Refused::ZoneRegistered {
-            zone: 7,
-            registered: ZoneGen(8),
-        },
-        Refused::NodeUnknown(node),
-        Refused::IncarnationEnded { node, incarnation },
-        Refused::NodeRegistered { node, incarnation },
-        Refused::ChannelUnknown(channel),
-        Refused::ChannelClass(channel),
-        Refused::ChannelOwned {
-            channel,
-            node,
-            incarnation,
-            epoch,
-        },
-        Refused::EpochMoved { channel, epoch },
-        Refused::ChannelInactive(channel),
-        Refused::SealOutOfOrder {
-            channel,
-            oldest: epoch,
-        },
-        Refused::AlreadySealed {
-            channel,
-            epoch,
-            end: ChunkSeq(9),
-            by: Epoch(10),
-            adopted: 11,
-        },
-        Refused::EarlierEpochUnsealed {
-            channel,
-            oldest: epoch,
-        },
-        Refused::StreamletNotOpen(streamlet),
-        Refused::NotFlushed,
-        Refused::OfferVoid(StreamletId(3)),
-        Refused::MoveOutdated,
-        Refused::StreamletOpen {
-            channel,
-            streamlet,
-            epoch,
-        },
-        Refused::BasinNotEmpty(basin()),
-        Refused::NotDeleting,
-        Refused::TermOver,
-    ];
-    for refused in all {
-        let answer = Ok(Decided {
-            answer: Err(refused.clone()),
-            index: 12,
-        });
-        let (said, heard) = there_and_back(answer);
-        assert_eq!(said, heard);
-        let (said, heard) = there_and_back(Err(Undone::Error(MetaError::Refused(refused))));
-        assert_eq!(said, heard);
-    }
-}
-
-#[test]
-fn every_error_keeps_its_remedy() {
-    for error in [
-        MetaError::Retry("a".into()),
-        MetaError::Unknown("b".into()),
-        MetaError::Closed("c".into()),
-        MetaError::Invalid("d".into()),
-        MetaError::Unusable("e".into()),
-    ] {
-        let (said, heard) = there_and_back(Err(Undone::Error(error.clone())));
-        assert_eq!(said, heard);
-        let index = decode_index(&encode_index(&Err(Undone::Error(error.clone())))).unwrap();
-        assert!(index.is_err());
-        let changed = decode_changed(&encode_changed(&Err(Undone::Error(error)))).unwrap();
-        assert!(changed.is_err());
-    }
-    for leader in [None, Some(3)] {
-        let (said, heard) = there_and_back(Err(Undone::NotLeading(leader)));
-        assert_eq!(said, heard);
-    }
-    let store = StoreError::corrupt("state", "torn");
-    let (_, heard) = there_and_back(Err(Undone::Error(MetaError::Store(store))));
-    assert!(heard.contains("Unknown") && heard.contains("torn"), "{heard}");
+fn errors_of_the_leader_itself_arrive_as_unknown_outcomes() {
+    let store = MetaError::Store(StoreError::corrupt("state", "torn"));
+    let arrived = decode_answers(&encode_answers(&[Err(Undone::Error(store))])).unwrap();
+    assert!(
+        matches!(&arrived[..], [Err(Undone::Error(MetaError::Unknown(why)))] if why.contains("torn")),
+        "{arrived:?}"
+    );
     let closed = Undone::Error(MetaError::Closed("c".into())).told_by_leader();
     assert!(
         matches!(closed, Undone::Error(MetaError::Unknown(_))),
         "its end is not ours"
     );
-    let (said, heard) = there_and_back(Ok(Decided {
-        answer: Ok(Response::StateChecksum(StateChecksum {
-            index: 1,
-            checksum: 2,
-        })),
-        index: 3,
-    }));
-    assert_eq!(said, heard);
 }
 
 #[test]
-fn changes_and_introductions_arrive_as_they_were() {
-    let node = NodeId(1);
-    let budget = Duration::from_millis(1500);
-    for change in [
-        Change::AddLearner {
-            node,
-            address: "a:1".into(),
-        },
-        Change::Voters([node, NodeId(2)].into()),
-        Change::Promote(node),
-        Change::Remove(node),
-        Change::TransferLeader(node),
-        Change::SetSelf {
-            node,
-            address: "a:2".into(),
-            directory: Some(DirectoryId(3)),
-        },
-    ] {
-        let bytes = encode_change(&change, budget);
-        assert_eq!(decode_change(&bytes).unwrap(), (change, budget));
-    }
-    let introduction = Introduction {
-        identity: Identity {
-            cluster: Some(ClusterId(4)),
-            node,
-            directory: None,
-        },
-        initialized: true,
-        members: vec![Member {
-            node,
-            address: "a:3".into(),
-            voter: true,
-            directory: Some(DirectoryId(5)),
-        }],
-        peers: vec![PeerAddress {
-            node,
-            address: "a:4".into(),
-        }],
-        known: vec![Known {
-            node: NodeId(2),
-            incarnation: Some(Incarnation(7)),
-            reached: Some(9),
-        }],
-        release: Release {
-            name: "0123abc".into(),
-            version_max: Version(7),
-        },
-        incarnation: Some(Incarnation(8)),
-    };
-    let bytes = encode_introduction(&introduction);
-    assert_eq!(decode_introduction(&bytes).unwrap(), introduction);
-    let said_nothing = decode_introduction(&[]).unwrap();
-    assert_eq!(
-        said_nothing.release.version_max,
-        Version::FIRST,
-        "as the first release does"
-    );
-    assert_eq!(decode_index(&encode_index(&Ok(6))).unwrap().unwrap(), 6);
+fn empty_messages_mean_success_and_the_first_release() {
     decode_changed(&encode_changed(&Ok(()))).unwrap().unwrap();
-    assert_eq!(decode_read_index(&encode_read_index(budget)).unwrap(), budget);
+    let introduction = decode_introduction(&[]).unwrap();
+    assert_eq!(introduction.release.version_max, Version::FIRST);
 }
 
 /// Replicas of the release before would delete the successor: they go by the name.

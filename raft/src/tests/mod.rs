@@ -6,6 +6,7 @@ mod channels;
 mod churn;
 mod codecs;
 mod crash;
+pub(crate) mod every_field;
 mod failure;
 mod flush;
 mod forwarding;

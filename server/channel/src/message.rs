@@ -261,7 +261,7 @@ impl ReadView {
 }
 
 /// Where the record sought is.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub enum ReadReply {
     /// In memory: durable frames in order, without gap. The first one holds the record sought, perhaps behind others.
     Frames { frames: Arc<[Frame]>, view: ReadView },

@@ -301,7 +301,12 @@ proptest! {
             body_crc: crc,
             ..header(0)
         };
-        prop_assert_eq!(FrameHeader::decode(&header.encode()), Ok(header));
+        for kind in [FrameKind::Records, FrameKind::Open, FrameKind::Cut] {
+            for flags in (0..=u8::MAX).filter_map(|bits| FrameFlags::from_bits(bits.into())) {
+                let header = FrameHeader { kind, flags, ..header.clone() };
+                prop_assert_eq!(FrameHeader::decode(&header.encode()), Ok(header));
+            }
+        }
     }
 
     #[test]

@@ -1,8 +1,10 @@
 //! The bytes and keys of the log's objects.
 
+use std::collections::BTreeMap;
+
 use openraft::EntryPayload;
 use proptest::prelude::*;
-use proptest::test_runner::{Config, RngSeed};
+use prost::Message;
 
 use crate::bucket::describe;
 use crate::bucket::format::*;
@@ -10,11 +12,12 @@ use crate::bucket::state::Cursor;
 use crate::codec::log::log_id_at;
 use crate::command::Command;
 use crate::error::StoreError;
+use crate::pb;
 use crate::record::LogPosition;
 use crate::state::keys::Family;
 use crate::state::memory::MemoryState;
 use crate::state::txn::Changes;
-use crate::tests::{harness, random};
+use crate::tests::{every_field, harness, random};
 use crate::types::Entry;
 use crate::version::{VERSION_MAX, Version};
 
@@ -89,6 +92,51 @@ fn stored_bytes_and_keys_do_not_change() {
 }
 
 #[test]
+fn every_field_of_an_object_survives_its_codec() {
+    let wrap = |magic: &[u8; 4], message: &[u8]| {
+        let bytes = [&magic[..], &SINCE.0.to_le_bytes(), &WRITER.to_be_bytes(), message].concat();
+        [&bytes[..], &crc32c::crc32c(&bytes).to_le_bytes()].concat()
+    };
+    let unwrap = |object: &[u8]| object[HEAD_LEN..object.len() - 4].to_vec();
+    let mut codecs = every_field::codecs();
+    codecs.check(
+        "BucketLogObject",
+        |message| {
+            let slot = pb::BucketLogObject::decode(message).unwrap().slot;
+            decode_log(slot, &wrap(LOG_MAGIC, message), SINCE).map(|(_, body)| (slot, body))
+        },
+        |(slot, body)| match body {
+            Body::Takeover => unwrap(&encode_takeover(slot, WRITER)),
+            Body::Entries(entries) => unwrap(&encode_entries(slot, WRITER, SINCE, &entries)),
+            Body::Stopped => unwrap(&encode_stopped(slot, WRITER)),
+        },
+    );
+    codecs.check(
+        "BucketManifest",
+        |message| {
+            let slot = pb::BucketManifest::decode(message).unwrap().slot;
+            decode_manifest(slot, &wrap(MANIFEST_MAGIC, message), SINCE)
+        },
+        |manifest| unwrap(&encode_manifest(&manifest, SINCE)),
+    );
+    codecs.check(
+        "BucketPart",
+        |message| {
+            let part = wrap(PART_MAGIC, message);
+            decode_part("key", &part, checksum_of(&part), SINCE)
+        },
+        |rows| {
+            let mut sections = BTreeMap::<Family, Vec<_>>::new();
+            for ((family, key), value) in rows {
+                sections.entry(family).or_default().push((key, value.unwrap()));
+            }
+            unwrap(&encode_part(WRITER, SINCE, sections.into_iter().collect()))
+        },
+    );
+    codecs.finish(&[]);
+}
+
+#[test]
 fn an_intact_object_in_the_wrong_place_is_refused() {
     let state = encode_manifest(&manifest(), SINCE);
     let part = encode_part(WRITER, SINCE, Vec::new());
@@ -146,7 +194,7 @@ fn rows() -> impl Strategy<Value = Changes> {
 }
 
 proptest! {
-    #![proptest_config(Config { cases: 64, rng_seed: RngSeed::Fixed(42), ..Config::default() })]
+    #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
     fn entries_are_read_back_and_any_damage_is_refused(

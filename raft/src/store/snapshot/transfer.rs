@@ -182,7 +182,51 @@ impl Drop for Receiver {
 mod tests {
     use super::*;
     use crate::record::Applied;
-    use crate::store::snapshot::manifest::encode;
+    use crate::store::snapshot::manifest::{FileEntry, encode};
+    use crate::tests::every_field::{ANY_VERSION, codecs};
+
+    #[test]
+    fn every_field_of_a_manifest_survives_its_codec() {
+        let mut codecs = codecs();
+        codecs.check(
+            "SnapshotManifest",
+            |bytes| decode(bytes, ANY_VERSION),
+            |it| encode(&it),
+        );
+        codecs.finish(&[]);
+    }
+
+    #[test]
+    fn a_received_snapshot_is_sent_on_in_the_same_pieces() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = |name: &str, length: usize| FileEntry {
+            name: name.into(),
+            length: length as u64,
+        };
+        let manifest = encode(&Manifest {
+            version: Version::FIRST,
+            applied: Applied::default(),
+            files: vec![file("1.sst", 2), file("2.sst", PIECE_BYTES_MAX + 3)],
+        });
+        let pieces =
+            [(0, 0, 2), (1, 0, PIECE_BYTES_MAX), (1, PIECE_BYTES_MAX, 3)].map(|(file, offset, len)| {
+                let data = vec![len as u8; len];
+                let piece = pb::SnapshotPiece {
+                    file,
+                    offset: offset as u64,
+                    crc32c: crc32c::crc32c(&data),
+                    data,
+                };
+                piece.encode_to_vec()
+            });
+        let part = dir.path().join("received");
+        let mut receiver = Receiver::begin(&manifest, part, dir.path().into(), Version::FIRST).unwrap();
+        for piece in &pieces {
+            receiver.accept(piece).unwrap();
+        }
+        let mut sent = receiver.finish().unwrap().pieces();
+        assert!(std::iter::from_fn(|| sent.next_piece().unwrap()).eq(pieces));
+    }
 
     #[test]
     fn a_snapshot_that_cannot_be_moved_to_its_place_leaves_nothing() {

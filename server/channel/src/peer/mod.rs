@@ -19,6 +19,8 @@ pub mod link;
 pub mod parts;
 pub mod rendezvous;
 pub mod serve;
+#[cfg(test)]
+mod tests;
 
 /// The generated messages and services.
 #[allow(clippy::all)]

@@ -79,11 +79,6 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_for_is_what_arrives() {
-        assert_eq!(Asked::from_message(asked().to_message()), Ok(asked()));
-    }
-
-    #[test]
     fn what_no_node_asks_for_is_refused() {
         let refuse = |change: fn(&mut pb::PagesRequest)| {
             let mut message = asked().to_message();

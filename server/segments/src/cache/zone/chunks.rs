@@ -148,27 +148,7 @@ impl ChunkAsked {
 
 #[cfg(test)]
 mod tests {
-    use millrace_api::id::{ChannelId, ChunkSeq, Epoch};
-    use proptest::prelude::*;
-
     use super::*;
-
-    proptest! {
-        #[test]
-        fn a_request_arrives_as_it_was_sent(
-            (channel, epoch, slot) in any::<(u32, u64, u64)>(),
-            piece in any::<Option<(u128, u64, u64)>>(),
-            class in prop::sample::select(vec![StorageClass::Standard, StorageClass::Express]),
-        ) {
-            let part = piece.map_or(ChunkPart::Footer, |(stream, streamlet, start)| ChunkPart::Piece {
-                of: (StreamId(stream), StreamletId(streamlet)),
-                start,
-            });
-            let chunk = ChunkId::new(ChannelId(channel), Epoch(epoch), ChunkSeq(slot));
-            let asked = ChunkAsked { chunk, class, part };
-            prop_assert_eq!(ChunkAsked::from_message(asked.to_message()), Some(asked));
-        }
-    }
 
     #[test]
     fn only_chunks_can_be_asked_for() {

@@ -24,6 +24,8 @@
 mod asked;
 mod chunks;
 mod client;
+#[cfg(test)]
+mod codec_tests;
 mod members;
 pub mod peers;
 mod rendezvous;
