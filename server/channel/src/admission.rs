@@ -588,7 +588,7 @@ mod tests {
         use rand::rngs::StdRng;
         use rand::{Rng, SeedableRng};
 
-        for seed in 0..200 {
+        for seed in millrace_testkit::seed::seeds(200) {
             let mut random = StdRng::seed_from_u64(seed);
             let room = room(64);
             let size = [KIB, 8 * KIB, 30 * KIB, 64 * KIB].map(batch);

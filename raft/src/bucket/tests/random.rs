@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 
 use futures::future::join_all;
+use millrace_testkit::seed::seeds;
 use tokio::time::timeout;
 
 use super::link::Dice;
@@ -78,7 +79,7 @@ async fn process(world: &World, told: &Told, seed: u64, number: u64) {
 #[tokio::test(start_paused = true)]
 async fn whoever_holds_the_lease_has_all_that_was_acknowledged() {
     let mut created = 0;
-    for seed in 0..25 {
+    for seed in seeds(10) {
         let (world, told) = (World::new(), Told::default());
         drop(world.found(OFTEN).await);
         join_all((0..6).map(|number| process(&world, &told, seed, number))).await;

@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn every_tiling_is_contiguous_and_reaches_the_named_tail() {
-        let mut random = StdRng::seed_from_u64(43);
+        let mut random = StdRng::seed_from_u64(millrace_testkit::seed::seed());
         for _ in 0..2000 {
             let (mut spans, mut tail) = (Vec::new(), 0u64);
             for _ in 0..random.random_range(0..4u32) {

@@ -2,6 +2,7 @@ use std::collections::BTreeSet;
 
 use millrace_api::id::{ChannelId, Epoch, FlushSeq};
 use millrace_api::segment::SegmentOrigin;
+use millrace_testkit::seed::seed;
 use millrace_wal::zone::check_key;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -107,7 +108,7 @@ fn every_flipped_bit_and_every_truncation_is_damage() {
 
 #[test]
 fn mutated_messages_with_a_right_checksum_are_refused_or_round_trip() {
-    let mut rng = StdRng::seed_from_u64(1);
+    let mut rng = StdRng::seed_from_u64(seed());
     let (mut accepted, mut refused) = (0, 0);
     for (bytes, _) in golden() {
         for _ in 0..500 {
@@ -127,7 +128,7 @@ fn mutated_messages_with_a_right_checksum_are_refused_or_round_trip() {
 
 #[test]
 fn a_key_that_parses_is_a_valid_key_with_one_spelling() {
-    let mut rng = StdRng::seed_from_u64(2);
+    let mut rng = StdRng::seed_from_u64(seed());
     let insertions = ["/", "..", "/../", ".", "+", "0", "A", "é", "\0", "\\", "-"];
     for _ in 0..2000 {
         let object = ObjectRef {

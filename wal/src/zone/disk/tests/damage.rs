@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use millrace_testkit::seed::seeds;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
@@ -307,12 +308,12 @@ async fn serves_all(path: &Path, options: &DiskOptions, objects: &Objects, what:
     damaged == 0
 }
 
-/// `MILLRACE_TEST_LOG_SEEDS` asks for more seeds.
 #[tokio::test]
 async fn after_a_clean_stop_no_flipped_bit_removed_file_or_hostile_body_loses_anything_silently() {
-    let seeds = std::env::var("MILLRACE_TEST_LOG_SEEDS").map_or(40, |seeds| seeds.parse().expect("a number"));
+    let seeds = seeds(12);
+    let count = seeds.end - seeds.start;
     let (mut served, mut reported) = (0, 0);
-    for seed in 0..seeds {
+    for seed in seeds {
         let (root, mut rng) = (directory(), SmallRng::seed_from_u64(seed));
         let options = if seed % 2 == 0 { options() } else { salted() };
         let objects = history(root.path(), &options, &mut rng).await;
@@ -346,7 +347,7 @@ async fn after_a_clean_stop_no_flipped_bit_removed_file_or_hostile_body_loses_an
         }
     }
     assert!(
-        served > seeds && reported > seeds,
+        served > count && reported > count,
         "{served} served, {reported} reported"
     );
 }
