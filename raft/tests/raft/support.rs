@@ -234,17 +234,6 @@ pub fn leads(meta: &Meta) -> bool {
     meta.metrics().role == Role::Leader
 }
 
-pub async fn within(what: &str, mut done: impl AsyncFnMut() -> bool) {
-    let all = async {
-        while !done().await {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    if tokio::time::timeout(Duration::from_secs(60), all).await.is_err() {
-        panic!("not within 30 s: {what}");
-    }
-}
-
 pub fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {

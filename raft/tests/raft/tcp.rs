@@ -13,7 +13,7 @@ use millrace_raft::group::{Fresh, Meta};
 use millrace_raft::grpc::Lost;
 use millrace_raft::identity::{ClusterId, DirectoryId};
 use millrace_raft::refused::Refused;
-use tokio::time::sleep;
+use millrace_testkit::wait::eventually;
 
 use crate::support::*;
 
@@ -81,15 +81,13 @@ async fn a_founder_that_dies_before_it_is_heard_goes_on_after_its_restart() {
 
 /// A start that was given up may still be opening its databases, and closes them in its own time.
 async fn start_when_free(cluster: &Cluster, node: u64) -> Meta {
-    loop {
+    eventually("the directory is free", async || {
         match cluster.seat(node).start().await {
-            Ok(member) => return member,
-            Err(error) if format!("{error:?}").contains("lock hold by current process") => {
-                sleep(Duration::from_millis(20)).await;
-            }
-            Err(error) => panic!("{error}"),
+            Err(error) if !format!("{error:?}").contains("lock hold by current process") => panic!("{error}"),
+            started => started,
         }
-    }
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -248,12 +246,12 @@ async fn a_stranger_may_not_propose_and_a_joiner_carries_the_state() {
         .unwrap();
     let made = joiner.propose(create(7)).await.unwrap();
     assert_eq!(joiner.state().basin(&made.basin.name).unwrap(), Some(made.basin));
-    within("the joiner becomes a voter", async || {
+    eventually("the joiner becomes a voter", async || {
         joiner.promote(NodeId(4)).await.is_ok()
     })
     .await;
     follower.remove(NodeId(4)).await.unwrap();
-    within("it is gone", async || follower.members().len() == 3).await;
+    eventually("it is gone", async || follower.members().len() == 3).await;
     // It knows its former peers, but is none of them any more.
     let turned_away = create(8);
     let name = turned_away.name.clone();
@@ -274,7 +272,7 @@ async fn a_leader_that_is_removed_hands_over_and_leaves() {
     members[0].linearize().await.unwrap();
     let leader = members.iter().position(leads).unwrap();
     let id = NodeId(leader as u64 + 1);
-    within("the leader leaves", async || {
+    eventually("the leader leaves", async || {
         members[leader].remove(id).await.is_ok()
     })
     .await;
@@ -284,7 +282,7 @@ async fn a_leader_that_is_removed_hands_over_and_leaves() {
         .collect();
     for member in &left {
         member.propose(create(u128::from(id.0) + 50)).await.unwrap();
-        within("it is gone", async || {
+        eventually("it is gone", async || {
             member.members().iter().all(|member| member.node != id)
         })
         .await;
@@ -319,12 +317,12 @@ async fn leadership_moves_where_it_is_sent() {
     let cluster = Cluster::new(3).await;
     let members = cluster.start_all().await;
     for to in [2, 1, 3] {
-        within("the leader hands over", async || {
+        eventually("the leader hands over", async || {
             members[0].transfer_leader(NodeId(to)).await.is_ok()
         })
         .await;
         let led = &members[to as usize - 1];
-        within("it knows", async || led.leadership().borrow().leads).await;
+        eventually("it knows", async || led.leadership().borrow().leads).await;
         led.confirm_leadership().await.unwrap();
         for (n, member) in members.iter().enumerate() {
             if n + 1 != to as usize {
@@ -356,7 +354,7 @@ async fn a_member_that_was_away_for_long_comes_back_by_snapshot() {
         }
     }
     members[0].propose(create(3)).await.unwrap();
-    within("the log is purged", async || {
+    eventually("the log is purged", async || {
         members.iter().all(|m| m.metrics().purged_index > seen)
     })
     .await;
@@ -366,7 +364,7 @@ async fn a_member_that_was_away_for_long_comes_back_by_snapshot() {
         .await
         .unwrap()
         .unwrap();
-    within("it took a snapshot in", async || {
+    eventually("it took a snapshot in", async || {
         back.metrics().purged_index > seen
     })
     .await;
@@ -389,7 +387,7 @@ async fn a_member_that_moved_tells_where_it_is() {
     seat.listen_elsewhere().await;
     let address = seat.address.clone();
     let back = seat.start().await.unwrap();
-    within("the membership has the new address", async || {
+    eventually("the membership has the new address", async || {
         let members = members[0].members();
         members
             .iter()
@@ -451,7 +449,7 @@ async fn what_followers_were_told_is_what_happened_though_the_leader_died() {
             }
         }));
     }
-    within("the storm has begun", async || {
+    eventually("the storm has begun", async || {
         tally.done.load(Ordering::Relaxed) > 100
     })
     .await;
@@ -637,11 +635,8 @@ async fn callers_that_all_give_up_early_get_a_connection_in_the_end() {
     let cluster = Cluster::new(1).await;
     let _members = cluster.start_all().await;
     let channel = cluster.operator(None, "test").channel(&cluster.address(1));
-    let connected = async {
-        while !matches!(futures::FutureExt::now_or_never(channel.ready()), Some(Ok(()))) {
-            sleep(Duration::from_millis(5)).await;
-        }
-    };
-    let connected = tokio::time::timeout(Duration::from_secs(60), connected).await;
-    connected.expect("an abandoned attempt is used");
+    eventually("an abandoned attempt is used", async || {
+        matches!(futures::FutureExt::now_or_never(channel.ready()), Some(Ok(())))
+    })
+    .await;
 }

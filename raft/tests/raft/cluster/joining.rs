@@ -26,12 +26,12 @@ impl Joining {
         first.held_log_bytes = held_log_bytes;
         let leader = start(&wire, first).await;
         turn_over(&leader).await;
-        within("the log is purged", || leader.metrics().purged_index > 0).await;
+        eventually("the log is purged", async || leader.metrics().purged_index > 0).await;
         let gate = wire.0.lock().snapshot_gate.clone();
         let gate = Some(gate.lock_owned().await);
         let joiner = member(&wire, dir.path(), 2, Fresh::Join).await;
         leader.add_learner(NodeId(2), "member-2").await.unwrap();
-        within("a snapshot is on its way", || {
+        eventually("a snapshot is on its way", async || {
             leader.behind().iter().any(|it| it.gets_snapshot)
         })
         .await;
@@ -50,7 +50,7 @@ impl Joining {
         turn_over(&self.leader).await;
         write(&self.leader, 1).await;
         let leader = &self.leader;
-        within("the leader has looked at its log", || {
+        eventually("the leader has looked at its log", async || {
             leader.behind().first().map(|it| it.lag) == leader.lag(NodeId(2))
         })
         .await;
@@ -61,8 +61,8 @@ impl Joining {
         drop(self.gate.take());
         self.wire.0.lock().behind = None;
         let last = self.leader.applied_index();
-        within("it has caught up", || self.joiner.applied_index() >= last).await;
-        within("nothing is kept for it any more", || {
+        eventually("it has caught up", async || self.joiner.applied_index() >= last).await;
+        eventually("nothing is kept for it any more", async || {
             self.leader.metrics().purged_index > self.sent && self.leader.behind().is_empty()
         })
         .await;
@@ -94,7 +94,7 @@ async fn beyond_its_size_the_log_is_purged_and_the_leader_says_so() {
     let joining = Joining::begin(1000).await;
     joining.turn_over().await;
     let leader = &joining.leader;
-    within("the log is purged", || {
+    eventually("the log is purged", async || {
         leader.metrics().purged_index > joining.sent
     })
     .await;
@@ -108,7 +108,7 @@ async fn nothing_is_kept_for_a_member_that_fell_silent_after_its_snapshot() {
     joining.turn_over().await;
     joining.wire.0.lock().behind = Some(2);
     drop(joining.gate.take());
-    within("the log is purged", || {
+    eventually("the log is purged", async || {
         joining.leader.metrics().purged_index > joining.sent
     })
     .await;
@@ -152,10 +152,16 @@ async fn an_entry_leaves_the_disk_of_a_quiet_member() {
     assert!(is_on_disk(dir.path(), secret.as_bytes()));
 
     let meta = start(&wire, quick).await;
-    within("it is erased", || !is_on_disk(dir.path(), secret.as_bytes())).await;
+    eventually("it is erased", async || {
+        !is_on_disk(dir.path(), secret.as_bytes())
+    })
+    .await;
     write(&meta, 1).await;
     let last = meta.applied_index();
-    within("the whole log is purged", || meta.metrics().purged_index == last).await;
+    eventually("the whole log is purged", async || {
+        meta.metrics().purged_index == last
+    })
+    .await;
     stop(&wire, meta).await;
     let meta = member(&wire, dir.path(), 1, Fresh::GroupOfOne).await;
     write(&meta, 1).await;

@@ -17,6 +17,7 @@ use millrace_raft::group::{Fresh, Meta, MetaOptions, Role, Timing};
 use millrace_raft::network::{Call, Peer, Pieces, Transport, TransportError};
 use millrace_raft::refused::Refused;
 use millrace_raft::version::{VERSION_MAX, Version};
+use millrace_testkit::wait::eventually;
 use parking_lot::Mutex;
 
 #[derive(Debug, Clone, Default)]
@@ -134,16 +135,6 @@ async fn stop(wire: &Wire, meta: Meta) {
     meta.shutdown().await;
 }
 
-async fn within(what: &str, mut done: impl FnMut() -> bool) {
-    for _ in 0..600 {
-        if done() {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    panic!("not within 30 s: {what}");
-}
-
 fn noop(n: u128) -> PurgeBasin {
     PurgeBasin { basin: BasinId(n) }
 }
@@ -167,7 +158,7 @@ async fn three_members_agree_through_a_snapshot_and_a_lost_leader() {
     for _ in 0..10 {
         write(&first, 200).await;
     }
-    within("the log is purged", || first.metrics().purged_index > 0).await;
+    eventually("the log is purged", async || first.metrics().purged_index > 0).await;
 
     let second = member(&wire, dir.path(), 2, Fresh::Join).await;
     let third = member(&wire, dir.path(), 3, Fresh::Join).await;
@@ -176,7 +167,7 @@ async fn three_members_agree_through_a_snapshot_and_a_lost_leader() {
             .add_learner(NodeId(node), &format!("member-{node}"))
             .await
             .unwrap();
-        within("the learner has caught up", || {
+        eventually("the learner has caught up", async || {
             first.lag(NodeId(node)).is_some_and(|lag| lag < 10)
         })
         .await;
@@ -205,13 +196,15 @@ async fn three_members_agree_through_a_snapshot_and_a_lost_leader() {
     assert!(matches!(first.propose(noop(1)).await, Err(MetaError::Closed(_))));
     drop(first);
     let lead = |meta: &Meta| meta.metrics().role == Role::Leader;
-    within("another leads", || lead(&second) || lead(&third)).await;
+    eventually("another leads", async || lead(&second) || lead(&third)).await;
     let leader = if lead(&second) { &second } else { &third };
-    let mut written = leader.propose(noop(1)).await;
-    while let Err(MetaError::Retry(_)) = written {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        written = leader.propose(noop(1)).await;
-    }
+    let written = eventually("the new leader takes a command", async || {
+        match leader.propose(noop(1)).await {
+            Err(MetaError::Retry(why)) => Err(why),
+            written => Ok(written),
+        }
+    })
+    .await;
     written.unwrap();
 
     let first = member(&wire, dir.path(), 1, Fresh::GroupOfOne).await;
@@ -274,7 +267,7 @@ async fn a_member_that_does_not_know_the_version_takes_nothing_until_it_runs_a_l
     let version = Version(2);
     first.propose(SetVersion { version }).await.unwrap();
     write(&first, 10).await;
-    within("it is told", || third.left_behind().borrow().is_some()).await;
+    eventually("it is told", async || third.left_behind().borrow().is_some()).await;
     assert_eq!(
         (third.applied_index(), third.version().unwrap()),
         (before, Version::FIRST)
@@ -309,7 +302,7 @@ async fn an_upgrade_is_finalised_once_every_member_answers_and_knows_the_version
             .await
             .unwrap();
     }
-    within("the second knows all", || second.members().len() == 3).await;
+    eventually("the second knows all", async || second.members().len() == 3).await;
     let too_old = second.finalize().await.unwrap_err();
     assert!(
         matches!(&too_old, MetaError::Refused(why) if why.to_string().contains("node 3 runs a release")),

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use millrace_testkit::wait::eventually;
+
 use super::*;
 
 const WITHIN: Duration = Duration::from_secs(100);
@@ -116,13 +118,6 @@ async fn an_idle_store_erases_without_being_called() {
     create(&store, "stays", &body(0, 9_000)).await;
     create(&store, "goes", &body(1, 100)).await;
     store.delete("goes").await.expect("a delete");
-    let erased = async {
-        while holds(root.path(), &body(1, 100)) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(120), erased)
-        .await
-        .expect("it is erased");
+    eventually("it is erased", async || !holds(root.path(), &body(1, 100))).await;
     assert_eq!(full(&store, "stays").await, Some(body(0, 9_000).to_bytes()));
 }

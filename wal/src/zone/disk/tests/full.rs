@@ -5,6 +5,8 @@ use std::process::Command;
 
 use rustix::fs::statvfs;
 
+use millrace_testkit::wait::eventually;
+
 use super::*;
 
 /// Set for the process that has the file system; it is mounted there.
@@ -143,12 +145,10 @@ async fn fill(mounted: &Path) {
         assert_eq!(store.delete(&key(n)).await, Ok(()), "deletes need no room");
     }
     // What was deleted is given back beside other work.
-    let mut tried = 0;
-    while store.create(&key(end), &body(end, LEN)).await.is_err() {
-        tried += 1;
-        assert!(tried < 1000, "room is never given back");
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
+    eventually("room is given back", async || {
+        store.create(&key(end), &body(end, LEN)).await
+    })
+    .await;
     assert_holds(&store, end / 2..end + 1).await;
     drop(store);
     let store = DiskStore::open(&path, options()).expect("a store");
