@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Keeps what a release writes, so that tests hold every later one to it: its log, the data of a node and of a cluster, and
-# its .proto files. See "Earlier releases" in docs/internals/contributing.md.
+# Keeps what a release writes, so that tests hold every later one to it: its log, the data of a node and of a cluster, a
+# backup, a store with `--metadata store`, and its .proto files. See "Earlier releases" in docs/internals/contributing.md.
 #
 #   dev/scripts/keep.sh COMMIT     write dev/releases/COMMIT, which must not be there yet
 #
@@ -15,12 +15,11 @@ die() { echo "keep.sh: $*" >&2; exit 1; }
 commit=$(git rev-parse --verify --quiet --short=7 "$1^{commit}") || die "there is no commit $1"
 kept="dev/releases/$commit"
 [ ! -e "$kept" ] || die "$kept is there, and is never written anew"
-git diff --quiet "$commit" -- api/src api/proto raft/src raft/proto 'server/*/proto/*' ':!raft/src/tests' \
+git diff --quiet "$commit" -- api/src api/proto raft/src raft/proto 'server/*/proto/*' ':!*/tests/*' ':!*/tests.rs' \
   || die "what is checked out is not $commit"
 
 MILLRACE_BIN=$(dev/scripts/release.sh "$commit")
 source dev/scripts/env.sh
-dev/scripts/rocksdb.sh build
 # In whole or not at all.
 new=$(mktemp -d "$PWD/dev/releases/.new.XXXXXX")
 trap 'rm -rf "$new"' EXIT
@@ -31,7 +30,8 @@ export MILLRACE_BIN MILLRACE_KEEP=$new
 
 mkdir "$new/proto"
 cp -r api/proto/. raft/proto/. server/*/proto/. "$new/proto"
-cargo test --locked --quiet -p millrace-raft --lib keep_a_log -- --ignored
-cargo test --locked --quiet -p millrace-server --test process keep_a -- --ignored --test-threads=1
+cargo test "${DEV_BUILD[@]}" --quiet --lib keep_a_log -- --ignored
+cargo test "${DEV_BUILD[@]}" --quiet --test process keep_a -- --ignored --test-threads=1
 mv -T "$new" "$kept"
 du -sh "$kept"
+echo "Now add $commit to VERSIONS in dev/testkit/src/releases.rs."

@@ -5,8 +5,13 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+/// The newest cluster version that each release supports. Its kept data is at that version.
+const VERSIONS: [(&str, u32); 3] = [("030deb2", 1), ("1a52e65", 2), ("2f63f1d", 3)];
+
 pub struct Release {
     pub name: String,
+    /// The cluster version of its data.
+    pub version: u32,
     dir: PathBuf,
 }
 
@@ -17,14 +22,27 @@ pub fn all() -> Vec<Release> {
     let mut all: Vec<_> = entries
         .map(|entry| entry.unwrap())
         .filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."))
-        .map(|entry| Release {
-            name: entry.file_name().into_string().unwrap(),
-            dir: entry.path(),
+        .map(|entry| {
+            let name = entry.file_name().into_string().unwrap();
+            let known = VERSIONS.iter().find(|(release, _)| *release == name);
+            Release {
+                version: known.unwrap_or_else(|| panic!("add {name} to VERSIONS")).1,
+                dir: entry.path(),
+                name,
+            }
         })
         .collect();
     all.sort_by(|a, b| a.name.cmp(&b.name));
     assert!(!all.is_empty(), "{} is empty", root.display());
     all
+}
+
+/// The releases with this cluster version or a later one.
+pub fn since(version: u32) -> Vec<Release> {
+    let mut since = all();
+    since.retain(|release| release.version >= version);
+    assert!(!since.is_empty(), "no release of version {version} is kept");
+    since
 }
 
 impl Release {
@@ -84,6 +102,8 @@ pub fn unpack(archive: &Path, into: &Path) {
     }
     let mut tar = tar.stdin(Stdio::piped()).spawn().expect("tar runs");
     let mut contents = zstd::Decoder::new(open(archive)).unwrap();
+    // For archives made with `zstd --long=30`.
+    contents.window_log_max(30).unwrap();
     io::copy(&mut contents, &mut tar.stdin.take().expect("it is piped")).unwrap();
     assert!(
         tar.wait().unwrap().success(),

@@ -44,6 +44,17 @@ async fn done(cluster: &Cluster, command: &[&str]) -> anyhow::Result<Value> {
     }
 }
 
+/// The current cluster version.
+///
+/// # Errors
+/// The cluster does not report it.
+pub async fn version(cluster: &Cluster) -> anyhow::Result<u64> {
+    let said = done(cluster, &["upgrade"]).await?;
+    said["version"]
+        .as_u64()
+        .with_context(|| format!("no version in {said}"))
+}
+
 /// Finalises the upgrade: the version that the cluster is at from now on, on every node.
 ///
 /// # Errors

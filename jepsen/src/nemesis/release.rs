@@ -1,5 +1,5 @@
 //! Another release: node by node the cluster changes to it, back, and to it for good. Then the upgrade is finalised, and
-//! the earlier program has to refuse.
+//! the earlier program has to refuse, unless it supports the same cluster version.
 
 use anyhow::Context;
 use rand::rngs::SmallRng;
@@ -35,6 +35,11 @@ async fn all(cluster: &mut Cluster, rng: &mut SmallRng) -> anyhow::Result<()> {
             changed.with_context(|| format!("node {} was to run the {release:?} release", node + 1))?;
         }
     }
+    let before = upgrade::version(cluster).await?;
     let version = upgrade::finalize(cluster).await?;
+    if version == before {
+        upgrade::restart_as(cluster, nodes[0], Release::Earlier).await?;
+        return upgrade::restart_as(cluster, nodes[0], Release::Later).await;
+    }
     upgrade::refuses_earlier(cluster, nodes[0], version).await
 }

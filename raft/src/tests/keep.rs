@@ -147,6 +147,13 @@ fn almost(model: &Model, command: &Command) -> Option<Command> {
         Command::MoveStream(c) => c.to_epoch.0 += 1,
         Command::CommitMerge(c) => c.merge_seq.0 += 1,
         Command::PackChain(c) => c.pack_seq.0 += 1,
+        Command::EndImport(c) => c.tail.seq_num += 1,
+        Command::CreateStreamWithin(c) => c.most = 0,
+        Command::CreateBasinBy(c) => {
+            let token = c.tokens.first()?.clone();
+            (c.create.name, c.create.id) = (random::basin(7), BasinId(77));
+            c.quotas = vec![Quota { token, most: 0 }];
+        }
         Command::PurgeStream(c) => {
             let unready = |stream: &StreamRecord| {
                 if even {

@@ -10,7 +10,8 @@ use prost_reflect::{DynamicMessage, ReflectMessage, Value};
 
 use crate::known::Known;
 
-/// The directories in `dev/releases/`, with the newest cluster version that each release knows.
+/// The directories in `dev/releases/`, with the newest cluster version that each release knows. A release of the current
+/// version is left out: there is no upgrade from it to finalize.
 pub const RELEASES: [(&str, Version); 2] = [("030deb2", Version::FIRST), ("1a52e65", Version(2))];
 /// The command that finalises an upgrade.
 pub const SET_VERSION: &str = "Command.33";

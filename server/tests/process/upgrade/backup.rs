@@ -10,7 +10,6 @@ use millrace_jepsen::live::network::Network;
 use millrace_jepsen::live::programs::Release;
 use millrace_jepsen::live::upgrade::restart_as;
 use millrace_jepsen::live::{BASIN, builder_of};
-use millrace_raft::version::VERSION_MAX;
 use millrace_testkit::releases;
 use serde_json::Value;
 use tokio::process::Command;
@@ -95,7 +94,7 @@ async fn a_backup_before_finalizing_has_what_earlier_releases_acknowledged() {
         cluster.kill_all().await;
         let listed = millrace(&["backup", "list", "--from", &target]).await;
         let version = listed["backups"][0]["cluster_version"].as_u64().unwrap();
-        assert!(version < u64::from(VERSION_MAX.0), "{listed}");
+        assert_eq!(version, u64::from(release.version), "{listed}");
 
         let restored = Node::local(dir.path(), "restored");
         let data_dir = restored.data_dir.to_str().unwrap();

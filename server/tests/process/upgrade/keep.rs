@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures::future::{join, join_all, try_join_all};
-use millrace_testkit::releases;
-use serde_json::Value;
+use millrace_testkit::{http_client, releases};
+use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio::time::sleep;
 
 use crate::support::{Node, Scratch, Server, program};
+use crate::upgrade::backup::millrace;
 use crate::upgrade::life::Life;
+use crate::upgrade::secrets;
 use crate::upgrade::shown::everything;
 
 /// Members of the cluster that is kept listen here, for as long as it is made.
@@ -51,34 +53,91 @@ fn keep(name: &str, dir: &Path, shown: &Value) -> Result<()> {
     Ok(serde_json::to_writer_pretty(file, shown)?)
 }
 
-#[tokio::test]
-#[ignore = "writes what dev/scripts/keep.sh keeps"]
-async fn keep_a_node() -> Result<()> {
-    let scratch = Scratch::new("keep-node")?;
-    let dir = scratch.path().join("kept");
-    let mut node = Node {
-        data_dir: dir.join("one"),
-        store: format!("file://{}", dir.join("one/store").display()),
-        log: scratch.path().join("log"),
-        args: HASTY.map(Into::into).to_vec(),
-    };
+/// Fills a standalone node, and leaves it running. Some records are in segments, and others only in chunks.
+/// `between` runs before the restart that separates them.
+async fn fill(mut node: Node, between: impl AsyncFnOnce(&str) -> Result<()>) -> Result<Server> {
+    let args = node.args.clone();
+    node.args.extend(HASTY.map(Into::into));
     let server = node.start().await?;
     let flushed = Life::new([server.url()], "flushed");
     flushed.begin().await?;
+    secrets::add(server.url()).await?;
     flushed.go_on(12, PORTION).await?;
+    between(server.url()).await?;
     sleep(CALM).await;
     assert!(server.terminate().await?.success());
 
-    node.args = SLOW.map(Into::into).to_vec();
+    node.args = [args, SLOW.map(Into::into).to_vec()].concat();
     let server = node.start().await?;
     let in_chunks = Life::new([server.url()], "in-chunks");
     in_chunks.begin().await?;
     for life in [Life::new([server.url()], "flushed"), in_chunks] {
         life.go_on(3, Duration::ZERO).await?;
     }
+    Ok(server)
+}
+
+#[tokio::test]
+#[ignore = "writes what dev/scripts/keep.sh keeps"]
+async fn keep_a_node() -> Result<()> {
+    let scratch = Scratch::new("keep-node")?;
+    let dir = scratch.path().join("kept");
+    let store = format!("file://{}", dir.join("one/store").display());
+    let node = Node {
+        data_dir: dir.join("one"),
+        ..Node::on_store(scratch.path(), "node", store)
+    };
+    let server = fill(node, async |_| Ok(())).await?;
     let shown = everything(server.url()).await;
     server.kill().await?;
     keep("node", &dir, &shown)
+}
+
+#[tokio::test]
+#[ignore = "writes what dev/scripts/keep.sh keeps"]
+async fn keep_a_backup() -> Result<()> {
+    let scratch = Scratch::new("keep-backup")?;
+    let dir = scratch.path().join("kept");
+    let node = Node::local(scratch.path(), "node");
+    let data_dir = node.data_dir.display().to_string();
+    let target = format!("file://{}", dir.join("backup").display());
+    let create = ["backup", "create", "--to", &target, "--data-dir", &data_dir];
+    // The second backup shares objects with the first.
+    let first = async |_: &str| {
+        millrace(&create).await;
+        Ok(())
+    };
+    let server = fill(node, first).await?;
+    let shown = everything(server.url()).await;
+    millrace(&create).await;
+    server.kill().await?;
+    keep("backup", &dir, &shown)
+}
+
+/// A store with `--metadata store`, which holds a state of the metadata and the log after it.
+#[tokio::test]
+#[ignore = "writes what dev/scripts/keep.sh keeps"]
+async fn keep_a_store() -> Result<()> {
+    let scratch = Scratch::new("keep-store")?;
+    let dir = scratch.path().join("kept");
+    let store = format!("file://{}", dir.join("store").display());
+    let mut node = Node::on_store(scratch.path(), "node", store);
+    node.args.push("--metadata=store".into());
+    let grow_log = async |url: &str| {
+        let (client, states) = (http_client::new(), dir.join("store/meta/state"));
+        let mut on_read = false;
+        while on_read || fs::read_dir(&states).map_or(0, Iterator::count) == 0 {
+            on_read = !on_read;
+            let change = client.patch(format!("{url}/v1/basins/flushed-0"));
+            let change = change.json(&json!({"create_stream_on_read": on_read}));
+            change.send().await?.error_for_status()?;
+        }
+        Ok(())
+    };
+    let server = fill(node, grow_log).await?;
+    let shown = everything(server.url()).await;
+    server.kill().await?;
+    keep("store", &dir, &shown)
 }
 
 /// A member of the cluster that is kept. All have a store for streams of class Standard, and their disks are the zones of the
@@ -94,6 +153,7 @@ fn member(scratch: &Path, number: usize, more: &[&str]) -> Node {
         ["--peers", &peers],
         ["--cluster-addr", MEMBERS[number - 1]],
         ["--cluster-plain", "true"],
+        ["--channels-in-use-min", "1000"],
         ["--election-timeout", "1s"],
         ["--express", ZONES],
     ];

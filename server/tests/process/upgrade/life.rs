@@ -102,6 +102,15 @@ impl Life {
         Ok(())
     }
 
+    /// Appends to the basins that kept data has.
+    pub async fn append_to_kept<'a>(urls: impl IntoIterator<Item = &'a str>) {
+        let urls = Vec::from_iter(urls);
+        for name in ["flushed", "in-chunks"] {
+            let life = Life::new(urls.iter().copied(), name);
+            life.go_on(3, Duration::ZERO).await.expect("appends go on");
+        }
+    }
+
     /// Trims all records of one stream, so that whole segments are dropped.
     pub async fn trim_all(&self) -> Result<(), Error> {
         let stream = self.stream(0, 7)?;

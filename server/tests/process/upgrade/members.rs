@@ -7,18 +7,16 @@ use millrace_raft::version::VERSION_MAX;
 use millrace_server_node::config::Settings;
 use millrace_testkit::collector::Collector;
 use millrace_testkit::releases::{self, Release};
-use tokio::time::{Instant, sleep};
+use millrace_testkit::wait::eventually;
 
 use crate::upgrade::backup::millrace;
 use crate::upgrade::keep::{CLUSTER, MEMBERS, ZONES};
 use crate::upgrade::life::Life;
-use crate::upgrade::opened::{Kept, Running, verify};
+use crate::upgrade::opened::{Kept, Running, unpack, verify};
 use crate::upgrade::sent::Tap;
 use crate::upgrade::shown::everything;
 use crate::upgrade::then::Then;
 
-/// Longer than anything here takes unless it hangs.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// What nodes have said when they have done everything that they do for each other.
 const SAID: [&str; 23] = [
     "millrace.raft.v1.AppendRequest.entries",
@@ -58,9 +56,7 @@ struct Members {
 
 impl Members {
     async fn open(release: &Release) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        releases::unpack(&release.path("cluster.tar.zst"), dir.path());
-        let kept = Kept::read(&release.path("cluster.json"));
+        let (dir, kept) = unpack(release, "cluster");
         let tap = Tap::of(release);
         let world = kept.world(tap.clone());
         let collector = Collector::start();
@@ -103,88 +99,78 @@ impl Members {
         self.running.iter().map(|node| node.url.as_str())
     }
 
-    async fn stop(self) {
-        join_all(self.running.into_iter().map(Running::stop)).await;
-        self.tap.assert_known();
+    /// Options that make a command reach the first node.
+    fn reach(&self) -> [String; 3] {
+        let node = self.world.moved(MEMBERS[0]).expect("the first node listens");
+        [
+            format!("--cluster={CLUSTER}"),
+            "--cluster-plain".to_owned(),
+            format!("--node={node}"),
+        ]
     }
-}
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clusters_of_earlier_releases_open_whole_and_go_on() {
-    for release in releases::all() {
-        let members = Members::open(&release).await;
-        for node in members.urls() {
-            members.kept.assert_shown_by(node).await;
+    async fn assert_whole_and_append(&self) {
+        for node in self.urls() {
+            self.kept.assert_shown_by(node).await;
         }
-        let listens = members
-            .world
-            .moved(MEMBERS[0])
-            .expect("the first node listens")
-            .to_string();
-        verify(&["--cluster", CLUSTER, "--cluster-plain", "--node", &listens]).await;
-
-        for name in ["flushed", "in-chunks"] {
-            let life = Life::new(members.urls(), name);
-            life.go_on(3, Duration::ZERO).await.expect("appends go on");
-        }
+        verify(&self.reach().each_ref().map(String::as_str)).await;
+        Life::append_to_kept(self.urls()).await;
         // What is trimmed and deleted goes one after the other.
-        let deadline = Instant::now() + PATIENCE;
-        let shown = loop {
-            let shown = join_all(members.urls().map(everything)).await;
-            if shown.iter().all(|of_one| *of_one == shown[0]) {
-                break shown;
-            }
-            assert!(Instant::now() < deadline, "all nodes show the same: {shown:#?}");
-        };
-        assert_ne!(shown[0], members.kept.shown, "there is more than before");
-        members.stop().await;
+        let shown = eventually("all nodes show the same", async || {
+            let shown = join_all(self.urls().map(everything)).await;
+            let agree = shown.iter().all(|of_one| *of_one == shown[0]);
+            if agree { Ok(shown) } else { Err(shown) }
+        });
+        assert_ne!(shown.await[0], self.kept.shown, "there is more than before");
     }
-}
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_say_nothing_that_earlier_releases_do_not_know() {
-    for release in releases::all() {
-        let members = Members::open(&release).await;
-        let life = Life::new(members.urls(), "afterwards");
-        life.begin().await.expect("a life as before");
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            let unsaid: Vec<_> = SAID.iter().filter(|said| !members.tap.has_heard(said)).collect();
-            if unsaid.is_empty() {
-                break;
-            }
-            assert!(Instant::now() < deadline, "nobody says {unsaid:#?}");
-            life.go_on(2, Duration::from_millis(200))
-                .await
-                .expect("appends go on");
-            life.trim_all().await.expect("a trim");
-            everything(&members.running[0].url).await;
-            sleep(Duration::from_millis(100)).await;
-        }
-        members.stop().await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_says_nothing_that_earlier_releases_do_not_know() {
-    for release in releases::all() {
-        let (members, dir) = (Members::open(&release).await, tempfile::tempdir().unwrap());
-        let life = Life::new(members.urls(), "in-chunks");
-        life.go_on(1, Duration::ZERO).await.expect("appends go on");
-        let node = members.world.moved(MEMBERS[0]).expect("the first node listens");
-        let (node, target) = (node.to_string(), format!("file://{}", dir.path().display()));
-        let reach = ["--cluster", CLUSTER, "--cluster-plain", "--node", &node];
+    async fn back_up(&self) {
+        let (dir, reach) = (tempfile::tempdir().unwrap(), self.reach());
+        let target = format!("file://{}", dir.path().display());
+        let reach = reach.each_ref().map(String::as_str);
         millrace(&[&["backup", "create", "--to", &target][..], &reach[..]].concat()).await;
         let checked = millrace(&["backup", "verify", "--from", &target]).await;
         assert!(checked["objects"].as_u64() > Some(0), "{checked}");
-        members.stop().await;
+    }
+
+    /// Works until the nodes have sent every message in [`SAID`].
+    async fn send_every_message(&self) {
+        let life = Life::new(self.urls(), "afterwards");
+        life.begin().await.expect("a life as before");
+        eventually("every message was sent", async || {
+            let pause = Duration::from_millis(200);
+            life.go_on(2, pause).await.expect("appends go on");
+            life.trim_all().await.expect("a trim");
+            everything(&self.running[0].url).await;
+            let unsaid: Vec<_> = SAID.iter().filter(|said| !self.tap.has_heard(said)).collect();
+            if unsaid.is_empty() { Ok(()) } else { Err(unsaid) }
+        })
+        .await;
+    }
+
+    /// Returns what the nodes sent, up to their end.
+    async fn stop(self) -> Tap {
+        join_all(self.running.into_iter().map(Running::stop)).await;
+        self.tap
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clusters_of_earlier_releases_open_whole_and_send_only_known_fields() {
+    for release in releases::all() {
+        eprintln!("release {}", release.name);
+        let members = Members::open(&release).await;
+        members.assert_whole_and_append().await;
+        members.back_up().await;
+        members.send_every_message().await;
+        members.stop().await.assert_known();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_of_an_earlier_release_goes_on_when_its_upgrade_is_finalised() {
-    for release in releases::all() {
-        let members = Members::open(&release).await;
+    for release in releases::all().iter().filter(|it| it.version < VERSION_MAX.0) {
+        let members = Members::open(release).await;
         let meta = &members.running[1].meta;
         assert_eq!(meta.finalize().await.unwrap(), VERSION_MAX);
         let life = Life::new(members.urls(), "flushed");
@@ -192,6 +178,6 @@ async fn a_cluster_of_an_earlier_release_goes_on_when_its_upgrade_is_finalised()
         let compared = members.running[2].meta.compare_state().await;
         compared.expect("the states of all members are the same");
         // What they say from now on, the earlier release is not to hear.
-        join_all(members.running.into_iter().map(Running::stop)).await;
+        members.stop().await;
     }
 }

@@ -8,6 +8,7 @@ mod moves;
 mod opened;
 mod recover;
 mod restore;
+mod secrets;
 mod sent;
 mod shown;
 mod then;

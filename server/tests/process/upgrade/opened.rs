@@ -1,18 +1,17 @@
 //! Nodes of this release on data of earlier ones: everything is shown as it was then.
 
 use std::collections::BTreeSet;
-use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use millrace_api::name::AccessTokenId;
 use millrace_raft::group::Meta;
 use millrace_server_cluster::zones::express::ExpressZones;
-use millrace_server_node::config::{AuthMode, NodeConfig, Settings};
+use millrace_server_node::config::{AuthMode, MetadataMode, NodeConfig, Settings};
 use millrace_server_node::node::{Ended, Node};
 use millrace_testkit::http_client;
-use millrace_testkit::releases;
+use millrace_testkit::releases::{self, Release};
 use serde_json::{Value, json};
+use tempfile::TempDir;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::process::Command;
@@ -20,6 +19,9 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use crate::support::program;
+use crate::upgrade::life::Life;
+use crate::upgrade::restore::assert_restores;
+use crate::upgrade::secrets;
 use crate::upgrade::sent::Tap;
 use crate::upgrade::shown::everything;
 use crate::upgrade::then::Then;
@@ -149,32 +151,61 @@ pub async fn verify(args: &[&str]) {
     assert!(verified.status.success(), "{verified:?}");
 }
 
-/// An archive with the directory of a node that was alone, and its store below that.
-async fn assert_node_opens(archive: &Path, shown: &Path, besides: impl AsyncFnOnce(&Running)) {
-    let dir = tempfile::tempdir().unwrap();
-    releases::unpack(archive, dir.path());
-    let kept = Kept::read(shown);
-    let data_dir = dir.path().join("one");
-    let settings = Settings {
-        data_dir: Some(data_dir.clone()),
-        ..Settings::default()
-    };
+/// Starts a standalone node, compares what it shows, runs `besides`, stops it, and verifies its store.
+pub async fn assert_opens(settings: Settings, kept: &Kept, besides: impl AsyncFnOnce(&Running)) {
+    let data_dir = settings.data_dir.as_ref();
+    let data_dir = data_dir.map(|dir| format!("--data-dir={}", dir.display()));
+    let store = settings.store.as_ref().map(|url| format!("--store={url}"));
     let node = Running::start(settings, &kept.world(Tap::default())).await;
     kept.assert_shown_by(&node.url).await;
     besides(&node).await;
     node.stop().await;
-    verify(&["--data-dir", data_dir.to_str().expect("a path")]).await;
+    verify(&Vec::from_iter(data_dir.iter().chain(&store).map(String::as_str))).await;
+}
+
+/// For an unpacked archive with the data directory of a standalone node, and its store below that.
+fn node_in(dir: &Path) -> Settings {
+    Settings {
+        data_dir: Some(dir.join("one")),
+        ..Settings::default()
+    }
+}
+
+/// Unpacks `NAME.tar.zst` of a release, and reads `NAME.json`.
+pub fn unpack(release: &Release, name: &str) -> (TempDir, Kept) {
+    let dir = tempfile::tempdir().unwrap();
+    releases::unpack(&release.path(&format!("{name}.tar.zst")), dir.path());
+    (dir, Kept::read(&release.path(&format!("{name}.json"))))
+}
+
+/// Checks the token and the encrypted streams of a release's data, and appends to it.
+pub async fn assert_usable(node: &Running, release: &Release) {
+    if release.version >= 3 {
+        secrets::assert_present(node).await;
+    }
+    Life::append_to_kept([node.url.as_str()]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_earlier_releases_open_whole() {
     for release in releases::all() {
-        assert_node_opens(
-            &release.path("node.tar.zst"),
-            &release.path("node.json"),
-            async |_| (),
-        )
-        .await;
+        let (dir, kept) = unpack(&release, "node");
+        let besides = async |node: &Running| assert_usable(node, &release).await;
+        assert_opens(node_in(dir.path()), &kept, besides).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stores_with_the_metadata_of_earlier_releases_open_whole() {
+    for release in releases::since(3) {
+        let (dir, kept) = unpack(&release, "store");
+        let settings = Settings {
+            metadata: Some(MetadataMode::Store),
+            store: Some(format!("file://{}", dir.path().join("store").display())),
+            ..Settings::default()
+        };
+        let besides = async |node: &Running| assert_usable(node, &release).await;
+        assert_opens(settings, &kept, besides).await;
     }
 }
 
@@ -182,9 +213,8 @@ async fn nodes_of_earlier_releases_open_whole() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_are_asked_for_when_there_is_no_way_back() {
     for release in releases::all().iter().filter(|release| release.name == "030deb2") {
-        let dir = tempfile::tempdir().unwrap();
-        releases::unpack(&release.path("node.tar.zst"), dir.path());
-        let world = Kept::read(&release.path("node.json")).world(Tap::default());
+        let (dir, kept) = unpack(release, "node");
+        let world = kept.world(Tap::default());
         let settings = |auth| Settings {
             data_dir: Some(dir.path().join("one")),
             http_addr: Some(([127, 0, 0, 1], 0).into()),
@@ -209,40 +239,22 @@ async fn tokens_are_asked_for_when_there_is_no_way_back() {
     }
 }
 
-/// What the larger node of 1a52e65 has beyond its JSON file: a token, and a stream for each cipher.
-async fn assert_token_and_encrypted_streams(node: &Running) {
-    let id = AccessTokenId::new("kept-reader").unwrap();
-    let token = node.meta.state().at_once(|state| state.access_token(&id));
-    assert!(token.unwrap().is_some());
-    for basin in ["secret-aegis-256", "secret-aes-256-gcm"] {
-        let read = http_client::new()
-            .get(format!("{}/v1/streams/s/records?seq_num=0", node.url))
-            .header("s2-basin", basin)
-            // The bytes 0 to 31.
-            .header(
-                "s2-encryption-key",
-                "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=",
-            );
-        let read: Value = read.send().await.unwrap().json().await.unwrap();
-        let records = read["records"].as_array().unwrap_or_else(|| panic!("{read}"));
-        let bodies: Vec<_> = records.iter().map(|record| &record["body"]).collect();
-        assert_eq!(bodies, ["first secret", "second secret"]);
-    }
-}
-
 fn archives_below(dir: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(dir).into_iter().flatten();
     let found = entries.map(|entry| entry.unwrap().path()).flat_map(|path| {
         if path.is_dir() {
             archives_below(&path)
         } else {
-            Vec::from_iter(Some(path).filter(|file| file.extension() == Some(OsStr::new("xz"))))
+            Vec::from_iter(
+                Some(path).filter(|file| file.with_extension("").extension() == Some("tar".as_ref())),
+            )
         }
     });
     found.collect()
 }
 
-/// Larger ones, which are not in the repository: `RELEASE.tar.xz` with `RELEASE.json` beside it, at any depth.
+/// Larger ones, which are not in the repository: `RELEASE.tar.xz` or `.tar.zst` with `RELEASE.json` beside it, at any
+/// depth. A directory `backup` in the archive is restored too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs archives of nodes in MILLRACE_KEPT_NODES"]
 async fn larger_nodes_of_earlier_releases_open_whole() {
@@ -256,12 +268,17 @@ async fn larger_nodes_of_earlier_releases_open_whole() {
         dir.display()
     );
     for archive in archives {
-        let shown = archive.with_extension("").with_extension("json");
+        let dir = tempfile::tempdir().unwrap();
+        releases::unpack(&archive, dir.path());
+        let kept = Kept::read(&archive.with_extension("").with_extension("json"));
         let besides = async |node: &Running| {
-            if archive.ends_with("1a52e65.tar.xz") {
-                assert_token_and_encrypted_streams(node).await;
+            if node.meta.version().unwrap().0 >= 2 {
+                secrets::assert_present(node).await;
             }
         };
-        assert_node_opens(&archive, &shown, besides).await;
+        assert_opens(node_in(dir.path()), &kept, besides).await;
+        if dir.path().join("backup").exists() {
+            assert_restores(dir.path(), &kept, async |_| ()).await;
+        }
     }
 }

@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use millrace_raft::version::VERSION_MAX;
 use millrace_server_base::env::{BoxedIo, Env, Listener, Network};
 use millrace_server_cluster::zones::location::Location;
 use millrace_server_cluster::zones::relocate::Relocation;
 use millrace_server_node::config::{NodeConfig, Settings};
 use millrace_server_node::node::{Node, recover};
 use millrace_testkit::releases::{self, Release};
+use millrace_testkit::wait::eventually;
 
 use crate::upgrade::keep::{CLUSTER, MEMBERS, ZONES};
 use crate::upgrade::life::Life;
-use crate::upgrade::opened::{Kept, Running};
+use crate::upgrade::opened::{Running, unpack};
 use crate::upgrade::sent::Tap;
 
 /// The other machines are gone.
@@ -35,9 +35,7 @@ impl Network for Nobody {
 }
 
 async fn recover_from_the_first_node(release: &Release) {
-    let dir = tempfile::tempdir().unwrap();
-    releases::unpack(&release.path("cluster.tar.zst"), dir.path());
-    let kept = Kept::read(&release.path("cluster.json"));
+    let (dir, kept) = unpack(release, "cluster");
     let world = kept.world(Tap::default());
     let url = |name: &str| format!("file://{}", dir.path().join(name).display());
     let member = |number: usize| Settings {
@@ -68,10 +66,8 @@ async fn recover_from_the_first_node(release: &Release) {
     assert!(refused.to_string().contains("millrace recover"), "{refused}");
 
     let node = Running::start(member(1), &world).await;
-    assert!(
-        node.meta.version().unwrap() < VERSION_MAX,
-        "a recovery does not finalize"
-    );
+    let version = node.meta.version().unwrap();
+    assert_eq!(version.0, release.version, "a recovery does not finalize");
     node.meta.finalize().await.unwrap();
     // Not the command: it would dial the recorded address, which only this test's network translates.
     let express = node.express.as_ref().expect("the cluster has zones");
@@ -81,15 +77,11 @@ async fn recover_from_the_first_node(release: &Release) {
         accept_loss: false,
     };
     express.relocate(&relocation).await.unwrap();
-    while !express.is_settled(2).await.is_ok_and(|settled| settled) {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let is_settled = async || express.is_settled(2).await.is_ok_and(|settled| settled);
+    eventually("the zone has moved", is_settled).await;
     // The third node had stopped, so the first one's disk had every unflushed Express record.
     kept.assert_shown_by(&node.url).await;
-    for name in ["flushed", "in-chunks"] {
-        let life = Life::new([node.url.as_str()], name);
-        life.go_on(1, Duration::ZERO).await.expect("appends go on");
-    }
+    Life::append_to_kept([node.url.as_str()]).await;
     node.stop().await;
 }
 
