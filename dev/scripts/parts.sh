@@ -157,7 +157,15 @@ part_upgrade() { ## Rolling upgrades and rollbacks under load, from each earlier
 
 part_crash() { ## kill -9 of a standalone node under load, on a directory and on an S3 server
   use_checks
-  dev/scripts/crash.sh "${ROUNDS:-50}"
+  dev/scripts/deps.sh s3
+  local crash=("$jepsen" crash --jobs 2 "$@") left
+  env -u MILLRACE_JEPSEN_STORE "${crash[@]}" --kills "${ROUNDS:-50}"
+  # A new server for every 50 kills bounds the disk space.
+  for ((left = ${ROUNDS:-50}; left > 0; left -= 50)); do
+    s3_begin
+    "${crash[@]}" --store "$MILLRACE_TEST_S3_URL" --kills $((left < 50 ? left : 50))
+    s3_end
+  done
 }
 
 part_bucket() { ## Kills and takeovers of a node with --metadata store, on an S3 server

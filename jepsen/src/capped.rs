@@ -4,11 +4,8 @@
 //! pages of the program that a container could drop. `RLIMIT_DATA` stops a node that grows without limit.
 
 use std::fmt;
-use std::fs::File;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::Stdio;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use futures::StreamExt;
@@ -17,15 +14,14 @@ use millrace_api::limits::BATCH_METERED_BYTES_MAX;
 use millrace_client::{AppendSessionOptions, BasinConfig, Batch, Client, ReadOptions, Stream, StreamConfig};
 use serde::Serialize;
 use serde_json::json;
-use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use crate::hostile::request::Request;
 use crate::hostile::watch::{cap, status_mib};
 use crate::live::BASIN;
+use crate::live::process::Process;
 
-const STARTS_WITHIN: Duration = Duration::from_secs(120);
 const RECORD_BYTES: usize = 16 << 10;
 /// Half a MiB.
 const BATCH_RECORDS: u64 = 32;
@@ -112,25 +108,16 @@ impl Run {
             self.dir.display()
         );
         let data = Data(self.dir.join("data"));
-        let mut node = Command::new(&self.program)
+        let mut command = Command::new(&self.program);
+        command
             .args(["server", "--http-addr=127.0.0.1:0", "--no-cors"])
             .arg(format!("--memory={}MiB", self.memory_mib))
             .arg("--data-dir")
             .arg(&data.0)
-            .args(&self.further)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(File::create(self.dir.join("node.log"))?)
-            .kill_on_drop(true)
-            .spawn()
-            .with_context(|| format!("cannot start {}", self.program.display()))?;
-        let mut lines = BufReader::new(node.stdout.take().context("the node has no output")?).lines();
-        let line = timeout(STARTS_WITHIN, lines.next_line())
-            .await??
-            .unwrap_or_default();
-        let addr = line.strip_prefix("listening http://");
-        let addr: SocketAddr = addr.context("the node did not start; see node.log")?.parse()?;
-        let pid = node.id().context("the node has exited")?;
+            .args(&self.further);
+        let mut node = Process::spawn(&mut command, &self.dir.join("node.log"))?;
+        let addr: SocketAddr = node.ready().await?.trim_start_matches("http://").parse()?;
+        let pid = node.pid();
         // Mappings include the untouched stacks of threads and what the allocator has given back.
         let mapped_mib = status_mib(pid, "VmData:").context("cannot read the node's memory use")?;
         cap(pid, (mapped_mib + 4 * self.memory_mib) << 20).context("cannot limit the node's memory")?;
@@ -153,7 +140,7 @@ impl Run {
         if let Err(error) = self.load(addr, finished).await {
             report.findings.push(format!("{error:#}"));
         }
-        if let Some(status) = node.try_wait()? {
+        if let Some(status) = node.status() {
             report.findings.push(format!("the node exited: {status}"));
         } else {
             node.kill().await?;

@@ -1,20 +1,18 @@
 //! A cluster of real processes: starts, kills, stops, pauses and resumes them, and asks whether they serve.
 
-use std::fs::{File, OpenOptions};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::process::{ExitStatus, Stdio};
+use std::path::PathBuf;
+use std::process::ExitStatus;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
-use rustix::process::{Pid, Signal, kill_process};
-use tokio::process::Child;
-use tokio::time::{Instant, sleep, timeout};
+use anyhow::{Context, ensure};
+use tokio::process::Command;
 
 use super::clocks::Clocks;
 use super::edge;
 use super::network::Network;
 use super::ports::Ports;
+use super::process::{Process, Signal};
 use super::programs::{Programs, Release};
 use super::store::Store;
 use super::zones::{self, Zones};
@@ -61,12 +59,21 @@ impl Plan {
     }
 }
 
+/// Where a standalone node keeps its metadata.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Metadata {
+    /// In its data directory.
+    Disk,
+    /// In the store.
+    Store,
+}
+
 /// The nodes of one run. They die with it.
 #[derive(Debug)]
 pub struct Cluster {
     plan: Plan,
-    /// See [`Cluster::standalone`].
-    is_standalone: bool,
+    /// `None` unless the processes are those of one standalone node.
+    standalone: Option<Metadata>,
     /// Where they stand.
     pub network: Network,
     /// What they store on.
@@ -80,7 +87,7 @@ pub struct Cluster {
     nodes: Vec<Node>,
     /// Where a further node stands, when there is one.
     spare: SocketAddr,
-    guest: Option<Child>,
+    guest: Option<Process>,
     guests: usize,
     _ports: Ports,
 }
@@ -89,7 +96,7 @@ pub struct Cluster {
 struct Node {
     http: SocketAddr,
     cluster: SocketAddr,
-    process: Option<Child>,
+    process: Option<Process>,
     paused: bool,
 }
 
@@ -105,7 +112,7 @@ pub struct Fallen {
 impl Cluster {
     /// Starts all nodes and waits until each serves.
     pub async fn start(plan: Plan, network: Network, within: Duration) -> anyhow::Result<Self> {
-        let mut cluster = Self::new(plan, network, false).await?;
+        let mut cluster = Self::new(plan, network, None).await?;
         for node in 0..cluster.len() {
             cluster.start_node(node)?;
         }
@@ -118,10 +125,20 @@ impl Cluster {
     /// Places for processes of one standalone node with its metadata in the store. None is started. The first place has
     /// no data directory, and the others get an empty one at every start.
     pub async fn standalone(plan: Plan) -> anyhow::Result<Self> {
-        Self::new(plan, Network::loopback("a standalone node has no peers"), true).await
+        Self::standalone_with(plan, Metadata::Store).await
     }
 
-    async fn new(plan: Plan, network: Network, is_standalone: bool) -> anyhow::Result<Self> {
+    /// The same with a choice. With the metadata on disk, each place keeps its data directory.
+    pub async fn standalone_with(plan: Plan, metadata: Metadata) -> anyhow::Result<Self> {
+        Self::new(
+            plan,
+            Network::loopback("a standalone node has no peers"),
+            Some(metadata),
+        )
+        .await
+    }
+
+    async fn new(plan: Plan, network: Network, standalone: Option<Metadata>) -> anyhow::Result<Self> {
         std::fs::create_dir_all(&plan.dir).with_context(|| format!("cannot make {}", plan.dir.display()))?;
         let ports = Ports::reserve(2 * plan.nodes + 1).context("no ports for the nodes")?;
         let nodes = (0..plan.nodes).map(|node| Node {
@@ -130,10 +147,13 @@ impl Cluster {
             process: None,
             paused: false,
         });
-        let store = Store::new(plan.store.as_deref(), &plan.dir, &network, plan.nodes).await?;
+        let store = match plan.store.as_deref() {
+            Some(url) if standalone.is_some() && url.contains("://") => Store::direct(url),
+            url => Store::new(url, &plan.dir, &network, plan.nodes).await?,
+        };
         let zones = Zones::new(plan.zones, plan.store.as_deref(), &plan.dir, &network, plan.nodes).await?;
         Ok(Self {
-            is_standalone,
+            standalone,
             clocks: Clocks::new(plan.clocks, &plan.dir)?,
             programs: Programs::new(plan.program.clone(), plan.also.clone(), plan.nodes),
             store,
@@ -180,7 +200,7 @@ impl Cluster {
 
     /// The ID of its process, if it has one.
     pub fn pid(&self, node: usize) -> Option<u32> {
-        self.nodes[node].process.as_ref()?.id()
+        self.nodes[node].process.as_ref().map(Process::pid)
     }
 
     /// Whether its process is there and not paused.
@@ -204,13 +224,11 @@ impl Cluster {
         ensure!(self.nodes[node].process.is_none(), "node {} runs", node + 1);
         let it = &self.nodes[node];
         let mut command = self.command(release, node, node, it.cluster)?;
-        if !self.is_standalone {
+        if self.standalone.is_none() {
             command.args(["--peers", &self.peers()]);
         }
-        let process = command
-            .args(["--http-addr", &it.http.to_string()])
-            .spawn()
-            .with_context(|| format!("cannot start the {release:?} release"))?;
+        command.args(["--http-addr", &it.http.to_string()]);
+        let process = Process::spawn(&mut command, &self.log(node))?;
         self.programs.started(node, release);
         self.nodes[node].process = Some(process);
         self.nodes[node].paused = false;
@@ -224,7 +242,7 @@ impl Cluster {
         peers.collect::<Vec<_>>().join(",")
     }
 
-    /// A process on loopback that joins by itself in this role, in the zone of node `zone`. Its files are named `name`.
+    /// Starts a process on loopback that joins by itself in this role, in the zone of node `zone`. Its files are named `name`.
     pub fn joiner(
         &self,
         role: &str,
@@ -232,10 +250,9 @@ impl Cluster {
         zone: usize,
         http: SocketAddr,
         cluster: SocketAddr,
-    ) -> anyhow::Result<tokio::process::Command> {
-        let output = append_to(&self.plan.dir.join(format!("{name}.log")))?;
+    ) -> anyhow::Result<Process> {
         let timeout = humantime::format_duration(self.plan.election_timeout);
-        let mut command = tokio::process::Command::new(&self.plan.program);
+        let mut command = Command::new(&self.plan.program);
         command
             .args(["server", "--role", role, "--cluster-plain"])
             .args(["--peers", &self.peers()])
@@ -244,11 +261,7 @@ impl Cluster {
             .args(["--zone", &format!("zone-{}", zone + 1)])
             .args(["--election-timeout", &timeout.to_string()])
             .args(["--store", &self.store.url(zone)])
-            .args(["--log", "info,openraft=warn", "--log-format", "json"])
-            .stdin(Stdio::null())
-            .stdout(output.try_clone()?)
-            .stderr(output)
-            .kill_on_drop(true);
+            .args(["--log", "info,openraft=warn", "--log-format", "json"]);
         if let Some(zones) = self.zones.urls(zone) {
             command.args(["--express", &zones]);
         }
@@ -260,7 +273,7 @@ impl Cluster {
                 .args(["--channels", &self.plan.channels.to_string()])
                 .args(&self.plan.further);
         }
-        Ok(command)
+        Process::spawn(&mut command, &self.plan.dir.join(format!("{name}.log")))
     }
 
     /// The node of this index, to stand at `place`.
@@ -270,18 +283,18 @@ impl Cluster {
         node: usize,
         place: usize,
         cluster: SocketAddr,
-    ) -> anyhow::Result<tokio::process::Command> {
-        let output = append_to(&self.log(node))?;
+    ) -> anyhow::Result<Command> {
         let timeout = humantime::format_duration(self.plan.election_timeout);
         let mut command = self.network.command(place, self.programs.path(release)?);
         command.arg("server");
         let data_dir = self.data_dir(node);
-        if self.is_standalone {
+        let in_store = self.standalone == Some(Metadata::Store);
+        if in_store {
             command.args(["--metadata", "store"]);
             if data_dir.exists() {
                 std::fs::remove_dir_all(&data_dir)?;
             }
-        } else {
+        } else if self.standalone.is_none() {
             command
                 .args(["--node-id", &(node + 1).to_string()])
                 .args(["--cluster-addr", &cluster.to_string()])
@@ -291,7 +304,7 @@ impl Cluster {
                 .args(["--zone", &format!("zone-{}", node + 1)])
                 .args(["--election-timeout", &timeout.to_string()]);
         }
-        if !self.is_standalone || node > 0 {
+        if !in_store || node > 0 {
             command.arg("--data-dir").arg(data_dir);
         }
         command
@@ -300,11 +313,7 @@ impl Cluster {
             // Names are used again soon.
             .args(["--deletion-grace", "1s"])
             .args(["--log", "info,openraft=warn", "--log-format", "json"])
-            .stdin(Stdio::null())
-            .stdout(output.try_clone()?)
-            .stderr(output)
-            .envs(self.programs.environment(release))
-            .kill_on_drop(true);
+            .envs(self.programs.environment(release));
         if let Some(zones) = self.zones.urls(node) {
             command.args(["--express", &zones]);
         }
@@ -319,12 +328,9 @@ impl Cluster {
         ensure!(self.guest.is_none(), "there is a further node already");
         let node = self.len() + self.guests;
         self.guests += 1;
-        let process = self
-            .command(Release::Later, node, self.len(), self.spare)?
-            .args(["--http-addr", &SocketAddr::new(self.spare.ip(), 0).to_string()])
-            .spawn()
-            .with_context(|| format!("cannot start {}", self.plan.program.display()))?;
-        self.guest = Some(process);
+        let mut command = self.command(Release::Later, node, self.len(), self.spare)?;
+        command.args(["--http-addr", &SocketAddr::new(self.spare.ip(), 0).to_string()]);
+        self.guest = Some(Process::spawn(&mut command, &self.log(node))?);
         Ok((node as u64 + 1, self.spare.to_string()))
     }
 
@@ -344,8 +350,7 @@ impl Cluster {
     /// SIGKILL, and waits for the end. Nothing if it does not run.
     pub async fn kill(&mut self, node: usize) -> anyhow::Result<()> {
         if let Some(mut process) = self.nodes[node].process.take() {
-            process.start_kill()?;
-            process.wait().await?;
+            process.kill().await?;
         }
         Ok(())
     }
@@ -362,14 +367,8 @@ impl Cluster {
     pub async fn ends(&mut self, node: usize, within: Duration) -> anyhow::Result<ExitStatus> {
         let process = self.nodes[node].process.take();
         let mut process = process.with_context(|| format!("node {} does not run", node + 1))?;
-        match timeout(within, process.wait()).await {
-            Ok(status) => Ok(status?),
-            Err(_) => {
-                process.start_kill()?;
-                process.wait().await?;
-                bail!("node {} did not end within {within:?}", node + 1)
-            }
-        }
+        let status = process.exit_within(within).await;
+        status.with_context(|| format!("node {} did not end", node + 1))
     }
 
     /// SIGSTOP.
@@ -387,10 +386,9 @@ impl Cluster {
     }
 
     fn signal(&self, node: usize, signal: Signal) -> anyhow::Result<()> {
-        let process = self.nodes[node].process.as_ref().and_then(Child::id);
-        let pid = process.and_then(|pid| Pid::from_raw(pid as i32));
-        let pid = pid.with_context(|| format!("node {} does not run", node + 1))?;
-        Ok(kill_process(pid, signal)?)
+        let process = self.nodes[node].process.as_ref();
+        let process = process.with_context(|| format!("node {} does not run", node + 1))?;
+        process.signal(signal)
     }
 
     /// Milliseconds that a node's wall clock is ahead of this machine's, as it tells in its answers: see
@@ -404,7 +402,7 @@ impl Cluster {
         let mut fallen = Vec::new();
         for (node, it) in self.nodes.iter_mut().enumerate() {
             let Some(process) = &mut it.process else { continue };
-            if let Ok(Some(status)) = process.try_wait() {
+            if let Some(status) = process.status() {
                 it.process = None;
                 fallen.push(Fallen {
                     node,
@@ -417,35 +415,23 @@ impl Cluster {
 
     /// Waits until the node says that it serves.
     pub async fn serves(&mut self, node: usize, within: Duration) -> anyhow::Result<()> {
-        let deadline = Instant::now() + within;
-        loop {
-            if edge::get(self.http(node), "/health", Duration::from_secs(1))
-                .await
-                .is_ok()
-            {
-                return Ok(());
-            }
-            if let Some(fallen) = self.fallen().into_iter().find(|fallen| fallen.node == node) {
-                let log = self.log(node);
-                bail!(
-                    "node {} ended, {}: see {}",
-                    node + 1,
-                    fallen.status,
-                    log.display()
-                );
-            }
-            ensure!(
-                Instant::now() < deadline,
-                "node {} does not serve within {within:?}",
-                node + 1
-            );
-            sleep(Duration::from_millis(50)).await;
+        let (http, slot) = (self.http(node), &mut self.nodes[node].process);
+        let process = slot
+            .as_mut()
+            .with_context(|| format!("node {} does not run", node + 1))?;
+        let health = || async move { edge::get(http, "/health", Duration::from_secs(1)).await.ok() };
+        let served = process.wait_for("an answer to /health", within, health).await;
+        if process.status().is_some() && served.is_err() {
+            *slot = None;
         }
+        served
+            .map(drop)
+            .with_context(|| format!("node {} does not serve", node + 1))
     }
 
     /// CPU time that the processes of all nodes have used, in seconds.
     pub fn cpu_seconds(&self) -> anyhow::Result<f64> {
-        let processes = self.nodes.iter().filter_map(|node| node.process.as_ref()?.id());
+        let processes = (0..self.len()).filter_map(|node| self.pid(node));
         let ticks = processes.map(cpu_ticks).sum::<anyhow::Result<u64>>()?;
         Ok(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
     }
@@ -475,12 +461,4 @@ fn cpu_ticks(pid: u32) -> anyhow::Result<u64> {
     let fields = stat.rsplit_once(')').map(|(_, fields)| fields.split_whitespace());
     let times = fields.context("no process status")?.skip(11).take(2);
     Ok(times.map(str::parse::<u64>).sum::<Result<u64, _>>()?)
-}
-
-fn append_to(path: &Path) -> anyhow::Result<File> {
-    OpenOptions::new()
-        .create(true)
-        .append(true)
-        .open(path)
-        .with_context(|| format!("cannot write {}", path.display()))
 }

@@ -1,7 +1,6 @@
 //! Runs real processes on this machine, causes real faults, and judges what the clients saw.
 
 pub mod admin;
-pub mod bucket;
 pub mod clocks;
 pub mod cluster;
 pub mod edge;
@@ -10,11 +9,13 @@ pub mod moves;
 pub mod network;
 pub mod ports;
 pub mod probe;
+pub mod process;
 pub mod programs;
 pub mod proxy;
 pub mod report;
 pub mod run;
 pub mod scale;
+pub mod standalone;
 pub mod store;
 pub mod target;
 pub mod upgrade;

@@ -4,6 +4,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
 use anyhow::{Context, bail};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
 
 use super::network::Network;
 use super::proxy::{Manners, Proxy};
@@ -11,8 +13,8 @@ use super::proxy::{Manners, Proxy};
 /// See the module.
 #[derive(Debug)]
 pub enum Store {
-    /// Shared by all nodes.
-    Directory(String),
+    /// The URL of a directory or a remote store, which all nodes use without a proxy.
+    Direct(String),
     /// It can fail.
     Proxied(Proxied),
 }
@@ -23,22 +25,32 @@ impl Store {
         match url {
             Some(shape) if shape.starts_with("shape=") => {
                 let dir = std::path::absolute(dir.join("store"))?;
-                Ok(Self::Directory(format!("file://{}?{shape}", dir.display())))
+                Ok(Self::Direct(format!("file://{}?{shape}", dir.display())))
             }
             Some(url) => Ok(Self::Proxied(
                 Proxied::new(url, "store", dir, network, nodes).await?,
             )),
             None => {
                 let dir = std::path::absolute(dir.join("store"))?;
-                Ok(Self::Directory(format!("file://{}", dir.display())))
+                Ok(Self::Direct(format!("file://{}", dir.display())))
             }
         }
+    }
+
+    /// A new prefix in the store of `url`, which may be of any kind. It cannot be made to misbehave.
+    pub fn direct(url: &str) -> Self {
+        let (base, query) = url.split_at(url.find('?').unwrap_or(url.len()));
+        let prefix: u64 = SmallRng::from_os_rng().random();
+        Self::Direct(format!(
+            "{}/jepsen-{prefix:016x}{query}",
+            base.trim_end_matches('/')
+        ))
     }
 
     /// For `--store` of a node.
     pub fn url(&self, node: usize) -> String {
         match self {
-            Self::Directory(url) => url.clone(),
+            Self::Direct(url) => url.clone(),
             Self::Proxied(proxied) => proxied.url(node),
         }
     }
@@ -49,7 +61,7 @@ impl Store {
     /// It cannot be made to misbehave.
     pub fn set(&self, nodes: &[usize], manners: Manners) -> anyhow::Result<()> {
         match self {
-            Self::Directory(_) => {
+            Self::Direct(_) => {
                 bail!("the store is a directory: --store s3://…?endpoint=http://… has one that can fail")
             }
             Self::Proxied(proxied) => {

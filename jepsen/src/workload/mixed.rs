@@ -63,7 +63,7 @@ async fn use_stream(setting: &Setting, track: &Track, number: u64) -> Result<(),
 }
 
 /// One session, until it fails or the workload ends. Inputs that get no answer stay open, which counts as unknown.
-async fn s2s_session(setting: &Setting, track: &Track, actor: &mut Actor) {
+pub(super) async fn s2s_session(setting: &Setting, track: &Track, actor: &mut Actor) {
     let way = &setting.ways[actor.rng.random_range(0..setting.ways.len())];
     let opening = AppendSession::open(way, setting.basins[0].name(), &track.stream);
     let Ok(Ok(Some(mut session))) = timeout(S2S_PATIENCE, opening).await else {

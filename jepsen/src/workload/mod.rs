@@ -4,6 +4,7 @@
 //! system under test decides when. It needs only clients, so that it runs against real and simulated processes.
 
 pub mod actor;
+pub mod bulk;
 pub mod fenced;
 pub mod followers;
 pub mod lagging;
@@ -67,6 +68,9 @@ pub enum Workload {
     Retention,
     /// One busy stream beside two dozen that get a small record now and then.
     Skewed,
+    /// Large batches and records, with more checks. Only for a standalone node that is killed.
+    #[value(skip)]
+    Bulk,
 }
 
 /// Where a workload runs, and how long.
@@ -154,6 +158,7 @@ impl Workload {
             Self::Watched => watched::run(setting).await,
             Self::Retention => retention::run(setting).await,
             Self::Skewed => skewed::run(setting).await,
+            Self::Bulk => Box::pin(bulk::run(setting)).await,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! A short form of `make bucket`, on a directory store.
 
-use millrace_jepsen::live::bucket::Run;
+use millrace_jepsen::live::cluster::Metadata;
+use millrace_jepsen::live::standalone::Run;
 
 use crate::live::program;
 
@@ -11,6 +12,7 @@ async fn a_node_on_its_store_alone_is_killed_and_superseded_while_suspended() {
         program: program(),
         dir: dir.path().to_owned(),
         store: None,
+        metadata: Metadata::Store,
         kills: 1,
         suspensions: 1,
         overlaps: 0,

@@ -12,9 +12,9 @@ use millrace_jepsen::live::network::Network;
 use millrace_jepsen::live::run::{Run, Until};
 use millrace_jepsen::nemesis::{Nemesis, Outcome};
 use millrace_jepsen::workload::Workload;
+use millrace_testkit::wait::{PATIENCE, eventually};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
-use tokio::time::{Instant, sleep};
 
 pub(crate) fn program() -> PathBuf {
     if let Some(program) = std::env::var_os("MILLRACE_BIN") {
@@ -77,9 +77,6 @@ async fn clients_see_one_stream_while_a_node_is_killed_and_one_is_paused() {
     );
 }
 
-/// Longer than anything here takes unless it hangs.
-const PATIENCE: Duration = Duration::from_secs(60);
-
 /// One node. Its wall clock can be set if `clocks` is true and libfaketime is installed.
 async fn alone(dir: &Path, program: PathBuf, clocks: bool) -> Cluster {
     let plan = Plan {
@@ -104,26 +101,19 @@ async fn set_clocks(cluster: &mut Cluster) -> Outcome {
     Nemesis::Clock.install(cluster, &mut rng).await
 }
 
-/// Waits until the node tells that its clock is right, give or take two seconds.
-async fn right(cluster: &Cluster) {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        let told = cluster.ahead_ms(0).await;
-        if told.as_ref().is_ok_and(|ahead| (-2000..2000).contains(ahead)) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{told:?} ms ahead");
-        sleep(Duration::from_millis(100)).await;
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs libfaketime"]
 async fn clocks_that_are_set_are_those_that_a_node_goes_by_until_they_are_right_again() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = alone(dir.path(), program(), true).await;
     assert_eq!(cluster.clocks.obstacle(), None);
-    right(&cluster).await;
+    let is_right = async || {
+        cluster
+            .ahead_ms(0)
+            .await
+            .is_ok_and(|ahead| (-2000..2000).contains(&ahead))
+    };
+    eventually("the clock of the node is right", is_right).await;
     let outcome = set_clocks(&mut cluster).await;
     let Outcome::Installed(fault) = outcome else {
         panic!("{outcome:?}");

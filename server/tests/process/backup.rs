@@ -8,68 +8,25 @@ use millrace_testkit::http_client;
 use millrace_wal::zone::documented::{Cloud, DocumentedStore, Weather};
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
-use tokio::process::Command;
 
-use crate::support::{Node, Scratch, Server, program};
+use crate::support::{self, Node, Ran, Scratch, Server, files, millrace};
 
 const BASINS: [&str; 2] = ["wanted-basin", "private-basin"];
 
-struct Ran {
-    is_ok: bool,
-    /// The last line of standard output.
-    json: Value,
-    text: String,
+async fn run(arguments: &[&str]) -> Ran {
+    support::run(millrace(arguments).arg("--json")).await
 }
 
-async fn run(arguments: &[&str]) -> Result<Ran> {
-    let mut command = Command::new(program());
-    command
-        .args(arguments)
-        .arg("--json")
-        .env_remove("MILLRACE_CONFIG");
-    let output = command.kill_on_drop(true).output().await?;
-    let (out, err) = (
-        String::from_utf8(output.stdout)?,
-        String::from_utf8(output.stderr)?,
-    );
-    Ok(Ran {
-        is_ok: output.status.success(),
-        json: out
-            .lines()
-            .last()
-            .map(serde_json::from_str::<Value>)
-            .transpose()?
-            .unwrap_or_default(),
-        text: out + &err,
-    })
+async fn succeed(arguments: &[&str]) -> Value {
+    run(arguments).await.assert_ok().json()
 }
 
-async fn succeed(arguments: &[&str]) -> Result<Value> {
-    let ran = run(arguments).await?;
-    assert!(ran.is_ok, "{arguments:?}: {}", ran.text);
-    Ok(ran.json)
-}
-
-async fn append(server: &Server, basin: &str, body: &str) -> Result<()> {
-    let http = http_client::new();
-    let config = json!({"config": {"create_stream_on_append": true}});
-    let ensured = http.put(format!("{}/v1/basins/{basin}", server.url()));
-    ensured.json(&config).send().await?.error_for_status()?;
-    let appended = http.post(format!("{}/v1/streams/s/records", server.url()));
-    let records = json!({"records": [{"body": format!("{body} of {basin}")}]});
-    appended
-        .header("s2-basin", basin)
-        .json(&records)
-        .send()
-        .await?
-        .error_for_status()?;
-    Ok(())
-}
-
-fn files(dir: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let below = |path: PathBuf| if path.is_dir() { files(&path) } else { vec![path] };
-    entries.flat_map(below).collect()
+async fn append(server: &Server, basin: &str, body: &str) -> Result<u64> {
+    server
+        .api()
+        .in_basin(basin)
+        .write(&format!("{body} of {basin}"))
+        .await
 }
 
 fn contains(dir: &Path, text: &str) -> bool {
@@ -89,22 +46,22 @@ async fn backups_are_listed_verified_repaired_restored_by_time_and_basin_and_pru
     let create = ["backup", "create", "--to", &target, "--data-dir", &data_dir];
     let verify = ["backup", "verify", "--from", &target];
     let list = ["backup", "list", "--from", &target];
-    assert!(!run(&list).await?.is_ok && !dir.join("backups").exists());
+    assert!(!run(&list).await.is_ok() && !dir.join("backups").exists());
 
     let server = original.start().await?;
     for basin in BASINS {
         append(&server, basin, "first").await?;
     }
-    let first = succeed(&create).await?;
+    let first = succeed(&create).await;
     let object = files(&dir.join("backups/objects")).remove(0);
     append(&server, BASINS[0], "second").await?;
-    let second = succeed(&create).await?;
-    let listed = succeed(&list).await?;
+    let second = succeed(&create).await;
+    let listed = succeed(&list).await;
     assert_eq!(
         [&listed["backups"][0]["id"], &listed["backups"][1]["id"]],
         [&first["id"], &second["id"]]
     );
-    assert_eq!(succeed(&verify).await?["id"], second["id"]);
+    assert_eq!(succeed(&verify).await["id"], second["id"]);
 
     let new_dir = restored.data_dir.display().to_string();
     let whole = [
@@ -117,47 +74,39 @@ async fn backups_are_listed_verified_repaired_restored_by_time_and_basin_and_pru
         &restored.store,
     ];
     let inside = format!("{}/backups/node", dir.display());
-    let refused = run(&["restore", "--from", &target, "--data-dir", &inside]).await?;
-    assert!(
-        !refused.is_ok && refused.text.contains("overlaps"),
-        "{}",
-        refused.text
-    );
+    let refused = run(&["restore", "--from", &target, "--data-dir", &inside]).await;
+    refused.assert_fails("overlaps");
     let by_id = [&verify[..], &["--at", first["id"].as_str().unwrap()]].concat();
-    assert_eq!(succeed(&by_id).await?["id"], first["id"]);
+    assert_eq!(succeed(&by_id).await["id"], first["id"]);
     fs::write(&object, "damaged")?;
     for command in [&verify[..], &whole[..]] {
-        let refused = run(command).await?;
-        let name = object.file_name().unwrap().to_string_lossy();
+        let (refused, name) = (run(command).await, object.file_name().unwrap());
         assert!(
-            !refused.is_ok && refused.text.contains(&*name),
-            "{}",
-            refused.text
+            !refused.is_ok() && refused.says(&name.to_string_lossy()),
+            "{refused:?}"
         );
     }
     assert!(!restored.data_dir.exists() && !dir.join("restored-store").exists());
     fs::remove_file(&object)?;
-    assert_eq!(succeed(&create).await?["copied_objects"], 1);
-    server.terminate().await?;
+    assert_eq!(succeed(&create).await["copied_objects"], 1);
+    server.stop().await?;
 
     let began = first["began_at"].as_str().unwrap();
     let part = [&whole[..], &["--at", began, "--basin", BASINS[0]]].concat();
-    assert_eq!(succeed(&part).await?["id"], first["id"]);
+    assert_eq!(succeed(&part).await["id"], first["id"]);
     assert!(contains(&dir.join("backups"), BASINS[1]) && contains(&dir.join("restored-store"), BASINS[0]));
     assert!(!contains(&dir.join("restored-store"), BASINS[1]) && !contains(&restored.data_dir, BASINS[1]));
     let server = restored.start().await?;
-    let read = http_client::new().get(format!("{}/v1/streams/s/records?seq_num=0", server.url()));
-    let read: Value = read.header("s2-basin", BASINS[0]).send().await?.json().await?;
-    assert_eq!(read["records"].as_array().map(Vec::len), Some(1), "{read}");
-    assert_eq!(read["records"][0]["body"], "first of wanted-basin");
-    server.terminate().await?;
+    let bodies = server.api().in_basin(BASINS[0]).bodies("s").await?;
+    assert_eq!(bodies, ["first of wanted-basin"]);
+    server.stop().await?;
 
     let prune = ["backup", "prune", "--from", &target, "--keep", "0s"];
-    let planned = succeed(&[&prune[..], &["--dry-run"]].concat()).await?;
-    assert_eq!(succeed(&list).await?["backups"].as_array().map(Vec::len), Some(3));
-    assert_eq!(succeed(&prune).await?["removed"], planned["removed"]);
-    assert_eq!(succeed(&list).await?["backups"].as_array().map(Vec::len), Some(1));
-    succeed(&verify).await?;
+    let planned = succeed(&[&prune[..], &["--dry-run"]].concat()).await;
+    assert_eq!(succeed(&list).await["backups"].as_array().map(Vec::len), Some(3));
+    assert_eq!(succeed(&prune).await["removed"], planned["removed"]);
+    assert_eq!(succeed(&list).await["backups"].as_array().map(Vec::len), Some(1));
+    succeed(&verify).await;
     Ok(())
 }
 
@@ -213,7 +162,7 @@ async fn restore_to(node: &Node, from: &str, more: &[&str]) -> Result<Server> {
         "--store",
         &node.store,
     ];
-    succeed(&[&restore[..], more].concat()).await?;
+    succeed(&[&restore[..], more].concat()).await;
     node.start().await
 }
 
@@ -274,10 +223,10 @@ async fn tokens_fences_encryption_and_imports_come_back_from_a_bucket() -> Resul
     )
     .await?;
     let data_dir = original.data_dir.display().to_string();
-    succeed(&["backup", "create", "--to", &target, "--data-dir", &data_dir]).await?;
+    succeed(&["backup", "create", "--to", &target, "--data-dir", &data_dir]).await;
     server.kill().await?;
     assert_eq!(
-        succeed(&["backup", "prune", "--from", &target, "--keep", "0s"]).await?["files"],
+        succeed(&["backup", "prune", "--from", &target, "--keep", "0s"]).await["files"],
         0
     );
 
@@ -320,7 +269,7 @@ async fn tokens_fences_encryption_and_imports_come_back_from_a_bucket() -> Resul
         [&read["records"][0]["seq_num"], &read["records"][1]["seq_num"]],
         [100, 101]
     );
-    server.terminate().await?;
+    server.stop().await?;
 
     // One basin gets a root token of its own, and its rewritten object still decrypts.
     let part = with_tokens(dir, "part");
@@ -336,6 +285,6 @@ async fn tokens_fences_encryption_and_imports_come_back_from_a_bucket() -> Resul
         answer(read(new_root.trim())).await?["records"][0]["body"],
         "a secret record"
     );
-    server.terminate().await?;
+    server.stop().await?;
     Ok(())
 }

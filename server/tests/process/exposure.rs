@@ -7,25 +7,16 @@ use anyhow::Result;
 use millrace_server_base::env::Env;
 use millrace_testkit::collector::Collector;
 use millrace_testkit::http_client;
+use millrace_testkit::wait::PATIENCE;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 
-use crate::support::{Node, READY_WITHIN, Scratch, program};
-
-/// Whether the command succeeded, its stdout and its stderr.
-async fn run(command: &mut Command) -> Result<(bool, String, String)> {
-    let output = command.output().await?;
-    let (out, err) = (
-        String::from_utf8(output.stdout)?,
-        String::from_utf8(output.stderr)?,
-    );
-    Ok((output.status.success(), out, err))
-}
+use crate::support::{Node, Scratch, millrace, run};
 
 fn check(settings: &Path) -> Command {
-    let mut command = Command::new(program());
-    command.args(["server", "--check", "--config"]).arg(settings);
+    let mut command = millrace(&["server", "--check", "--config"]);
+    command.arg(settings);
     command
 }
 
@@ -35,21 +26,21 @@ async fn help_and_errors_in_the_settings_show_no_secret() -> Result<()> {
     for name in [
         "server", "lite", "dev", "cluster", "storage", "token", "usage", "bench",
     ] {
-        let mut help = Command::new(program());
-        help.args([name, "--help"]).envs([
+        let mut help = millrace(&[name, "--help"]);
+        help.envs([
             ("MILLRACE_STORE", store),
             ("MILLRACE_EXPRESS", store),
             ("MILLRACE_OTLP", "http://user:HIDDEN@127.0.0.1:1"),
             ("S2_ACCESS_TOKEN", "HIDDEN"),
         ]);
-        let (ok, out, _) = run(&mut help).await?;
-        assert!(ok && !out.contains("HIDDEN"), "{out}");
+        let out = run(&mut help).await.assert_ok().stdout;
+        assert!(!out.contains("HIDDEN"), "{out}");
     }
     let scratch = Scratch::new("help")?;
     let settings = scratch.path().join("millrace.toml");
     std::fs::write(&settings, format!("stor = '{store}'"))?;
-    let (ok, _, err) = run(&mut check(&settings)).await?;
-    assert!(!ok && err.contains("`stor`") && !err.contains("HIDDEN"), "{err}");
+    let err = run(&mut check(&settings)).await.assert_fails("`stor`").stderr;
+    assert!(!err.contains("HIDDEN"), "{err}");
     Ok(())
 }
 
@@ -58,13 +49,12 @@ async fn token_settings_without_auth_start_with_a_warning() -> Result<()> {
     let scratch = Scratch::new("warnings")?;
     let settings = scratch.path().join("millrace.toml");
     std::fs::write(&settings, "auth-metrics = true")?;
-    let (ok, out, err) = run(&mut check(&settings)).await?;
-    assert!(ok && out == "configuration is valid\n", "{out}{err}");
+    let checked = run(&mut check(&settings)).await.assert_ok();
+    assert_eq!(checked.stdout, "configuration is valid\n");
 
     let mut node = Node::local(scratch.path(), "node");
     node.args.extend(["--config".into(), settings.into()]);
-    assert!(node.start().await?.terminate().await?.success());
-    for said in [err, std::fs::read_to_string(&node.log)?] {
+    for said in [checked.stderr, node.start().await?.stop().await?] {
         assert!(said.contains("no effect: auth-metrics"), "{said}");
         assert!(said.contains("any web page"), "{said}");
     }
@@ -103,15 +93,13 @@ async fn a_name_is_escaped_in_a_table_and_exact_in_json() -> Result<()> {
         .await?
         .error_for_status()?;
 
-    let mut list = Command::new(program());
-    list.args(["token", "list", "--prefix", "x", "--data-dir"])
-        .arg(&node.data_dir);
-    let (_, table, _) = run(&mut list).await?;
+    let mut list = millrace(&["token", "list", "--prefix", "x", "--data-dir"]);
+    list.arg(&node.data_dir);
+    let table = run(&mut list).await.stdout;
     assert_eq!(table.lines().count(), 2, "{table}");
     assert_eq!(table.matches(r"x\u{1b}[2J\nforged\u{202e}").count(), 2, "{table}");
-    let (_, listed, _) = run(list.arg("--json")).await?;
     assert_eq!(
-        serde_json::from_str::<Value>(&listed)?["access_tokens"][0]["id"],
+        run(list.arg("--json")).await.json()["access_tokens"][0]["id"],
         name
     );
     Ok(())
@@ -195,12 +183,12 @@ async fn the_signature_of_a_read_link_is_in_no_log_or_trace() -> Result<()> {
     let audit = audit
         .header("s2-basin", "the-audit")
         .header("accept", "text/event-stream");
-    let mut audit = audit.bearer_auth(&root).timeout(READY_WITHIN).send().await?;
+    let mut audit = audit.bearer_auth(&root).timeout(PATIENCE).send().await?;
     let mut events = String::new();
     while !events.contains("permission_denied") {
         events += &String::from_utf8_lossy(&audit.chunk().await?.expect("more events"));
     }
-    server.terminate().await?;
+    server.stop().await?;
     for (text, expected) in [
         (std::fs::read_to_string(&node.log)?, "TRACE"),
         (std::fs::read_to_string(&access_log)?, "linked"),

@@ -1,46 +1,20 @@
 //! `millrace server --metadata store` as a process: without any writable directory, and with the operator's commands.
 
 use std::path::Path;
-use std::process::{Output, Stdio};
 
 use anyhow::{Context, Result};
-use millrace_testkit::http_client;
-use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt, BufReader};
+use millrace_jepsen::live::process::Process;
 use tokio::process::Command;
-use tokio::time::timeout;
 
-use crate::support::{Node, READY_WITHIN, Scratch, program};
+use crate::support::{self, Node, Scratch, Server, run};
 
 const ROOT_TOKEN: &str = "a-root-token-of-more-than-32-characters";
-const BASIN: &str = "in-the-store";
 
 /// The program in a working directory where not even root can create a file.
 fn millrace(args: &[&str]) -> Command {
-    let mut command = Command::new(program());
-    command.args(args).current_dir("/proc").stdin(Stdio::null());
-    command.env_remove("S2_ACCESS_TOKEN").kill_on_drop(true);
+    let mut command = support::millrace(args);
+    command.current_dir("/proc");
     command
-}
-
-fn said(output: &Output) -> String {
-    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
-}
-
-/// Appends a record, and returns its sequence number.
-async fn append(url: &str, token: &str) -> Result<Value> {
-    let client = http_client::new();
-    let basin = client.put(format!("{url}/v1/basins/{BASIN}")).bearer_auth(token);
-    let config = json!({"config": {"create_stream_on_append": true}});
-    basin.json(&config).send().await?.error_for_status()?;
-    let request = client
-        .post(format!("{url}/v1/streams/s/records"))
-        .bearer_auth(token);
-    let request = request
-        .header("s2-basin", BASIN)
-        .json(&json!({"records": [{"body": "x"}]}));
-    let ack: Value = request.send().await?.error_for_status()?.json().await?;
-    Ok(ack["start"]["seq_num"].clone())
 }
 
 fn is_empty(dir: &Path) -> Result<bool> {
@@ -49,7 +23,7 @@ fn is_empty(dir: &Path) -> Result<bool> {
 
 #[tokio::test]
 async fn a_node_with_tokens_serves_without_writing_a_file() -> Result<()> {
-    let scratch = Scratch::new("in-store")?;
+    let (scratch, logs) = (Scratch::new("in-store")?, Scratch::new("in-store-log")?);
     let server = |metadata: &str| {
         let mut command = millrace(&[
             "server",
@@ -63,31 +37,25 @@ async fn a_node_with_tokens_serves_without_writing_a_file() -> Result<()> {
         command.env("HOME", scratch.path()).env("TMPDIR", scratch.path());
         command
     };
-    let refused = timeout(READY_WITHIN, server("disk").output()).await??;
+    run(&mut server("disk"))
+        .await
+        .assert_fails("cannot use data directory");
+
+    let node = Server::ready(Process::spawn(&mut server("store"), &logs.path().join("log"))?).await?;
+    let issue = || millrace(&["token", "issue", "writer", "--url", node.url()]);
+    assert!(!run(&mut issue()).await.is_ok());
+    let issued = run(issue().env("S2_ACCESS_TOKEN", ROOT_TOKEN)).await.assert_ok();
+    assert_eq!(node.api().with_token(&issued.stdout).write("x").await?, 0);
     assert!(
-        said(&refused).contains("cannot use data directory"),
-        "{}",
-        said(&refused)
+        node.api()
+            .with_token("no-token-of-this-node")
+            .write("x")
+            .await
+            .is_err()
     );
 
-    let mut node = server("store").stdout(Stdio::piped()).spawn()?;
-    let mut lines = BufReader::new(node.stdout.take().context("no output")?).lines();
-    let line = timeout(READY_WITHIN, lines.next_line())
-        .await??
-        .context("the node ended")?;
-    let url = line.strip_prefix("listening ").context("another first line")?;
-
-    let issue = || millrace(&["token", "issue", "writer", "--url", url]);
-    let refused = issue().output().await?;
-    assert!(!refused.status.success(), "{}", said(&refused));
-    let issued = issue().env("S2_ACCESS_TOKEN", ROOT_TOKEN).output().await?;
-    assert!(issued.status.success(), "{}", said(&issued));
-    assert_eq!(append(url, String::from_utf8(issued.stdout)?.trim()).await?, 0);
-    assert!(append(url, "no-token-of-this-node").await.is_err());
-
     assert!(is_empty(scratch.path())?);
-    node.kill().await?;
-    Ok(())
+    node.kill().await
 }
 
 #[tokio::test]
@@ -96,14 +64,9 @@ async fn storage_commands_leave_a_running_node_alone_and_find_damaged_metadata()
     let mut node = Node::local(scratch.path(), "node");
     node.args.push("--metadata=store".into());
     let server = node.start().await?;
-    assert_eq!(append(server.url(), "none").await?, 0);
-    let storage = async |args: &[&str]| {
-        millrace(&["storage"])
-            .args(args)
-            .args(["--store", &node.store])
-            .output()
-            .await
-    };
+    assert_eq!(server.api().write("x").await?, 0);
+    let storage =
+        async |args: &[&str]| run(millrace(&["storage"]).args(args).args(["--store", &node.store])).await;
 
     let takeover = "meta/log/00000000000000000001";
     for (args, expected) in [
@@ -111,35 +74,25 @@ async fn storage_commands_leave_a_running_node_alone_and_find_damaged_metadata()
         (&["sweep", "--json"][..], "\"unknown\":0"),
         (&["inspect", takeover][..], "takeover"),
     ] {
-        let output = storage(args).await?;
-        assert!(
-            output.status.success() && said(&output).contains(expected),
-            "{}",
-            said(&output)
-        );
+        storage(args).await.assert_prints(expected);
     }
-    let looked = node.storage(&["repair"]).await?;
-    assert!(looked.status.success(), "{}", said(&looked));
-    assert_eq!(append(server.url(), "none").await?, 1);
-    assert!(server.terminate().await?.success(), "{}", node.log_tail());
+    node.storage(&["repair"]).await.assert_ok();
+    assert_eq!(server.api().write("x").await?, 1);
+    server.stop().await?;
 
     // The directory is only a cache.
     std::fs::remove_dir_all(&node.data_dir)?;
     let server = node.start().await?;
-    assert_eq!(append(server.url(), "none").await?, 2);
-    assert!(server.terminate().await?.success(), "{}", node.log_tail());
+    assert_eq!(server.api().write("x").await?, 2);
+    server.stop().await?;
 
     let entries = "meta/log/00000000000000000002";
     let path = scratch.path().join("node-store").join(entries);
     let mut bytes = std::fs::read(&path)?;
     *bytes.last_mut().context("an empty object")? ^= 1;
     std::fs::write(&path, bytes)?;
-    let output = storage(&["verify"]).await?;
-    assert!(
-        !output.status.success() && said(&output).contains(entries),
-        "{}",
-        said(&output)
-    );
+    let verified = storage(&["verify"]).await;
+    assert!(!verified.is_ok() && verified.says(entries), "{verified:?}");
     Ok(())
 }
 
@@ -151,9 +104,9 @@ async fn a_node_whose_store_lost_a_chunk_starts_only_after_a_repair() -> Result<
     node.args.push("--flush-interval=1h".into());
     let server = node.start().await?;
     for seq_num in 0..2 {
-        assert_eq!(append(server.url(), "none").await?, seq_num);
+        assert_eq!(server.api().write("x").await?, seq_num);
     }
-    assert!(server.terminate().await?.success(), "{}", node.log_tail());
+    server.stop().await?;
 
     // The last chunk of the only epoch of the only channel holds the second record.
     let mut last = scratch.path().join("node-store/wal");
@@ -162,15 +115,13 @@ async fn a_node_whose_store_lost_a_chunk_starts_only_after_a_repair() -> Result<
         last = entries.max().context("no chunk")?;
     }
     std::fs::remove_file(last)?;
-    let refused = node.start().await.expect_err("a chunk is missing").to_string();
+    let refused = node.refusal().await?;
     assert!(refused.contains("storage repair"), "{refused}");
 
-    let looked = node.storage(&["repair"]).await?;
-    assert!(!looked.status.success(), "{}", said(&looked));
-    let repaired = node.storage(&["repair", "--accept-data-loss"]).await?;
-    assert!(repaired.status.success(), "{}", said(&repaired));
+    assert!(!node.storage(&["repair"]).await.is_ok());
+    node.storage(&["repair", "--accept-data-loss"]).await.assert_ok();
     let server = node.start().await?;
-    assert_eq!(append(server.url(), "none").await?, 1);
-    assert!(server.terminate().await?.success(), "{}", node.log_tail());
+    assert_eq!(server.api().write("x").await?, 1);
+    server.stop().await?;
     Ok(())
 }

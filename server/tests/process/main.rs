@@ -1,6 +1,7 @@
-//! Tests of the `millrace` program as a process: starts, kills, storage commands and upgrades.
+//! Tests of the `millrace` program as a process: starts, kills, clusters, storage commands and upgrades.
 
 mod backup;
+mod cluster;
 mod copy;
 mod crash;
 mod exposure;

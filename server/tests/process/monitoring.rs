@@ -2,15 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::Result;
 use millrace_server_base::lifecycle::condition::RULES;
 use millrace_testkit::http_client;
-use serde_json::json;
-use tokio::time::{Instant, sleep};
+use millrace_testkit::wait::eventually;
+use reqwest::header::{ACCEPT, CONTENT_TYPE};
 
-use crate::support::{Node, READY_WITHIN, Scratch, Server};
+use crate::support::{Node, Scratch, Server};
 
 const ALERTS: &str = "deploy/prometheus/millrace.rules.yaml";
 const DASHBOARD: &str = "deploy/grafana/millrace.json";
@@ -82,61 +81,38 @@ fn the_chart_has_the_same_alerts_and_dashboard() {
     }
 }
 
-/// The value of the first sample that begins so.
-async fn sample(server: &Server, name: &str) -> Result<Option<f64>> {
-    let metrics = http_client::get(format!("{}/metrics", server.url()))
-        .await?
-        .text()
-        .await?;
-    let name = format!("millrace_{name}");
-    let line = metrics.lines().find(|line| line.starts_with(&name));
-    Ok(line.and_then(|line| line.rsplit(' ').next()?.parse().ok()))
-}
-
-async fn until(server: &Server, name: &str, holds: impl Fn(f64) -> bool) -> Result<()> {
-    let deadline = Instant::now() + READY_WITHIN;
-    loop {
-        let value = sample(server, name).await?;
-        if value.is_some_and(&holds) {
-            return Ok(());
-        }
-        assert!(Instant::now() < deadline, "{name} is {value:?}");
-        sleep(Duration::from_millis(50)).await;
-    }
+async fn until(server: &Server, name: &str, holds: impl Fn(f64) -> bool) {
+    let api = server.api();
+    eventually(name, async || match api.metric(name).await {
+        Some(value) if holds(value) => Ok(()),
+        other => Err(other),
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn bytes_count_as_unflushed_and_then_as_stored() -> Result<()> {
     let scratch = Scratch::new("metrics")?;
     let start = async |flush_interval: &str| {
-        let mut node = Node::local(scratch.path(), "node");
         let args = [
             "--housekeeping-interval=100ms",
             "--flush-interval",
             flush_interval,
         ];
-        node.args.extend(args.map(Into::into));
-        node.start().await
+        Node::local(scratch.path(), "node").with(args).start().await
     };
     let server = start("1h").await?;
-    let (client, url) = (http_client::new(), server.url());
-    let config = json!({"config": {"create_stream_on_append": true}});
-    let basin = client.put(format!("{url}/v1/basins/measured")).json(&config);
-    basin.send().await?.error_for_status()?;
-    let records = json!({"records": [{"body": "x".repeat(1000)}]});
-    let append = client.post(format!("{url}/v1/streams/s/records"));
-    let append = append.header("s2-basin", "measured").json(&records);
-    append.send().await?.error_for_status()?;
+    server.api().write(&"x".repeat(1000)).await?;
     until(&server, "unflushed_bytes", |bytes| {
         (1000.0..2000.0).contains(&bytes)
     })
-    .await?;
-    until(&server, "stored_bytes", |bytes| bytes == 0.0).await?;
+    .await;
+    until(&server, "stored_bytes", |bytes| bytes == 0.0).await;
     server.kill().await?;
 
     let server = start("20ms").await?;
-    until(&server, "stored_bytes", |bytes| bytes == 1008.0).await?;
-    until(&server, "unflushed_bytes", |bytes| bytes == 0.0).await?;
+    until(&server, "stored_bytes", |bytes| bytes == 1008.0).await;
+    until(&server, "unflushed_bytes", |bytes| bytes == 0.0).await;
     server.kill().await
 }
 
@@ -144,7 +120,7 @@ async fn bytes_count_as_unflushed_and_then_as_stored() -> Result<()> {
 async fn the_process_reports_what_it_uses() -> Result<()> {
     let scratch = Scratch::new("metrics")?;
     let server = Node::local(scratch.path(), "node").start().await?;
-    let value = async |name: &str| sample(&server, name).await.unwrap().expect(name);
+    let value = async |name: &str| server.api().metric(name).await.expect(name);
     assert!((1e6..1e10).contains(&value("process_resident_memory_bytes").await));
     assert!(value("process_cpu_seconds_total").await > 0.0);
     assert!(value("disk_size_bytes").await >= value("disk_free_bytes").await);
@@ -169,5 +145,38 @@ async fn the_process_reports_what_it_uses() -> Result<()> {
             .await?;
         clients.push(client);
     }
-    until(&server, "process_open_fds", |open| open >= before + 30.0).await
+    until(&server, "process_open_fds", |open| open >= before + 30.0).await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn metrics_come_in_the_format_that_their_type_names() {
+    let scratch = Scratch::new("metrics").unwrap();
+    let server = Node::local(scratch.path(), "node").start().await.unwrap();
+    let url = format!("{}/metrics", server.url());
+    for (accept, content_type, counter, last) in [
+        (
+            "application/openmetrics-text;version=1.0.0,text/plain;q=0.5",
+            "application/openmetrics-text; version=1.0.0; charset=utf-8",
+            "# TYPE millrace_flushes counter",
+            Some("# EOF"),
+        ),
+        (
+            "*/*",
+            "text/plain; version=0.0.4; charset=utf-8",
+            "# TYPE millrace_flushes_total counter",
+            None,
+        ),
+    ] {
+        let answer = http_client::new()
+            .get(&url)
+            .header(ACCEPT, accept)
+            .send()
+            .await
+            .unwrap();
+        assert_eq!(answer.headers()[CONTENT_TYPE], content_type);
+        let text = answer.text().await.unwrap();
+        assert!(text.lines().any(|line| line == counter), "{text}");
+        assert_eq!(text.lines().last().filter(|line| *line == "# EOF"), last);
+    }
 }

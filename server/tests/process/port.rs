@@ -1,57 +1,22 @@
 //! The ports of a process that waits to start, or has few file descriptors.
 
 use std::net::SocketAddr;
-use std::path::Path;
-use std::process::Stdio;
-use std::time::Duration;
 
 use millrace_client::{Client, RetryPolicy};
 use millrace_jepsen::live::ports::Ports;
+use millrace_jepsen::live::process::Process;
 use millrace_testkit::http_client;
+use millrace_testkit::wait::{PATIENCE, eventually};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::process::{Child, Command};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tonic::transport::Endpoint;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::support::READY_WITHIN;
-
-/// Starts a node after the shell command `before`. Its output goes to `dir/NAME.log`.
-fn spawn(before: &str, dir: &Path, name: &str, http: SocketAddr, more: &[String]) -> Child {
-    let log = std::fs::File::create(dir.join(format!("{name}.log"))).unwrap();
-    Command::new("sh")
-        .args(["-c", &format!(r#"{before} && exec "$0" "$@""#)])
-        .args([env!("CARGO_BIN_EXE_millrace"), "server", "--data-dir"])
-        .arg(dir.join(name))
-        .args(["--http-addr", &http.to_string()])
-        .args(more)
-        .stdin(Stdio::null())
-        .stdout(log.try_clone().unwrap())
-        .stderr(log)
-        .kill_on_drop(true)
-        .spawn()
-        .unwrap()
-}
-
-fn log(dir: &Path, name: &str) -> String {
-    std::fs::read_to_string(dir.join(format!("{name}.log"))).unwrap()
-}
-
-async fn until_ok(url: String) {
-    let answered = async {
-        while !http_client::get(&url)
-            .await
-            .is_ok_and(|answer| answer.status() == 200)
-        {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(READY_WITHIN, answered).await.expect("200 in time");
-}
+use crate::support::{Api, Node, Server, files, millrace_after};
 
 #[allow(clippy::disallowed_methods)] // The test is the client.
 async fn connect(addr: SocketAddr) -> TcpStream {
@@ -67,14 +32,19 @@ async fn a_node_that_waits_for_its_peer_is_alive_and_refuses_requests_until_it_s
             format!("--node-id={}", node + 1),
             format!("--cluster-addr={}", addr(2 + node)),
             format!("--peers=1={},2={}", addr(2), addr(3)),
-            format!("--store=file://{}/store", dir.path().display()),
             "--cluster-plain".to_owned(),
         ];
-        spawn("true", dir.path(), &format!("node-{node}"), addr(node), &flags)
+        let store = format!("file://{}/store", dir.path().display());
+        let node = Node {
+            http_addr: addr(node).to_string(),
+            ..Node::on_store(dir.path(), &format!("node-{node}"), store)
+        };
+        node.with(flags).spawn().unwrap()
     };
-    let _first = member(0);
+    let first = member(0);
     let url = format!("http://{}", addr(0));
-    until_ok(format!("{url}/livez")).await;
+    let api = Api::new(&url);
+    eventually("the node is alive", async || api.is_ok("/livez").await).await;
 
     let http = http_client::new();
     for path in ["/health", "/ping", "/readyz", "/metrics"] {
@@ -122,11 +92,11 @@ async fn a_node_that_waits_for_its_peer_is_alive_and_refuses_requests_until_it_s
         watch.message().await.unwrap().unwrap().status(),
         ServingStatus::NotServing
     );
-    assert!(!log(dir.path(), "node-0").contains("listening http"));
+    assert!(!first.output().contains("listening http"));
 
     // Connections from before get the API.
     let _second = member(1);
-    let state = timeout(READY_WITHIN, watch.message()).await.unwrap();
+    let state = timeout(PATIENCE, watch.message()).await.unwrap();
     assert_eq!(state.unwrap().unwrap().status(), ServingStatus::Serving);
     basin.create(Default::default()).await.unwrap();
 
@@ -134,40 +104,32 @@ async fn a_node_that_waits_for_its_peer_is_alive_and_refuses_requests_until_it_s
     let (mut silent, mut greeting) = (connect(addr(2)).await, connect(addr(2)).await);
     greeting.write_all(b"PRI * HTTP/2.0\r\n").await.unwrap();
     for stream in [&mut silent, &mut greeting] {
-        let closed = timeout(READY_WITHIN, stream.read_to_end(&mut Vec::new())).await;
+        let closed = timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await;
         assert!(closed.is_ok(), "the connection stays open");
     }
 }
 
 #[tokio::test]
 async fn idle_connections_do_not_use_up_the_open_files() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve(1).unwrap());
-    let addr = |number: usize| SocketAddr::from(([127, 0, 0, 1], ports[number]));
-    let limit = "ulimit -Sn 128 && ulimit -Hn 512";
-    let flags = ["--flush-interval=100ms".to_owned()];
-    let _node = spawn(limit, dir.path(), "node", addr(0), &flags);
-    let url = format!("http://{}", addr(0));
-    until_ok(format!("{url}/health")).await;
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::local(dir.path(), "node").with(["--flush-interval=100ms"]);
+    let mut limited = node.server(millrace_after("ulimit -Sn 128 && ulimit -Hn 512"));
+    let process = Process::spawn(&mut limited, &node.log).unwrap();
+    let server = Server::ready(process).await.unwrap();
+    let addr = server.url().trim_start_matches("http://").parse().unwrap();
 
     let mut idle = Vec::new();
     for _ in 0..600 {
-        idle.push(connect(addr(0)).await);
+        idle.push(connect(addr).await);
     }
-    let http = http_client::new();
-    let basin = json!({"basin": "some-basin", "config": {"create_stream_on_append": true}});
-    let created = http.post(format!("{url}/v1/basins")).json(&basin).send();
-    assert_eq!(
-        timeout(READY_WITHIN, created).await.unwrap().unwrap().status(),
-        201
-    );
+    // Each flush opens files.
+    let (api, segments) = (server.api(), dir.path().join("node-store/segments"));
     for _ in 0..5 {
-        let append = http.post(format!("{url}/v1/streams/s/records"));
-        let append = append.header("s2-basin", "some-basin");
-        let appended = append.json(&json!({"records": [{"body": "x"}]})).send().await;
-        assert_eq!(appended.unwrap().status(), 200);
-        sleep(Duration::from_millis(100)).await;
+        let before = files(&segments);
+        api.write("x").await.unwrap();
+        eventually("the record is flushed", async || files(&segments) != before).await;
     }
-    let log = log(dir.path(), "node");
+    let log = server.output();
     assert!(log.contains("open files limit of 512"), "{log}");
     assert!(!log.contains("Too many open files"), "{log}");
 }

@@ -1,19 +1,13 @@
 //! Traces of background work, as a collector gets them from the program.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use anyhow::Result;
 use millrace_jepsen::live::ports::Ports;
 use millrace_testkit::collector::{Collector, Trace};
-use millrace_testkit::http_client;
-use serde_json::json;
-use tokio::process::Command;
-use tokio::time::{Instant, sleep};
+use millrace_testkit::wait::eventually;
 
-use crate::support::{Node, READY_WITHIN, Scratch, Server, program};
-
-const BASIN: &str = "traced-basin";
+use crate::support::{BASIN, Node, Scratch, files, millrace, run};
 
 /// A node that flushes and compacts at once, and samples requests at the default ratio.
 fn traced(scratch: &Scratch, collector: &Collector, args: &[&str]) -> Node {
@@ -29,38 +23,22 @@ fn traced(scratch: &Scratch, collector: &Collector, args: &[&str]) -> Node {
     node
 }
 
-async fn append(server: &Server) -> Result<()> {
-    let (client, url) = (http_client::new(), server.url());
-    let config = json!({"config": {"create_stream_on_append": true}});
-    let basin = client.put(format!("{url}/v1/basins/{BASIN}")).json(&config);
-    basin.send().await?.error_for_status()?;
-    let records = json!({"records": [{"body": "x"}]});
-    let append = client.post(format!("{url}/v1/streams/s/records"));
-    let append = append.header("s2-basin", BASIN).json(&records);
-    append.send().await?.error_for_status()?;
-    Ok(())
-}
-
 /// Repeats `step` until the collector has a trace of this name that is `wanted`.
 async fn collect(
     collector: &Collector,
     name: &str,
     wanted: fn(&Trace) -> bool,
-    step: impl AsyncFn() -> Result<()>,
-) -> Result<Trace> {
-    let deadline = Instant::now() + READY_WITHIN;
-    loop {
-        if let Some(trace) = collector.traces(name).into_iter().find(wanted) {
-            return Ok(trace);
+    step: impl AsyncFn() -> Result<u64>,
+) -> Trace {
+    eventually(name, async || {
+        let traces = collector.traces(name);
+        if let Some(at) = traces.iter().position(wanted) {
+            return Ok(traces.into_iter().nth(at).expect("it was found"));
         }
-        assert!(
-            Instant::now() < deadline,
-            "no such {name}: {:#?}",
-            collector.traces(name)
-        );
-        step().await?;
-        sleep(Duration::from_millis(50)).await;
-    }
+        step().await.unwrap();
+        Err(traces)
+    })
+    .await
 }
 
 /// The trace has these children of its root and no other span, and none failed.
@@ -95,7 +73,13 @@ async fn takeovers_flushes_compactions_and_moves_are_traced_with_the_log_off() -
     ];
     let server = traced(&scratch, &collector, &args).start().await?;
 
-    let compaction = collect(&collector, "compaction", |_| true, async || append(&server).await).await?;
+    let compaction = collect(
+        &collector,
+        "compaction",
+        |_| true,
+        async || server.api().write("x").await,
+    )
+    .await;
     assert_phases(&compaction, "compaction", &["gather", "upload", "commit"]);
     assert_eq!(compaction.said("compaction", "millrace.kind"), ["merge"]);
     assert!(compaction.number("compaction", "millrace.segments") > Some(1));
@@ -114,22 +98,11 @@ async fn takeovers_flushes_compactions_and_moves_are_traced_with_the_log_off() -
 
     // The stream is on one of the two.
     for channel in ["1", "2"] {
-        let mut command = Command::new(program());
-        command.args([
-            "cluster",
-            "move",
-            BASIN,
-            "s",
-            channel,
-            "--cluster-plain",
-            "--node",
-            address.as_str(),
-        ]);
-        let output = command.env_remove("MILLRACE_CONFIG").output().await?;
-        assert!(output.status.success(), "{output:?}");
+        let mut command = millrace(&["cluster", "move", BASIN, "s", channel, "--cluster-plain"]);
+        run(command.args(["--node", &address])).await.assert_ok();
     }
     // The stop sends the last spans.
-    assert!(server.terminate().await?.success());
+    server.stop().await?;
     let moved = collector.traces("move").pop().expect("a move");
     assert_phases(&moved, "move", &["prepare", "freeze", "commit"]);
     assert_eq!(moved.number("move", "millrace.channel"), Some(1));
@@ -141,13 +114,15 @@ async fn takeovers_flushes_compactions_and_moves_are_traced_with_the_log_off() -
 async fn a_failed_compaction_has_its_error_and_libraries_add_no_spans() -> Result<()> {
     let (scratch, collector) = (Scratch::new("traces")?, Collector::start());
     let server = traced(&scratch, &collector, &["--log=debug"]).start().await?;
-    let lose_segments = async || -> Result<()> {
-        append(&server).await?;
-        remove_files(&scratch.path().join("node-store/segments"));
-        Ok(())
+    let lose_segments = async || {
+        // The directories stay, since the node is writing in them.
+        for file in files(&scratch.path().join("node-store/segments")) {
+            let _ = std::fs::remove_file(file);
+        }
+        server.api().write("x").await
     };
     let has_failed = |trace: &Trace| trace.errors().contains_key("compaction");
-    let failed = collect(&collector, "compaction", has_failed, lose_segments).await?;
+    let failed = collect(&collector, "compaction", has_failed, lose_segments).await;
     assert!(
         failed.errors()["compaction"].contains("is missing"),
         "{failed:#?}"
@@ -157,9 +132,9 @@ async fn a_failed_compaction_has_its_error_and_libraries_add_no_spans() -> Resul
         "{failed:#?}"
     );
 
-    let log = server.log_text();
+    let log = server.output();
     assert!(log.contains("took over the channel") && !log.contains("millrace.channel"));
-    assert!(server.terminate().await?.success());
+    server.stop().await?;
     let work = "takeover assign replay activate claim flush wait gather build upload commit compaction";
     let sampled = "append room queue chunk put acknowledgement";
     let known: Vec<_> = work.split(' ').chain(sampled.split(' ')).collect();
@@ -175,19 +150,10 @@ async fn a_scheduled_backup_is_traced() -> Result<()> {
     let target = format!("--backup=file://{}/backup", scratch.path().display());
     let args = [target.as_str(), "--backup-every=1s"];
     let server = traced(&scratch, &collector, &args).start().await?;
-    append(&server).await?;
+    server.api().write("x").await?;
     let has_copied = |trace: &Trace| trace.number("backup", "millrace.bytes") > Some(0);
-    let backup = collect(&collector, "backup", has_copied, async || Ok(())).await?;
+    let backup = collect(&collector, "backup", has_copied, async || Ok(0)).await;
     assert_phases(&backup, "backup", &["await flush", "metadata", "copy"]);
     assert_eq!(backup.said("backup", "millrace.backup").len(), 1);
     server.kill().await
-}
-
-/// Leaves the directories, in which the node is writing.
-fn remove_files(dir: &std::path::Path) {
-    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
-        if std::fs::remove_file(entry.path()).is_err() {
-            remove_files(&entry.path());
-        }
-    }
 }

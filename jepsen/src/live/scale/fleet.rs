@@ -4,12 +4,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::Context;
-use rustix::process::{Pid, Signal, kill_process};
-use tokio::process::Child;
 use tokio::time::Instant;
 
 use crate::live::cluster::Cluster;
 use crate::live::ports::Ports;
+use crate::live::process::{Process, Signal};
 
 /// The Helm chart's grace period.
 const STOPS_WITHIN: Duration = Duration::from_secs(60);
@@ -33,7 +32,7 @@ pub struct Member {
     pub appends: f64,
     /// Whether they took any since the look before.
     pub is_busy: bool,
-    process: Child,
+    process: Process,
 }
 
 impl Fleet {
@@ -61,10 +60,7 @@ impl Fleet {
         let ports = Ports::reserve(2).with_context(|| format!("no ports for {name}"))?;
         let [http, peer] = [ports[0], ports[1]].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
         self.ports.push(ports);
-        let process = cluster
-            .joiner(self.role, &name, zone, http, peer)?
-            .spawn()
-            .with_context(|| format!("cannot start {name}"))?;
+        let process = cluster.joiner(self.role, &name, zone, http, peer)?;
         self.running.push(Member {
             name,
             zone,
@@ -79,9 +75,7 @@ impl Fleet {
     /// Sends SIGTERM to the running member at this index. [`Fleet::reap`] sees to its end.
     pub fn stop(&mut self, index: usize) -> anyhow::Result<()> {
         let member = self.running.remove(index);
-        let pid = member.process.id().and_then(|pid| Pid::from_raw(pid as i32));
-        let pid = pid.with_context(|| format!("{} does not run", member.name))?;
-        kill_process(pid, Signal::TERM)?;
+        member.process.signal(Signal::TERM)?;
         self.stopping.push((member, Instant::now()));
         Ok(())
     }
@@ -97,7 +91,7 @@ impl Fleet {
     pub fn reap(&mut self) -> Vec<String> {
         let mut findings = Vec::new();
         self.running.retain_mut(|member| {
-            let Ok(Some(status)) = member.process.try_wait() else {
+            let Some(status) = member.process.status() else {
                 return true;
             };
             findings.push(format!("{} ended by itself: {status}", member.name));
@@ -105,9 +99,9 @@ impl Fleet {
         });
         self.stopping.retain_mut(|(member, since)| {
             let name = &member.name;
-            match member.process.try_wait() {
-                Ok(Some(status)) if status.success() => {}
-                Ok(Some(status)) => findings.push(format!("{name} stopped with {status}")),
+            match member.process.status() {
+                Some(status) if status.success() => {}
+                Some(status) => findings.push(format!("{name} stopped with {status}")),
                 _ if since.elapsed() < STOPS_WITHIN => return true,
                 _ => findings.push(format!("{name} did not stop within {STOPS_WITHIN:?}")),
             }

@@ -1,15 +1,12 @@
 //! From a standalone node to three nodes on their own disks, with tokens and TLS.
 
-use std::ffi::OsString;
-
 use futures::future::join_all;
-use millrace_jepsen::live::ports::Ports;
 use millrace_testkit::http_client;
 use reqwest::Certificate;
 use reqwest::header::{AUTHORIZATION, HeaderMap};
 
 use super::support::{Api, Nodes, command, data, failed, fence, succeeded, trim};
-use crate::support::Node;
+use crate::support::{Cluster, FOUNDERS};
 
 const TOKEN: &str = "the-root-token-of-the-target-cluster";
 
@@ -20,31 +17,17 @@ async fn a_standalone_node_moves_to_a_cluster_on_its_own_disks() {
     let cert = nodes.file("cert.pem", &made.cert.pem());
     let key = nodes.file("key.pem", &made.signing_key.serialize_pem());
     let token = nodes.file("token", &format!("{TOKEN}\n"));
-    let ports = Ports::reserve(3).unwrap();
-    let address = |number: usize| format!("127.0.0.1:{}", ports[number - 1]);
-    let members = [1, 2, 3].map(|number: usize| {
-        let mut node = Node::on_store(nodes.scratch.path(), &format!("node-{number}"), "none".to_owned());
-        let args = [
-            format!("--node-id={number}"),
-            format!("--peers=1={},2={},3={}", address(1), address(2), address(3)),
-            format!("--cluster-addr={}", address(number)),
-            "--channels-in-use-min=1000".to_owned(),
-            format!("--tls-cert={cert}"),
-            format!("--tls-key={key}"),
-            format!("--root-token-file={token}"),
-        ];
-        let shared = [
-            "--cluster-plain",
-            "--election-timeout=1s",
-            "--express=disk://1,disk://2,disk://3",
-            "--auth=tokens",
-            "--trim-grace=0s",
-        ];
-        node.args.extend(args.map(OsString::from));
-        node.args.extend(shared.map(OsString::from));
-        node
-    });
-    let started = join_all(members.iter().map(Node::start)).await;
+    let cluster = Cluster::new().only_on_zones("disk://1,disk://2,disk://3");
+    let cluster = cluster.with(&[
+        "--tls-cert",
+        &cert,
+        "--tls-key",
+        &key,
+        "--root-token-file",
+        &token,
+    ]);
+    let cluster = cluster.with(&["--auth=tokens", "--trim-grace=0s"]);
+    let started = join_all(FOUNDERS.map(|id| cluster[id].start())).await;
     let mut servers: Vec<_> = started.into_iter().map(Result::unwrap).collect();
 
     // Clients use another node than the copy.
@@ -86,4 +69,6 @@ async fn a_standalone_node_moves_to_a_cluster_on_its_own_disks() {
         nodes.assert_same(stream).await;
         nodes.target.append(stream, &[data("new")]).await;
     }
+    // Before the directories of the cluster are removed.
+    drop(nodes);
 }

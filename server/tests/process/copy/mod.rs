@@ -5,10 +5,11 @@ mod others;
 mod refusals;
 mod support;
 
+use millrace_testkit::wait::eventually;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use self::support::{BASIN, KEY, Nodes, data, fence, succeeded, trim, until, with_header};
+use self::support::{BASIN, KEY, Nodes, data, fence, succeeded, trim, with_header};
 
 #[tokio::test]
 async fn clients_see_the_same_streams_after_the_cut_over() {
@@ -94,7 +95,10 @@ async fn the_cut_over_catches_up_with_trims_and_deletions() {
     for stream in kept {
         nodes.assert_same(stream).await;
     }
-    until(async || nodes.target.streams().await == kept).await;
+    eventually("deletions are copied", async || {
+        nodes.target.streams().await == kept
+    })
+    .await;
     assert_eq!(source.streams().await, kept);
 }
 
@@ -104,7 +108,7 @@ async fn two_followers_resume_a_killed_one_and_end_with_the_cut_over() {
     let is_copied = async |stream: &str, tail: u64| nodes.target.import(stream).await["verified"] == tail;
     nodes.source.append("first", &[data("a")]).await;
     let mut killed = nodes.spawn(&["--follow"]);
-    until(async || is_copied("first", 1).await).await;
+    eventually("the first record is copied", async || is_copied("first", 1).await).await;
     killed.kill().await.unwrap();
 
     let followers = [nodes.spawn(&["--follow"]), nodes.spawn(&["--follow"])];
@@ -112,7 +116,10 @@ async fn two_followers_resume_a_killed_one_and_end_with_the_cut_over() {
         nodes.source.append("first", &[data(number.to_string())]).await;
     }
     nodes.source.append("second", &[data("a")]).await;
-    until(async || is_copied("first", 31).await && is_copied("second", 1).await).await;
+    eventually("all records are copied", async || {
+        is_copied("first", 31).await && is_copied("second", 1).await
+    })
+    .await;
 
     assert_eq!(nodes.copy(&["--finish"]).await["records"], 0);
     for follower in followers {
@@ -187,7 +194,10 @@ async fn abandoning_frees_the_basin_and_the_copy_can_start_again() {
     nodes.source.append("orders", &[data("a")]).await;
     nodes.copy(&[]).await;
     assert_eq!(nodes.copy(&["--abandon"]).await["removed"], 1);
-    until(async || nodes.target.streams().await.is_empty()).await;
+    eventually("the target is empty", async || {
+        nodes.target.streams().await.is_empty()
+    })
+    .await;
     assert!(!nodes.target.is_closed("orders").await);
     nodes.copy(&["--finish"]).await;
     nodes.assert_same("orders").await;

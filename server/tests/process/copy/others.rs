@@ -12,11 +12,12 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use millrace_api::proto::ReadBatch;
 use millrace_testkit::http_client;
+use millrace_testkit::wait::eventually;
 use prost::Message;
 use serde_json::json;
 use tokio::net::TcpSocket;
 
-use super::support::{Api, BASIN, Nodes, data, failed, fence, spawn, succeeded, trim, until};
+use super::support::{Api, BASIN, Nodes, data, failed, fence, spawn, succeeded, trim};
 
 #[derive(Clone, Copy)]
 enum Quirk {
@@ -157,7 +158,10 @@ async fn a_stream_that_expires_while_streams_are_opening_is_removed() {
     let finished = succeeded(spawn(&from, nodes.target.server.url(), &["--finish"])).await;
     assert_eq!(finished["removed"], 1);
     nodes.assert_same("orders").await;
-    until(async || nodes.target.streams().await == ["orders"]).await;
+    eventually("the target has only that stream", async || {
+        nodes.target.streams().await == ["orders"]
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -1,9 +1,10 @@
 //! What the command refuses, and that the target is unchanged or still closed afterwards.
 
+use millrace_testkit::wait::eventually;
 use reqwest::Method;
 use serde_json::json;
 
-use super::support::{BASIN, Nodes, data, failed, spawn, until};
+use super::support::{BASIN, Nodes, data, failed, spawn};
 
 #[tokio::test]
 async fn bad_input_changes_nothing() {
@@ -69,7 +70,10 @@ async fn the_cut_over_is_refused_while_the_source_is_written() {
     }
     // A follower keeps both tails equal, which must not pass for a source at rest.
     let _follower = nodes.spawn(&["--follow"]);
-    until(async || nodes.target.import("busy").await["verified"] == 1).await;
+    eventually("the stream is verified", async || {
+        nodes.target.import("busy").await["verified"] == 1
+    })
+    .await;
     let write = async {
         loop {
             nodes.source.append("busy", &[data("b")]).await;

@@ -1,17 +1,16 @@
 //! Two nodes, requests to them, and the command between them.
 
 use std::process::Stdio;
-use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use millrace_testkit::http_client;
+use millrace_testkit::wait::{PATIENCE, eventually};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
-use tokio::time::{Instant, sleep};
 
-use crate::support::{Node, READY_WITHIN, Scratch, Server, program};
+use crate::support::{Node, Scratch, Server, millrace};
 
 pub const BASIN: &str = "my-basin";
 pub const KEY: &str = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=";
@@ -76,7 +75,10 @@ impl Api {
     pub async fn delete(&self, stream: &str) {
         self.ok(Method::DELETE, &format!("streams/{stream}"), Value::Null)
             .await;
-        until(async || !self.streams().await.iter().any(|name| name == stream)).await;
+        eventually("the name is free", async || {
+            !self.streams().await.iter().any(|name| name == stream)
+        })
+        .await;
     }
 
     pub async fn streams(&self) -> Vec<String> {
@@ -199,21 +201,18 @@ pub fn spawn(from: &str, to: &str, args: &[&str]) -> Child {
 
 pub fn command(from: &str, to: &str, args: &[&str]) -> Command {
     let is_given = args.iter().any(|arg| arg.starts_with("--quiet-for"));
-    let mut command = Command::new(program());
+    let mut command = millrace(&["copy", from, to, "--json"]);
     command
-        .args(["copy", from, to, "--json"])
         .args((!is_given).then_some("--quiet-for=0s"))
         .args(args)
-        .stdin(Stdio::null())
         .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true);
+        .stderr(Stdio::piped());
     command
 }
 
 /// Whether it succeeded, its standard output and its standard error.
 async fn ended(child: Child) -> (bool, String, String) {
-    let output = tokio::time::timeout(READY_WITHIN, child.wait_with_output()).await;
+    let output = tokio::time::timeout(PATIENCE, child.wait_with_output()).await;
     let output = output.expect("the copy ends").unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     (
@@ -236,14 +235,6 @@ pub async fn failed(child: Child, expected: &str) {
         !success && stderr.contains(expected),
         "expected {expected:?}:\n{stdout}{stderr}"
     );
-}
-
-pub async fn until(condition: impl AsyncFn() -> bool) {
-    let deadline = Instant::now() + READY_WITHIN;
-    while !condition().await {
-        assert!(Instant::now() < deadline, "timed out");
-        sleep(Duration::from_millis(20)).await;
-    }
 }
 
 pub fn data(body: impl AsRef<[u8]>) -> Value {

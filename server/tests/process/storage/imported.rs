@@ -1,12 +1,14 @@
 //! Compaction, manifests and `storage verify` on an imported stream, which starts late and skips.
 
+use std::path::PathBuf;
+
 use anyhow::{Result, ensure};
 use millrace_testkit::http_client;
+use millrace_testkit::wait::eventually;
 use reqwest::Method;
 use serde_json::{Value, json};
-use tokio::time::{Duration, Instant, sleep};
 
-use super::{BASIN, PATIENCE, lines, offline, segments};
+use super::{BASIN, lines, segments};
 use crate::support::{Node, Scratch, Server};
 
 const START: u64 = 1 << 62;
@@ -40,29 +42,24 @@ impl Import {
     }
 
     /// Appends until the store has two new objects whose names begin with `kind`, so the first of them is committed.
-    async fn append_until(&mut self, node: &Node, server: &Server, kind: char) -> Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+    async fn append_until(&mut self, node: &Node, server: &Server, kind: char) {
         let before = segments(node);
-        loop {
-            let record = json!({"timestamp": 5, "body": self.tail.to_string().repeat(20)});
-            let batch = json!({"records": [record], "match_seq_num": self.tail});
-            self.ask(server, Method::POST, "records", Some(batch)).await?;
+        let is_new = |path: &&PathBuf| {
+            let name = path.file_name().unwrap().to_string_lossy();
+            !before.contains(path) && name.starts_with(kind)
+        };
+        eventually("two objects are written", async || {
+            let (last, tail) = (segments(node), self.tail);
+            let record = json!({"timestamp": 5, "body": tail.to_string().repeat(20)});
+            let batch = json!({"records": [record], "match_seq_num": tail});
+            self.ask(server, Method::POST, "records", Some(batch))
+                .await
+                .unwrap();
             self.tail += 1;
-            sleep(Duration::from_millis(60)).await;
-            let objects = segments(node);
-            let names = objects
-                .iter()
-                .filter(|path| !before.contains(path))
-                .filter_map(|path| path.file_name()?.to_str());
-            if names.filter(|name| name.starts_with(kind)).count() >= 2 {
-                return Ok(());
-            }
-            ensure!(
-                Instant::now() < deadline,
-                "no objects of kind {kind}: {}",
-                node.log_tail()
-            );
-        }
+            eventually("the record is flushed", async || segments(node) != last).await;
+            segments(node).iter().filter(is_new).count() >= 2
+        })
+        .await;
     }
 
     async fn assert_readable(&self, server: &Server) -> Result<()> {
@@ -96,9 +93,8 @@ fn flushing(scratch: &Scratch, chain_rows: &str) -> Node {
 }
 
 async fn stop_and_verify(node: &Node, server: Server) -> Result<()> {
-    assert!(server.terminate().await?.success());
-    let verified = offline(node, &["verify", "--json"]).await;
-    assert!(verified.status.success(), "{verified:?}");
+    server.stop().await?;
+    let verified = node.storage(&["verify", "--json"]).await.assert_ok();
     let said = lines(&verified);
     let checked = said.last().expect("a summary");
     assert_eq!(checked["promises_broken"], 0, "{checked}");
@@ -121,7 +117,7 @@ async fn an_imported_stream_is_packed_skipped_compacted_and_verified() -> Result
     let begin = json!({"origin": "source", "start": at(START)});
     let begun = import.ask(&server, Method::PUT, "import", Some(begin)).await?;
     import.id = begun["import"]["id"].as_str().map(str::to_owned);
-    import.append_until(&packing, &server, 'i').await?;
+    import.append_until(&packing, &server, 'i').await;
     stop_and_verify(&packing, server).await?;
 
     // The skip has to get past the manifests.
@@ -133,7 +129,7 @@ async fn an_imported_stream_is_packed_skipped_compacted_and_verified() -> Result
         .ask(&server, Method::POST, "import/skip", Some(skip))
         .await?;
     (import.first, import.tail) = (SKIPPED_TO, SKIPPED_TO);
-    import.append_until(&merging, &server, 'm').await?;
+    import.append_until(&merging, &server, 'm').await;
     let end = json!({"tail": at(import.tail), "fencing_token": ""});
     import.ask(&server, Method::POST, "import/end", Some(end)).await?;
     stop_and_verify(&merging, server).await?;
@@ -141,6 +137,6 @@ async fn an_imported_stream_is_packed_skipped_compacted_and_verified() -> Result
     let server = merging.start().await?;
     import.id = None;
     import.assert_readable(&server).await?;
-    assert!(server.terminate().await?.success());
+    server.stop().await?;
     Ok(())
 }

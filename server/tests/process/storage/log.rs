@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use millrace_testkit::http_client;
-
 use super::*;
 
 /// A node that flushes nothing while a test runs.
@@ -25,36 +23,16 @@ fn log_dir(node: &Node) -> PathBuf {
     store_dir(node).join("wal+log")
 }
 
-/// Returns the record's sequence number.
-async fn put(server: &Server, stream: &str, body: &str) -> Result<u64> {
-    let url = format!("{}/v1/streams/{stream}/records", server.url());
-    let request = http_client::new().post(url).header("s2-basin", BASIN);
-    let answer = request.json(&json!({"records": [{"body": body}]})).send().await?;
-    let answer: Value = answer.error_for_status()?.json().await?;
-    Ok(answer["start"]["seq_num"].as_u64().expect("a number"))
-}
-
-async fn bodies(server: &Server, stream: &str) -> Result<Vec<String>> {
-    let url = format!("{}/v1/streams/{stream}/records?seq_num=0", server.url());
-    let read = http_client::new()
-        .get(url)
-        .header("s2-basin", BASIN)
-        .send()
-        .await?;
-    let read: Value = read.error_for_status()?.json().await?;
-    let records = read["records"].as_array().expect("records").iter();
-    Ok(records
-        .map(|record| record["body"].as_str().expect("a body").to_owned())
-        .collect())
-}
-
 /// Appends `record-a0`, `record-b0`, … `record-b2` to the streams `a` and `b`, each in a chunk of its own.
 async fn started_with_records(node: &Node) -> Result<Server> {
     let server = node.start().await?;
     append(&server, 0).await?;
     for number in 0..3 {
         for stream in ["a", "b"] {
-            put(&server, stream, &format!("record-{stream}{number}")).await?;
+            server
+                .api()
+                .append(stream, &format!("record-{stream}{number}"))
+                .await?;
         }
     }
     Ok(server)
@@ -62,8 +40,7 @@ async fn started_with_records(node: &Node) -> Result<Server> {
 
 async fn stop(server: Server, gently: bool) -> Result<()> {
     if gently {
-        assert!(server.terminate().await?.success());
-        Ok(())
+        server.stop().await.map(drop)
     } else {
         server.kill().await
     }
@@ -73,23 +50,15 @@ async fn stop(server: Server, gently: bool) -> Result<()> {
 async fn refusal(node: &Node) -> Result<String> {
     let mut process = node.spawn()?;
     assert!(!process.exit().await?.success());
-    let said = process.log_text();
+    let said = process.output();
     assert!(said.contains("millrace storage repair"), "{said}");
     Ok(said)
 }
 
 /// The contents of all files below a directory. Files that disappear meanwhile are left out.
 fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut found = BTreeMap::new();
-    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        let path = entry.path();
-        if path.is_dir() {
-            found.extend(contents(&path));
-        } else if let Ok(bytes) = fs::read(&path) {
-            found.insert(path, bytes);
-        }
-    }
-    found
+    let read = |path: PathBuf| Some((path.clone(), fs::read(path).ok()?));
+    files(dir).into_iter().filter_map(read).collect()
 }
 
 /// The file below a directory that has this text, and where.
@@ -112,16 +81,18 @@ fn damage(dir: &Path, text: &str) -> Result<()> {
 /// Looks, which changes nothing, and repairs. Returns the next sequence number and the known loss of each stream named.
 async fn repair(node: &Node) -> Result<Value> {
     let before = contents(&store_dir(node));
-    let looked = offline(node, &["repair", "--json"]).await;
-    assert_eq!(looked.status.code(), Some(1), "{looked:?}");
+    let looked = node.storage(&["repair", "--json"]).await;
+    assert_eq!(looked.code, Some(1), "{looked:?}");
     assert!(contents(&store_dir(node)) == before);
-    let repaired = offline(node, &["repair", "--json", "--accept-data-loss"]).await;
-    assert!(repaired.status.success(), "{repaired:?}");
+    let repaired = node
+        .storage(&["repair", "--json", "--accept-data-loss"])
+        .await
+        .assert_ok();
     let streams = lines(&repaired)[0]["streams"].clone();
     assert_eq!(streams, lines(&looked)[0]["streams"]);
-    let again = offline(node, &["repair"]).await;
+    let again = node.storage(&["repair"]).await;
     assert!(
-        again.status.success() && text(&again.stdout).contains("nothing to repair"),
+        again.is_ok() && again.stdout.contains("nothing to repair"),
         "{again:?}"
     );
     let brief = |loss: &Value| {
@@ -155,9 +126,9 @@ async fn a_missing_log_is_refused_until_its_loss_is_accepted() -> Result<()> {
         }
         assert_eq!(repair(&node).await?, json!([["a", 0, 0], ["b", 0, 0]]));
         let server = node.start().await?;
-        assert_eq!(put(&server, "a", "anew").await?, 0);
+        assert_eq!(server.api().append("a", "anew").await?, 0);
         server.kill().await?;
-        assert_eq!(bodies(&node.start().await?, "a").await?, ["anew"]);
+        assert_eq!(node.start().await?.api().bodies("a").await?, ["anew"]);
     }
     Ok(())
 }
@@ -178,7 +149,7 @@ async fn a_damaged_last_record_is_refused_after_a_clean_stop() -> Result<()> {
     assert!(refusal(&node).await?.contains("is damaged"));
     assert_eq!(repair(&node).await?, json!([["a", 3, 0], ["b", 2, 0]]));
     assert_eq!(
-        bodies(&node.start().await?, "b").await?,
+        node.start().await?.api().bodies("b").await?,
         ["record-b0", "record-b1"]
     );
     Ok(())
@@ -202,16 +173,15 @@ async fn a_repair_ends_a_stream_before_its_first_lost_record_and_keeps_the_other
         assert!(find(scratch.path(), "record-a2").is_some(), "it is kept aside");
         let node = hasty(scratch.path());
         let server = node.start().await?;
-        assert_eq!(put(&server, "a", "anew").await?, 1);
+        assert_eq!(server.api().append("a", "anew").await?, 1);
         flushed(&node).await;
-        assert_eq!(bodies(&server, "a").await?, ["record-a0", "anew"]);
+        assert_eq!(server.api().bodies("a").await?, ["record-a0", "anew"]);
         assert_eq!(
-            bodies(&server, "b").await?,
+            server.api().bodies("b").await?,
             ["record-b0", "record-b1", "record-b2"]
         );
         stop(server, true).await?;
-        let verified = offline(&node, &["verify"]).await;
-        assert!(verified.status.success(), "{verified:?}");
+        node.storage(&["verify"]).await.assert_ok();
     }
     Ok(())
 }
@@ -226,7 +196,7 @@ async fn a_store_without_a_log_that_lacks_chunks_is_refused_until_they_are_back(
         fs::rename(&chunks, &away)?;
         assert!(refusal(&node).await?.contains("is missing"));
         fs::rename(&away, &chunks)?;
-        assert_eq!(bodies(&node.start().await?, "a").await?.len(), 3);
+        assert_eq!(node.start().await?.api().bodies("a").await?.len(), 3);
     }
     Ok(())
 }
@@ -250,7 +220,7 @@ async fn a_hole_is_refused_only_if_no_crash_can_have_left_it() -> Result<()> {
         node.args.extend(["--inflight-chunks", "2"].map(Into::into));
         let server = started_with_records(&node).await?;
         for _ in 0..later_chunks {
-            put(&server, "b", "later").await?;
+            server.api().append("b", "later").await?;
         }
         server.kill().await?;
         fs::remove_file(find(&store_dir(&node), "record-a2").expect("it is stored").0)?;
@@ -258,7 +228,7 @@ async fn a_hole_is_refused_only_if_no_crash_can_have_left_it() -> Result<()> {
             refusal(&node).await?;
             assert_eq!(repair(&node).await?, json!([["a", 2, 0], ["b", 23, 0]]));
         }
-        assert_eq!(bodies(&node.start().await?, "a").await?.len(), 2);
+        assert_eq!(node.start().await?.api().bodies("a").await?.len(), 2);
     }
     Ok(())
 }
@@ -271,7 +241,7 @@ async fn an_epoch_without_a_claim_is_no_loss_if_no_stream_was_opened_in_it() -> 
     node.start().await?.kill().await?;
     // As after a crash between the activation of the epoch and its claim.
     fs::remove_dir_all(store_dir(&node).join("wal/00000001/0000000000000002"))?;
-    assert_eq!(bodies(&node.start().await?, "a").await?.len(), 3);
+    assert_eq!(node.start().await?.api().bodies("a").await?.len(), 3);
     Ok(())
 }
 
@@ -282,7 +252,7 @@ async fn a_torn_commit_is_discarded_with_a_warning() -> Result<()> {
     started_with_records(&node).await?.kill().await?;
     damage(&log_dir(&node), "record-b2")?;
     let server = node.start().await?;
-    let said = server.log_text();
+    let said = server.output();
     let warning = said
         .lines()
         .find(|line| line.contains("discarding"))
@@ -293,7 +263,7 @@ async fn a_torn_commit_is_discarded_with_a_warning() -> Result<()> {
             .all(|part| warning.contains(part)),
         "{warning}"
     );
-    assert_eq!(bodies(&server, "a").await?.len(), 3);
+    assert_eq!(server.api().bodies("a").await?.len(), 3);
     Ok(())
 }
 
@@ -305,11 +275,11 @@ async fn commands_that_look_leave_the_log_as_it_is() -> Result<()> {
     plant(&node, "wal+gone/left");
     let before = contents(&store_dir(&node));
     let chunk = "wal/00000001/0000000000000001/0000000000000001";
-    let inspected = storage(&["inspect", chunk, "--store", &node.store]).await;
-    assert!(inspected.status.success(), "{inspected:?}");
+    storage(&["inspect", chunk, "--store", &node.store])
+        .await
+        .assert_ok();
     for command in [&["verify"][..], &["sweep", "--dry-run"], &["repair"]] {
-        let done = offline(&node, command).await;
-        assert!(done.status.success(), "{done:?}");
+        node.storage(command).await.assert_ok();
     }
     assert!(contents(&store_dir(&node)) == before);
     Ok(())
@@ -321,13 +291,14 @@ async fn flushed_records_leave_the_log_of_an_idle_node() -> Result<()> {
     let node = hasty(scratch.path());
     let server = started_with_records(&node).await?;
     assert!(log_dir(&node).is_dir());
-    let deadline = Instant::now() + PATIENCE;
-    while let Some((file, _)) = find(&log_dir(&node), "record-") {
-        assert!(Instant::now() < deadline, "records stay in {}", file.display());
-        sleep(Duration::from_millis(500)).await;
-    }
+    let is_erased = async || {
+        // Each search reads the whole log.
+        sleep(Duration::from_millis(200)).await;
+        find(&log_dir(&node), "record-").is_none()
+    };
+    eventually("the records leave the log", is_erased).await;
     server.kill().await?;
-    assert_eq!(bodies(&node.start().await?, "a").await?.len(), 3);
+    assert_eq!(node.start().await?.api().bodies("a").await?.len(), 3);
     Ok(())
 }
 

@@ -5,20 +5,17 @@ mod log;
 mod secrets;
 
 use std::path::{Path, PathBuf};
-use std::process::Output;
 use std::time::Duration;
 
 use anyhow::Result;
 use millrace_jepsen::live::ports::Ports;
 use millrace_testkit::http_client;
+use millrace_testkit::wait::eventually;
 use serde_json::{Value, json};
-use tokio::process::Command;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-use crate::support::{Node, Scratch, Server};
+use crate::support::{BASIN, Node, Ran, Scratch, Server, files, millrace, run};
 
-const BASIN: &str = "stored-basin";
-const PATIENCE: Duration = Duration::from_secs(60);
 /// Of an epoch that is over, in the channel that every node has, and of one that nobody has.
 const ORPHAN: &str = "segments/00000001/0000000000000000/f0000000000000001-00000000";
 const UNKNOWN: &str = "segments/0000ffff/0000000000000001/f0000000000000001-00000000";
@@ -38,9 +35,7 @@ fn store_dir(node: &Node) -> PathBuf {
 
 async fn append(server: &Server, streams: usize) -> Result<()> {
     let http = http_client::new();
-    let basin = json!({"config": {"create_stream_on_append": true}});
-    let made = http.put(format!("{}/v1/basins/{BASIN}", server.url()));
-    made.json(&basin).send().await?.error_for_status()?;
+    server.api().create_basin().await?;
     for number in 0..streams {
         let url = format!("{}/v1/streams/s{number}/records", server.url());
         let body = json!({"records": [{"body": "x".repeat(200)}, {"body": "y"}]});
@@ -52,64 +47,29 @@ async fn append(server: &Server, streams: usize) -> Result<()> {
 
 /// Every stream still has what was appended to it.
 async fn assert_holds(server: &Server, streams: usize) -> Result<()> {
-    let http = http_client::new();
     for number in 0..streams {
-        let url = format!("{}/v1/streams/s{number}/records?seq_num=0", server.url());
-        let read = http.get(url).header("s2-basin", BASIN).send().await?;
-        let read: Value = read.error_for_status()?.json().await?;
-        let bodies = read["records"].as_array().expect("records");
-        let bodies: Vec<_> = bodies.iter().map(|record| record["body"].clone()).collect();
-        assert_eq!(bodies, [json!("x".repeat(200)), json!("y")], "s{number}");
+        let bodies = server.api().bodies(&format!("s{number}")).await?;
+        assert_eq!(bodies, ["x".repeat(200), "y".to_owned()], "s{number}");
     }
     Ok(())
 }
 
 /// Files of segment objects.
 fn segments(node: &Node) -> Vec<PathBuf> {
-    let (mut found, mut open) = (Vec::new(), vec![store_dir(node).join("segments")]);
-    while let Some(dir) = open.pop() {
-        for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
-            match entry.file_type() {
-                Ok(kind) if kind.is_dir() => open.push(entry.path()),
-                _ => found.push(entry.path()),
-            }
-        }
-    }
-    found
+    files(&store_dir(node).join("segments"))
 }
 
 async fn flushed(node: &Node) {
-    let deadline = Instant::now() + PATIENCE;
-    while segments(node).is_empty() {
-        assert!(
-            Instant::now() < deadline,
-            "nothing is flushed: {}",
-            node.log_tail()
-        );
-        sleep(Duration::from_millis(50)).await;
-    }
+    eventually("something is flushed", async || !segments(node).is_empty()).await;
 }
 
-async fn storage(args: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_millrace"));
-    command.arg("storage").args(args).env_remove("MILLRACE_CONFIG");
-    command.output().await.expect("the command runs")
-}
-
-/// With the directory of a node that is stopped.
-async fn offline(node: &Node, args: &[&str]) -> Output {
-    let dir = node.data_dir.to_str().expect("a path");
-    storage(&[args, &["--data-dir", dir, "--store", &node.store]].concat()).await
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
+async fn storage(args: &[&str]) -> Ran {
+    run(millrace(&["storage"]).args(args)).await
 }
 
 /// A JSON object on each line.
-fn lines(output: &Output) -> Vec<Value> {
-    let parsed = text(&output.stdout);
-    parsed
+fn lines(ran: &Ran) -> Vec<Value> {
+    ran.stdout
         .lines()
         .map(|line| serde_json::from_str(line).expect(line))
         .collect()
@@ -129,21 +89,14 @@ async fn what_a_stopped_node_has_stored_is_checked_swept_and_printed() -> Result
     // So that one flush has all streams, however slow the appends are.
     let server = log::patient(scratch.path()).start().await?;
     append(&server, 5).await?;
-    assert!(server.terminate().await?.success());
+    server.stop().await?;
     let server = node.start().await?;
     flushed(&node).await;
 
-    let refused = offline(&node, &["verify"]).await;
-    assert!(!refused.status.success());
-    assert!(
-        text(&refused.stderr).contains("in use"),
-        "{}",
-        text(&refused.stderr)
-    );
-    assert!(server.terminate().await?.success());
+    node.storage(&["verify"]).await.assert_fails("in use");
+    server.stop().await?;
 
-    let verified = offline(&node, &["verify", "--json"]).await;
-    assert!(verified.status.success(), "{verified:?}");
+    let verified = node.storage(&["verify", "--json"]).await.assert_ok();
     let said = lines(&verified);
     assert_eq!(said.len(), 1, "{said:?}");
     let checked = &said[0];
@@ -157,21 +110,19 @@ async fn what_a_stopped_node_has_stored_is_checked_swept_and_printed() -> Result
     );
 
     // A sweep of a store in order has nothing to do.
-    let swept = offline(&node, &["sweep", "--json"]).await;
-    assert!(swept.status.success(), "{swept:?}");
+    let swept = node.storage(&["sweep", "--json"]).await.assert_ok();
     let orphans_of_a_stop = lines(&swept).last().unwrap()["unknown"].clone();
     assert_eq!(orphans_of_a_stop, 0, "{swept:?}");
 
     let (orphan, unknown) = (plant(&node, ORPHAN), plant(&node, UNKNOWN));
-    let dry = offline(&node, &["sweep", "--dry-run"]).await;
-    let said = text(&dry.stdout);
-    assert!(dry.status.success(), "{dry:?}");
+    let dry = node.storage(&["sweep", "--dry-run"]).await;
+    let said = &dry.stdout;
+    assert!(dry.is_ok(), "{dry:?}");
     assert!(said.contains(&format!("orphan   {ORPHAN}: ")), "{said}");
     assert!(said.contains(&format!("unknown  {UNKNOWN}: ")), "{said}");
     assert!(orphan.exists() && unknown.exists(), "a dry run removes nothing");
     let before = segments(&node).len();
-    let swept = offline(&node, &["sweep", "--json"]).await;
-    assert!(swept.status.success(), "{swept:?}");
+    let swept = node.storage(&["sweep", "--json"]).await.assert_ok();
     assert!(lines(&swept).contains(&json!({"removed": ORPHAN})), "{swept:?}");
     assert!(!orphan.exists() && unknown.exists());
     assert_eq!(segments(&node).len(), before - 1);
@@ -179,15 +130,11 @@ async fn what_a_stopped_node_has_stored_is_checked_swept_and_printed() -> Result
 
     let server = node.start().await?;
     assert_holds(&server, 5).await?;
-    assert!(server.terminate().await?.success());
+    server.stop().await?;
 
     let object = segments(&node).remove(0);
-    let printed = storage(&["inspect", object.to_str().unwrap()]).await;
-    assert!(printed.status.success(), "{printed:?}");
-    assert!(
-        text(&printed.stdout).starts_with("segment object of "),
-        "{printed:?}"
-    );
+    let printed = storage(&["inspect", object.to_str().unwrap()]).await.assert_ok();
+    assert!(printed.stdout.starts_with("segment object of "), "{printed:?}");
 
     let mut bytes = std::fs::read(&object)?;
     bytes[60] ^= 0x20;
@@ -198,17 +145,17 @@ async fn what_a_stopped_node_has_stored_is_checked_swept_and_printed() -> Result
         .expect("a key")
         .to_owned();
     let damaged = storage(&["inspect", &key, "--store", &node.store, "--json"]).await;
-    assert_eq!(damaged.status.code(), Some(1));
+    assert_eq!(damaged.code, Some(1));
     assert!(!lines(&damaged)[0]["fault"].is_null(), "{damaged:?}");
-    let verified = offline(&node, &["verify"]).await;
-    assert_eq!(verified.status.code(), Some(1));
-    let said = text(&verified.stdout);
+    let verified = node.storage(&["verify"]).await;
+    assert_eq!(verified.code, Some(1));
+    let said = &verified.stdout;
     assert!(said.contains(&format!("BROKEN whole    {key}: ")), "{said}");
     assert!(said.contains("1 check FAILED"), "{said}");
 
     std::fs::remove_file(&object)?;
-    let verified = offline(&node, &["verify", "--json"]).await;
-    assert_eq!(verified.status.code(), Some(1));
+    let verified = node.storage(&["verify", "--json"]).await;
+    assert_eq!(verified.code, Some(1));
     assert_eq!(lines(&verified)[0]["broken"], "present");
     Ok(())
 }
@@ -235,8 +182,9 @@ async fn a_node_that_runs_checks_and_sweeps_when_it_is_asked() -> Result<()> {
     flushed(&node).await;
 
     let asked = ["--cluster-plain", "--node", &cluster];
-    let verified = storage(&[&["verify", "--json"][..], &asked].concat()).await;
-    assert!(verified.status.success(), "{verified:?}");
+    let verified = storage(&[&["verify", "--json"][..], &asked].concat())
+        .await
+        .assert_ok();
     assert_eq!(lines(&verified).last().unwrap()["promises_broken"], 0);
 
     // What is flushed, merged and let go of meanwhile is not missed.
@@ -249,20 +197,22 @@ async fn a_node_that_runs_checks_and_sweeps_when_it_is_asked() -> Result<()> {
     };
     let checks = async {
         for _ in 0..10 {
-            let verified = storage(&[&["verify", "--json"][..], &asked].concat()).await;
-            assert!(verified.status.success(), "{verified:?}");
-            let swept = storage(&[&["sweep", "--json"][..], &asked].concat()).await;
-            assert!(swept.status.success(), "{swept:?}");
+            storage(&[&["verify", "--json"][..], &asked].concat())
+                .await
+                .assert_ok();
+            storage(&[&["sweep", "--json"][..], &asked].concat())
+                .await
+                .assert_ok();
         }
     };
     tokio::join!(busy, checks).0?;
 
     let orphan = plant(&node, ORPHAN);
-    let dry = storage(&[&["sweep", "--dry-run"][..], &asked].concat()).await;
-    assert!(dry.status.success(), "{dry:?}");
-    assert!(text(&dry.stdout).contains(ORPHAN) && orphan.exists(), "{dry:?}");
-    let swept = storage(&[&["sweep"][..], &asked].concat()).await;
-    assert!(swept.status.success(), "{swept:?}");
+    let dry = storage(&[&["sweep", "--dry-run"][..], &asked].concat())
+        .await
+        .assert_ok();
+    assert!(dry.stdout.contains(ORPHAN) && orphan.exists(), "{dry:?}");
+    let swept = storage(&[&["sweep"][..], &asked].concat()).await.assert_ok();
     assert!(!orphan.exists(), "{swept:?}");
 
     let url = format!("{}/v1/streams/s0/records/tail", server.url());
@@ -273,13 +223,10 @@ async fn a_node_that_runs_checks_and_sweeps_when_it_is_asked() -> Result<()> {
         .await?;
     let tail: Value = tail.error_for_status()?.json().await?;
     assert_eq!(tail["tail"]["seq_num"], 2 * 61, "{tail}");
-    assert!(server.terminate().await?.success());
-    let refused = offline(&node, &["verify"]).await;
-    assert!(!refused.status.success());
-    assert!(
-        text(&refused.stderr).contains("belongs to a cluster node"),
-        "{refused:?}"
-    );
+    server.stop().await?;
+    node.storage(&["verify"])
+        .await
+        .assert_fails("belongs to a cluster node");
     Ok(())
 }
 
@@ -288,12 +235,9 @@ async fn a_directory_without_a_node_is_refused_and_stays_as_it_is() -> Result<()
     let scratch = Scratch::new("storage-empty")?;
     let node = hasty(scratch.path());
     for command in ["verify", "sweep"] {
-        let refused = offline(&node, &[command]).await;
-        assert!(!refused.status.success());
-        assert!(
-            text(&refused.stderr).contains("no node metadata found"),
-            "{refused:?}"
-        );
+        node.storage(&[command])
+            .await
+            .assert_fails("no node metadata found");
     }
     assert!(!node.data_dir.exists());
     Ok(())

@@ -1,7 +1,7 @@
 //! What becomes of access tokens, keys and encrypted records: they are in no file of a node but the one for the first
 //! token, and in nothing that it says, be it a line of its log, a trace, a metric or an error.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use base64::Engine;
@@ -13,7 +13,7 @@ use reqwest::{Method, Response};
 use serde_json::{Value, json};
 
 use super::{BASIN, flushed, hasty};
-use crate::support::{Node, Scratch, Server};
+use crate::support::{Node, Scratch, Server, files};
 
 const KEY: [u8; 32] = *b"a key that nobody else may know!";
 const SECRET: &str = "what the record says";
@@ -138,24 +138,12 @@ impl Client {
 
 /// Files below `dir` that have `text` in them, and how many were looked through.
 fn holding(dir: &Path, text: &[u8]) -> (Vec<String>, usize) {
-    let (mut holding, mut looked, mut open) = (Vec::new(), 0, vec![dir.to_owned()]);
-    while let Some(dir) = open.pop() {
-        for entry in std::fs::read_dir(dir).unwrap().flatten() {
-            if entry.file_type().unwrap().is_dir() {
-                open.push(entry.path());
-                continue;
-            }
-            if entry.file_name() == ROOT_TOKEN {
-                continue;
-            }
-            looked += 1;
-            let bytes = std::fs::read(entry.path()).unwrap_or_default();
-            if bytes.windows(text.len()).any(|part| part == text) {
-                holding.push(entry.path().display().to_string());
-            }
-        }
-    }
-    (holding, looked)
+    let mut files = files(dir);
+    files.retain(|file| !file.ends_with(ROOT_TOKEN));
+    let holds =
+        |file: &&PathBuf| memchr::memmem::find(&std::fs::read(file).unwrap_or_default(), text).is_some();
+    let holding = files.iter().filter(holds).map(|file| file.display().to_string());
+    (holding.collect(), files.len())
 }
 
 #[tokio::test]
@@ -202,7 +190,7 @@ async fn nothing_that_stays_or_is_told_shows_a_token_a_key_or_a_record() -> Resu
         client.assert_reads(cipher).await?;
     }
     client.hear(&client.get("/metrics").await?.text().await?);
-    assert!(server.terminate().await?.success());
+    server.stop().await?;
 
     std::fs::write(scratch.path().join("told"), &*client.told.lock())?;
     std::fs::write(scratch.path().join("traces"), collector.text())?;

@@ -3,21 +3,23 @@
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
+use std::process::Stdio;
 
+use millrace_jepsen::live::process::Process;
 use millrace_testkit::http_client;
 use millrace_wal::zone::documented::{Cloud, DocumentedStore, Weather};
 use reqwest::{Response, StatusCode};
 use serde_json::{Value, json};
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 
-use super::{Place, exit, stop};
+use super::{Place, exits_with, stop};
 use crate::support::program;
 
 const INIT: &str = r#"{"$schema": "schema.json", "basins": [{"name": "realtime",
     "config": {"create_stream_on_append": true, "create_stream_on_read": true}}]}"#;
 const ROOT_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
-/// `program` in the read-only directory `app`, with an init file. Only its stdout goes to the log.
+/// `program` in the read-only directory `app`, with an init file.
 fn container(place: &Place, program: impl AsRef<Path>, args: &[&str]) -> Command {
     let app = place.path("app");
     fs::create_dir_all(&app).unwrap();
@@ -25,19 +27,18 @@ fn container(place: &Place, program: impl AsRef<Path>, args: &[&str]) -> Command
     fs::write(place.path("init.json"), INIT).unwrap();
     let mut command = Command::new(program.as_ref());
     command.args(args).args(["--port", &place.ports[0].to_string()]);
-    command.current_dir(&app).env_clear().kill_on_drop(true);
+    command.current_dir(&app).env_clear();
     // A test build may link its libraries dynamically.
     command.envs(std::env::vars_os().filter(|(name, _)| name == "LD_LIBRARY_PATH"));
     command.env("HOME", &app).env("TMPDIR", &app);
     command.env("S2LITE_INIT_FILE", place.path("init.json"));
-    command.stdout(fs::File::create(place.path("log")).unwrap());
     command
 }
 
-/// Waits for the line that test harnesses for `s2 lite` wait for. Requests must succeed from then on.
-async fn start(place: &Place, command: &mut Command) -> Child {
-    let node = command.spawn().unwrap();
-    place.logged("starting plain http server").await;
+/// Waits for the line that test harnesses for `s2 lite` wait for on standard output. Requests must succeed from then on.
+async fn start(place: &Place, command: &mut Command) -> Process {
+    let mut node = place.spawn_with(command, |it| it.stderr(Stdio::inherit()));
+    node.logged("starting plain http server").await.unwrap();
     node
 }
 
@@ -86,9 +87,9 @@ async fn in_memory_it_needs_no_directory_and_answers_like_s2_lite() {
     assert_eq!(seq_num(response).await, 0);
     assert_eq!(seq_num(append(&place, "").await).await, 1);
     for path in ["/health", "/ping"] {
-        assert_eq!(place.get(path).await.as_deref(), Some("OK"));
+        assert_eq!(place.api().get(path).await, Some((200, "OK".to_owned())));
     }
-    assert!(place.get("/metrics").await.is_some());
+    assert!(place.api().is_ok("/metrics").await);
     let dashboard = http_client::get(format!("http://{}/dashboard", place.address()));
     let text = dashboard.await.unwrap().text().await.unwrap();
     assert!(text.contains("<title>Millrace"), "{text}");
@@ -129,9 +130,7 @@ async fn through_a_link_it_refuses_data_of_s2_lite_until_told_to_ignore_it() {
     fs::write(data.join("manifest/00000000000000000003.manifest"), "old").unwrap();
     let lite = || container(&place, &link, &["--local-root", data.to_str().unwrap()]);
 
-    let errors = fs::File::create(place.path("errors")).unwrap();
-    assert_eq!(exit(lite().stderr(errors).spawn().unwrap()).await, Some(1));
-    let errors = fs::read_to_string(place.path("errors")).unwrap();
+    let errors = exits_with(1, place.spawn_with(&mut lite(), |it| it.stdout(Stdio::null()))).await;
     let beside = format!(
         "S2LITE_INIT_FILE= millrace lite --local-root '{}' --port 8082",
         data.display()
@@ -148,7 +147,7 @@ async fn through_a_link_it_refuses_data_of_s2_lite_until_told_to_ignore_it() {
     assert_eq!(names(&data), ["manifest", "millrace"]);
     assert_eq!(names(&data.join("manifest")), ["00000000000000000003.manifest"]);
     // Its own data is no proof that the copy was made.
-    assert_eq!(exit(lite().spawn().unwrap()).await, Some(1));
+    exits_with(1, place.spawn(&mut lite())).await;
 
     fs::remove_dir_all(data.join("manifest")).unwrap();
     let node = start(&place, &mut lite()).await;

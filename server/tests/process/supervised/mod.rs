@@ -5,18 +5,13 @@ mod output;
 mod reload;
 mod variables;
 
-use std::fs::{self, File};
 use std::path::PathBuf;
-use std::process::Stdio;
-use std::time::Duration;
 
 use millrace_jepsen::live::ports::Ports;
-use millrace_testkit::http_client;
-use rustix::process::{Pid, Signal, kill_process};
-use tokio::process::{Child, Command};
-use tokio::time::{Instant, sleep, timeout};
+use millrace_jepsen::live::process::{Process, TIMEOUT};
+use tokio::process::Command;
 
-use crate::support::{EXIT_WITHIN, READY_WITHIN, program};
+use crate::support::{Api, millrace};
 
 /// A directory and a port for one node.
 struct Place {
@@ -40,65 +35,52 @@ impl Place {
         format!("127.0.0.1:{}", self.ports[0])
     }
 
-    /// `millrace server`, with its output in the log.
+    fn api(&self) -> Api {
+        Api::new(&format!("http://{}", self.address()))
+    }
+
+    /// `millrace server` in this place.
     fn server(&self) -> Command {
-        let mut command = self.millrace(&["server", "--http-addr", &self.address()]);
+        let mut command = millrace(&["server", "--http-addr", &self.address()]);
         command.env("MILLRACE_DATA_DIR", self.path("data"));
         command
     }
 
-    /// Any command, with its output in the log.
-    fn millrace(&self, args: &[&str]) -> Command {
-        let log = File::options().create(true).append(true).open(self.path("log"));
-        let log = log.unwrap();
-        let mut command = Command::new(program());
-        command.args(args).env_remove("MILLRACE_CONFIG");
-        command.stdin(Stdio::null()).kill_on_drop(true);
-        command.stdout(log.try_clone().unwrap()).stderr(log);
-        command
+    /// Starts a command with its output in the log.
+    fn spawn(&self, command: &mut Command) -> Process {
+        Process::spawn(command, &self.path("log")).unwrap()
     }
 
-    fn log(&self) -> String {
-        fs::read_to_string(self.path("log")).unwrap()
+    /// The same with output that `redirect` sends elsewhere.
+    fn spawn_with(
+        &self,
+        command: &mut Command,
+        redirect: impl FnOnce(&mut Command) -> &mut Command,
+    ) -> Process {
+        Process::spawn_with(command, &self.path("log"), redirect).unwrap()
     }
 
-    async fn until(&self, what: &str, mut holds: impl AsyncFnMut() -> bool) {
-        let deadline = Instant::now() + READY_WITHIN;
-        while !holds().await {
-            assert!(Instant::now() < deadline, "not in time: {what}\n{}", self.log());
-            sleep(Duration::from_millis(20)).await;
-        }
+    /// Waits until the node answers `/health`.
+    async fn healthy(&self, mut node: Process) -> Process {
+        let api = &self.api();
+        let health = || async move { api.is_ok("/health").await.then_some(()) };
+        node.wait_for("/health", TIMEOUT, health).await.unwrap();
+        node
     }
 
-    async fn logged(&self, text: &str) {
-        self.until(text, async || self.log().contains(text)).await;
-    }
-
-    /// The body of a successful response.
-    async fn get(&self, path: &str) -> Option<String> {
-        let request = http_client::new().get(format!("http://{}{path}", self.address()));
-        let response = request.timeout(READY_WITHIN).send().await.ok()?;
-        response.error_for_status().ok()?.text().await.ok()
-    }
-
-    async fn healthy(&self) {
-        self.until("health", async || self.get("/health").await.is_some())
-            .await;
+    async fn start(&self, command: &mut Command) -> Process {
+        self.healthy(self.spawn(command)).await
     }
 }
 
-fn send(child: &Child, signal: Signal) {
-    let pid = Pid::from_raw(child.id().expect("it runs") as i32).unwrap();
-    kill_process(pid, signal).unwrap();
+/// Waits until it exits with this status, and returns its output.
+async fn exits_with(code: i32, mut process: Process) -> String {
+    let status = process.exit().await.unwrap();
+    assert_eq!(status.code(), Some(code), "{}", process.output());
+    process.output()
 }
 
-/// The exit status; `None` if a signal ended it.
-async fn exit(mut child: Child) -> Option<i32> {
-    let status = timeout(EXIT_WITHIN, child.wait()).await;
-    status.expect("it exits").unwrap().code()
-}
-
-async fn stop(child: Child) {
-    send(&child, Signal::TERM);
-    assert_eq!(exit(child).await, Some(0));
+async fn stop(mut node: Process) {
+    let status = node.terminate().await.unwrap();
+    assert!(status.success(), "{status}: {}", node.output());
 }

@@ -4,10 +4,12 @@ use std::fs::File;
 use std::io::{self, PipeReader, PipeWriter, Write};
 use std::process::Stdio;
 
+use millrace_jepsen::live::process::Signal;
+use millrace_testkit::wait::eventually;
 use rustix::io::ioctl_fionbio;
-use rustix::process::Signal;
 
-use super::{Place, exit, send, stop};
+use super::{Place, exits_with, stop};
+use crate::support::millrace;
 
 fn full() -> Stdio {
     File::options().write(true).open("/dev/full").unwrap().into()
@@ -30,17 +32,10 @@ fn blocked() -> (PipeReader, PipeWriter) {
 async fn a_node_serves_and_counts_the_lines_that_it_cannot_write() {
     for broken in [full, closed] {
         let place = Place::new();
-        let node = place.server().stdout(broken()).stderr(broken()).spawn().unwrap();
-        place.healthy().await;
-        let counted = async || {
-            let metrics = place.get("/metrics").await.unwrap();
-            let mut lines = metrics.lines();
-            lines
-                .find_map(|line| line.strip_prefix("millrace_log_lines_dropped_total "))
-                .unwrap()
-                != "0"
-        };
-        place.until("dropped lines", counted).await;
+        let node = place.spawn_with(&mut place.server(), |it| it.stdout(broken()).stderr(broken()));
+        let (node, api) = (place.healthy(node).await, place.api());
+        let counted = async || api.metric("log_lines_dropped_total ").await > Some(0.0);
+        eventually("lines are dropped", counted).await;
         stop(node).await;
     }
 }
@@ -48,25 +43,23 @@ async fn a_node_serves_and_counts_the_lines_that_it_cannot_write() {
 #[tokio::test]
 async fn a_node_starts_serves_and_stops_while_nobody_reads_its_output() {
     let (place, (_reader, writer)) = (Place::new(), blocked());
-    let mut server = place.server();
-    server.stdout(writer.try_clone().unwrap()).stderr(writer);
-    let node = server.spawn().unwrap();
-    place.healthy().await;
-    send(&node, Signal::HUP);
-    assert!(place.get("/v1/basins").await.is_some());
+    let stdout = writer.try_clone().unwrap();
+    let node = place.spawn_with(&mut place.server(), |it| it.stdout(stdout).stderr(writer));
+    let node = place.healthy(node).await;
+    node.signal(Signal::HUP).unwrap();
+    assert!(place.api().is_ok("/v1/basins").await);
     stop(node).await;
 }
 
 #[tokio::test]
 async fn a_command_fails_if_its_result_is_lost_but_not_if_its_reader_has_left() {
     let place = Place::new();
-    let mut server = place.server();
-    let node = server.args(["--auth", "tokens"]).spawn().unwrap();
-    place.logged("listening http").await;
-    let run = async |args: &str, stdout: Stdio| {
-        let mut command = place.millrace(&args.split(' ').collect::<Vec<_>>());
+    let mut node = place.spawn(place.server().args(["--auth", "tokens"]));
+    node.ready().await.unwrap();
+    let spawn = |args: &str, stdout: Stdio| {
+        let mut command = millrace(&args.split(' ').collect::<Vec<_>>());
         command.env("MILLRACE_DATA_DIR", place.path("data"));
-        exit(command.stdout(stdout).spawn().unwrap()).await
+        place.spawn_with(&mut command, |it| it.stdout(stdout))
     };
     for args in [
         "--help",
@@ -75,12 +68,14 @@ async fn a_command_fails_if_its_result_is_lost_but_not_if_its_reader_has_left() 
         "token list --json",
         "bench append --null-sink --warm-up 0s --duration 200ms",
     ] {
-        assert_eq!(run(args, closed()).await, Some(0), "{args}: {}", place.log());
-        assert_eq!(run(args, full()).await, Some(1), "{args}: {}", place.log());
+        eprintln!("millrace {args}");
+        exits_with(0, spawn(args, closed())).await;
+        exits_with(1, spawn(args, full())).await;
     }
-    assert_eq!(run("token issue a", closed()).await, Some(1));
-    assert_eq!(run("token issue b --json", full()).await, Some(1));
-    assert_eq!(place.log().matches("its secret is lost").count(), 2);
+    for (args, stdout) in [("token issue a", closed()), ("token issue b --json", full())] {
+        let said = exits_with(1, spawn(args, stdout)).await;
+        assert_eq!(said.matches("its secret is lost").count(), 1, "{said}");
+    }
     stop(node).await;
 }
 
@@ -93,7 +88,10 @@ async fn an_error_that_cannot_be_written_still_sets_the_exit_status() {
         (&invalid[..], closed(), 1),
         (&["unknown"][..], writer.into(), 2),
     ] {
-        let command = place.millrace(args).stderr(stderr).spawn().unwrap();
-        assert_eq!(exit(command).await, Some(code), "{args:?}");
+        exits_with(
+            code,
+            place.spawn_with(&mut millrace(args), |it| it.stderr(stderr)),
+        )
+        .await;
     }
 }

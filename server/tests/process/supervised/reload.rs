@@ -2,13 +2,14 @@
 
 use std::fs;
 
+use millrace_jepsen::live::process::Signal;
 use millrace_testkit::http_client;
+use millrace_testkit::wait::eventually;
 use rcgen::{CertificateParams, KeyPair};
-use rustix::process::Signal;
 use time::{Duration, OffsetDateTime};
 use tokio::process::Command;
 
-use super::{Place, exit, send, stop};
+use super::{Place, exits_with, stop};
 use crate::support::program;
 
 /// Writes `cert.pem` and `key.pem` into the directory `name`. Returns a client that trusts only this certificate.
@@ -57,26 +58,28 @@ async fn a_replaced_certificate_is_served_and_a_mismatched_one_is_not() {
     let mut server = place.server();
     server.env("MILLRACE_TLS_CERT", place.path("current/cert.pem"));
     server.env("MILLRACE_TLS_KEY", place.path("current/key.pem"));
-    let node = server.env("MILLRACE_TLS_SELF", "False").spawn().unwrap();
-    place.logged("expires in").await;
-    place.until("the old one", async || trusts(&old).await).await;
-    place
-        .until("its expiry", async || days_left(&place, &old).await == Some(20))
-        .await;
+    let mut node = place.spawn(server.env("MILLRACE_TLS_SELF", "False"));
+    node.logged("expires in").await.unwrap();
+    eventually("it has the old one", async || trusts(&old).await).await;
+    eventually("it has its expiry", async || {
+        days_left(&place, &old).await == Some(20)
+    })
+    .await;
 
     fs::copy(place.path("new/cert.pem"), place.path("old/cert.pem")).unwrap();
-    send(&node, Signal::HUP);
-    place.logged("failed to reload the TLS certificate").await;
+    node.signal(Signal::HUP).unwrap();
+    node.logged("failed to reload the TLS certificate").await.unwrap();
     assert!(trusts(&old).await);
-    assert!(!place.log().contains("resolved: a certificate"));
+    assert!(!node.output().contains("resolved: a certificate"));
 
     swap("new");
-    place.until("the new one", async || trusts(&new).await).await;
+    eventually("it has the new one", async || trusts(&new).await).await;
     assert!(!trusts(&old).await);
-    place
-        .until("its expiry", async || days_left(&place, &new).await == Some(90))
-        .await;
-    place.logged("resolved: a certificate").await;
+    eventually("it has its expiry", async || {
+        days_left(&place, &new).await == Some(90)
+    })
+    .await;
+    node.logged("resolved: a certificate").await.unwrap();
     stop(node).await;
 }
 
@@ -85,11 +88,10 @@ async fn sighup_reloads_the_limits() {
     let place = Place::new();
     let limits = place.path("limits.toml");
     fs::write(&limits, "[basins.'*']\nstreams = 1").unwrap();
-    let node = place.server().env("MILLRACE_LIMITS", &limits).spawn().unwrap();
-    place.healthy().await;
+    let mut node = place.start(place.server().env("MILLRACE_LIMITS", &limits)).await;
     fs::write(&limits, "[basins.'*']\nstreams = 2").unwrap();
-    send(&node, Signal::HUP);
-    place.logged("reloaded the limits file").await;
+    node.signal(Signal::HUP).unwrap();
+    node.logged("reloaded the limits file").await.unwrap();
     stop(node).await;
 }
 
@@ -100,10 +102,10 @@ async fn sighup_does_not_end_a_start_that_waits() {
         "s3://bucket?access_key_id=a&secret_access_key=b&endpoint=http://127.0.0.1:{}",
         place.ports[1]
     );
-    let node = place.server().env("MILLRACE_STORE", store).spawn().unwrap();
-    place.logged("waiting for the store").await;
-    send(&node, Signal::HUP);
-    place.logged("received SIGHUP").await;
+    let mut node = place.spawn(place.server().env("MILLRACE_STORE", store));
+    node.logged("waiting for the store").await.unwrap();
+    node.signal(Signal::HUP).unwrap();
+    node.logged("received SIGHUP").await.unwrap();
     stop(node).await;
 }
 
@@ -126,6 +128,5 @@ async fn dev_stops_gracefully_when_its_terminal_closes() {
     let mut python = Command::new("python3");
     python.args(["-c", IN_A_TERMINAL]).arg(program());
     python.args(["dev", "--http-addr", "127.0.0.1:0", "--data-dir"]);
-    let python = python.arg(place.path("data")).kill_on_drop(true).spawn();
-    assert_eq!(exit(python.expect("python3 is installed")).await, Some(0));
+    exits_with(0, place.spawn(python.arg(place.path("data")))).await;
 }

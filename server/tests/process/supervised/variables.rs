@@ -8,7 +8,8 @@ use millrace_testkit::collector::Collector;
 use millrace_wal::zone::documented::{Cloud, DocumentedStore, Weather};
 use tokio::process::Command;
 
-use super::{Place, exit, stop};
+use super::{Place, exits_with, stop};
+use crate::support::millrace;
 
 /// A mock of S3, and its `HOST:PORT`.
 async fn s3() -> (DocumentedStore, String) {
@@ -55,16 +56,13 @@ async fn the_variables_of_a_platform_do_not_stop_a_start() {
         ("AWS_PROFILE", "absent"),
         ("AWS_TIMEOUT", "30"),
     ]);
-    let node = server.spawn().unwrap();
-    place.healthy().await;
-    place.logged("OTEL_EXPORTER_OTLP_ENDPOINT is not").await;
-    place.logged("AWS_TIMEOUT").await;
+    let mut node = place.start(&mut server).await;
+    node.logged("OTEL_EXPORTER_OTLP_ENDPOINT is not").await.unwrap();
+    node.logged("AWS_TIMEOUT").await.unwrap();
     stop(node).await;
 
-    let explicit = place
-        .millrace(&["server", "--check", "--otlp", "localhost:4317"])
-        .spawn();
-    assert_eq!(exit(explicit.unwrap()).await, Some(1));
+    let mut explicit = millrace(&["server", "--check", "--otlp", "localhost:4317"]);
+    exits_with(1, place.spawn(&mut explicit)).await;
 }
 
 #[tokio::test]
@@ -72,17 +70,16 @@ async fn plain_http_needs_no_ca_certificates() {
     let (place, (_store, address), collector) = (Place::new(), s3().await, Collector::start());
     let mut server = on_s3(&place, &format!("http://{address}"));
     without_authorities(&place, &mut server);
-    let node = server.env("MILLRACE_OTLP", collector.url()).spawn().unwrap();
-    place.healthy().await;
-    let mut usage = place.millrace(&["usage", "--url", &format!("http://{}", place.address())]);
+    let node = place.start(server.env("MILLRACE_OTLP", collector.url())).await;
+    let mut usage = millrace(&["usage", "--url", &format!("http://{}", place.address())]);
     without_authorities(&place, &mut usage);
-    assert_eq!(exit(usage.spawn().unwrap()).await, Some(0), "{}", place.log());
+    exits_with(0, place.spawn(&mut usage)).await;
     stop(node).await;
 
     let mut secure = on_s3(&place, &format!("https://{address}"));
     without_authorities(&place, &mut secure);
-    assert_eq!(exit(secure.spawn().unwrap()).await, Some(1));
-    assert!(place.log().contains("ca-certificates"), "{}", place.log());
+    let said = exits_with(1, place.spawn(&mut secure)).await;
+    assert!(said.contains("ca-certificates"), "{said}");
 }
 
 #[tokio::test]
@@ -116,18 +113,13 @@ async fn a_store_with_a_private_ca_is_trusted_if_named_and_otherwise_ends_the_st
         }
     });
 
-    let untrusting = on_s3(&place, &endpoint).env("SSL_CERT_FILE", other).spawn();
-    assert_eq!(exit(untrusting.unwrap()).await, Some(1));
-    assert!(
-        place.log().contains("is not trusted: set SSL_CERT_FILE"),
-        "{}",
-        place.log()
-    );
+    let untrusting = place.spawn(on_s3(&place, &endpoint).env("SSL_CERT_FILE", other));
+    let said = exits_with(1, untrusting).await;
+    assert!(said.contains("is not trusted: set SSL_CERT_FILE"), "{said}");
     for variable in ["AWS_CA_BUNDLE", "SSL_CERT_FILE"] {
         let mut server = on_s3(&place, &endpoint);
         without_authorities(&place, &mut server);
-        let node = server.env(variable, &cert).spawn().unwrap();
-        place.healthy().await;
+        let node = place.start(server.env(variable, &cert)).await;
         stop(node).await;
     }
 }

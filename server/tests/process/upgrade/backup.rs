@@ -7,6 +7,7 @@ use millrace_client::{BasinConfig, Batch, FencingToken};
 use millrace_jepsen::live::admin::ask;
 use millrace_jepsen::live::cluster::{Cluster, Plan};
 use millrace_jepsen::live::network::Network;
+use millrace_jepsen::live::process::TIMEOUT;
 use millrace_jepsen::live::programs::Release;
 use millrace_jepsen::live::upgrade::restart_as;
 use millrace_jepsen::live::{BASIN, builder_of};
@@ -14,28 +15,21 @@ use millrace_testkit::releases;
 use serde_json::Value;
 use tokio::process::Command;
 
-use crate::support::{Node, READY_WITHIN, program};
+use crate::support::{self, Node, program, run};
 use crate::upgrade::shown::everything;
 
 /// Builds it unless it is cached.
 pub async fn program_of(release: &str) -> PathBuf {
     let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../dev/scripts/release.sh"));
-    let output = script.arg(release).output().await.expect("the script runs");
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout).unwrap().trim().into()
+    run(script.arg(release)).await.assert_ok().stdout.trim().into()
 }
 
 /// Runs this release's program, and returns the JSON that it prints.
 pub async fn millrace(args: &[&str]) -> Value {
-    let mut command = Command::new(program());
-    command.args(args).arg("--json").env_remove("MILLRACE_CONFIG");
-    let output = command
-        .kill_on_drop(true)
-        .output()
+    run(support::millrace(args).arg("--json"))
         .await
-        .expect("the command runs");
-    assert!(output.status.success(), "{args:?}: {output:?}");
-    serde_json::from_slice(&output.stdout).expect("JSON")
+        .assert_ok()
+        .json()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -56,15 +50,12 @@ async fn a_backup_before_finalizing_has_what_earlier_releases_acknowledged() {
             // Longer than it takes to begin the backup, so that it has to wait for these owners.
             further: vec!["--flush-interval=5s".into()],
         };
-        let cluster = Cluster::start(plan, Network::loopback("no link is cut"), READY_WITHIN);
+        let cluster = Cluster::start(plan, Network::loopback("no link is cut"), TIMEOUT);
         let mut cluster = cluster.await.unwrap();
         restart_as(&mut cluster, 0, Release::Later).await.unwrap();
         // Only the other two nodes own channels from here on.
-        ask(&cluster, &["drain", "1"], READY_WITHIN).await.unwrap();
-        let client = builder_of(&cluster, 1)
-            .request_timeout(READY_WITHIN)
-            .build()
-            .unwrap();
+        ask(&cluster, &["drain", "1"], TIMEOUT).await.unwrap();
+        let client = builder_of(&cluster, 1).request_timeout(TIMEOUT).build().unwrap();
         let basin = client.basin(BASIN).unwrap();
         let config = BasinConfig {
             create_stream_on_append: true,

@@ -6,13 +6,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
-use futures::future::{join, join_all, try_join_all};
+use futures::future::{join, try_join_all};
 use millrace_testkit::{http_client, releases};
 use serde_json::{Value, json};
-use tokio::process::Command;
 use tokio::time::sleep;
 
-use crate::support::{Node, Scratch, Server, program};
+use crate::support::{Node, Scratch, Server};
 use crate::upgrade::backup::millrace;
 use crate::upgrade::life::Life;
 use crate::upgrade::secrets;
@@ -65,7 +64,7 @@ async fn fill(mut node: Node, between: impl AsyncFnOnce(&str) -> Result<()>) -> 
     flushed.go_on(12, PORTION).await?;
     between(server.url()).await?;
     sleep(CALM).await;
-    assert!(server.terminate().await?.success());
+    server.stop().await?;
 
     node.args = [args, SLOW.map(Into::into).to_vec()].concat();
     let server = node.start().await?;
@@ -157,16 +156,12 @@ fn member(scratch: &Path, number: usize, more: &[&str]) -> Node {
         ["--election-timeout", "1s"],
         ["--express", ZONES],
     ];
-    Node {
+    let store = format!("file://{}", dir.join("store").display());
+    let node = Node {
         data_dir: dir.join(format!("node-{number}")),
-        store: format!("file://{}", dir.join("store").display()),
-        log: scratch.join(format!("{number}.log")),
-        args: [&args.concat(), more]
-            .concat()
-            .into_iter()
-            .map(Into::into)
-            .collect(),
-    }
+        ..Node::on_store(scratch, &id, store)
+    };
+    node.with(args.concat()).with(more)
 }
 
 async fn start(nodes: [Node; 3]) -> Result<Vec<Server>> {
@@ -182,9 +177,7 @@ async fn keep_a_cluster() -> Result<()> {
     flushed.begin().await?;
     flushed.go_on(12, PORTION).await?;
     sleep(CALM).await;
-    for ended in join_all(servers.into_iter().map(Server::terminate)).await {
-        assert!(ended?.success());
-    }
+    try_join_all(servers.into_iter().map(Server::stop)).await?;
 
     // The last node dies without a channel, and for an hour nobody does its share of the work: trimmed segments stay where
     // it would have dropped them. What the second node has stays in chunks.
@@ -196,20 +189,8 @@ async fn keep_a_cluster() -> Result<()> {
         HASTY.to_vec(),
     ];
     let servers = start([1, 2, 3].map(|number| member(scratch.path(), number, &how[number - 1]))).await?;
-    let drained = Command::new(program())
-        .args([
-            "cluster",
-            "drain",
-            "3",
-            "--cluster",
-            CLUSTER,
-            "--cluster-plain",
-            "--node",
-            MEMBERS[0],
-        ])
-        .output()
-        .await?;
-    assert!(drained.status.success(), "{drained:?}");
+    let reach = ["--cluster", CLUSTER, "--cluster-plain", "--node", MEMBERS[0]];
+    millrace(&[&["cluster", "drain", "3"][..], &reach].concat()).await;
     let mut servers = servers.into_iter();
     let (first, second, third) = (servers.next(), servers.next(), servers.next());
     let (Some(first), Some(second), Some(third)) = (first, second, third) else {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use millrace_client::{
     AppendSessionOptions, Basin, BasinConfig, BasinReconfiguration, Batch, Client, Error, FencingToken,
     Patch, Record, RetentionPolicy, StorageClass, Stream, StreamConfig, StreamReconfiguration,
@@ -53,7 +54,7 @@ impl Life {
             };
             let config = if b == 0 { BasinConfig::default() } else { on_append };
             self.basin(b, b)?.create(config).await?;
-            for n in 0..STREAMS {
+            let streams = (0..STREAMS).map(async |n| {
                 let stream = self.stream(b, n)?;
                 let mut config = stream_config(n + b);
                 // Fences and trims have no timestamps.
@@ -61,8 +62,9 @@ impl Life {
                     config.timestamping_mode = None;
                 }
                 stream.create(config).await?;
-                fill(&stream, n).await?;
-            }
+                fill(&stream, n).await
+            });
+            try_join_all(streams).await?;
         }
         let change = BasinReconfiguration {
             create_stream_on_read: Some(true),
@@ -85,13 +87,15 @@ impl Life {
     /// that are long by then.
     pub async fn go_on(&self, times: u64, pause: Duration) -> Result<(), Error> {
         for time in 0..times {
-            for b in 0..BASINS {
+            let basins = (0..BASINS).map(async |b| {
                 for n in [4, 7, 8] {
                     let stream = self.stream(b, n + (time as usize + b) % 2)?;
                     let record = Record::new(format!("{time}")).timestamp(EARLIER + time);
                     stream.append(Batch::new([record])?).await?;
                 }
-            }
+                Ok::<_, Error>(())
+            });
+            try_join_all(basins).await?;
             sleep(pause).await;
         }
         for b in 0..BASINS {

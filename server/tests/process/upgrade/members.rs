@@ -55,9 +55,8 @@ struct Members {
 }
 
 impl Members {
-    async fn open(release: &Release) -> Self {
+    async fn open(release: &Release, tap: Tap) -> Self {
         let (dir, kept) = unpack(release, "cluster");
-        let tap = Tap::of(release);
         let world = kept.world(tap.clone());
         let collector = Collector::start();
         let peers = MEMBERS.iter().enumerate();
@@ -110,9 +109,7 @@ impl Members {
     }
 
     async fn assert_whole_and_append(&self) {
-        for node in self.urls() {
-            self.kept.assert_shown_by(node).await;
-        }
+        join_all(self.urls().map(|node| self.kept.assert_shown_by(node))).await;
         verify(&self.reach().each_ref().map(String::as_str)).await;
         Life::append_to_kept(self.urls()).await;
         // What is trimmed and deleted goes one after the other.
@@ -159,7 +156,7 @@ impl Members {
 async fn clusters_of_earlier_releases_open_whole_and_send_only_known_fields() {
     for release in releases::all() {
         eprintln!("release {}", release.name);
-        let members = Members::open(&release).await;
+        let members = Members::open(&release, Tap::of(&release)).await;
         members.assert_whole_and_append().await;
         members.back_up().await;
         members.send_every_message().await;
@@ -170,14 +167,14 @@ async fn clusters_of_earlier_releases_open_whole_and_send_only_known_fields() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_of_an_earlier_release_goes_on_when_its_upgrade_is_finalised() {
     for release in releases::all().iter().filter(|it| it.version < VERSION_MAX.0) {
-        let members = Members::open(release).await;
+        // What they send after finalizing is not for the earlier release.
+        let members = Members::open(release, Tap::default()).await;
         let meta = &members.running[1].meta;
         assert_eq!(meta.finalize().await.unwrap(), VERSION_MAX);
         let life = Life::new(members.urls(), "flushed");
         life.go_on(3, Duration::ZERO).await.expect("appends go on");
         let compared = members.running[2].meta.compare_state().await;
         compared.expect("the states of all members are the same");
-        // What they say from now on, the earlier release is not to hear.
         members.stop().await;
     }
 }

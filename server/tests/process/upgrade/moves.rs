@@ -11,6 +11,7 @@ use millrace_jepsen::live::admin::Operator;
 use millrace_jepsen::live::cluster::{Cluster, Plan};
 use millrace_jepsen::live::moves::{keep_moving, move_one};
 use millrace_jepsen::live::network::Network;
+use millrace_jepsen::live::process::TIMEOUT;
 use millrace_jepsen::live::programs::Release;
 use millrace_jepsen::live::upgrade::{finalize, restart_as};
 use millrace_raft::version::VERSION_MAX;
@@ -18,7 +19,7 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use tokio::time::{sleep, timeout};
 
-use crate::support::{READY_WITHIN, Scratch, program};
+use crate::support::{Scratch, program};
 use crate::upgrade::backup::program_of;
 
 const RELEASE: &str = "1a52e65";
@@ -59,7 +60,7 @@ async fn moving(operator: &Operator, rng: &mut SmallRng, step: impl Future<Outpu
             moved += u64::from(move_one(operator, rng).await.unwrap_or(false));
         }
     };
-    timeout(READY_WITHIN, enough).await.expect("the stream moves");
+    timeout(TIMEOUT, enough).await.expect("the stream moves");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -78,10 +79,10 @@ async fn a_session_does_not_notice_moves_before_during_and_after_a_rolling_upgra
         channels: 1,
         further: Vec::new(),
     };
-    let cluster = Cluster::start(plan, Network::loopback("no link is cut"), READY_WITHIN);
+    let cluster = Cluster::start(plan, Network::loopback("no link is cut"), TIMEOUT);
     let mut cluster = cluster.await.unwrap();
     let urls = [0, 1, 2].map(|node| format!("http://{}", cluster.http(node)));
-    let client = Client::builder().endpoints(urls).request_timeout(READY_WITHIN);
+    let client = Client::builder().endpoints(urls).request_timeout(TIMEOUT);
     let client = client.build().unwrap();
     let basin = client.basin(BASIN).unwrap();
     basin.create(BasinConfig::default()).await.unwrap();

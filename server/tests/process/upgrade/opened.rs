@@ -14,11 +14,10 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-use tokio::process::Command;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::support::program;
+use crate::support::{millrace, run};
 use crate::upgrade::life::Life;
 use crate::upgrade::restore::assert_restores;
 use crate::upgrade::secrets;
@@ -142,13 +141,7 @@ fn assert_shows(now: &Value, then: &Value, at: &str) {
 
 /// `millrace storage verify` finds nothing.
 pub async fn verify(args: &[&str]) {
-    let mut command = Command::new(program());
-    command
-        .args(["storage", "verify"])
-        .args(args)
-        .env_remove("MILLRACE_CONFIG");
-    let verified = command.output().await.expect("the command runs");
-    assert!(verified.status.success(), "{verified:?}");
+    run(millrace(&["storage", "verify"]).args(args)).await.assert_ok();
 }
 
 /// Starts a standalone node, compares what it shows, runs `besides`, stops it, and verifies its store.

@@ -71,6 +71,9 @@ impl Tap {
 
     /// A connection to the same server.
     pub fn between(&self, server: BoxedIo) -> BoxedIo {
+        if self.0.is_empty() {
+            return server;
+        }
         let (near, far) = tokio::io::duplex(1 << 20);
         // What became of it, both sides hear for themselves.
         let passed_on = self.clone().pass_on(far, server);

@@ -12,6 +12,7 @@
 use std::fmt::Write;
 use std::time::Duration;
 
+use futures::future::join_all;
 use millrace_testkit::http_client;
 use reqwest::{Client, Url};
 use serde_json::{Map, Value, json};
@@ -35,14 +36,16 @@ pub async fn everything(node: &str) -> Value {
         let mut streams = Map::new();
         // Of a basin that is being deleted nobody is told more.
         if status == 200 {
-            for stream in api.list("streams", name).await {
+            let listed = api.list("streams", name).await;
+            let shown = listed.iter().map(async |stream| {
                 let created = &stream["created_at"];
                 let stream = stream["name"].as_str().expect("a name");
-                streams.insert(
+                (
                     stream.to_owned(),
                     api.stream(name, stream, created, is_deleting).await,
-                );
-            }
+                )
+            });
+            streams.extend(join_all(shown).await);
         }
         let shown = json!({"config": config, "state": basin["state"], "streams": streams});
         basins.insert(name.to_owned(), shown);

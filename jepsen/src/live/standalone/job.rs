@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Round;
 use super::fault::{Fault, PATIENCE};
-use crate::live::cluster::{Cluster, Plan};
+use crate::live::cluster::{Cluster, Metadata, Plan};
 use crate::live::judge::last_reads;
 use crate::live::report::{FaultReport, RoundReport};
 use crate::live::run::{CLIENTS_END_WITHIN, basin_of, ended_by_themselves, judge_all, outcomes};
@@ -28,6 +28,7 @@ const TOOK_OVER: &str = "took over the metadata log in the store";
 
 pub(super) struct Job {
     cluster: Cluster,
+    metadata: Metadata,
     /// The place of the process that serves.
     serving: usize,
     /// Of the rounds so far.
@@ -38,14 +39,15 @@ pub(super) struct Job {
 }
 
 impl Job {
-    pub async fn start(plan: Plan, seed: u64) -> anyhow::Result<Self> {
-        let mut cluster = Cluster::standalone(plan).await?;
+    pub async fn start(plan: Plan, metadata: Metadata, seed: u64) -> anyhow::Result<Self> {
+        let mut cluster = Cluster::standalone_with(plan, metadata).await?;
         cluster.start_node(0)?;
         cluster.serves(0, PATIENCE).await?;
         let basin = builder_of(&cluster, 0).build()?.basin(BASIN)?;
         basin.ensure(BasinConfig::default()).await?;
         Ok(Self {
             cluster,
+            metadata,
             serving: 0,
             tracks: Vec::new(),
             created: BTreeSet::new(),
@@ -141,15 +143,19 @@ impl Job {
             );
             self.serving = round
                 .fault
-                .inject(&mut self.cluster, self.serving, &mut rng)
+                .inject(&mut self.cluster, self.metadata, self.serving, &mut rng)
                 .await?;
         }
         acknowledges(pulse).await
     }
 
-    /// Checks that later processes have lost nothing of earlier rounds, stops the node, and verifies the store. Returns
-    /// what is wrong.
+    /// Checks that later processes have lost nothing of earlier rounds, stops the node, and verifies and sweeps the store.
+    /// Returns what is wrong.
     pub async fn finish(&mut self) -> anyhow::Result<Vec<String>> {
+        // All other kills were under load.
+        self.cluster.kill(self.serving).await?;
+        self.cluster.start_node(self.serving)?;
+        self.cluster.serves(self.serving, PATIENCE).await?;
         let (basin, mut findings) = (self.basin()?, Vec::new());
         for track in &self.tracks {
             // It compares what it reads with what the clients were shown.
@@ -173,19 +179,35 @@ impl Job {
             ));
         }
         self.cluster.stop(self.serving, PATIENCE).await?;
-        let verified = tokio::process::Command::new(&self.cluster.plan().program)
-            .args(["storage", "verify", "--store", &self.cluster.store.url(0)])
-            .kill_on_drop(true)
-            .output()
-            .await?;
-        if !verified.status.success() {
-            let said = [verified.stdout, verified.stderr].concat();
-            findings.push(format!(
-                "storage verify failed: {}",
-                String::from_utf8_lossy(&said)
-            ));
-        }
+        let swept = self.verify_and_sweep().await;
+        findings.extend(swept.err().map(|error| format!("{error:#}")));
         Ok(findings)
+    }
+
+    /// Everything that the metadata names is in the store, and one sweep leaves nothing else.
+    async fn verify_and_sweep(&self) -> anyhow::Result<()> {
+        self.storage(&["verify"]).await?;
+        if self.metadata == Metadata::Disk {
+            self.storage(&["sweep"]).await?;
+            self.storage(&["verify"]).await?;
+            let left = self.storage(&["sweep", "--dry-run"]).await?;
+            ensure!(left.contains(": 0 orphans"), "after a sweep: {left}");
+        }
+        Ok(())
+    }
+
+    /// The output of `millrace storage` on the stopped node, which must succeed.
+    async fn storage(&self, args: &[&str]) -> anyhow::Result<String> {
+        let mut command = tokio::process::Command::new(&self.cluster.plan().program);
+        command.arg("storage").args(args);
+        command.args(["--store", &self.cluster.store.url(0)]);
+        if self.metadata == Metadata::Disk {
+            command.arg("--data-dir").arg(self.cluster.data_dir(self.serving));
+        }
+        let output = command.kill_on_drop(true).output().await?;
+        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        ensure!(output.status.success(), "storage {args:?} failed: {said}");
+        Ok(said)
     }
 
     /// How many processes have loaded a state, and not just the log. A short run writes none.

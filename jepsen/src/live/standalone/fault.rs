@@ -7,13 +7,19 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use tokio::time::sleep;
 
-use crate::live::cluster::Cluster;
+use crate::live::cluster::{Cluster, Metadata};
 use crate::workload::Workload;
 
 /// For a start, and for the end of a superseded process.
 pub(super) const PATIENCE: Duration = Duration::from_secs(90);
-/// A start after a kill takes about this long, most of it waiting for the lease.
-const START_MS: u64 = 4000;
+
+/// About how long a start after a kill takes. With the metadata in the store, most of it is spent waiting for the lease.
+fn start_ms(metadata: Metadata) -> u64 {
+    match metadata {
+        Metadata::Disk => 400,
+        Metadata::Store => 4000,
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
@@ -30,6 +36,7 @@ impl Fault {
     pub fn workloads(self) -> &'static [Workload] {
         match self {
             Self::Kill => &[
+                Workload::Bulk,
                 Workload::Plain,
                 Workload::Sessions,
                 Workload::Matched,
@@ -56,14 +63,15 @@ impl Fault {
     pub async fn inject(
         self,
         cluster: &mut Cluster,
+        metadata: Metadata,
         old: usize,
         rng: &mut SmallRng,
     ) -> anyhow::Result<usize> {
         if self == Self::Kill {
             cluster.kill(old).await?;
             cluster.start_node(old)?;
-            if rng.random_ratio(1, 5) {
-                sleep(Duration::from_millis(rng.random_range(0..START_MS))).await;
+            while rng.random_ratio(1, 5) {
+                sleep(Duration::from_millis(rng.random_range(0..start_ms(metadata)))).await;
                 ensure!(cluster.fallen().is_empty(), "a start failed");
                 cluster.kill(old).await?;
                 cluster.start_node(old)?;

@@ -1,4 +1,4 @@
-//! Tests a standalone node that has its metadata in the store: kills it, and has other processes take over from it.
+//! Tests a standalone node: kills it under load and, if its metadata is in the store, has other processes take over.
 
 mod fault;
 mod job;
@@ -15,14 +15,15 @@ use tokio::time::Instant;
 
 use self::fault::Fault;
 use self::job::Job;
-use super::cluster::Plan;
+use super::cluster::{Metadata, Plan};
 use super::report::{Report, RoundReport};
 use crate::workload::Workload;
 
 /// Faults within one history.
 const FAULTS_PER_ROUND: u64 = 5;
 /// Nodes flush, compact and delete within the short life of each process.
-const HASTE: [&str; 6] = [
+const HASTE: [&str; 7] = [
+    "--flush-bytes=1MiB",
     "--flush-interval=300ms",
     "--reader-grace=300ms",
     "--housekeeping-interval=500ms",
@@ -38,8 +39,10 @@ pub struct Run {
     pub program: PathBuf,
     /// Logs and histories go here.
     pub dir: PathBuf,
-    /// An S3 server; a directory if there is none.
+    /// The URL of a store, in which each job uses a new prefix; a directory if there is none.
     pub store: Option<String>,
+    /// Takeovers need the metadata in the store.
+    pub metadata: Metadata,
     /// Kills of a serving process.
     pub kills: u64,
     /// Takeovers from a suspended process.
@@ -100,14 +103,16 @@ impl Run {
             channels: 2,
             further: HASTE.map(String::from).into(),
         };
-        let mut job = Job::start(plan, self.seed).await?;
+        let mut job = Job::start(plan, self.metadata, self.seed).await?;
         let mut reports = Vec::new();
         for (at, round) in rounds.iter().enumerate() {
             let mut report = job.round(*round).await?;
             if report.findings.is_empty() && at + 1 == rounds.len() {
                 report.findings = job.finish().await?;
-                let starts = job.starts_from_a_state();
-                report.fault.detail = format!("{starts} starts of this node loaded a state");
+                if self.metadata == Metadata::Store {
+                    let starts = job.starts_from_a_state();
+                    report.fault.detail = format!("{starts} starts of this node loaded a state");
+                }
             }
             told(&report);
             let is_wrong = !report.findings.is_empty();

@@ -1,0 +1,158 @@
+//! What a cluster says of itself while a node is lost: in answers to probes, metrics, logs and to operators.
+
+use std::time::Duration;
+
+use millrace_testkit::wait::{PATIENCE, eventually};
+use tokio::time::{Instant, sleep};
+
+use crate::support::{Cluster, FOUNDERS, Ran};
+
+/// The errors of the latest process of a node.
+fn errors(cluster: &mut Cluster, id: usize) -> Vec<String> {
+    cluster.process(id).output().lines().map(str::to_owned).collect()
+}
+
+#[track_caller]
+fn assert_one_error(cluster: &mut Cluster, id: usize, text: &str) {
+    let errors = errors(cluster, id);
+    assert!(errors.len() == 1 && errors[0].contains(text), "{errors:?}");
+}
+
+/// Waits for a response with this status and a line that begins so.
+async fn until_shows(cluster: &Cluster, id: usize, path: &str, status: u16, begins: &str) {
+    let api = cluster.api(id);
+    eventually(begins, async || match api.get(path).await {
+        Some((code, text)) if code == status && text.lines().any(|line| line.starts_with(begins)) => Ok(()),
+        other => Err(other),
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_majority_is_told_once_and_everywhere() {
+    let mut cluster = Cluster::new().start().await;
+    for id in FOUNDERS {
+        let api = cluster.api(id);
+        assert!(api.is_ok("/readyz").await);
+        assert_eq!(api.get("/livez").await, Some((200, "alive\n".to_owned())));
+        until_shows(&cluster, id, "/metrics", 200, "millrace_raft_has_leader 1").await;
+    }
+    cluster.kill(&[1, 2]).await;
+    until_shows(&cluster, 3, "/readyz", 503, "no_lease: ").await;
+    for sample in [
+        "millrace_raft_has_leader 0",
+        r#"millrace_condition{name="no_lease"} 1"#,
+    ] {
+        until_shows(&cluster, 3, "/metrics", 200, sample).await;
+    }
+    assert!(cluster.api(3).is_ok("/health").await, "as ever");
+    assert!(cluster.api(3).is_ok("/livez").await, "a restart does not help");
+    let no_leader = |ran: &Ran| !ran.is_ok() && ran.stdout.starts_with("no leader");
+    cluster.until(&FOUNDERS, &["status"], no_leader).await;
+    assert_one_error(&mut cluster, 3, "no_lease");
+
+    cluster.spawn(1);
+    until_shows(&cluster, 3, "/readyz", 200, "ready").await;
+    cluster.spawn(2);
+    cluster.until_healthy().await;
+    // Its end is no error.
+    assert_one_error(&mut cluster, 3, "no_lease");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_start_that_waits_for_a_majority_says_so_once() {
+    let mut cluster = Cluster::new().start().await;
+    for id in FOUNDERS {
+        cluster.process(id).terminate().await.unwrap();
+    }
+    cluster.spawn(1);
+    cluster.process(1).logged("no_lease").await.unwrap();
+    cluster.spawn(2);
+    cluster.ready(1).await;
+    assert_one_error(&mut cluster, 1, "no_lease");
+}
+
+/// What the documented loop relies on: stop a node, start it again, wait for `healthy`, go on to the next one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_is_not_healthy_while_a_node_restarts_and_no_stop_is_an_error() {
+    let mut cluster = Cluster::new().start().await;
+    for id in FOUNDERS {
+        cluster.process(id).terminate().await.unwrap();
+        let status = cluster.run(&FOUNDERS, &["status"]).await;
+        assert!(!status.is_ok(), "node {id} is gone: {status:?}");
+        assert_eq!(errors(&mut cluster, id), [""; 0], "of an ordinary stop");
+        cluster.start_nodes(&[id]).await;
+        cluster.until_healthy().await;
+    }
+    for id in FOUNDERS {
+        cluster.process(id).terminate().await.unwrap();
+        assert_eq!(errors(&mut cluster, id), [""; 0], "of an ordinary stop");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_has_just_died_is_missed_before_the_leader_notices() {
+    let mut cluster = Cluster::new().start().await;
+    let status = cluster.until(&[1], &["status", "--json"], Ran::is_ok).await;
+    let leader = status.json()["leader"].as_u64().unwrap() as usize;
+    let follower = leader % 3 + 1;
+    cluster.kill(&[follower]).await;
+    for through in [leader, follower % 3 + 1] {
+        let status = cluster.run(&[through], &["status", "--json"]).await;
+        assert_eq!(status.code, Some(1), "{status:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_node_says_so_and_nobody_else_complains() {
+    let mut cluster = Cluster::new().start().await;
+    cluster.run(&FOUNDERS, &["remove", "3"]).await.assert_ok();
+    until_shows(&cluster, 3, "/readyz", 503, "removed: ").await;
+    until_shows(
+        &cluster,
+        3,
+        "/metrics",
+        200,
+        r#"millrace_condition{name="removed"} 1"#,
+    )
+    .await;
+    assert_one_error(&mut cluster, 3, "removed");
+
+    cluster.until_healthy().await;
+    for id in [1, 2] {
+        assert!(cluster.api(id).is_ok("/readyz").await);
+        assert_eq!(errors(&mut cluster, id), [""; 0]);
+    }
+}
+
+/// The leader waits for five minutes before it wakes anybody, so this takes six.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes minutes"]
+async fn a_node_that_stays_away_is_told_by_the_leader_alone_after_five_minutes() {
+    let mut cluster = Cluster::new().start().await;
+    cluster.process(3).terminate().await.unwrap();
+    let stopped = Instant::now();
+    let leader = 'told: loop {
+        let status = cluster.run(&FOUNDERS, &["status"]).await;
+        assert!(!status.is_ok() && status.stdout.contains("node 3"), "{status:?}");
+        for id in [1, 2] {
+            let api = cluster.api(id);
+            assert!(api.is_ok("/readyz").await);
+            if api.metric(r#"condition{name="member_silent"}"#).await == Some(1.0) {
+                break 'told id;
+            }
+        }
+        assert!(
+            stopped.elapsed() < Duration::from_secs(330) + PATIENCE,
+            "nobody says so"
+        );
+        sleep(Duration::from_secs(1)).await;
+    };
+    let waited = stopped.elapsed();
+    assert!(waited >= Duration::from_secs(300), "after {waited:?}");
+    assert_one_error(&mut cluster, leader, "member_silent");
+    assert_eq!(errors(&mut cluster, 3 - leader), [""; 0]);
+
+    cluster.spawn(3);
+    cluster.until_healthy().await;
+}

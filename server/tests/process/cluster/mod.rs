@@ -1,0 +1,10 @@
+//! Clusters whose nodes are processes of their own.
+
+mod admin;
+mod broken_disk;
+mod certificates;
+mod express;
+mod health;
+mod kills;
+mod paused;
+mod renewal;
