@@ -253,10 +253,9 @@ async fn uploads_may_be_repeated(store: &dyn ZoneStore) {
 /// Larger than what stores take in one request, in parts that fit no boundary.
 async fn large_uploads_read_back(store: &dyn ZoneStore) {
     let (len, step) = (20 << 20, 70_001);
-    let bytes: Bytes = (0..len as u32 / 4)
-        .flat_map(u32::to_le_bytes)
-        .collect::<Vec<u8>>()
-        .into();
+    // The period is prime, so no two parts have the same content.
+    let period: Vec<u8> = (0..65_521u32).flat_map(u32::to_le_bytes).collect();
+    let bytes = Bytes::from(period.repeat(len / period.len() + 1)).slice(..len);
     let parts = (0..len).step_by(step).flat_map(|at| {
         let end = (at + step).min(len);
         let middle = (at + 100).min(end);

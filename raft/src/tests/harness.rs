@@ -31,9 +31,9 @@ impl Model {
     pub fn run(&mut self, command: impl Into<Command>) -> Result<Response, Refused> {
         let at = self.next();
         let mut txn = Txn::new(&self.state);
-        let before = txn_checksum(&txn);
         let answer = apply(&mut txn, &command.into(), at).expect("a sound state");
         if answer.is_err() {
+            let before = txn_checksum(&Txn::new(&self.state));
             assert_eq!(txn_checksum(&txn), before, "a refused command changes nothing");
         }
         advance(&mut txn, at, None).expect("a sound state");

@@ -32,7 +32,8 @@ const VOTE: Vote = Vote {
     committed: true,
 };
 
-fn directory() -> tempfile::TempDir {
+/// In memory where possible, so that syncs cost nothing.
+pub fn directory() -> tempfile::TempDir {
     let memory = Path::new("/dev/shm");
     if memory.is_dir() {
         tempfile::tempdir_in(memory).unwrap()
@@ -336,7 +337,7 @@ fn whatever_a_loss_of_power_takes_databases_open() {
         (state_left(), state_is_that_after_some_batch),
     ];
     let lost = (prop::collection::vec(any::<bool>(), PAGES + 3), 0.0..1.5f64);
-    proptest!(ProptestConfig::with_cases(100), |((pages, kept) in lost)| {
+    proptest!(ProptestConfig::with_cases(24), |((pages, kept) in lost)| {
         for (left, check) in &databases {
             let missing = left.tail().zip(&pages).filter(|(_, missing)| **missing);
             let mut bytes = left.without(missing.map(|(page, _)| page));

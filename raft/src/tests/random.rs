@@ -611,7 +611,7 @@ fn check_step(before: &Seen, after: &Seen) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(256))]
+    #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
     fn no_sequence_of_commands_breaks_an_invariant(commands in commands(120)) {

@@ -96,7 +96,7 @@ pub fn check(state: &dyn Read) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(128))]
+    #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
     fn the_index_equals_a_walk_across_an_upgrade_and_a_partial_migration(

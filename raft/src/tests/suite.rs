@@ -14,7 +14,7 @@ struct Builder(Blocking);
 
 impl StoreBuilder<TypeConfig, LogStore, StateMachine, tempfile::TempDir> for Builder {
     async fn build(&self) -> Result<(tempfile::TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
-        let temp = tempfile::tempdir().expect("a temporary directory");
+        let temp = super::power::directory();
         let dir = MetaDir::open(temp.path(), NodeId(1)).expect("a fresh directory");
         let log = LogStore::open(&dir.log(), self.0).expect("a fresh log");
         let machine = Machine::open(dir, self.0, None).expect("a fresh state");
@@ -22,12 +22,12 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, tempfile::TempDir> for Bui
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_suite_passes_with_a_flusher_thread() {
     Suite::test_all(Builder(Blocking::Pool)).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_suite_passes_inline() {
     Suite::test_all(Builder(Blocking::Inline)).await.unwrap();
 }
