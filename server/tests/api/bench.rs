@@ -5,7 +5,6 @@ use std::process::Stdio;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use crate::node::TestNode;
 use clap::Parser;
 use millrace_bench::args::BenchArgs;
 use millrace_bench::measure_quietly;
@@ -13,7 +12,9 @@ use millrace_bench::plan::Plan;
 use millrace_bench::report::{Report, RoundReport};
 use millrace_testkit::http_client;
 
-static SHARED: LazyLock<TestNode> = LazyLock::new(|| TestNode::start(|_| {}));
+use crate::cell::{PATIENCE, TestNode, eventually, free_ports, http_get};
+
+static SHARED: LazyLock<TestNode> = LazyLock::new(|| TestNode::shared(|_| {}));
 
 #[derive(Parser)]
 struct Cli {
@@ -22,7 +23,7 @@ struct Cli {
 }
 
 fn url() -> String {
-    format!("http://{}", SHARED.addr)
+    SHARED.url()
 }
 
 fn plan(args: &str) -> Plan {
@@ -264,9 +265,16 @@ async fn a_server_that_leaves_in_the_middle_fails_the_run() {
     let args = format!("tail --url http://{} --timeout 20s", node.addr);
     let mut plan = plan(&args);
     plan.duration = Duration::from_secs(600);
-    let run = tokio::time::timeout(Duration::from_secs(60), measure_quietly(&plan));
+    let run = tokio::time::timeout(PATIENCE, measure_quietly(&plan));
     let leave = async {
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        eventually("the run appends", async || {
+            let (_, metrics) = http_get(node.addr, "/metrics", None).await;
+            let appends = metrics
+                .lines()
+                .find_map(|line| line.strip_prefix("millrace_channel_appends_total "));
+            appends.is_some_and(|appends| appends != "0")
+        })
+        .await;
         node.begin_stop();
     };
     let (outcome, ()) = tokio::join!(run, leave);
@@ -289,11 +297,10 @@ async fn the_null_sink_serves_every_workload() {
 
 #[tokio::test]
 async fn an_endpoint_that_is_not_there_is_named() {
-    let error = failure("append --url http://127.0.0.1:1").await;
-    assert!(
-        error.contains("failed to connect to http://127.0.0.1:1/"),
-        "{error}"
-    );
+    let unused = free_ports(1);
+    let url = format!("http://127.0.0.1:{}", unused[0]);
+    let error = failure(&format!("append --url {url}")).await;
+    assert!(error.contains(&format!("failed to connect to {url}/")), "{error}");
 }
 
 #[test]
@@ -324,7 +331,11 @@ fn the_program_prints_json_where_it_was_asked_to_and_fails_where_it_must() {
     let svg = std::fs::read_to_string(&plot).expect("a picture");
     assert!(svg.starts_with("<svg"));
 
-    let output = run("append --url http://127.0.0.1:1 --duration 200ms");
+    let unused = free_ports(1);
+    let output = run(&format!(
+        "append --url http://127.0.0.1:{} --duration 200ms",
+        unused[0]
+    ));
     assert_eq!(output.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&output.stderr).contains("failed to connect"));
 }

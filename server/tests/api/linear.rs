@@ -11,16 +11,15 @@ use millrace_api::limits::{HTTP_BODY_MAX, HTTP_JSON_APPEND_MAX};
 use millrace_api::printable::MESSAGE_LEN_MAX;
 use millrace_api::s2s::FrameDecoder;
 use millrace_server_base::env::Env;
-use millrace_server_node::config::{AuthMode, NodeConfig};
-use millrace_server_node::node::{Ended, Node};
+use millrace_server_node::config::AuthMode;
 use millrace_testkit::http_client;
 use millrace_testkit::linear::{assert_linear, cost};
 use reqwest::header::{HeaderMap, HeaderValue};
 use reqwest::{Client, RequestBuilder};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
-use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
+
+use crate::cell::{Running, settings};
 
 /// The limits, less room for what surrounds the repeated part.
 const BODY: usize = HTTP_BODY_MAX - 256;
@@ -38,7 +37,7 @@ struct Rig {
     url: String,
     http1: Client,
     http2: Client,
-    running: Option<(oneshot::Sender<()>, JoinHandle<Ended>)>,
+    node: Running,
     runtime: Runtime,
     _dir: tempfile::TempDir,
 }
@@ -46,7 +45,7 @@ struct Rig {
 impl Rig {
     fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let settings = crate::node::settings(dir.path(), |settings| {
+        let settings = settings(dir.path(), |settings| {
             settings.auth = Some(AuthMode::Tokens);
             settings.basin_domain = Some("b.example.test".into());
         });
@@ -54,8 +53,9 @@ impl Rig {
             .enable_all()
             .build()
             .unwrap();
-        let config = NodeConfig::resolve(settings).unwrap();
-        let node = runtime.block_on(Node::start(config, Env::system())).unwrap();
+        let node = runtime
+            .block_on(Running::launch(settings, Env::system()))
+            .unwrap();
         let root = std::fs::read_to_string(dir.path().join("root-token")).unwrap();
         let mut headers = HeaderMap::new();
         headers.insert(
@@ -65,16 +65,15 @@ impl Rig {
         headers.insert("s2-basin", HeaderValue::from_static(BASIN));
         headers.insert("content-type", HeaderValue::from_static("application/json"));
         let client = || http_client::builder().default_headers(headers.clone());
-        let (stop, stopped) = oneshot::channel();
         let rig = Self {
-            url: format!("http://{}", node.http_addr()),
+            url: format!("http://{}", node.http),
             http1: client().http1_only().build().unwrap(),
             http2: client()
                 .http2_prior_knowledge()
                 .http2_max_header_list_size(128 * 1024)
                 .build()
                 .unwrap(),
-            running: Some((stop, runtime.spawn(node.run(async { drop(stopped.await) })))),
+            node,
             runtime,
             _dir: dir,
         };
@@ -147,10 +146,8 @@ impl Rig {
 
 impl Drop for Rig {
     fn drop(&mut self) {
-        if let Some((stop, ended)) = self.running.take() {
-            drop(stop);
-            drop(self.runtime.block_on(ended));
-        }
+        self.node.begin_stop();
+        self.runtime.block_on(self.node.ended());
     }
 }
 

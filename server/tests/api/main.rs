@@ -1,15 +1,16 @@
 //! Tests of a standalone node in this process: through HTTP, gRPC, our client, S2's SDK and the frontend itself.
 
-#[path = "../support/backed_up.rs"]
-mod backed_up;
 mod bench;
+#[path = "../cell/mod.rs"]
+mod cell;
 mod client;
 mod grpc;
 mod http;
 mod in_process;
 mod linear;
-mod node;
+mod permissions;
+mod rules;
 mod sdk;
-mod store_outage;
-#[path = "../support/stored.rs"]
-mod stored;
+mod transport;
+
+use cell as node;

@@ -7,9 +7,9 @@ use millrace_server_node::config::{AuthMode, Settings};
 use millrace_testkit::http_client;
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
-use crate::cell::{Cell, PATIENCE, stream};
+use crate::cell::{Cell, PATIENCE, eventually, stream};
 
 pub const ROOT: &str = "the-root-token-of-the-tests-of-clusters";
 const GRACE: Duration = Duration::from_secs(3);
@@ -85,7 +85,6 @@ async fn a_token_is_known_everywhere_at_once_and_ends_everywhere_when_revoked() 
             let session = follow(&cell, node, &token).await;
             sessions.push(tokio::spawn(async move { session.text().await.unwrap() }));
         }
-        sleep(Duration::from_millis(200)).await;
         let revoke = request(
             &cell,
             round,
@@ -144,7 +143,7 @@ async fn a_read_link_needs_no_metadata_write_and_works_on_every_node_until_revok
         assert_eq!(open(node).await.status(), 401);
     }
     // A node that is cut off cannot write metadata.
-    cell.wire.isolate(0, 3);
+    cell.wire.isolate(0);
     make(ROOT).await;
     cell.wire.heal();
     cell.stop_all().await;
@@ -165,7 +164,7 @@ async fn a_node_that_is_cut_off_goes_on_with_what_it_knows_for_a_while() {
     };
     assert_eq!(probe().await, 403, "it is known, and may not do that");
     let session = follow(&cell, 2, &token).await;
-    cell.wire.isolate(2, 3);
+    cell.wire.isolate(2);
     let cut = Instant::now();
     assert_eq!(probe().await, 403);
     assert_eq!(status(&cell, 2, "made-up").await, 503, "it may be new");
@@ -176,10 +175,6 @@ async fn a_node_that_is_cut_off_goes_on_with_what_it_knows_for_a_while() {
     assert_eq!(status(&cell, 2, "made-up").await, 503, "who knows");
     assert_eq!(status(&cell, 0, &token).await, 200, "the others go on");
     cell.wire.heal();
-    let healed = Instant::now();
-    while probe().await != 403 {
-        assert!(healed.elapsed() < PATIENCE);
-        sleep(Duration::from_millis(50)).await;
-    }
+    eventually("the token is known again", async || probe().await == 403).await;
     cell.stop_all().await;
 }

@@ -7,10 +7,9 @@ use millrace_api::name::StreamName;
 use millrace_server_cluster::backup::Backups;
 use millrace_server_node::config::{Balance, Settings};
 use millrace_wal::fault::{Fault, Gate, Op, Rule};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-use crate::backed_up::Target;
-use crate::cell::{Cell, PATIENCE, stream};
+use crate::cell::{Cell, Target, eventually, stream};
 
 /// Only a backup causes a flush, and only the test moves streams.
 fn quiet(settings: Settings) -> Settings {
@@ -23,26 +22,7 @@ fn quiet(settings: Settings) -> Settings {
 }
 
 fn backups(cell: &Cell, node: usize) -> &Backups {
-    &cell.nodes[node].as_ref().expect("the node runs").backups
-}
-
-async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !is_so().await {
-        assert!(Instant::now() < deadline, "not in time: {what}");
-        sleep(Duration::from_millis(20)).await;
-    }
-}
-
-async fn leader(cell: &Cell) -> usize {
-    let leads = |node: &usize| cell.meta(*node).leadership().borrow().leads;
-    let mut found = None;
-    until("a node leads", async || {
-        found = (0..3).find(leads);
-        found.is_some()
-    })
-    .await;
-    found.unwrap()
+    &cell.running(node).backups
 }
 
 /// A new stream with one record, which is its name.
@@ -54,16 +34,14 @@ async fn with_a_record(cell: &Cell, name: &str) -> StreamName {
 
 async fn place(cell: &Cell, name: &StreamName) -> (StreamId, ChannelId) {
     cell.meta(0).linearize().await.unwrap();
-    let state = cell.meta(0).state();
-    let basin = state.basin(&cell.basin).unwrap().expect("the basin");
-    let record = state.stream(basin.id, name).unwrap().expect("the stream");
+    let record = cell.record(0, name);
     (record.id, record.open.expect("it is active").channel)
 }
 
 /// Moves the stream without telling its new owner, so that at version 2 its records are only in the metadata.
 async fn move_to(cell: &Cell, name: &StreamName, to: ChannelId) {
-    let channels = &cell.nodes[0].as_ref().unwrap().channels;
-    until("the stream has moved", async || {
+    let channels = &cell.running(0).channels;
+    eventually("the stream has moved", async || {
         let (id, from) = place(cell, name).await;
         if from != to
             && let Some(owner) = channels.get(from).unwrap()
@@ -88,7 +66,7 @@ fn stall_segments(cell: &Cell, node: usize, op: Op) -> Gate {
         .stall(rule.key(|key| key.starts_with("segments/")), false)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_backup_has_records_that_moved_to_another_channel_before_it_or_during_it() {
     let (cell, target) = (Cell::start_at_version_2(quiet).await, Target::new());
     let before = with_a_record(&cell, "before").await;
@@ -102,8 +80,8 @@ async fn a_backup_has_records_that_moved_to_another_channel_before_it_or_during_
     let blocker = with_a_record(&cell, "blocker").await;
     let (id, channel) = place(&cell, &blocker).await;
     let uploads = [0, 1, 2].map(|node| stall_segments(&cell, node, Op::Upload));
-    let channels = &cell.nodes[0].as_ref().unwrap().channels;
-    until("a flush is under way", async || {
+    let channels = &cell.running(0).channels;
+    eventually("a flush is under way", async || {
         if let Some(owner) = channels.get(channel).unwrap() {
             let _ = owner.flush(id).await;
         }
@@ -114,7 +92,7 @@ async fn a_backup_has_records_that_moved_to_another_channel_before_it_or_during_
     move_to(&cell, &during, channel).await;
     cell.append(0, &during, "later").await.unwrap();
     let mut running = backups(&cell, 2).start(&target.url).unwrap();
-    until("the backup waits for flushes", async || {
+    eventually("the backup waits for flushes", async || {
         running.progress.borrow().streams_unflushed > 0
     })
     .await;
@@ -127,17 +105,11 @@ async fn a_backup_has_records_that_moved_to_another_channel_before_it_or_during_
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_backup_has_records_that_a_new_owner_has_only_replayed() {
     let (mut cell, target) = (Cell::start_with(quiet).await, Target::new());
     let name = with_a_record(&cell, "replayed").await;
-    let mut owner = None;
-    until("the stream has an owner", async || {
-        owner = cell.owner(0, &name);
-        owner.is_some()
-    })
-    .await;
-    let owner = owner.unwrap();
+    let owner = eventually("the stream has an owner", async || cell.owner(0, &name)).await;
     cell.stop(owner).await;
     let created = backups(&cell, (owner + 1) % 3).create(&target.url).await.unwrap();
     let restored = target.bodies(&created.manifest, &cell.basin, &name).await;
@@ -145,10 +117,10 @@ async fn a_backup_has_records_that_a_new_owner_has_only_replayed() {
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_whose_metadata_lag_catches_up_before_it_backs_up() {
     let (cell, target) = (Cell::start_with(quiet).await, Target::new());
-    let leads = leader(&cell).await;
+    let leads = cell.leader().await;
     let lags = (leads + 1) % 3;
     cell.meta(lags).linearize().await.unwrap();
     cell.leave_behind(lags);
@@ -160,7 +132,7 @@ async fn a_node_whose_metadata_lag_catches_up_before_it_backs_up() {
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn all_nodes_keep_objects_for_a_backup_across_a_change_of_leader() {
     let cell = Cell::start_with(|settings| Settings {
         reader_grace: Some(Duration::from_secs(3)),
@@ -179,8 +151,8 @@ async fn all_nodes_keep_objects_for_a_backup_across_a_change_of_leader() {
     reads.reached(1).await;
     cell.node(1).delete_stream(&cell.basin, &name).await.unwrap();
     let dead = || cell.meta(0).state().dead_objects(None, 10).unwrap().len();
-    until("the objects are dead", async || dead() == 3).await;
-    let leads = leader(&cell).await;
+    eventually("the objects are dead", async || dead() == 3).await;
+    let leads = cell.leader().await;
     cell.meta(leads).hand_over().await.unwrap();
     // Longer than garbage collection would take.
     sleep(Duration::from_secs(6)).await;
@@ -189,11 +161,11 @@ async fn all_nodes_keep_objects_for_a_backup_across_a_change_of_leader() {
     assert_eq!(created.rounds, 1);
     let restored = target.bodies(&created.manifest, &cell.basin, &name).await;
     assert_eq!(restored, ["a", "b", "c"]);
-    until("the hold has ended", async || dead() == 0).await;
+    eventually("the hold has ended", async || dead() == 0).await;
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_backup_stops_keeping_objects_before_a_disk_refuses_appends() {
     let (cell, target) = (Cell::start_with(quiet).await, Target::new());
     let name = with_a_record(&cell, "deleted").await;
@@ -205,7 +177,7 @@ async fn a_backup_stops_keeping_objects_before_a_disk_refuses_appends() {
         cell.world(node).set_free_bytes(60 << 20);
     }
     cell.node(1).delete_stream(&cell.basin, &name).await.unwrap();
-    until("the object is deleted", async || {
+    eventually("the object is deleted", async || {
         cell.store().list("segments/", None, 1).await.unwrap().is_empty()
     })
     .await;
@@ -215,7 +187,7 @@ async fn a_backup_stops_keeping_objects_before_a_disk_refuses_appends() {
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_next_leader_continues_the_schedule() {
     const EVERY_MS: u64 = 2000;
     let target = Target::new();
@@ -227,11 +199,11 @@ async fn the_next_leader_continues_the_schedule() {
     });
     let mut cell = cell.await;
     let listed = async || target.archive().list().await.unwrap().backups;
-    until("there is a backup", async || !listed().await.is_empty()).await;
-    let leads = leader(&cell).await;
+    eventually("there is a backup", async || !listed().await.is_empty()).await;
+    let leads = cell.leader().await;
     cell.stop(leads).await;
     let before = listed().await.len();
-    until("there is another", async || listed().await.len() > before).await;
+    eventually("there is another", async || listed().await.len() > before).await;
     cell.stop_all().await;
     for pair in listed().await.windows(2) {
         let apart = pair[1].began_ms - pair[0].began_ms;

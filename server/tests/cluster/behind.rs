@@ -7,49 +7,21 @@ use bytesize::ByteSize;
 use millrace_api::config::{Patch, RetentionPolicy, StreamReconfiguration};
 use millrace_api::error::ErrorCode;
 use millrace_api::name::StreamName;
-use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
 use millrace_raft::command::{ActivateStream, DeleteStream, ReconfigureStream};
-use millrace_raft::group::Role;
-use millrace_raft::query::StreamRecord;
 use millrace_server_base::error::ServiceError;
 use millrace_server_node::config::Settings;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, stream};
+use crate::cell::{Cell, PATIENCE, eventually, from_start, stream};
 
 /// Longer than an owner takes to notice that a stream is idle, and to ask the group twice whether it may rest.
 const LONG: Duration = Duration::from_secs(28);
 /// Long enough for an answer that is due at once, if it were given.
 const A_WHILE: Duration = Duration::from_secs(1);
 
-fn record(cell: &Cell, node: usize, name: &StreamName) -> StreamRecord {
-    let state = cell.meta(node).state();
-    let basin = state.basin(&cell.basin).unwrap().expect("the basin");
-    state.stream(basin.id, name).unwrap().expect("the stream")
-}
-
-/// Whose channel the stream is open on, as the node knows it.
-fn owner(cell: &Cell, node: usize, name: &StreamName) -> Option<usize> {
-    let open = record(cell, node, name).open?;
-    let owner = cell.meta(node).state().channel_owner(open.channel).unwrap()?;
-    Some(owner.node.0 as usize - 1)
-}
-
 /// Who judges the age of the stream's records: the nodes divide the ids among them.
 fn keeper(cell: &Cell, node: usize, name: &StreamName) -> usize {
-    (record(cell, node, name).id.0 / (u128::MAX / 3)).min(2) as usize
-}
-
-fn leader(cell: &Cell) -> Option<usize> {
-    (0..3).find(|node| cell.meta(*node).metrics().role == Role::Leader)
-}
-
-async fn within(what: &str, mut done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !done() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
-        sleep(Duration::from_millis(5)).await;
-    }
+    (cell.record(node, name).id.0 / (u128::MAX / 3)).min(2) as usize
 }
 
 /// A stream with one record, in a segment, whose owner is left behind while the stream is still open. What the group does
@@ -59,19 +31,17 @@ async fn owner_left_behind(cell: &Cell) -> (StreamName, usize) {
         let name = stream(format!("s/{number}"));
         cell.create(0, &name).await;
         cell.append(0, &name, "first").await.unwrap();
-        let Some((leads, owns)) = leader(cell).zip(owner(cell, 0, &name)) else {
-            continue;
-        };
+        let (leads, owns) = (cell.leader().await, cell.owner(0, &name).expect("it is active"));
         if leads == owns || keeper(cell, 0, &name) == owns {
             continue;
         }
-        within("the record is in a segment", || {
-            record(cell, owns, &name).tail.seq_num == 1
+        eventually("the record is in a segment", async || {
+            cell.record(owns, &name).tail.seq_num == 1
         })
         .await;
         cell.leave_behind(owns);
         cell.meta(leads).linearize().await.unwrap();
-        if record(cell, leads, &name).open.is_some() && record(cell, owns, &name).open.is_some() {
+        if cell.record(leads, &name).open.is_some() && cell.record(owns, &name).open.is_some() {
             return (name, owns);
         }
         // It rested just then.
@@ -82,7 +52,7 @@ async fn owner_left_behind(cell: &Cell) -> (StreamName, usize) {
 
 /// The owner asks the group to let the stream rest, and does not learn that it did. Somebody else opens the stream on
 /// another channel. What the owner is told then, and what it knows itself, do not fit together.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_owner_that_does_not_see_why_its_stream_may_not_rest_does_not_serve_it_again() {
     let cell = Cell::start_with(|settings| Settings {
         idle_timeout: Some(Duration::from_millis(100)),
@@ -91,9 +61,12 @@ async fn an_owner_that_does_not_see_why_its_stream_may_not_rest_does_not_serve_i
     })
     .await;
     let (name, behind) = owner_left_behind(&cell).await;
-    let leads = leader(&cell).expect("a leader");
-    within("the stream rests", || record(&cell, leads, &name).open.is_none()).await;
-    let opened = record(&cell, behind, &name).open.expect("it is not known there");
+    let leads = cell.leader().await;
+    eventually("the stream rests", async || {
+        cell.record(leads, &name).open.is_none()
+    })
+    .await;
+    let opened = cell.record(behind, &name).open.expect("it is not known there");
 
     let state = cell.meta(leads).state();
     let other = state.channels().unwrap().into_iter().find(|channel| {
@@ -101,7 +74,7 @@ async fn an_owner_that_does_not_see_why_its_stream_may_not_rest_does_not_serve_i
         channel.channel != opened.channel && owner.is_some_and(|owner| owner != behind)
     });
     let activate = ActivateStream {
-        stream: record(&cell, leads, &name).id,
+        stream: cell.record(leads, &name).id,
         channel: other.expect("another channel").channel,
     };
     cell.meta(leads).propose(activate).await.unwrap();
@@ -125,13 +98,7 @@ async fn an_owner_that_does_not_see_why_its_stream_may_not_rest_does_not_serve_i
 
 /// Whether the read shows the stream's first record; `None` if nobody says what is there.
 async fn shows_first(cell: &Cell, node: usize, name: &StreamName) -> Option<bool> {
-    let request = ReadRequest {
-        start: ReadStart::SeqNum(0),
-        clamp: false,
-        limits: ReadLimits::default(),
-        wait: None,
-    };
-    match timeout(A_WHILE, cell.node(node).read(&cell.basin, name, request)).await {
+    match timeout(A_WHILE, cell.node(node).read(&cell.basin, name, from_start())).await {
         Ok(Ok(batch)) => Some(batch.count as u64 == batch.end_seq()),
         Ok(Err(ServiceError::ReadPastTail { .. })) => Some(false),
         Ok(Err(error)) if is_deleted(&error) => Some(false),
@@ -152,7 +119,7 @@ fn is_deleted(error: &ServiceError) -> bool {
 /// The group knows that something is gone, and the stream's owner does not. Whoever hears that it is gone hears the same
 /// from every node afterwards.
 async fn nobody_shows_it_again(cell: &Cell, name: &StreamName, behind: usize) {
-    let leads = leader(cell).expect("a leader");
+    let leads = cell.leader().await;
     let deadline = Instant::now() + A_WHILE * 5;
     while Instant::now() < deadline {
         if shows_first(cell, leads, name).await == Some(false) {
@@ -162,15 +129,15 @@ async fn nobody_shows_it_again(cell: &Cell, name: &StreamName, behind: usize) {
         sleep(Duration::from_millis(50)).await;
     }
     cell.wire.heal();
-    let deadline = Instant::now() + PATIENCE;
     for node in [leads, behind] {
-        while shows_first(cell, node, name).await != Some(false) {
-            assert!(Instant::now() < deadline, "node {node} still shows it");
-        }
+        eventually("no node shows it", async || {
+            shows_first(cell, node, name).await == Some(false)
+        })
+        .await;
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn records_that_were_found_to_be_too_old_are_shown_by_no_owner_that_lags_behind() {
     let cell = Cell::start_with(|settings| Settings {
         // What is flushed is read from segments.
@@ -179,8 +146,8 @@ async fn records_that_were_found_to_be_too_old_are_shown_by_no_owner_that_lags_b
     })
     .await;
     let (name, behind) = owner_left_behind(&cell).await;
-    let leads = leader(&cell).expect("a leader");
-    let stream = record(&cell, leads, &name).id;
+    let leads = cell.leader().await;
+    let stream = cell.record(leads, &name).id;
     let age = StreamReconfiguration {
         retention: Patch::Set(RetentionPolicy::Age(1)),
         ..StreamReconfiguration::default()
@@ -194,7 +161,7 @@ async fn records_that_were_found_to_be_too_old_are_shown_by_no_owner_that_lags_b
         now_ms: None,
     };
     cell.meta(leads).propose(reconfigure).await.unwrap();
-    within("the record is too old", || {
+    eventually("the record is too old", async || {
         let record = cell.meta(leads).state().stream_by_id(stream).unwrap();
         record.expect("the stream").trim == 1
     })
@@ -203,11 +170,11 @@ async fn records_that_were_found_to_be_too_old_are_shown_by_no_owner_that_lags_b
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_stream_that_was_found_to_be_deleted_is_shown_by_no_owner_that_lags_behind() {
     let cell = Cell::start().await;
     let (name, behind) = owner_left_behind(&cell).await;
-    let leads = leader(&cell).expect("a leader");
+    let leads = cell.leader().await;
     let delete = DeleteStream {
         basin: cell.basin.clone(),
         name: name.clone(),

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use millrace_raft::version::VERSION_MAX;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use crate::cell::{Cell, PATIENCE, stream};
+use crate::cell::{Cell, PATIENCE, eventually, stream};
 
 /// Longer than a lease in these tests, and than the leader waits before it expires a node.
 const BUSY_FOR: Duration = Duration::from_secs(5);
@@ -17,11 +17,10 @@ async fn leases_are_renewed_while_no_thread_for_clients_is_free() {
     let cell = Cell::start().await;
     let all_have_leases = || cell.nodes.iter().flatten().all(|node| node.channels.may_answer());
     let is_newest = |node| cell.meta(node).version().unwrap() == VERSION_MAX;
-    let deadline = Instant::now() + PATIENCE;
-    while !(all_have_leases() && (0..3).all(is_newest)) {
-        assert!(Instant::now() < deadline, "the cluster did not settle");
-        sleep(Duration::from_millis(20)).await;
-    }
+    eventually("the cluster has settled", async || {
+        all_have_leases() && (0..3).all(is_newest)
+    })
+    .await;
     let registrations = || {
         let nodes = cell.meta(0).state().nodes().unwrap().into_iter();
         nodes

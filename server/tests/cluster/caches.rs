@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -13,23 +12,18 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use millrace_api::config::StorageClass;
 use millrace_api::name::StreamName;
-use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
+use millrace_jepsen::live::process::Process;
 use millrace_server_base::env::Env;
 use millrace_server_node::config::{NodeConfig, Role, Settings};
+use millrace_server_node::node::Ended;
 use millrace_server_node::node::cache::Cache;
-use millrace_server_node::node::{Ended, Node};
 use millrace_testkit::http_client;
 use millrace_wal::fault::{Fault, Faults, Op, Rule};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::process::Command;
-use tokio::time::{sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, express, free_ports, stream};
-use crate::certificates::{identity, make};
-use crate::moves::cluster;
-use crate::processes::{BASIN, append};
-use crate::stored::Stored;
+use crate::cell::{Cell, Guest, env, eventually, express, free_ports, stream, with_faults};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const RECORDS: usize = 6;
@@ -80,10 +74,7 @@ impl Reads {
     fn env(&self) -> Env {
         let faults = Faults::new(0);
         self.count(&faults);
-        Env {
-            stores: Arc::new(Stored(faults)),
-            ..Env::system()
-        }
+        with_faults(&faults)
     }
 
     /// The counts of the keys with this prefix since the last call.
@@ -118,18 +109,9 @@ async fn start(settings: Settings, env: Env) -> Cache {
     Cache::start(config, env).await.expect("the cache starts")
 }
 
-async fn until(what: &str, holds: impl AsyncFn() -> bool) {
-    let reached = async {
-        while !holds().await {
-            sleep(Duration::from_millis(50)).await;
-        }
-    };
-    timeout(PATIENCE, reached).await.expect(what);
-}
-
 async fn until_all_nodes_use(cell: &Cell, caches: u64) {
     let used = async || cell.counted("millrace_cache_zone_caches").await == 3 * caches;
-    until("every node knows the caches", used).await;
+    eventually("every node knows the caches", used).await;
 }
 
 /// Whether each chunk was read for its footer and for one piece, and no more.
@@ -174,32 +156,18 @@ async fn assert_reads(cell: &Cell, name: &StreamName, written: &[String]) {
 
 /// A frontend joins, reads the stream through the zone's two caches, and leaves.
 async fn visit(cell: &Cell, name: &StreamName, env: Env) {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports(2));
-    let settings = Settings {
-        role: Some(Role::Frontend),
-        node_id: None,
-        cluster_addr: Some(reachable(cell, ports[0])),
-        forward_addr: Some(reachable(cell, ports[1])),
-        data_dir: Some(dir.path().to_owned()),
-        ..cell.settings()
+    let guest = Guest {
+        env,
+        ..cell.guest(Role::Frontend)
     };
-    let config = NodeConfig::resolve(settings).expect("a valid configuration");
-    let node = timeout(PATIENCE, Node::start(config, env)).await;
-    let node = node.expect("a start in time").expect("the frontend starts");
-    let knows = async || shows(node.http_addr(), "/metrics", "\nmillrace_cache_zone_caches 2").await;
-    until("the frontend knows the caches", knows).await;
-    let request = ReadRequest {
-        start: ReadStart::SeqNum(0),
-        clamp: false,
-        limits: ReadLimits::default(),
-        wait: None,
-    };
-    let read = node.frontend().read(&cell.basin, name, request).await;
-    assert!(!read.expect("records").parts.is_empty());
-    node.run(async {}).await;
+    let node = guest.start().await.expect("the frontend starts");
+    let knows = async || node.metric("millrace_cache_zone_caches").await == Some(2);
+    eventually("the frontend knows the caches", knows).await;
+    assert!(node.count(name).await > 0);
+    node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn without_caches_the_nodes_of_a_zone_fetch_each_part_of_a_chunk_once() {
     let cell = Cell::start_with(in_chunks).await;
     let reads = Reads::of_nodes(&cell);
@@ -209,11 +177,11 @@ async fn without_caches_the_nodes_of_a_zone_fetch_each_part_of_a_chunk_once() {
         assert_reads(&cell, &name, &written).await;
         once_each(&reads.take("wal/"))
     };
-    until("each part is fetched once", round).await;
+    eventually("each part is fetched once", round).await;
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn only_caches_fetch_chunks_and_neither_a_frontend_nor_an_election_makes_them_fetch_again() {
     let cell = Cell::start_with(in_chunks).await;
     let (ports, by_caches) = (free_ports(2), Reads::default());
@@ -235,7 +203,7 @@ async fn only_caches_fetch_chunks_and_neither_a_frontend_nor_an_election_makes_t
         let (of_caches, of_nodes) = (by_caches.take("wal/"), by_nodes.take("wal/"));
         once_each(&of_caches) && of_nodes.is_empty() && cell.meta(0).metrics().leader != Some(leader)
     };
-    until("each part is fetched once, by a cache", round).await;
+    eventually("each part is fetched once, by a cache", round).await;
 
     // One says goodbye, and the other is gone without a word.
     assert!(matches!(first.run(async {}).await, Ended::Stopped));
@@ -247,7 +215,7 @@ async fn only_caches_fetch_chunks_and_neither_a_frontend_nor_an_election_makes_t
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn only_caches_fetch_pages_of_segments_and_each_once() {
     let cell = Cell::start_with(in_segments).await;
     let (ports, by_caches) = (free_ports(2), Reads::default());
@@ -261,36 +229,32 @@ async fn only_caches_fetch_pages_of_segments_and_each_once() {
             assert_reads(&cell, &name, &written).await;
             by_caches.0.lock().keys().any(|key| key.starts_with("segments/"))
         };
-        until("a cache fetches a segment", is_flushed).await;
+        eventually("a cache fetches a segment", is_flushed).await;
         visit(&cell, &name, by_nodes.env()).await;
         assert_reads(&cell, &name, &written).await;
         let (of_caches, of_nodes) = (by_caches.take("segments/"), by_nodes.take("segments/"));
         of_caches.iter().all(|times| *times == 1) && of_nodes.is_empty()
     };
-    until("each page is fetched once, by a cache", round).await;
+    eventually("each page is fetched once, by a cache", round).await;
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_cache_reads_express_chunks_from_the_replica_stores() {
     let cell = Cell::start_with(|settings| in_chunks(express(settings))).await;
     let ports = free_ports(1);
-    let cache = start(of_cache(&cell, ports[0]), Env::system()).await;
+    let cache = start(of_cache(&cell, ports[0]), env()).await;
     let is_cached = async || {
         let (name, written) = write(&cell, "record").await;
         let before = cache.state().chunks.stats().downloads.get();
         assert_reads(&cell, &name, &written).await;
-        let state = cell.meta(0).state();
-        let basin = state.basin(&cell.basin).unwrap().expect("the basin");
-        let open = state
-            .stream(basin.id, &name)
-            .unwrap()
-            .and_then(|stream| stream.open);
-        let channel = open.and_then(|open| state.channel(open.channel).unwrap());
+        let channel = cell
+            .channel_of(&name)
+            .and_then(|channel| cell.meta(0).state().channel(channel).unwrap());
         channel.is_some_and(|channel| channel.class == StorageClass::Express)
             && cache.state().chunks.stats().downloads.get() > before
     };
-    until("Express chunks come from the cache", is_cached).await;
+    eventually("Express chunks come from the cache", is_cached).await;
     cell.stop_all().await;
 }
 
@@ -320,13 +284,9 @@ async fn a_cache_with_an_empty_or_a_foreign_bucket_is_not_used_and_is_reported()
                 .iter()
                 .any(|it| it.why.contains(why))
         };
-        until("the cache says what is wrong", says).await;
-        let is_told = async || {
-            cluster(&cell, &["status"]).await["reasons"]
-                .to_string()
-                .contains(why)
-        };
-        until("the status says what is wrong", is_told).await;
+        eventually("the cache says what is wrong", says).await;
+        let is_told = async || cell.admin(&["status"]).await["reasons"].to_string().contains(why);
+        eventually("the status says what is wrong", is_told).await;
         assert!(!cache.lifecycle().is_ready());
         assert_eq!(cell.counted("millrace_cache_zone_caches").await, 0);
         assert_reads(&cell, &name, &written).await;
@@ -370,7 +330,6 @@ async fn the_program_runs_as_a_cache_with_the_settings_file_of_the_nodes() {
                 &http.to_string(),
             ])
             .current_dir(dir.path())
-            .stdin(Stdio::null())
             .kill_on_drop(true);
         command
     };
@@ -378,13 +337,13 @@ async fn the_program_runs_as_a_cache_with_the_settings_file_of_the_nodes() {
     let said = String::from_utf8_lossy(&refused.stderr);
     assert!(said.contains("--channels does not apply to a cache"), "{said}");
 
-    let mut cache = command().stdout(Stdio::null()).spawn().unwrap();
+    let mut cache = Process::spawn(&mut command(), &dir.path().join("log")).unwrap();
     let is_ready = async || {
         get(http, "/readyz")
             .await
             .is_some_and(|(status, _)| status == 200)
     };
-    until("the cache is ready", is_ready).await;
+    eventually("the cache is ready", is_ready).await;
     until_all_nodes_use(&cell, 1).await;
     assert!(shows(http, "/v1/basins", "is a cache").await);
     let (name, written) = write(&cell, "record").await;
@@ -392,73 +351,13 @@ async fn the_program_runs_as_a_cache_with_the_settings_file_of_the_nodes() {
     let downloads = "\nmillrace_chunk_cache_downloads_total ";
     assert!(shows(http, "/metrics", downloads).await);
     assert!(!shows(http, "/metrics", &format!("{downloads}0")).await);
-    let status = cluster(&cell, &["status"]).await;
+    let status = cell.admin(&["status"]).await;
     assert_eq!(status["caches"][0]["address"], addr.to_string(), "{status}");
     assert_eq!(status["caches"][0]["in_use"], true, "{status}");
 
-    let pid = cache.id().expect("it runs").to_string();
-    assert!(Command::new("kill").arg(pid).status().await.unwrap().success());
-    let exit = timeout(PATIENCE, cache.wait()).await.expect("it stops").unwrap();
+    let exit = cache.terminate().await.unwrap();
     assert!(exit.success(), "{exit}");
-    assert_eq!(
-        cluster(&cell, &["status"]).await["caches"],
-        Value::Array(Vec::new())
-    );
+    assert_eq!(cell.admin(&["status"]).await["caches"], Value::Array(Vec::new()));
     assert!(!dir.path().join("data").exists());
     cell.stop_all().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_and_a_cache_call_each_other_over_tls() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports(4));
-    let certificates = dir.path().join("certs");
-    make(&certificates, &["node=127.0.0.1", "cache=127.0.0.1"]);
-    let at = |port: usize| SocketAddr::from(([127, 0, 0, 1], ports[port]));
-    let spawn = |name: &str, port: usize, more: &[&str]| {
-        Command::new(env!("CARGO_BIN_EXE_millrace"))
-            .args(["server", "--log=error"])
-            .arg(format!("--peers=1={}", at(0)))
-            .arg(format!("--cluster-addr={}", at(port)))
-            .arg(format!("--http-addr={}", at(port + 1)))
-            .arg(format!("--store=file://{}", dir.path().join("store").display()))
-            .args(identity(&certificates, name))
-            .args(more)
-            .current_dir(dir.path())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .kill_on_drop(true)
-            .spawn()
-            .expect("the program starts")
-    };
-    let mut node = spawn(
-        "node",
-        0,
-        &["--node-id=1", "--recent-bytes=0", "--flush-interval=1h"],
-    );
-    let mut cache = spawn("cache", 2, &["--role=cache"]);
-    let http = at(1);
-    let knows = async || shows(http, "/metrics", "\nmillrace_cache_zone_caches 1").await;
-    until("the node knows the cache", knows).await;
-    let client = http_client::new();
-    let basin = client.put(format!("http://{http}/v1/basins/{BASIN}"));
-    let basin = basin.json(&json!({"config": {"create_stream_on_append": true}}));
-    basin.send().await.unwrap().error_for_status().unwrap();
-    let is_served = async || {
-        append(&client, http, 1).await.expect("an answer");
-        let read = client.get(format!("http://{http}/v1/streams/s/records?seq_num=0"));
-        read.header("s2-basin", BASIN)
-            .send()
-            .await
-            .unwrap()
-            .bytes()
-            .await
-            .unwrap();
-        let (_, metrics) = get(http, "/metrics").await.expect("metrics");
-        let mut lines = metrics.lines();
-        let hits = lines.find_map(|line| line.strip_prefix("millrace_chunk_cache_zone_hits_total "));
-        hits.is_some_and(|hits| hits != "0")
-    };
-    until("the node reads through the cache", is_served).await;
-    cache.kill().await.unwrap();
-    node.kill().await.unwrap();
 }

@@ -6,24 +6,15 @@ use millrace_api::config::{BasinReconfiguration, Named, StorageClass, StreamConf
 use millrace_api::id::StreamId;
 use millrace_raft::command::{CreateActiveStream, CreateMode, CreateStream};
 use millrace_server_node::config::Settings;
-use tokio::time::{Instant, sleep};
 
-use crate::cell::{Cell, PATIENCE, stream};
-
-async fn within(what: &str, done: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !done() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
-        sleep(Duration::from_millis(5)).await;
-    }
-}
+use crate::cell::{Cell, eventually, stream};
 
 fn applied(cell: &Cell, command: &str) -> u64 {
     let costs = cell.meta(0).apply_costs();
     costs.commands.get(command).map_or(0, |cost| cost.entries)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_first_append_takes_one_entry() {
     let cell = Cell::start().await;
     let change = Named {
@@ -43,7 +34,7 @@ async fn a_first_append_takes_one_entry() {
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_new_stream_whose_append_never_arrives_becomes_dormant() {
     let cell = Cell::start_with(|settings| Settings {
         idle_timeout: Some(Duration::from_millis(100)),
@@ -74,7 +65,7 @@ async fn a_new_stream_whose_append_never_arrives_becomes_dormant() {
         };
         assert!(meta.propose(command).await.unwrap().stream.open.is_some());
         let is_dormant = || meta.state().stream_by_id(id).unwrap().unwrap().open.is_none();
-        within("the stream is dormant", is_dormant).await;
+        eventually("the stream is dormant", async || is_dormant()).await;
     }
     assert_eq!(applied(&cell, "DeactivateStream"), 0, "they go in groups");
     cell.stop_all().await;

@@ -3,21 +3,17 @@
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use millrace_api::batch::AppendBatch;
 use millrace_api::config::StreamConfig;
-use millrace_api::proto::{AppendInput, AppendRecord};
-use millrace_server_base::env::Env;
-use millrace_server_service::operations::types::CreateStream;
 use tokio::time::sleep;
 
-use crate::cell::{Cell, stream};
+use crate::cell::{Cell, batch_with, env, stream};
 
 /// More than records are kept by default.
 const WRONG_MS: i64 = 30 * 24 * 3600 * 1000;
 /// Time for a flush, and for several looks for records that are too old.
 const ROUNDS: Duration = Duration::from_millis(1500);
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_whose_clock_is_wrong_lets_go_of_nothing_and_stamps_nothing_as_old() {
     let cell = Cell::start_with(|mut settings| {
         settings.recent_bytes = Some(ByteSize::b(0));
@@ -50,7 +46,7 @@ async fn a_node_whose_clock_is_wrong_lets_go_of_nothing_and_stamps_nothing_as_ol
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn records_show_the_time_of_the_others_where_their_owner_is_wrong() {
     let cell = Cell::start().await;
     // Some of each owner.
@@ -58,7 +54,7 @@ async fn records_show_the_time_of_the_others_where_their_owner_is_wrong() {
     for name in &names {
         cell.create(0, name).await;
     }
-    let right_ms = Env::system().now_ms();
+    let right_ms = env().now_ms();
     for node in 0..3 {
         // Until the leader has heard all clocks: only one is wrong at a time.
         sleep(ROUNDS).await;
@@ -76,7 +72,7 @@ async fn records_show_the_time_of_the_others_where_their_owner_is_wrong() {
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_empty_stream_does_not_go_because_a_clock_was_wrong_when_it_became_empty() {
     let cell = Cell::start_with(|mut settings| {
         settings.housekeeping_interval = Some(Duration::from_millis(200));
@@ -84,13 +80,9 @@ async fn an_empty_stream_does_not_go_because_a_clock_was_wrong_when_it_became_em
         settings
     })
     .await;
-    let request = CreateStream {
-        config: StreamConfig {
-            delete_on_empty_min_age_secs: Some(24 * 3600),
-            ..StreamConfig::default()
-        }
-        .into(),
-        ..CreateStream::default()
+    let config = StreamConfig {
+        delete_on_empty_min_age_secs: Some(24 * 3600),
+        ..StreamConfig::default()
     };
     for node in 0..3 {
         // Until the leader has heard all clocks: only one is wrong at a time.
@@ -98,8 +90,7 @@ async fn an_empty_stream_does_not_go_because_a_clock_was_wrong_when_it_became_em
         cell.world(node).set_clock(-WRONG_MS);
         let names = (0..12).map(|number| stream(format!("{node}/{number}")));
         for name in names.clone() {
-            let created = cell.node(node).create_stream(&cell.basin, name, request.clone());
-            created.await.expect("a stream");
+            cell.running(node).create_with(&name, config.clone()).await;
         }
         sleep(ROUNDS).await;
         cell.world(node).set_clock(0);
@@ -110,7 +101,7 @@ async fn an_empty_stream_does_not_go_because_a_clock_was_wrong_when_it_became_em
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_timestamp_that_the_client_took_before_sending_is_kept() {
     let cell = Cell::start().await;
     // Two slow clocks make the median late, as the transit time of heartbeats does, but by a known amount.
@@ -121,16 +112,9 @@ async fn a_timestamp_that_the_client_took_before_sending_is_kept() {
     let mut checked = 0;
     for name in (0..).map(stream) {
         cell.create(0, &name).await;
-        let now_ms = Env::system().now_ms();
-        let input = AppendInput {
-            records: vec![AppendRecord {
-                timestamp: Some(now_ms),
-                ..AppendRecord::default()
-            }],
-            ..AppendInput::default()
-        };
-        let batch = AppendBatch::from_proto(input).unwrap();
-        let ack = cell.node(0).append(&cell.basin, &name, batch).await.unwrap();
+        let now_ms = env().now_ms();
+        let batch = batch_with(|input| input.records[0].timestamp = Some(now_ms));
+        let ack = cell.running(0).append_batch(&name, batch).await.unwrap();
         if cell.owner(0, &name) == Some(0) {
             assert_eq!(ack.start.timestamp, now_ms, "{name}");
             checked += 1;

@@ -6,28 +6,12 @@ use millrace_api::name::StreamName;
 use millrace_server_node::config::Settings;
 use tokio::time::{sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, stream};
+use crate::cell::{Cell, PATIENCE};
 
 const MIB: u64 = 1 << 20;
 const PLENTY: u64 = 150 * MIB;
 /// Less than the reserve of 32 MiB, but enough for the metadata.
 const FULL: u64 = 6 * MIB;
-
-/// A stream of each owner.
-async fn streams(cell: &Cell) -> Vec<StreamName> {
-    let mut of_owners = [None, None, None];
-    for name in (0..).map(stream) {
-        cell.create(0, &name).await;
-        cell.append(0, &name, "first").await.unwrap();
-        if let Some(owner) = cell.owner(0, &name) {
-            of_owners[owner] = Some(name);
-        }
-        if of_owners.iter().all(Option::is_some) {
-            break;
-        }
-    }
-    of_owners.into_iter().flatten().collect()
-}
 
 /// Appends to every stream through every node until all of them accept, or all say that the disk is full.
 /// Counts what was accepted.
@@ -63,7 +47,7 @@ async fn until_all(cell: &Cell, names: &[StreamName], accept: bool, records: &mu
 
 /// Sets the free space of the nodes, step by step, and expects each time that appends are accepted or refused.
 async fn walk(cell: Cell, steps: &[([u64; 3], bool)]) {
-    let names = streams(&cell).await;
+    let names = cell.stream_per_owner().await;
     let mut records = [1; 3];
     for (free, accept) in steps {
         for (node, free) in free.iter().enumerate() {
@@ -79,12 +63,12 @@ async fn walk(cell: Cell, steps: &[([u64; 3], bool)]) {
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_full_shared_store_is_reported_through_every_node() {
     walk(Cell::start().await, &[([FULL; 3], false), ([PLENTY; 3], true)]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn appends_stop_on_all_nodes_when_two_of_three_disks_are_full() {
     let on_disks = |settings| Settings {
         store: None,

@@ -7,14 +7,12 @@ use millrace_api::config::{BasinConfig, Cipher};
 use millrace_api::error::ErrorCode;
 use millrace_api::name::StreamName;
 use millrace_api::proto;
-use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
 use millrace_server_base::error::ServiceError;
 use millrace_server_service::cipher::RequestKey;
 use millrace_server_service::operations::Writer;
 use millrace_server_service::operations::types::CreateBasin;
-use prost::Message;
 
-use crate::cell::{Cell, batch, stream};
+use crate::cell::{Cell, batch, decode, from_start, stream};
 
 fn key(byte: u8) -> RequestKey {
     let mut headers = HeaderMap::new();
@@ -29,19 +27,11 @@ async fn read(
     name: &StreamName,
     key: &RequestKey,
 ) -> Result<Vec<String>, ServiceError> {
-    let request = ReadRequest {
-        start: ReadStart::SeqNum(0),
-        clamp: false,
-        limits: ReadLimits::default(),
-        wait: None,
-    };
     let read = cell
         .node(node)
-        .read_for(None, key, &cell.basin, name, request)
+        .read_for(None, key, &cell.basin, name, from_start())
         .await?;
-    let records = proto::ReadBatch::decode(&read.parts.concat()[..])
-        .unwrap()
-        .records;
+    let records = decode(read.parts);
     let text = |record: proto::SequencedRecord| String::from_utf8(record.body.to_vec()).unwrap();
     Ok(records.into_iter().map(text).collect())
 }
@@ -66,7 +56,7 @@ async fn send(
     starts
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn every_node_encrypts_for_every_owner_and_what_is_sent_again_is_applied_once() {
     let cell = Cell::start().await;
     for (cipher, name) in [

@@ -60,13 +60,8 @@ async fn a_planned_stop_loses_nothing_and_sessions_go_on() {
         .collect()
         .await;
     for (name, sent) in names.iter().zip(sent) {
-        let mut all = Vec::new();
-        let tail = cell.node(0).check_tail(&cell.basin, name).await.unwrap().seq_num;
-        while (all.len() as u64) < tail {
-            let more = cell.bodies_from(1, name, all.len() as u64).await;
-            assert!(!more.is_empty());
-            all.extend(more);
-        }
+        let all = cell.running(1).all_bodies(name).await;
+        assert_eq!(all.len() as u64, cell.running(0).tail(name).await);
         let numbers: Vec<u64> = all.iter().filter_map(|body| body.parse().ok()).collect();
         assert!(
             numbers.iter().copied().eq(0..sent),

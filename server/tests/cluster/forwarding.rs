@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use millrace_api::error::ErrorCode;
-use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
+use millrace_api::read::{ReadLimits, ReadRequest};
 use millrace_server_base::error::ServiceError;
-use millrace_server_node::config::Settings;
 use millrace_server_service::cipher::RequestKey;
 use millrace_server_service::operations::types::ReadEvent;
 use millrace_wal::fault::{Op, Rule};
 
-use crate::cell::{Cell, PATIENCE, batch, stream};
+use crate::cell::{Cell, PATIENCE, batch, batch_with, from_start, stream};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_answers_for_every_stream() {
@@ -40,13 +39,12 @@ async fn sessions_and_followers_work_through_nodes_that_are_not_the_owner() {
     let name = stream("s");
     cell.create(0, &name).await;
     let follow = ReadRequest {
-        start: ReadStart::SeqNum(0),
-        clamp: false,
         limits: ReadLimits {
             count: Some(300),
             ..ReadLimits::default()
         },
         wait: Some(PATIENCE),
+        ..from_start()
     };
     let mut followers = Vec::new();
     for node in 0..3 {
@@ -95,13 +93,8 @@ async fn conditions_and_deletions_hold_whichever_node_is_asked() {
     let name = stream("s");
     cell.create(0, &name).await;
     cell.append(1, &name, "first").await.unwrap();
-    let expects_none = millrace_api::proto::AppendInput {
-        records: vec![Default::default()],
-        match_seq_num: Some(0),
-        fencing_token: None,
-    };
     for node in 0..3 {
-        let batch = millrace_api::batch::AppendBatch::from_proto(expects_none.clone()).unwrap();
+        let batch = batch_with(|input| input.match_seq_num = Some(0));
         let refused = cell.node(node).append(&cell.basin, &name, batch).await;
         assert_eq!(refused, Err(ServiceError::SeqNumMismatch { next: 1 }));
     }
@@ -121,15 +114,10 @@ async fn conditions_and_deletions_hold_whichever_node_is_asked() {
 }
 
 /// The owner reads about 8,000 of them. The others wait in HTTP/2 as two small frames each.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_link_keeps_its_connection_while_many_small_appends_wait() {
     const APPENDS: u64 = 25_000;
-    let patient = |settings| Settings {
-        append_timeout: Some(10 * PATIENCE),
-        election_timeout: Some(Duration::from_secs(3)),
-        ..settings
-    };
-    let cell = Cell::start_with(patient).await;
+    let cell = Cell::start().await;
     let name = stream("s");
     cell.create(0, &name).await;
     cell.append(0, &name, "first").await.unwrap();
@@ -145,10 +133,11 @@ async fn a_link_keeps_its_connection_while_many_small_appends_wait() {
         );
         appends.spawn(async move { node.append(&basin, &name, batch("x")).await });
         if count % 100 == 0 {
-            // Heartbeats share these threads.
+            // Otherwise the appends share large frames.
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
+    // The clock advances only when every append has gone as far as it can.
     tokio::time::sleep(Duration::from_secs(2)).await;
     stall.open();
     while let Some(answer) = appends.join_next().await {

@@ -2,15 +2,12 @@
 
 use std::time::Duration;
 
-use millrace_raft::version::VERSION_MAX;
 use millrace_server_node::config::Settings;
 use millrace_testkit::http_client;
 use reqwest::Method;
 use serde_json::{Value, json};
-use tokio::time::{sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, stream};
-use crate::moves::cluster;
+use crate::cell::{Cell, eventually, stream};
 
 const START: u64 = 1 << 40;
 
@@ -23,24 +20,22 @@ async fn ask(
     body: Value,
 ) -> (u16, Value) {
     let url = format!("http://{}/v1/streams/s/{path}", cell.http(node));
-    let answered = async {
-        loop {
-            let mut request = http_client::new().request(method.clone(), &url);
-            if let Some(id) = id {
-                request = request.header("millrace-import", id);
-            }
-            let request = request.header("s2-basin", cell.basin.as_str()).json(&body);
-            let response = request.send().await.expect("an answer");
-            if !response.status().is_server_error() {
-                return (
-                    response.status().as_u16(),
-                    response.json::<Value>().await.expect("JSON"),
-                );
-            }
-            sleep(Duration::from_millis(50)).await;
+    eventually("the answer is final", async || {
+        let mut request = http_client::new().request(method.clone(), &url);
+        if let Some(id) = id {
+            request = request.header("millrace-import", id);
         }
-    };
-    timeout(PATIENCE, answered).await.expect("an answer in time")
+        let request = request.header("s2-basin", cell.basin.as_str()).json(&body);
+        let response = request.send().await.expect("an answer");
+        if response.status().is_server_error() {
+            return None;
+        }
+        Some((
+            response.status().as_u16(),
+            response.json::<Value>().await.expect("JSON"),
+        ))
+    })
+    .await
 }
 
 async fn append(cell: &Cell, node: usize, id: &str, number: u64) -> u16 {
@@ -74,12 +69,7 @@ async fn an_import_stays_closed_across_a_move_and_a_takeover_and_ends_at_its_tai
         ..settings
     })
     .await;
-    let finalized = async {
-        while cell.meta(0).version().unwrap() < VERSION_MAX {
-            sleep(Duration::from_millis(50)).await;
-        }
-    };
-    timeout(PATIENCE, finalized).await.expect("the newest version");
+    cell.finalize().await;
     let name = stream("s");
     let begin = json!({"origin": "source", "start": {"seq_num": START, "timestamp": 5}});
     let (_, begun) = ask(&cell, 0, None, (Method::PUT, "import"), begin).await;
@@ -91,8 +81,7 @@ async fn an_import_stays_closed_across_a_move_and_a_takeover_and_ends_at_its_tai
 
     let channels = cell.meta(0).state().channels().expect("channels");
     for channel in &channels[..2] {
-        let to = channel.channel.to_string();
-        cluster(&cell, &["move", cell.basin.as_ref(), name.as_ref(), &to]).await;
+        cell.move_stream(&name, channel.channel).await;
     }
     assert_shut_out(&cell, 0..3).await;
     assert_eq!(append(&cell, 1, id, 3).await, 200);

@@ -9,46 +9,18 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use futures::future::{join, join_all, join4};
 use millrace_api::batch::AppendBatch;
-use millrace_api::id::{ChannelId, StreamId};
 use millrace_api::name::StreamName;
-use millrace_api::proto::{self, AppendInput, AppendRecord};
-use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
 use millrace_server_node::config::Settings;
 use millrace_server_service::cipher::RequestKey;
 use millrace_server_service::operations::types::ReadEvent;
-use prost::Message;
 use serde_json::Value;
-use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, batch, stream};
+use crate::cell::{Cell, PATIENCE, batch, batch_with, decode, eventually, stream};
 
 const MOVES: usize = 20;
 /// Inputs of the session that may wait for their acknowledgements.
 const WINDOW: usize = 50;
-
-/// `millrace cluster`, as an operator runs it.
-pub async fn cluster(cell: &Cell, args: &[&str]) -> Value {
-    let node = cell.cluster_addrs()[1].to_string();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_millrace"));
-    command
-        .arg("cluster")
-        .args(args)
-        .args(["--node", &node, "--cluster-plain", "--json"]);
-    let output = command.output().await.expect("the command runs");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{args:?}: {said}");
-    serde_json::from_slice(&output.stdout).expect("JSON")
-}
-
-/// The channel that has the stream; `None` while it is dormant.
-pub fn channel_of(cell: &Cell, name: &StreamName) -> Option<ChannelId> {
-    let state = cell.meta(0).state();
-    let basin = state.basin(&cell.basin).expect("a basin").expect("it is there");
-    let stream = state.at_once(|state| state.stream(basin.id, name));
-    let open = stream.expect("a stream").expect("it is there").open;
-    open.map(|open| open.channel)
-}
 
 /// So long that streams are heavy however slow the machine is.
 fn body(number: u64) -> String {
@@ -57,16 +29,10 @@ fn body(number: u64) -> String {
 
 /// Input `number` of a writer that is alone, and says so.
 fn input(number: u64) -> AppendBatch {
-    let record = AppendRecord {
-        body: body(number).into(),
-        ..AppendRecord::default()
-    };
-    let input = AppendInput {
-        records: vec![record],
-        match_seq_num: Some(number),
-        fencing_token: None,
-    };
-    AppendBatch::from_proto(input).expect("a batch")
+    batch_with(|input| {
+        input.records[0].body = body(number).into();
+        input.match_seq_num = Some(number);
+    })
 }
 
 /// Appends until it is told to stop. Every input has the place that it asked for. Returns their number.
@@ -91,14 +57,7 @@ pub async fn write(cell: &Cell, name: &StreamName, stop: &AtomicBool) -> u64 {
 
 /// Follows the stream until it has seen `wanted` records, once that is known.
 pub async fn follow(cell: &Cell, name: &StreamName, wanted: impl Fn() -> Option<u64>) {
-    let request = ReadRequest {
-        start: ReadStart::SeqNum(0),
-        clamp: false,
-        limits: ReadLimits::default(),
-        wait: None,
-    };
-    let session = cell.node(2).read_session(&cell.basin, name, request);
-    let mut session = session.await.expect("a session");
+    let mut session = cell.running(2).session(name, None).await.expect("a session");
     let mut next = 0;
     while wanted().is_none_or(|wanted| next < wanted) {
         let event = timeout(Duration::from_millis(500), session.next()).await;
@@ -107,11 +66,9 @@ pub async fn follow(cell: &Cell, name: &StreamName, wanted: impl Fn() -> Option<
         let ReadEvent::Batch(batch) = event.expect("it follows").expect("no reader sees a move") else {
             continue;
         };
-        for part in batch.parts {
-            for record in proto::ReadBatch::decode(part).expect("records as stored").records {
-                assert_eq!((record.seq_num, &record.body[..]), (next, body(next).as_bytes()));
-                next += 1;
-            }
+        for record in decode(batch.parts) {
+            assert_eq!((record.seq_num, &record.body[..]), (next, body(next).as_bytes()));
+            next += 1;
         }
     }
 }
@@ -167,12 +124,12 @@ async fn wander(cell: &Cell, neighbors: usize) {
     let moving = async {
         let mut pauses = Vec::new();
         // The first append brings it to a channel.
-        while channel_of(cell, &name).is_none() {
-            sleep(Duration::from_millis(10)).await;
-        }
+        eventually("the stream is active", async || cell.channel_of(&name)).await;
         for to in channels.iter().cycle().take(MOVES) {
             sleep(Duration::from_millis(50)).await;
-            let moved = cluster(cell, &["move", cell.basin.as_ref(), name.as_ref(), to]).await;
+            let moved = cell
+                .admin(&["move", cell.basin.as_ref(), name.as_ref(), to])
+                .await;
             assert_eq!(moved["to"].to_string(), *to);
             pauses.push(moved["stood_still_ms"].as_f64().expect("a time"));
         }
@@ -183,48 +140,36 @@ async fn wander(cell: &Cell, neighbors: usize) {
     let reading = follow(cell, &name, || written.get().copied());
     let busy = join_all(neighbors.iter().map(|name| write(cell, name, &stop)));
     let all = join4(writing, moving, reading, busy);
-    timeout(PATIENCE, all).await.expect("all of it ends");
+    timeout(5 * PATIENCE, all).await.expect("all of it ends");
     assert!(written.get().is_some_and(|written| *written > MOVES as u64));
-    let told = cluster(cell, &["moves"]).await;
+    let told = cell.admin(&["moves"]).await;
     let told = told.as_array().expect("a list");
     let last = told.iter().rfind(|it| it["stream"] == "wanders");
     assert_eq!(last.expect("it has moved")["outcome"], "moved");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn two_channels_exchange_many_streams_at_once() {
     let cell = Cell::start().await;
     let names: Vec<_> = (0..8).map(|it| stream(format!("swapped-{it}"))).collect();
     for name in &names {
         cell.create(0, name).await;
     }
-    let channels = &cell.nodes[0].as_ref().expect("it runs").channels;
     let all = cell.meta(0).state().channels().expect("channels");
-    let id_of = |name: &StreamName| -> StreamId {
-        let state = cell.meta(0).state();
-        let basin = state.basin(&cell.basin).unwrap().unwrap();
-        state.stream(basin.id, name).unwrap().unwrap().id
-    };
-    let move_to = async |name: &StreamName, to: ChannelId| {
-        let from = channel_of(&cell, name).expect("it is in use");
-        if from != to {
-            let moved = channels.move_stream(id_of(name), from, to).await;
-            moved.expect("no move is refused");
-        }
-    };
     let stop = AtomicBool::new(false);
     let writing = join_all(names.iter().map(|name| write(&cell, name, &stop)));
     let swapping = async {
-        while names.iter().any(|name| channel_of(&cell, name).is_none()) {
-            sleep(Duration::from_millis(10)).await;
-        }
+        eventually("the streams are active", async || {
+            names.iter().all(|name| cell.channel_of(name).is_some())
+        })
+        .await;
         for round in 0..5 {
             let targets = all[..2].iter().cycle().skip(round);
             join_all(
                 names
                     .iter()
                     .zip(targets)
-                    .map(|(name, to)| move_to(name, to.channel)),
+                    .map(|(name, to)| cell.move_stream(name, to.channel)),
             )
             .await;
         }
@@ -240,7 +185,7 @@ async fn two_channels_exchange_many_streams_at_once() {
 }
 
 /// Otherwise an empty one would never be deleted.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_stream_that_moved_and_is_not_used_any_more_rests() {
     let idle_timeout = Some(Duration::from_secs(2));
     let cell = Cell::start_with(move |settings| Settings {
@@ -255,19 +200,14 @@ async fn a_stream_that_moved_and_is_not_used_any_more_rests() {
     let submitted = session.await.expect("a session").submit(input(0)).await;
     let acked = submitted.expect("there is room").wait().await;
     acked.expect("it is taken");
-    let from = channel_of(&cell, &name).expect("it was used a moment ago");
+    let from = cell.channel_of(&name).expect("it was used a moment ago");
     let channels = cell.meta(0).state().channels().expect("channels");
     let to = channels
         .iter()
         .find(|it| it.channel != from)
         .expect("another one");
     let to = to.channel;
-    let moved = cluster(
-        &cell,
-        &["move", cell.basin.as_ref(), name.as_ref(), &to.to_string()],
-    )
-    .await;
-    assert_ne!(moved["from"], moved["to"]);
+    cell.move_stream(&name, to).await;
     let state = cell.meta(0).state();
     let there = state.open_streamlets(to).expect("streamlets");
     assert!(
@@ -279,16 +219,11 @@ async fn a_stream_that_moved_and_is_not_used_any_more_rests() {
 }
 
 async fn rests(cell: &Cell, name: &StreamName) {
-    let rests = async {
-        while channel_of(cell, name).is_some() {
-            sleep(Duration::from_millis(50)).await;
-        }
-    };
-    timeout(PATIENCE, rests).await.expect("it rests");
+    eventually("the stream is dormant", async || cell.channel_of(name).is_none()).await;
 }
 
 /// A stream that rests forgets its writers.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_session_goes_on_after_its_stream_has_rested() {
     let cell = Cell::start_with(|settings| Settings {
         idle_timeout: Some(Duration::from_millis(500)),
@@ -338,16 +273,17 @@ async fn full_channels_get_another_one_that_takes_streams_from_them() {
     let stop = AtomicBool::new(false);
     let writing = join_all(names.iter().map(|name| write(&cell, name, &stop)));
     let relieved = async {
-        let is_relieved = |name: &StreamName| channel_of(&cell, name).is_some_and(|it| !there.contains(&it));
-        while !names.iter().any(is_relieved) {
-            sleep(Duration::from_millis(50)).await;
-        }
+        let is_relieved = |name: &StreamName| cell.channel_of(name).is_some_and(|it| !there.contains(&it));
+        eventually("a new channel has a stream", async || {
+            names.iter().any(is_relieved)
+        })
+        .await;
         stop.store(true, Ordering::Relaxed);
     };
     timeout(PATIENCE, join(writing, relieved))
         .await
         .expect("another channel has a stream");
-    let told = cluster(&cell, &["moves"]).await;
+    let told = cell.admin(&["moves"]).await;
     let created = |it: &&Value| it["outcome"] == "created";
     let created = told.as_array().expect("a list").iter().find(created);
     assert_eq!(

@@ -12,8 +12,7 @@ use millrace_server_service::operations::{AppendSession, PendingAck};
 use millrace_wal::fault::{Fault, Op, Rule};
 use tokio::time::{sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, batch, stream};
-use crate::moves::cluster;
+use crate::cell::{Cell, PATIENCE, batch, eventually, stream};
 
 /// A stream with one record, its owner, and a channel of another node.
 struct Placed {
@@ -27,19 +26,10 @@ impl Placed {
     async fn new(cell: &Cell) -> Self {
         let name = stream("placed");
         cell.create(0, &name).await;
-        let placed = async {
-            cell.append(0, &name, "first").await.unwrap();
-            cell.meta(0).linearize().await.unwrap();
-            let state = cell.meta(0).state();
-            let basin = state.basin(&cell.basin).unwrap().unwrap();
-            let open = state.stream(basin.id, &name).unwrap().unwrap().open.unwrap();
-            let served = state.channels().unwrap().into_iter().filter(|it| it.activated);
-            let owners = served.filter_map(|it| Some((it.channel, it.owner?.node.0 as usize - 1)));
-            let owners: Vec<_> = owners.collect();
-            let (_, owner) = *owners.iter().find(|it| it.0 == open.channel).unwrap();
-            (owner, *owners.iter().find(|it| it.1 != owner).unwrap())
-        };
-        let (owner, (target, target_owner)) = timeout(PATIENCE, placed).await.unwrap();
+        cell.append(0, &name, "first").await.unwrap();
+        let owner = cell.owner(0, &name).expect("it is active");
+        let target_owner = (owner + 1) % 3;
+        let target = cell.running(target_owner).channels.owned_epochs()[0].0;
         Self {
             name,
             owner,
@@ -47,18 +37,13 @@ impl Placed {
             target_owner,
         }
     }
-
-    async fn move_to_target(&self, cell: &Cell) {
-        let to = self.target.to_string();
-        cluster(cell, &["move", cell.basin.as_ref(), self.name.as_ref(), &to]).await;
-    }
 }
 
 fn chunk_writes(fault: Fault) -> Rule {
     Rule::new(fault).op(Op::Create).key(|key| key.starts_with("wal/"))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn appends_that_a_move_takes_out_of_unsent_chunks_are_stored_once() {
     const APPENDS: u64 = 6;
     let cell = Cell::start_at_version_2(|settings| Settings {
@@ -73,16 +58,18 @@ async fn appends_that_a_move_takes_out_of_unsent_chunks_are_stored_once() {
     // The old owner gives its channel up once its first chunk has failed for long enough.
     cell.faults(placed.owner).add(chunk_writes(Fault::FailBefore));
     let append = async |n| {
-        while taken().await < before + n {
-            sleep(Duration::from_millis(10)).await;
-        }
+        eventually("the earlier appends are taken", async || {
+            taken().await >= before + n
+        })
+        .await;
         cell.append(through, name, &format!("r{n}")).await
     };
     let moved = async {
-        while taken().await < before + APPENDS {
-            sleep(Duration::from_millis(10)).await;
-        }
-        placed.move_to_target(&cell).await;
+        eventually("all appends are taken", async || {
+            taken().await >= before + APPENDS
+        })
+        .await;
+        cell.move_stream(&placed.name, placed.target).await;
     };
     let both = join(join_all((0..APPENDS).map(append)), moved);
     let (answers, ()) = timeout(PATIENCE, both).await.unwrap();
@@ -110,7 +97,7 @@ async fn resending_session() -> (Cell, Placed, AppendSession, Vec<PendingAck>) {
     let node = cell.node(placed.target_owner);
     let session = node.append_session(&cell.basin, &placed.name, &RequestKey::NONE);
     let session = session.await.unwrap();
-    placed.move_to_target(&cell).await;
+    cell.move_stream(&placed.name, placed.target).await;
     // The old owner refuses each of them, which frees its room.
     let mut pending = Vec::new();
     for n in 0..8 {
@@ -120,7 +107,7 @@ async fn resending_session() -> (Cell, Placed, AppendSession, Vec<PendingAck>) {
     (cell, placed, session, pending)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn inputs_that_had_no_room_in_a_resend_are_sent_later() {
     let (cell, placed, session, pending) = resending_session().await;
     let through = placed.target_owner;
@@ -142,7 +129,7 @@ async fn inputs_that_had_no_room_in_a_resend_are_sent_later() {
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_session_without_room_to_resend_everything_does_not_deny_what_it_has_resent() {
     let (cell, placed, session, mut pending) = resending_session().await;
     let (name, through) = (&placed.name, placed.target_owner);
@@ -151,19 +138,17 @@ async fn a_session_without_room_to_resend_everything_does_not_deny_what_it_has_r
     let error = first.expect_err("the store has not confirmed it");
     store.open();
 
-    let applied = async {
-        let tail = async || cell.node(through).check_tail(&cell.basin, name).await;
-        while !tail().await.is_ok_and(|tail| tail.seq_num > 1) {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(PATIENCE, applied).await.unwrap();
+    let tail = async || cell.node(through).check_tail(&cell.basin, name).await;
+    eventually("the input is applied", async || {
+        tail().await.is_ok_and(|tail| tail.seq_num > 1)
+    })
+    .await;
     assert!(error.may_have_happened(), "{error}");
     drop((session, pending));
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_stored_deletion_is_not_denied_because_its_owner_cannot_be_told() {
     let mut cell = Cell::start().await;
     let placed = Placed::new(&cell).await;
@@ -173,17 +158,14 @@ async fn a_stored_deletion_is_not_denied_because_its_owner_cannot_be_told() {
     let stores: Vec<_> = others.iter().map(stall).collect();
     cell.stop(placed.owner).await;
     let through = others[0];
-    let taken_over = async {
-        let channels = || cell.meta(through).state().channels().unwrap();
-        let is_taken = |owner: u64| owner != placed.owner as u64 + 1;
-        while !channels()
-            .iter()
-            .all(|it| it.owner.is_some_and(|owner| is_taken(owner.node.0)))
-        {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(PATIENCE, taken_over).await.unwrap();
+    eventually("the other nodes own all channels", async || {
+        let channels = cell.meta(through).state().channels().unwrap();
+        channels.iter().all(|it| {
+            it.owner
+                .is_some_and(|owner| owner.node.0 != placed.owner as u64 + 1)
+        })
+    })
+    .await;
 
     let deleted = cell.node(through).delete_stream(&cell.basin, &placed.name).await;
     let error = deleted.expect_err("no owner has confirmed it");

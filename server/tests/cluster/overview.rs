@@ -1,17 +1,13 @@
 //! `/v1/cell` on every node of a cluster, while its nodes stop.
 
-use std::time::Duration;
-
 use millrace_testkit::http_client;
 use serde_json::Value;
-use tokio::time::{Instant, sleep};
 
-use crate::cell::{Cell, PATIENCE, express, stream};
+use crate::cell::{Cell, eventually, express, stream};
 
 /// Waits for such a report from `node`, and meanwhile sends requests to node 0.
 async fn report(cell: &Cell, node: usize, wanted: impl Fn(&Value) -> bool) -> Value {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    eventually("the report is as expected", async || {
         let request = http_client::new().post(format!("http://{}/v1/streams/s/read-links", cell.http(0)));
         request
             .header("s2-basin", cell.basin.as_str())
@@ -19,13 +15,10 @@ async fn report(cell: &Cell, node: usize, wanted: impl Fn(&Value) -> bool) -> Va
             .await
             .unwrap();
         let response = http_client::get(format!("http://{}/v1/cell", cell.http(node))).await;
-        let report = response.unwrap().json().await.unwrap();
-        if wanted(&report) {
-            return report;
-        }
-        assert!(Instant::now() < deadline, "{report:#}");
-        sleep(Duration::from_millis(200)).await;
-    }
+        let report: Value = response.unwrap().json().await.unwrap();
+        if wanted(&report) { Ok(report) } else { Err(report) }
+    })
+    .await
 }
 
 fn condition<'a>(report: &'a Value, name: &str) -> Option<&'a Value> {

@@ -8,16 +8,13 @@ use millrace_raft::query::StreamRecord;
 use millrace_server_node::config::Settings;
 
 use crate::cell::{Cell, stream};
-use crate::moves::cluster;
 
 async fn record(cell: &Cell, name: &StreamName) -> StreamRecord {
     cell.meta(0).linearize().await.unwrap();
-    let state = cell.meta(0).state();
-    let basin = state.basin(&cell.basin).unwrap().expect("the basin");
-    state.stream(basin.id, name).unwrap().expect("the stream")
+    cell.record(0, name)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_owner_that_ends_between_an_own_flush_and_an_ordinary_one_loses_nothing() {
     let mut cell = Cell::start_with(|settings| Settings {
         flush_interval: Some(Duration::from_secs(3600)),
@@ -26,15 +23,12 @@ async fn an_owner_that_ends_between_an_own_flush_and_an_ordinary_one_loses_nothi
     })
     .await;
     let (hot, neighbor) = (stream("hot"), stream("neighbor"));
-    let move_to = async |cell: &Cell, name: &StreamName, to: String| {
-        cluster(cell, &["move", cell.basin.as_ref(), name.as_ref(), &to]).await;
-    };
     for name in [&hot, &neighbor] {
         cell.create(0, name).await;
         cell.append(0, name, "first").await.unwrap();
     }
     let from = record(&cell, &hot).await.open.expect("it is in use").channel;
-    move_to(&cell, &neighbor, from.to_string()).await;
+    cell.move_stream(&neighbor, from).await;
     let neighbor_flushed = record(&cell, &neighbor).await.tail.seq_num;
     // More than one object of an own flush.
     let large = |number: u64| number.to_string().repeat(600 << 10);
@@ -51,7 +45,7 @@ async fn an_owner_that_ends_between_an_own_flush_and_an_ordinary_one_loses_nothi
         .iter()
         .find(|it| it.channel != from)
         .expect("another one");
-    move_to(&cell, &hot, to.channel.to_string()).await;
+    cell.move_stream(&hot, to.channel).await;
 
     assert_eq!(record(&cell, &hot).await.tail.seq_num, 6);
     assert_eq!(record(&cell, &neighbor).await.tail.seq_num, neighbor_flushed);

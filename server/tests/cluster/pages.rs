@@ -17,7 +17,7 @@ fn one_zone(settings: Settings) -> Settings {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn pages_are_shared_by_nodes_of_a_zone_and_reads_outlive_any_of_them() {
     let mut cell = Cell::start_with(one_zone).await;
     let name = stream("shared");

@@ -1,26 +1,13 @@
 //! Limits and token issuers across nodes, and below the cluster version that has them.
 
-use std::time::Duration;
-
 use futures::future::join_all;
-use millrace_raft::command::SetVersion;
-use millrace_raft::version::{VERSION_MAX, Version};
-use millrace_server_node::config::{FinalizeAfter, Settings};
+use millrace_server_node::config::Settings;
 use millrace_server_service::operations::types::CreateStream;
 use millrace_testkit::http_client;
-use tokio::time::{Instant, sleep};
 
-use crate::cell::{Cell, PATIENCE, stream};
+use crate::cell::{Cell, eventually, stream};
 
-async fn until(what: &str, done: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !done() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
-        sleep(Duration::from_millis(50)).await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn nodes_together_stay_within_a_stream_limit_and_notice_different_files() {
     let dir = tempfile::tempdir().unwrap();
     let file = |node: u64| dir.path().join(format!("{node}.toml"));
@@ -34,10 +21,7 @@ async fn nodes_together_stay_within_a_stream_limit_and_notice_different_files() 
         ..settings
     })
     .await;
-    until("the newest version", || {
-        cell.meta(0).version().unwrap() == VERSION_MAX
-    })
-    .await;
+    cell.finalize().await;
 
     let creating = (0..30).map(|n| {
         cell.node(n % 3)
@@ -51,21 +35,15 @@ async fn nodes_together_stay_within_a_stream_limit_and_notice_different_files() 
         conditions.find(|condition| condition.rule.name == "limits_differ")
     };
     let names_third = || differ().is_some_and(|seen| seen.why.ends_with("(1, 2), (3)") && !seen.unready);
-    until("the difference is seen", names_third).await;
+    eventually("the difference is seen", async || names_third()).await;
     std::fs::write(file(3), rules).unwrap();
-    until("it has ended", || differ().is_none()).await;
+    eventually("it has ended", async || differ().is_none()).await;
     cell.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn below_version_3_a_cascade_is_refused_with_the_remedy() {
-    let cell = Cell::start_with(|settings| Settings {
-        finalize_after: Some(FinalizeAfter(None)),
-        ..settings
-    })
-    .await;
-    let version = Version(2);
-    cell.meta(0).propose(SetVersion { version }).await.unwrap();
+    let cell = Cell::start_at_version_2(|settings| settings).await;
     let url = format!("http://{}/v1/access-tokens/any?cascade=true", cell.http(1));
     let refused = http_client::new().delete(url).send().await.unwrap();
     assert_eq!(refused.status(), 422);

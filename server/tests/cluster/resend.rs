@@ -7,8 +7,7 @@
 //! on their way for as long: nobody but metadata can say that it was applied, by what they call forgotten.
 //!
 //! Here calls to the store and messages are held where that takes it, so that it happens each time; and what the next
-//! owner has to go by is looked at before there is one. On a machine so busy that leases run out meanwhile, all is done
-//! over again.
+//! owner has to go by is looked at before there is one.
 
 use std::future::Future;
 use std::time::Duration;
@@ -25,19 +24,14 @@ use millrace_wal::fault::{Gate, Op, Rule};
 use millrace_wal::format::decode_chunk;
 use millrace_wal::{ChunkId, FrameKind, ReadRange};
 use parking_lot::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use crate::cell::{Cell, PATIENCE, batch, stream};
+use crate::cell::{Cell, PATIENCE, batch, eventually};
 
 /// Records of somebody else, of which one is enough for a flush.
 const LARGE: usize = 20 << 10;
 /// Records that are in the stream before the session begins.
 const OTHERS_BEFORE: u64 = 3;
-/// Of streams, one is owned by somebody who does not lead the metadata group.
-const STREAMS: usize = 30;
-/// Beginnings that may be disturbed.
-const ATTEMPTS: usize = 10;
-const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// What of the writer the store has behind the flush when the owner is gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,7 +63,6 @@ struct Scene {
 
 fn by_bytes(settings: Settings) -> Settings {
     Settings {
-        election_timeout: Some(Duration::from_secs(2)),
         flush_interval: Some(Duration::from_secs(3600)),
         flush_bytes: Some(ByteSize::kib(16)),
         ..settings
@@ -81,61 +74,26 @@ async fn in_time<T>(what: &str, done: impl Future<Output = T>) -> T {
     done.unwrap_or_else(|_| panic!("not in time: {what}"))
 }
 
-async fn until(is_so: impl Fn() -> bool) {
-    while !is_so() {
-        sleep(LOOK_INTERVAL).await;
-    }
-}
-
 impl Scene {
     async fn new() -> Self {
         let cell = Cell::start_with(by_bytes).await;
-        let leader = in_time("a leader", async {
-            until(|| leader_of(&cell, 0).is_some()).await;
-            leader_of(&cell, 0).unwrap_or_default()
-        });
-        let leader = leader.await;
-        for n in 0..STREAMS {
-            let name = stream(format!("s/{n}"));
-            cell.create(leader, &name).await;
-            let Ok(_) = cell.append(leader, &name, "first").await else {
-                continue;
-            };
-            let Some((channel, _)) = serving(&cell, leader, &name) else {
-                continue;
-            };
-            let Some(owner) = channel.owner.map(|owner| owner.node.0 as usize - 1) else {
-                continue;
-            };
-            if owner == leader {
-                continue;
-            }
-            let parts = Parts {
-                owner,
-                frontend: 3 - owner - leader,
-                leader,
-            };
-            // Sessions have a connection of their own, which is there from now on.
-            if cell.append(parts.frontend, &name, "first there").await.is_ok() {
-                return Self {
-                    cell,
-                    name,
-                    parts,
-                    epoch: channel.epoch,
-                    gates: Mutex::default(),
-                };
-            }
+        let leader = cell.leader().await;
+        let parts = Parts {
+            owner: (leader + 1) % 3,
+            frontend: (leader + 2) % 3,
+            leader,
+        };
+        let name = cell.stream_per_owner().await[parts.owner].clone();
+        // Sessions have a connection of their own, which is there from now on.
+        cell.append(parts.frontend, &name, "first there").await.unwrap();
+        let (channel, _) = serving(&cell, leader, &name).expect("the stream is active");
+        Self {
+            cell,
+            name,
+            parts,
+            epoch: channel.epoch,
+            gates: Mutex::default(),
         }
-        panic!("the leader of the group owns everything");
-    }
-
-    /// Returns when owner or leader are not the same any more.
-    async fn disturbed(&self) {
-        until(|| {
-            let (channel, _) = self.channel();
-            channel.epoch != self.epoch || leader_of(&self.cell, self.parts.leader) != Some(self.parts.leader)
-        })
-        .await;
     }
 
     async fn end(self) {
@@ -166,27 +124,27 @@ impl Scene {
     }
 
     /// Somebody appends at the owner.
-    async fn append_large(&self, body: &str) -> Option<()> {
+    async fn append_large(&self, body: &str) {
         let body = body.repeat(LARGE);
         let appended = self.cell.append(self.parts.owner, &self.name, &body);
-        appended.await.ok().map(drop)
+        appended.await.unwrap();
     }
 
-    async fn session(&self) -> Option<AppendSession> {
+    async fn session(&self) -> AppendSession {
         let frontend = self.cell.node(self.parts.frontend);
         frontend
             .append_session(&self.cell.basin, &self.name, &RequestKey::NONE)
             .await
-            .ok()
+            .expect("a session")
     }
 
     /// Waits until so many records are durable.
     async fn tail(&self, records: u64) {
-        let leader = self.cell.node(self.parts.leader);
-        let tail = async || leader.check_tail(&self.cell.basin, &self.name).await;
-        while tail().await.is_ok_and(|tail| tail.seq_num < records) {
-            sleep(LOOK_INTERVAL).await;
-        }
+        let leader = self.cell.running(self.parts.leader);
+        eventually("the records are durable", async || {
+            leader.tail(&self.name).await >= records
+        })
+        .await;
     }
 
     /// The keys of the channel's chunks, in order.
@@ -218,41 +176,28 @@ impl Scene {
 
     /// The session's records as they stand in the stream, and where each does.
     async fn numbers(&self, node: usize) -> Vec<(u64, u64)> {
-        let tail = self
-            .cell
-            .node(node)
-            .check_tail(&self.cell.basin, &self.name)
-            .await;
-        let (tail, mut bodies) = (tail.expect("an owner").seq_num, Vec::new());
-        while (bodies.len() as u64) < tail {
-            let more = self.cell.bodies_from(node, &self.name, bodies.len() as u64).await;
-            assert!(!more.is_empty(), "the stream ends before its tail");
-            bodies.extend(more);
-        }
+        let node = self.cell.running(node);
+        let (tail, bodies) = (node.tail(&self.name).await, node.all_bodies(&self.name).await);
+        assert!(bodies.len() as u64 >= tail, "the stream ends before its tail");
         let numbered = (0..).zip(bodies);
         let numbered = numbered.filter_map(|(at, body)| Some((at, body.parse().ok()?)));
         numbered.collect()
     }
 
     /// A session has `acked` inputs acknowledged, and sent three more of which it hears nothing. Two of them are flushed,
-    /// and the last is where a recovery begins, or on its way there. `None` if somebody else owned the channel before
-    /// that was done.
-    async fn flush_all_but_the_last(
-        &self,
-        acked: u64,
-        found: Found,
-    ) -> Option<(AppendSession, Vec<PendingAck>)> {
+    /// and the last is where a recovery begins, or on its way there.
+    async fn flush_all_but_the_last(&self, acked: u64, found: Found) -> (AppendSession, Vec<PendingAck>) {
         let (flushed, last) = (acked + 2, acked + 3);
         // A flush that takes its time. The next one, of which more will be there by then, waits for it.
         let uploads = Rule::default()
             .op(Op::Upload)
             .key(|key| key.starts_with("segments/"));
         let flush = self.stall(uploads, false);
-        self.append_large("a").await?;
+        self.append_large("a").await;
         flush.reached(1).await;
-        let session = self.session().await?;
+        let session = self.session().await;
         for number in 1..=acked {
-            let ack = submit(&session, number).await.wait().await.ok()?;
+            let ack = submit(&session, number).await.wait().await.unwrap();
             assert_eq!(ack.start.seq_num, place(flushed, number));
         }
 
@@ -263,11 +208,11 @@ impl Scene {
             unacknowledged.push(submit(&session, number).await);
         }
         self.tail(place(flushed, flushed) + 1).await;
-        self.append_large("b").await?;
+        self.append_large("b").await;
 
         // The next flush takes what is before the last input, of which the owner does not hear that the store has it, and
         // tells of the writers behind it.
-        let newest = ChunkId::parse(&self.chunks().await.pop()?).expect("a chunk");
+        let newest = ChunkId::parse(&self.chunks().await.pop().expect("a chunk")).expect("a chunk");
         let [slot_of_last, slot_of_table] = [1, 2].map(|behind| ChunkSeq(newest.slot.0 + behind));
         let written = self.stall(chunks_from(newest, slot_of_last), found != Found::Nothing);
         unacknowledged.push(submit(&session, last).await);
@@ -281,14 +226,15 @@ impl Scene {
             Some(table) => table.reached(1).await,
             None => written.reached(2).await,
         }
-        until(|| self.channel().0.checkpoint.slot >= slot_of_last).await;
+        eventually("the flush is committed", async || {
+            self.channel().0.checkpoint.slot >= slot_of_last
+        })
+        .await;
 
         // That is what is left of the writer.
         let (channel, streamlet) = self.channel();
         let left = self.replayed().await;
-        if self.channel().0.epoch != self.epoch {
-            return None;
-        }
+        assert_eq!(channel.epoch, self.epoch);
         assert_eq!(channel.checkpoint.slot, slot_of_last);
         let expected: &[_] = match found {
             Found::Nothing => &[],
@@ -299,13 +245,8 @@ impl Scene {
         // Metadata cannot tell whose records they are: they forget all that were flushed.
         assert_eq!(streamlet.flushed.seq_num, place(flushed, last));
         assert_eq!(streamlet.forgotten, streamlet.flushed.seq_num);
-        Some((session, unacknowledged))
+        (session, unacknowledged)
     }
-}
-
-fn leader_of(cell: &Cell, node: usize) -> Option<usize> {
-    let leader = cell.meta(node).metrics().leader?;
-    Some(leader as usize - 1)
 }
 
 /// The channel that serves the stream, and the stream on it, as a node knows them.
@@ -345,31 +286,12 @@ fn place(flushed: u64, number: u64) -> u64 {
 
 /// The owner is heard of no more when it has flushed two inputs behind the first `acked`, and sent a third to the store.
 async fn session_after_a_flush(acked: u64, found: Found) {
-    for _ in 0..ATTEMPTS {
-        let scene = Scene::new().await;
-        let flushed = tokio::select! {
-            flushed = timeout(PATIENCE, scene.flush_all_but_the_last(acked, found)) => flushed.ok().flatten(),
-            () = scene.disturbed() => None,
-        };
-        match flushed {
-            Some((session, pending)) => return next_owner(scene, session, pending, acked, found).await,
-            None => scene.end().await,
-        }
-    }
-    panic!("{ATTEMPTS} times somebody else owned the channel, or led the group, before its time");
-}
-
-/// The session turns to the next owner, and sends all again that it has no acknowledgement of.
-async fn next_owner(
-    scene: Scene,
-    session: AppendSession,
-    pending: Vec<PendingAck>,
-    acked: u64,
-    found: Found,
-) {
+    let scene = Scene::new().await;
+    let (session, pending) = in_time("the flush", scene.flush_all_but_the_last(acked, found)).await;
+    // The session turns to the next owner, and sends all again that it has no acknowledgement of.
     let [flushed, last] = [acked + 2, acked + 3];
     let Scene { cell, parts, .. } = &scene;
-    cell.wire.isolate(parts.owner, 3);
+    cell.wire.isolate(parts.owner);
     let mut became = Vec::new();
     for ack in pending {
         became.push(in_time("an answer", ack.wait()).await);
@@ -392,7 +314,7 @@ async fn next_owner(
                     "it was applied, and is said not to be: {error}"
                 );
             }
-            scene.session().await.expect("another session")
+            scene.session().await
         }
     };
     let ack = in_time("one more input", submit(&session, last + 1).await.wait()).await;
@@ -412,24 +334,24 @@ async fn next_owner(
     scene.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn of_5_6_and_7_sent_again_nothing_is_told_or_doubled_where_only_7_was_found() {
     session_after_a_flush(4, Found::Last).await;
 }
 
 /// A writer of which nothing is known may send its number 1, if it was opened since.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn of_1_2_and_3_sent_again_nothing_is_told_or_doubled_where_only_3_was_found() {
     session_after_a_flush(0, Found::Last).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn what_is_sent_again_after_a_flush_is_not_told_or_doubled_where_nothing_was_found() {
     session_after_a_flush(4, Found::Nothing).await;
     session_after_a_flush(0, Found::Nothing).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn what_is_sent_again_after_a_flush_gets_its_first_answer_where_the_table_was_found() {
     session_after_a_flush(4, Found::LastAndTable).await;
     session_after_a_flush(0, Found::LastAndTable).await;

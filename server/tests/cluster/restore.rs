@@ -6,22 +6,16 @@ use std::time::Duration;
 
 use millrace_api::id::NodeId;
 use millrace_api::name::BasinName;
-use millrace_api::proto;
-use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
-use millrace_server_base::env::Env;
 use millrace_server_cluster::backup::archive::Archive;
 use millrace_server_cluster::backup::format::Manifest;
 use millrace_server_cluster::backup::verify::verify;
 use millrace_server_node::config::{MetadataMode, NodeConfig, Settings};
-use millrace_server_node::node::Node;
 use millrace_server_node::restore::{Request, RestoreError, Restored, Step, restore};
 use millrace_server_service::operations::types::{CreateBasin, CreateStream};
 use millrace_wal::Use;
-use prost::Message;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
 
-use crate::cell::{PATIENCE, batch, free_ports, stream};
+use crate::cell::{Running, batch, bodies, env, eventually, free_ports, settings, stream};
 
 fn basin(name: &str) -> BasinName {
     BasinName::new(name).unwrap()
@@ -32,50 +26,30 @@ fn url(path: &Path) -> String {
 }
 
 fn standalone(dir: &Path) -> Settings {
-    Settings {
-        data_dir: Some(dir.join("data")),
-        store: Some(url(&dir.join("store"))),
-        http_addr: Some(([127, 0, 0, 1], 0).into()),
-        ..Settings::default()
-    }
+    settings(&dir.join("data"), |settings| {
+        settings.store = Some(url(&dir.join("store")));
+    })
 }
 
 fn zones(dir: &Path) -> Option<String> {
     Some(["a", "b", "c"].map(|zone| url(&dir.join(zone))).join(","))
 }
 
-async fn start(settings: &Settings) -> Node {
-    let config = NodeConfig::resolve(settings.clone()).unwrap();
-    let started = timeout(PATIENCE, Node::start(config, Env::system())).await;
-    started.expect("a start in time").expect("the node starts")
-}
-
-async fn bodies(node: &Node, name: &str) -> Vec<String> {
-    let request = ReadRequest {
-        start: ReadStart::SeqNum(0),
-        clamp: false,
-        limits: ReadLimits::default(),
-        wait: None,
-    };
-    let read = node.frontend().read(&basin(name), &stream("s"), request).await;
-    let mut bodies = Vec::new();
-    for part in read.expect("records").parts {
-        let records = proto::ReadBatch::decode(part).unwrap().records;
-        bodies.extend(
-            records
-                .iter()
-                .map(|record| String::from_utf8_lossy(&record.body).into_owned()),
-        );
-    }
-    bodies
+async fn start(settings: &Settings) -> Running {
+    Running::launch(settings.clone(), env())
+        .await
+        .expect("the node starts")
 }
 
 /// The stream has its record of the backup, and continues after it.
-async fn assert_continues(node: &Node) {
+async fn assert_continues(node: &Running) {
     let (kept, name) = (basin("kept-basin"), stream("s"));
-    let appended = node.frontend().append(&kept, &name, batch("new")).await;
+    let appended = node.frontend.append(&kept, &name, batch("new")).await;
     assert_eq!(appended.unwrap().start.seq_num, 1);
-    assert_eq!(bodies(node, "kept-basin").await, ["kept-basin", "new"]);
+    assert_eq!(
+        bodies(&node.frontend, &basin("kept-basin"), &stream("s"), 0).await,
+        ["kept-basin", "new"]
+    );
 }
 
 struct Backup {
@@ -94,7 +68,7 @@ impl Backup {
         })
         .await;
         for name in ["kept-basin", "other-basin", "deleted-basin"] {
-            let (frontend, basin) = (node.frontend(), basin(name));
+            let (frontend, basin) = (&node.frontend, basin(name));
             frontend
                 .ensure_basin(basin.clone(), CreateBasin::default())
                 .await
@@ -105,18 +79,15 @@ impl Backup {
                 .unwrap();
             frontend.append(&basin, &stream("s"), batch(name)).await.unwrap();
         }
-        node.frontend()
-            .delete_basin(&basin("deleted-basin"))
-            .await
-            .unwrap();
+        node.frontend.delete_basin(&basin("deleted-basin")).await.unwrap();
         let backup = Self::of(&node, &dir.join("backups")).await;
-        node.run(async {}).await;
+        node.stop().await;
         backup
     }
 
-    async fn of(node: &Node, target: &Path) -> Self {
-        let (env, target) = (Env::system(), url(target));
-        let manifest = node.backups().create(&target).await.unwrap().manifest;
+    async fn of(node: &Running, target: &Path) -> Self {
+        let (env, target) = (env(), url(target));
+        let manifest = node.backups.create(&target).await.unwrap().manifest;
         let archive = Archive::new(env.stores.open_backup(&target, Use::ReadOnly).unwrap(), &env);
         Self { archive, manifest }
     }
@@ -134,12 +105,7 @@ impl Backup {
             scratch: None,
             report,
         };
-        restore(
-            &NodeConfig::resolve(settings.clone()).unwrap(),
-            &Env::system(),
-            request,
-        )
-        .await
+        restore(&NodeConfig::resolve(settings.clone()).unwrap(), &env(), request).await
     }
 
     async fn restore(&self, settings: &Settings) -> Result<Restored, RestoreError> {
@@ -147,7 +113,7 @@ impl Backup {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn every_standalone_shape_serves_a_backup_and_finishes_its_deletions() {
     let dir = tempfile::tempdir().unwrap();
     let backup = Backup::new(dir.path()).await;
@@ -164,24 +130,24 @@ async fn every_standalone_shape_serves_a_backup_and_finishes_its_deletions() {
         backup.restore(&settings).await.unwrap();
         let node = start(&settings).await;
         assert_continues(&node).await;
-        assert_eq!(bodies(&node, "other-basin").await, ["other-basin"], "{shape}");
-        let purged = async {
-            while node
-                .meta()
+        assert_eq!(
+            bodies(&node.frontend, &basin("other-basin"), &stream("s"), 0).await,
+            ["other-basin"],
+            "{shape}"
+        );
+        eventually("the deletion is finished", async || {
+            node.meta
                 .state()
                 .basin(&basin("deleted-basin"))
                 .unwrap()
-                .is_some()
-            {
-                sleep(Duration::from_millis(20)).await;
-            }
-        };
-        timeout(PATIENCE, purged).await.expect("the deletion is finished");
+                .is_none()
+        })
+        .await;
         // It flushes, so the new cell's objects are checked beside the old ones.
         let again = Backup::of(&node, &place.join("backups")).await;
         let checked = verify(&again.archive, &again.manifest, None, &|_| {}).await;
         assert_eq!(checked.unwrap().broken, 0, "{shape}");
-        let refused = node.backups().create(&url(&dir.path().join("backups"))).await;
+        let refused = node.backups.create(&url(&dir.path().join("backups"))).await;
         assert!(
             refused
                 .map(drop)
@@ -190,7 +156,7 @@ async fn every_standalone_shape_serves_a_backup_and_finishes_its_deletions() {
                 .contains("another cell"),
             "{shape}"
         );
-        node.run(async {}).await;
+        node.stop().await;
         let refused = backup.restore(&settings).await.unwrap_err().to_string();
         assert!(refused.contains("is not empty"), "{shape}: {refused}");
     }
@@ -240,8 +206,7 @@ async fn no_node_starts_on_an_interrupted_restore_and_a_second_run_completes_it(
         ..settings.clone()
     };
     for (settings, why) in [(&settings, "unfinished restore"), (&elsewhere, "another cell")] {
-        let started = Node::start(NodeConfig::resolve(settings.clone()).unwrap(), Env::system());
-        let refused = started.await.map(drop).unwrap_err().to_string();
+        let refused = Running::refusal(settings.clone(), env()).await;
         assert!(refused.contains(why), "{refused}");
     }
     backup
@@ -250,8 +215,8 @@ async fn no_node_starts_on_an_interrupted_restore_and_a_second_run_completes_it(
         .unwrap();
     let node = start(&settings).await;
     assert_continues(&node).await;
-    assert_eq!(node.meta().state().list_basins("", "", 0).unwrap().items.len(), 1);
-    node.run(async {}).await;
+    assert_eq!(node.meta.state().list_basins("", "", 0).unwrap().items.len(), 1);
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -282,31 +247,27 @@ async fn a_restore_to_one_disk_ends_with_a_copy_on_each_of_three() {
     let add = async {
         for index in [1, 2] {
             let (node, address) = (NodeId(index as u64 + 1), at(index).to_string());
-            while first.meta().add_learner(node, &address).await.is_err() {
-                sleep(Duration::from_millis(100)).await;
-            }
+            eventually("the node is added", async || {
+                first.meta.add_learner(node, &address).await
+            })
+            .await;
         }
     };
-    let (second, third, added) =
-        tokio::join!(start(&settings[1]), start(&settings[2]), timeout(PATIENCE, add));
-    added.expect("the nodes are added");
+    let (second, third, ()) = tokio::join!(start(&settings[1]), start(&settings[2]), add);
     let nodes = [first, second, third];
-    let copied = async {
-        let repaired = |zone: usize| -> u64 {
-            nodes
-                .iter()
-                .map(|node| node.express().unwrap().views()[zone].repaired)
-                .sum()
-        };
-        while repaired(1) < restored.objects || repaired(2) < restored.objects {
-            sleep(Duration::from_millis(100)).await;
-        }
+
+    let repaired = |zone: usize| -> u64 {
+        nodes
+            .iter()
+            .map(|node| node.express.as_ref().unwrap().views()[zone].repaired)
+            .sum()
     };
-    timeout(PATIENCE, copied)
-        .await
-        .expect("the other disks get every object");
+    eventually("the other disks have every object", async || {
+        repaired(1).min(repaired(2)) >= restored.objects
+    })
+    .await;
     assert_continues(&nodes[2]).await;
     for node in nodes.into_iter().rev() {
-        node.run(async {}).await;
+        node.stop().await;
     }
 }

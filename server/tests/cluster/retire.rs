@@ -17,20 +17,10 @@ use millrace_server_service::cipher::RequestKey;
 use millrace_wal::ChunkId;
 use millrace_wal::fault::{Fault, Rule};
 use serde_json::{Value, json};
-use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, batch, express, stream};
-use crate::moves::{channel_of, cluster, follow, write};
-
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let held = async {
-        while !holds().await {
-            sleep(Duration::from_millis(50)).await;
-        }
-    };
-    timeout(PATIENCE, held).await.expect(what);
-}
+use crate::cell::{Cell, PATIENCE, batch, eventually, express, stream};
+use crate::moves::{follow, write};
 
 fn records(cell: &Cell) -> Vec<ChannelRecord> {
     cell.meta(0).state().channels().expect("channels")
@@ -43,14 +33,14 @@ async fn three_channels(change: fn(Settings) -> Settings) -> Cell {
         ..change(settings)
     })
     .await;
-    cluster(&cell, &["upgrade", "finalize"]).await;
+    cell.finalize().await;
     cell
 }
 
 /// The spare channels, once every node has heard that there are so many.
 async fn spare(cell: &Cell, count: usize) -> BTreeSet<ChannelId> {
     let mut agreed = BTreeSet::new();
-    until("nodes agree on the spare channels", async || {
+    eventually("nodes agree on the spare channels", async || {
         let heard: BTreeSet<_> = cell
             .nodes
             .iter()
@@ -72,13 +62,7 @@ async fn spare(cell: &Cell, count: usize) -> BTreeSet<ChannelId> {
 
 /// What `millrace cluster` says when it fails.
 async fn refusal(cell: &Cell, args: &[&str]) -> String {
-    let node = cell.cluster_addrs()[0].to_string();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_millrace"));
-    command
-        .arg("cluster")
-        .args(args)
-        .args(["--node", &node, "--cluster-plain"]);
-    let output = command.output().await.expect("the command runs");
+    let output = cell.command(0, &[&["cluster"], args].concat()).await;
     assert!(!output.status.success(), "{args:?}");
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
@@ -100,19 +84,15 @@ async fn a_channel_retires_and_reopens_under_a_session() {
         written.set(write(&cell, &name, &stop).await).expect("once");
     };
     let operating = async {
-        until("the stream is active", async || {
-            channel_of(&cell, &name).is_some()
-        })
-        .await;
-        let channel = channel_of(&cell, &name).expect("it is in use");
+        let channel = eventually("the stream is active", async || cell.channel_of(&name)).await;
         let record = || records(&cell).remove(channel.0 as usize - 1);
         let (number, epoch) = (channel.to_string(), record().epoch);
-        let retired = cluster(&cell, &["retire", &number]).await;
+        let retired = cell.admin(&["retire", &number]).await;
         assert_eq!(retired, json!({"channel": channel.0, "state": "retired"}));
-        until("this replica has it", async || record().phase.is_retired()).await;
-        assert_ne!(channel_of(&cell, &name), Some(channel));
+        eventually("this replica has it", async || record().phase.is_retired()).await;
+        assert_ne!(cell.channel_of(&name), Some(channel));
         let chunks = ChunkId::epoch_prefix(channel, epoch);
-        until("its chunks are deleted", async || {
+        eventually("its chunks are deleted", async || {
             cell.store()
                 .list(&chunks, None, 1)
                 .await
@@ -121,22 +101,22 @@ async fn a_channel_retires_and_reopens_under_a_session() {
         })
         .await;
 
-        assert_eq!(states(&cluster(&cell, &["channels"]).await), ["open", "open"]);
-        let all = cluster(&cell, &["channels", "--all"]).await;
+        assert_eq!(states(&cell.admin(&["channels"]).await), ["open", "open"]);
+        let all = cell.admin(&["channels", "--all"]).await;
         assert_eq!(states(&all)[channel.0 as usize - 1], "retired");
         assert_eq!(states(&all).len(), 3, "nothing has replaced it");
-        assert_eq!(cluster(&cell, &["retire", &number]).await, retired);
+        assert_eq!(cell.admin(&["retire", &number]).await, retired);
         let moving: [&str; 4] = ["move", cell.basin.as_ref(), name.as_ref(), &number];
         let said = refusal(&cell, &moving).await;
         assert!(said.contains(&format!("channel {number} is retired")), "{said}");
 
-        assert_eq!(cluster(&cell, &["reopen", &number]).await["state"], "open");
-        until("it is served in a new epoch", async || {
+        assert_eq!(cell.admin(&["reopen", &number]).await["state"], "open");
+        eventually("it is served in a new epoch", async || {
             let mut nodes = cell.nodes.iter().flatten();
             nodes.any(|it| it.channels.local(channel).is_some()) && record().epoch > Epoch(epoch.0 + 1)
         })
         .await;
-        cluster(&cell, &moving).await;
+        cell.admin(&moving).await;
         stop.store(true, Ordering::Relaxed);
     };
     let reading = follow(&cell, &name, || written.get().copied());
@@ -153,16 +133,14 @@ async fn the_last_channel_stays_and_compacts_what_the_others_left() {
     // Each append is flushed by itself, so that all objects are of one size.
     let append = async || {
         let end = cell.append(0, &name, "x").await.expect("an ack").end.seq_num;
-        until("it is flushed", async || {
-            let state = cell.meta(0).state();
-            let basin = state.basin(&cell.basin).unwrap().unwrap();
-            state.stream(basin.id, &name).unwrap().unwrap().tail.seq_num == end
+        eventually("it is flushed", async || {
+            cell.running(0).flushed_records(&name) == end
         })
         .await;
         end
     };
     append().await;
-    let first = channel_of(&cell, &name).expect("it is active");
+    let first = cell.channel_of(&name).expect("it is active");
     let others: Vec<_> = records(&cell)
         .iter()
         .map(|it| it.channel)
@@ -171,12 +149,9 @@ async fn the_last_channel_stays_and_compacts_what_the_others_left() {
     // Long enough to count as idle.
     sleep(Duration::from_millis(2500)).await;
     for channel in [first, others[0]] {
-        cluster(&cell, &["retire", &channel.to_string()]).await;
+        cell.admin(&["retire", &channel.to_string()]).await;
     }
-    until("the idle stream rests", async || {
-        channel_of(&cell, &name).is_none()
-    })
-    .await;
+    eventually("the idle stream rests", async || cell.channel_of(&name).is_none()).await;
     let said = refusal(&cell, &["retire", &others[1].to_string()]).await;
     assert!(
         said.contains("is the last open channel of the storage class standard"),
@@ -195,7 +170,7 @@ async fn the_last_channel_stays_and_compacts_what_the_others_left() {
     };
     assert!(is_inherited());
     let mut count = 0;
-    until("the heir compacts it", async || {
+    eventually("the heir compacts it", async || {
         count = append().await;
         !is_inherited()
     })
@@ -211,7 +186,7 @@ async fn an_express_channel_hands_its_stream_to_its_own_class_and_leaves_no_chun
     cell.create(0, &name).await;
     let home = async || {
         cell.meta(0).linearize().await.expect("a leader");
-        let channel = channel_of(&cell, &name).expect("it is active");
+        let channel = cell.channel_of(&name).expect("it is active");
         let record = records(&cell).remove(channel.0 as usize - 1);
         assert_eq!(record.class, StorageClass::Express);
         record
@@ -225,7 +200,7 @@ async fn an_express_channel_hands_its_stream_to_its_own_class_and_leaves_no_chun
     };
     append("before").await;
     let first = home().await;
-    cluster(&cell, &["retire", &first.channel.to_string()]).await;
+    cell.admin(&["retire", &first.channel.to_string()]).await;
     append("after").await;
     assert_ne!(home().await.channel, first.channel);
     assert_eq!(cell.bodies(1, &name).await, ["before", "after"]);
@@ -233,17 +208,14 @@ async fn an_express_channel_hands_its_stream_to_its_own_class_and_leaves_no_chun
     let chunks = ChunkId::epoch_prefix(first.channel, first.epoch);
     for url in cell.settings().express.expect("zones").split(',') {
         let zone = Env::system().stores.open(url).expect("a directory");
-        until("the zone has no chunk of it", async || {
+        eventually("the zone has no chunk of it", async || {
             zone.list(&chunks, None, 1).await.expect("a listing").is_empty()
         })
         .await;
     }
-    let node = cell.cluster_addrs()[0].to_string();
     // The third copy of the newest chunk may still be on its way.
-    until("the stores verify", async || {
-        let mut verify = Command::new(env!("CARGO_BIN_EXE_millrace"));
-        verify.args(["storage", "verify", "--node", &node, "--cluster-plain"]);
-        verify.output().await.expect("the command runs").status.success()
+    eventually("the stores verify", async || {
+        cell.command(0, &["storage", "verify"]).await.status.success()
     })
     .await;
     drop(session);
@@ -263,18 +235,18 @@ async fn a_channel_retires_when_a_node_is_removed() {
         cell.append(0, name, "before").await.expect("an ack");
     }
     cell.stop(2).await;
-    cluster(&cell, &["remove", "3"]).await;
+    cell.admin(&["remove", "3"]).await;
     let retired = || records(&cell).iter().filter(|it| it.phase.is_retired()).count();
-    until("one channel retires", async || retired() == 1).await;
+    eventually("one channel retires", async || retired() == 1).await;
     for name in &names {
         cell.append(1, name, "after").await.expect("an ack");
         assert_eq!(cell.bodies(0, name).await, ["before", "after"]);
     }
-    assert_eq!(states(&cluster(&cell, &["channels"]).await), ["open", "open"]);
+    assert_eq!(states(&cell.admin(&["channels"]).await), ["open", "open"]);
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn spare_channels_make_no_store_requests() {
     let cell = three_channels(|settings| Settings {
         channels_in_use_min: None,
@@ -305,7 +277,7 @@ async fn spare_channels_make_no_store_requests() {
         cell.create(0, name).await;
     }
     // A takeover lists the channel's chunks once, a little later, so the first round may not be quiet.
-    until(
+    eventually(
         "a round passes without a request of a spare channel",
         async || {
             keys.lock().unwrap().clear();
@@ -317,7 +289,7 @@ async fn spare_channels_make_no_store_requests() {
         },
     )
     .await;
-    let used = channel_of(&cell, &names[0]).expect("it is active");
+    let used = cell.channel_of(&names[0]).expect("it is active");
     assert!(requests(used) >= names.len(), "requests are counted");
     cell.stop_all().await;
 }
@@ -340,13 +312,13 @@ async fn a_burst_spreads_to_spare_channels_which_are_spare_again_afterwards() {
         cell.create(0, name).await;
     }
     let channels = || {
-        let channels = names.iter().filter_map(|name| channel_of(&cell, name));
+        let channels = names.iter().filter_map(|name| cell.channel_of(name));
         channels.collect::<BTreeSet<_>>().len()
     };
     let stop = AtomicBool::new(false);
     let writing = join_all(names.iter().map(|name| write(&cell, name, &stop)));
     let spread = async {
-        until("all channels have streams", async || channels() == 3).await;
+        eventually("all channels have streams", async || channels() == 3).await;
         stop.store(true, Ordering::Relaxed);
     };
     let (written, ()) = join(writing, spread).await;

@@ -7,16 +7,13 @@ use millrace_api::name::BasinName;
 use millrace_raft::command::{RaiseSecurity, SetVersion};
 use millrace_raft::record::Security;
 use millrace_raft::version::Version;
-use millrace_server_base::env::Env;
-use millrace_server_node::config::{AuthMode, FinalizeAfter, NodeConfig, Role, Settings};
-use millrace_server_node::node::Node;
+use millrace_server_node::config::{AuthMode, FinalizeAfter, Role, Settings};
 use millrace_testkit::http_client;
 use serde_json::json;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use crate::access_tokens::{ROOT, tokens};
-use crate::cell::{Cell, PATIENCE, free_ports, stream};
-use crate::status::{healthy, run};
+use crate::cell::{Cell, PATIENCE, Running, env, eventually, http_get, stream};
 
 const AUDIT: &str = "the-audit-log";
 
@@ -46,21 +43,12 @@ fn never_finalized(settings: Settings) -> Settings {
 
 /// The status of a request without a token.
 async fn get(node: SocketAddr, path: &str) -> u16 {
-    let answer = http_client::get(format!("http://{node}{path}")).await;
-    answer.unwrap().status().as_u16()
-}
-
-async fn until(what: &str, holds: impl AsyncFn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds().await {
-        assert!(Instant::now() < deadline, "not in time: {what}");
-        sleep(Duration::from_millis(50)).await;
-    }
+    http_get(node, path, None).await.0
 }
 
 async fn until_all_answer(cell: &Cell, path: &str, status: u16) {
     for node in 0..3 {
-        until(path, async || get(cell.http(node), path).await == status).await;
+        eventually(path, async || get(cell.http(node), path).await == status).await;
     }
 }
 
@@ -72,24 +60,11 @@ async fn restart(cell: &mut Cell, node: usize, change: fn(Settings) -> Settings)
 
 /// What a new frontend answers first to a request without a token.
 async fn through_frontend(cell: &Cell, change: fn(Settings) -> Settings) -> u16 {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports(2));
-    let addrs = [0, 1].map(|at| SocketAddr::from(([127, 0, 0, 1], ports[at])));
-    for addr in addrs {
-        cell.wire.knows(addr, usize::from(ports[0]));
-    }
-    let settings = Settings {
-        role: Some(Role::Frontend),
-        node_id: None,
-        cluster_addr: Some(addrs[0]),
-        forward_addr: Some(addrs[1]),
-        data_dir: Some(dir.path().join("frontend")),
-        ..change(cell.settings())
-    };
-    let config = NodeConfig::resolve(settings).expect("a valid configuration");
-    let started = timeout(PATIENCE, Node::start(config, Env::system())).await;
-    let node = started.expect("a start in time").expect("it starts");
-    let status = get(node.http_addr(), "/v1/basins").await;
-    node.run(async {}).await;
+    let mut guest = cell.guest(Role::Frontend);
+    guest.settings = change(guest.settings);
+    let node = guest.start().await.expect("it starts");
+    let status = get(node.http, "/v1/basins").await;
+    node.stop().await;
     status
 }
 
@@ -113,14 +88,14 @@ async fn nodes_without_the_settings_adopt_them_before_they_serve() {
         .bearer_auth(ROOT)
         .json(&json!({}));
     created.send().await.unwrap().error_for_status().unwrap();
-    until("node 3 writes the audit log", async || {
+    eventually("node 3 writes the audit log", async || {
         let read = client.get(url("streams/events/records?seq_num=0"));
         let read = read.header("s2-basin", AUDIT).bearer_auth(ROOT).send().await;
         read.unwrap().text().await.unwrap().contains("through-node-3")
     })
     .await;
 
-    let status = healthy(&cell.cluster_addrs()[0].to_string()).await;
+    let status = cell.healthy().await;
     let recorded = json!({"auth": "tokens", "auth_metrics": true, "audit": AUDIT});
     assert_eq!(status["security"], recorded);
     assert!(
@@ -160,21 +135,20 @@ async fn a_voter_turns_authentication_on_and_only_an_operator_turns_it_off() {
     until_all_answer(&cell, "/v1/basins", 401).await;
     let events = timeout(PATIENCE, session.text()).await.expect("it ends").unwrap();
     assert!(events.contains("authentication was turned on"), "{events}");
-    until("the audit log is on", async || cell.node(1).audit().is_in(AUDIT)).await;
+    eventually("the audit log is on", async || cell.node(1).audit().is_in(AUDIT)).await;
 
-    let operator = cell.cluster_addrs()[1];
-    let refused = run(operator, &["security", "apply"]).await;
+    let refused = cell.command(1, &["cluster", "security", "apply"]).await;
     assert!(
         String::from_utf8_lossy(&refused.stderr).contains("differ"),
         "{refused:?}"
     );
     restart(&mut cell, 0, open).await;
     assert_eq!(get(cell.http(0), "/v1/basins").await, 401);
-    let applied = run(operator, &["security", "apply"]).await;
+    let applied = cell.command(1, &["cluster", "security", "apply"]).await;
     assert!(applied.status.success(), "{applied:?}");
     until_all_answer(&cell, "/v1/basins", 200).await;
     until_all_answer(&cell, "/metrics", 200).await;
-    until("the audit log is off", async || {
+    eventually("the audit log is off", async || {
         !cell.node(1).audit().is_in(AUDIT)
     })
     .await;
@@ -182,30 +156,23 @@ async fn a_voter_turns_authentication_on_and_only_an_operator_turns_it_off() {
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn below_version_3_a_new_node_asks_the_voters_and_finalizing_records_their_settings() {
-    let mut cell = Cell::start_with(never_finalized).await;
-    let version = Version(2);
-    cell.meta(0).propose(SetVersion { version }).await.unwrap();
+    let mut cell = Cell::start_at_version_2(|settings| settings).await;
     restart(&mut cell, 0, |settings| never_finalized(tokens(settings))).await;
     assert_eq!(through_frontend(&cell, open).await, 401);
     restart(&mut cell, 1, never_finalized).await;
     assert_eq!(get(cell.http(1), "/v1/basins").await, 401);
     assert_eq!(get(cell.http(2), "/v1/basins").await, 200, "it has not restarted");
     assert_eq!(cell.meta(0).state().security().unwrap(), None);
-    until("the upgrade is finalized", async || {
-        cell.meta(0).finalize().await.is_ok()
-    })
-    .await;
+    cell.finalize().await;
     until_all_answer(&cell, "/v1/basins", 401).await;
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn below_version_3_a_restarted_member_with_tokens_adopts_the_other_settings() {
-    let mut cell = Cell::start_with(never_finalized).await;
-    let version = Version(2);
-    cell.meta(0).propose(SetVersion { version }).await.unwrap();
+    let mut cell = Cell::start_at_version_2(|settings| settings).await;
     restart(&mut cell, 0, |settings| never_finalized(strict(settings))).await;
     restart(&mut cell, 1, |settings| never_finalized(tokens(settings))).await;
     assert_eq!(get(cell.http(1), "/metrics").await, 401);
@@ -213,11 +180,10 @@ async fn below_version_3_a_restarted_member_with_tokens_adopts_the_other_setting
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_whose_replica_is_behind_hears_it_from_the_leader() {
     let cell = Cell::start().await;
-    let status = healthy(&cell.cluster_addrs()[0].to_string()).await;
-    let leader = status["leader"].as_u64().unwrap() as usize - 1;
+    let leader = cell.leader().await;
     let behind = (leader + 1) % 3;
     cell.leave_behind(behind);
     let security = Security {
@@ -225,7 +191,7 @@ async fn a_node_whose_replica_is_behind_hears_it_from_the_leader() {
         ..Security::default()
     };
     cell.meta(leader).propose(RaiseSecurity(security)).await.unwrap();
-    until("it requires tokens", async || {
+    eventually("it requires tokens", async || {
         get(cell.http(behind), "/v1/locations").await == 401
     })
     .await;
@@ -234,13 +200,9 @@ async fn a_node_whose_replica_is_behind_hears_it_from_the_leader() {
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_weaker_record_does_not_open_a_node_that_adopted_tokens() {
-    let mut cell = Cell::start_with(never_finalized).await;
-    cell.meta(0)
-        .propose(SetVersion { version: Version(2) })
-        .await
-        .unwrap();
+    let mut cell = Cell::start_at_version_2(|settings| settings).await;
     restart(&mut cell, 0, |settings| never_finalized(tokens(settings))).await;
     restart(&mut cell, 1, never_finalized).await;
     cell.stop(0).await;
@@ -248,13 +210,13 @@ async fn a_weaker_record_does_not_open_a_node_that_adopted_tokens() {
         audit: Some(BasinName::new(AUDIT).unwrap()),
         ..Security::default()
     };
-    until("only the audit basin is recorded", async || {
+    eventually("only the audit basin is recorded", async || {
         let meta = cell.meta(1);
         meta.propose(SetVersion { version: Version(3) }).await.is_ok()
             && meta.propose(RaiseSecurity(security.clone())).await.is_ok()
     })
     .await;
-    until("the node follows the record", async || {
+    eventually("the node follows the record", async || {
         cell.node(1).audit().is_in(AUDIT)
     })
     .await;
@@ -263,7 +225,7 @@ async fn a_weaker_record_does_not_open_a_node_that_adopted_tokens() {
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_voter_whose_start_fails_records_nothing() {
     let mut cell = Cell::start().await;
     cell.stop(0).await;
@@ -272,15 +234,9 @@ async fn a_voter_whose_start_fails_records_nothing() {
         audit: Some(cell.basin.clone()),
         ..tokens(cell.settings())
     };
-    let config = NodeConfig::resolve(settings).expect("a valid configuration");
-    let started = timeout(PATIENCE, Node::start(config, Env::system())).await;
-    let why = started
-        .expect("an end in time")
-        .err()
-        .expect("no start")
-        .to_string();
+    let why = Running::refusal(settings, env()).await;
     assert!(why.contains("not an audit basin"), "{why}");
-    until("the replica is current", async || {
+    eventually("the replica is current", async || {
         cell.meta(1).linearize().await.is_ok()
     })
     .await;

@@ -14,8 +14,7 @@ use millrace_server_service::cipher::RequestKey;
 use millrace_wal::fault::{Fault, Gate, Op, Rule};
 use tokio::time::{sleep, timeout};
 
-use crate::backed_up::Target;
-use crate::cell::{Cell, PATIENCE, batch, stream};
+use crate::cell::{Cell, PATIENCE, Target, batch, eventually, stream};
 
 /// A stream with one unflushed record on node `a`, and a channel of node `b`, which does not lead. Clients use the third node.
 struct Stage {
@@ -39,8 +38,6 @@ impl Stage {
         .await;
         let name = stream("staged");
         cell.create(0, &name).await;
-        let owned = |node: usize| cell.nodes[node].as_ref().unwrap().channels.owned_epochs();
-        until(async || (0..3).all(|node| owned(node).len() == 2)).await;
         cell.append(0, &name, "first").await.unwrap();
         for node in 0..3 {
             cell.meta(node).linearize().await.unwrap();
@@ -50,10 +47,8 @@ impl Stage {
         if cell.meta(b).leadership().borrow().leads {
             (b, through) = (through, b);
         }
-        let state = cell.meta(0).state();
-        let basin = state.basin(&cell.basin).unwrap().unwrap();
-        let record = state.stream(basin.id, &name).unwrap().unwrap();
-        let to = owned(b)[0].0;
+        let record = cell.record(0, &name);
+        let to = cell.running(b).channels.owned_epochs()[0].0;
         Self {
             cell,
             name,
@@ -67,7 +62,7 @@ impl Stage {
     }
 
     fn channels(&self) -> Channels {
-        self.cell.nodes[self.a].as_ref().unwrap().channels.clone()
+        self.cell.running(self.a).channels.clone()
     }
 
     /// The outcome of a move. It borrows nothing, so that a node can stop meanwhile.
@@ -91,22 +86,19 @@ impl Stage {
     }
 }
 
-async fn until(mut is_so: impl AsyncFnMut() -> bool) {
-    let waited = async {
-        while !is_so().await {
-            sleep(Duration::from_millis(2)).await;
-        }
-    };
-    timeout(PATIENCE, waited).await.expect("it happens");
+async fn reached(gate: &Gate) {
+    timeout(PATIENCE, gate.reached(1))
+        .await
+        .expect("a call reaches the gate");
 }
 
 /// Lets the first call pass, and all later ones.
 async fn pass(gate: &Gate) {
-    until(async || gate.arrived() > 0).await;
+    reached(gate).await;
     gate.open();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_session_writes_on_the_new_owner_while_the_old_one_owes_an_acknowledgement() {
     let stage = Stage::new().await;
     let Stage { cell, name, .. } = &stage;
@@ -116,7 +108,7 @@ async fn a_session_writes_on_the_new_owner_while_the_old_one_owes_an_acknowledge
     let (old_chunks, new_chunks) = (stage.stall_chunks(stage.a), stage.stall_chunks(stage.b));
     let segments = stage.stall_segments();
     let before = session.submit(batch("before")).await.unwrap();
-    until(async || old_chunks.arrived() > 0).await;
+    reached(&old_chunks).await;
     let after = async {
         pass(&segments).await;
         let after = session.submit(batch("after")).await.unwrap();
@@ -134,13 +126,13 @@ async fn a_session_writes_on_the_new_owner_while_the_old_one_owes_an_acknowledge
     stage.cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn appends_that_a_withdrawn_move_has_written_are_stored_once() {
     let mut stage = Stage::new().await;
     let Stage { cell, name, .. } = &stage;
     let (segments, new_chunks) = (stage.stall_segments(), stage.stall_chunks(stage.b));
     let append = async {
-        until(async || segments.arrived() > 0).await;
+        reached(&segments).await;
         join(cell.append(stage.through, name, "second"), pass(&new_chunks)).await
     };
     let (moved, (ack, ())) = join(stage.order(), append).await;
@@ -149,7 +141,7 @@ async fn appends_that_a_withdrawn_move_has_written_are_stored_once() {
 
     // The void frame is still in the log when the stream does come, and when that log is replayed.
     segments.open();
-    until(async || stage.order().await.is_ok()).await;
+    eventually("the stream moves", async || stage.order().await).await;
     cell.append(stage.through, name, "third").await.unwrap();
     stage.cell.stop(stage.b).await;
     let bodies = stage.cell.bodies(stage.through, &stage.name).await;
@@ -158,13 +150,13 @@ async fn appends_that_a_withdrawn_move_has_written_are_stored_once() {
 }
 
 /// A new owner that stops withdraws the offer itself, and an old one that stops makes it void.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_append_survives_the_stop_of_either_owner_before_the_decision() {
     for old_one_stops in [false, true] {
         let mut stage = Stage::new().await;
         let (segments, new_chunks) = (stage.stall_segments(), stage.stall_chunks(stage.b));
         let moved = tokio::spawn(stage.order());
-        until(async || segments.arrived() > 0).await;
+        reached(&segments).await;
         let node = stage.cell.node(stage.through).clone();
         let (basin, name) = (stage.cell.basin.clone(), stage.name.clone());
         let append = tokio::spawn(async move { node.append(&basin, &name, batch("second")).await });
@@ -183,7 +175,7 @@ async fn an_append_survives_the_stop_of_either_owner_before_the_decision() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_deletion_between_the_cut_and_the_decision_ends_the_move() {
     let stage = Stage::new().await;
     let Stage { cell, name, .. } = &stage;
@@ -193,7 +185,7 @@ async fn a_deletion_between_the_cut_and_the_decision_ends_the_move() {
         cell.node(stage.through).delete_stream(&cell.basin, name).await
     };
     let append = async {
-        until(async || segments.arrived() > 0).await;
+        reached(&segments).await;
         cell.append(stage.through, name, "second").await
     };
     let (moved, deleted, appended) = join3(stage.order(), delete, append).await;
@@ -208,14 +200,17 @@ async fn a_deletion_between_the_cut_and_the_decision_ends_the_move() {
     stage.cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_new_owner_that_does_not_see_the_offer_gets_no_cut() {
     let stage = Stage::new().await;
     let Stage { cell, name, .. } = &stage;
     cell.leave_behind(stage.b);
     let offered = async {
         let state = cell.meta(stage.a).state();
-        until(async || state.standing_offer(stage.id).unwrap().is_some()).await;
+        eventually("the offer stands", async || {
+            state.standing_offer(stage.id).unwrap().is_some()
+        })
+        .await;
         cell.append(stage.through, name, "second").await
     };
     let (moved, ack) = join(stage.order(), offered).await;
@@ -228,19 +223,19 @@ async fn a_new_owner_that_does_not_see_the_offer_gets_no_cut() {
     );
 
     cell.wire.heal();
-    until(async || stage.order().await.is_ok()).await;
+    eventually("the stream moves", async || stage.order().await).await;
     assert_eq!(cell.bodies(stage.b, name).await, ["first", "second"]);
     stage.cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_new_owner_that_does_not_see_the_decision_holds_its_answers_until_it_does() {
     let stage = Stage::new().await;
     let Stage { cell, name, .. } = &stage;
     let (segments, new_chunks) = (stage.stall_segments(), stage.stall_chunks(stage.b));
     let old_owner = stage.channels().local(stage.from).expect("node a has it");
     let mut append = Box::pin(async {
-        until(async || segments.arrived() > 0).await;
+        reached(&segments).await;
         cell.append(stage.through, name, "second").await
     });
     let decided = async {
@@ -264,20 +259,23 @@ async fn a_new_owner_that_does_not_see_the_decision_holds_its_answers_until_it_d
     stage.cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn backups_have_the_records_of_both_sides_of_a_cut() {
     let (stage, target) = (Stage::new().await, Target::new());
     let Stage { cell, name, .. } = &stage;
-    let backups = &cell.nodes[stage.through].as_ref().unwrap().backups;
+    let backups = &cell.running(stage.through).backups;
     let (segments, new_chunks) = (stage.stall_segments(), stage.stall_chunks(stage.b));
     let append = async {
-        until(async || segments.arrived() > 0).await;
+        reached(&segments).await;
         cell.append(stage.through, name, "second").await
     };
     let back_up = async {
         pass(&new_chunks).await;
         let mut running = backups.start(&target.url).unwrap();
-        until(async || running.progress.borrow().streams_unflushed > 0).await;
+        eventually("the backup waits for a flush", async || {
+            running.progress.borrow().streams_unflushed > 0
+        })
+        .await;
         segments.open();
         running.finish().await.unwrap()
     };

@@ -21,12 +21,9 @@ async fn top_adds_up_the_nodes_and_names_one_that_is_down() {
             request.send().await.unwrap().bytes().await.unwrap();
         }
     };
-    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_millrace"));
-    command.args(["top", "streams", "--json", "--cluster-plain", "--timeout", "60s"]);
-    command.args(["--node", &cell.cluster_addrs()[0].to_string()]);
     load().await;
     let output = tokio::select! {
-        output = command.kill_on_drop(true).output() => output.unwrap(),
+        output = cell.command(0, &["top", "streams", "--json", "--timeout", "60s"]) => output,
         () = async { loop { load().await; } } => unreachable!(),
     };
     assert_eq!(output.status.code(), Some(1), "{output:?}");

@@ -1,9 +1,6 @@
 //! Traces go along with requests from node to node.
 
-use std::time::Duration;
-
 use bytesize::ByteSize;
-use millrace_api::name::StreamName;
 use millrace_client::{Batch, Client, ReadOptions};
 use millrace_server_node::config::Settings;
 use millrace_testkit::collector::{Collector, Trace};
@@ -11,9 +8,8 @@ use opentelemetry::Context;
 use opentelemetry::trace::{
     FutureExt, SpanContext, SpanId, TraceContextExt, TraceFlags, TraceId, TraceState,
 };
-use tokio::time::{Instant, sleep};
 
-use crate::cell::{Cell, PATIENCE, free_ports, stream};
+use crate::cell::{Cell, eventually, free_ports, stream};
 
 /// The client's own span.
 const CALLER: u64 = 0xca11;
@@ -42,27 +38,17 @@ fn trace(id: u128) -> Context {
     Context::new().with_remote_span_context(span)
 }
 
-/// The node that owns the stream's channel, by its number.
-fn owner(cell: &Cell, name: &StreamName) -> u64 {
-    let state = cell.meta(0).state();
-    let basin = state.basin(&cell.basin).unwrap().expect("the basin");
-    let record = state.stream(basin.id, name).unwrap().expect("the stream");
-    let open = record.open.expect("it is in use");
-    let owner = state.channel_owner(open.channel).unwrap();
-    owner.expect("an owner").node.0
-}
-
 /// The trace, once the last spans of both nodes are there: each sends its own in order.
 async fn collected(collector: &Collector, id: u128, last: impl Fn(&Trace) -> bool) -> Trace {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    eventually("the trace is complete", async || {
         let trace = collector.trace(id);
         if trace.tops().contains_key(&CALLER) && last(&trace) {
-            return trace;
+            Ok(trace)
+        } else {
+            Err(trace)
         }
-        assert!(Instant::now() < deadline, "no more came than {trace:#?}");
-        sleep(Duration::from_millis(20)).await;
-    }
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -73,7 +59,7 @@ async fn an_append_and_a_read_through_another_node_are_one_trace_each() {
     let name = stream("s");
     cell.create(0, &name).await;
     cell.append(0, &name, "first").await.unwrap();
-    let owns = owner(&cell, &name);
+    let owns = cell.owner(0, &name).expect("it is active") as u64 + 1;
     let asked = owns % 3 + 1;
     let client = Client::builder().endpoints([format!("http://{}", cell.http(asked as usize - 1))]);
     let client = client.build().unwrap();

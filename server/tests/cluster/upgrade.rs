@@ -1,26 +1,15 @@
 //! A node whose release the cluster has left behind.
 
-use std::time::Duration;
-
 use millrace_api::id::NodeId;
 use millrace_raft::command::SetVersion;
 use millrace_raft::version::{Release, VERSION_MAX, Version};
 use millrace_server_node::config::{FinalizeAfter, Settings};
-use tokio::time::{Instant, sleep};
 
-use crate::cell::{Cell, PATIENCE, stream};
+use crate::cell::{Cell, eventually, stream};
 
 const OLD: usize = 2;
 
-async fn within(what: &str, mut done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !done() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
-        sleep(Duration::from_millis(20)).await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_does_not_know_the_version_gives_its_channels_away_until_it_runs_a_later_release() {
     let mut cell = Cell::start_with(|settings| Settings {
         finalize_after: Some(FinalizeAfter(None)),
@@ -44,8 +33,8 @@ async fn a_node_that_does_not_know_the_version_gives_its_channels_away_until_it_
     assert!(refused.to_string().contains("node 3"), "{refused:?}");
     let version = VERSION_MAX;
     cell.meta(0).propose(SetVersion { version }).await.unwrap();
-    within("it is not ready any more", || !cell.node(OLD).ready()).await;
-    within("others have its channels", || {
+    eventually("it is not ready any more", async || !cell.node(OLD).ready()).await;
+    eventually("others have its channels", async || {
         let channels = cell.meta(0).state().channels().unwrap();
         let is_served = |owner: NodeId| owner != NodeId(OLD as u64 + 1);
         let mut owners = channels.iter().map(|channel| channel.owner);

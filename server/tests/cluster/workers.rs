@@ -1,8 +1,6 @@
 //! Workers: nodes that join by themselves, own channels, and leave no trace. And the division of background tasks.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
-use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -10,97 +8,32 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use millrace_api::id::NodeId;
 use millrace_api::name::{BasinName, StreamName};
-use millrace_jepsen::live::ports::Ports;
 use millrace_raft::group::Meta;
-use millrace_server_base::env::Env;
 use millrace_server_node::config::{FinalizeAfter, NodeConfig, Role, Settings};
 use millrace_server_node::node::{Ended, Node, NodeError};
 use millrace_server_service::cipher::RequestKey;
 use millrace_server_service::operations::types::CreateBasin;
-use millrace_testkit::http_client;
 use millrace_wal::fault::Cut;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::process::Command;
-use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::backed_up::Target;
-use crate::cell::{Cell, PATIENCE, batch, express, free_ports, stream};
-use crate::moves::cluster;
-use crate::wire::{Wire, World};
+use crate::cell::{
+    Cell, Guest, PATIENCE, Running, Target, Wire, World, batch, copy_dir, env, eventually, express, stream,
+};
 
-/// The place of the first worker on the wire, behind the three voters.
-const FIRST: usize = 3;
-
-/// What a worker runs on.
-struct Machine {
-    cluster_addr: SocketAddr,
-    forward_addr: SocketAddr,
-    dir: TempDir,
-    _ports: Ports,
+/// The machine of a worker that wants one channel and runs every task.
+fn machine(cell: &Cell) -> Guest {
+    let mut guest = cell.guest(Role::Worker);
+    guest.settings.channels = Some(1);
+    guest.settings.tasks = None;
+    guest
 }
 
-impl Machine {
-    fn settings(&self, cell: &Cell) -> Settings {
-        Settings {
-            role: Some(Role::Worker),
-            node_id: None,
-            cluster_addr: Some(self.cluster_addr),
-            forward_addr: Some(self.forward_addr),
-            data_dir: Some(self.dir.path().to_owned()),
-            channels: Some(1),
-            tasks: None,
-            ..cell.settings()
-        }
-    }
-
-    fn new(cell: &Cell, place: usize) -> Self {
-        let ports = free_ports(2);
-        let addrs = [0, 1].map(|at| SocketAddr::from(([127, 0, 0, 1], ports[at])));
-        for addr in addrs {
-            cell.wire.knows(addr, place);
-        }
-        Self {
-            cluster_addr: addrs[0],
-            forward_addr: addrs[1],
-            dir: tempfile::tempdir().unwrap(),
-            _ports: ports,
-        }
-    }
-}
-
-struct Worker {
-    node: NodeId,
-    stop: oneshot::Sender<()>,
-    ended: JoinHandle<Ended>,
-    _machine: Machine,
-}
-
-impl Worker {
-    async fn start(cell: &Cell, place: usize) -> Result<Self, NodeError> {
-        let machine = Machine::new(cell, place);
-        let settings = machine.settings(cell);
-        let config = NodeConfig::resolve(settings).expect("a valid configuration");
-        let env = World::new(place, cell.wire.clone()).env(Env::system().stores);
-        let started = timeout(PATIENCE, Node::start(config, env)).await;
-        let started = started.expect("a start in time")?;
-        let (stop, stopped) = oneshot::channel();
-        Ok(Self {
-            node: started.meta().node(),
-            stop,
-            ended: tokio::spawn(started.run(async { drop(stopped.await) })),
-            _machine: machine,
-        })
-    }
-
-    async fn stop(self) {
-        drop(self.stop);
-        let ended = self.ended.await.expect("the worker does not panic");
-        assert!(matches!(ended, Ended::Stopped), "{ended:?}");
-    }
+async fn start_worker(cell: &Cell) -> Running {
+    machine(cell).start().await.expect("the worker starts")
 }
 
 /// A cell at version 3 whose voters want no channels and run these tasks.
@@ -111,16 +44,8 @@ async fn cell_of_free_voters(tasks: &'static str) -> Cell {
         ..settings
     })
     .await;
-    cluster(&cell, &["upgrade", "finalize"]).await;
+    cell.finalize().await;
     cell
-}
-
-async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !is_so().await {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        sleep(Duration::from_millis(20)).await;
-    }
 }
 
 /// The nodes that serve channels; none unless every channel is served.
@@ -137,7 +62,7 @@ fn owners(meta: &Meta) -> BTreeSet<NodeId> {
 
 async fn until_owned_by(cell: &Cell, workers: &[NodeId]) {
     let workers: BTreeSet<NodeId> = workers.iter().copied().collect();
-    until("the workers own every channel", async || {
+    eventually("the workers own every channel", async || {
         owners(cell.meta(0)) == workers
     })
     .await;
@@ -146,20 +71,12 @@ async fn until_owned_by(cell: &Cell, workers: &[NodeId]) {
 async fn until_only_voters_are_known(cell: &Cell) {
     let meta = cell.meta(0);
     let known = || (meta.members().len(), meta.state().nodes().expect("nodes").len());
-    until("the workers are forgotten", async || known() == (3, 3)).await;
+    eventually("the workers are forgotten", async || known() == (3, 3)).await;
 }
 
 async fn keys(cell: &Cell, prefix: &str) -> BTreeSet<String> {
     let listed = cell.store().list(prefix, None, usize::MAX).await;
     listed.expect("a store that answers").into_iter().collect()
-}
-
-async fn workers_wanted(cell: &Cell, node: usize) -> Option<u64> {
-    let metrics = http_client::get(format!("http://{}/metrics", cell.http(node))).await;
-    let metrics = metrics.unwrap().text().await.unwrap();
-    let mut lines = metrics.lines();
-    let value = lines.find_map(|line| line.strip_prefix("millrace_workers_wanted "))?;
-    Some(value.parse().expect("a number"))
 }
 
 /// Appends through a session at a voter, from before `change` until after it. Fails on any error or misplaced record.
@@ -197,23 +114,23 @@ async fn under_a_session(cell: &Cell, name: &StreamName, change: impl Future<Out
         append_some().await;
     };
     tokio::join!(changing, appending);
-    let mut read = Vec::new();
-    while read.len() < sent.len() {
-        read.extend(cell.bodies_from(1, name, read.len() as u64).await);
-    }
-    assert_eq!(read, sent);
+    assert_eq!(cell.running(1).all_bodies(name).await, sent);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn workers_take_the_channels_and_all_leave_at_once_without_a_client_error() {
     let cell = cell_of_free_voters("all").await;
     let name = stream("served");
     cell.create(0, &name).await;
     let come_and_go = async {
-        let (first, second) = tokio::join!(Worker::start(&cell, FIRST), Worker::start(&cell, FIRST + 1));
-        let (first, second) = (first.unwrap(), second.unwrap());
-        until_owned_by(&cell, &[first.node, second.node]).await;
-        let refused = cell.meta(1).promote(first.node).await.unwrap_err().to_string();
+        let (first, second) = tokio::join!(start_worker(&cell), start_worker(&cell));
+        until_owned_by(&cell, &[first.meta.node(), second.meta.node()]).await;
+        let refused = cell
+            .meta(1)
+            .promote(first.meta.node())
+            .await
+            .unwrap_err()
+            .to_string();
         assert!(refused.contains("cannot be a voter"), "{refused}");
         tokio::join!(first.stop(), second.stop());
         until_only_voters_are_known(&cell).await;
@@ -231,7 +148,7 @@ async fn workers_take_the_channels_and_all_leave_at_once_without_a_client_error(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_worker_process_hands_over_at_sigterm_under_a_session() {
     let cell = cell_of_free_voters("all").await;
-    let (machine, settings) = (Machine::new(&cell, FIRST), cell.settings());
+    let settings = machine(&cell).settings;
     let mut process = Command::new(env!("CARGO_BIN_EXE_millrace"))
         .args([
             "server",
@@ -240,11 +157,11 @@ async fn a_worker_process_hands_over_at_sigterm_under_a_session() {
             "--election-timeout=1s",
         ])
         .arg("--http-addr=127.0.0.1:0")
-        .arg(format!("--cluster-addr={}", machine.cluster_addr))
-        .arg(format!("--forward-addr={}", machine.forward_addr))
+        .arg(format!("--cluster-addr={}", settings.cluster_addr.unwrap()))
+        .arg(format!("--forward-addr={}", settings.forward_addr.unwrap()))
         .arg(format!("--peers={}", settings.peers.unwrap()))
         .arg(format!("--store={}", settings.store.unwrap()))
-        .arg(format!("--data-dir={}", machine.dir.path().display()))
+        .arg(format!("--data-dir={}", settings.data_dir.unwrap().display()))
         .env_remove("MILLRACE_CONFIG")
         .stdout(Stdio::null())
         .stderr(Stdio::null())
@@ -252,7 +169,7 @@ async fn a_worker_process_hands_over_at_sigterm_under_a_session() {
         .spawn()
         .expect("the program starts");
     let is_worker = |node: &NodeId| node.0 > 3;
-    until("the worker owns the channel", async || {
+    eventually("the worker owns the channel", async || {
         owners(cell.meta(0)).first().is_some_and(is_worker)
     })
     .await;
@@ -272,35 +189,36 @@ async fn a_worker_process_hands_over_at_sigterm_under_a_session() {
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_worker_that_was_cut_off_returns_to_work_unless_it_was_removed() {
     let cell = cell_of_free_voters("all").await;
-    let worker = Worker::start(&cell, FIRST).await.unwrap();
+    let machine = machine(&cell);
+    let place = machine.place;
+    let mut worker = machine.start().await.unwrap();
     let name = stream("served");
     cell.create(0, &name).await;
-    until_owned_by(&cell, &[worker.node]).await;
+    until_owned_by(&cell, &[worker.meta.node()]).await;
     cell.append(0, &name, "first").await.unwrap();
 
-    cell.wire.isolate(FIRST, FIRST + 1);
+    cell.wire.isolate(place);
     let voter_serves = async || {
         owners(cell.meta(0))
             .first()
-            .is_some_and(|owner| *owner != worker.node)
+            .is_some_and(|owner| *owner != worker.meta.node())
     };
-    until("a voter has taken over", voter_serves).await;
+    eventually("a voter has taken over", voter_serves).await;
     cell.append(0, &name, "second").await.unwrap();
     cell.wire.heal();
-    until_owned_by(&cell, &[worker.node]).await;
+    until_owned_by(&cell, &[worker.meta.node()]).await;
 
-    cell.wire.isolate(FIRST, FIRST + 1);
-    cell.meta(0).remove(worker.node).await.unwrap();
+    cell.wire.isolate(place);
+    cell.meta(0).remove(worker.meta.node()).await.unwrap();
     until_only_voters_are_known(&cell).await;
     cell.append(0, &name, "third").await.unwrap();
     cell.wire.heal();
-    let ended = timeout(PATIENCE, worker.ended)
+    let ended = timeout(PATIENCE, worker.ended())
         .await
-        .expect("it stops by itself")
-        .unwrap();
+        .expect("it stops by itself");
     let said = "this worker was removed from the cluster";
     assert!(
         matches!(&ended, Ended::Failed(why) if why.contains(said)),
@@ -311,13 +229,13 @@ async fn a_worker_that_was_cut_off_returns_to_work_unless_it_was_removed() {
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_worker_deletes_chunks_only_after_a_majority_of_voters_has_claimed_the_store() {
     let cell = cell_of_free_voters("none").await;
-    let worker = Worker::start(&cell, FIRST).await.unwrap();
+    let worker = start_worker(&cell).await;
     let name = stream("flushed");
     cell.create(0, &name).await;
-    until_owned_by(&cell, &[worker.node]).await;
+    until_owned_by(&cell, &[worker.meta.node()]).await;
     cell.append(0, &name, "first").await.unwrap();
 
     for voter in [1, 2] {
@@ -332,7 +250,7 @@ async fn a_worker_deletes_chunks_only_after_a_majority_of_voters_has_claimed_the
     assert!(written.is_subset(&keys(&cell, "wal/").await));
 
     cell.faults(1).heal();
-    until("a chunk is deleted", async || {
+    eventually("a chunk is deleted", async || {
         !written.is_subset(&keys(&cell, "wal/").await)
     })
     .await;
@@ -345,8 +263,8 @@ async fn a_worker_deletes_chunks_only_after_a_majority_of_voters_has_claimed_the
 async fn every_node_says_how_many_workers_are_wanted_also_across_a_leader_change() {
     let cell = cell_of_free_voters("all").await;
     for node in 0..3 {
-        until("a worker is wanted", async || {
-            workers_wanted(&cell, node).await == Some(1)
+        eventually("a worker is wanted", async || {
+            cell.running(node).metric("millrace_workers_wanted").await == Some(1)
         })
         .await;
     }
@@ -359,11 +277,14 @@ async fn every_node_says_how_many_workers_are_wanted_also_across_a_leader_change
     let watched_until = Instant::now() + Duration::from_secs(2);
     while Instant::now() < watched_until {
         for node in 0..3 {
-            assert_eq!(workers_wanted(&cell, node).await, Some(1));
+            assert_eq!(
+                cell.running(node).metric("millrace_workers_wanted").await,
+                Some(1)
+            );
         }
         sleep(Duration::from_millis(50)).await;
     }
-    let status = cluster(&cell, &["status"]).await;
+    let status = cell.admin(&["status"]).await;
     assert_eq!(
         (&status["workers"], &status["workers_wanted"]),
         (&0.into(), &1.into())
@@ -375,10 +296,10 @@ async fn every_node_says_how_many_workers_are_wanted_also_across_a_leader_change
 async fn tasks_that_nobody_runs_are_reported_until_a_worker_takes_them() {
     let cell = cell_of_free_voters("sweep").await;
     let unassigned = async || {
-        let nodes = cluster(&cell, &["nodes"]).await.to_string();
+        let nodes = cell.admin(&["nodes"]).await.to_string();
         nodes.contains("task_unassigned")
     };
-    until("the leader reports the tasks", async || unassigned().await).await;
+    eventually("the leader reports the tasks", async || unassigned().await).await;
     let names: Vec<_> = (0..8).map(stream).collect();
     for name in &names {
         cell.create(0, name).await;
@@ -389,41 +310,27 @@ async fn tasks_that_nobody_runs_are_reported_until_a_worker_takes_them() {
     let deleting = || cell.meta(0).state().deleting_streams(None, 100).unwrap().len();
     assert_eq!(deleting(), names.len());
 
-    let worker = Worker::start(&cell, FIRST).await.unwrap();
-    until("the worker has purged every stream", async || deleting() == 0).await;
-    until("every task is run", async || !unassigned().await).await;
+    let worker = start_worker(&cell).await;
+    eventually("the worker has purged every stream", async || deleting() == 0).await;
+    eventually("every task is run", async || !unassigned().await).await;
     worker.stop().await;
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn below_version_3_a_worker_says_what_it_needs_and_leaves() {
     let cell = Cell::start_with(|settings| Settings {
         finalize_after: Some(FinalizeAfter(None)),
         ..settings
     })
     .await;
-    let Err(refused) = Worker::start(&cell, FIRST).await else {
+    let Err(refused) = machine(&cell).start().await else {
         panic!("the worker has started");
     };
     let said = refused.to_string();
     assert!(said.contains("workers require cluster version 3"), "{said}");
     until_only_voters_are_known(&cell).await;
     cell.stop_all().await;
-}
-
-fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
-    std::fs::create_dir_all(to)?;
-    for entry in std::fs::read_dir(from)? {
-        let entry = entry?;
-        let (kind, target) = (entry.file_type()?, to.join(entry.file_name()));
-        if kind.is_dir() {
-            copy_dir(&entry.path(), &target)?;
-        } else if kind.is_file() {
-            std::fs::copy(entry.path(), target)?;
-        }
-    }
-    Ok(())
 }
 
 /// Copies the voters' directories while they run, because a restart would claim the store by itself.
@@ -434,31 +341,29 @@ async fn snapshot_of_voters(cell: &Cell) -> TempDir {
             .flat_map(|it| [it.last_log_index, it.applied_index])
             .collect::<BTreeSet<_>>()
     };
-    let mut snapshot = None;
-    until("the voters stand still for a copy", async || {
+
+    eventually("the voters stand still for a copy", async || {
         let (before, dir) = (indexes(), tempfile::tempdir().unwrap());
         let copy = |node: usize| copy_dir(&cell.data_dir(node), &dir.path().join(node.to_string()));
         let is_whole = before.len() == 1 && (0..3).try_for_each(copy).is_ok() && indexes() == before;
-        snapshot = Some(dir);
-        is_whole
+        is_whole.then_some(dir)
     })
-    .await;
-    snapshot.expect("it was made")
+    .await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn old_copies_of_the_voters_are_refused_after_only_a_worker_has_deleted() {
     let mut cell = cell_of_free_voters("none").await;
-    let worker = Worker::start(&cell, FIRST).await.unwrap();
+    let worker = start_worker(&cell).await;
     let name = stream("flushed");
     cell.create(0, &name).await;
-    until_owned_by(&cell, &[worker.node]).await;
+    until_owned_by(&cell, &[worker.meta.node()]).await;
     let snapshot = snapshot_of_voters(&cell).await;
 
     let before = keys(&cell, "wal/").await;
     cell.append(0, &name, "first").await.unwrap();
     let written = &keys(&cell, "wal/").await - &before;
-    until("the worker has deleted a chunk", async || {
+    eventually("the worker has deleted a chunk", async || {
         written.is_empty() || !written.is_subset(&keys(&cell, "wal/").await)
     })
     .await;
@@ -477,8 +382,8 @@ async fn old_copies_of_the_voters_are_refused_after_only_a_worker_has_deleted() 
             data_dir: Some(snapshot.path().join(node.to_string())),
             ..cell.settings()
         };
-        match Node::start(NodeConfig::resolve(settings).unwrap(), Env::system()).await {
-            Ok(started) => format!("{:?}", started.run(std::future::pending()).await),
+        match Running::launch(settings, env()).await {
+            Ok(mut started) => format!("{:?}", started.ended().await),
             Err(error) => error.to_string(),
         }
     };
@@ -490,7 +395,7 @@ async fn old_copies_of_the_voters_are_refused_after_only_a_worker_has_deleted() 
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_worker_writes_to_replica_stores_and_to_the_voters_disks() {
     for on_disks in [false, true] {
         let cell = Cell::start_with(move |settings| {
@@ -508,15 +413,15 @@ async fn a_worker_writes_to_replica_stores_and_to_the_voters_disks() {
             }
         })
         .await;
-        cluster(&cell, &["upgrade", "finalize"]).await;
+        cell.finalize().await;
         let name = stream("served");
         cell.create(0, &name).await;
         let segments = || cell.meta(0).state().segment_objects(None, None, 1000).unwrap();
         let come_and_go = async {
-            let worker = Worker::start(&cell, FIRST).await.unwrap();
-            until_owned_by(&cell, &[worker.node]).await;
+            let worker = start_worker(&cell).await;
+            until_owned_by(&cell, &[worker.meta.node()]).await;
             let channels = cell.meta(0).state().channels().unwrap();
-            until("the worker has flushed", async || {
+            eventually("the worker has flushed", async || {
                 let mut objects = segments().into_iter().map(|it| it.object);
                 objects.any(|object| {
                     let mut epochs = channels.iter().map(|it| (it.channel, it.epoch));
@@ -532,15 +437,15 @@ async fn a_worker_writes_to_replica_stores_and_to_the_voters_disks() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_backup_of_a_cell_with_a_worker_is_restored() {
     let cell = cell_of_free_voters("all").await;
-    let worker = Worker::start(&cell, FIRST).await.unwrap();
+    let worker = start_worker(&cell).await;
     let (name, target) = (stream("kept"), Target::new());
     cell.create(0, &name).await;
-    until_owned_by(&cell, &[worker.node]).await;
+    until_owned_by(&cell, &[worker.meta.node()]).await;
     cell.append(0, &name, "at the worker").await.unwrap();
-    let backups = &cell.nodes[0].as_ref().expect("it runs").backups;
+    let backups = &cell.running(0).backups;
     let manifest = backups.create(&target.url).await.unwrap().manifest;
     assert_eq!(
         target.bodies(&manifest, &cell.basin, &name).await,
@@ -552,22 +457,20 @@ async fn a_backup_of_a_cell_with_a_worker_is_restored() {
 
 /// Drains node 3, and writes to a stream in the last third of the ids, which was its share, until it has a manifest.
 async fn assert_packed_while_drained(cell: Cell) {
-    cluster(&cell, &["drain", "3"]).await;
+    cell.admin(&["drain", "3"]).await;
     let mut number = 0;
     let (name, id) = loop {
         number += 1;
         let name = stream(number);
         cell.create(0, &name).await;
-        let state = cell.meta(0).state();
-        let basin = state.basin(&cell.basin).unwrap().expect("the basin");
-        let id = state.stream(basin.id, &name).unwrap().expect("the stream").id;
+        let id = cell.record(0, &name).id;
         if id.0 > u128::MAX / 3 * 2 {
             break (name, id);
         }
     };
     // Too large for compaction to join the segments.
     let body = "x".repeat(40 << 10);
-    until("the stream has a manifest", async || {
+    eventually("the stream has a manifest", async || {
         cell.append(0, &name, &body).await.unwrap();
         sleep(Duration::from_millis(100)).await;
         let chain = cell.meta(0).state().chain(id, 0, 1).unwrap();
@@ -585,18 +488,18 @@ async fn the_share_of_a_drained_node_gets_its_manifests_at_versions_2_and_3() {
     };
     assert_packed_while_drained(Cell::start_at_version_2(packing).await).await;
     let cell = Cell::start_with(packing).await;
-    cluster(&cell, &["upgrade", "finalize"]).await;
+    cell.finalize().await;
     assert_packed_while_drained(cell).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_worker_that_is_stopped_before_it_is_ready_gives_its_channel_back_and_leaves() {
     let cell = cell_of_free_voters("none").await;
     let declared = || {
         let nodes = cell.meta(0).state().nodes().expect("nodes");
         nodes.iter().all(|node| node.duties.is_some())
     };
-    until("no voter runs a task", async || declared()).await;
+    eventually("no voter runs a task", async || declared()).await;
     // After its registration, the worker waits for a deletion that no node carries out.
     let audit = BasinName::new("never-purged").unwrap();
     cell.node(0)
@@ -604,17 +507,16 @@ async fn a_worker_that_is_stopped_before_it_is_ready_gives_its_channel_back_and_
         .await
         .unwrap();
     cell.node(0).delete_basin(&audit).await.unwrap();
-    let machine = Machine::new(&cell, FIRST);
+    let machine = machine(&cell);
     let settings = Settings {
         audit: Some(audit),
         tasks: Some("none".into()),
-        ..machine.settings(&cell)
+        ..machine.settings
     };
     let config = NodeConfig::resolve(settings).unwrap();
     let node = config.cluster.as_ref().expect("a cluster").node;
-    let env = World::new(FIRST, cell.wire.clone()).env(Env::system().stores);
     let interrupt = CancellationToken::new();
-    let start = tokio::spawn(Node::start_unless(config, env, interrupt.clone()));
+    let start = tokio::spawn(Node::start_unless(config, machine.env, interrupt.clone()));
     until_owned_by(&cell, &[node]).await;
 
     interrupt.cancel();
@@ -626,28 +528,29 @@ async fn a_worker_that_is_stopped_before_it_is_ready_gives_its_channel_back_and_
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_worker_that_is_removed_before_it_has_caught_up_ends_its_start() {
     let cell = cell_of_free_voters("all").await;
     let leader = cell.meta(0).metrics().leader.expect("a leader") as usize - 1;
     let (follower, addrs) = ((leader + 1) % 3, cell.cluster_addrs());
-    let machine = Machine::new(&cell, FIRST);
+    let machine = machine(&cell);
+    let own_addr = machine.settings.cluster_addr.unwrap();
     let settings = Settings {
         peers: Some(format!("{}={}", follower + 1, addrs[follower])),
-        ..machine.settings(&cell)
+        ..machine.settings
     };
     let config = NodeConfig::resolve(settings).unwrap();
     let node = config.cluster.as_ref().expect("a cluster").node;
     // It is added through the follower, but cannot reach the leader to confirm that it has caught up.
     let own_wire = Wire::default();
     own_wire.knows(addrs[follower], follower);
-    let env = World::new(FIRST, own_wire.clone()).env(Env::system().stores);
+    let env = World::new(machine.place, own_wire.clone()).env(env().stores);
     let start = tokio::spawn(Node::start(config, env));
     let is_member = || cell.meta(follower).members().iter().any(|it| it.node == node);
-    until("the worker is added", async || is_member()).await;
+    eventually("the worker is added", async || is_member()).await;
 
-    cell.wire.deafen(machine.cluster_addr);
-    until("the worker is removed", async || {
+    cell.wire.deafen(own_addr);
+    eventually("the worker is removed", async || {
         cell.meta(leader).remove(node).await.is_ok()
     })
     .await;

@@ -1,22 +1,18 @@
 //! Backups of a standalone node while it serves.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use millrace_server_base::env::Env;
 use millrace_server_cluster::backup::BackupError;
 use millrace_server_cluster::backup::verify::verify;
 use millrace_server_node::config::{MetadataMode, Settings};
 use millrace_wal::fault::{Cut, Fault, Faults, Gate, Op, Rule};
 use tokio::time::sleep;
 
-use crate::backed_up::Target;
-use crate::in_process::fixture::{Running, stream};
-use crate::in_process::segments::{eventually, files, hasty};
-use crate::in_process::zones::{ZONES, Zones};
-use crate::stored::Stored;
+use crate::cell::{Running, Target, env, eventually, stream, with_faults};
+use crate::in_process::segments::{emptied, files, hasty};
+use crate::in_process::zones::Zones;
 
 /// Only a backup causes a flush.
 fn no_flushes(settings: &mut Settings) {
@@ -27,11 +23,7 @@ fn no_flushes(settings: &mut Settings) {
 /// A node with one record in the stream `s`. The faults apply to its store and to targets.
 async fn with_a_record(dir: &Path, change: impl FnOnce(&mut Settings)) -> (Running, Faults) {
     let faults = Faults::new(1);
-    let env = Env {
-        stores: Arc::new(Stored(faults.clone())),
-        ..Env::system()
-    };
-    let node = Running::start_in(dir, env, change).await;
+    let node = Running::start_in(dir, with_faults(&faults), change).await;
     node.create(&stream("s")).await.unwrap();
     node.append(&stream("s"), &[b"one"]).await.unwrap();
     (node, faults)
@@ -42,12 +34,12 @@ fn stall(faults: &Faults, op: Op, prefix: &'static str) -> Gate {
     faults.stall(rule.key(move |key| key.starts_with(prefix)), false)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_backup_has_unflushed_records_and_the_next_copies_only_new_ones() {
     for metadata in [MetadataMode::Disk, MetadataMode::Store] {
         let (dir, target, name) = (tempfile::tempdir().unwrap(), Target::new(), stream("s"));
         let data_dir = dir.path().join("data");
-        let node = Running::start_in(&data_dir, Env::system(), |settings| {
+        let node = Running::start_in(&data_dir, env(), |settings| {
             no_flushes(settings);
             settings.metadata = Some(metadata);
             settings.store = Some(format!("file://{}/store", dir.path().display()));
@@ -74,7 +66,7 @@ async fn a_backup_has_unflushed_records_and_the_next_copies_only_new_ones() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_target_in_the_data_directory_is_refused_and_not_created() {
     let dir = tempfile::tempdir().unwrap();
     let (node, _) = with_a_record(dir.path(), no_flushes).await;
@@ -85,7 +77,7 @@ async fn a_target_in_the_data_directory_is_refused_and_not_created() {
     node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_backup_ends_when_its_caller_leaves_or_its_node_stops() {
     let (dir, target) = (tempfile::tempdir().unwrap(), Target::new());
     let (node, faults) = with_a_record(dir.path(), no_flushes).await;
@@ -109,10 +101,7 @@ async fn rounds_of_a_backup_beside_a_deletion(is_held: bool) -> u32 {
     let reads = stall(&faults, Op::Get, "segments/");
     let mut running = node.backups.start(&target.url).unwrap();
     reads.reached(1).await;
-    node.frontend
-        .delete_stream(&node.basin, &stream("s"))
-        .await
-        .unwrap();
+    node.delete(&stream("s")).await;
     eventually("the object is dead", async || {
         !node.meta.state().dead_objects(None, 1).unwrap().is_empty()
     })
@@ -128,31 +117,27 @@ async fn rounds_of_a_backup_beside_a_deletion(is_held: bool) -> u32 {
     assert_eq!(created.manifest.objects, u64::from(is_held));
     let checked = verify(&target.archive(), &created.manifest, None, &|_| {}).await;
     assert_eq!(checked.unwrap().broken, 0);
-    eventually("the hold has ended", async || {
-        files(dir.path(), "segments").is_empty()
-    })
-    .await;
+    emptied(dir.path()).await;
     node.stop().await;
     created.rounds
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn objects_are_kept_until_the_backup_has_them() {
     assert_eq!(rounds_of_a_backup_beside_a_deletion(true).await, 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_backup_takes_newer_metadata_if_an_object_was_deleted_all_the_same() {
     assert_eq!(rounds_of_a_backup_beside_a_deletion(false).await, 2);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_backup_finds_the_good_copy_beside_a_damaged_and_a_dark_replica_store() {
-    let (dir, zones, name) = (tempfile::tempdir().unwrap(), Zones::new(), stream("s"));
-    let node = Running::start_in(dir.path(), zones.env(), |settings| {
+    let (zones, name) = (Zones::new(), stream("s"));
+    let node = zones.start(|settings| {
         no_flushes(settings);
         settings.store = Some("none".into());
-        settings.express = Some(ZONES.into());
     });
     let node = node.await;
     node.create(&name).await.unwrap();
@@ -177,7 +162,7 @@ async fn a_backup_finds_the_good_copy_beside_a_damaged_and_a_dark_replica_store(
     node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_schedule_reports_a_bad_target_recovers_and_prunes() {
     let (dir, target) = (tempfile::tempdir().unwrap(), Target::new());
     let stray = Path::new(target.url.trim_start_matches("file://")).join("stray");
@@ -189,10 +174,7 @@ async fn the_schedule_reports_a_bad_target_recovers_and_prunes() {
         settings.backup_keep = Some(Duration::ZERO);
     })
     .await;
-    let is_failing = || {
-        let conditions = node.lifecycle.conditions();
-        conditions.iter().any(|it| it.rule.name == "backup_failing")
-    };
+    let is_failing = || node.has_condition("backup_failing");
     eventually("the failure is a condition", async || is_failing()).await;
     assert!(node.backups.trouble().is_some_and(|why| why.contains("stray")));
     std::fs::remove_file(stray).unwrap();

@@ -4,7 +4,7 @@ use millrace_raft::command::CloseChannel;
 use millrace_raft::query::ChannelPhase;
 use millrace_server_service::operations::Intent;
 
-use crate::in_process::fixture::{Running, stream};
+use crate::cell::{Running, stream};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_of_a_dropped_channel_are_served_and_appended_to() {
@@ -27,8 +27,7 @@ async fn streams_of_a_dropped_channel_are_served_and_appended_to() {
         let fresh = stream(format!("fresh/{life}"));
         node.create(&fresh).await.unwrap();
         node.append(&fresh, &[b"x"]).await.unwrap();
-        let deleted = node.frontend.delete_stream(&node.basin, &fresh);
-        deleted.await.expect("deletions reach every channel");
+        node.delete(&fresh).await;
         node.stop().await;
     }
 }
@@ -41,12 +40,7 @@ async fn a_channel_that_was_left_closing_is_reopened_and_serves_its_streams() {
     node.meta.finalize().await.unwrap();
     node.create(&name).await.unwrap();
     node.append(&name, &[b"x"]).await.unwrap();
-    let channel = {
-        let state = node.meta.state();
-        let basin = state.basin(&node.basin).unwrap().unwrap();
-        let record = state.stream(basin.id, &name).unwrap().unwrap();
-        record.open.expect("it is active").channel
-    };
+    let channel = node.record(&name).open.expect("it is active").channel;
     let pinned = false;
     node.meta.propose(CloseChannel { channel, pinned }).await.unwrap();
     node.stop().await;

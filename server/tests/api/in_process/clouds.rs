@@ -3,8 +3,8 @@
 use millrace_server_node::config::Settings;
 use millrace_wal::zone::documented::{Cloud, DocumentedStore, Weather};
 
-use crate::in_process::fixture::{Running, stream};
-use crate::in_process::segments::{eventually, hasty, read_all};
+use crate::cell::{Running, eventually, stream};
+use crate::in_process::segments::hasty;
 
 const BAD: Weather = Weather {
     page_len: 4,
@@ -32,7 +32,7 @@ async fn life_on(cloud: Cloud, further: &str) {
         if life == 0 {
             node.create(&name).await.unwrap();
         }
-        assert_eq!(read_all(&node, &name).await, expected, "{cloud:?}, life {life}");
+        assert_eq!(node.read_all(&name).await, expected, "{cloud:?}, life {life}");
         for number in 0..30 {
             let body = format!("{life}/{number}/").repeat(100);
             let ack = node.append(&name, &[body.as_bytes()]).await.expect("an ack");
@@ -42,11 +42,11 @@ async fn life_on(cloud: Cloud, further: &str) {
             below("segments") > 0 && below("wal") < 20
         })
         .await;
-        assert_eq!(read_all(&node, &name).await, expected, "{cloud:?}, life {life}");
+        assert_eq!(node.read_all(&name).await, expected, "{cloud:?}, life {life}");
         node.stop().await;
     }
     let node = Running::start(dir.path(), on_it).await;
-    node.frontend.delete_stream(&node.basin, &name).await.unwrap();
+    node.delete(&name).await;
     eventually("a deleted stream leaves nothing", async || below("segments") == 0).await;
     node.stop().await;
 }

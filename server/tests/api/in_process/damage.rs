@@ -8,9 +8,9 @@ use bytesize::ByteSize;
 use millrace_server_node::config::Settings;
 use tokio::time::sleep;
 
+use crate::cell::{Running, eventually, stream};
 use crate::in_process::chains::{indexes, packing};
-use crate::in_process::fixture::{Running, stream};
-use crate::in_process::segments::{eventually, files, hasty, tail};
+use crate::in_process::segments::{emptied, files, hasty, objects};
 
 /// Flips a bit in the middle.
 fn damage(path: &Path) {
@@ -18,17 +18,6 @@ fn damage(path: &Path) {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     std::fs::write(path, bytes).expect("a damaged object");
-}
-
-/// Segment objects of one origin: `f`, `m` or `i`.
-fn segments(dir: &Path, origin: char) -> Vec<PathBuf> {
-    let mut paths = files(dir, "segments");
-    paths.retain(|path| {
-        path.file_name()
-            .is_some_and(|name| name.to_string_lossy().starts_with(origin))
-    });
-    paths.sort();
-    paths
 }
 
 /// Chunks in which these bytes are, by channel.
@@ -45,7 +34,7 @@ fn chunks(dir: &Path, said: &str) -> BTreeMap<PathBuf, Vec<PathBuf>> {
     found
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn chunks_that_cannot_be_read_hold_up_the_flushes_of_their_channels_alone() {
     const BODY: &str = "so many bytes that the middle of the chunk is among them: ";
     let channels = |settings: &mut Settings| {
@@ -90,16 +79,16 @@ async fn chunks_that_cannot_be_read_hold_up_the_flushes_of_their_channels_alone(
             !chunks(dir.path(), BODY).contains_key(&whole)
         })
         .await;
-        assert_eq!(tail(&node, served).await, 2 + round);
+        assert_eq!(node.tail(served).await, 2 + round);
         // Until the others have tried.
         sleep(Duration::from_millis(500)).await;
         node.append(served, &[enough_to_flush.as_bytes()]).await.unwrap();
     }
-    assert_eq!(tail(&node, served).await, 5);
+    assert_eq!(node.tail(served).await, 5);
     node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_object_that_cannot_be_read_is_left_out_of_merges() {
     let dir = tempfile::tempdir().unwrap();
     let name = stream("merged");
@@ -112,20 +101,20 @@ async fn an_object_that_cannot_be_read_is_left_out_of_merges() {
     node.create(&name).await.unwrap();
     eventually("there are enough objects", async || {
         node.append(&name, &[&[b'x'; 2000]]).await.unwrap();
-        segments(dir.path(), 'f').len() >= 20
+        objects(dir.path(), 'f').len() >= 20
     })
     .await;
     node.stop().await;
-    damage(&segments(dir.path(), 'f')[0]);
+    damage(&objects(dir.path(), 'f')[0]);
     let node = Running::start(dir.path(), hasty).await;
     eventually("the others are merged", async || {
-        !segments(dir.path(), 'm').is_empty() && segments(dir.path(), 'f').len() < 12
+        !objects(dir.path(), 'm').is_empty() && objects(dir.path(), 'f').len() < 12
     })
     .await;
     node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_stream_is_deleted_also_when_its_chain_index_cannot_be_read() {
     let dir = tempfile::tempdir().unwrap();
     let name = stream("packed");
@@ -141,19 +130,16 @@ async fn a_stream_is_deleted_also_when_its_chain_index_cannot_be_read() {
     })
     .await;
     node.stop().await;
-    let packed = segments(dir.path(), 'i');
+    let packed = objects(dir.path(), 'i');
     damage(&packed[0]);
     std::fs::remove_file(&packed[1]).unwrap();
     let node = Running::start(dir.path(), settings).await;
-    node.frontend.delete_stream(&node.basin, &name).await.unwrap();
+    node.delete(&name).await;
     eventually("the name is free again", async || {
         node.create(&name).await.is_ok()
     })
     .await;
-    assert_eq!(tail(&node, &name).await, 0);
-    eventually("nothing is left in the store", async || {
-        files(dir.path(), "segments").is_empty()
-    })
-    .await;
+    assert_eq!(node.tail(&name).await, 0);
+    emptied(dir.path()).await;
     node.stop().await;
 }

@@ -9,13 +9,9 @@ use millrace_api::name::{BasinName, StreamName};
 use millrace_server_base::error::ServiceError;
 use millrace_server_service::operations::types::{CreateBasin, CreateStream};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
-use crate::in_process::fixture::{Running, in_memory, stream};
-
-/// From a deletion to the name being free: grace and a few rounds of the task that purges, with room for a busy
-/// machine.
-const PURGED_WITHIN: Duration = Duration::from_secs(60);
+use crate::cell::{PATIENCE, Running, env, eventually, stream};
 
 /// What a request may be told that meets a deletion.
 fn assert_met_deletion<T>(result: Result<T, ServiceError>) {
@@ -32,12 +28,10 @@ fn assert_met_deletion<T>(result: Result<T, ServiceError>) {
 }
 
 async fn assert_becomes_free(node: &Running, names: &[StreamName]) {
-    let deadline = Instant::now() + PURGED_WITHIN;
+    let deleting = || node.meta.state().deleting_streams(None, 1).unwrap();
+    eventually("all deletions are finished", async || deleting().is_empty()).await;
     let checks = futures::stream::iter(names).for_each_concurrent(16, |name| async move {
-        while let Err(error) = node.create(name).await {
-            assert!(Instant::now() < deadline, "{name} stays taken: {error}");
-            sleep(Duration::from_millis(200)).await;
-        }
+        node.create(name).await.expect("the name is free");
         let appended = node.append(name, &[b"of the successor"]).await;
         assert_eq!(appended.expect("the new stream works").start.seq_num, 0, "{name}");
         assert_eq!(node.count(name).await, 1, "{name}");
@@ -50,8 +44,7 @@ async fn assert_becomes_free(node: &Running, names: &[StreamName]) {
 async fn a_deletion_that_meets_the_first_use_is_finished() {
     const ROUNDS: u64 = 15;
     const AT_A_TIME: u64 = 24;
-    let dir = tempfile::tempdir().unwrap();
-    let node = Arc::new(Running::start(dir.path(), in_memory).await);
+    let node = Arc::new(Running::in_memory(env(), |_| {}).await);
     let mut names = Vec::new();
     for round in 0..ROUNDS {
         let mut racing = JoinSet::new();
@@ -70,8 +63,7 @@ async fn a_deletion_that_meets_the_first_use_is_finished() {
             let deleting = node.clone();
             racing.spawn(async move {
                 sleep(Duration::from_micros(number * 250)).await;
-                let deleted = deleting.frontend.delete_stream(&deleting.basin, &name);
-                deleted.await.expect("the deletion is taken up");
+                deleting.delete(&name).await;
             });
         }
         while let Some(done) = racing.join_next().await {
@@ -86,23 +78,17 @@ async fn a_deletion_that_meets_the_first_use_is_finished() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deletion_that_meets_a_rest_is_finished() {
     const WORKERS: usize = 12;
-    /// From one look for idle streams to the next.
-    const DEACTIVATE_INTERVAL: Duration = Duration::from_secs(5);
-    let dir = tempfile::tempdir().unwrap();
-    let begin = Instant::now() + DEACTIVATE_INTERVAL - Duration::from_millis(200);
-    let node = Running::start(dir.path(), |settings| {
-        in_memory(settings);
-        settings.idle_timeout = Some(Duration::ZERO);
-    });
+    /// Covers two scans for idle streams, which are half a second apart with this idle timeout.
+    const DURATION: Duration = Duration::from_millis(1100);
+    let node = Running::in_memory(env(), |settings| settings.idle_timeout = Some(Duration::ZERO));
     let node = Arc::new(node.await);
-    let end = Instant::now() + DEACTIVATE_INTERVAL + Duration::from_millis(300);
-    sleep_until(begin).await;
+    let end = Instant::now() + DURATION;
     let mut workers = JoinSet::new();
     for worker in 0..WORKERS {
         let node = node.clone();
         workers.spawn(async move {
             let mut names = Vec::new();
-            while Instant::now() < end {
+            while names.len() < 2 || Instant::now() < end {
                 let name = stream(format!("{worker}/{}", names.len()));
                 node.create(&name).await.expect("a new stream");
                 names.push(name.clone());
@@ -127,7 +113,6 @@ async fn a_deletion_that_meets_a_rest_is_finished() {
     while let Some(done) = workers.join_next().await {
         names.extend(done.unwrap());
     }
-    assert!(names.len() > WORKERS, "there were several turns");
     assert_becomes_free(&node, &names).await;
 }
 
@@ -136,8 +121,7 @@ async fn a_deletion_that_meets_a_rest_is_finished() {
 async fn a_basin_of_many_streams_goes_while_others_are_served() {
     const CREATES: usize = 64;
     let count: usize = std::env::var("MILLRACE_STREAMS").map_or(2_500, |count| count.parse().unwrap());
-    let dir = tempfile::tempdir().unwrap();
-    let node = Running::start(dir.path(), in_memory).await;
+    let node = Running::in_memory(env(), |_| {}).await;
     let served = stream("served");
     node.create(&served).await.expect("a stream");
     let many = BasinName::new("of-many-streams").unwrap();
@@ -164,7 +148,7 @@ async fn a_basin_of_many_streams_goes_while_others_are_served() {
         appends += 1;
         slowest = slowest.max(asked.elapsed());
         assert!(
-            began.elapsed() < PURGED_WITHIN + Duration::from_millis(count as u64),
+            began.elapsed() < PATIENCE + Duration::from_millis(count as u64),
             "it goes on"
         );
         sleep(Duration::from_millis(20)).await;
@@ -174,12 +158,7 @@ async fn a_basin_of_many_streams_goes_while_others_are_served() {
         began.elapsed(),
         memory_peak_kib(),
     );
-    let tail = node
-        .frontend
-        .check_tail(&node.basin, &served)
-        .await
-        .expect("a tail");
-    assert_eq!(tail.seq_num, appends);
+    assert_eq!(node.tail(&served).await, appends);
 }
 
 fn memory_peak_kib() -> u64 {

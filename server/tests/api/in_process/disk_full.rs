@@ -8,18 +8,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
-use millrace_api::batch::AppendBatch;
-use millrace_api::command::Command;
 use millrace_api::id::{ChannelId, Epoch, FlushSeq};
 use millrace_api::name::StreamName;
-use millrace_api::proto::AppendInput;
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 use millrace_server_base::env::{Ambient, Disk, Env};
 use millrace_server_base::space::BALLAST_FILE;
 use millrace_server_node::config::Settings;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use crate::in_process::fixture::{Running, stream, with_files};
+use crate::cell::{Running, env, eventually, stream, with_files};
 
 const MIB: u64 = 1 << 20;
 const VOLUME_BYTES: u64 = 80 * MIB;
@@ -37,7 +34,7 @@ struct Volume {
 impl Volume {
     fn at(dir: &Path) -> Arc<Self> {
         Arc::new(Self {
-            system: Env::system(),
+            system: env(),
             store: dir.join("store"),
             foreign_bytes: AtomicU64::new(0),
             least_free_bytes: AtomicU64::new(u64::MAX),
@@ -102,15 +99,6 @@ fn bytes_below(dir: &Path) -> u64 {
     bytes.sum()
 }
 
-async fn eventually(what: &str, holds: impl AsyncFn() -> bool) {
-    let waited = timeout(Duration::from_secs(60), async {
-        while !holds().await {
-            sleep(Duration::from_millis(50)).await;
-        }
-    });
-    waited.await.unwrap_or_else(|_| panic!("never happened: {what}"));
-}
-
 /// Whether the record was taken. The only refusal is that of a full disk.
 async fn takes(node: &Running, name: &StreamName) -> bool {
     let Err(error) = node.append(name, &[&RECORD]).await else {
@@ -122,10 +110,7 @@ async fn takes(node: &Running, name: &StreamName) -> bool {
 }
 
 fn is_refusing(node: &Running) -> bool {
-    let conditions = node.frontend.lifecycle().conditions();
-    conditions
-        .iter()
-        .any(|seen| seen.rule.name == "disk_reserve_reached")
+    node.has_condition("disk_reserve_reached")
 }
 
 /// Appends to the streams in turn until the segments alone leave no room. Returns how many records each has taken.
@@ -148,11 +133,7 @@ async fn fill(node: &Running, volume: &Volume, names: &[StreamName]) -> Vec<u64>
     taken
 }
 
-async fn tail(node: &Running, name: &StreamName) -> u64 {
-    node.frontend.check_tail(&node.basin, name).await.unwrap().seq_num
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn deleting_one_of_two_streams_that_share_objects_lets_appends_resume() {
     let dir = tempfile::tempdir().unwrap();
     let volume = Volume::at(dir.path());
@@ -169,20 +150,20 @@ async fn deleting_one_of_two_streams_that_share_objects_lets_appends_resume() {
     let node = volume.start(Duration::from_millis(100)).await;
     assert!(!takes(&node, &names[0]).await);
     for (name, taken) in names.iter().zip(&taken) {
-        assert_eq!(tail(&node, name).await, *taken, "no refused append was applied");
+        assert_eq!(node.tail(name).await, *taken, "no refused append was applied");
         assert!(node.count(name).await > 0);
     }
     // Half of each object stays live, which is too much for ordinary compaction.
-    node.frontend.delete_stream(&node.basin, &names[1]).await.unwrap();
+    node.delete(&names[1]).await;
     eventually("room", async || volume.bytes_in("segments") < 36 * MIB).await;
     eventually("an append", async || takes(&node, &names[0]).await).await;
     eventually("the condition ends", async || !is_refusing(&node)).await;
-    assert_eq!(tail(&node, &names[0]).await, taken[0] + 1);
+    assert_eq!(node.tail(&names[0]).await, taken[0] + 1);
     assert!(volume.least_free_bytes.load(SeqCst) >= RESERVE_BYTES / 2 - MIB);
     node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_trim_is_accepted_on_a_full_disk_and_makes_room() {
     let dir = tempfile::tempdir().unwrap();
     let volume = Volume::at(dir.path());
@@ -191,20 +172,13 @@ async fn a_trim_is_accepted_on_a_full_disk_and_makes_room() {
     node.create(&name).await.unwrap();
     let taken = fill(&node, &volume, std::slice::from_ref(&name)).await[0];
     eventually("the condition", async || is_refusing(&node)).await;
-    let trim = AppendBatch::from_proto(AppendInput {
-        records: vec![Command::Trim(taken).to_record()],
-        ..AppendInput::default()
-    });
-    node.frontend
-        .append(&node.basin, &name, trim.unwrap())
-        .await
-        .unwrap();
+    node.trim(&name, taken).await;
     eventually("room", async || volume.bytes_in("segments") < MIB).await;
     eventually("an append", async || takes(&node, &name).await).await;
     node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn when_another_program_fills_the_volume_deleting_a_stream_frees_its_unflushed_chunks() {
     let dir = tempfile::tempdir().unwrap();
     let volume = Volume::at(dir.path());
@@ -225,7 +199,7 @@ async fn when_another_program_fills_the_volume_deleting_a_stream_frees_its_unflu
     assert!(!takes(&node, &large).await);
     let refused = node.create(&stream("another")).await.unwrap_err();
     assert!(refused.to_string().contains("disk full"), "{refused}");
-    node.frontend.delete_stream(&node.basin, &large).await.unwrap();
+    node.delete(&large).await;
     eventually("the chunks are gone", async || {
         assert!(
             volume.bytes_in("segments") < MIB,
@@ -245,7 +219,7 @@ async fn when_another_program_fills_the_volume_deleting_a_stream_frees_its_unflu
     node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_orphan_that_fills_the_disk_goes_long_before_the_next_regular_sweep() {
     let dir = tempfile::tempdir().unwrap();
     let volume = Volume::at(dir.path());

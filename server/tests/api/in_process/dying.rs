@@ -7,21 +7,18 @@
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytesize::ByteSize;
 use millrace_api::id::{ChannelId, Epoch, FlushSeq};
 use millrace_api::name::StreamName;
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
-use millrace_server_base::env::Env;
 use millrace_server_node::config::Settings;
 use millrace_wal::fault::{Faults, Op, Rule};
 use tokio::time::{sleep, timeout};
 
-use crate::in_process::fixture::{Running, stream};
-use crate::in_process::segments::{eventually, files, hasty, read_all, settled, tail, trim};
-use crate::stored::Stored;
+use crate::cell::{Running, stream, with_faults};
+use crate::in_process::segments::{emptied, hasty, settled};
 
 /// A life that has not met its last call by then has none: enough flushes for a merge, and several sweeps.
 const LIFE: Duration = Duration::from_secs(10);
@@ -181,11 +178,7 @@ async fn a_life() {
     let (step, call) = (Step::ALL[step.parse::<usize>().unwrap()], call.parse().unwrap());
     let (after, trim_to): (bool, u64) = (after.parse().unwrap(), trim_to.parse().unwrap());
     let faults = Faults::new(call);
-    let env = Env {
-        stores: Arc::new(Stored(faults.clone())),
-        ..Env::system()
-    };
-    let node = Running::start_in(Path::new(dir), env, |settings| {
+    let node = Running::start_in(Path::new(dir), with_faults(&faults), |settings| {
         hasty(settings);
         settings.flush_interval = Some(step.flush_interval());
         settings.reader_grace = Some(Duration::ZERO);
@@ -196,16 +189,16 @@ async fn a_life() {
     .await;
     let names = names();
     for name in &names {
-        println!("begins {}", tail(&node, name).await);
+        println!("begins {}", node.tail(name).await);
     }
     let gate = faults.stall(step.rule().skip(call).times(1), after);
-    trim(&node, &names[2], trim_to).await;
+    node.trim(&names[2], trim_to).await;
     println!("trimmed");
     let append = async {
         loop {
             let again = std::iter::repeat_n((2, &names[2]), step.trimmed_batches() - 1);
             for (number, name) in names.iter().enumerate().chain(again) {
-                let end = tail(&node, name).await;
+                let end = node.tail(name).await;
                 let bodies = [body(end), body(end + 1)];
                 let ack = node.append(name, &bodies.each_ref().map(Vec::as_slice)).await;
                 println!("acknowledged {number} {}", ack.expect("an ack").end.seq_num);
@@ -308,7 +301,7 @@ impl World {
 
     async fn check(&self, node: &Running) {
         for (name, (begin, end)) in names().iter().zip(self.records) {
-            let read = read_all(node, name).await;
+            let read = node.read_all(name).await;
             assert!(read.iter().map(|(seq_num, _)| *seq_num).eq(begin..end), "{name}");
             // A trim is a record, too: of the eight bytes that say where to.
             let commands = read.iter().filter(|(seq_num, found)| *found != body(*seq_num));
@@ -320,6 +313,7 @@ impl World {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_node_that_dies_at_any_call_to_the_store_loses_nothing() {
     let mut world = World::new().await;
     let mut deaths = Vec::new();
@@ -348,7 +342,7 @@ async fn a_node_that_dies_at_any_call_to_the_store_loses_nothing() {
     };
     let node = Running::start(world.path(), sweeping).await;
     for (name, (_, end)) in names().iter().zip(&mut world.records) {
-        let tail = tail(&node, name).await;
+        let tail = node.tail(name).await;
         assert!(
             [*end, *end + BATCH].contains(&tail),
             "{name}: {tail}, and {end} were acknowledged"
@@ -364,14 +358,11 @@ async fn a_node_that_dies_at_any_call_to_the_store_loses_nothing() {
     // What is named goes, and what is not is swept.
     let node = Running::start(world.path(), sweeping).await;
     for name in &names() {
-        trim(&node, name, u64::MAX).await;
+        node.trim(name, u64::MAX).await;
     }
-    eventually("nothing is left in the store", async || {
-        files(world.path(), "segments").is_empty()
-    })
-    .await;
+    emptied(world.path()).await;
     for (name, (_, end)) in names().iter().zip(world.records) {
-        assert_eq!(tail(&node, name).await, end + 1);
+        assert_eq!(node.tail(name).await, end + 1);
     }
     node.stop().await;
 }

@@ -1,27 +1,25 @@
 //! What a quiet stream waits for beside a busy one, counted in chunks.
 
-use std::time::Duration;
-
 use bytesize::ByteSize;
 use millrace_api::config::StorageClass;
 use millrace_server_service::cipher::RequestKey;
 use millrace_wal::fault::{Gate, Op, Rule};
 use tokio::time::timeout;
 
-use crate::in_process::fixture::{Running, batch, stream};
-use crate::in_process::zones::{ZONES, Zones};
+use crate::cell::{PATIENCE, batch_of, stream};
+use crate::in_process::zones::Zones;
 
 const CHUNK_BYTES: usize = 128 << 10;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quiet_stream_waits_for_one_chunk_of_busy_ones_and_none_overtakes_itself() {
-    let (dir, zones) = (tempfile::tempdir().unwrap(), Zones::new());
-    let node = Running::start_in(dir.path(), zones.env(), |settings| {
-        settings.express = Some(ZONES.into());
-        settings.chunk_bytes = Some(ByteSize(CHUNK_BYTES as u64));
-        settings.inflight_chunks = Some(2);
-    })
-    .await;
+    let zones = Zones::new();
+    let node = zones
+        .start(|settings| {
+            settings.chunk_bytes = Some(ByteSize(CHUNK_BYTES as u64));
+            settings.inflight_chunks = Some(2);
+        })
+        .await;
     let session = async |name| {
         let name = stream(name);
         node.create_as(&name, StorageClass::Express).await;
@@ -51,7 +49,7 @@ async fn a_quiet_stream_waits_for_one_chunk_of_busy_ones_and_none_overtakes_itse
     };
     let (first, after_the_second) = (stall(4..5), stall(6..u64::MAX));
 
-    let (large, small) = (batch(&[&[0; CHUNK_BYTES]]), batch(&[b"small"]));
+    let (large, small) = (batch_of(&[&[0; CHUNK_BYTES]]), batch_of(&[b"small"]));
     let mut others = Vec::new();
     for (session, batch) in [
         (&busy, &large),
@@ -67,10 +65,7 @@ async fn a_quiet_stream_waits_for_one_chunk_of_busy_ones_and_none_overtakes_itse
     // Answered when the channel has seen all of them.
     assert_eq!(node.count(&stream("quiet")).await, 1);
     first.iter().for_each(Gate::open);
-    timeout(Duration::from_secs(60), pending.wait())
-        .await
-        .unwrap()
-        .unwrap();
+    timeout(PATIENCE, pending.wait()).await.unwrap().unwrap();
 
     after_the_second.iter().for_each(Gate::open);
     for (pending, due) in others.into_iter().zip([1, 2, 3, 1, 2]) {

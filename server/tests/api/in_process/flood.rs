@@ -6,14 +6,12 @@ use bytesize::ByteSize;
 use millrace_server_service::cipher::RequestKey;
 use tokio::time::sleep;
 
-use crate::in_process::fixture::{Running, batch, in_memory, stream};
+use crate::cell::{Running, batch_of, env, stream};
 
 /// Much more at once than a channel lets wait for a flush.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn appends_that_are_faster_than_flushes_are_slowed_down() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = Running::start(dir.path(), |settings| {
-        in_memory(settings);
+    let node = Running::in_memory(env(), |settings| {
         settings.flush_bytes = Some(ByteSize::kib(8));
     })
     .await;
@@ -27,17 +25,14 @@ async fn appends_that_are_faster_than_flushes_are_slowed_down() {
             .await
             .expect("all are taken");
     }
-    let tail = node.frontend.check_tail(&node.basin, &name).await;
-    assert_eq!(tail.expect("a tail").seq_num, 8 * 32);
+    assert_eq!(node.tail(&name).await, 8 * 32);
     node.stop().await;
 }
 
 /// The first append of each session makes the channel open its stream, and others have filled the channel by then.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn appends_of_a_session_that_had_to_wait_keep_their_order() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = Running::start(dir.path(), |settings| {
-        in_memory(settings);
+    let node = Running::in_memory(env(), |settings| {
         settings.channels = Some(1);
         settings.flush_bytes = Some(ByteSize::kib(8));
     })
@@ -58,7 +53,7 @@ async fn appends_of_a_session_that_had_to_wait_keep_their_order() {
                 .unwrap();
             let mut pending = Vec::new();
             for _ in 0..16 {
-                pending.push(session.submit(batch(bodies)).await.unwrap());
+                pending.push(session.submit(batch_of(bodies)).await.unwrap());
                 sleep(Duration::from_micros(200)).await;
             }
             for (number, ack) in (0..).zip(pending) {

@@ -5,21 +5,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millrace_api::batch::AppendBatch;
-use millrace_api::proto;
 use millrace_raft::bucket::describe;
 use millrace_server_base::env::Env;
 use millrace_server_base::error::ServiceError;
-use millrace_server_node::config::{AuthMode, MetadataMode, NodeConfig, Settings};
-use millrace_server_node::node::{Ended, Node};
-use millrace_testkit::http_client;
-use millrace_wal::fault::{Cut, Fault, FaultStore, Faults, Op, Rule};
+use millrace_server_node::config::{AuthMode, MetadataMode, Settings};
+use millrace_server_node::node::Ended;
+use millrace_wal::fault::{Cut, Fault, Faults, Op, Rule};
 use millrace_wal::{MemoryStore, ReadRange, ZoneStore};
 use tokio::time::timeout;
 
-use crate::in_process::fixture::{Running, stream};
-use crate::in_process::segments::{eventually, hasty, read_all, tail};
-use crate::node::OneStore;
+use crate::cell::{Running, batch_with, eventually, http_get, settings, stream, with_store};
+use crate::in_process::segments::hasty;
 
 /// How long a request that must not be answered is watched.
 const WATCHED: Duration = Duration::from_secs(1);
@@ -33,11 +29,7 @@ impl Bucket {
     }
 
     fn env(&self, faults: &Faults) -> Env {
-        let store = FaultStore::new(self.0.clone(), faults.clone());
-        Env {
-            stores: Arc::new(OneStore(Arc::new(store))),
-            ..Env::system()
-        }
+        with_store(self.0.clone(), faults)
     }
 
     /// A process without a directory, and the faults of its own way to the store.
@@ -54,9 +46,8 @@ impl Bucket {
     async fn refusal(&self, dir: &Path, change: impl FnOnce(&mut Settings)) -> String {
         let faults = Faults::new(1);
         let writes = faults.stall(Rule::new(Fault::None).op(Op::Create), false);
-        let config = NodeConfig::resolve(crate::node::settings(dir, change)).unwrap();
         tokio::select! {
-            started = Node::start(config, self.env(&faults)) => started.err().expect("a refusal").to_string(),
+            why = Running::refusal(settings(dir, change), self.env(&faults)) => why,
             () = writes.reached(1) => panic!("the start writes to the store"),
         }
     }
@@ -78,15 +69,6 @@ fn in_store(settings: &mut Settings) {
     settings.data_dir = None;
 }
 
-fn first_record() -> AppendBatch {
-    let input = proto::AppendInput {
-        records: vec![proto::AppendRecord::default()],
-        match_seq_num: Some(0),
-        fencing_token: None,
-    };
-    AppendBatch::from_proto(input).unwrap()
-}
-
 /// The request waits, or is refused as unavailable.
 async fn assert_unanswered<T>(what: &str, request: impl Future<Output = Result<T, ServiceError>>) {
     match timeout(WATCHED, request).await {
@@ -96,7 +78,7 @@ async fn assert_unanswered<T>(what: &str, request: impl Future<Output = Result<T
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn flushed_and_unflushed_records_outlive_a_process_without_a_directory() {
     let (bucket, name) = (Bucket::new(), stream("kept"));
     let (node, _) = bucket.start(hasty).await;
@@ -114,16 +96,16 @@ async fn flushed_and_unflushed_records_outlive_a_process_without_a_directory() {
     node.stop().await;
     let (node, _) = bucket.start(|_| {}).await;
     let expected = [(0, b"flushed".to_vec()), (1, b"unflushed".to_vec())];
-    assert_eq!(read_all(&node, &name).await, expected);
+    assert_eq!(node.read_all(&name).await, expected);
     node.stop().await;
     assert_eq!(bucket.keys("claims/").await, Vec::<String>::new());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_process_that_does_not_know_of_its_successor_answers_nothing_and_then_ends() {
     let bucket = Bucket::new();
     let (open, dormant, later) = (stream("open"), stream("dormant"), stream("later"));
-    let (old, faults) = bucket.start(|_| {}).await;
+    let (mut old, faults) = bucket.start(|_| {}).await;
     old.create(&open).await.unwrap();
     old.create(&dormant).await.unwrap();
     old.append(&open, &[b"old"]).await.unwrap();
@@ -143,7 +125,7 @@ async fn a_process_that_does_not_know_of_its_successor_answers_nothing_and_then_
         assert_unanswered("a read", old.session(&open, None)),
         assert_unanswered(
             "a failed condition",
-            frontend.append(basin, &open, first_record())
+            frontend.append(basin, &open, batch_with(|input| input.match_seq_num = Some(0)))
         ),
         assert_unanswered("a configuration", frontend.stream_config(basin, &open)),
         assert_unanswered("a listing", frontend.list_streams(basin, Default::default())),
@@ -162,16 +144,16 @@ async fn a_process_that_does_not_know_of_its_successor_answers_nothing_and_then_
     };
     assert_eq!(error.kind(), "server_draining");
     assert_eq!(
-        read_all(&new, &open).await,
+        new.read_all(&open).await,
         [(0, b"old".to_vec()), (1, b"new".to_vec())]
     );
     new.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_superseded_process_acknowledges_no_append_even_if_the_chunks_around_its_slot_are_gone() {
     let (bucket, name) = (Bucket::new(), stream("shared"));
-    let (old, faults) = bucket.start(|_| {}).await;
+    let (mut old, faults) = bucket.start(|_| {}).await;
     old.create(&name).await.unwrap();
     old.append(&name, &[b"old"]).await.unwrap();
     let chunks = bucket.keys("wal/").await;
@@ -191,24 +173,19 @@ async fn a_superseded_process_acknowledges_no_append_even_if_the_chunks_around_i
     faults.heal();
     assert!(matches!(old.ended().await, Ended::Failed(_)));
     assert_eq!(
-        read_all(&new, &name).await,
+        new.read_all(&name).await,
         [(0, b"old".to_vec()), (1, b"new".to_vec())]
     );
     new.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_reports_an_outage_of_its_store_and_recovers() {
     let (bucket, name) = (Bucket::new(), stream("patient"));
     let (node, faults) = bucket.start(|_| {}).await;
     node.create(&name).await.unwrap();
     node.append(&name, &[b"before"]).await.unwrap();
-    let lacks_lease = || {
-        let conditions = node.frontend.lifecycle().conditions();
-        conditions
-            .iter()
-            .any(|condition| condition.rule.name == "no_lease")
-    };
+    let lacks_lease = || node.has_condition("no_lease");
     faults.cut(Cut::Refusing);
     eventually("the lease ends", async || lacks_lease()).await;
     assert_unanswered("a tail", node.frontend.check_tail(&node.basin, &name)).await;
@@ -216,12 +193,12 @@ async fn a_node_reports_an_outage_of_its_store_and_recovers() {
     eventually("the lease is renewed", async || !lacks_lease()).await;
     node.append(&name, &[b"after"]).await.unwrap();
     node.create(&stream("another")).await.unwrap();
-    assert_eq!(tail(&node, &name).await, 2);
+    assert_eq!(node.tail(&name).await, 2);
     node.stop().await;
 }
 
 /// `/metrics` needs nothing but the token check.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn without_the_lease_a_token_is_accepted_only_within_the_grace() {
     tokio::join!(
         assert_status_without_lease(Duration::from_secs(1), 503),
@@ -231,30 +208,27 @@ async fn without_the_lease_a_token_is_accepted_only_within_the_grace() {
 
 async fn assert_status_without_lease(grace: Duration, expected: u16) {
     let (faults, token) = (Faults::new(1), "x".repeat(32));
-    let settings = crate::node::settings(Path::new(""), |settings| {
+    let settings = settings(Path::new(""), |settings| {
         in_store(settings);
         settings.auth = Some(AuthMode::Tokens);
         settings.auth_metrics = Some(true);
         settings.auth_grace = Some(grace);
         settings.root_token = Some(token.clone());
     });
-    let config = NodeConfig::resolve(settings).unwrap();
-    let node = Node::start(config, Bucket::new().env(&faults)).await.unwrap();
-    let url = format!("http://{}/metrics", node.http_addr());
-    let status = async || {
-        let request = http_client::new().get(&url).bearer_auth(&token);
-        request.send().await.unwrap().status().as_u16()
-    };
+    let node = Running::launch(settings, Bucket::new().env(&faults))
+        .await
+        .unwrap();
+    let status = async || http_get(node.http, "/metrics", Some(&token)).await.0;
     eventually("the token is accepted", async || status().await == 200).await;
     faults.cut(Cut::Refusing);
-    eventually("the lease ends", async || !node.channels().may_answer()).await;
+    eventually("the lease ends", async || !node.channels.may_answer()).await;
     eventually("the expected status", async || status().await == expected).await;
     faults.heal();
     eventually("the token is accepted again", async || status().await == 200).await;
-    assert!(matches!(node.run(async {}).await, Ended::Stopped));
+    node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_store_of_the_other_mode_is_refused_before_anything_is_written() {
     let (bucket, dir) = (Bucket::new(), tempfile::tempdir().unwrap());
     let (node, _) = bucket.start(|_| {}).await;

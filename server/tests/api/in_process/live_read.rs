@@ -12,13 +12,11 @@ use millrace_server_service::operations::types::ReadEvent;
 use millrace_server_service::operations::{Form, ReadSession};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::in_process::fixture::{Running, in_memory, stream};
+use crate::cell::{PATIENCE, Running, env, stream};
 
 const WAIT: Duration = Duration::from_millis(200);
 /// Longer than the session waits for records.
 const PAUSE: Duration = Duration::from_millis(350);
-/// More than anything here takes that does not hang.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 async fn next(session: &mut ReadSession) -> Option<ReadEvent> {
     let event = timeout(PATIENCE, session.next()).await;
@@ -45,13 +43,11 @@ async fn read_slowly(session: &mut ReadSession) -> (usize, usize, Duration) {
     (records, batches, waits_since.elapsed())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_slow_consumer_of_a_live_session_gets_what_is_there_and_then_the_end() {
     // From memory, and from chunks that are walked again.
     for recent_bytes in [ByteSize::mib(64), ByteSize::b(0)] {
-        let dir = tempfile::tempdir().unwrap();
-        let node = Running::start(dir.path(), |settings| {
-            in_memory(settings);
+        let node = Running::in_memory(env(), |settings| {
             settings.recent_bytes = Some(recent_bytes);
         })
         .await;
@@ -94,8 +90,7 @@ fn pass_on(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_comes_is_written_down_once_for_all_who_follow() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = Running::start(dir.path(), in_memory).await;
+    let node = Running::in_memory(env(), |_| {}).await;
     let name = stream("live");
     node.create(&name).await.unwrap();
     let (mut written, mut followers) = (0, Vec::new());
@@ -123,10 +118,9 @@ async fn what_comes_is_written_down_once_for_all_who_follow() {
 }
 
 /// Records that come one by one, each within the wait after the one before was taken.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn records_within_the_wait_keep_a_session_open() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = Running::start(dir.path(), in_memory).await;
+    let node = Running::in_memory(env(), |_| {}).await;
     let name = stream("live");
     node.create(&name).await.unwrap();
     let mut session = node.session(&name, Some(Duration::from_secs(1))).await.unwrap();
@@ -156,10 +150,9 @@ async fn records_within_the_wait_keep_a_session_open() {
 
 /// The silence that ends a session is the stream's, not its consumer's: what was appended while the consumer was
 /// busy with a heartbeat comes.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn records_that_came_while_the_consumer_was_busy_with_a_heartbeat_are_delivered() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = Running::start(dir.path(), in_memory).await;
+    let node = Running::in_memory(env(), |_| {}).await;
     let name = stream("live");
     node.create(&name).await.unwrap();
     let mut session = node.session(&name, Some(WAIT)).await.unwrap();

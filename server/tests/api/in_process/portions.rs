@@ -1,33 +1,19 @@
 //! Commits that leave the checkpoint: the portions of a large backlog, and flushes of heavy streams.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use millrace_api::batch::AppendBatch;
 use millrace_api::proto;
-use millrace_server_base::env::Env;
 use millrace_server_node::config::Settings;
 use millrace_wal::fault::{Faults, Op, Rule};
 
-use crate::in_process::fixture::{Running, stream};
-use crate::in_process::segments::{eventually, read_all, trim};
-use crate::stored::Stored;
+use crate::cell::{Running, batch_with, eventually, stream, with_faults};
 
 fn no_flushes(settings: &mut Settings) {
     settings.flush_interval = Some(Duration::from_secs(3600));
 }
 
-fn one(record: proto::AppendRecord, fencing_token: Option<&str>) -> AppendBatch {
-    let input = proto::AppendInput {
-        records: vec![record],
-        match_seq_num: None,
-        fencing_token: fencing_token.map(Into::into),
-    };
-    AppendBatch::from_proto(input).expect("a batch")
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_fence_and_a_trim_in_the_committed_part_of_an_unfinished_flush_stay_in_force() {
     let (dir, name) = (tempfile::tempdir().unwrap(), stream("s"));
     let node = Running::start(dir.path(), no_flushes).await;
@@ -40,11 +26,10 @@ async fn a_fence_and_a_trim_in_the_committed_part_of_an_unfinished_flush_stay_in
         }],
         body: "owner".into(),
     };
-    node.frontend
-        .append(&node.basin, &name, one(fence, None))
+    node.append_batch(&name, batch_with(|input| input.records = vec![fence]))
         .await
         .unwrap();
-    trim(&node, &name, 1).await;
+    node.trim(&name, 1).await;
     for _ in 0..20 {
         node.append(&name, &[b"later"]).await.unwrap();
     }
@@ -55,34 +40,26 @@ async fn a_fence_and_a_trim_in_the_committed_part_of_an_unfinished_flush_stay_in
         .op(Op::Upload)
         .key(|key| key.starts_with("segments/"));
     let second_portion = faults.stall(uploads.skip(1), false);
-    let env = Env {
-        stores: Arc::new(Stored(faults)),
-        ..Env::system()
-    };
-    let node = Running::start_in(dir.path(), env, |settings| {
+    let node = Running::start_in(dir.path(), with_faults(&faults), |settings| {
         settings.flush_bytes = Some(ByteSize::b(1));
     })
     .await;
     second_portion.reached(1).await;
-    let record = {
-        let state = node.meta.state();
-        let basin = state.basin(&node.basin).unwrap().unwrap();
-        state.stream(basin.id, &name).unwrap().unwrap()
-    };
+    let record = node.record(&name);
     assert!((2..22).contains(&record.tail.seq_num), "{record:?}");
     // A backup or a forced recovery has only this row.
     assert_eq!((record.fencing.seq_num, record.trim), (Some(0), 1));
     node.stop().await;
 
     let node = Running::start(dir.path(), no_flushes).await;
-    let unfenced = one(proto::AppendRecord::default(), Some(""));
-    let refused = node.frontend.append(&node.basin, &name, unfenced).await;
+    let unfenced = batch_with(|input| input.fencing_token = Some(String::new()));
+    let refused = node.append_batch(&name, unfenced).await;
     assert_eq!(refused.unwrap_err().kind(), "fencing_token_mismatch");
-    assert_eq!(read_all(&node, &name).await[0].0, 1);
+    assert_eq!(node.read_all(&name).await[0].0, 1);
     node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_light_stream_waits_for_a_later_flush_and_its_next_owner_finds_it() {
     let settings = |settings: &mut Settings| {
         no_flushes(settings);
@@ -107,7 +84,7 @@ async fn a_light_stream_waits_for_a_later_flush_and_its_next_owner_finds_it() {
     assert_eq!(node.append(&heavy, &[&large[..]]).await.unwrap().start.seq_num, 3);
     eventually("a flush", async || node.flushed_records(&light) == 3).await;
     let records = |body: &[u8], count| (0..count).map(|at: u64| (at, body.to_vec())).collect::<Vec<_>>();
-    assert_eq!(read_all(&node, &light).await, records(b"small", 3));
-    assert!(read_all(&node, &heavy).await == records(&large, 4));
+    assert_eq!(node.read_all(&light).await, records(b"small", 3));
+    assert!(node.read_all(&heavy).await == records(&large, 4));
     node.stop().await;
 }

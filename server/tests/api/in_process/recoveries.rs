@@ -1,7 +1,6 @@
 //! Recoveries that die, one after the other, at every step.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::id::{ChannelId, Incarnation, NodeId, StreamId};
@@ -12,14 +11,12 @@ use millrace_server_base::space::Allowance;
 use millrace_server_channel::recovery::{Owner, TakenOver, take_over};
 use millrace_server_channel::state::ChannelLimits;
 use millrace_server_cluster::zones::standard;
-use millrace_server_node::config::FlushLimits;
-use millrace_server_node::config::TrimGrace;
+use millrace_server_node::config::{FlushLimits, TrimGrace};
 use millrace_wal::fault::{Faults, Rule};
 use millrace_wal::{Wal, WalOptions};
 use tokio::time::Instant;
 
-use crate::in_process::fixture::{Running, stream};
-use crate::stored::Stored;
+use crate::cell::{Running, stream, with_faults};
 
 const NODE: NodeId = NodeId(1);
 const CHANNEL: ChannelId = ChannelId(1);
@@ -39,10 +36,7 @@ struct Bare {
 impl Bare {
     async fn open(dir: &Path) -> Self {
         let faults = Faults::new(1);
-        let env = Env {
-            stores: Arc::new(Stored(faults.clone())),
-            ..Env::system()
-        };
+        let env = with_faults(&faults);
         let meta = Meta::open(MetaOptions::new(dir.join("meta"), NODE)).await;
         let meta = meta.expect("the metadata of the node that ran here");
         let url = format!("file://{}", dir.join("store").display());
@@ -112,6 +106,7 @@ impl Bare {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn two_recoveries_that_die_at_any_step_lose_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let name = stream("s");

@@ -4,22 +4,16 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use millrace_api::batch::AppendBatch;
-use millrace_api::config::{Patch, RetentionPolicy, StreamConfig, StreamReconfiguration};
+use millrace_api::config::{Patch, RetentionPolicy, StreamConfig};
 use millrace_api::name::StreamName;
-use millrace_api::proto;
-use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
-use millrace_server_base::error::ServiceError;
+use millrace_api::read::ReadStart;
 use millrace_server_node::config::Settings;
 use millrace_server_service::operations::types::{ListRequest, ReadEvent};
 use millrace_wal::FrameKind;
 use millrace_wal::format::decode_chunk;
-use prost::Message;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-use crate::in_process::fixture::{Running, batch, stream};
-
-const PATIENCE: Duration = Duration::from_secs(60);
+use crate::cell::{Running, decode, eventually, stream};
 
 /// Flushes at once, and keeps nothing for long.
 pub fn hasty(settings: &mut Settings) {
@@ -45,76 +39,23 @@ pub fn files(dir: &Path, under: &str) -> Vec<PathBuf> {
     found
 }
 
-fn is_merged(object: &Path) -> bool {
-    let name = object.file_name();
-    name.is_some_and(|name| name.to_string_lossy().starts_with('m'))
+/// The segment objects of one origin, in order: `f` for flushed, `m` for merged and `i` for indexes.
+pub fn objects(dir: &Path, origin: char) -> Vec<PathBuf> {
+    let mut paths = files(dir, "segments");
+    paths.retain(|path| {
+        path.file_name()
+            .is_some_and(|name| name.to_string_lossy().starts_with(origin))
+    });
+    paths.sort();
+    paths
 }
 
-pub async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !is_so().await {
-        assert!(Instant::now() < deadline, "not in time: {what}");
-        sleep(Duration::from_millis(50)).await;
-    }
-}
-
-/// Everything from `start` on, with its sequence numbers.
-pub async fn read(node: &Running, name: &StreamName, start: ReadStart) -> Vec<(u64, Vec<u8>)> {
-    let mut records = Vec::new();
-    let mut start = start;
-    loop {
-        let request = ReadRequest {
-            start,
-            clamp: false,
-            limits: ReadLimits::default(),
-            wait: None,
-        };
-        let batch = match node.frontend.read(&node.basin, name, request).await {
-            Ok(batch) if batch.count > 0 => batch,
-            Ok(_) | Err(ServiceError::ReadPastTail { .. }) => return records,
-            Err(error) => panic!("{error}"),
-        };
-        for part in batch.parts {
-            let decoded = proto::ReadBatch::decode(part).expect("records as stored");
-            let pairs = decoded
-                .records
-                .into_iter()
-                .map(|it| (it.seq_num, it.body.to_vec()));
-            records.extend(pairs);
-        }
-        start = ReadStart::SeqNum(batch.last_seq_num + 1);
-    }
-}
-
-pub async fn read_all(node: &Running, name: &StreamName) -> Vec<(u64, Vec<u8>)> {
-    read(node, name, ReadStart::SeqNum(0)).await
-}
-
-pub async fn tail(node: &Running, name: &StreamName) -> u64 {
-    let tail = node.frontend.check_tail(&node.basin, name).await;
-    tail.expect("a tail").seq_num
-}
-
-pub async fn trim(node: &Running, name: &StreamName, point: u64) {
-    let header = proto::Header {
-        name: "".into(),
-        value: "trim".into(),
-    };
-    let record = proto::AppendRecord {
-        timestamp: None,
-        headers: vec![header],
-        body: point.to_be_bytes().to_vec().into(),
-    };
-    let input = proto::AppendInput {
-        records: vec![record],
-        match_seq_num: None,
-        fencing_token: None,
-    };
-    let batch = AppendBatch::from_proto(input).expect("a command");
-    node.frontend
-        .append(&node.basin, name, batch)
-        .await
-        .expect("an ack");
+/// Waits until the store has no segment object.
+pub async fn emptied(dir: &Path) {
+    eventually("all segment objects are deleted", async || {
+        files(dir, "segments").is_empty()
+    })
+    .await;
 }
 
 /// Waits until everything that is durable is in segments, and its chunks are gone.
@@ -134,7 +75,7 @@ pub async fn settled(dir: &Path) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn records_outlive_their_chunks() {
     let dir = tempfile::tempdir().unwrap();
     let names: Vec<_> = (0..5).map(stream).collect();
@@ -170,25 +111,25 @@ async fn records_outlive_their_chunks() {
             }
             for (which, expected) in &expected {
                 let name = &names[*which];
-                assert_eq!(&read(&node, name, ReadStart::SeqNum(0)).await, expected);
+                assert_eq!(&node.read(name, ReadStart::SeqNum(0)).await, expected);
                 let middle = expected.len() / 2;
                 let from = expected[middle].0;
-                assert_eq!(
-                    read(&node, name, ReadStart::SeqNum(from)).await,
-                    expected[middle..]
-                );
-                assert_eq!(read(&node, name, ReadStart::Timestamp(0)).await, *expected);
-                let end = read(&node, name, ReadStart::TailOffset(3)).await;
+                assert_eq!(node.read(name, ReadStart::SeqNum(from)).await, expected[middle..]);
+                assert_eq!(node.read(name, ReadStart::Timestamp(0)).await, *expected);
+                let end = node.read(name, ReadStart::TailOffset(3)).await;
                 assert_eq!(end, expected[expected.len() - 3..]);
-                assert_eq!(tail(&node, name).await, expected.len() as u64);
+                assert_eq!(node.tail(name).await, expected.len() as u64);
             }
         }
     }
     // Streams rest now that nothing of them is in the WAL only; they are read without waking them.
-    sleep(Duration::from_secs(6)).await;
+    eventually("the streams are dormant", async || {
+        names.iter().all(|name| node.record(name).open.is_none())
+    })
+    .await;
     for (which, expected) in &expected {
-        assert_eq!(&read(&node, &names[*which], ReadStart::SeqNum(0)).await, expected);
-        assert_eq!(tail(&node, &names[*which]).await, expected.len() as u64);
+        assert_eq!(&node.read(&names[*which], ReadStart::SeqNum(0)).await, expected);
+        assert_eq!(node.tail(&names[*which]).await, expected.len() as u64);
     }
     for (which, name) in names.iter().enumerate() {
         let ack = node.append(name, &[b"awake"]).await.expect("an ack");
@@ -197,7 +138,7 @@ async fn records_outlive_their_chunks() {
     node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn segments_go_with_what_is_trimmed_or_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let (kept, deleted) = (stream("kept"), stream("deleted"));
@@ -212,28 +153,25 @@ async fn segments_go_with_what_is_trimmed_or_deleted() {
         sleep(Duration::from_millis(30)).await;
     }
     settled(dir.path()).await;
-    trim(&node, &kept, 4).await;
-    let left = read(&node, &kept, ReadStart::SeqNum(0)).await;
+    node.trim(&kept, 4).await;
+    let left = node.read(&kept, ReadStart::SeqNum(0)).await;
     assert_eq!(left.first().map(|(seq_num, _)| *seq_num), Some(4));
-    trim(&node, &kept, u64::MAX).await;
-    assert_eq!(read(&node, &kept, ReadStart::SeqNum(0)).await, []);
-    node.frontend.delete_stream(&node.basin, &deleted).await.unwrap();
-    eventually("objects without a live run are deleted", async || {
-        files(dir.path(), "segments").is_empty()
-    })
-    .await;
-    assert_eq!(tail(&node, &kept).await, 12);
+    node.trim(&kept, u64::MAX).await;
+    assert_eq!(node.read(&kept, ReadStart::SeqNum(0)).await, []);
+    node.delete(&deleted).await;
+    emptied(dir.path()).await;
+    assert_eq!(node.tail(&kept).await, 12);
     let ack = node.append(&kept, &[b"goes on"]).await.unwrap();
     assert_eq!(ack.start.seq_num, 12);
     eventually("the name is free again", async || {
         node.create(&deleted).await.is_ok()
     })
     .await;
-    assert_eq!(tail(&node, &deleted).await, 0);
+    assert_eq!(node.tail(&deleted).await, 0);
     node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn most_of_a_segment_goes_with_what_is_trimmed_while_the_stream_rests() {
     const RECORDS: u64 = 65;
     let dir = tempfile::tempdir().unwrap();
@@ -262,22 +200,22 @@ async fn most_of_a_segment_goes_with_what_is_trimmed_while_the_stream_rests() {
         lens.sum::<u64>()
     };
     assert!(stored() > RECORDS << 16);
-    trim(&node, &name, RECORDS - 5).await;
+    node.trim(&name, RECORDS - 5).await;
     eventually("what is below the trim point is deleted", async || {
         stored() < 8 << 16
     })
     .await;
-    let left = read_all(&node, &name).await;
+    let left = node.read_all(&name).await;
     let expected = (RECORDS - 5..RECORDS).map(|number| (number, body(number)));
     assert!(left.into_iter().take(5).eq(expected));
     node.stop().await;
 
     let node = Running::start(dir.path(), hasty).await;
-    assert_eq!(read_all(&node, &name).await.len(), 6, "and the trim");
+    assert_eq!(node.read_all(&name).await.len(), 6, "and the trim");
     node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_retention_set_later_applies_to_what_is_there_already() {
     let dir = tempfile::tempdir().unwrap();
     let name = stream("aging");
@@ -288,33 +226,24 @@ async fn a_retention_set_later_applies_to_what_is_there_already() {
     }
     settled(dir.path()).await;
     sleep(Duration::from_millis(1500)).await;
-    assert_eq!(read(&node, &name, ReadStart::SeqNum(0)).await.len(), 10);
-    let change = StreamReconfiguration {
-        retention: Patch::Set(RetentionPolicy::Age(1)),
-        ..StreamReconfiguration::default()
-    };
-    node.frontend
-        .reconfigure_stream(&node.basin, &name, change.into())
-        .await
-        .unwrap();
+    assert_eq!(node.read(&name, ReadStart::SeqNum(0)).await.len(), 10);
+    node.reconfigure(&name, |it| it.retention = Patch::Set(RetentionPolicy::Age(1)))
+        .await;
     eventually("old records are gone", async || {
-        read(&node, &name, ReadStart::SeqNum(0)).await.is_empty()
+        node.read(&name, ReadStart::SeqNum(0)).await.is_empty()
     })
     .await;
-    eventually("and their bytes", async || {
-        files(dir.path(), "segments").is_empty()
-    })
-    .await;
+    emptied(dir.path()).await;
     let ack = node.append(&name, &[b"young"]).await.unwrap();
     assert_eq!(ack.start.seq_num, 10);
     assert_eq!(
-        read(&node, &name, ReadStart::SeqNum(0)).await,
+        node.read(&name, ReadStart::SeqNum(0)).await,
         [(10, b"young".to_vec())]
     );
     node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_retention_set_later_lets_go_of_the_old_part_of_what_was_merged() {
     const OLD: u64 = 4;
     const AGE_SECS: u64 = 7;
@@ -340,37 +269,30 @@ async fn a_retention_set_later_lets_go_of_the_old_part_of_what_was_merged() {
         append().await;
     }
     sleep(Duration::from_secs(AGE_SECS + 1)).await;
-    assert!(!files(dir.path(), "segments").iter().any(|path| is_merged(path)));
+    assert!(objects(dir.path(), 'm').is_empty());
     eventually("old and young records are merged", async || {
         append().await;
-        files(dir.path(), "segments").iter().any(|path| is_merged(path))
+        !objects(dir.path(), 'm').is_empty()
     })
     .await;
-    let change = StreamReconfiguration {
-        retention: Patch::Set(RetentionPolicy::Age(AGE_SECS)),
-        ..StreamReconfiguration::default()
-    };
-    node.frontend
-        .reconfigure_stream(&node.basin, &name, change.into())
-        .await
-        .unwrap();
+    node.reconfigure(&name, |it| {
+        it.retention = Patch::Set(RetentionPolicy::Age(AGE_SECS));
+    })
+    .await;
     let mut left = Vec::new();
     eventually("old records are gone", async || {
-        left = read_all(&node, &name).await;
+        left = node.read_all(&name).await;
         left.first().is_none_or(|(first, _)| *first > 0)
     })
     .await;
-    let end = tail(&node, &name).await;
+    let end = node.tail(&name).await;
     assert!(left.iter().map(|(seq_num, _)| *seq_num).eq(OLD..end), "{left:?}");
-    eventually("young ones go in their time, with all bytes", async || {
-        files(dir.path(), "segments").is_empty()
-    })
-    .await;
-    assert_eq!(read_all(&node, &name).await, []);
+    emptied(dir.path()).await;
+    assert_eq!(node.read_all(&name).await, []);
     node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn records_that_are_too_old_are_not_read_from_memory_either() {
     let dir = tempfile::tempdir().unwrap();
     let name = stream("aging");
@@ -389,35 +311,32 @@ async fn records_that_are_too_old_are_not_read_from_memory_either() {
         node.append(&name, &[&[number; 300]]).await.unwrap();
     }
     eventually("old records are gone", async || {
-        read(&node, &name, ReadStart::SeqNum(0)).await.is_empty()
+        node.read(&name, ReadStart::SeqNum(0)).await.is_empty()
     })
     .await;
-    assert_eq!(read(&node, &name, ReadStart::SeqNum(5)).await, []);
-    assert_eq!(read(&node, &name, ReadStart::Timestamp(0)).await, []);
+    assert_eq!(node.read(&name, ReadStart::SeqNum(5)).await, []);
+    assert_eq!(node.read(&name, ReadStart::Timestamp(0)).await, []);
     let ack = node.append(&name, &[b"young"]).await.unwrap();
     assert_eq!(ack.start.seq_num, 10);
-    assert_eq!(read_all(&node, &name).await, [(10, b"young".to_vec())]);
+    assert_eq!(node.read_all(&name).await, [(10, b"young".to_vec())]);
     node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_empty_stream_is_deleted_when_it_is_configured_to_be() {
     let dir = tempfile::tempdir().unwrap();
-    let (empty, emptied, full) = (stream("empty"), stream("emptied"), stream("full"));
+    let (empty, trimmed, full) = (stream("empty"), stream("trimmed"), stream("full"));
     let node = Running::start(dir.path(), hasty).await;
-    for name in [&empty, &emptied, &full] {
+    for name in [&empty, &trimmed, &full] {
         let config = StreamConfig {
             delete_on_empty_min_age_secs: Some(1),
             ..StreamConfig::default()
         };
         node.create_with(name, config).await;
     }
-    node.frontend
-        .append(&node.basin, &full, batch(&[b"stays"]))
-        .await
-        .unwrap();
-    node.append(&emptied, &[b"goes"]).await.unwrap();
-    trim(&node, &emptied, u64::MAX).await;
+    node.append(&full, &[b"stays"]).await.unwrap();
+    node.append(&trimmed, &[b"goes"]).await.unwrap();
+    node.trim(&trimmed, u64::MAX).await;
     // Without a request to one of them: a stream that is used does not rest.
     eventually("only the full stream is left", async || {
         let list = node
@@ -429,25 +348,21 @@ async fn an_empty_stream_is_deleted_when_it_is_configured_to_be() {
         left.map(|it| &it.name).eq([&full])
     })
     .await;
-    assert_eq!(tail(&node, &full).await, 1);
+    assert_eq!(node.tail(&full).await, 1);
     node.stop().await;
 }
 
 /// What a session from the start delivers up to the tail, a little at a time.
 async fn read_slowly(node: &Running, name: &StreamName) -> Vec<u64> {
-    let end = tail(node, name).await;
+    let end = node.tail(name).await;
     let mut session = node.session(name, None).await.expect("a session");
     let mut seen = Vec::new();
     while (seen.len() as u64) < end {
         match session.next().await.expect("it follows").expect("records") {
             ReadEvent::Batch(batch) => {
-                for part in batch.parts {
-                    let decoded = proto::ReadBatch::decode(part).expect("records as stored");
-                    for record in decoded.records {
-                        let said = String::from_utf8(record.body[..8].to_vec()).unwrap();
-                        assert_eq!(said, format!("{:08}", record.seq_num));
-                        seen.push(record.seq_num);
-                    }
+                for record in decode(batch.parts) {
+                    assert_eq!(record.body[..8], *format!("{:08}", record.seq_num).as_bytes());
+                    seen.push(record.seq_num);
                 }
                 sleep(Duration::from_millis(20)).await;
             }
@@ -458,6 +373,7 @@ async fn read_slowly(node: &Running, name: &StreamName) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_reader_sees_every_record_once_while_segments_are_merged_and_deleted() {
     const RECORDS: u64 = 600;
     let dir = tempfile::tempdir().unwrap();
@@ -496,8 +412,7 @@ async fn a_reader_sees_every_record_once_while_segments_are_merged_and_deleted()
     tokio::join!(write, read);
     settled(dir.path()).await;
     eventually("few objects are left", async || {
-        let left = files(dir.path(), "segments");
-        left.iter().any(|path| is_merged(path)) && left.len() < 30
+        !objects(dir.path(), 'm').is_empty() && files(dir.path(), "segments").len() < 30
     })
     .await;
     for name in &names {

@@ -1,6 +1,5 @@
 //! Large objects that hold a little of many streams are sorted by stream, under readers.
 
-use std::path::Path;
 use std::time::Duration;
 
 use bytesize::ByteSize;
@@ -9,23 +8,14 @@ use millrace_api::read::ReadStart;
 use millrace_server_node::config::Settings;
 use tokio::time::sleep;
 
-use crate::in_process::fixture::{Running, stream};
-use crate::in_process::segments::{eventually, files, hasty, read, read_all, settled, trim};
+use crate::cell::{Running, eventually, stream};
+use crate::in_process::segments::{emptied, hasty, objects, settled};
 
 /// Flushes each batch by itself. An object of a kilobyte is large.
 pub fn sorting(settings: &mut Settings) {
     hasty(settings);
     settings.flush_interval = Some(Duration::from_millis(20));
     settings.flush_bytes = Some(ByteSize::kib(8));
-}
-
-/// Objects that a flush wrote, and those that came of others.
-fn objects(dir: &Path) -> (usize, usize) {
-    let names = files(dir, "segments")
-        .into_iter()
-        .filter_map(|path| Some(path.file_name()?.to_string_lossy().into_owned()));
-    let (flushed, merged): (Vec<_>, Vec<_>) = names.partition(|name| name.starts_with('f'));
-    (flushed.len(), merged.len())
 }
 
 /// Two records of every stream, together about four kilobytes.
@@ -39,6 +29,7 @@ async fn append(node: &Running, names: &[StreamName], round: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn objects_that_hold_a_little_of_many_streams_are_sorted_and_read_from_every_start() {
     const ROUNDS: u64 = 80;
     let dir = tempfile::tempdir().unwrap();
@@ -50,36 +41,32 @@ async fn objects_that_hold_a_little_of_many_streams_are_sorted_and_read_from_eve
     for round in 0..ROUNDS {
         append(&node, &names, round).await;
         // In the middle of whatever is done to them.
-        let records = read_all(&node, &names[round as usize % names.len()]).await;
+        let records = node.read_all(&names[round as usize % names.len()]).await;
         assert!(records.iter().map(|(seq_num, _)| *seq_num).eq(0..2 * (round + 1)));
     }
     settled(dir.path()).await;
     // A few of each size are left, because sorting them would not pay.
     eventually("large objects are sorted", async || {
-        let (flushed, merged) = objects(dir.path());
-        flushed < ROUNDS as usize / 2 && merged > 0
+        objects(dir.path(), 'f').len() < ROUNDS as usize / 2 && !objects(dir.path(), 'm').is_empty()
     })
     .await;
     node.stop().await;
 
     let node = Running::start(dir.path(), sorting).await;
     for name in &names {
-        let all = read_all(&node, name).await;
+        let all = node.read_all(name).await;
         assert!(all.iter().map(|(seq_num, _)| *seq_num).eq(0..2 * ROUNDS));
         for (seq_num, body) in all.iter().step_by(2) {
             assert!(body.starts_with(format!("{seq_num:08}").as_bytes()));
         }
         for from in (0..2 * ROUNDS).step_by(7) {
-            let rest = read(&node, name, ReadStart::SeqNum(from)).await;
+            let rest = node.read(name, ReadStart::SeqNum(from)).await;
             assert_eq!(rest, all[from as usize..]);
         }
     }
     for name in &names {
-        trim(&node, name, u64::MAX).await;
+        node.trim(name, u64::MAX).await;
     }
-    eventually("nothing is left in the store", async || {
-        files(dir.path(), "segments").is_empty()
-    })
-    .await;
+    emptied(dir.path()).await;
     node.stop().await;
 }

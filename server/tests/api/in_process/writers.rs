@@ -5,7 +5,7 @@ use millrace_server_channel::message::AppendAck;
 use millrace_server_service::cipher::RequestKey;
 use millrace_server_service::operations::Writer;
 
-use crate::in_process::fixture::{Running, batch, in_memory, stream};
+use crate::cell::{Running, batch, env, eventually, stream};
 use crate::in_process::segments::{hasty, settled};
 
 /// Sends inputs `numbers` in a new session of the writer; where each stands.
@@ -21,8 +21,7 @@ async fn send(
         .await?;
     let mut pending = Vec::new();
     for number in numbers {
-        let body = number.to_string();
-        let batch = batch(&[body.as_bytes()]);
+        let batch = batch(&number.to_string());
         pending.push(session.submit_numbered(&writer, batch, number, 0).await?);
     }
     let mut acks = Vec::new();
@@ -44,7 +43,7 @@ async fn open(node: &Running, name: &str) -> Writer {
     opened.expect("a writer").1
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_session_goes_on_after_a_restart_of_its_node() {
     let dir = tempfile::tempdir().unwrap();
     let node = Running::start(dir.path(), |_| {}).await;
@@ -68,7 +67,7 @@ async fn a_session_goes_on_after_a_restart_of_its_node() {
 }
 
 /// Its chunks are gone then: what is known of its writers was written anew.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_session_goes_on_after_its_inputs_were_flushed_and_its_node_restarted() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = Running::start(dir.path(), hasty).await;
@@ -90,8 +89,7 @@ async fn a_session_goes_on_after_its_inputs_were_flushed_and_its_node_restarted(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_left_of_a_broken_session_and_the_session_after_it_are_applied_once() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = Running::start(dir.path(), in_memory).await;
+    let node = Running::in_memory(env(), |_| {}).await;
     node.create(&stream("s")).await.unwrap();
     let writer = open(&node, "s").await;
     let sendings = (1..=8).map(|last| send(&node, "s", writer, 1..=last * 10));
@@ -103,22 +101,18 @@ async fn what_is_left_of_a_broken_session_and_the_session_after_it_are_applied_o
     node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_writer_does_not_write_into_a_stream_that_was_created_again() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = Running::start(dir.path(), in_memory).await;
+    let node = Running::in_memory(env(), |_| {}).await;
     let name = stream("s");
     node.create(&name).await.unwrap();
     let writer = open(&node, "s").await;
-    node.frontend.delete_stream(&node.basin, &name).await.unwrap();
-    while node.create(&name).await.is_err() {
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
+    node.delete(&name).await;
+    eventually("the name is free", async || node.create(&name).await).await;
     assert_eq!(
         send(&node, "s", writer, 1..=1).await,
         Err(ServiceError::WriterUnknown)
     );
-    let tail = node.frontend.check_tail(&node.basin, &name).await.unwrap();
-    assert_eq!(tail.seq_num, 0);
+    assert_eq!(node.tail(&name).await, 0);
     node.stop().await;
 }

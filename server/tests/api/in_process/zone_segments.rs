@@ -3,72 +3,36 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use bytesize::ByteSize;
-use millrace_api::config::{Patch, StorageClass, StreamReconfiguration};
+use millrace_api::config::{Patch, StorageClass};
 use millrace_api::name::StreamName;
-use millrace_server_node::config::{NodeConfig, Settings};
-use millrace_server_node::node::Node;
+use millrace_server_node::config::Settings;
 use millrace_wal::fault::Cut;
 use millrace_wal::{ReadRange, ZoneStore};
-use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
-use crate::in_process::fixture::{Running, stream};
-use crate::in_process::zones::{ZONES, Zones};
-
-const PATIENCE: Duration = Duration::from_secs(60);
-
-struct Cell {
-    dir: TempDir,
-    zones: Zones,
-}
+use crate::cell::{PATIENCE, Running, eventually, stream};
+use crate::in_process::segments::hasty;
+use crate::in_process::zones::Zones;
 
 /// Flushes at once, keeps nothing in memory, and has nothing but the zones.
 fn zones_alone(settings: &mut Settings) {
+    hasty(settings);
     settings.store = Some("none".into());
-    settings.express = Some(ZONES.into());
-    settings.append_timeout = Some(PATIENCE);
-    settings.flush_interval = Some(Duration::from_millis(100));
-    settings.reader_grace = Some(Duration::from_millis(200));
-    settings.housekeeping_interval = Some(Duration::from_millis(200));
-    settings.recent_bytes = Some(ByteSize::b(0));
+    settings.idle_timeout = None;
 }
 
-impl Cell {
-    fn new() -> Self {
-        Self {
-            dir: tempfile::tempdir().unwrap(),
-            zones: Zones::new(),
-        }
-    }
+/// Packs as soon as there are five segments, of which each batch is one.
+fn packing(settings: &mut Settings) {
+    zones_alone(settings);
+    settings.flush_interval = Some(Duration::from_millis(20));
+    settings.housekeeping_interval = Some(Duration::from_millis(100));
+    settings.chain_rows = Some(4);
+    settings.sweep_interval = Some(Duration::from_secs(1));
+}
 
-    async fn start(&self) -> Running {
-        self.start_with(|_| {}).await
-    }
-
-    async fn start_with(&self, change: impl FnOnce(&mut Settings)) -> Running {
-        let change = |settings: &mut Settings| {
-            zones_alone(settings);
-            change(settings);
-        };
-        let started = Running::start_in(self.dir.path(), self.zones.env(), change);
-        timeout(PATIENCE, started).await.expect("a start in time")
-    }
-
-    /// Packs as soon as there are five segments, of which each batch is one.
-    async fn start_packing(&self) -> Running {
-        let started = Running::start_in(self.dir.path(), self.zones.env(), |settings| {
-            zones_alone(settings);
-            settings.flush_interval = Some(Duration::from_millis(20));
-            settings.housekeeping_interval = Some(Duration::from_millis(100));
-            settings.chain_rows = Some(4);
-            settings.sweep_interval = Some(Duration::from_secs(1));
-        });
-        timeout(PATIENCE, started).await.expect("a start in time")
-    }
-
+impl Zones {
     async fn segments(&self, number: usize) -> Vec<String> {
-        self.zones.zone(number).keys("segments/").await
+        self.zone(number).keys("segments/").await
     }
 
     /// Of those, manifests.
@@ -80,91 +44,58 @@ impl Cell {
 
     /// Waits until all that was appended is in segments, of which these zones have the same.
     async fn flushed(&self, zones: &[usize]) {
-        until("everything is in segments", async || {
+        eventually("everything is in segments", async || {
             let first = self.segments(zones[0]).await;
             let mut alike = !first.is_empty();
             for zone in zones {
                 // A claim, and what a flush wrote anew, may stay.
-                let left = self.zones.zone(*zone).chunks().await.len();
+                let left = self.zone(*zone).chunks().await.len();
                 alike &= self.segments(*zone).await == first && left <= 4;
             }
             alike
         })
         .await;
     }
-
-    async fn why_not(&self, change: impl FnOnce(&mut Settings)) -> String {
-        let mut settings = Settings {
-            data_dir: Some(self.dir.path().to_owned()),
-            http_addr: Some(([127, 0, 0, 1], 0).into()),
-            ..Settings::default()
-        };
-        zones_alone(&mut settings);
-        change(&mut settings);
-        let config = NodeConfig::resolve(settings).expect("a configuration");
-        match Node::start(config, self.zones.env()).await {
-            Ok(_) => panic!("it starts"),
-            Err(error) => error.to_string(),
-        }
-    }
 }
 
-async fn append(node: &Running, name: &StreamName, bodies: &[&[u8]]) {
-    let appended = timeout(PATIENCE, node.append(name, bodies)).await;
-    appended.expect("an answer in time").expect("an acknowledgement");
-}
-
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let waited = timeout(PATIENCE, async {
-        while !holds().await {
-            sleep(Duration::from_millis(20)).await;
-        }
-    });
-    waited.await.unwrap_or_else(|_| panic!("{what}"));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn three_zones_are_all_that_a_cell_needs() {
-    let cell = Cell::new();
-    let node = cell.start().await;
+    let zones = Zones::new();
+    let node = zones.start(zones_alone).await;
     let name = stream("s");
     node.create(&name).await.expect("of class express by itself");
     for _ in 0..10 {
-        append(&node, &name, &[b"x", b"y"]).await;
+        node.append(&name, &[b"x", b"y"]).await.unwrap();
     }
-    cell.flushed(&[1, 2, 3]).await;
+    zones.flushed(&[1, 2, 3]).await;
     assert_eq!(node.count(&name).await, 20);
     node.stop().await;
-    let node = cell.start().await;
+    let node = zones.start(zones_alone).await;
     assert_eq!(node.count(&name).await, 20, "from segments alone");
-    append(&node, &name, &[b"z"]).await;
+    node.append(&name, &[b"z"]).await.unwrap();
     assert_eq!(node.count(&name).await, 21);
     node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn streams_of_class_standard_are_served_as_express_and_shown_as_asked() {
-    let cell = Cell::new();
-    let node = cell.start().await;
+    let zones = Zones::new();
+    let node = zones.start(zones_alone).await;
     let (created, changed) = (stream("created"), stream("changed"));
     node.create_as(&created, StorageClass::Standard).await;
     node.create(&changed).await.expect("a stream");
-    let change = StreamReconfiguration {
-        storage_class: Patch::Set(StorageClass::Standard),
-        ..StreamReconfiguration::default()
-    };
-    let reconfigured = node
-        .frontend
-        .reconfigure_stream(&node.basin, &changed, change.into());
-    reconfigured.await.expect("a class like any other");
+    node.reconfigure(&changed, |it| {
+        it.storage_class = Patch::Set(StorageClass::Standard);
+    })
+    .await;
     for name in [&created, &changed] {
-        append(&node, name, &[b"x"]).await;
+        node.append(name, &[b"x"]).await.unwrap();
     }
-    cell.flushed(&[1, 2, 3]).await;
+    zones.flushed(&[1, 2, 3]).await;
     node.stop().await;
-    let node = cell.start().await;
+    let node = zones.start(zones_alone).await;
     for name in [&created, &changed] {
-        append(&node, name, &[b"y"]).await;
+        node.append(name, &[b"y"]).await.unwrap();
         assert_eq!(node.count(name).await, 2);
         let config = node.frontend.stream_config(&node.basin, name).await.unwrap();
         assert_eq!(config.config.storage_class, StorageClass::Standard);
@@ -172,104 +103,102 @@ async fn streams_of_class_standard_are_served_as_express_and_shown_as_asked() {
     node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn whether_a_cell_has_a_store_is_decided_once() {
-    let without = Cell::new();
-    without.start().await.stop().await;
-    let why = without.why_not(|settings| settings.store = None).await;
+    let without = Zones::new();
+    without.start(zones_alone).await.stop().await;
+    let why = without.refusal(|_| {}).await;
     assert!(why.contains("created without a store"), "{why}");
-    let with = Cell::new();
-    let with_store = |settings: &mut Settings| {
-        zones_alone(settings);
-        settings.store = None;
-    };
-    let node = Running::start_in(with.dir.path(), with.zones.env(), with_store).await;
-    node.stop().await;
-    let why = with.why_not(|_| {}).await;
+    let with = Zones::new();
+    with.start(|_| {}).await.stop().await;
+    let why = with.refusal(zones_alone).await;
     assert!(why.contains("--store is required"), "{why}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn flushes_and_reads_go_on_with_any_one_zone_dark_and_it_gets_its_copies_later() {
     for dark in 1..=3 {
-        let cell = Cell::new();
-        let node = cell.start().await;
+        let zones = Zones::new();
+        let node = zones.start(zones_alone).await;
         let name = stream("s");
         node.create(&name).await.expect("a stream");
-        append(&node, &name, &[b"before"]).await;
-        cell.flushed(&[1, 2, 3]).await;
+        node.append(&name, &[b"before"]).await.unwrap();
+        zones.flushed(&[1, 2, 3]).await;
         let cut = if dark == 2 { Cut::Silent } else { Cut::Refusing };
-        cell.zones.zone(dark).faults.cut(cut);
+        zones.zone(dark).faults.cut(cut);
         for _ in 0..3 {
-            append(&node, &name, &[b"while it is dark"]).await;
+            node.append(&name, &[b"while it is dark"]).await.unwrap();
         }
         let others: Vec<_> = (1..=3).filter(|zone| *zone != dark).collect();
-        cell.flushed(&others).await;
-        until("segments are stored without it", async || {
-            cell.segments(dark).await.len() < cell.segments(others[0]).await.len()
+        zones.flushed(&others).await;
+        eventually("segments are stored without it", async || {
+            zones.segments(dark).await.len() < zones.segments(others[0]).await.len()
         })
         .await;
         assert_eq!(node.count(&name).await, 4);
         node.stop().await;
         // With nothing in memory, and the zone still dark.
-        let node = cell.start().await;
+        let node = zones.start(zones_alone).await;
         assert_eq!(node.count(&name).await, 4, "zone {dark}");
-        cell.zones.zone(dark).faults.heal();
-        until("the zone has every segment", async || {
-            cell.segments(dark).await == cell.segments(others[0]).await
+        zones.zone(dark).faults.heal();
+        eventually("the zone has every segment", async || {
+            zones.segments(dark).await == zones.segments(others[0]).await
         })
         .await;
         node.stop().await;
         // With the copies that it was given, beside one other zone.
-        cell.zones.zone(others[0]).faults.cut(Cut::Refusing);
-        let node = cell.start().await;
+        zones.zone(others[0]).faults.cut(Cut::Refusing);
+        let node = zones.start(zones_alone).await;
         assert_eq!(node.count(&name).await, 4, "zone {dark} and {}", others[1]);
         node.stop().await;
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_zone_that_is_replaced_at_a_start_gets_every_segment() {
-    let cell = Cell::new();
-    let node = cell.start().await;
+    let zones = Zones::new();
+    let node = zones.start(zones_alone).await;
     let name = stream("s");
     node.create(&name).await.expect("a stream");
-    append(&node, &name, &[b"one", b"two"]).await;
+    node.append(&name, &[b"one", b"two"]).await.unwrap();
     // A segment whose flush is not committed would never be copied to the new zone.
-    until("the flush is committed", async || {
+    eventually("the flush is committed", async || {
         node.flushed_records(&name) == 2
     })
     .await;
-    cell.flushed(&[1, 2, 3]).await;
+    zones.flushed(&[1, 2, 3]).await;
     node.stop().await;
-    cell.zones.zone(2).store.clear();
-    let node = cell
-        .start_with(|settings| settings.express_replace = Some(2))
+    zones.zone(2).store.clear();
+    let node = zones
+        .start(|settings| {
+            zones_alone(settings);
+            settings.express_replace = Some(2);
+        })
         .await;
-    append(&node, &name, &[b"three"]).await;
-    until("the flush is committed", async || {
+    node.append(&name, &[b"three"]).await.unwrap();
+    eventually("the flush is committed", async || {
         node.flushed_records(&name) == 3
     })
     .await;
-    cell.flushed(&[1, 2]).await;
+    zones.flushed(&[1, 2]).await;
     node.stop().await;
-    cell.zones.zone(1).faults.cut(Cut::Refusing);
-    let node = cell.start().await;
+    zones.zone(1).faults.cut(Cut::Refusing);
+    let node = zones.start(zones_alone).await;
     assert_eq!(node.count(&name).await, 3, "with the copies that it was given");
     node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_bad_copy_of_a_segment_is_never_served_and_is_replaced() {
-    let cell = Cell::new();
-    let node = cell.start().await;
+    let zones = Zones::new();
+    let node = zones.start(zones_alone).await;
     let name = stream("s");
     node.create(&name).await.expect("a stream");
-    append(&node, &name, &[b"what was written"]).await;
-    cell.flushed(&[1, 2, 3]).await;
+    node.append(&name, &[b"what was written"]).await.unwrap();
+    zones.flushed(&[1, 2, 3]).await;
     node.stop().await;
-    let key = cell.segments(1).await.remove(0);
-    let near = &cell.zones.zone(1).store;
+    let key = zones.segments(1).await.remove(0);
+    let near = &zones.zone(1).store;
     let good = near.get(&key, ReadRange::Full).await.unwrap().unwrap();
     let mut bad = good.to_vec();
     let at = good
@@ -278,7 +207,7 @@ async fn a_bad_copy_of_a_segment_is_never_served_and_is_replaced() {
         .expect("the body");
     bad[at] ^= 0x20;
     near.overwrite(&key, Bytes::from(bad));
-    until_found(&cell, &name, 1, async || {
+    until_found(&zones, &name, 1, async || {
         near.get(&key, ReadRange::Full).await.unwrap().as_ref() == Some(&good)
     })
     .await;
@@ -286,16 +215,12 @@ async fn a_bad_copy_of_a_segment_is_never_served_and_is_replaced() {
 
 /// Reads all records with nodes that have nothing in memory, until copies that are bad were found and replaced. A reader
 /// does not find one where another zone was faster.
-async fn until_found(cell: &Cell, name: &StreamName, records: usize, mut good: impl AsyncFnMut() -> bool) {
+async fn until_found(zones: &Zones, name: &StreamName, records: usize, mut good: impl AsyncFnMut() -> bool) {
     const LIVES: usize = 10;
     for _ in 0..LIVES {
-        let node = cell.start().await;
+        let node = zones.start(zones_alone).await;
         assert_eq!(node.count(name).await, records, "from another zone");
-        let replaced = timeout(PATIENCE / 4, async {
-            while !good().await {
-                sleep(Duration::from_millis(20)).await;
-            }
-        });
+        let replaced = timeout(PATIENCE / 4, eventually("the copy is replaced", &mut good));
         let replaced = replaced.await.is_ok();
         node.stop().await;
         if replaced {
@@ -305,21 +230,18 @@ async fn until_found(cell: &Cell, name: &StreamName, records: usize, mut good: i
     panic!("bad copies are replaced");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn segments_that_nobody_needs_go_in_every_zone() {
-    let cell = Cell::new();
-    let node = cell.start().await;
+    let zones = Zones::new();
+    let node = zones.start(zones_alone).await;
     let name = stream("s");
     node.create(&name).await.expect("a stream");
-    append(&node, &name, &[b"x"]).await;
-    cell.flushed(&[1, 2, 3]).await;
-    node.frontend
-        .delete_stream(&node.basin, &name)
-        .await
-        .expect("a deletion");
+    node.append(&name, &[b"x"]).await.unwrap();
+    zones.flushed(&[1, 2, 3]).await;
+    node.delete(&name).await;
     for zone in 1..=3 {
-        until("its segments are gone", async || {
-            cell.segments(zone).await.is_empty()
+        eventually("its segments are gone", async || {
+            zones.segments(zone).await.is_empty()
         })
         .await;
     }
@@ -328,51 +250,51 @@ async fn segments_that_nobody_needs_go_in_every_zone() {
 
 /// Appends batches of one record, each in a flush of its own or nearly so, until the first zone has an index that is none
 /// of these; answers how many.
-async fn pack(cell: &Cell, node: &Running, name: &StreamName, known: &[String]) -> usize {
+async fn pack(zones: &Zones, node: &Running, name: &StreamName, known: &[String]) -> usize {
     let mut batches = 0;
-    until("segments are packed", async || {
-        append(node, name, &[b"packed"]).await;
+    eventually("segments are packed", async || {
+        node.append(name, &[b"packed"]).await.unwrap();
         batches += 1;
         sleep(Duration::from_millis(30)).await;
-        cell.indexes(1).await.iter().any(|key| !known.contains(key))
+        zones.indexes(1).await.iter().any(|key| !known.contains(key))
     })
     .await;
     batches
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn indexes_and_what_only_they_name_are_copied_to_a_zone_that_lacks_them() {
-    let cell = Cell::new();
-    let node = cell.start_packing().await;
+    let zones = Zones::new();
+    let node = zones.start(packing).await;
     let name = stream("s");
     node.create(&name).await.expect("a stream");
-    let mut records = pack(&cell, &node, &name, &[]).await;
-    cell.zones.zone(2).faults.cut(Cut::Refusing);
+    let mut records = pack(&zones, &node, &name, &[]).await;
+    zones.zone(2).faults.cut(Cut::Refusing);
     // What it has by now stays as it is: it refuses everything.
-    let there = cell.indexes(2).await;
-    records += pack(&cell, &node, &name, &there).await;
+    let there = zones.indexes(2).await;
+    records += pack(&zones, &node, &name, &there).await;
     assert_eq!(node.count(&name).await, records);
-    cell.zones.zone(2).faults.heal();
-    cell.flushed(&[1, 2, 3]).await;
+    zones.zone(2).faults.heal();
+    zones.flushed(&[1, 2, 3]).await;
     node.stop().await;
 
     // A zone that lost what it had, beside one in which every index is bad: what they name is needed all the same.
-    let (near, other) = (&cell.zones.zone(1).store, &cell.zones.zone(2).store);
-    for key in cell.indexes(1).await {
+    let (near, other) = (&zones.zone(1).store, &zones.zone(2).store);
+    for key in zones.indexes(1).await {
         let good = near.get(&key, ReadRange::Full).await.unwrap().unwrap();
         let mut bad = good.to_vec();
         bad[good.len() / 2] ^= 1;
         near.overwrite(&key, Bytes::from(bad));
     }
-    for key in cell.segments(2).await {
+    for key in zones.segments(2).await {
         other.delete(&key).await.unwrap();
     }
-    let node = cell.start_packing().await;
-    cell.flushed(&[1, 2, 3]).await;
+    let node = zones.start(packing).await;
+    zones.flushed(&[1, 2, 3]).await;
     node.stop().await;
-    until_found(&cell, &name, records, async || {
+    until_found(&zones, &name, records, async || {
         let mut alike = true;
-        for key in cell.indexes(1).await {
+        for key in zones.indexes(1).await {
             let copy = near.get(&key, ReadRange::Full).await.unwrap();
             alike &= copy == other.get(&key, ReadRange::Full).await.unwrap();
         }
@@ -380,17 +302,14 @@ async fn indexes_and_what_only_they_name_are_copied_to_a_zone_that_lacks_them() 
     })
     .await;
     // From the copies alone, beside one other zone.
-    cell.zones.zone(1).faults.cut(Cut::Refusing);
-    let node = cell.start_packing().await;
+    zones.zone(1).faults.cut(Cut::Refusing);
+    let node = zones.start(packing).await;
     assert_eq!(node.count(&name).await, records);
-    node.frontend
-        .delete_stream(&node.basin, &name)
-        .await
-        .expect("a deletion");
-    cell.zones.zone(1).faults.heal();
+    node.delete(&name).await;
+    zones.zone(1).faults.heal();
     for zone in 1..=3 {
-        until("its segments are gone", async || {
-            cell.segments(zone).await.is_empty()
+        eventually("its segments are gone", async || {
+            zones.segments(zone).await.is_empty()
         })
         .await;
     }

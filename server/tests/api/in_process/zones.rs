@@ -3,19 +3,31 @@
 use std::sync::Arc;
 
 use millrace_server_base::env::{Env, Stores};
+use millrace_server_node::config::Settings;
 use millrace_wal::fault::{FaultStore, Faults};
 use millrace_wal::{MemoryStore, StoreError, ZoneStore};
+use tempfile::TempDir;
+
+use crate::cell::{PATIENCE, Running, env, settings};
 
 /// What `--express` says of them.
-pub const ZONES: &str = "test://zone-1,test://zone-2,test://zone-3";
+const ZONES: &str = "test://zone-1,test://zone-2,test://zone-3";
 
-/// Clones share the stores.
+/// The zones, and the data directory of the node that uses them. Clones share both.
 #[derive(Clone)]
-pub struct Zones(Arc<Vec<Zone>>);
+pub struct Zones {
+    zones: Arc<Vec<Zone>>,
+    dir: Arc<TempDir>,
+}
 
 pub struct Zone {
     pub store: Arc<MemoryStore>,
     pub faults: Faults,
+}
+
+fn express(settings: &mut Settings) {
+    settings.express = Some(ZONES.into());
+    settings.append_timeout = Some(PATIENCE);
 }
 
 impl Zones {
@@ -24,19 +36,39 @@ impl Zones {
             store: Arc::new(MemoryStore::new()),
             faults: Faults::new(seed),
         };
-        Self(Arc::new((1..=3).map(zone).collect()))
+        Self {
+            zones: Arc::new((1..=3).map(zone).collect()),
+            dir: Arc::new(tempfile::tempdir().unwrap()),
+        }
     }
 
     /// By its number, from 1.
     pub fn zone(&self, number: usize) -> &Zone {
-        &self.0[number - 1]
+        &self.zones[number - 1]
     }
 
-    /// The real world, with these zones.
-    pub fn env(&self) -> Env {
+    pub async fn start(&self, change: impl FnOnce(&mut Settings)) -> Running {
+        Running::start_in(self.dir.path(), self.env(), |settings| {
+            express(settings);
+            change(settings);
+        })
+        .await
+    }
+
+    /// The error of a start that must fail.
+    pub async fn refusal(&self, change: impl FnOnce(&mut Settings)) -> String {
+        let settings = settings(self.dir.path(), |settings| {
+            settings.store = None;
+            express(settings);
+            change(settings);
+        });
+        Running::refusal(settings, self.env()).await
+    }
+
+    fn env(&self) -> Env {
         Env {
             stores: Arc::new(self.clone()),
-            ..Env::system()
+            ..env()
         }
     }
 }
@@ -63,7 +95,7 @@ impl Stores for Zones {
                 let zone = self.zone(number);
                 Ok(Arc::new(FaultStore::new(zone.store.clone(), zone.faults.clone())))
             }
-            _ => Env::system().stores.open(url),
+            _ => env().stores.open(url),
         }
     }
 }

@@ -1,22 +1,26 @@
-//! A whole node inside the test's process, on threads of its own.
+//! A standalone node on its own threads, for clients that use real connections.
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
-use millrace_server_base::env::{Env, Stores};
-use millrace_server_node::config::{NodeConfig, Settings};
-use millrace_server_node::node::{Ended, Node};
-use millrace_wal::{StoreError, ZoneStore};
-use tokio::sync::oneshot;
+use millrace_server_base::env::Env;
+use millrace_server_node::config::Settings;
+use millrace_server_node::node::Ended;
+use millrace_wal::ZoneStore;
+use tokio_util::sync::CancellationToken;
 
-/// A node that is stopped when dropped.
+use super::{OneStore, Running, settings};
+
+/// Dropping it kills the node. A graceful stop would wait until its timeout for HTTP/2 clients, which cannot answer while
+/// the drop blocks their runtime.
 pub struct TestNode {
     pub addr: SocketAddr,
-    stop: Option<oneshot::Sender<()>>,
-    thread: Option<std::thread::JoinHandle<Ended>>,
+    stop: CancellationToken,
+    kill: CancellationToken,
+    /// Returns `None` after a kill.
+    thread: Option<std::thread::JoinHandle<Option<Ended>>>,
 }
 
 impl TestNode {
@@ -68,8 +72,8 @@ impl TestNode {
     }
 
     fn run(settings: Settings, env: Env, own_dir: Option<tempfile::TempDir>) -> Self {
-        let config = NodeConfig::resolve(settings).expect("a valid configuration");
-        let (stop, stopped) = oneshot::channel();
+        let (stop, kill) = (CancellationToken::new(), CancellationToken::new());
+        let (stopped, killed) = (stop.clone(), kill.clone());
         let (started, start) = std::sync::mpsc::channel();
         let thread = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -78,17 +82,27 @@ impl TestNode {
                 .build()
                 .expect("a runtime");
             let ended = runtime.block_on(async {
-                let node = Node::start(config, env).await.expect("the node starts");
-                started.send(node.http_addr()).expect("the test waits");
-                node.run(async { drop(stopped.await) }).await
+                let mut node = Running::launch(settings, env).await.expect("the node starts");
+                started.send(node.http).expect("the test waits");
+                let graceful = async {
+                    stopped.cancelled().await;
+                    node.begin_stop();
+                    node.ended().await
+                };
+                let ended = killed.run_until_cancelled(graceful).await;
+                if ended.is_none() {
+                    node.kill().await;
+                }
+                ended
             });
-            drop(own_dir);
+            drop((runtime, own_dir));
             ended
         });
         let addr = start.recv().expect("the node started");
         Self {
             addr,
-            stop: Some(stop),
+            stop,
+            kill,
             thread: Some(thread),
         }
     }
@@ -99,7 +113,7 @@ impl TestNode {
 
     /// Begins a graceful stop.
     pub fn begin_stop(&mut self) {
-        drop(self.stop.take());
+        self.stop.cancel();
     }
 
     /// Stops gracefully and waits until nothing of the node is left.
@@ -107,39 +121,18 @@ impl TestNode {
         self.begin_stop();
         let thread = self.thread.take().expect("taken here only");
         let joined = tokio::task::spawn_blocking(|| thread.join()).await;
-        joined
-            .expect("a thread to wait on")
+        let ended = joined.expect("a thread to wait on");
+        ended
             .expect("the node does not panic")
+            .expect("it was not killed")
     }
 }
 
 impl Drop for TestNode {
     fn drop(&mut self) {
-        self.begin_stop();
+        self.kill.cancel();
         if let Some(thread) = self.thread.take() {
             drop(thread.join());
         }
     }
-}
-
-/// Answers one store, whatever the URL.
-pub struct OneStore(pub Arc<dyn ZoneStore>);
-
-impl Stores for OneStore {
-    fn open(&self, _url: &str) -> Result<Arc<dyn ZoneStore>, StoreError> {
-        Ok(self.0.clone())
-    }
-}
-
-/// A standalone node on `dir` and a free port, with streams in memory unless `change` says otherwise.
-pub fn settings(dir: &Path, change: impl FnOnce(&mut Settings)) -> Settings {
-    let mut settings = Settings {
-        data_dir: Some(dir.to_owned()),
-        store: Some("memory://".into()),
-        http_addr: Some(([127, 0, 0, 1], 0).into()),
-        deletion_grace: Some(Duration::from_millis(500)),
-        ..Settings::default()
-    };
-    change(&mut settings);
-    settings
 }

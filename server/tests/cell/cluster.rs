@@ -1,66 +1,64 @@
-//! A cell on the test's own runtime, and short ways to call its nodes.
+//! Three nodes on the test's runtime, and short ways to call them.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::process::Output;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use millrace_api::batch::AppendBatch;
+use futures::future::join_all;
+use millrace_api::id::ChannelId;
 use millrace_api::name::{BasinName, StreamName};
-use millrace_api::proto;
-use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
 use millrace_jepsen::live::ports::Ports;
 use millrace_raft::command::SetVersion;
 use millrace_raft::group::Meta;
+use millrace_raft::query::StreamRecord;
 use millrace_raft::version::{Release, Version};
 use millrace_server_base::env::{Env, Stores};
 use millrace_server_base::error::ServiceError;
 use millrace_server_channel::message::AppendAck;
-use millrace_server_channel::peer::channels::Channels;
-use millrace_server_cluster::backup::Backups;
-use millrace_server_node::config::{FinalizeAfter, NodeConfig, Settings};
-use millrace_server_node::node::{Ended, Node};
+use millrace_server_node::config::{FinalizeAfter, Role, Settings};
+use millrace_server_node::node::NodeError;
 use millrace_server_service::operations::Frontend;
-use millrace_server_service::operations::types::{CreateBasin, CreateStream};
-use millrace_testkit::http_client;
 use millrace_wal::fault::{FaultStore, Faults};
 use millrace_wal::{StoreError, ZoneStore};
-use prost::Message;
-use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::process::Command;
 
-use crate::stored::Stored;
-use crate::wire::{Wire, World};
-
-/// Longer than anything here takes unless it hangs.
-pub const PATIENCE: Duration = Duration::from_secs(60);
-
-/// One node that runs.
-pub struct Running {
-    pub frontend: Arc<Frontend>,
-    pub meta: Meta,
-    pub channels: Channels,
-    pub backups: Backups,
-    http: SocketAddr,
-    stop: oneshot::Sender<()>,
-    ended: JoinHandle<Ended>,
-}
+use super::node::BASIN;
+use super::{Running, Stored, Wire, World, bodies, env, eventually, stream};
 
 /// Three nodes on one store.
 pub struct Cell {
-    _dir: tempfile::TempDir,
+    dir: tempfile::TempDir,
     places: Vec<NodeSetup>,
     pub wire: Wire,
     /// Every node's way to zone 2 of [`express`].
     pub second_zone: Faults,
     pub nodes: Vec<Option<Running>>,
     pub basin: BasinName,
-    _ports: Ports,
+    /// Those of the three nodes, then those of each guest.
+    ports: Mutex<Vec<Ports>>,
+}
+
+/// The machine of a frontend, worker or cache that has not started yet.
+pub struct Guest {
+    /// Its number on the wire.
+    pub place: usize,
+    pub settings: Settings,
+    pub env: Env,
+}
+
+impl Guest {
+    pub async fn start(self) -> Result<Running, NodeError> {
+        Running::launch(self.settings, self.env).await
+    }
 }
 
 /// What stays of a node when it stops.
-pub struct NodeSetup {
+struct NodeSetup {
     path: PathBuf,
     /// Of the metadata group; in order of the nodes.
     cluster_addrs: Vec<SocketAddr>,
@@ -121,9 +119,8 @@ impl Cell {
     pub async fn start_unsettled(change: impl Fn(Settings) -> Settings + Send + Sync + 'static) -> Self {
         let change: Change = Arc::new(change);
         let dir = tempfile::tempdir().unwrap();
-        let at = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
         let ports = free_ports(6);
-        let addrs: Vec<_> = ports.iter().copied().map(at).collect();
+        let addrs: Vec<_> = ports.iter().copied().map(loopback).collect();
         let wire = Wire::default();
         let second_zone = Faults::new(2);
         let place = |node: usize| {
@@ -143,21 +140,17 @@ impl Cell {
             }
         };
         let places: Vec<_> = (0..3).map(place).collect();
-        let started = futures::future::join_all(places.iter().map(NodeSetup::start)).await;
+        let started = join_all(places.iter().map(NodeSetup::start)).await;
         let cell = Self {
-            _dir: dir,
+            dir,
             places,
             wire: wire.clone(),
             second_zone,
             nodes: started.into_iter().map(Some).collect(),
-            basin: BasinName::new("three-nodes").unwrap(),
-            _ports: ports,
+            basin: BasinName::new(BASIN).unwrap(),
+            ports: Mutex::new(vec![ports]),
         };
-        let config = CreateBasin::default();
-        cell.node(0)
-            .ensure_basin(cell.basin.clone(), config)
-            .await
-            .unwrap();
+        cell.running(0).ensure_basin().await;
         cell
     }
 
@@ -167,14 +160,11 @@ impl Cell {
         let classes = usize::from(settings.store.is_some()) + usize::from(settings.express.is_some());
         let share = settings.channels.expect("a number of channels") as usize * classes;
         let nodes = || self.nodes.iter().flatten();
-        let spread = async {
-            // Nodes that want no channels still serve some until a worker joins.
-            while share > 0 && nodes().any(|node| node.channels.owned().len() != share) {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
-        let spread = tokio::time::timeout(PATIENCE, spread).await;
-        spread.expect("every node serves its share of the channels");
+        // Nodes that want no channels still serve some until a worker joins.
+        eventually("every node serves its share of the channels", async || {
+            share == 0 || nodes().all(|node| node.channels.owned().len() == share)
+        })
+        .await;
         for node in nodes() {
             node.meta.linearize().await.expect("a leader");
         }
@@ -200,13 +190,17 @@ impl Cell {
         self.places[node].settings().data_dir.expect("it has one")
     }
 
+    pub fn running(&self, node: usize) -> &Running {
+        self.nodes[node].as_ref().expect("the node runs")
+    }
+
     pub fn node(&self, node: usize) -> &Arc<Frontend> {
-        &self.nodes[node].as_ref().expect("the node runs").frontend
+        &self.running(node).frontend
     }
 
     /// What the node knows of the metadata.
     pub fn meta(&self, node: usize) -> &Meta {
-        &self.nodes[node].as_ref().expect("the node runs").meta
+        &self.running(node).meta
     }
 
     /// The node gets no entries of the log any more, until the wire is healed. All else goes on: it may ask others, and be
@@ -215,18 +209,99 @@ impl Cell {
         self.wire.deafen(self.places[node].cluster_addrs[node]);
     }
 
+    /// The stream's row in the metadata of `node`.
+    pub fn record(&self, node: usize, stream: &StreamName) -> StreamRecord {
+        self.running(node).record(stream)
+    }
+
+    /// The stream's channel according to node 0; `None` while the stream is dormant.
+    pub fn channel_of(&self, stream: &StreamName) -> Option<ChannelId> {
+        Some(self.record(0, stream).open?.channel)
+    }
+
     /// The node that owns an active stream, according to the metadata of `node`.
     pub fn owner(&self, node: usize, stream: &StreamName) -> Option<usize> {
-        let state = self.meta(node).state();
-        let basin = state.basin(&self.basin).unwrap()?;
-        let open = state.stream(basin.id, stream).unwrap()?.open?;
-        let owner = state.channel(open.channel).unwrap()?.owner?;
+        let channel = self.record(node, stream).open?.channel;
+        let owner = self.meta(node).state().channel(channel).unwrap()?.owner?;
         Some(owner.node.0 as usize - 1)
+    }
+
+    /// Waits until a node leads the metadata group.
+    pub async fn leader(&self) -> usize {
+        let leads = |node: &Option<Running>| {
+            node.as_ref()
+                .is_some_and(|node| node.meta.leadership().borrow().leads)
+        };
+        eventually("a node leads", async || self.nodes.iter().position(leads)).await
+    }
+
+    /// Waits until all nodes are at the newest cluster version.
+    pub async fn finalize(&self) {
+        eventually("the upgrade is finalized", async || self.meta(0).finalize().await).await;
+        for node in self.nodes.iter().flatten() {
+            node.meta.linearize().await.expect("a leader");
+        }
+    }
+
+    /// Reserves addresses and a directory for a further node. It has the first node's settings, and no ID.
+    pub fn guest(&self, role: Role) -> Guest {
+        let ports = free_ports(2);
+        let (cluster_addr, forward_addr) = (loopback(ports[0]), loopback(ports[1]));
+        let mut reserved = self.ports.lock();
+        let place = self.places.len() + reserved.len() - 1;
+        reserved.push(ports);
+        self.wire.knows(cluster_addr, place);
+        self.wire.knows(forward_addr, place);
+        let settings = Settings {
+            role: Some(role),
+            node_id: None,
+            cluster_addr: Some(cluster_addr),
+            forward_addr: Some(forward_addr),
+            data_dir: Some(self.dir.path().join(format!("node-{place}"))),
+            ..self.settings()
+        };
+        let env = World::new(place, self.wire.clone()).env(env().stores);
+        Guest { place, settings, env }
+    }
+
+    /// Runs the program with these arguments, as an operator of `node`.
+    pub async fn command(&self, node: usize, args: &[&str]) -> Output {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_millrace"));
+        command.args(args).args([
+            "--cluster-plain",
+            "--node",
+            &self.cluster_addrs()[node].to_string(),
+        ]);
+        command
+            .kill_on_drop(true)
+            .output()
+            .await
+            .expect("the command runs")
+    }
+
+    /// Waits until `millrace cluster status` succeeds, and returns its output.
+    pub async fn healthy(&self) -> Value {
+        let output = eventually("the cluster is healthy", async || {
+            let output = self.command(0, &["cluster", "status", "--json"]).await;
+            if output.status.success() {
+                Ok(output)
+            } else {
+                Err(output)
+            }
+        });
+        serde_json::from_slice(&output.await.stdout).expect("JSON")
+    }
+
+    /// The output of a `millrace cluster` command that must succeed.
+    pub async fn admin(&self, args: &[&str]) -> Value {
+        let output = self.command(1, &[&["cluster"], args, &["--json"]].concat()).await;
+        assert!(output.status.success(), "{args:?}: {output:?}");
+        serde_json::from_slice(&output.stdout).expect("JSON")
     }
 
     /// Where the node answers clients.
     pub fn http(&self, node: usize) -> SocketAddr {
-        self.nodes[node].as_ref().expect("the node runs").http
+        self.running(node).http
     }
 
     /// Where the nodes answer operators.
@@ -242,20 +317,14 @@ impl Cell {
     /// The store as it is, past the nodes' ways to it.
     pub fn store(&self) -> Arc<dyn ZoneStore> {
         let url = self.places[0].store_url();
-        Env::system().stores.open(&url).expect("a directory")
+        env().stores.open(&url).expect("a directory")
     }
 
     /// A counter, summed over the nodes that run.
     pub async fn counted(&self, counter: &str) -> u64 {
         let mut sum = 0;
         for running in self.nodes.iter().flatten() {
-            let metrics = http_client::get(format!("http://{}/metrics", running.http))
-                .await
-                .unwrap();
-            let metrics = metrics.text().await.unwrap();
-            let line = metrics.lines().find_map(|line| line.strip_prefix(counter));
-            let value = line.unwrap_or_else(|| panic!("{counter} is not among\n{metrics}"));
-            sum += value.trim().parse::<u64>().unwrap();
+            sum += running.metric(counter).await.expect(counter);
         }
         sum
     }
@@ -287,10 +356,7 @@ impl Cell {
 
     /// Stops gracefully.
     pub async fn stop(&mut self, node: usize) {
-        let running = self.nodes[node].take().expect("the node runs");
-        drop((running.stop, running.frontend, running.meta, running.channels));
-        let ended = running.ended.await.expect("the node does not panic");
-        assert!(matches!(ended, Ended::Stopped), "{ended:?}");
+        self.nodes[node].take().expect("the node runs").stop().await;
     }
 
     pub async fn stop_all(mut self) {
@@ -300,33 +366,54 @@ impl Cell {
     /// Stops all nodes at once, and keeps their store and their ports.
     pub async fn stop_nodes(&mut self) {
         let running = std::mem::take(&mut self.nodes).into_iter().flatten();
-        let stops = running.map(|running| async {
-            drop((running.stop, running.frontend, running.meta, running.channels));
-            running.ended.await.expect("the node does not panic")
+        let stops = running.map(|mut running| async move {
+            running.begin_stop();
+            running.ended().await
         });
-        futures::future::join_all(stops).await;
+        join_all(stops).await;
     }
 
     pub async fn create(&self, node: usize, stream: &StreamName) {
-        let created = self
-            .node(node)
-            .create_stream(&self.basin, stream.clone(), CreateStream::default());
-        created.await.expect("a stream");
+        self.running(node).create(stream).await.expect("a stream");
+    }
+
+    /// One stream for each node, in their order. Each has the record `first`.
+    pub async fn stream_per_owner(&self) -> [StreamName; 3] {
+        let (mut found, mut number) = ([None, None, None], 0);
+        eventually("every node owns a stream", async || {
+            number += 1;
+            let name = stream(format!("owned/{number}"));
+            self.create(0, &name).await;
+            self.append(0, &name, "first").await.unwrap();
+            if let Some(owner) = self.owner(0, &name) {
+                found[owner] = Some(name);
+            }
+            found.iter().all(Option::is_some)
+        })
+        .await;
+        found.map(Option::unwrap)
+    }
+
+    /// Moves an active stream, as `millrace cluster move` does.
+    pub async fn move_stream(&self, stream: &StreamName, to: ChannelId) {
+        let node = self.running(0);
+        node.meta.linearize().await.expect("a leader");
+        let record = node.record(stream);
+        let from = record.open.expect("the stream is active").channel;
+        if from != to {
+            node.channels
+                .move_stream(record.id, from, to)
+                .await
+                .expect("the stream moves");
+        }
     }
 
     /// As soon as the stream that was deleted under the name is gone.
     pub async fn create_again(&self, node: usize, stream: &StreamName) {
-        let created = async {
-            let create = || {
-                self.node(node)
-                    .create_stream(&self.basin, stream.clone(), CreateStream::default())
-            };
-            while create().await.is_err() {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        };
-        let created = tokio::time::timeout(PATIENCE, created).await;
-        created.expect("the name is free");
+        eventually("the name is free", async || {
+            self.running(node).create(stream).await
+        })
+        .await;
     }
 
     pub async fn append(
@@ -335,10 +422,7 @@ impl Cell {
         stream: &StreamName,
         body: &str,
     ) -> Result<AppendAck, ServiceError> {
-        let appended = self.node(node).append(&self.basin, stream, batch(body));
-        tokio::time::timeout(PATIENCE, appended)
-            .await
-            .expect("an answer in time")
+        self.running(node).append(stream, &[body.as_bytes()]).await
     }
 
     /// The bodies of records from the first on, as many as one read gives, through a node.
@@ -347,23 +431,7 @@ impl Cell {
     }
 
     pub async fn bodies_from(&self, node: usize, stream: &StreamName, from: u64) -> Vec<String> {
-        let request = ReadRequest {
-            start: ReadStart::SeqNum(from),
-            clamp: false,
-            limits: ReadLimits::default(),
-            wait: None,
-        };
-        let read = self.node(node).read(&self.basin, stream, request);
-        let read = tokio::time::timeout(PATIENCE, read)
-            .await
-            .expect("an answer in time");
-        let mut bodies = Vec::new();
-        for part in read.expect("records").parts {
-            let decoded = proto::ReadBatch::decode(part).expect("records as stored");
-            let text = |record: proto::SequencedRecord| String::from_utf8(record.body.to_vec()).unwrap();
-            bodies.extend(decoded.records.into_iter().map(text));
-        }
-        bodies
+        bodies(self.node(node), &self.basin, stream, from).await
     }
 }
 
@@ -401,7 +469,6 @@ impl NodeSetup {
     }
 
     async fn start(&self) -> Running {
-        let config = NodeConfig::resolve(self.settings()).expect("a valid configuration");
         let env = Env {
             release: self.release.clone(),
             ..self.world.env(Arc::new(NodeStores {
@@ -409,21 +476,9 @@ impl NodeSetup {
                 second_zone: self.second_zone.clone(),
             }))
         };
-        let started = tokio::time::timeout(PATIENCE, Node::start(config, env));
-        let node = started.await.expect("a start in time").expect("the node starts");
-        let (frontend, meta, http) = (node.frontend().clone(), node.meta().clone(), node.http_addr());
-        let (channels, backups) = (node.channels().clone(), node.backups().clone());
-        let (stop, stopped) = oneshot::channel();
-        let ended = tokio::spawn(node.run(async { drop(stopped.await) }));
-        Running {
-            frontend,
-            meta,
-            channels,
-            backups,
-            http,
-            stop,
-            ended,
-        }
+        Running::launch(self.settings(), env)
+            .await
+            .expect("the node starts")
     }
 }
 
@@ -432,20 +487,6 @@ pub fn free_ports(count: usize) -> Ports {
     Ports::reserve(count).expect("ports that nobody has")
 }
 
-pub fn batch(body: &str) -> AppendBatch {
-    let record = proto::AppendRecord {
-        timestamp: None,
-        headers: vec![],
-        body: body.as_bytes().to_vec().into(),
-    };
-    AppendBatch::from_proto(proto::AppendInput {
-        records: vec![record],
-        match_seq_num: None,
-        fencing_token: None,
-    })
-    .expect("a batch")
-}
-
-pub fn stream(name: impl std::fmt::Display) -> StreamName {
-    StreamName::new(name.to_string()).expect("a name")
+fn loopback(port: u16) -> SocketAddr {
+    ([127, 0, 0, 1], port).into()
 }

@@ -15,6 +15,8 @@ use millrace_server_base::env::{Ambient, BoxedIo, Disk, Env, Listener, Network, 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::env;
+
 /// The wire between the nodes of a cell. Clones share it.
 #[derive(Clone, Default)]
 pub struct Wire {
@@ -44,8 +46,13 @@ impl Wire {
     }
 
     /// Nothing gets from or to the node any more.
-    pub fn isolate(&self, node: usize, nodes: usize) {
-        for other in (0..nodes).filter(|other| *other != node) {
+    pub fn isolate(&self, node: usize) {
+        let nodes = self.state().nodes.clone();
+        for other in nodes
+            .into_iter()
+            .map(|(_, other)| other)
+            .filter(|other| *other != node)
+        {
             self.cut(node, other);
             self.cut(other, node);
         }
@@ -98,7 +105,7 @@ pub struct World {
 impl World {
     pub fn new(node: usize, wire: Wire) -> Self {
         Self {
-            inner: Env::system(),
+            inner: env(),
             node,
             wire,
             ahead_ms: Arc::default(),
@@ -116,7 +123,7 @@ impl World {
             ambient: Arc::new(self.clone()),
             network: Arc::new(self.clone()),
             stores,
-            ..Env::system()
+            ..self.inner.clone()
         }
     }
 

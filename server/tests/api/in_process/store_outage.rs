@@ -1,0 +1,107 @@
+//! A store that fails: appends wait, then fail with a code that is true, and all goes on by itself when it is back.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use millrace_api::error::ErrorCode;
+use millrace_server_base::error::ServiceError;
+use millrace_wal::MemoryStore;
+use millrace_wal::fault::{Cut, Fault, Faults, Op, Rule};
+
+use crate::cell::{Running, eventually, stream, with_store};
+
+/// A node with the stream `s`.
+async fn start(faults: &Faults, append_timeout: Duration) -> Running {
+    let env = with_store(Arc::new(MemoryStore::new()), faults);
+    let node = Running::in_memory(env, |settings| settings.append_timeout = Some(append_timeout)).await;
+    node.create(&stream("s")).await.unwrap();
+    node
+}
+
+async fn append(node: &Running, body: &str) -> Result<u64, ServiceError> {
+    let ack = node.append(&stream("s"), &[body.as_bytes()]).await?;
+    Ok(ack.start.seq_num)
+}
+
+fn code(error: ServiceError) -> ErrorCode {
+    match error {
+        ServiceError::Code { code, .. } => code,
+        other => panic!("not a code: {other}"),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_starts_before_its_store_answers_waits_for_it() {
+    let faults = Faults::new(7);
+    faults.cut(Cut::Refusing);
+    let mut starting = Box::pin(start(&faults, Duration::from_secs(30)));
+    let early = tokio::time::timeout(Duration::from_secs(2), &mut starting).await;
+    assert!(early.is_err(), "it serves without a store");
+    faults.heal();
+    let node = starting.await;
+    assert_eq!(append(&node, "first").await.unwrap(), 0);
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn append_during_an_outage_ends_as_unknown_and_becomes_durable_once_when_the_store_is_back() {
+    for cut in [Cut::Refusing, Cut::Silent] {
+        let faults = Faults::new(7);
+        let node = start(&faults, Duration::from_millis(300)).await;
+        assert_eq!(append(&node, "before").await.unwrap(), 0);
+        faults.cut(cut);
+        let error = code(append(&node, "during").await.unwrap_err());
+        assert_eq!(error, ErrorCode::Other, "it may still become durable");
+        assert_eq!(
+            node.count(&stream("s")).await,
+            1,
+            "nothing is shown that is not durable"
+        );
+        faults.heal();
+        let after = eventually("the node recovers", async || append(&node, "after").await).await;
+        assert!(
+            after >= 2,
+            "what was unknown has happened, before what came later"
+        );
+        assert_eq!(node.count(&stream("s")).await as u64, after + 1);
+        node.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn append_that_finds_no_room_during_an_outage_is_refused_as_not_applied() {
+    let faults = Faults::new(7);
+    let node = start(&faults, Duration::from_millis(200)).await;
+    append(&node, "before").await.unwrap();
+    faults.cut(Cut::Silent);
+    let big = "x".repeat(1_000_000);
+    // 64 MiB of room: what is admitted waits for storage, what is not gets the code that is safe to retry.
+    let outcomes = futures::future::join_all((0..80).map(|_| append(&node, &big))).await;
+    let codes: Vec<_> = outcomes
+        .into_iter()
+        .map(|outcome| code(outcome.unwrap_err()))
+        .collect();
+    let refused = codes.iter().filter(|code| **code == ErrorCode::HotServer).count();
+    let unknown = codes.iter().filter(|code| **code == ErrorCode::Other).count();
+    assert_eq!(refused + unknown, 80, "{codes:?}");
+    assert!((10..=30).contains(&refused), "{refused} refused");
+    faults.heal();
+    let landed = eventually("the node recovers", async || append(&node, "after").await).await;
+    assert!(
+        landed > unknown as u64,
+        "all that was admitted has landed, nothing that was refused"
+    );
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn answers_lost_after_the_effect_never_double_an_append() {
+    let faults = Faults::new(7);
+    let node = start(&faults, Duration::from_secs(30)).await;
+    faults.add(Rule::new(Fault::FailAfter).op(Op::Create).chance(0.5));
+    for expected in 0..50 {
+        assert_eq!(append(&node, "x").await.unwrap(), expected);
+    }
+    assert_eq!(node.count(&stream("s")).await, 50);
+    node.stop().await;
+}
