@@ -13,6 +13,7 @@ use millrace_server_base::config::FlushLimits;
 use millrace_server_base::env::Env;
 use millrace_server_channel::lease::Lease;
 use millrace_server_segments::cache::{PageCache, PageCacheOptions};
+use millrace_testkit::wait::eventually;
 use millrace_wal::{MemoryStore, Wal, WalOptions, Zone};
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
@@ -29,7 +30,6 @@ const STRAY: ChannelId = ChannelId(1);
 const ASSIGNED: ChannelId = ChannelId(2);
 const OTHERS: ChannelId = ChannelId(3);
 const GEN: ZoneGen = ZoneGen(5);
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A group in which two nodes live, and channels without owner.
 async fn group(dir: &TempDir) -> Meta {
@@ -127,14 +127,8 @@ fn ownership(dir: &tempfile::TempDir, meta: &Meta, in_cluster: bool) -> (Ownersh
 
 /// Waits until the group names this owner, or nobody.
 async fn wait_owner(meta: &Meta, channel: ChannelId, expected: Option<NodeId>) {
-    let mut changed = meta.channels_changed();
-    let named = timeout(PATIENCE, async {
-        while owner(meta, channel) != expected {
-            changed.changed().await.unwrap();
-        }
-    });
-    let named = named.await;
-    named.unwrap_or_else(|_| panic!("{channel:?} has the owner {:?}", owner(meta, channel)));
+    let what = format!("{channel:?} has the owner {expected:?}");
+    eventually(&what, async || owner(meta, channel) == expected).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -12,9 +12,11 @@ use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::socket::PeerAddr;
 use millrace_testkit::http_client;
+use millrace_testkit::wait::{PATIENCE, eventually};
 use reqwest::Version;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
 
 use super::*;
 
@@ -287,16 +289,29 @@ async fn a_new_router_serves_open_connections_and_sees_their_address() {
     }
 }
 
+/// Also returns what is notified when a request other than `/version` has begun.
+async fn serve_noting_requests() -> (Served, Arc<Notify>) {
+    let begun = Arc::new(Notify::new());
+    let notify = begun.clone();
+    let note = axum::middleware::map_request(move |request: Request| {
+        if request.uri().path() != "/version" {
+            notify.notify_one();
+        }
+        std::future::ready(request)
+    });
+    (serve_with(None, router().layer(note), 100).await, begun)
+}
+
 #[tokio::test]
 async fn shutdown_lets_requests_under_way_end_and_takes_no_more() {
-    let served = serve_default().await;
+    let (served, begun) = serve_noting_requests().await;
     let mut idle = served.connect().await;
     idle.write_all(b"GET /version HTTP/1.1\r\nhost: x\r\n\r\n")
         .await
         .unwrap();
     read_until(&mut idle, "HTTP/1.1 200").await;
     let slow = tokio::spawn(http_client::get(served.url("/slow")));
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    begun.notified().await;
     served.server.stop(Duration::from_secs(10)).await;
     assert_eq!(slow.await.unwrap().unwrap().text().await.unwrap(), "slow");
     read_all(&mut idle).await;
@@ -309,11 +324,11 @@ async fn shutdown_lets_requests_under_way_end_and_takes_no_more() {
 
 #[tokio::test]
 async fn shutdown_cuts_what_does_not_end_in_time() {
-    let served = serve_default().await;
+    let (served, begun) = serve_noting_requests().await;
     let never = tokio::spawn(http_client::get(served.url("/never")));
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    begun.notified().await;
     let stop = served.server.stop(Duration::from_millis(200));
-    tokio::time::timeout(Duration::from_secs(60), stop).await.unwrap();
+    tokio::time::timeout(PATIENCE, stop).await.unwrap();
     assert!(never.await.unwrap().is_err());
 }
 
@@ -343,13 +358,10 @@ async fn a_client_that_goes_away_ends_its_request() {
     response.chunk().await.unwrap().unwrap();
     assert_eq!(ALIVE.load(Ordering::SeqCst), 1);
     drop(response);
-    for _ in 0..500 {
-        if ALIVE.load(Ordering::SeqCst) == 0 {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("the response is still being written");
+    eventually("the response is dropped", async || {
+        ALIVE.load(Ordering::SeqCst) == 0
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -381,18 +393,15 @@ async fn requests_that_a_starting_node_refuses_are_counted() {
         r#"{operation="read_session",protocol="sse",code="hot_server",status="502"} 1"#,
     ];
     // A request counts only after its response has left.
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
-    loop {
+    eventually("the requests are counted", async || {
         let scraped = registry.encode();
         let samples = scraped
             .lines()
             .filter_map(|line| line.strip_prefix("millrace_requests_total"));
-        if samples.filter(|sample| !sample.ends_with(" 0")).eq(expected) {
-            break;
-        }
-        assert!(tokio::time::Instant::now() < deadline, "{scraped}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+        let is_counted = samples.filter(|sample| !sample.ends_with(" 0")).eq(expected);
+        is_counted.then_some(()).ok_or(scraped)
+    })
+    .await;
 }
 
 /// Opens an HTTP/2 connection. Returns it with the stream window and the frame size that the server announces.
@@ -432,12 +441,8 @@ async fn connections_beyond_the_wide_ones_get_small_windows_and_frames() {
     assert_eq!(wide, [8 << 20, 1 << 20]);
     assert_eq!(announced(&served).await.1, [64 << 10, 16 << 10]);
     drop(first);
-    let is_wide_again = async {
-        while announced(&served).await.1 != wide {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), is_wide_again)
-        .await
-        .unwrap();
+    eventually("a connection is wide again", async || {
+        announced(&served).await.1 == wide
+    })
+    .await;
 }

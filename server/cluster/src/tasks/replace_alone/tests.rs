@@ -12,6 +12,7 @@ use millrace_raft::query::Slot;
 use millrace_server_base::config::ExpressZone;
 use millrace_server_base::env::{Env, Stores};
 use millrace_server_channel::wals::Wals;
+use millrace_testkit::wait::{PATIENCE, eventually};
 use millrace_wal::{MemoryStore, Payload, StoreError, WalOptions, ZoneStore};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
@@ -26,8 +27,6 @@ const LIFE: Incarnation = Incarnation(1);
 const CHANNEL: ChannelId = ChannelId(4);
 /// The zone that is replaced.
 const ZONE: u32 = 2;
-/// Longer than anything here takes unless it hangs.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Three zones of a cell without a store of another kind, and a channel on them.
 struct Scene {
@@ -146,12 +145,9 @@ impl Scene {
 
     /// Waits until Express is written to the registered generations of all zones.
     async fn all_in_use(&self) {
-        let in_use = async {
-            while self.gens().len() < 3 || self.cell.wals.gens(StorageClass::Express) != self.gens() {
-                sleep(Duration::from_millis(5)).await;
-            }
-        };
-        timeout(PATIENCE, in_use).await.expect("all zones in use");
+        let in_use =
+            async || self.gens().len() == 3 && self.cell.wals.gens(StorageClass::Express) == self.gens();
+        eventually("all zones are in use", in_use).await;
     }
 
     fn gens(&self) -> Vec<ZoneGen> {
@@ -234,15 +230,10 @@ async fn the_end_of_a_replacement_is_told_when_nothing_needs_the_former_store_an
     let replacement = scene.replaced().await;
     // While a zone is looked at there is no answer.
     let is_settled = async || {
-        let answered = async {
-            loop {
-                match replacement.is_settled(&scene.cell).await {
-                    Ok(settled) => return settled,
-                    Err(_) => sleep(LOOK_INTERVAL / 10).await,
-                }
-            }
-        };
-        timeout(PATIENCE, answered).await.expect("there is an answer")
+        eventually("there is an answer", async || {
+            replacement.is_settled(&scene.cell).await
+        })
+        .await
     };
     assert!(
         !is_settled().await,
@@ -296,13 +287,11 @@ async fn a_replaced_zone_is_no_longer_reported_as_blank() {
     let scene = Scene::new().await;
     let at = ZONE as usize - 1;
     scene.stores.0[at].clear();
-    let found_blank = async {
-        while scene.zones.views()[at].state != ZoneState::Blank {
-            scene.zones.confirm().await;
-            sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(PATIENCE, found_blank).await.expect("the store is blank");
+    eventually("the store is blank", async || {
+        scene.zones.confirm().await;
+        scene.zones.views()[at].state == ZoneState::Blank
+    })
+    .await;
     Replacement::begin(scene.zones.clone(), ZONE).await.unwrap();
     assert_eq!(scene.zones.views()[at].state, ZoneState::Ok);
 }
