@@ -18,7 +18,7 @@ use crate::state::txn::Txn;
 const GENS_MAX: usize = 16;
 
 /// Rows that are read at a time, of channels and of stores.
-const STEP: usize = 1024;
+const STEP: usize = if cfg!(test) { 8 } else { 1024 };
 
 pub fn create(txn: &mut Txn<'_>, c: &CreateChannel) -> Outcome<Response> {
     match txn.row::<Channels>(&c.channel)? {

@@ -18,7 +18,7 @@ use crate::state::table::{ReadTable, Rows, Segments, Streams, Table, TrimmedStre
 use crate::state::txn::Txn;
 
 /// Rows that are read at a time to count the segments of a stream.
-const COUNTED_AT_A_TIME: usize = 1024;
+const COUNTED_AT_A_TIME: usize = if cfg!(test) { 2 } else { 1024 };
 
 pub fn drop_some(txn: &mut Txn<'_>, c: &DropSegments, index: u64) -> Outcome<Response> {
     let Some(stream) = txn.row::<Streams>(&c.stream)? else {

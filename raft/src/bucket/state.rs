@@ -18,7 +18,7 @@ use crate::state::table::ReadTable;
 const UPLOADS_AT_ONCE: usize = 4;
 const DELETES_AT_ONCE: usize = 32;
 /// Rows that are read at a time.
-const PAGE: usize = 128;
+const PAGE: usize = if cfg!(test) { 2 } else { 128 };
 
 impl Owner {
     /// Writes a state whenever one is due. Returns only with an error.

@@ -16,7 +16,7 @@ use crate::store::cache;
 use crate::store::state::StateDb;
 
 /// Bytes of rows that are copied at a time.
-const COPY_BYTES: usize = 2 << 20;
+const COPY_BYTES: usize = if cfg!(test) { 100 } else { 2 << 20 };
 
 /// A state that is being put together. It is gone when this and its readers are dropped. Its methods block.
 pub struct Draft {

@@ -13,6 +13,8 @@ use crate::codec::log::log_id_at;
 use crate::group::{Blocking, Log, Meta, MetaOptions, StandaloneOptions};
 use crate::identity::DirectoryId;
 use crate::record::LogPosition;
+use crate::state::keys::Family;
+use crate::state::kv::Read;
 use crate::store::dir::{MetaDir, replacement};
 use crate::store::log::LogStore;
 use crate::tests::harness::{create_basin, create_stream};
@@ -101,6 +103,10 @@ async fn rows_become_the_log_of_a_store_that_has_none() {
         draft(&root.path().join("old")).await,
         Arc::new(MemoryStore::new()),
     );
+    // Enough for a state of several parts.
+    let large = vec![0; Thresholds::default().part_bytes];
+    let rows = [1, 2].map(|key| ((Family::Segments, vec![key]), Some(large.clone())));
+    draft.commit(rows.into()).unwrap();
     draft.write_to_store(store.clone(), 1).await.unwrap();
     let refused = draft.write_to_store(store.clone(), 2).await.unwrap_err();
     assert!(
@@ -122,6 +128,7 @@ async fn rows_become_the_log_of_a_store_that_has_none() {
     let options = StandaloneOptions::new(NODE, Log::ReadOnly(store));
     let meta = Meta::open_standalone(options).await.unwrap();
     assert!(has(&meta, 1) && !has(&meta, 2) && has(&meta, 3));
+    assert!(meta.state().moment().get(Family::Segments, &[2]).unwrap() == Some(large));
     stop(meta).await;
 }
 

@@ -73,7 +73,7 @@ pub struct DeletingBasinRecord {
 }
 
 /// Rows that are read at a time.
-const STEP: usize = 1024;
+const STEP: usize = if cfg!(test) { 2 } else { 1024 };
 
 /// The queries over one state.
 #[derive(Clone, Copy)]

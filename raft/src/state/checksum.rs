@@ -30,3 +30,22 @@ fn with_length(crc: u32, bytes: &[u8]) -> u32 {
     let crc = crc32c::crc32c_append(crc, &(bytes.len() as u64).to_be_bytes());
     crc32c::crc32c_append(crc, bytes)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::memory::MemoryState;
+
+    #[test]
+    fn every_row_of_every_page_counts_once() {
+        let (mut state, mut expected) = (MemoryState::default(), 0);
+        for family in Family::ALL {
+            expected = with_length(expected, family.name().as_bytes());
+            for key in (0..=2 * PAGE).map(usize::to_be_bytes) {
+                state.commit([((family, key.to_vec()), Some(b"row".to_vec()))].into());
+                expected = with_length(with_length(expected, &key), b"row");
+            }
+        }
+        assert_eq!(checksum(&state).unwrap(), expected);
+    }
+}

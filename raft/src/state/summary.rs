@@ -17,7 +17,7 @@ use crate::state::kv::Read;
 use crate::state::table::{ReadTable, Rows, Segments, StoredUsage, Table};
 
 /// Rows that are read at a time.
-const PAGE: usize = 1024;
+const PAGE: usize = if cfg!(test) { 3 } else { 1024 };
 /// A segment is mostly trimmed if less than one part in this many is left.
 const LIVE_PART_MIN: u64 = 4;
 

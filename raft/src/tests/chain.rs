@@ -463,3 +463,11 @@ fn stored_rows_stay_readable() {
     ];
     assert_eq!(kept[..start.len()], start);
 }
+
+#[test]
+fn more_segments_than_a_page_can_be_packed() {
+    let model = flushed(&[1], 1002);
+    let packable = model.view().packable(StreamId(1), 0, 1001).unwrap();
+    let firsts = packable.iter().map(|segment| segment.row.place.first_seq);
+    assert!(firsts.eq((0..1001).map(|n| 5 * n)));
+}

@@ -454,3 +454,29 @@ fn a_channel_keeps_its_class() {
     };
     assert_eq!(model.refused(nowhere), Refused::ChannelUnknown(ChannelId(9)));
 }
+
+#[test]
+fn a_restart_frees_channels_on_every_page() {
+    let mut model = Model::with_channel();
+    let channels: Vec<_> = (CHANNEL.0..CHANNEL.0 + 20).map(ChannelId).collect();
+    for &channel in &channels[1..] {
+        let class = StorageClass::Express;
+        model.ok(CreateChannel { channel, class });
+        model.ok(AssignChannel {
+            channel,
+            ..assign(1, 1)
+        });
+    }
+    let reply = model.ok(RegisterNode {
+        proves_old_dead: true,
+        ..register(1, 11)
+    });
+    assert_eq!(reply.freed, channels);
+}
+
+#[test]
+fn open_streamlets_on_every_page_are_listed_and_counted() {
+    let model = Model::with_active(&[1, 2, 3, 4, 5]);
+    assert_eq!(model.view().open_streamlets(CHANNEL).unwrap().len(), 5);
+    assert_eq!(model.view().open_streamlets_count(CHANNEL).unwrap(), 5);
+}

@@ -140,3 +140,10 @@ fn an_edit_outside_the_log_keeps_the_index_current() {
     assert_eq!(state.due_streams(u64::MAX, None, 0).unwrap(), [due(7000, 1)]);
     assert_eq!(state.check_index().unwrap(), IndexVerdict::Right);
 }
+
+#[test]
+fn segments_on_every_page_count_as_stored_bytes() {
+    let model = indexed(7);
+    assert_eq!(model.view().stored_bytes(&model.by_id(1)).unwrap(), 7 * 80);
+    assert_eq!(model.view().check_index().unwrap(), IndexVerdict::Right);
+}

@@ -21,7 +21,7 @@ use crate::claims::Claims;
 use crate::wals::Wals;
 
 /// Chunks that are deleted in one step.
-const STEP: usize = 256;
+const STEP: usize = if cfg!(test) { 2 } else { 256 };
 /// Before a single store is asked again.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// Attempts at deleting from several replica stores. The sweep deletes what remains in one that does not answer.
@@ -180,7 +180,7 @@ mod tests {
     use std::sync::Arc;
 
     use millrace_api::id::{ChunkSeq, Epoch, ZoneGen};
-    use millrace_wal::fault::{Cut, FaultStore, Faults};
+    use millrace_wal::fault::{Cut, Fault, FaultStore, Faults, Op, Rule};
     use millrace_wal::{MemoryStore, Payload, WalOptions, Zone, ZoneStore};
 
     use super::*;
@@ -213,5 +213,30 @@ mod tests {
         assert_eq!(counts(), [0, 100, 0], "while the zone is silent");
         stop.cancel();
         running.await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn released_chunks_on_every_page_are_deleted_after_repeated_errors() {
+        let (memory, faults) = (Arc::new(MemoryStore::new()), Faults::new(1));
+        let zone = Zone::new(
+            Arc::new(FaultStore::new(memory.clone(), faults.clone())),
+            ZoneGen(1),
+        );
+        let wal = Wal::new(vec![zone], 1, WalOptions::default()).unwrap();
+        let chunks: Vec<_> = (0..11)
+            .map(|slot| crate::fixture::chunk(1, slot).meta().id)
+            .collect();
+        for chunk in &chunks {
+            memory.overwrite(&chunk.key(), Default::default());
+        }
+        faults.add(Rule::new(Fault::FailBefore).op(Op::List).skip(1).times(3));
+        let dir = tempfile::tempdir().unwrap();
+        let claims = crate::fixture::claims_apart(dir.path());
+        let (garbage, collector) = Garbage::new(Wals::only(wal), claims, Duration::ZERO);
+        garbage.release_before(chunks[5]);
+        garbage.release(chunks[6..].to_vec());
+        tokio::spawn(collector.run(CancellationToken::new()));
+        tokio::time::sleep(10 * RETRY_PAUSE).await;
+        assert_eq!(memory.list("", None, 20).await.unwrap(), [chunks[5].key()]);
     }
 }

@@ -24,7 +24,7 @@ use millrace_wal::zone::{PreflightError, answered};
 use millrace_wal::{ChunkId, DecodedChunk, ReadRange, StoreError, ZoneStore};
 
 /// Keys that are listed at a time.
-const PAGE: usize = 16 << 10;
+const PAGE: usize = if cfg!(test) { 2 } else { 16 << 10 };
 /// Chunks that are read at a time.
 const READS: usize = 8;
 
@@ -231,5 +231,31 @@ fn first_slot(channel: &ChannelRecord, epoch: Epoch) -> u64 {
         channel.checkpoint.slot.0
     } else {
         0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use millrace_api::id::NodeId;
+    use millrace_raft::group::MetaOptions;
+    use millrace_wal::MemoryStore;
+
+    use super::*;
+    use crate::fixture::chunk;
+
+    #[tokio::test]
+    async fn slots_on_every_page_are_listed() {
+        let (dir, store) = (tempfile::tempdir().unwrap(), MemoryStore::new());
+        let id = |slot| chunk(1, slot).meta().id;
+        for slot in [0, 1, 2, 3, 5, 6] {
+            store.overwrite(&id(slot).key(), Bytes::new());
+        }
+        let survey = Survey {
+            store: &store,
+            name: "test",
+            meta: &Meta::open(MetaOptions::new(dir.path(), NodeId(1))).await.unwrap(),
+            window: 1,
+        };
+        assert_eq!(survey.list(id(1)).await.unwrap(), [1, 2, 3, 5, 6].into());
     }
 }

@@ -692,11 +692,12 @@ pub fn commands_in(frame: &Frame) -> Result<Vec<(SeqNum, Command)>, prost::Decod
 mod tests {
     use millrace_api::config::{ResolvedStreamConfig, StorageClass};
     use millrace_api::id::{BasinId, FlushSeq, Nonce, StreamletId};
-    use millrace_wal::{ChunkKind, ChunkMeta, FrameHeader};
+    use millrace_wal::fault::{Fault, FaultStore, Faults, Rule};
+    use millrace_wal::{ChunkKind, ChunkMeta, FrameHeader, MemoryStore, WalOptions, Zone, ZoneStore};
 
     use super::*;
     use crate::cut_mark::CutMark;
-    use crate::fixture::{STREAM, batch, meta};
+    use crate::fixture::{STREAM, batch, chunk, meta};
 
     fn record(epoch: u64) -> ChannelRecord {
         ChannelRecord {
@@ -846,5 +847,24 @@ mod tests {
             ),
             "{refused:?}"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn frames_are_read_when_the_store_answers_again() {
+        let (chunk, faults) = (chunk(1, 0), Faults::new(1));
+        let (id, store) = (
+            chunk.meta().id,
+            FaultStore::new(Arc::new(MemoryStore::new()), faults.clone()),
+        );
+        store.upload(&id.key(), &chunk.payload).await.unwrap();
+        let wal = Wal::new(
+            vec![Zone::new(Arc::new(store), ZoneGen(1))],
+            1,
+            WalOptions::default(),
+        )
+        .unwrap();
+        let footer = wal.footer(id).await.unwrap().unwrap();
+        faults.add(Rule::new(Fault::FailBefore).times(20));
+        assert_eq!(read_frames(&wal, id, &footer.entries).await.unwrap().len(), 1);
     }
 }

@@ -121,7 +121,18 @@ impl<T> Cursor<T> {
 
 #[cfg(test)]
 mod tests {
+    use std::convert::Infallible;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use clap::{Args, Command, FromArgMatches};
+    use hyper::server::conn::http2;
+    use hyper::service::service_fn;
+    use hyper::{Request, Response, Uri};
+    use hyper_util::rt::{TokioExecutor, TokioIo};
+    use serde_json::{Value, json};
+
     use super::*;
+    use crate::{Console, CopyArgs};
 
     fn page(names: &[&str], has_more: bool) -> (Vec<StreamName>, bool) {
         (names.iter().map(|name| name.parse().unwrap()).collect(), has_more)
@@ -137,5 +148,76 @@ mod tests {
         assert!(accepts(page(&["d", "e"], true)) && accepts(page(&[], false)));
         assert!(!accepts(page(&["c"], false)) && !accepts(page(&["e", "d"], false)));
         assert!(!accepts(page(&[], true)));
+    }
+
+    /// The response to any of the three lists, with two names on a page.
+    fn list(names: &[&str], uri: &Uri) -> Value {
+        let mut query = url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
+        let after = query.find(|(key, _)| key == "start_after").unwrap_or_default().1;
+        let rest: Vec<_> = names
+            .iter()
+            .filter(|name| ***name > *after)
+            .map(|name| json!({"name": name, "created_at": "2026-01-01T00:00:00Z", "deleting": false}))
+            .collect();
+        let page = &rest[..rest.len().min(2)];
+        json!({"basins": page, "streams": page, "has_more": rest.len() > 2, "imports_enabled": true})
+    }
+
+    /// Starts an endpoint that answers only every third request for a page of streams. Returns its URL.
+    #[allow(clippy::disallowed_methods)] // `copy` has no `Env`.
+    async fn endpoint(names: &'static [&str]) -> String {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            let (connection, _) = listener.accept().await.unwrap();
+            let requests = AtomicUsize::new(0);
+            let service = service_fn(move |request: Request<_>| {
+                let fails = request.headers().contains_key("s2-basin")
+                    && requests.fetch_add(1, Ordering::Relaxed) % 3 < 2;
+                let response = Response::builder().status(if fails { 503 } else { 200 });
+                let response = response.body(list(names, request.uri()).to_string());
+                std::future::ready(Ok::<_, Infallible>(response.unwrap()))
+            });
+            http2::Builder::new(TokioExecutor::new())
+                .serve_connection(TokioIo::new(connection), service)
+                .await
+        });
+        url
+    }
+
+    #[tokio::test]
+    async fn names_on_every_page_of_both_endpoints_are_paired_despite_errors() {
+        const SOURCE: [&str; 5] = [
+            "the-name-1",
+            "the-name-2",
+            "the-name-3",
+            "the-name-5",
+            "the-name-6",
+        ];
+        const TARGET: [&str; 3] = ["the-name-2", "the-name-4", "the-name-6"];
+        let (from, to) = (endpoint(&SOURCE).await, endpoint(&TARGET).await);
+        let line = ["copy", "--jobs=1", &from, &to];
+        let matches = CopyArgs::augment_args(Command::new("copy")).get_matches_from(line);
+        let console = Console {
+            print: |_| Ok(()),
+            note: |_| (),
+        };
+        let copier = Copier::connect(CopyArgs::from_arg_matches(&matches).unwrap(), console)
+            .await
+            .unwrap();
+        let basins = copier.source.basins().await.unwrap();
+        assert_eq!(
+            basins.iter().map(|basin| basin.name.as_str()).collect::<Vec<_>>(),
+            SOURCE
+        );
+
+        let mut listing = Listing::of_both(&copier, &basins[0].name);
+        for name in (1..=6).map(|number| format!("the-name-{number}")) {
+            let pair = listing.next_pair().await.unwrap().unwrap();
+            assert_eq!(pair.name.as_str(), name);
+            assert_eq!(pair.source.is_some(), SOURCE.contains(&&*name), "{name}");
+            assert_eq!(pair.target.is_some(), TARGET.contains(&&*name), "{name}");
+        }
+        assert!(listing.next_pair().await.unwrap().is_none());
     }
 }

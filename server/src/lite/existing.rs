@@ -15,7 +15,7 @@ use super::{LiteArgs, Variables};
 /// SlateDB's directories, and the suffix of the numbered files in each. A separate WAL location has only the second.
 const SIGNS: [(&str, &str); 2] = [("manifest", ".manifest"), ("wal", ".sst")];
 const NUMBER_DIGITS: usize = 20;
-const PAGE_KEYS: usize = 1000;
+const PAGE_KEYS: usize = if cfg!(test) { 2 } else { 1000 };
 
 /// Fails if a location holds such data, or cannot be read. Waits for a bucket that does not answer. Writes nothing.
 pub async fn refuse(locations: &[Location], args: &LiteArgs, variables: &Variables) -> anyhow::Result<()> {

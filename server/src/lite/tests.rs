@@ -260,6 +260,9 @@ async fn data_in_a_bucket_or_a_wal_bucket_is_found_under_its_path() {
     let main = DocumentedStore::start(Cloud::S3, Weather::FAIR).await;
     let wal = DocumentedStore::start(Cloud::S3, Weather::FAIR).await;
     for (bucket, key) in [
+        // These fill the first page.
+        (&main, "old/manifest/0"),
+        (&main, "old/manifest/00"),
         (&main, "old/manifest/00000000000000000007.manifest"),
         (&main, "other/manifest/app.manifest"),
         (&main, "other/millrace/wal/00000000000000000001.sst"),

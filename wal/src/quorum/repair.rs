@@ -40,7 +40,7 @@ impl Wal {
         zone: usize,
         limit: usize,
     ) -> Result<Unlisted, StoreError> {
-        const PAGE: usize = 1024;
+        const PAGE: usize = if cfg!(test) { 2 } else { 1024 };
         let store = &self.inner.zones[zone].store;
         let prefix = ChunkId::epoch_prefix(id.channel, id.epoch);
         let mut after = match id.slot.0 {

@@ -14,7 +14,7 @@ use crate::format::{ChunkId, DecodedChunk, Footer};
 use crate::quorum::{Depth, EpochZones, FoundChunk, SealError, SlotContent, SlotSeal, ZoneState};
 
 /// Keys asked for in one listing.
-const LIST_PAGE: usize = 16 << 10;
+const LIST_PAGE: usize = if cfg!(test) { 16 } else { 16 << 10 };
 /// Chunks near the end that are read whole at a time.
 const WHOLE_PARALLEL: usize = 4;
 /// Slots behind the last listed one that are read at a time.

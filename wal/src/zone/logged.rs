@@ -44,7 +44,7 @@ const CHUNKS: &str = "wal/";
 /// Two of them are there when nothing is: one in use, and one in reserve.
 const FILE_BYTES: u64 = 32 << 20;
 /// Keys that are looked through at a time.
-const PAGE: usize = 1000;
+const PAGE: usize = if cfg!(test) { 1 } else { 1000 };
 /// Chunks that are made files at a time.
 const MOVED_AT_ONCE: usize = 16;
 /// File systems that no other machine uses at the same time, so that a lock keeps everybody out: ext4, XFS, Btrfs, ZFS,

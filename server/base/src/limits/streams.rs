@@ -15,7 +15,7 @@ use super::{LimitKey, Limits, Shared, unread, used_up};
 use crate::error::ServiceError;
 
 /// Streams that are counted at a time.
-const PAGE: usize = 1000;
+const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 /// How long a creation waits for those before it.
 const TURN_TIMEOUT: Duration = Duration::from_secs(10);
 

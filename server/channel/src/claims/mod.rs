@@ -62,7 +62,7 @@ const FENCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Before a store is asked again.
 const PAUSE: Duration = Duration::from_millis(200);
 /// Keys asked for in one listing.
-const PAGE: usize = 1000;
+const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
 /// Why a claim was not made.
 #[derive(Debug, Clone, thiserror::Error)]

@@ -100,3 +100,19 @@ async fn of_three_zones_two_are_enough_to_go_on_and_to_refuse_a_copy() {
     claims(directory.path(), &stores).renew(ANY_AGE).await.unwrap();
     assert!(is_old_copy(old.renew(ANY_AGE).await));
 }
+
+#[tokio::test]
+async fn the_newest_claim_is_found_on_the_last_page() {
+    let (store, node) = (MemoryStore::new(), NodeId(1));
+    let claims = [1, 2, 3, 4, 5].map(|number| Claim {
+        node,
+        number,
+        incarnation: Incarnation(1),
+    });
+    for claim in &claims {
+        store.overwrite(&claim.key(), claim.encode());
+    }
+    let seen = look(&store, node).await.unwrap();
+    assert_eq!(seen.newest, Some(claims[4]));
+    assert_eq!(seen.older, keys(&store).await[..4]);
+}

@@ -248,10 +248,13 @@ async fn read(wals: &Wals, chunk: ChunkId) -> Option<Vec<Frame>> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use bytes::{BufMut, BytesMut};
     use millrace_api::id::{ChunkSeq, Epoch, StreamletId, WriterId, ZoneGen};
     use millrace_api::position::StreamPosition;
     use millrace_raft::query::Fencing;
+    use millrace_wal::fault::{Fault, FaultStore, Faults, Op, Rule};
     use millrace_wal::{FrameFlags, FrameHeader, FrameWriter, MemoryStore, Wal, WalOptions, Zone, ZoneStore};
 
     use super::*;
@@ -348,7 +351,7 @@ mod tests {
     #[tokio::test]
     async fn no_more_than_a_portion_is_in_memory_at_a_time() {
         const CHUNKS: u64 = 2 * READS as u64 + 1;
-        let store = std::sync::Arc::new(MemoryStore::new());
+        let store = Arc::new(MemoryStore::new());
         for chunk in (0..CHUNKS).map(|slot| chunk(1, slot)) {
             store
                 .upload(&chunk.meta().id.key(), &chunk.payload)
@@ -407,5 +410,24 @@ mod tests {
     #[should_panic(expected = "hold every record")]
     fn a_flush_that_lacks_a_record_is_not_carried_out() {
         records(vec![cut(3, 0, 4)], vec![frame(3, STREAMLET, 0)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_chunk_is_read_a_few_times_and_then_waited_for() {
+        let (chunk, faults) = (chunk(1, 0), Faults::new(1));
+        let (id, store) = (
+            chunk.meta().id,
+            FaultStore::new(Arc::new(MemoryStore::new()), faults.clone()),
+        );
+        store.upload(&id.key(), &chunk.payload).await.unwrap();
+        let zones = vec![Zone::new(Arc::new(store), ZoneGen(1))];
+        let wals = Wals::only(Wal::new(zones, 1, WalOptions::default()).unwrap());
+        let fail = |times| faults.add(Rule::new(Fault::FailBefore).op(Op::Get).times(times));
+        fail(u64::from(READS_IN_TURN) - 1);
+        assert!(frames_of(&wals, id).await.is_ok());
+        fail(20);
+        assert_eq!(frames_of(&wals, id).await.err(), Some(id));
+        readable(&wals, id).await;
+        assert!(read(&wals, id).await.is_some());
     }
 }

@@ -262,3 +262,53 @@ fn slot(position: LogPosition) -> Slot {
         slot: position.slot,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use millrace_api::id::NodeId;
+    use millrace_raft::group::MetaOptions;
+    use millrace_server_base::env::Env;
+    use millrace_wal::fault::{Fault, FaultStore, Faults, Rule};
+    use millrace_wal::{MemoryStore, SegmentObjectBuilder};
+
+    use super::*;
+    use crate::fixture::{CHANNEL, batch};
+
+    #[tokio::test]
+    async fn an_upload_is_retried_until_it_succeeds() {
+        let (dir, memory, faults) = (
+            tempfile::tempdir().unwrap(),
+            Arc::new(MemoryStore::new()),
+            Faults::new(1),
+        );
+        let meta = Meta::open(MetaOptions::new(dir.path(), NodeId(1))).await.unwrap();
+        tokio::time::pause();
+        faults.add(Rule::new(Fault::FailBefore).times(20));
+        let to = SegmentTarget {
+            store: Arc::new(FaultStore::new(memory.clone(), faults)),
+            object_bytes: 1 << 20,
+            space: Default::default(),
+        };
+        let (clock, wals) = (
+            CellClock::alone(Env::system().ambient),
+            Wals::without_metadata(None),
+        );
+        let flusher = Flusher::new(
+            clock,
+            meta,
+            wals,
+            to,
+            PageCache::new(memory.clone(), &Default::default()),
+        );
+        let mut builder = SegmentObjectBuilder::new(SegmentObjectId {
+            channel: CHANNEL,
+            epoch: Epoch(1),
+            origin: SegmentOrigin::Flush,
+            seq: FlushSeq(1),
+            part: 0,
+        });
+        builder.push(&batch(0, 1));
+        flusher.upload(&builder.finish()).await;
+        assert_eq!(memory.object_count(), 1);
+    }
+}

@@ -27,7 +27,7 @@ const ROUNDS_MAX: u32 = 10;
 /// Time to tell the target that a backup was given up. A prune can do without.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Rows that are read before other tasks get a turn.
-const PAGE: usize = 256;
+const PAGE: usize = if cfg!(test) { 2 } else { 256 };
 
 /// A complete backup.
 #[derive(Debug, Clone)]

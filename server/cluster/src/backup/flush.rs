@@ -28,7 +28,7 @@ use super::{BackupError, Phase, Progress};
 use crate::tasks::cell::Cell;
 
 /// Rows of the metadata that are read at a time.
-const PAGE: usize = 1000;
+const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 /// Requests to owners at a time. They share the channels' queues with appends.
 const ASKED_AT_ONCE: usize = 128;
 /// Longer than an election takes.
@@ -252,6 +252,7 @@ mod tests {
     #[tokio::test]
     async fn a_channel_without_an_owner_is_named() {
         let fixture = Fixture::new().await;
+        fixture.pad_streams(4).await;
         let flush = Flush {
             cell: &fixture.cell,
             channels: &Channels::new(NODE, fixture.cell.meta.clone(), None),

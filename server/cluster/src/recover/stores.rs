@@ -21,7 +21,7 @@ use crate::zones::location::in_effect;
 use crate::zones::source::blocking;
 use crate::zones::{EXPRESS_QUORUM, class_is_there, redacted};
 
-const PAGE: usize = 1000;
+const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
 /// The readable stores of one class.
 #[derive(Default)]

@@ -16,7 +16,7 @@ use millrace_server_segments::compactor::choose;
 use millrace_server_segments::compactor::interleaved::is_interleaved;
 
 /// Objects that are read at a time.
-const PAGE: usize = 1000;
+const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
 pub(super) struct Candidates {
     meta: Meta,

@@ -199,4 +199,19 @@ mod tests {
             assert_eq!(wal.channel_of(stray), None, "{stray}");
         }
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn errors_and_timeouts_are_retried_up_to_the_limit() {
+        for (failures, is_ok) in [(ATTEMPTS - 1, true), (ATTEMPTS, false)] {
+            let attempts = &std::cell::Cell::new(0);
+            let answer = retry(|| async move {
+                match attempts.replace(attempts.get() + 1) {
+                    0 => std::future::pending().await,
+                    before if before < failures => Err(StoreError::Retry("busy".into())),
+                    _ => Ok(()),
+                }
+            });
+            assert_eq!((answer.await.is_ok(), attempts.get()), (is_ok, ATTEMPTS));
+        }
+    }
 }

@@ -42,7 +42,7 @@ const MARKS: usize = 32;
 /// Pause between these steps, so as not to disturb other work.
 const MARK_PAUSE: Duration = Duration::from_millis(5);
 /// Streams that are read at a time.
-const PAGE: usize = 1000;
+const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 /// Streams that are purged at a time: their commands travel together.
 const PURGES: usize = 64;
 
@@ -199,5 +199,67 @@ impl Deletion {
 
     fn untold(&self) -> MutexGuard<'_, BTreeMap<StreamId, ChannelId>> {
         self.untold.lock()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use millrace_api::name::BasinName;
+    use millrace_raft::command::{CloseStreamlet, DeleteBasin};
+
+    use super::*;
+    use crate::tasks::fixture::{CHANNEL, Fixture, NODE, STREAM};
+
+    async fn delete_basin(fixture: &Fixture) -> Deletion {
+        let meta = fixture.cell.meta.clone();
+        let name = BasinName::new("basin-one").unwrap();
+        meta.propose(DeleteBasin {
+            name,
+            id: None,
+            now_ms: 2,
+        })
+        .await
+        .unwrap();
+        Deletion {
+            node: NODE,
+            env: Env::system(),
+            chains: fixture.chains(),
+            channels: Channels::new(NODE, meta.clone(), None),
+            meta,
+            grace: Duration::ZERO,
+            untold: Mutex::default(),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_basin_of_more_streams_than_a_step_is_marked_in_one_round() {
+        let fixture = Fixture::new().await;
+        fixture.pad_streams(MARK_LIMIT_MAX.into()).await;
+        let deletion = delete_basin(&fixture).await;
+        deletion.mark_streams(BasinId(1)).await.unwrap();
+        assert!(deletion.meta.state().deleting_basins().unwrap()[0].marked);
+    }
+
+    #[tokio::test]
+    async fn one_round_purges_past_a_page_of_open_streams_and_past_missing_manifests() {
+        let fixture = Fixture::new().await;
+        let streams = fixture.pad_streams(5).await;
+        let open = &streams[..PAGE];
+        fixture.activate(open).await;
+        for manifest in &fixture.flush_and_pack_three().await[1..] {
+            fixture.cell.segments.delete(&manifest.to_string()).await.unwrap();
+        }
+        let close = CloseStreamlet {
+            stream: STREAM,
+            streamlet: fixture.activate(&[STREAM]).await[0],
+            channel: CHANNEL,
+            epoch: fixture.channel().epoch,
+        };
+        let deletion = delete_basin(&fixture).await;
+        deletion.mark_streams(BasinId(1)).await.unwrap();
+        deletion.meta.propose(close).await.unwrap();
+        deletion.round().await.unwrap();
+        let left = deletion.meta.state().streams_after(None, 0).unwrap();
+        assert_eq!(left.iter().map(|stream| stream.id).collect::<Vec<_>>(), open);
     }
 }

@@ -144,6 +144,31 @@ impl Fixture {
         ids.map(StreamId).collect()
     }
 
+    /// Creates dormant streams that sort before [`STREAM`], so that a scan finds it only on a later page.
+    pub async fn pad_streams(&self, count: u128) -> Vec<StreamId> {
+        assert!(count < STREAM.0);
+        self.create_streams(1..count + 1, StreamConfig::default()).await
+    }
+
+    pub async fn activate(&self, streams: &[StreamId]) -> Vec<StreamletId> {
+        let channel = CHANNEL;
+        let activate = |&stream| self.cell.meta.propose(ActivateStream { stream, channel });
+        let activated = join_all(streams.iter().map(activate)).await;
+        activated.into_iter().map(|it| it.unwrap().streamlet).collect()
+    }
+
+    /// Gives [`STREAM`] more manifests than a page: three with two records each, and then a segment with one.
+    pub async fn flush_and_pack_three(&self) -> [SegmentObjectId; 3] {
+        for slot in 1..=7 {
+            self.flush(1, slot).await;
+        }
+        [
+            self.pack(0, 2).await,
+            self.pack(2, 2).await,
+            self.pack(4, 2).await,
+        ]
+    }
+
     /// Activates these empty streams and commits one flush with a record of 100 metered bytes for each, appended in
     /// the first millisecond. Only the metadata get it.
     pub async fn flush_one_record_each(&self, streams: &[StreamId]) {
@@ -153,18 +178,14 @@ impl Fixture {
         builder.push(&batch(0, 1));
         let object = builder.finish();
         let len = object.payload.len();
-        let activate = |stream: &StreamId| {
-            let (stream, channel) = (*stream, CHANNEL);
-            meta.propose(ActivateStream { stream, channel })
-        };
-        let activated = join_all(streams.iter().map(activate)).await;
+        let streamlets = self.activate(streams).await;
         let mut flushed = Vec::new();
-        for ((stream, activated), number) in streams.iter().zip(activated).zip(0u64..) {
+        for ((stream, streamlet), number) in streams.iter().zip(streamlets).zip(0u64..) {
             let mut place = object.runs[0].place;
             place.offset += number * len;
             flushed.push(FlushedStream {
                 stream: *stream,
-                streamlet: activated.unwrap().streamlet,
+                streamlet,
                 records: FlushedRecords::Run(FlushedRun { part: 0, place }),
                 fencing: Fencing::default(),
                 trim: 0,

@@ -12,7 +12,7 @@ use millrace_raft::store::changed::{ChangeFeed, Changed};
 use super::share::Share;
 
 /// Streams that are read at a time.
-const PAGE: usize = 512;
+const PAGE: usize = if cfg!(test) { 2 } else { 512 };
 /// Pause between two pages, so as not to disturb other work.
 const STEP_PAUSE: Duration = Duration::from_millis(5);
 
@@ -112,6 +112,7 @@ mod tests {
     #[tokio::test]
     async fn a_stream_that_grew_in_the_share_of_another_node_is_found() {
         let (fixture, all) = (Fixture::new().await, [Share::part(0, 1)]);
+        fixture.pad_streams(4).await;
         let mut long = LongStreams::new(fixture.cell.meta.clone(), 1);
         assert!(long.pending(&all).await.unwrap().is_empty());
         fixture.flush(1, 1).await;

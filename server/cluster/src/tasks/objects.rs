@@ -29,7 +29,7 @@ use crate::holds::Holds;
 /// Time between two looks for dead objects.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Objects that are read at a time.
-const PAGE: usize = 256;
+const PAGE: usize = if cfg!(test) { 2 } else { 256 };
 /// Objects that are deleted at a time.
 const DELETES: usize = 8;
 
@@ -130,7 +130,10 @@ impl DeadObjects {
 
 #[cfg(test)]
 mod tests {
+    use millrace_wal::fault::{Fault, FaultStore, Faults, Op, Rule};
+
     use super::*;
+    use crate::tasks::fixture::{Fixture, NODE};
 
     #[test]
     fn an_index_counts_when_it_has_been_applied_for_the_whole_grace() {
@@ -144,5 +147,30 @@ mod tests {
         });
         assert_eq!(aged, [0, 0, 10, 10, 50, 90]);
         assert_eq!(applied.0.len(), 2);
+    }
+
+    #[tokio::test]
+    async fn a_page_that_fails_does_not_stop_the_round_and_is_retried_in_the_next() {
+        let (fixture, faults) = (Fixture::new().await, Faults::new(1));
+        let mut dead = Vec::new();
+        for slot in 1..=5 {
+            dead.push(fixture.flush_and_trim(1, slot).await.to_string());
+        }
+        faults.add(Rule::new(Fault::FailBefore).op(Op::Delete).times(PAGE as u64));
+        let task = DeadObjects {
+            node: NODE,
+            env: Env::system(),
+            meta: fixture.cell.meta.clone(),
+            store: Arc::new(FaultStore::new(fixture.store.clone(), faults)),
+            claims: fixture.claims(),
+            holds: Holds::default(),
+            grace: Duration::ZERO,
+            applied: None,
+        };
+        for left in [&dead[..PAGE], &[]] {
+            task.round().await.unwrap();
+            assert_eq!(fixture.keys().await, left);
+            assert_eq!(task.meta.state().dead_objects(None, 0).unwrap().len(), left.len());
+        }
     }
 }

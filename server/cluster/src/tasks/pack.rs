@@ -21,7 +21,7 @@ use super::long_streams::LongStreams;
 use super::share::Crew;
 
 /// Rows of a stream that are read at a time.
-const LINKS: usize = 1000;
+const LINKS: usize = if cfg!(test) { 2 } else { 1000 };
 /// Segments are packed only if they fill a quarter of their objects or more: one part in so many. Emptier objects are
 /// left to the compactor, which cannot rewrite packed segments.
 const OWN_PART_MIN: u64 = 4;
@@ -203,4 +203,21 @@ fn are_worth_it(segments: &[PackedSegment]) -> bool {
         .map(|packed| (packed.row.object, packed.object_len))
         .collect();
     objects.values().sum::<u64>() <= own.saturating_mul(OWN_PART_MIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tasks::fixture::{Fixture, NODE, STREAM};
+
+    #[tokio::test]
+    async fn the_first_segment_is_found_behind_several_pages_of_manifests() {
+        let fixture = Fixture::new().await;
+        fixture.flush_and_pack_three().await;
+        let meta = &fixture.cell.meta;
+        let channels = Channels::new(NODE, meta.clone(), None);
+        let packing = Packing::new(NODE, channels, fixture.chains(), 2, Duration::ZERO);
+        let stream = meta.state().stream_by_id(STREAM).unwrap().unwrap();
+        assert_eq!(packing.first_segment(&stream).unwrap(), Some(6));
+    }
 }

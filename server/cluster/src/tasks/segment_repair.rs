@@ -37,7 +37,7 @@ use crate::zones::source::blocking;
 /// Time between two looks.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Keys that are listed at a time.
-const PAGE: usize = 1000;
+const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 /// Bytes that are copied in a second.
 const BYTES_PER_SECOND: u64 = 64 << 20;
 /// Time for an answer of a store; enough for the largest object.
@@ -432,4 +432,36 @@ async fn put(store: &dyn ZoneStore, id: SegmentObjectId, bytes: Bytes) -> Result
 async fn within<T>(asked: impl Future<Output = Result<T, StoreError>>) -> Result<T, StoreError> {
     let unanswered = |_| StoreError::Retry(format!("timed out after {ANSWER_TIMEOUT:?}"));
     timeout(ANSWER_TIMEOUT, asked).await.map_err(unanswered)?
+}
+
+#[cfg(test)]
+mod tests {
+    use millrace_wal::{MemoryStore, Wal, WalOptions, Zone};
+
+    use super::*;
+    use crate::tasks::fixture::Fixture;
+
+    #[tokio::test]
+    async fn each_missing_object_is_found_once_although_the_pages_of_the_zones_differ() {
+        let fixture = Fixture::new().await;
+        let mut ids = Vec::new();
+        for slot in 1..=9 {
+            ids.push(fixture.flush(1, slot).await);
+        }
+        let held: [&[usize]; 3] = [&[0, 1, 2, 3, 6], &[3, 4, 5], &[3, 6, 7, 8]];
+        let zones = held.into_iter().zip(100..).map(|(held, zone_gen)| {
+            let store = Arc::new(MemoryStore::new());
+            for at in held {
+                store.overwrite(&ids[*at].to_string(), Bytes::new());
+            }
+            Zone::new(store, ZoneGen(zone_gen))
+        });
+        let wal = Wal::new(zones.collect(), 2, WalOptions::default()).unwrap();
+        fixture.cell.wals.set_express(wal);
+        let (mut lacking, mut found) = (Lacking::new(fixture.cell.clone(), 0).unwrap(), Vec::new());
+        while let Some(page) = lacking.next().await.unwrap() {
+            found.extend(page);
+        }
+        assert_eq!(found, [4, 5, 7, 8].map(|at| ids[at]));
+    }
 }

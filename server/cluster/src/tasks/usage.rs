@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 /// Streams that are read at a time, and basins that are folded with one command.
-const PAGE: usize = 512;
+const PAGE: usize = if cfg!(test) { 2 } else { 512 };
 const FOLDED_MAX: usize = 8;
 /// Pause between two pages, so as not to disturb other work.
 const STEP_PAUSE: Duration = Duration::from_millis(5);
@@ -37,7 +37,7 @@ const SHARE: u32 = 20;
 /// The pause after a further page of changed streams, as a multiple of the time that noting it took.
 const PAGE_PAUSE_FACTOR: u32 = 9;
 /// Streams whose change is noted at a time.
-const STREAMS_MAX: usize = 1000;
+const STREAMS_MAX: usize = if cfg!(test) { 4 } else { 1000 };
 /// Minutes between two looks for what can be folded.
 const FOLD_EVERY: u32 = 60;
 
@@ -303,6 +303,7 @@ mod tests {
     #[tokio::test]
     async fn readings_follow_flushes_and_trims_before_and_after_the_index_is_built() {
         let fixture = Fixture::new().await;
+        fixture.pad_streams(4).await;
         let meta = &fixture.cell.meta;
         let mut usage = storage_usage(meta);
         let both = || [basin(), Holder::Stream(STREAM)].map(|holder| noted(meta, &holder));

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 pub(super) const CLAIM_PREFIX: &str = "claims/";
 /// Keys or rows that are read at a time.
-const PAGE: usize = 1000;
+const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The stores that remain.
@@ -138,5 +138,33 @@ pub(super) async fn within<T, E: From<StoreError>>(
     match timeout(ANSWER_TIMEOUT, asked).await {
         Ok(answer) => answer,
         Err(_) => Err(StoreError::Retry(format!("timed out after {ANSWER_TIMEOUT:?}")).into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tasks::fixture::Fixture;
+
+    #[tokio::test]
+    async fn a_missing_object_is_found_on_any_page() {
+        let fixture = Fixture::new().await;
+        fixture.flush_and_pack_three().await;
+        let remaining = Remaining {
+            stores: vec![fixture.store.clone()],
+            meta: &fixture.cell.meta,
+            env: &Env::system(),
+        };
+        fixture.flush(1, 8).await;
+        fixture.flush(1, 9).await;
+        for key in fixture.keys().await {
+            let bytes = fixture.store.get(&key, ReadRange::Full).await.unwrap().unwrap();
+            fixture.store.delete(&key).await.unwrap();
+            assert_eq!(
+                remaining.missing_segments().await.unwrap(),
+                [key.parse().unwrap()].into()
+            );
+            fixture.put(key, bytes).await;
+        }
     }
 }

@@ -23,7 +23,7 @@ const LOOK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The directory of all chunks.
 const WAL_PREFIX: &str = "wal/";
 /// Keys asked for in one listing.
-const LIST_PAGE: usize = 1000;
+const LIST_PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
 /// The state of a replica store.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -186,5 +186,25 @@ pub(super) async fn colliding(store: &dyn ZoneStore, meta: &Meta) -> Result<Opti
             return Ok(Some(key.clone()));
         }
         after = Some(last.clone());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tasks::fixture::Fixture;
+
+    #[tokio::test]
+    async fn a_chunk_of_a_future_epoch_is_found_on_the_last_page() {
+        let fixture = Fixture::new().await;
+        for slot in 0..4 {
+            fixture.chunk(1, slot).await;
+        }
+        assert_eq!(colliding(&*fixture.store, &fixture.cell.meta).await, Ok(None));
+        let future = fixture.chunk(2, 0).await;
+        assert_eq!(
+            colliding(&*fixture.store, &fixture.cell.meta).await,
+            Ok(Some(future))
+        );
     }
 }

@@ -28,7 +28,7 @@ const INDEXED_BYTES: u64 = 256 << 10;
 /// The least that the first unit of a read holds, if the run has it: a frame of the usual size, and more.
 const FIRST_BYTES: u64 = 128 << 10;
 /// Segments that are looked up at a time.
-const SEGMENTS_PER_QUERY: usize = 32;
+const SEGMENTS_PER_QUERY: usize = if cfg!(test) { 2 } else { 32 };
 
 /// Adjacent bytes of one run, in one or two pages.
 #[derive(Debug)]

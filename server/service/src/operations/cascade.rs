@@ -140,3 +140,92 @@ fn audited(step: &TokensRevoked) -> Vec<(Operation, Subject)> {
     let event = |id| (Operation::RevokeAccessToken, Subject::access_token(id));
     step.ids.iter().map(event).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use futures::future::try_join_all;
+    use millrace_api::id::NodeId;
+    use millrace_api::name::LocationName;
+    use millrace_raft::command::{IssueToken, SetVersion};
+    use millrace_raft::group::{Meta, MetaOptions};
+    use millrace_raft::version::VERSION_MAX;
+    use millrace_server_segments::cache::PageCache;
+    use millrace_wal::MemoryStore;
+
+    use super::*;
+    use crate::operations::{
+        AppendLimits, CellClock, Channels, ChunkReader, Env, SegmentReader, ServiceParts, Usage, Wals,
+    };
+
+    fn frontend(meta: &Meta) -> Frontend {
+        let wals = Wals::new(meta.clone(), None);
+        let pages = PageCache::new(Arc::new(MemoryStore::new()), &Default::default());
+        Frontend::new(ServiceParts {
+            env: Env::system(),
+            clock: CellClock::alone(Env::system().ambient),
+            meta: meta.clone(),
+            channels: Channels::new(NodeId(1), meta.clone(), None),
+            wals: wals.clone(),
+            in_cluster: false,
+            location: LocationName::new("here").unwrap(),
+            chunks: Arc::new(ChunkReader::new(wals, 0, 0, 0)),
+            segments: Arc::new(SegmentReader::new(pages, 0)),
+            appends: AppendLimits {
+                bytes_in_flight: 1 << 20,
+                timeout: Duration::ZERO,
+            },
+            memory: Default::default(),
+            lifecycle: Default::default(),
+            tracer: Default::default(),
+            usage: Usage::new(meta.clone()),
+            limits: Default::default(),
+            audit: Default::default(),
+            space: Default::default(),
+            read_links: false,
+        })
+    }
+
+    fn token(number: u64, issuers: Vec<Issuer>) -> AccessTokenRecord {
+        AccessTokenRecord {
+            id: AccessTokenId::new(format!("t{number}")).unwrap(),
+            secret_hash: [number.to_be_bytes(); 4].concat().try_into().unwrap(),
+            scope: Default::default(),
+            auto_prefix: false,
+            stream_prefix: String::new(),
+            expires_at: None,
+            issuers,
+        }
+    }
+
+    #[tokio::test]
+    async fn a_cascade_checks_and_revokes_tokens_on_every_page() {
+        /// More than the metadata list or revoke in one step.
+        const CHILDREN: u64 = 1100;
+        let dir = tempfile::tempdir().unwrap();
+        let meta = Meta::open(MetaOptions::new(dir.path(), NodeId(1))).await.unwrap();
+        meta.propose(SetVersion { version: VERSION_MAX }).await.unwrap();
+        let issue = |token| {
+            meta.propose(IssueToken {
+                token,
+                now_ms: 1,
+                quotas: Vec::new(),
+            })
+        };
+        let top = token(0, Vec::new());
+        issue(top.clone()).await.unwrap();
+        let children = (1..=CHILDREN).map(|number| issue(token(number, vec![top.as_issuer()])));
+        try_join_all(children).await.unwrap();
+
+        let (frontend, last) = (frontend(&meta), token(CHILDREN, Vec::new()).id);
+        let refused = frontend.revoke_token_tree(top.id.clone(), |token| token.id != last);
+        let why = refused.await.unwrap_err().to_string();
+        assert!(why.contains("outside this access token's scope"), "{why}");
+        assert_eq!(
+            frontend.revoke_token_tree(top.id, |_| true).await.unwrap(),
+            CHILDREN + 1
+        );
+    }
+}

@@ -168,3 +168,45 @@ fn operations(scope: &Scope) -> String {
         granted.join(",")
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashMap;
+
+    use axum::extract::Query;
+    use axum::{Json, Router};
+    use millrace_server_protocols::listener::Server;
+    use millrace_testkit::wait::PATIENCE;
+    use serde_json::json;
+
+    use super::*;
+    use crate::admin::api::Trust;
+
+    #[tokio::test]
+    async fn tokens_on_every_page_are_listed_once() {
+        const IDS: [&str; 5] = ["a", "b&", "c", "d +", "e"];
+        let page = async |Query(query): Query<HashMap<String, String>>| {
+            let rest: Vec<_> = IDS
+                .into_iter()
+                .filter(|id| **id > *query["start_after"])
+                .map(|id| json!({"id": id, "auto_prefix_streams": false, "scope": {}}))
+                .collect();
+            Json(json!({"access_tokens": rest[..rest.len().min(2)], "has_more": rest.len() > 2}))
+        };
+        let listener = Env::system().network.listen(([127, 0, 0, 1], 0).into()).await;
+        let server = Server::start(
+            listener.unwrap(),
+            None,
+            Router::new().fallback(page),
+            Default::default(),
+        )
+        .unwrap();
+        let url = format!("http://{}", server.local_addr()).parse().unwrap();
+        let api = Api::at_url(&url, None, Trust::Anybody, PATIENCE).unwrap();
+        let listed = list(&api, "").await.unwrap();
+        assert_eq!(
+            listed.iter().map(|token| token.id.as_str()).collect::<Vec<_>>(),
+            IDS
+        );
+    }
+}

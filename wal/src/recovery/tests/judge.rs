@@ -16,7 +16,7 @@ async fn a_lost_verdict_is_asked_for_and_not_guessed() {
         let group = Group::new(&cell);
         first_owner(&cell).write(5).await;
         group.assign(true);
-        group.with(|state| state.lose = lose.clone());
+        group.with(|state| (state.lose, state.verdict_errors) = (lose.clone(), 2));
         assert_eq!(recovered(&cell, &group).await.seqs, (0..5).collect::<Vec<_>>());
         assert_eq!(
             group.with(|state| state.proposals),

@@ -41,6 +41,8 @@ struct GroupState {
     /// Proposals whose answer is lost; `true` if they take effect.
     lose: Vec<bool>,
     proposals: usize,
+    /// How many more requests for a verdict fail.
+    verdict_errors: usize,
 }
 
 impl Group {
@@ -53,6 +55,7 @@ impl Group {
             gens: cell.wal.gens(),
             lose: Vec::new(),
             proposals: 0,
+            verdict_errors: 0,
         };
         Arc::new(Self {
             state: Mutex::new(state),
@@ -135,7 +138,13 @@ impl Judge for Group {
 
     async fn verdict(&self, _: ChannelId, epoch: Epoch) -> Result<Option<SealedEpoch>, JudgeError> {
         tokio::task::yield_now().await;
-        Ok(self.with(|state| state.sealed.iter().find(|sealed| sealed.epoch == epoch).cloned()))
+        self.with(|state| {
+            if state.verdict_errors > 0 {
+                state.verdict_errors -= 1;
+                return Err(JudgeError::Retry("no leader".into()));
+            }
+            Ok(state.sealed.iter().find(|sealed| sealed.epoch == epoch).cloned())
+        })
     }
 }
 

@@ -125,7 +125,7 @@ async fn chunks_at_too_few_zones_are_adopted_in_order_with_all_behind_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn more_is_adopted_than_is_kept_in_memory() {
+async fn more_is_adopted_than_is_kept_in_memory_despite_errors() {
     let options = WalOptions {
         inflight_chunks: 4,
         recovery_bytes_max: 1000,
@@ -137,6 +137,9 @@ async fn more_is_adopted_than_is_kept_in_memory() {
     first_owner(&cell).write(50).await;
     cell.faults[0].heal();
     cell.faults[1].cut(Cut::Refusing);
+    // The seals need both remaining zones, and the adoption needs the only copy.
+    cell.faults[0].add(Rule::new(Fault::FailBefore).op(Op::Create).times(2));
+    cell.faults[2].add(Rule::new(Fault::FailBefore).op(Op::Get).chance(0.3));
     group.assign(true);
     let shown = recovered(&cell, &group).await;
     assert_eq!(shown.seqs, (0..50).collect::<Vec<_>>());

@@ -60,7 +60,7 @@ pub const DISK_OBJECT_BYTES_MAX: u64 = 256 << 20;
 /// Checksums of payloads up to this size are computed in the caller's task.
 const CHECKED_INLINE_BYTES_MAX: u64 = 256 << 10;
 /// Keys that are taken from the index at a time.
-const LIST_PAGE: usize = 1024;
+const LIST_PAGE: usize = if cfg!(test) { 4 } else { 1024 };
 
 /// Bounds of a disk store.
 #[derive(Debug, Clone)]

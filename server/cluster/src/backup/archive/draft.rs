@@ -24,7 +24,7 @@ use crate::backup::format::{
 };
 
 /// Rows that are read at a time.
-const PAGE: usize = 256;
+const PAGE: usize = if cfg!(test) { 2 } else { 256 };
 /// Keys that are looked at to see whether a target is empty.
 const FIRST_KEYS: usize = 100;
 

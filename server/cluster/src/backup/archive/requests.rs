@@ -16,7 +16,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// A slower transfer counts as failed. A target may be far away.
 const BYTES_PER_SECOND_MIN: u64 = 128 << 10;
 /// Large, because some stores list everything for each page.
-const LIST_PAGE: usize = 50_000;
+const LIST_PAGE: usize = if cfg!(test) { 2 } else { 50_000 };
 
 /// Repeats a request that transfers about `len` bytes while its error may pass.
 pub async fn patiently<T, F>(len: u64, ask: impl Fn() -> F) -> Result<T, StoreError>
@@ -80,5 +80,25 @@ impl<'a> Pages<'a> {
         self.is_done = page.len() < LIST_PAGE;
         self.after = page.last().cloned();
         Ok(Some(page))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn errors_and_timeouts_are_retried_up_to_the_limit() {
+        for (failures, is_ok) in [(RETRIES, true), (RETRIES + 1, false)] {
+            let attempts = &std::cell::Cell::new(0);
+            let answer = patiently(0, || async move {
+                match attempts.replace(attempts.get() + 1) {
+                    0 => std::future::pending().await,
+                    before if before < failures => Err(StoreError::Retry("busy".into())),
+                    _ => Ok(()),
+                }
+            });
+            assert_eq!((answer.await.is_ok(), attempts.get()), (is_ok, RETRIES + 1));
+        }
     }
 }

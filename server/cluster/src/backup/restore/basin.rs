@@ -31,7 +31,7 @@ use crate::backup::archive::ArchiveError;
 use crate::backup::verify::{Contents, Objects, empty_rows};
 
 /// Streams, or rows of one stream, that are read at a time.
-const PAGE: usize = 1000;
+const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
 /// The rows of a cell that has only this basin, and the objects of the backup as they are.
 pub async fn select(all: &Contents, name: &BasinName, scratch: Option<&Path>) -> Result<Rows, RestoreError> {

@@ -13,7 +13,7 @@ use crate::backup::format::ObjectRef;
 use crate::backup::verify::Contents;
 
 /// Rows that are read at a time.
-const PAGE: usize = 1000;
+const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 /// Objects that are copied at a time.
 const COPIES: usize = 16;
 /// Memory for all of them. A larger object is copied alone.

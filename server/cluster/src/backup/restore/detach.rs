@@ -31,7 +31,7 @@ use super::{Layout, Marked, RestoreError};
 use crate::zones::standard::NO_STORE;
 
 /// Rows that are read and changed at a time.
-const PAGE: usize = 1000;
+const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
 /// Prefixes of the keys that stay in the `system` family. A key in neither list is refused, so a new kind of row must
 /// be added to one.

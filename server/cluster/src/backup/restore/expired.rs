@@ -5,7 +5,7 @@ use millrace_raft::error::StoreError;
 use millrace_raft::query::{StateReader, StreamRecord};
 
 /// Streams that are read at a time.
-const PAGE: usize = 1000;
+const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
 /// The number of streams with records that are older than their retention.
 pub async fn count(state: &StateReader, now_ms: u64) -> Result<u64, StoreError> {

@@ -36,10 +36,12 @@ struct Case {
 impl Case {
     async fn new() -> Self {
         let cell = Fixture::new().await;
+        cell.activate(&cell.pad_streams(4).await).await;
         cell.flush_and_trim(2, 1).await;
         cell.flush(3, 2).await;
         let shared = flush_two_basins(&cell, 5, 3).await;
         cell.flush(1, 4).await;
+        cell.flush(1, 5).await;
         cell.pack(2, 2).await;
         let target = Target::new();
         let manifest = back_up(&cell, &target).await;
@@ -229,7 +231,7 @@ async fn a_restored_cell_has_every_segment_and_nothing_of_the_old_nodes() {
     assert_eq!(case.problems().await, Vec::<String>::new());
     let filled = case.restore(&case.on_store(), None).await.unwrap();
     // One has no row: only the chain index names it.
-    assert_eq!((verified(&filled).await, filled.objects), (4, 4));
+    assert_eq!((verified(&filled).await, filled.objects), (5, 5));
     let (old, new) = (case.cell.cell.meta.state(), filled.rows.reader());
     assert_ne!(new.cell_id().unwrap(), old.cell_id().unwrap());
     assert_ne!(new.zone(0).unwrap().unwrap(), old.zone(0).unwrap().unwrap());
@@ -260,7 +262,7 @@ async fn a_closing_channel_is_restored_open_and_a_retired_one_stays_retired() {
     let retired = case.cell.close_beside_retired().await;
     case.manifest = back_up(&case.cell, &case.target).await;
     let filled = case.restore(&case.on_store(), None).await.unwrap();
-    assert_eq!(verified(&filled).await, 4);
+    assert_eq!(verified(&filled).await, 5);
     let state = filled.rows.reader();
     assert_eq!(state.channel_phase(CHANNEL).unwrap(), Some(ChannelPhase::Open));
     let retired = state.channel(retired).unwrap().unwrap();
@@ -310,11 +312,12 @@ async fn one_basin_brings_no_row_and_no_record_of_another() {
     // The second run finds the objects of the first.
     for _ in 0..2 {
         let filled = case.restore(&case.on_store(), Some("basin-one")).await.unwrap();
-        assert_eq!(verified(&filled).await, 3);
+        assert_eq!(verified(&filled).await, 4);
         let state = filled.rows.reader();
         assert_eq!(state.list_basins("", "", 0).unwrap().items.len(), 1);
         assert_eq!(state.stream_by_id(OTHER).unwrap(), None);
-        assert_eq!(state.stream_by_id(STREAM).unwrap().unwrap().segments, Some(3));
+        assert_eq!(state.stream_by_id(STREAM).unwrap().unwrap().segments, Some(4));
+        assert_eq!(state.streams_after(None, 0).unwrap().len(), 5);
         assert!(state.manifests(None, 1).unwrap().is_empty());
         let runs = footer(filled.stores.store.as_deref().unwrap(), case.shared)
             .await
@@ -357,7 +360,7 @@ async fn only_the_same_restore_continues_in_a_store_and_only_until_a_node_has_us
     let again = case.restore(&case.on_store(), None).await.unwrap();
     assert_eq!(
         (again.stores.cell, verified(&again).await),
-        (first.stores.cell, 4)
+        (first.stores.cell, 5)
     );
     assert!(
         case.refusal(&case.on_store(), Some("basin-one"))
@@ -416,5 +419,5 @@ async fn without_a_store_the_own_disk_gets_the_segments_and_the_other_disks_stay
         );
     }
     let disk = crate::zones::disk::local::ZoneDisk::open(&case.path("zone"), Default::default()).unwrap();
-    assert_eq!(disk.list("segments/", None, 10).await.unwrap().len(), 4);
+    assert_eq!(disk.list("segments/", None, 10).await.unwrap().len(), 5);
 }

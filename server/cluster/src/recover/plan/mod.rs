@@ -18,7 +18,7 @@ use super::survey::{Batch, Found, Source, Survey};
 use super::{Loss, RecoverError};
 
 /// Streams that are read at a time.
-const PAGE: usize = 1000;
+const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
 #[derive(Default)]
 pub struct Plan {

@@ -213,6 +213,8 @@ fn command(seq_num: u64, operation: &'static [u8], body: &[u8]) -> Frame {
 #[tokio::test]
 async fn unflushed_records_become_segments_and_the_old_epoch_takes_no_more() {
     let fixture = Fixture::new().await;
+    // More than are closed in one step.
+    fixture.activate(&fixture.pad_streams(1100).await).await;
     fixture.flush(2, 2).await;
     // Slot 4 was in flight, so slot 5 was never acknowledged.
     for slot in [2, 3, 5] {
@@ -223,6 +225,15 @@ async fn unflushed_records_become_segments_and_the_old_epoch_takes_no_more() {
     assert_eq!(scene.segments().await, [(0, 2), (2, 4)]);
     let stream = scene.stream();
     assert_eq!((stream.tail.seq_num, stream.forgotten, stream.open), (4, 4, None));
+    assert_eq!(
+        scene
+            .survivor
+            .draft
+            .reader()
+            .open_streamlets_count(CHANNEL)
+            .unwrap(),
+        0
+    );
     for slot in [4, 6] {
         let late = scene
             .store

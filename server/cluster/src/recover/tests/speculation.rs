@@ -210,6 +210,7 @@ async fn a_tentative_object_of_an_epoch_that_ended_without_its_commit_is_ignored
 async fn a_decision_in_the_survivors_log_counts() {
     for decision in [None, Some(false), Some(true)] {
         let fixture = Fixture::new().await;
+        fixture.pad_streams(1000).await;
         let meta = &fixture.cell.meta;
         let (channel, epoch) = (OTHER, Epoch(1));
         meta.propose(SetVersion { version: Version(3) }).await.unwrap();

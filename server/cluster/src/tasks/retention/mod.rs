@@ -42,7 +42,7 @@ use super::{rounds, tolerate_refusal};
 /// Time between two looks for streams whose trim point has moved.
 const TRIM_INTERVAL: Duration = Duration::from_secs(1);
 /// Streams that are read at a time. Those of one page are worked on together, so that their commands share a commit.
-const PAGE: usize = 512;
+const PAGE: usize = if cfg!(test) { 2 } else { 512 };
 /// Pause between two pages, so as not to disturb other work.
 const STEP_PAUSE: Duration = Duration::from_millis(5);
 /// Dropping more segments of a stream than this, or a manifest, is a large job.

@@ -3,7 +3,7 @@
 use millrace_api::access::{Expiry, Scope};
 use millrace_api::config::StreamConfig;
 use millrace_api::name::AccessTokenId;
-use millrace_raft::command::{FlushedRecords, IssueToken, SetVersion};
+use millrace_raft::command::{DeactivateStream, FlushedRecords, IssueToken, SetVersion};
 use millrace_raft::query::AccessTokenRecord;
 use millrace_raft::version::Version;
 use millrace_server_base::env::Env;
@@ -48,16 +48,16 @@ async fn a_round_reads_no_stream_that_is_not_due() {
         retention: Some(RetentionPolicy::Age(centuries)),
         ..StreamConfig::default()
     };
-    let with_records = fixture.create_streams(1..101, kept).await;
+    let with_records = fixture.create_streams(1..11, kept).await;
     fixture.flush_one_record_each(&with_records).await;
     fixture
-        .create_streams(101..201, deleted_when_empty_for(centuries))
+        .create_streams(11..21, deleted_when_empty_for(centuries))
         .await;
-    fixture.create_streams(201..301, StreamConfig::default()).await;
-    assert_eq!(retention.round().await.unwrap(), 301, "without the index");
+    fixture.create_streams(21..31, StreamConfig::default()).await;
+    assert_eq!(retention.round().await.unwrap(), 31, "without the index");
     fixture.index().await;
     assert_eq!(retention.round().await.unwrap(), 0);
-    let due = fixture.create_streams(301..303, deleted_when_empty_for(1)).await;
+    let due = fixture.create_streams(31..33, deleted_when_empty_for(1)).await;
     assert_eq!(retention.round().await.unwrap(), 2);
     assert!(
         due.iter()
@@ -69,7 +69,8 @@ async fn a_round_reads_no_stream_that_is_not_due() {
 #[tokio::test]
 async fn one_round_serves_all_that_is_due_with_or_without_the_index() {
     // The walk commits one command at a time.
-    for (is_indexed, count) in [(false, 3), (true, PAGE as u128)] {
+    let count = 2 * PAGE as u128 + 1;
+    for is_indexed in [false, true] {
         let fixture = Fixture::new().await;
         let old = fixture
             .create_streams(1..count + 1, StreamConfig::default())
@@ -194,4 +195,36 @@ async fn expired_tokens_are_removed_from_version_3() {
     fixture.finalize().await;
     retention.round().await.unwrap();
     assert_eq!([1, 2].map(is_stored), [false, true]);
+}
+
+#[tokio::test]
+async fn one_pass_drops_trimmed_segments_and_manifests_on_every_page() {
+    let fixture = Fixture::new().await;
+    let mut streams = fixture.pad_streams(4).await;
+    fixture.flush_one_record_each(&streams).await;
+    fixture.flush_and_pack_three().await;
+    fixture.flush_a_trim(1, 8).await;
+    let meta = &fixture.cell.meta;
+    for &stream in &streams {
+        let stream = record(&fixture, stream);
+        let open = stream.open.unwrap();
+        let trim = DeactivateStream {
+            stream: stream.id,
+            streamlet: open.streamlet,
+            channel: open.channel,
+            epoch: fixture.channel().epoch,
+            tail: stream.tail,
+            flushed: 1,
+            fencing: stream.fencing,
+            trim: 1,
+            forgotten: 0,
+            now_ms: 1,
+        };
+        meta.propose(trim).await.unwrap();
+    }
+    streams.push(STREAM);
+    assert_eq!(meta.state().trimmed_streams(None, 0).unwrap(), streams);
+    let mut young = YoungTrims::new(Duration::ZERO);
+    retention(&fixture).drop_trimmed(&mut young).await.unwrap();
+    assert_eq!(meta.state().trimmed_streams(None, 0).unwrap(), []);
 }

@@ -35,7 +35,7 @@ use crate::tasks::share::Share;
 pub use self::judge::{Orphan, Remark, Unknown};
 
 /// Keys of one step.
-const PAGE: usize = 1000;
+const PAGE: usize = if cfg!(test) { 4 } else { 1000 };
 /// Headers that are read, and objects that are removed, at a time.
 const AT_A_TIME: usize = 8;
 

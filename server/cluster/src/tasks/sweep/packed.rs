@@ -14,7 +14,7 @@ use super::judge::{Orphan, Remark, Unknown};
 use crate::tasks::cell::retry;
 
 /// Rows of the metadata that are read at a time.
-const PAGE: usize = 1000;
+const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
 /// Possible orphans, and the manifests that may name them. Both are from the same state.
 #[derive(Default)]

@@ -350,3 +350,10 @@ async fn a_retired_channel_leaves_only_seals_and_live_objects() {
     assert_eq!(run(&fixture, false).await.1, left);
     assert_eq!(fixture.keys().await, [live.to_string(), seal]);
 }
+
+#[tokio::test]
+async fn manifests_on_every_page_protect_their_objects() {
+    let fixture = Fixture::new().await;
+    fixture.flush_and_pack_three().await;
+    assert_eq!(run(&fixture, true).await.1, BTreeSet::new());
+}

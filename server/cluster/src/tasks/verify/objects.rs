@@ -15,7 +15,7 @@ use super::source::Source;
 use super::{Broken, FAULTS_MAX, Phase, Progress, Promise, Report, VerifyError};
 
 /// Rows of the metadata that are read at a time.
-const PAGE: usize = 1000;
+const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 /// Objects that are read at a time.
 pub(super) const READS: usize = 8;
 

@@ -10,9 +10,9 @@ use super::source::Source;
 use super::{Broken, FAULTS_MAX, Phase, Progress, Promise, Report, VerifyError};
 
 /// Streams that are read at a time.
-const STREAMS_PAGE: usize = 256;
+const STREAMS_PAGE: usize = if cfg!(test) { 2 } else { 256 };
 /// Segments of one stream that are read at a time.
-const SEGMENTS_PAGE: usize = 1000;
+const SEGMENTS_PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
 impl Source {
     pub(super) async fn streams(&self, repair: bool, report: &mut Report) -> Result<(), VerifyError> {

@@ -435,9 +435,11 @@ async fn packed() -> (Fixture, String, Vec<String>) {
 #[tokio::test]
 async fn what_an_index_names_is_looked_at_too() {
     let (fixture, ..) = packed().await;
+    fixture.pad_streams(4).await;
+    fixture.flush(3, 6).await;
     let (checked, broken) = verify(&fixture).await;
     assert_eq!(broken, []);
-    assert_eq!((checked.objects, checked.segments, checked.streams), (6, 5, 1));
+    assert_eq!((checked.objects, checked.segments, checked.streams), (7, 6, 5));
 }
 
 #[tokio::test]

@@ -18,7 +18,7 @@ use crate::tasks::cell::{Area, Cell, ObjectPath, retry};
 /// Chunks that are read at a time.
 const READS: usize = 4;
 /// Keys that are listed at a time.
-const PAGE: usize = 1000;
+const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
 /// The findings about one slot.
 #[derive(Default)]

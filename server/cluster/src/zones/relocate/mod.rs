@@ -33,7 +33,7 @@ use super::{is_given_up, redacted};
 
 const PROBE_PREFIX: &str = "probe/";
 /// Keys that are listed at a time.
-const PAGE: usize = 1000;
+const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
 /// An operator's request.
 #[derive(Debug, Clone)]

@@ -1,22 +1,20 @@
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use bytes::Bytes;
 use millrace_api::id::{ChannelId, Incarnation};
 use millrace_raft::command::{AssignChannel, CreateChannel, RegisterZone, SetVersion};
 use millrace_server_base::env::{Env, Stores};
 use millrace_server_channel::wals::Wals;
+use millrace_testkit::wait::eventually;
 use millrace_wal::{MemoryStore, Payload, ReadRange, StoreError, WalOptions, create_marker};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::tasks::fixture::{Fixture, NODE};
 use crate::zones::source::Sources;
 
-const PATIENCE: Duration = Duration::from_secs(60);
 const SETTINGS: [&str; 3] = ["test://1", "test://2", "test://3"];
 const NEW: &str = "test://new";
 
@@ -102,12 +100,8 @@ async fn until_at(zones: &ExpressZones, urls: [&str; 3]) {
             && zones.shared.wals.gens(StorageClass::Express) == gens
             && zones.shared.wals.of_class(StorageClass::Express).is_some()
     };
-    let waited = timeout(PATIENCE, async {
-        while !is_there() {
-            sleep(Duration::from_millis(5)).await;
-        }
-    });
-    assert!(waited.await.is_ok(), "{:?}", zones.views());
+    let check = async || is_there().then_some(()).ok_or_else(|| zones.views());
+    eventually("the zones are at their URLs", check).await;
 }
 
 fn to(zone: u32, url: &str) -> Relocation {
@@ -175,7 +169,10 @@ async fn a_url_needs_cluster_version_3() {
 #[tokio::test]
 async fn only_an_empty_store_is_accepted() {
     let (scene, zones) = Scene::new().await;
-    scene.put("test://used", "photos/1", Bytes::new()).await;
+    // The first page has only leftovers.
+    for key in ["probe/1", "probe/2", "videos/1"] {
+        scene.put("test://used", key, Bytes::new()).await;
+    }
     let foreign = Marker {
         cell: 99,
         zone_gen: ZoneGen(1),
@@ -196,7 +193,7 @@ async fn only_an_empty_store_is_accepted() {
         ("test://1/new", "the store of zone 1"),
         ("test://backups", "overlaps test://backups/daily"),
         ("test://backups/daily", "overlaps test://backups/daily"),
-        ("test://used", "photos/1"),
+        ("test://used", "videos/1"),
         ("test://foreign", "another cell"),
         ("test://copy", "or a copy of it"),
         (SETTINGS[0], "already holds zone 1"),
@@ -204,7 +201,7 @@ async fn only_an_empty_store_is_accepted() {
     ] {
         assert_refused(&zones, &to(3, url), reason).await;
     }
-    assert_eq!(scene.stores.at("test://used").object_count(), 1);
+    assert_eq!(scene.stores.at("test://used").object_count(), 3);
 }
 
 #[tokio::test]
@@ -239,14 +236,8 @@ async fn zones_that_a_recovery_gave_up_are_replaced_one_after_the_other() {
     }
     assert_refused(&zones, &to(3, NEW), "zone 1 is foreign").await;
     zones.relocate(&to(1, NEW)).await.unwrap();
-    let settled = async {
-        while !zones.is_settled(1).await.is_ok_and(|settled| settled) {
-            sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(PATIENCE, settled)
-        .await
-        .expect("it does not wait for zone 2");
+    let is_settled = async || zones.is_settled(1).await.is_ok_and(|settled| settled);
+    eventually("zone 1 is settled without zone 2", is_settled).await;
     zones.relocate(&to(2, "test://next")).await.unwrap();
     until_at(&zones, [NEW, "test://next", SETTINGS[2]]).await;
 }
