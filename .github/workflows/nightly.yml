@@ -28,6 +28,7 @@ jobs:
       options: --privileged --init
     env:
       PROPTEST_RNG_SEED: ${{ github.run_id }}
+      PROPTEST_CASES: 256
       CARGO_INCREMENTAL: 0
       MILLRACE_CACHE: /cache
     steps:
@@ -40,7 +41,7 @@ jobs:
         with:
           tool: cargo-nextest
       - run: git config --global --add safe.directory '*'
-      - run: echo "To repeat a property test, set PROPTEST_RNG_SEED=$PROPTEST_RNG_SEED"
+      - run: echo "To repeat a property test, set PROPTEST_RNG_SEED=$PROPTEST_RNG_SEED PROPTEST_CASES=$PROPTEST_CASES"
       - run: make ${{ matrix.make }}
       - if: failure()
         uses: actions/upload-artifact@v4
