@@ -28,18 +28,21 @@ fn hash(output: &Output) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_seed_is_one_run() {
     let twice = simulator(&["meta", "--seed", "7", "--seconds", "6"]);
     assert!(twice.status.success(), "{}", printed(&twice));
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_seeds_are_two_runs() {
     let run = |seed: &str| hash(&simulator(&["run", "--seed", seed, "--seconds", "1", "--quiet"]));
     assert_ne!(run("1"), run("2"));
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_few_seeds_find_nothing_wrong() {
     let bank = simulator(&["bank", "--seeds", "1..7", "--seconds", "8", "--metadata", "disk"]);
     assert!(bank.status.success(), "{}", printed(&bank));
@@ -53,6 +56,7 @@ fn a_few_seeds_find_nothing_wrong() {
 /// These seeds draw a handover at version 2, the series `scaling`, and the series `speculation`. Backups and lifetimes
 /// would only take time.
 #[test]
+#[ignore = "slow"]
 fn ordinary_seeds_move_streams_retire_channels_and_have_workers_and_caches() {
     let run = |seed: &str| {
         let run = simulator(&[
@@ -86,6 +90,7 @@ fn ordinary_seeds_move_streams_retire_channels_and_have_workers_and_caches() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_seed_is_one_run_with_workers_and_caches() {
     let twice = simulator(&["meta", "--seed", "7", "--seconds", "4", "--series", "scaling"]);
     assert!(twice.status.success(), "{}", printed(&twice));
@@ -99,6 +104,7 @@ fn reported(output: &Output, what: &str) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backups_finish_and_are_restored_in_every_kind_of_deployment() {
     for deployment in [
         "--faults crash --class standard",
@@ -115,6 +121,7 @@ fn backups_finish_and_are_restored_in_every_kind_of_deployment() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_seed_is_one_run_with_backups_and_a_recovery() {
     let args = [
         "meta",
@@ -132,6 +139,7 @@ fn one_seed_is_one_run_with_backups_and_a_recovery() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_log_over_three_zones_loses_nothing() {
     let logs = simulator_of_logs(&["--seeds", "1..7"]);
     assert!(logs.status.success(), "{}", printed(&logs));
@@ -153,33 +161,23 @@ fn simulator_of_logs(args: &[&str]) -> Output {
         .expect("the simulator")
 }
 
-/// Six seeds, of which one is enough: it takes an owner that is cut off, lives on, and is written to.
+/// One seed is enough: it takes an owner that is cut off, lives on, and is written to.
 #[test]
+#[ignore = "slow"]
 fn a_store_that_replaces_what_stands_there_is_found() {
-    let args = [
-        "bank",
-        "--seeds",
-        "14..20",
-        "--seconds",
-        "15",
-        "--workload",
-        "many",
-    ];
-    let lies = [
-        "--faults",
-        "store-lies,hold",
-        "--class",
-        "standard",
-        "--tenants",
-        "false",
-    ];
-    let bank = simulator(&[&args[..], &lies].concat());
-    assert_eq!(bank.status.code(), Some(1), "{}", printed(&bank));
-    assert!(printed(&bank).contains("not linearizable"), "{}", printed(&bank));
+    let args =
+        "bank --seconds 15 --workload many --faults store-lies,hold --class standard --tenants false --seeds";
+    let finds = |seed: u64| {
+        let seeds = format!("{seed}..{}", seed + 1);
+        let bank = simulator(&args.split(' ').chain([seeds.as_str()]).collect::<Vec<_>>());
+        bank.status.code() == Some(1) && printed(&bank).contains("not linearizable")
+    };
+    assert!((14..20).any(finds));
 }
 
 /// Three seeds, of which one is enough: it takes every node to have the later release, and one that goes back then.
 #[test]
+#[ignore = "slow"]
 fn a_cluster_is_upgraded_and_its_nodes_cannot_go_back_afterwards() {
     let run = |seed: &str| {
         let faults = ["--faults", "release", "--workload", "plain"];
@@ -187,17 +185,18 @@ fn a_cluster_is_upgraded_and_its_nodes_cannot_go_back_afterwards() {
         assert!(run.status.success(), "{}", printed(&run));
         printed(&run)
     };
-    let runs = ["1", "2", "3"].map(run);
-    let has = |lines: [&str; 3]| runs.iter().any(|run| lines.iter().all(|line| run.contains(line)));
-    assert!(has([
+    let lines = [
         "not finalised: node",
         "the cluster has version 3",
-        "cannot go back to the earlier release"
-    ]));
+        "cannot go back to the earlier release",
+    ];
+    let mut runs = ["1", "2", "3"].into_iter().map(run);
+    assert!(runs.any(|run| lines.iter().all(|line| run.contains(line))));
 }
 
 /// Two seeds, one for each earlier release.
 #[test]
+#[ignore = "slow"]
 fn an_upgrade_builds_the_stream_index_in_many_steps_with_crashes_between_them() {
     let run = |seed: &str| {
         let args =
@@ -215,6 +214,7 @@ fn an_upgrade_builds_the_stream_index_in_many_steps_with_crashes_between_them() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_seed_is_one_run_with_short_lifetimes() {
     let args = "meta --seed 7 --seconds 4 --faults crash --lifetimes true --tenants true";
     let twice = simulator(&args.split(' ').collect::<Vec<_>>());

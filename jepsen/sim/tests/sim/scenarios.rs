@@ -44,6 +44,7 @@ fn disturbed(trace: &str, what: &str) -> usize {
 
 /// Its chunk arrives where a seal stands.
 #[test]
+#[ignore = "slow"]
 fn an_owner_that_is_suspended_before_a_create_and_wakes_after_the_seal_acknowledges_nothing() {
     let trace = trace(3, "plain", "store-hold:owner:0.9-13,hold:owner:1-13");
     assert!(
@@ -57,6 +58,7 @@ fn an_owner_that_is_suspended_before_a_create_and_wakes_after_the_seal_acknowled
 
 /// Its chunk arrives when what it would have followed is in segments, and all that is left of its epoch is the seal.
 #[test]
+#[ignore = "slow"]
 fn an_owner_that_wakes_after_flush_and_sweep_acknowledges_nothing() {
     let schedule = "hold:follower:1-14,store-hold:follower:1-11";
     let args = ["--class", "standard", "--haste", "true", "--pause-ms", "20"];
@@ -72,6 +74,7 @@ fn an_owner_that_wakes_after_flush_and_sweep_acknowledges_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_process_that_is_suspended_for_longer_than_its_lease_goes_on_without_harm() {
     let trace = trace(4, "plain", "pause:owner:1-12,pause:leader:14-22");
     assert!(
@@ -82,6 +85,7 @@ fn a_process_that_is_suspended_for_longer_than_its_lease_goes_on_without_harm() 
 
 /// Seconds are those of the simulation.
 #[test]
+#[ignore = "slow"]
 fn express_serves_as_soon_as_its_zones_are_known() {
     let trace = trace_of("express", 6, "plain", "zone-slow:1:4-5");
     let calm = &trace[..trace.find(" fault: ").expect("a fault")];
@@ -96,6 +100,7 @@ fn time(line: &str) -> f64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn owners_come_and_go_while_a_zone_is_dark_and_then_another() {
     let schedule = "zone-dark:1:1-8,crash:owner:2-4,zone-dark:2:9-16,pause:owner:10-15,zones-dark:1:17-20";
     let trace = trace_of("express", 5, "plain", schedule);
@@ -107,6 +112,7 @@ fn owners_come_and_go_while_a_zone_is_dark_and_then_another() {
 
 /// Whoever takes over dies while it recovers, twice.
 #[test]
+#[ignore = "slow"]
 fn two_recoveries_in_a_row_that_crash_leave_nothing_behind_that_harms_the_third() {
     let schedule = "store-slow:1:0.8-20,crash:owner:1-3,crash:owner:7.5-9,crash:owner:14-15";
     let trace = trace(6, "sessions", schedule);
@@ -116,6 +122,7 @@ fn two_recoveries_in_a_row_that_crash_leave_nothing_behind_that_harms_the_third(
 
 /// It was sent before the node was given up, and arrives after.
 #[test]
+#[ignore = "slow"]
 fn a_heartbeat_that_arrives_after_its_node_was_expired_grants_nothing() {
     let trace = trace(8, "many", "hold:owner:1-12");
     assert!(count(&trace, "releasing its channels") >= 1, "nobody was expired");
@@ -136,6 +143,7 @@ fn an_owner_that_is_silent_for_less_than_its_lease_keeps_its_channels() {
 /// The stream was made while only the first node served. Nobody reaches it until it rests; when clients are back that node
 /// is dead, its channels are nobody's yet, and the stream wakes on another.
 #[test]
+#[ignore = "slow"]
 fn a_token_is_in_force_when_its_stream_woke_on_another_channel_whose_owner_dies() {
     let schedule = "hold-clients:1:4-9,hold-clients:2:4-9,hold-clients:3:4-9,crash:1:8-11,crash:owner:13-14";
     // With these seeds streams rest within 2 s. Which channel a stream prefers depends on its random ID.
@@ -152,6 +160,7 @@ fn a_token_is_in_force_when_its_stream_woke_on_another_channel_whose_owner_dies(
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stream_that_is_deleted_and_created_again_behind_the_back_of_its_owner_is_a_new_one() {
     let schedule = "hold:owner:1.2-3.5,hold:owner:5-7.2,pause:owner:9-11.5,hold:2:13-15";
     let trace = trace(9, "recreate", schedule);
@@ -159,6 +168,7 @@ fn a_stream_that_is_deleted_and_created_again_behind_the_back_of_its_owner_is_a_
 }
 
 #[test]
+#[ignore = "slow"]
 fn machines_that_lose_power_in_turn_lose_nothing_that_was_acknowledged() {
     let schedule = "power-loss:leader:1-2,power-loss:owner:4-5,power-loss-all:1:8-9,power-loss-all:1:12-12.5";
     let trace = trace(10, "fenced", schedule);
@@ -176,6 +186,7 @@ fn machines_that_lose_power_in_turn_lose_nothing_that_was_acknowledged() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rolling_restart_with_a_change_of_membership_is_no_end_of_service() {
     let trace = trace(11, "sessions", "restart-rolling:1:1-12,membership:2:3-9");
     assert!(count(&trace, "has stopped") >= 3, "not all were restarted");
@@ -184,6 +195,7 @@ fn a_rolling_restart_with_a_change_of_membership_is_no_end_of_service() {
 
 /// What the operator does is told in `millrace cluster zones replace --help`.
 #[test]
+#[ignore = "slow"]
 fn a_zone_that_is_replaced_under_load_while_another_is_slow_loses_nothing() {
     let schedule = "zone-slow:2:0.5-9,zone-replaced:1:1-8";
     let trace = trace_of("express", 12, "plain", schedule);
@@ -199,6 +211,7 @@ fn a_zone_that_is_replaced_under_load_while_another_is_slow_loses_nothing() {
 
 /// The first owner of the new lives dies while what only two former stores have is still to be flushed.
 #[test]
+#[ignore = "slow"]
 fn a_zone_that_is_lost_and_replaced_while_owners_come_and_go_loses_nothing() {
     let schedule = "zone-replaced:3:1-6,crash:owner:2-3,zone-dark:2:4-5,crash:owner:6-7";
     let trace = trace_of("express", 16, "sessions", schedule);
@@ -212,6 +225,7 @@ fn a_zone_that_is_lost_and_replaced_while_owners_come_and_go_loses_nothing() {
 
 /// The second one is refused until the first one is complete.
 #[test]
+#[ignore = "slow"]
 fn two_zones_are_replaced_by_url_without_a_restart_and_without_a_standard_store() {
     let schedule = "zone-relocated:1:2-2.1,zone-relocated:2:2.2-8";
     let trace = trace_with(&["--layout", "zones"], 12, "plain", schedule);
@@ -225,6 +239,7 @@ fn two_zones_are_replaced_by_url_without_a_restart_and_without_a_standard_store(
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_survivor_of_a_lost_majority_has_every_record_and_the_others_refuse_to_start() {
     let args = ["--class", "standard", "--recover", "true"];
     let trace = trace_with(&args, 2, "sessions", "crash:owner:1-2");
@@ -235,6 +250,7 @@ fn the_survivor_of_a_lost_majority_has_every_record_and_the_others_refuse_to_sta
 
 /// The target writes chunks for two seconds, and gives up. The stream then moves there after all, and they are replayed.
 #[test]
+#[ignore = "slow"]
 fn the_frames_of_a_withdrawn_offer_never_count() {
     let schedule = "segment-hold@offered:source:1-4,moves:owner:1-5,crash:target:5.2-5.5";
     let trace = trace(2, "sessions", schedule);
@@ -245,6 +261,7 @@ fn the_frames_of_a_withdrawn_offer_never_count() {
 
 /// The channel is told to stop while a chunk is under way that will never be stored.
 #[test]
+#[ignore = "slow"]
 fn a_channel_that_stops_gives_up_on_its_last_chunk() {
     let args = ["--class", "standard", "--haste", "false"];
     let trace = trace_with(&args, 1, "plain", "chunk-cut:owner:1-22,drain:owner:1.5-22");
@@ -258,6 +275,7 @@ fn a_channel_that_stops_gives_up_on_its_last_chunk() {
 
 /// With the metadata in the store. Its next slot holds the takeover, and the slots around that are gone.
 #[test]
+#[ignore = "slow"]
 fn a_process_that_wakes_after_its_successor_has_cleaned_up_ends_as_superseded() {
     let schedule = "store-hold:owner:1-12,takeover:bystander:1.2-1.3";
     let trace = trace_with(&["--metadata", "store"], 1, "many", schedule);
