@@ -1,11 +1,12 @@
 //! Tokens and their rotation, read links, usage and locations.
 
+use millrace_testkit::wait::{PATIENCE, eventually};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures::{StreamExt, TryStreamExt};
-use millrace_client::tokens::{Names, NewToken, Operation, Scope};
+use millrace_client::tokens::{NewToken, Scope};
 use millrace_client::usage::{BasinUsage, Interval, Period, Series, Unit};
 use millrace_client::*;
 use millrace_server_base::env::Env;
@@ -13,7 +14,7 @@ use millrace_testkit::http_client;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::{PATIENCE, stream_of};
+use super::stream_of;
 use crate::http::access_tokens::{ROOT, node};
 use crate::node::TestNode;
 
@@ -47,45 +48,15 @@ async fn issue(client: &Client, id: &str) -> String {
     client.issue_token(NewToken::new(id, Scope::all())).await.unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tokens_are_issued_listed_and_revoked() {
+#[tokio::test]
+async fn the_list_of_tokens_goes_on_by_itself() {
     let node = node(|_| {});
     let root = client(&node, ROOT);
-    let parent = client(&node, &issue(&root, "a").await);
-    let scope = Scope {
-        streams: Some(Names::Prefix("t/".into())),
-        ops: vec![Operation::Read],
-        ..Scope::default()
-    };
-    let token = NewToken::new("b", scope.clone()).auto_prefix_streams();
-    let token = token.expires_at(UNIX_EPOCH + Duration::from_millis(9_000_000_000_123));
-    let child = client(&node, &parent.issue_token(token).await.unwrap());
-    assert_eq!(
-        child.locations().await.unwrap_err().code(),
-        Some("permission_denied")
-    );
-
-    let one = ListOptions::default().page_size(1);
-    let page = root.tokens_page(one.clone().start_after("a")).await.unwrap();
-    let [listed] = &page.items[..] else {
-        panic!("{page:?}")
-    };
-    assert!(page.has_more && listed.auto_prefix_streams);
-    assert_eq!(
-        (&listed.scope, listed.expires_at_ms),
-        (&scope, Some(9_000_000_000_123))
-    );
-    assert_eq!(listed.issuers, ["a", "root"]);
-    let ids: Vec<_> = root.tokens(one).map_ok(|it| it.id).try_collect().await.unwrap();
-    assert_eq!(ids, ["a", "b", "root"]);
-
-    assert_eq!(root.revoke_token_cascade("a").await.unwrap(), 2);
-    let error = child.locations().await.unwrap_err();
-    assert!(error.code() == Some("authn") && !error.retryable());
-    assert_eq!(
-        root.revoke_token("a").await.unwrap_err().code(),
-        Some("access_token_not_found")
-    );
+    tokio::join!(issue(&root, "a"), issue(&root, "b"));
+    let ids = root
+        .tokens(ListOptions::default().page_size(1))
+        .map_ok(|it| it.id);
+    assert_eq!(ids.try_collect::<Vec<_>>().await.unwrap(), ["a", "b", "root"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -174,7 +145,7 @@ async fn a_read_link_works_without_a_token_and_is_not_printed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn usage_and_locations_are_reported() {
-    let node = node(|settings| settings.housekeeping_interval = Some(Duration::from_secs(1)));
+    let node = node(|settings| settings.housekeeping_interval = Some(Duration::from_millis(100)));
     let root = client(&node, ROOT);
     let location = root.default_location().await.unwrap();
     assert_eq!(location.storage_classes, ["standard", "express"]);
@@ -190,14 +161,11 @@ async fn usage_and_locations_are_reported() {
         Period::new(now - Duration::from_secs(7200)..now + Duration::from_secs(1))
     };
     let sum = |all: Vec<Series>| all.iter().flat_map(|it| &it.points).map(|it| it.1).sum::<u64>();
-    let reported = async {
-        while sum(basin.usage(BasinUsage::AppendThroughput, period()).await.unwrap()) != 13
-            || sum(root.usage(period()).await.unwrap()) == 0
-        {
-            sleep(Duration::from_millis(100)).await;
-        }
-    };
-    timeout(PATIENCE, reported).await.unwrap();
+    eventually("the usage is reported", async || {
+        let appended = basin.usage(BasinUsage::AppendThroughput, period()).await;
+        sum(appended.unwrap()) == 13 && sum(root.usage(period()).await.unwrap()) > 0
+    })
+    .await;
     let appends = basin
         .usage(BasinUsage::AppendOps, period().interval(Interval::Minute))
         .await

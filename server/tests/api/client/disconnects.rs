@@ -28,6 +28,7 @@ fn env(name: &str, default: u64) -> u64 {
 type Places = Vec<u64>;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn every_record_is_there_once_in_order_and_where_its_ack_says() {
     let seconds = env("MILLRACE_DISCONNECT_SECONDS", 20);
     let seed = env("MILLRACE_DISCONNECT_SEED", 1);

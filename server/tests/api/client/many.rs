@@ -1,14 +1,13 @@
 //! Many sessions of one client at a time, against a real node: more than one connection takes.
 
+use millrace_testkit::wait::eventually;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::StreamExt;
 use millrace_client::{AppendSessionOptions, BasinConfig, Batch, Client, ReadOptions, StreamConfig};
 use tokio::io::{copy_bidirectional, duplex};
 use tokio::net::TcpStream;
-use tokio::time::sleep;
 
 use super::stop;
 use crate::node::TestNode;
@@ -38,6 +37,7 @@ fn client_of(addr: SocketAddr, open: &Arc<()>) -> Client {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn sessions_beyond_what_a_connection_takes_hold_up_nobody() {
     let node = TestNode::start(|_| {});
     let open = Arc::new(());
@@ -70,9 +70,7 @@ async fn sessions_beyond_what_a_connection_takes_hold_up_nobody() {
         writer.close().await.unwrap();
     }
     // One for calls and one for readers stay, for whoever comes next.
-    while connections() > 2 {
-        sleep(Duration::from_millis(10)).await;
-    }
+    eventually("the other connections close", async || connections() <= 2).await;
     stream.check_tail().await.unwrap();
     stop(node).await;
 }

@@ -1,4 +1,4 @@
-//! `millrace-client` against a real node.
+//! What is specific to `millrace-client`, against a real node. The rules of all transports are in `rules`.
 
 mod account;
 mod calls;
@@ -8,21 +8,16 @@ mod many;
 mod options;
 mod proxy;
 
-use std::time::Duration;
-
 use millrace_client::{BasinConfig, Client, Stream, StreamConfig};
 use millrace_server_node::node::Ended;
 
 use crate::node::TestNode;
 
 /// Stops the node and checks that it ended gracefully.
-async fn stop(node: TestNode) {
+pub async fn stop(node: TestNode) {
     let ended = node.stop().await;
     assert!(matches!(ended, Ended::Stopped), "{ended:?}");
 }
-
-/// Longer than anything here takes unless it hangs.
-const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A stream that exists.
 async fn stream_of(client: &Client) -> Stream {
@@ -31,4 +26,8 @@ async fn stream_of(client: &Client) -> Stream {
     let stream = basin.stream("s").unwrap();
     stream.ensure(StreamConfig::default()).await.unwrap();
     stream
+}
+
+fn client(node: &TestNode) -> Client {
+    Client::builder().endpoints([node.url()]).build().unwrap()
 }

@@ -1,4 +1,4 @@
-//! Options of appends, reads, lists and deletions.
+//! Options of appends and reads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,12 +8,8 @@ use millrace_client::*;
 use millrace_server_base::env::Env;
 use tokio_util::io::{InspectReader, InspectWriter};
 
-use super::stream_of;
+use super::{client, stream_of};
 use crate::node::TestNode;
-
-fn client(node: &TestNode) -> Client {
-    Client::builder().endpoints([node.url()]).build().unwrap()
-}
 
 fn one(body: &str) -> Batch {
     Batch::new([body.to_owned()]).unwrap()
@@ -86,54 +82,6 @@ async fn skipped_commands_still_advance_a_read_and_let_it_catch_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_call_that_creates_a_stream_gives_it_the_handles_configuration() {
-    let node = TestNode::start(|_| {});
-    let basin = client(&node).basin("auto-basin").unwrap();
-    let retention = Some(RetentionPolicy::Age(77));
-    let handle = |name| {
-        basin.stream(name).unwrap().with_auto_create_config(StreamConfig {
-            retention,
-            ..StreamConfig::default()
-        })
-    };
-    basin.ensure(BasinConfig::default()).await.unwrap();
-    assert_eq!(
-        handle("append").append(one("x")).await.unwrap_err().code(),
-        Some("stream_not_found")
-    );
-    let config = BasinConfig {
-        create_stream_on_append: true,
-        create_stream_on_read: true,
-        ..BasinConfig::default()
-    };
-    basin.ensure(config).await.unwrap();
-
-    handle("append").append(one("x")).await.unwrap();
-    let producer = handle("produce").producer(ProducerOptions::default()).unwrap();
-    producer.produce("x").await.unwrap().await.unwrap();
-    assert!(matches!(
-        handle("read").read(ReadOptions::from_seq_num(0)).await,
-        Err(Error::PastTail { .. })
-    ));
-    for (name, options) in [
-        ("follow", ReadOptions::from_seq_num(0)),
-        ("tail", ReadOptions::from_tail()),
-    ] {
-        handle(name).read_session(options).try_next().await.unwrap();
-    }
-    for name in ["append", "produce", "read", "follow", "tail"] {
-        assert_eq!(
-            handle(name).config().await.unwrap().retention,
-            retention,
-            "{name}"
-        );
-    }
-    handle("existing").create(StreamConfig::default()).await.unwrap();
-    handle("existing").append(one("x")).await.unwrap();
-    assert_ne!(handle("existing").config().await.unwrap().retention, retention);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn compression_shrinks_both_directions_and_followers_may_differ() {
     let node = TestNode::start(|_| {});
     let body = "compressible ".repeat(80_000);
@@ -173,35 +121,15 @@ async fn compression_shrinks_both_directions_and_followers_may_differ() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lists_come_in_single_pages_and_deleting_nothing_is_no_error() {
+#[tokio::test]
+async fn a_producer_creates_its_stream_with_the_handles_configuration() {
     let node = TestNode::start(|_| {});
-    let client = client(&node);
-    let basin = client.basin("paged-basin").unwrap();
-    let [a, b] = ["a", "b"].map(|name| basin.stream(name).unwrap());
-    assert!(!basin.delete_if_exists().await.unwrap() && !a.delete_if_exists().await.unwrap());
-    basin.create(BasinConfig::default()).await.unwrap();
-    for stream in [&a, &b] {
-        assert!(!stream.delete_if_exists().await.unwrap());
-        stream.create(StreamConfig::default()).await.unwrap();
-    }
-    for (after, name, has_more) in [("", "a", true), ("a", "b", false)] {
-        let page = basin
-            .streams_page(ListOptions::default().page_size(1).start_after(after))
-            .await
-            .unwrap();
-        assert_eq!(
-            (page.items.len(), &*page.items[0].name, page.has_more),
-            (1, name, has_more)
-        );
-    }
-    assert_eq!(
-        client.basins_page(ListOptions::default()).await.unwrap().items[0].name,
-        basin.name()
-    );
-    assert!(a.delete_if_exists().await.unwrap());
-    a.delete_if_exists().await.unwrap();
-    assert!(basin.delete_if_exists().await.unwrap());
-    b.delete_if_exists().await.unwrap();
-    basin.delete_if_exists().await.unwrap();
+    let basin = client(&node).basin("auto-basin").unwrap();
+    let (mut auto, mut config) = (BasinConfig::default(), StreamConfig::default());
+    (auto.create_stream_on_append, config.retention) = (true, Some(RetentionPolicy::Age(77)));
+    basin.create(auto).await.unwrap();
+    let stream = basin.stream("s").unwrap().with_auto_create_config(config);
+    let producer = stream.producer(ProducerOptions::default()).unwrap();
+    producer.produce("x").await.unwrap().await.unwrap();
+    assert_eq!(stream.config().await.unwrap().retention, config.retention);
 }

@@ -1,17 +1,12 @@
-//! The gRPC API as a client sees it, against a node in this process on a store in memory. The clients are generated
-//! from the .proto files and know nothing else.
+//! What is specific to gRPC, through clients that are generated from the .proto files. The rules of all transports are
+//! in `rules`.
 
-mod access_tokens;
-mod account;
-mod basin;
-mod both_protocols;
 mod drain;
-mod encryption;
 mod errors;
+mod messages;
 mod port;
 mod read;
 mod session;
-mod stream;
 mod support;
 mod traffic;
 mod usage;

@@ -124,6 +124,16 @@ async fn one_connection_carries_grpc_and_http() {
 }
 
 #[tokio::test]
+async fn health_needs_no_token() {
+    let node = crate::http::access_tokens::node(|_| {});
+    let channel = Endpoint::from_shared(node.url()).unwrap().connect_lazy();
+    let checked = HealthClient::new(channel)
+        .check(HealthCheckRequest::default())
+        .await;
+    checked.unwrap();
+}
+
+#[tokio::test]
 async fn grpc_over_http_1_is_refused() {
     let api = Api::new().await;
     let client = http_client::builder().http1_only().build().unwrap();

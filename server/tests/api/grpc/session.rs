@@ -1,71 +1,13 @@
-//! Append sessions.
+//! Append sessions: writers, input numbers and the open message.
 
 use millrace_api::grpc::append_session_request::Message as SessionRequest;
 use millrace_api::grpc::append_session_response::Message as SessionReply;
 use millrace_api::grpc::error_detail::Reason;
 use millrace_api::grpc::{AppendSessionInput, OpenAppendSession, Writer};
-use millrace_api::proto;
 use prost::Message;
 use tonic::Code;
 
 use crate::grpc::support::{Api, detail, expect_code, input, texts};
-
-#[tokio::test]
-async fn pipelined_inputs_are_acked_in_order_while_the_call_goes_on() {
-    let mut api = Api::new().await;
-    let stream = api.stream().await;
-    let mut session = api.append_session(&stream, None).await.unwrap();
-    assert!(session.writer.id != 0 && session.writer.stream_id.len() == 16);
-    assert!(session.window >= 100);
-    session.submit(1, &input(&["first"])).await;
-    assert_eq!(session.ack().await.0, 1);
-    for number in 2..=300 {
-        session.submit(number, &input(&["x", "y"])).await;
-    }
-    for number in 2..=300 {
-        let (acked, ack) = session.ack().await;
-        assert_eq!(acked, number);
-        assert_eq!(ack.start.unwrap().seq_num, 1 + (number - 2) * 2);
-        assert_eq!(ack.end.unwrap().seq_num, 3 + (number - 2) * 2);
-    }
-    session.finish();
-    assert_eq!(session.next().await.unwrap(), None);
-    assert_eq!(api.tail(&stream).await.unwrap().seq_num, 599);
-}
-
-#[tokio::test]
-async fn what_was_sent_is_acked_after_the_client_has_ended_its_side() {
-    let mut api = Api::new().await;
-    let stream = api.stream().await;
-    let mut session = api.append_session(&stream, None).await.unwrap();
-    for number in 1..=50 {
-        session.submit(number, &input(&["x"])).await;
-    }
-    session.finish();
-    for number in 1..=50 {
-        assert_eq!(session.ack().await.0, number);
-    }
-    assert_eq!(session.next().await.unwrap(), None);
-}
-
-#[tokio::test]
-async fn the_first_failure_ends_the_session_after_earlier_acks() {
-    let mut api = Api::new().await;
-    let stream = api.stream().await;
-    let mut session = api.append_session(&stream, None).await.unwrap();
-    let matching = |seq_num| proto::AppendInput {
-        match_seq_num: Some(seq_num),
-        ..input(&["x"])
-    };
-    for (number, seq_num) in [(1, 0), (2, 1), (3, 7), (4, 2)] {
-        session.submit(number, &matching(seq_num)).await;
-    }
-    let (acks, status) = session.failure().await;
-    assert_eq!(acks, 2);
-    let told = detail(&status, Code::FailedPrecondition);
-    assert_eq!(told.reason, Some(Reason::SeqNumMismatch(2)));
-    assert_eq!(api.tail(&stream).await.unwrap().seq_num, 2);
-}
 
 #[tokio::test]
 async fn a_writer_goes_on_after_a_break_and_nothing_is_applied_twice() {
@@ -73,6 +15,7 @@ async fn a_writer_goes_on_after_a_break_and_nothing_is_applied_twice() {
     let stream = api.stream().await;
     let mut session = api.append_session(&stream, None).await.unwrap();
     let writer = session.writer.clone();
+    assert!(writer.id != 0 && writer.stream_id.len() == 16 && session.window >= 100);
     for number in 1..=5u64 {
         session.submit(number, &input(&[&number.to_string()])).await;
     }
@@ -128,6 +71,8 @@ async fn sessions_begin_with_their_open_message_and_have_one() {
         acked_through: 0,
         input: input(&["x"]).encode_to_vec().into(),
     });
+    let unnamed = api.append_session("", None).await.map(drop);
+    expect_code(unnamed, Code::InvalidArgument, "invalid");
     let refused = api.session_with(first).await.map(drop);
     expect_code(refused, Code::InvalidArgument, "invalid");
 
@@ -157,15 +102,6 @@ async fn sessions_begin_with_their_open_message_and_have_one() {
         (acks, detail(&status, Code::InvalidArgument).code.as_str()),
         (1, "invalid")
     );
-}
-
-#[tokio::test]
-async fn a_session_on_no_stream_is_refused_before_it_opens() {
-    let mut api = Api::new().await;
-    let refused = api.append_session("none", None).await.map(drop);
-    expect_code(refused, Code::NotFound, "stream_not_found");
-    let refused = api.append_session("", None).await.map(drop);
-    expect_code(refused, Code::InvalidArgument, "invalid");
 }
 
 #[tokio::test]

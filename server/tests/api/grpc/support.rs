@@ -1,14 +1,10 @@
 //! A node that tests share, and generated clients of it.
 
 use std::net::SocketAddr;
-use std::sync::LazyLock;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
 use millrace_api::grpc::append_session_request::Message as SessionRequest;
 use millrace_api::grpc::append_session_response::Message as SessionReply;
-use millrace_api::grpc::error_detail::Reason;
 use millrace_api::grpc::*;
 use millrace_api::proto;
 use prost::Message;
@@ -19,26 +15,12 @@ use tonic::{Code, Response, Status, Streaming};
 use self::clients::account_service_client::AccountServiceClient;
 use self::clients::basin_service_client::BasinServiceClient;
 use self::clients::stream_service_client::StreamServiceClient;
-pub use crate::node::TestNode;
+use crate::http::support::shared_addr;
+pub use crate::http::support::{PATIENCE, TestNode, input, texts, unique};
 
 #[allow(clippy::all)]
 mod clients {
     include!(concat!(env!("OUT_DIR"), "/clients/millrace.v1.rs"));
-}
-
-/// Longer than anything here takes unless it hangs.
-pub const PATIENCE: Duration = Duration::from_secs(60);
-
-static SHARED: LazyLock<TestNode> = LazyLock::new(|| TestNode::shared(|_| {}));
-
-pub fn shared_addr() -> SocketAddr {
-    SHARED.addr
-}
-
-/// A name that no other test uses.
-pub fn unique(prefix: &str) -> String {
-    static NEXT: AtomicUsize = AtomicUsize::new(0);
-    format!("{prefix}-{:08}", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 /// Speaks to one basin of one node.
@@ -63,25 +45,15 @@ impl Api {
         Self::over(addr, endpoint.connect().await.expect("a connection")).await
     }
 
-    /// To a basin that nobody has made.
-    pub async fn without_basin(addr: SocketAddr) -> Self {
-        let endpoint = Endpoint::from_shared(format!("http://{addr}")).unwrap();
-        Self::through(addr, endpoint.connect().await.expect("a connection"))
-    }
-
-    fn through(addr: SocketAddr, channel: Channel) -> Self {
-        Self {
+    pub async fn over(addr: SocketAddr, channel: Channel) -> Self {
+        let mut api = Self {
             addr,
             basin: unique("basin"),
             account: AccountServiceClient::new(channel.clone()),
             streams: BasinServiceClient::new(channel.clone()),
             records: StreamServiceClient::new(channel.clone()),
             channel,
-        }
-    }
-
-    pub async fn over(addr: SocketAddr, channel: Channel) -> Self {
-        let mut api = Self::through(addr, channel);
+        };
         let create = CreateBasinRequest {
             basin: api.basin.clone(),
             ..Default::default()
@@ -170,7 +142,7 @@ impl Api {
             Some(SessionReply::Opened(opened)) => Ok(Session {
                 writer: opened.writer.expect("a writer"),
                 window: opened.window,
-                inputs: Some(inputs),
+                inputs,
                 replies,
             }),
             other => panic!("not opened: {other:?}"),
@@ -182,16 +154,15 @@ impl Api {
 pub struct Session {
     pub writer: Writer,
     pub window: u32,
-    inputs: Option<mpsc::Sender<AppendSessionRequest>>,
+    inputs: mpsc::Sender<AppendSessionRequest>,
     replies: Streaming<AppendSessionResponse>,
 }
 
 impl Session {
     pub async fn send(&self, message: SessionRequest) {
-        let inputs = self.inputs.as_ref().expect("the sending side is open");
         let message = Some(message);
         // Where the server has ended the call, what it said before is still to be read.
-        let _ = inputs.send(AppendSessionRequest { message }).await;
+        let _ = self.inputs.send(AppendSessionRequest { message }).await;
     }
 
     pub async fn submit(&self, number: u64, input: &proto::AppendInput) {
@@ -205,11 +176,6 @@ impl Session {
             input: input.into(),
         }))
         .await;
-    }
-
-    /// Ends the client's side.
-    pub fn finish(&mut self) {
-        self.inputs = None;
     }
 
     pub async fn next(&mut self) -> Result<Option<SessionReply>, Status> {
@@ -271,28 +237,4 @@ pub fn detail(status: &Status, code: Code) -> ErrorDetail {
 pub fn expect_code<T: std::fmt::Debug>(result: Result<T, Status>, grpc: Code, code: &str) {
     let detail = detail(&result.expect_err("a failure"), grpc);
     assert_eq!((detail.code.as_str(), detail.reason), (code, None));
-}
-
-#[track_caller]
-pub fn expect_reason<T: std::fmt::Debug>(result: Result<T, Status>, grpc: Code, reason: Reason) {
-    let detail = detail(&result.expect_err("a failure"), grpc);
-    assert_eq!(detail.reason, Some(reason));
-}
-
-/// A batch of one record per body.
-pub fn input(bodies: &[&str]) -> proto::AppendInput {
-    let record = |body: &&str| proto::AppendRecord {
-        body: Bytes::copy_from_slice(body.as_bytes()),
-        ..Default::default()
-    };
-    proto::AppendInput {
-        records: bodies.iter().map(record).collect(),
-        ..Default::default()
-    }
-}
-
-/// Bodies as text.
-pub fn texts(records: &[proto::SequencedRecord]) -> Vec<String> {
-    let text = |record: &proto::SequencedRecord| String::from_utf8_lossy(&record.body).into_owned();
-    records.iter().map(text).collect()
 }

@@ -1,5 +1,6 @@
 //! What is used through gRPC and HTTP is counted to the batch, and a restart loses nothing of it.
 
+use millrace_testkit::wait::eventually;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Output;
@@ -166,9 +167,10 @@ async fn a_deleted_basin_is_on_the_bill_and_adds_up_with_its_successor() {
             let body = json!({"basin": basin, "config": config});
             http.post(format!("{root}/basins")).json(&body).send()
         };
-        while create().await.unwrap().status() != 201 {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        eventually("the name is free", async || {
+            create().await.unwrap().status() == 201
+        })
+        .await;
         let append = http
             .post(format!("{root}/streams/s/records"))
             .header("s2-basin", &basin)

@@ -22,23 +22,6 @@ async fn config(api: &Api) -> Value {
 }
 
 #[tokio::test]
-async fn not_even_root_reconfigures_the_audit() {
-    let node = audited();
-    let root = of_audit(&operator_of(&node).await);
-    let short = json!({"retention_policy": {"age": 1}});
-    let creating = json!({"create_stream_on_read": true});
-    for reply in [
-        root.patch("/streams/events", short.clone()).await,
-        root.put("/streams/events", short).await,
-        root.patch("/basins/the-audit", creating.clone()).await,
-        root.put("/basins/the-audit", json!({"config": creating})).await,
-    ] {
-        reply.expect_error(403, "permission_denied");
-    }
-    assert_eq!(config(&root).await["retention_policy"]["age"], 400 * DAY);
-}
-
-#[tokio::test]
 async fn neither_an_init_file_nor_limits_reach_the_audit() {
     let dir = tempfile::tempdir().unwrap();
     let (init, limits) = (dir.path().join("init.toml"), dir.path().join("limits.toml"));

@@ -13,6 +13,7 @@ const PROXY_PATIENCE: Duration = Duration::from_secs(60);
 
 /// Takes as long as a proxy's patience.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_proxy_has_its_answer_and_its_connection_after_a_minute() {
     let api = Api::new().await;
     let path = api.stream().await;

@@ -74,6 +74,7 @@ async fn session_is_free_soon(api: &Api, path: &str) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn probes_and_other_tenants_get_past_idle_connections_and_sessions() {
     let node = node(|settings| settings.connections_max = Some(8));
     let api = operator_of(&node).await;

@@ -1,14 +1,12 @@
 //! Background work on streams that no client uses.
 
+use millrace_testkit::wait::eventually;
 use std::time::Duration;
 
 use millrace_server_node::config::{FinalizeAfter, Settings};
 use serde_json::json;
-use tokio::time::{Instant, sleep};
 
 use crate::http::support::{Api, Reply, TestNode};
-
-const PATIENCE: Duration = Duration::from_secs(60);
 
 fn hurried(settings: &mut Settings, finalize_after: Option<Duration>) {
     settings.flush_interval = Some(Duration::from_millis(50));
@@ -22,14 +20,6 @@ async fn metric(api: &Api, node: &TestNode, name: &str) -> Option<f64> {
     let (text, prefix) = (String::from_utf8_lossy(&reply.body), format!("millrace_{name} "));
     text.lines()
         .find_map(|line| line.strip_prefix(&prefix)?.parse().ok())
-}
-
-async fn until(what: &str, is_done: impl AsyncFn() -> bool) {
-    let begun = Instant::now();
-    while !is_done().await {
-        assert!(begun.elapsed() < PATIENCE, "timed out waiting until {what}");
-        sleep(Duration::from_millis(20)).await;
-    }
 }
 
 #[tokio::test]
@@ -50,17 +40,17 @@ async fn a_stream_from_before_the_upgrade_is_measured_expires_and_is_deleted_thr
         ..Api::at(node.addr)
     };
     let shows = async |name: &str, value: f64| metric(&api, &node, name).await == Some(value);
-    until("the index is built", async || {
+    eventually("the index is built", async || {
         shows("stream_index_built_ratio", 1.0).await
     })
     .await;
-    until("both are measured", async || shows("stored_bytes", 20.0).await).await;
+    eventually("both are measured", async || shows("stored_bytes", 20.0).await).await;
     let config = json!({"retention_policy": {"age": 1}, "delete_on_empty": {"min_age_secs": 1}});
     api.patch("/streams/brief", config).await.expect(200);
-    until("it is deleted", async || {
+    eventually("it is deleted", async || {
         api.get("/streams/brief").await.status != 200
     })
     .await;
-    until("one is measured", async || shows("stored_bytes", 10.0).await).await;
+    eventually("one is measured", async || shows("stored_bytes", 10.0).await).await;
     assert_eq!(api.bodies("/streams/kept/records?seq_num=0").await, ["xx"]);
 }

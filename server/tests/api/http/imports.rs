@@ -1,19 +1,18 @@
 //! Imports: what the importer can do, and what everybody else gets meanwhile.
 
-use std::time::Duration;
+use millrace_testkit::wait::eventually;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use millrace_client::{Batch, Client, RetryPolicy};
 use millrace_server_node::config::{FinalizeAfter, Settings};
 use reqwest::Method;
 use serde_json::{Value, json};
-use tokio::time::{sleep, timeout};
 
 use crate::http::access_tokens::{operator_of, user};
 use crate::http::audit::{audited, event};
 use crate::http::limits;
-use crate::http::support::{Api, PATIENCE, Reply, TestNode, input};
+use crate::http::support::{Api, Reply, TestNode, input, shared_addr};
+use crate::transport::{ALL, Call, Caller, Refused, Transport};
 
 const START: u64 = 1 << 62;
 /// In the year 2096, so an ordinary stream would cap it.
@@ -152,51 +151,32 @@ async fn everybody_else_is_told_to_retry_in_every_protocol() {
     let importer = Importer::begin(&api, 0, None).await;
     importer.append(0, "a").await.expect(200);
 
-    let once = RetryPolicy {
-        attempts_max: 1,
-        patience: Duration::ZERO,
-        ..RetryPolicy::default()
-    };
-    let endpoint = api.base.trim_end_matches("/v1");
-    let grpc = Client::builder()
-        .endpoints([endpoint])
-        .retry(once)
-        .build()
-        .unwrap();
-    for name in ["s", "not-copied-yet"] {
-        let stream = format!("/streams/{name}");
-        let records = format!("{stream}/records");
-        let from_start = format!("{records}?seq_num=0");
-        assert_shut_out(api.post(&records, json!({"records": [{"timestamp": 9}]})).await);
-        assert_shut_out(api.get(&from_start).await);
-        assert_shut_out(api.get(&format!("{records}/tail")).await);
-        assert_shut_out(api.get(&stream).await);
-        assert_shut_out(api.put(&stream, json!({})).await);
-        assert_shut_out(api.patch(&stream, json!({})).await);
-        assert_shut_out(api.delete(&stream).await);
-        assert_shut_out(api.post("/streams", json!({"stream": name})).await);
-        let h2 = api.h2();
-        assert_shut_out(h2.read_session(&from_start).await.err().expect("no session"));
-        assert_shut_out(
-            h2.try_append_session(&records, None)
-                .await
-                .err()
-                .expect("no session"),
-        );
-        let events = api
-            .request(Method::GET, &from_start)
-            .header("accept", "text/event-stream");
-        let events = Reply::of(events).await.expect(200);
-        let events = String::from_utf8_lossy(&events.body);
-        assert!(
-            events.contains("error") && events.contains("being imported"),
-            "{events}"
-        );
-
-        let stream = grpc.basin(&api.basin).unwrap().stream(name).unwrap();
-        let appended = stream.append(Batch::new(["x"]).unwrap()).await;
-        for error in [appended.unwrap_err(), stream.check_tail().await.unwrap_err()] {
-            assert!(error.retryable() && !error.may_have_happened(), "{error}");
+    for transport in ALL {
+        for name in ["s", "not-copied-yet"] {
+            let api = Caller::at(shared_addr())
+                .over(*transport)
+                .in_basin(&api.basin)
+                .on(name);
+            let mut messages = vec![api.append(input(&["x"])).await.refused("hot_server")];
+            if *transport == Transport::Sse {
+                // A browser gives up after an error status, and reconnects after an event.
+                let mut events = api.follow("seq_num=0").await.unwrap();
+                messages.push(events.failure().await.refused("hot_server"));
+            } else {
+                messages.extend(api.refuses_records("hot_server").await);
+            }
+            let changes =
+                [Call::CreateStream, Call::EnsureStream, Call::ReconfigureStream].map(|call| call(json!({})));
+            for call in changes
+                .into_iter()
+                .chain([Call::CheckTail, Call::GetStream, Call::DeleteStream])
+            {
+                messages.push(api.refuses(call, "hot_server").await);
+            }
+            assert!(
+                messages.iter().all(|it| it.contains("being imported")),
+                "{transport:?}: {messages:?}"
+            );
         }
     }
     api.append(&older, &["not affected"]).await;
@@ -243,16 +223,10 @@ async fn an_abandoned_importer_cannot_reach_the_next_import() {
         .await
         .expect_error(400, "bad_header");
     first.ask(Method::DELETE, "import", None).await.expect(202);
-    let again = async {
-        loop {
-            let reply = begin(&api, "s", 1, None).await;
-            if reply.status != 409 {
-                return reply.expect(201);
-            }
-            sleep(Duration::from_millis(50)).await;
-        }
-    };
-    let second = Importer::of(&api, timeout(PATIENCE, again).await.expect("the name is free"));
+    let again = eventually("the name is free", async || {
+        Some(begin(&api, "s", 1, None).await).filter(|reply| reply.status != 409)
+    });
+    let second = Importer::of(&api, again.await.expect(201));
     first
         .append(1, "late")
         .await
@@ -290,7 +264,7 @@ async fn an_import_survives_a_restart_with_an_init_file_that_names_its_stream() 
 }
 
 #[tokio::test]
-async fn an_importer_needs_the_right_to_create_the_stream_and_is_audited() {
+async fn an_import_is_audited_and_its_id_works_for_no_other_stream() {
     let node = audited();
     let operator = operator_of(&node).await;
     let importer = Importer::begin(&operator, 3, None).await;
@@ -299,26 +273,6 @@ async fn an_importer_needs_the_right_to_create_the_stream_and_is_audited() {
         (&begun["import"], &begun["seq_num"]),
         (&json!("begin"), &json!(3))
     );
-
-    let writer = user(&operator, &["append", "read", "check-tail"], json!({})).await;
-    begin(&writer, "other", 0, None).await.expect(403);
-    let writer = Importer::of(&writer, operator.get("/streams/s/import").await.expect(200));
-    writer.append(3, "a").await.expect(403);
-    writer
-        .ask(Method::GET, "records?seq_num=0", None)
-        .await
-        .expect(403);
-    writer.ask(Method::GET, "records/tail", None).await.expect(403);
-    writer.end(at(3, 5)).await.expect(403);
-
-    // A skip trims, and an end with a token fences.
-    let creator = user(&operator, &["create-stream"], json!({})).await;
-    let creator = Importer::of(&creator, begin(&creator, "s", 3, None).await.expect(200));
-    creator
-        .post("import/skip", json!({"to": at(9, 5)}))
-        .await
-        .expect(403);
-    creator.end(at(3, 5)).await.expect(403);
 
     // The right to create another stream does not reach this import through its ID.
     let neighbor = user(&operator, &["create-stream"], json!({"streams": {"exact": "t"}})).await;

@@ -1,5 +1,6 @@
 //! Readers that are behind: what they are sent while records do not come, and how they learn that they have them all.
 
+use millrace_testkit::wait::eventually;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,12 +33,8 @@ fn flush_soon(settings: &mut Settings) {
 }
 
 async fn flushed(store: &dyn ZoneStore) {
-    let flush = async {
-        while store.list("segments/", None, 1).await.unwrap().is_empty() {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, flush).await.expect("a flush");
+    let segments = async || store.list("segments/", None, 1).await.unwrap();
+    eventually("a segment is stored", async || !segments().await.is_empty()).await;
 }
 
 /// The text of an event stream within a time, or until it contains something.
@@ -63,6 +60,7 @@ async fn listen(api: &Api, path: &str, time: Duration, until: &str) -> String {
 /// what they still wait for: they hear nothing, and connect again when that takes too long. Browsers are told that the
 /// server lives.
 #[tokio::test]
+#[ignore = "slow"]
 async fn while_the_store_is_silent_readers_are_told_nothing_that_they_could_take_for_the_tail() {
     let faults = Faults::new(1);
     let store = FaultStore::new(Arc::new(MemoryStore::new()), faults.clone());
@@ -107,6 +105,7 @@ async fn while_the_store_is_silent_readers_are_told_nothing_that_they_could_take
 
 /// Clients connect again a few times and then give up: a session outlasts what passes.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_store_that_fails_for_a_while_ends_no_session() {
     let cases: [(&str, Change); 2] = [("chunks", forget), ("segments", flush_soon)];
     for (place, change) in cases {

@@ -1,5 +1,6 @@
 //! Limits from the operator's file, as clients meet them.
 
+use millrace_testkit::wait::eventually;
 use std::io::Write;
 use std::time::Duration;
 
@@ -93,15 +94,16 @@ async fn there_are_no_more_streams_and_sessions_than_allowed() {
     };
     refused.expect_error(429, "rate_limited");
     drop(session);
-    let again = async || api.try_append_session(&path, None).await.is_ok();
-    while !again().await {
-        sleep(Duration::from_millis(20)).await;
-    }
+    eventually("the session is free", async || {
+        api.try_append_session(&path, None).await.is_ok()
+    })
+    .await;
 
     std::fs::write(file.path(), "[basins.'*']\nstreams = 3").unwrap();
-    while api.post("/streams", third.clone()).await.status != 201 {
-        sleep(Duration::from_millis(100)).await;
-    }
+    eventually("the file is reloaded", async || {
+        api.post("/streams", third.clone()).await.status == 201
+    })
+    .await;
     let fourth = api.post("/streams", json!({"stream": "fourth"})).await;
     fourth.expect_error(403, "quota_exhausted");
 }
@@ -138,9 +140,7 @@ async fn who_has_stored_all_that_they_may_can_only_trim() {
             .clone();
         values.last().and_then(|value| value[1].as_u64()).unwrap_or(0)
     };
-    while stored().await < 2000 {
-        sleep(Duration::from_millis(50)).await;
-    }
+    eventually("the usage is reported", async || stored().await >= 2000).await;
     node.stop().await;
 
     let limits = dir.path().join("limits.toml");

@@ -6,7 +6,7 @@ use reqwest::{Method, Response};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::http::access_tokens::{issue, node, operator_of, user, with};
+use crate::http::access_tokens::{issue, node, operator_of, with};
 use crate::http::support::{Api, PATIENCE, Reply, TestNode, segment};
 
 /// The URL of a link that reads from the start. `records` is the path of the stream's records.
@@ -115,16 +115,9 @@ async fn a_link_dies_with_its_token_even_if_the_id_is_reissued() {
 }
 
 #[tokio::test]
-async fn a_link_stays_within_its_tokens_scope_and_hides_an_automatic_prefix() {
+async fn a_link_hides_an_automatic_prefix() {
     let node = node(|_| {});
     let api = operator_of(&node).await;
-    for (ops, streams) in [("append", ""), ("read", "other")] {
-        let narrow = user(&api, &[ops], json!({"streams": {"prefix": streams}})).await;
-        narrow
-            .post("/streams/s/read-links", json!({}))
-            .await
-            .expect_error(403, "permission_denied");
-    }
     for name in ["s", "tenant-s"] {
         api.put(&format!("/streams/{name}"), json!({})).await.expect(201);
         api.append(&format!("/streams/{name}/records"), &[name]).await;

@@ -1,5 +1,6 @@
 //! What a client can make a node hold, and when its token is looked at.
 
+use millrace_testkit::wait::eventually;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -76,54 +77,7 @@ async fn held(node: &TestNode, operator: &Api, budget: &str) -> u64 {
 }
 
 async fn until_held(node: &TestNode, operator: &Api, budget: &str, is_reached: impl Fn(u64) -> bool) {
-    let reached = async {
-        while !is_reached(held(node, operator, budget).await) {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(PATIENCE, reached).await.expect("the memory in use");
-}
-
-#[tokio::test]
-async fn a_forbidden_request_is_refused_before_its_body_is_read() {
-    let node = node(|_| {});
-    let operator = operator_of(&node).await;
-    let token = issue(&operator, "idle", &["list-locations"]).await;
-    for request in [
-        "POST /v1/streams/s/records",
-        "POST /v1/streams",
-        "PUT /v1/streams/s",
-        "PATCH /v1/streams/s",
-        "POST /v1/basins",
-        "PUT /v1/basins/some-basin",
-        "PATCH /v1/basins/some-basin",
-        "POST /v1/access-tokens",
-        "PUT /v1/locations/default",
-    ] {
-        let mut socket = begin(&node, &operator, &token, request, 1_000_000).await;
-        assert_eq!(status(&mut socket).await, 403, "{request}");
-    }
-    let idle = over_h2(&operator, &token);
-    let reader = over_h2(&operator, &issue(&operator, "reader", &["read"]).await);
-    let files = <prost_types::FileDescriptorSet>::decode(millrace_api::grpc::FILE_DESCRIPTOR_SET).unwrap();
-    let services = files.file.iter().filter(|file| file.package() == "millrace.v1");
-    for service in services.flat_map(|file| &file.service) {
-        for method in &service.method {
-            let url = format!("{}/millrace.v1.{}/{}", node.url(), service.name(), method.name());
-            let never = futures::stream::pending::<std::io::Result<Vec<u8>>>();
-            let forbidden = if method.name() == "ListLocations" {
-                &reader
-            } else {
-                &idle
-            };
-            let call = forbidden
-                .client
-                .post(&url)
-                .header("content-type", "application/grpc");
-            let reply = call.body(reqwest::Body::wrap_stream(never)).send().await.unwrap();
-            assert_eq!(reply.headers()["grpc-status"], "7", "{url}");
-        }
-    }
+    eventually(budget, async || is_reached(held(node, operator, budget).await)).await;
 }
 
 #[tokio::test]

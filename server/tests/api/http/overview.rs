@@ -1,33 +1,12 @@
 //! `/v1/cell` and the console's setting, on a standalone node.
 
+use millrace_testkit::wait::eventually;
 use std::time::Duration;
 
 use millrace_testkit::http_client;
-use serde_json::json;
-use tokio::time::{Instant, sleep};
 
-use crate::http::access_tokens::{node, operator_of, user};
-use crate::http::support::{Api, PATIENCE, TestNode};
-
-#[tokio::test]
-async fn only_operators_see_the_cell() {
-    let node = node(|_| {});
-    let api = operator_of(&node).await;
-    Api::at(node.addr).get("/cell").await.expect_error(401, "authn");
-    for (operation, scope, status) in [
-        ("account-metrics", json!({}), 200),
-        ("read", json!({}), 403),
-        ("account-metrics", json!({"basins": {"prefix": "a"}}), 403),
-        ("account-metrics", json!({"streams": {"prefix": "a"}}), 403),
-        ("account-metrics", json!({"access_tokens": {"prefix": "a"}}), 403),
-    ] {
-        user(&api, &[operation], scope)
-            .await
-            .get("/cell")
-            .await
-            .expect(status);
-    }
-}
+use crate::http::access_tokens::node;
+use crate::http::support::{Api, TestNode};
 
 #[tokio::test]
 async fn a_standalone_node_shows_its_load_and_its_backups() {
@@ -37,18 +16,14 @@ async fn a_standalone_node_shows_its_load_and_its_backups() {
         settings.backup_every = Some(Duration::from_secs(1));
     });
     let api = Api::on(&node).await;
-    let (records, deadline) = (api.stream().await, Instant::now() + PATIENCE);
-    let cell = loop {
+    let records = api.stream().await;
+    let cell = eventually("load and a backup are shown", async || {
         api.append(&records, &["load"]).await;
         let cell = api.get("/cell").await.expect(200).json();
-        if cell["nodes"][0]["bytes_per_second"].as_u64() > Some(0)
-            && cell["backups"]["recent"][0]["streams"] == 1
-        {
-            break cell;
-        }
-        assert!(Instant::now() < deadline, "{cell:#}");
-        sleep(Duration::from_millis(100)).await;
-    };
+        let has_load = cell["nodes"][0]["bytes_per_second"].as_u64() > Some(0);
+        (has_load && cell["backups"]["recent"][0]["streams"] == 1).then_some(cell)
+    })
+    .await;
     assert!(cell["cluster"].is_null());
     assert_eq!(cell["channels"][0]["state"], "active");
     assert_eq!(cell["top_streams"][0]["basin"], api.basin);

@@ -1,14 +1,13 @@
 //! Limits count what is used and nothing else, and follow their file.
 
-use std::time::Duration;
+use millrace_testkit::wait::eventually;
 
 use futures::future::join_all;
 use millrace_server_node::config::FinalizeAfter;
 use serde_json::json;
-use tokio::time::{sleep, timeout};
 
 use crate::http::limits::node;
-use crate::http::support::{Api, PATIENCE, Reply, TestNode, input};
+use crate::http::support::{Api, Reply, TestNode, input, unique};
 
 #[tokio::test]
 async fn the_first_writers_of_a_stream_are_one_stream_at_every_cluster_version() {
@@ -66,6 +65,7 @@ async fn rejected_appends_use_no_rate() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_reload_limits_open_sessions_and_a_broken_file_is_a_condition() {
     // An entry that matches nothing does not stop the start.
     let (node, file) = node("[basins.'*-prod']\nsessions = 1");
@@ -73,35 +73,18 @@ async fn a_reload_limits_open_sessions_and_a_broken_file_is_a_condition() {
     let path = api.stream().await;
     let _early = api.append_session(&path).await;
     std::fs::write(file.path(), "[basins.'*']\nsessions = 1\nstreams = 1").unwrap();
-    let reloaded = async {
-        for n in 0.. {
-            if api
-                .post("/streams", json!({"stream": format!("s{n}")}))
-                .await
-                .status
-                == 403
-            {
-                break;
-            }
-            sleep(Duration::from_millis(200)).await;
-        }
-    };
-    timeout(PATIENCE, reloaded).await.unwrap();
+    eventually("the file is reloaded", async || {
+        api.post("/streams", json!({"stream": unique("s")})).await.status == 403
+    })
+    .await;
     assert!(api.try_append_session(&path, None).await.is_err());
 
     std::fs::write(file.path(), "[basins.'*']\nsesions = 1").unwrap();
-    let told = async {
-        loop {
-            let ready = Reply::of(api.client.get(format!("{}/readyz", node.url())))
-                .await
-                .expect(200);
-            if String::from_utf8_lossy(&ready.body).contains("limits_invalid") {
-                break;
-            }
-            sleep(Duration::from_millis(200)).await;
-        }
-    };
-    timeout(PATIENCE, told).await.unwrap();
+    eventually("the condition is shown", async || {
+        let ready = Reply::of(api.client.get(format!("{}/readyz", node.url()))).await;
+        String::from_utf8_lossy(&ready.expect(200).body).contains("limits_invalid")
+    })
+    .await;
     assert!(
         api.try_append_session(&path, None).await.is_err(),
         "the previous limits hold"

@@ -1,10 +1,10 @@
 //! A token for a part of the account sees the usage of that part.
 
+use millrace_testkit::wait::eventually;
 use std::time::Duration;
 
 use millrace_server_base::env::Env;
 use serde_json::{Value, json};
-use tokio::time::sleep;
 
 use crate::http::access_tokens::{node, operator_of, user};
 use crate::http::support::{Api, Reply};
@@ -23,10 +23,7 @@ async fn has_account_ops(api: &Api) -> bool {
 
 #[tokio::test]
 async fn a_token_for_some_basins_sees_nothing_of_the_others() {
-    let node = node(|settings| {
-        settings.housekeeping_interval = Some(Duration::from_millis(100));
-        settings.auth_metrics = Some(true);
-    });
+    let node = node(|settings| settings.housekeeping_interval = Some(Duration::from_millis(100)));
     let root = operator_of(&node).await;
     root.stream().await;
     let own = Api {
@@ -41,18 +38,10 @@ async fn a_token_for_some_basins_sees_nothing_of_the_others() {
         json!({"basins": {"prefix": "team-a"}}),
     )
     .await;
-    while !has_account_ops(&root).await {
-        sleep(Duration::from_millis(50)).await;
-    }
+    eventually("usage is reported", async || has_account_ops(&root).await).await;
     assert!(!has_account_ops(&tenant).await);
     let active = usage(&tenant, "?set=active-basins").await.expect(200).json();
     assert_eq!(active["values"][0]["label"]["values"], json!(["team-a-logs"]));
-
-    let scraper = user(&root, &["account-metrics"], json!({"basins": null})).await;
-    for (api, status) in [(&tenant, 403), (&scraper, 200)] {
-        let metrics = api.client.get(format!("http://{}/metrics", node.addr));
-        Reply::of(metrics).await.expect(status);
-    }
 }
 
 #[tokio::test]
@@ -79,9 +68,7 @@ async fn a_billing_token_without_names_sees_totals_and_no_tenant_can_issue_one()
     let billing = user(&root, &["basin-metrics"], json!({"streams": null})).await;
     usage(&billing, &of_basin).await.expect(200);
     let billing = user(&root, &["account-metrics"], json!({"basins": null})).await;
-    while !has_account_ops(&billing).await {
-        sleep(Duration::from_millis(50)).await;
-    }
+    eventually("usage is reported", async || has_account_ops(&billing).await).await;
 
     let ops = ["issue-access-token", "account-metrics", "basin-metrics"];
     let (basins, streams) = (json!({"exact": root.basin}), json!({"prefix": "a"}));

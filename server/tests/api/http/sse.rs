@@ -1,6 +1,4 @@
-//! Behaviours 138 to 140.
-
-use std::time::Duration;
+//! Server-sent events: IDs, resuming, pings and line breaks.
 
 use futures::StreamExt;
 use reqwest::Method;
@@ -246,26 +244,4 @@ async fn api_082_events_follow_the_format() {
     let reply = Reply::of(request).await.expect(200);
     let first = &parse(std::str::from_utf8(&reply.body).unwrap())[0];
     assert_eq!(first.json()["records"][0]["body"], "bGluZQpicmVhaw==");
-}
-
-#[tokio::test]
-async fn api_137_139_refusals_are_plain_and_failures_are_events() {
-    let api = Api::new().await;
-    let reply = Reply::of(request(&api, "/streams/none/records")).await;
-    reply.expect_error(404, "stream_not_found");
-    api.post("/streams", json!({"stream": "s"})).await.expect(201);
-    api.append("/streams/s/records", &["a"]).await;
-    let Ok(response) = request(&api, "/streams/s/records").send().await else {
-        panic!("no answer");
-    };
-    tokio::time::sleep(Duration::from_millis(200)).await;
-    api.delete("/streams/s").await.expect(202);
-    let body = tokio::time::timeout(PATIENCE, response.text())
-        .await
-        .expect("an end")
-        .unwrap();
-    let events = parse(&body);
-    let last = events.last().unwrap();
-    assert_eq!(last.name, "error", "{body}");
-    assert_eq!(last.json()["code"], "stream_deletion_pending");
 }

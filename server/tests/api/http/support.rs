@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -11,6 +10,7 @@ use futures::stream::BoxStream;
 use millrace_api::proto;
 use millrace_api::s2s::{Compression, Frame, FrameDecoder, Reconnect, encode_message};
 use millrace_testkit::http_client;
+pub use millrace_testkit::wait::PATIENCE;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use prost::Message;
 use reqwest::header::HeaderMap;
@@ -19,9 +19,6 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 pub use crate::node::TestNode;
-
-/// Longer than anything here takes unless it hangs.
-pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The domain under which the shared node serves basins.
 pub const DOMAIN: &str = "b.example.test";
@@ -53,7 +50,10 @@ pub struct Reply {
 
 impl Reply {
     pub async fn of(request: RequestBuilder) -> Self {
-        let response = request.send().await.expect("an answer");
+        Self::from_response(request.send().await.expect("an answer")).await
+    }
+
+    pub async fn from_response(response: reqwest::Response) -> Self {
         Self {
             status: response.status(),
             headers: response.headers().clone(),
@@ -255,17 +255,13 @@ pub struct Session {
 }
 
 impl Session {
-    async fn open(request: RequestBuilder, inputs: Option<mpsc::Sender<Bytes>>) -> Result<Self, Reply> {
+    pub async fn open(request: RequestBuilder, inputs: Option<mpsc::Sender<Bytes>>) -> Result<Self, Reply> {
         let answer = tokio::time::timeout(PATIENCE, request.send())
             .await
             .expect("an answer in time");
         let response = answer.expect("an answer");
         if response.status() != StatusCode::OK {
-            return Err(Reply {
-                status: response.status(),
-                headers: response.headers().clone(),
-                body: response.bytes().await.expect("a whole answer"),
-            });
+            return Err(Reply::from_response(response).await);
         }
         Ok(Self {
             headers: response.headers().clone(),

@@ -1,8 +1,8 @@
 //! Request metrics, the access log and `millrace top`, with real clients.
 
+use millrace_testkit::wait::eventually;
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Duration;
 
 use futures::StreamExt;
 use millrace_api::proto;
@@ -10,7 +10,7 @@ use millrace_testkit::http_client;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use crate::http::access_tokens::{self, issue, operator_of, with};
 use crate::http::limits;
@@ -18,17 +18,15 @@ use crate::http::support::{Api, PATIENCE, Reply, TestNode, input, open};
 
 /// Waits until `/metrics` has all these lines: a request counts only after its response has left.
 pub async fn shows(node: &TestNode, samples: &[&str]) {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    eventually("the metrics have all samples", async || {
         let scraped = http_client::get(format!("{}/metrics", node.url())).await;
         let scraped = scraped.unwrap().text().await.unwrap();
-        let is_absent = |sample: &&&str| !scraped.contains(&format!("\nmillrace_{sample}\n"));
-        let Some(absent) = samples.iter().find(is_absent) else {
-            return;
-        };
-        assert!(Instant::now() < deadline, "{absent} is not in\n{scraped}");
-        sleep(Duration::from_millis(20)).await;
-    }
+        let absent = samples
+            .iter()
+            .find(|it| !scraped.contains(&format!("\nmillrace_{it}\n")));
+        absent.map_or(Ok(()), |absent| Err((absent, scraped)))
+    })
+    .await;
 }
 
 #[tokio::test]

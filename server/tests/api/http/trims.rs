@@ -1,13 +1,15 @@
 //! Who still gets records that are trimmed.
 
+use millrace_testkit::wait::eventually;
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use millrace_api::proto::{AppendInput, AppendRecord, Header};
+use millrace_api::proto::AppendInput;
 use millrace_server_node::config::Settings;
 
 use crate::http::support::{Api, Session, input, open, texts};
 use crate::node::TestNode;
+use crate::rules::trim;
 
 /// What is durable is in segments, and what is trimmed of these has gone from them, within moments.
 fn hurried(settings: &mut Settings) {
@@ -15,17 +17,6 @@ fn hurried(settings: &mut Settings) {
     settings.housekeeping_interval = Some(Duration::from_millis(100));
     settings.recent_bytes = Some(ByteSize(0));
     settings.idle_timeout = Some(Duration::from_millis(100));
-}
-
-fn trim(before: u64) -> AppendRecord {
-    AppendRecord {
-        headers: vec![Header {
-            name: "".into(),
-            value: "trim".into(),
-        }],
-        body: before.to_be_bytes().to_vec().into(),
-        ..Default::default()
-    }
 }
 
 /// Ends as answers of agents do: the last records, and a trim of all there is.
@@ -75,13 +66,8 @@ async fn an_answer_that_ends_with_a_trim_of_itself_reaches_whoever_follows_or_co
         );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    let gone = async {
-        while !api.bodies(&format!("{path}?seq_num=0")).await.is_empty() {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    let gone = tokio::time::timeout(crate::http::support::PATIENCE, gone).await;
-    gone.expect("it is trimmed");
+    let from_start = format!("{path}?seq_num=0");
+    eventually("it is trimmed", async || api.bodies(&from_start).await.is_empty()).await;
 }
 
 #[tokio::test]

@@ -8,23 +8,6 @@ use crate::http::support::Api;
 const DAY: u64 = 24 * 3600;
 
 #[tokio::test]
-async fn a_period_has_up_to_90_days() {
-    let api = Api::new().await;
-    let now = Env::system().now().as_secs();
-    for set in [
-        "/metrics?set=account-ops".to_owned(),
-        format!("/metrics/{}?set=storage", api.basin),
-        format!("/metrics/{}/a-stream?set=storage", api.basin),
-    ] {
-        let since = |start| format!("{set}&start={start}&end={now}");
-        api.get(&since(now - 90 * DAY)).await.expect(200);
-        api.get(&since(now - 90 * DAY - 1))
-            .await
-            .expect_error(422, "invalid");
-    }
-}
-
-#[tokio::test]
 async fn billable_usage_is_empty_because_there_are_no_prices() {
     let api = Api::new().await;
     let now = Env::system().now().as_secs();

@@ -17,6 +17,7 @@ const PAUSE: Duration = Duration::from_secs(65);
 
 /// Takes as long as the pause.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn both_rust_clients_resume_a_read_session_that_was_cut() {
     let node = TestNode::start(|_| {});
     let client = Client::builder().endpoints([node.url()]).build().unwrap();

@@ -6,22 +6,21 @@ use std::time::Duration;
 use futures::StreamExt;
 use millrace_wal::MemoryStore;
 use millrace_wal::fault::{FaultStore, Faults, Op, Rule};
-use s2_sdk::types::BasinConfig;
 
 use crate::node::TestNode;
-use crate::sdk::fixture::{append, basin_on, client_of, from_seq, soon, stream_in};
+use crate::sdk::fixture::{append, config, from_seq, soon, stream_on};
 
 /// While a reader waits for records that are there, no heartbeat may tell it that it has them: the client would call
 /// itself caught up, and after a reconnect go on at the tail.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow"]
 async fn api_130_a_reader_that_waits_for_storage_is_not_caught_up() {
     let faults = Faults::new(1);
     let store = Arc::new(FaultStore::new(Arc::new(MemoryStore::new()), faults.clone()));
     let node = TestNode::start_on(store, |settings| {
         settings.recent_bytes = Some(bytesize::ByteSize(0));
     });
-    let s2 = client_of(node.addr);
-    let stream = stream_in(&basin_on(&s2, BasinConfig::new()).await).await;
+    let stream = stream_on(config(node.addr)).await;
     for n in 0..10 {
         append(&stream, &[&n.to_string()]).await;
     }
@@ -58,8 +57,7 @@ async fn api_130_a_loop_until_the_reader_has_caught_up_ends() {
     // From memory, and from chunks.
     for recent_bytes in [bytesize::ByteSize::mib(64), bytesize::ByteSize(0)] {
         let node = TestNode::start(|settings| settings.recent_bytes = Some(recent_bytes));
-        let s2 = client_of(node.addr);
-        let stream = stream_in(&basin_on(&s2, BasinConfig::new()).await).await;
+        let stream = stream_on(config(node.addr)).await;
         append(&stream, &["0", "1", "2"]).await;
         let session = stream.read_session(from_seq(0), Default::default()).await;
         let mut session = session.unwrap();

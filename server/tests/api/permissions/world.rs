@@ -1,0 +1,116 @@
+//! The basin, stream and token that a row's request acts on.
+
+use millrace_api::access::Scope;
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use super::scopes::{Grant, PREFIX};
+use super::table::{IMPORT_START, Request, Row, Setup};
+use crate::http::support::unique;
+use crate::rules::batch;
+use crate::transport::{Call, Caller, List, Options, Refusal, Result, Transport, grpc};
+
+pub struct World<'a> {
+    pub row: &'a Row,
+    /// The operator, on this basin and stream.
+    pub root: Caller,
+    options: Options,
+}
+
+/// Issues a token, and returns its secret.
+pub async fn issue(root: &Caller, id: &str, grant: &Grant) -> String {
+    let token = json!({"id": id, "scope": grant.scope, "auto_prefix_streams": grant.auto_prefix});
+    let issued = root.ok(Call::IssueToken(token)).await;
+    issued["access_token"].as_str().unwrap().into()
+}
+
+impl<'a> World<'a> {
+    pub async fn new(root: &Caller, row: &'a Row) -> Self {
+        // No other name begins like this one without its last character.
+        let mut root = root
+            .in_basin(&(unique("basin") + "-bb"))
+            .on(&format!("{PREFIX}st"));
+        if row.setup != Setup::NoBasin {
+            let auto = row.setup == Setup::AutoCreate;
+            let config = json!({"create_stream_on_append": auto, "create_stream_on_read": auto});
+            root.ok(Call::CreateBasin(config)).await;
+        }
+        match row.setup {
+            Setup::Stream | Setup::Writer => drop(root.ok(Call::CreateStream(json!({}))).await),
+            Setup::Token => drop(issue(&root, &root.basin, &Scope::all().into()).await),
+            Setup::Import => {
+                let body = json!({"origin": "source", "start": {"seq_num": IMPORT_START, "timestamp": 5}});
+                let begun = root
+                    .ok(Call::Http(Method::PUT, "/v1/streams/{stream}/import", body))
+                    .await;
+                root.options.import = begun["import"]["id"].as_str().map(Into::into);
+            }
+            Setup::NoStream | Setup::NoBasin | Setup::AutoCreate => {}
+        }
+        let mut options = root.options.clone();
+        options.stream_config = row
+            .has_stream_config
+            .then(|| json!({"storage_class": "standard"}));
+        Self { row, root, options }
+    }
+
+    pub fn names(&self) -> [&str; 3] {
+        [&self.root.basin, &self.root.stream, &self.root.basin]
+    }
+
+    /// `api` with the names and options of the row's request.
+    pub fn caller(&self, api: &Caller, transport: Transport) -> Caller {
+        let api = api.over(transport).in_basin(&self.root.basin);
+        api.on(&self.root.stream)
+            .with(|it| it.options = self.options.clone())
+    }
+
+    /// Issues a token, and returns `api` with it.
+    pub async fn holder(&self, api: &Caller, grant: &Grant) -> Caller {
+        let api = api.with_token(&issue(&self.root, &unique("holder"), grant).await);
+        let prefix = if grant.auto_prefix { PREFIX } else { "" };
+        api.on(self.root.stream.strip_prefix(prefix).unwrap())
+    }
+
+    pub async fn send(&self, api: &Caller) -> Result<()> {
+        let api = &mut api.clone();
+        if self.row.setup == Setup::Writer {
+            api.options.writer = Some(grpc::new_writer(&self.root).await);
+        }
+        match &self.row.request {
+            Request::Call(call) => api.call(call.clone()).await.map(drop),
+            Request::Named(call) => api.call(call(api)).await.map(drop),
+            Request::Append(records) => {
+                let mut input = batch(records.clone());
+                input.match_seq_num = (self.row.setup == Setup::Import).then_some(IMPORT_START);
+                api.append(input).await.map(drop)
+            }
+            Request::Read => match api.read("seq_num=0").await {
+                Ok(_) | Err(Refusal::PastTail(_)) => Ok(()),
+                Err(refusal) => Err(refusal),
+            },
+        }
+    }
+
+    /// Everything that a request could change.
+    pub async fn state(&self) -> Vec<Result<Value>> {
+        let get = |path| Call::Http(Method::GET, path, Value::Null);
+        let own = || List::new(&self.root.basin, "", 0);
+        let mut calls = vec![
+            Call::ListBasins(own()),
+            Call::GetBasin,
+            get("/v1/basins/{basin}/import"),
+        ];
+        calls.extend([Call::ListTokens(own()), get("/v1/imports"), Call::GetStream]);
+        // That would create the stream.
+        calls.extend((self.row.setup != Setup::AutoCreate).then_some(Call::CheckTail));
+        let mut state = futures::future::join_all(calls.into_iter().map(|call| self.root.call(call))).await;
+        // The list of imports has a tail only while the stream is dormant.
+        let entries = state
+            .iter_mut()
+            .flatten()
+            .filter_map(|it| it.pointer_mut("/streams/0"));
+        entries.for_each(|entry| entry["tail"] = Value::Null);
+        state
+    }
+}
