@@ -18,7 +18,7 @@ use crate::upgrade::shown::everything;
 use crate::upgrade::then::Then;
 
 /// What nodes have said when they have done everything that they do for each other.
-const SAID: [&str; 23] = [
+const SAID: [&str; 22] = [
     "millrace.raft.v1.AppendRequest.entries",
     "millrace.raft.v1.VoteRequest.vote",
     "millrace.raft.v1.ReadIndexResponse.index",
@@ -27,7 +27,6 @@ const SAID: [&str; 23] = [
     "millrace.raft.v1.Command.register_node",
     "millrace.raft.v1.Command.create_stream",
     "millrace.raft.v1.Command.activate_stream",
-    "millrace.raft.v1.Command.deactivate_stream",
     "millrace.raft.v1.Command.commit_flush",
     "millrace.raft.v1.Command.commit_merge",
     "millrace.raft.v1.Command.pack_chain",
@@ -130,8 +129,12 @@ impl Members {
         assert!(checked["objects"].as_u64() > Some(0), "{checked}");
     }
 
-    /// Works until the nodes have sent every message in [`SAID`].
-    async fn send_every_message(&self) {
+    /// Works until the nodes have sent every message in [`SAID`], and have deactivated a stream.
+    async fn send_every_message(&self, version: u32) {
+        let deactivation = match version {
+            ..3 => "millrace.raft.v1.Command.deactivate_stream",
+            _ => "millrace.raft.v1.Command.deactivate_streams",
+        };
         let life = Life::new(self.urls(), "afterwards");
         life.begin().await.expect("a life as before");
         eventually("every message was sent", async || {
@@ -139,7 +142,11 @@ impl Members {
             life.go_on(2, pause).await.expect("appends go on");
             life.trim_all().await.expect("a trim");
             everything(&self.running[0].url).await;
-            let unsaid: Vec<_> = SAID.iter().filter(|said| !self.tap.has_heard(said)).collect();
+            let unsaid: Vec<_> = SAID
+                .into_iter()
+                .chain([deactivation])
+                .filter(|said| !self.tap.has_heard(said))
+                .collect();
             if unsaid.is_empty() { Ok(()) } else { Err(unsaid) }
         })
         .await;
@@ -152,15 +159,26 @@ impl Members {
     }
 }
 
+async fn assert_opens_and_sends_only_known_fields(release: &Release) {
+    eprintln!("release {}", release.name);
+    let members = Members::open(release, Tap::of(release)).await;
+    members.assert_whole_and_append().await;
+    members.back_up().await;
+    members.send_every_message(release.version).await;
+    members.stop().await.assert_known();
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clusters_of_earlier_releases_open_whole_and_send_only_known_fields() {
-    for release in releases::all() {
-        eprintln!("release {}", release.name);
-        let members = Members::open(&release, Tap::of(&release)).await;
-        members.assert_whole_and_append().await;
-        members.back_up().await;
-        members.send_every_message().await;
-        members.stop().await.assert_known();
+    for release in releases::all().iter().filter(|it| it.version < 3) {
+        assert_opens_and_sends_only_known_fields(release).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clusters_since_version_3_open_whole_and_send_only_known_fields() {
+    for release in releases::since(3) {
+        assert_opens_and_sends_only_known_fields(&release).await;
     }
 }
 
