@@ -48,4 +48,17 @@ impl AutoCreate {
         }
         Ok(())
     }
+
+    /// The same before `CheckTail`.
+    pub async fn apply_for_check_tail(
+        self,
+        access: &Access,
+        basin: &BasinName,
+        stream: &StreamName,
+    ) -> Result<(), Status> {
+        if let Some(config) = self.0 {
+            Box::pin(access.create_for_check_tail(basin, stream, *config)).await?;
+        }
+        Ok(())
+    }
 }

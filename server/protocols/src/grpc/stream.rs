@@ -118,9 +118,7 @@ async fn check_tail(State(entrance): State<Entrance>, request: Request) -> Reply
     let create = AutoCreate::of(&request)?;
     let request: CheckTailRequest = small(request).await?;
     let (basin, stream) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
-    create
-        .apply(&frontend, &basin, &stream, Intent::Read, None)
-        .await?;
+    create.apply_for_check_tail(&frontend, &basin, &stream).await?;
     let tail = frontend.check_tail(&basin, &stream).await;
     Ok(reply::message(&CheckTailResponse {
         tail: Some(tail.map_err(|e| status(&e))?.into()),

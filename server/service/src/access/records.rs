@@ -52,6 +52,30 @@ impl Access {
             Intent::Read => Operation::Read,
             Intent::Import(_) => Operation::CreateStream,
         };
+        self.create_for(operation, basin, stream, intent, config, key)
+            .await
+    }
+
+    /// Creates a missing stream before its tail is checked, which does not need the permission to read.
+    pub async fn create_for_check_tail(
+        &self,
+        basin: &BasinName,
+        stream: &StreamName,
+        config: Named<StreamConfig>,
+    ) -> Result<(), ServiceError> {
+        self.create_for(Operation::CheckTail, basin, stream, Intent::Read, config, None)
+            .await
+    }
+
+    async fn create_for(
+        &self,
+        operation: Operation,
+        basin: &BasinName,
+        stream: &StreamName,
+        intent: Intent,
+        config: Named<StreamConfig>,
+        key: Option<&RequestKey>,
+    ) -> Result<(), ServiceError> {
         let stream = self.enter(operation, basin, stream)?;
         let intent = self.intent(intent, basin, &stream)?;
         let created = self

@@ -150,7 +150,7 @@ pub fn rows() -> Vec<Row> {
         reads("check the tail", Stream, call(Call::CheckTail), &[Op::CheckTail], stream),
         changes("check the tail and create", AutoCreate, call(Call::CheckTail), &[Op::CheckTail], stream),
         changes("check the tail and create with a config", AutoCreate, call(Call::CheckTail), &[Op::CheckTail], stream)
-            .also(&[Op::Read]).with_stream_config(),
+            .with_stream_config(),
         reads("create a read link", Stream, call(Call::CreateLink), &[Op::Read], stream),
 
         reads("ask whether imports work", Stream, get("/v1/import"), &[], account),
