@@ -683,7 +683,7 @@ impl Measure {
             What::Backup { mib } => serde_json::to_string(&until_signal(backups(plan, mib))?)?,
             What::HotMoves(options) => {
                 serde_json::to_string(&until_signal(hot_moves(plan, options, |line| {
-                    eprintln!("{line}")
+                    eprintln!("{line}");
                 }))?)?
             }
             What::Replica { streams } => serde_json::to_string(&until_signal(replica(plan, streams))?)?,

@@ -90,7 +90,7 @@ async fn an_empty_stream_does_not_go_because_a_clock_was_wrong_when_it_became_em
         cell.world(node).set_clock(-WRONG_MS);
         let names = (0..12).map(|number| stream(format!("{node}/{number}")));
         for name in names.clone() {
-            cell.running(node).create_with(&name, config.clone()).await;
+            cell.running(node).create_with(&name, config).await;
         }
         sleep(ROUNDS).await;
         cell.world(node).set_clock(0);

@@ -186,7 +186,7 @@ impl Codecs {
         }
         if may_be_empty && is_number && field.supports_presence() {
             let zeroed = edit(sample, path, |message, field| {
-                message.set_field(field, field.default_value())
+                message.set_field(field, field.default_value());
             });
             variants.push(("zero", true, zeroed));
         }

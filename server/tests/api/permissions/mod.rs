@@ -239,7 +239,7 @@ impl Checker {
             // A node trusts a token for 1 ms after looking it up.
             sleep(Duration::from_millis(2)).await;
             gate.opened.cancel();
-            std::future::pending().await
+            std::future::pending::<()>().await;
         };
         tokio::select! {
             _ = self.expect(world, &api, "authn", "a token that is revoked before the body") => {}

@@ -312,7 +312,7 @@ pub async fn read_session(api: &Caller, query: &str) -> Result<Replies<ReadBatch
                 match memchr::memmem::find(&received, b"\n\n") {
                     Some(end) => break end + 2,
                     None => {
-                        received.extend_from_slice(&response.chunk().await.unwrap().expect("a last event"))
+                        received.extend_from_slice(&response.chunk().await.unwrap().expect("a last event"));
                     }
                 }
             };
