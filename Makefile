@@ -11,7 +11,7 @@ PROGRAM ?=
 HOURS ?= 8
 
 ENV := source dev/scripts/env.sh;
-RELEASE_PROGRAM = "$(or $(abspath $(PROGRAM)),$$CARGO_TARGET_DIR/release/stripped/millrace)"
+RELEASE_PROGRAM = "$(or $(PROGRAM),$$CARGO_TARGET_DIR/release/stripped/millrace)"
 PARTS := $(filter-out check test,$(shell sed -n 's/^part_\([a-z-]*\).*/\1/p' dev/scripts/parts.sh))
 
 .PHONY: help deps run test check verify night fix docs build dist dist-check bench clean $(PARTS)
@@ -57,7 +57,7 @@ dist: $(if $(PROGRAM),,build) ## Package the release binary, or PROGRAM, in ./di
 dist-check: ## Install and use everything in ./dist, as root; ARGS selects from tarball, wheel, deb, image, compose, cargo
 	@dev/scripts/dist/check.sh dist $(ARGS)
 
-bench: $(if $(PROGRAM),,$(if $(ARGS),build)) ## Run the benchmark that ARGS names, or list them (dev/bench/README.md)
+bench: $(if $(PROGRAM),,$(if $(filter -h --help,$(or $(ARGS),-h)),,build)) ## Run the benchmark that ARGS names, or list them (dev/bench/README.md)
 	@$(ENV) MILLRACE=$(RELEASE_PROGRAM) python3 -B dev/bench/run.py $(ARGS)
 
 clean: ## Remove Cargo's build output; keep the cached RocksDB and test tools

@@ -7,6 +7,7 @@
 #   ROUNDS    kills of `crash`, `bucket` and `stores`; rounds of `jepsen` and `upgrade`
 #   SEEDS     A..B for `sim`, instead of the saved runs
 #   RELEASE   the commit that `upgrade` starts from; default: each one in dev/releases
+#   ROLLS     how often `upgrade` switches all nodes back and forth
 #
 # A part that cannot run on this machine prints why, and exits with status 77.
 set -euo pipefail
@@ -25,6 +26,7 @@ sim=$CARGO_TARGET_DIR/checks/millrace-sim
 installed=$MILLRACE_CACHE/installed
 
 skip() { echo "$*"; exit 77; }
+no_arguments() { [ $# -eq 0 ] || { echo "parts.sh: this part takes no arguments (got $*)" >&2; exit 2; }; }
 need_root() { [ "$EUID" -eq 0 ] || skip "needs root"; }
 
 # These two build the programs of a profile, and set MILLRACE_BIN to the server to test.
@@ -62,7 +64,11 @@ part_test() { ## Unit tests, the API through every transport, and a few simulato
 part_slow-tests() { ## [ci] Clusters, real processes, short live faults, models, and tests that need an S3 server
   local status=0 reasons
   dev/scripts/deps.sh s3 openssl
+  install_fault_tools
+  use_dev
   dev/scripts/test.sh --test cluster --test process --test jepsen --test model "$@" || status=1
+  # Arguments select tests of those programs only.
+  [ $# -eq 0 ] || return $status
   s3_begin
   mapfile -t reasons < <(available_prerequisites)
   run_ignored_tests slow "${reasons[@]}" || status=1
@@ -72,12 +78,14 @@ part_slow-tests() { ## [ci] Clusters, real processes, short live faults, models,
 }
 
 part_doc-tests() { ## [ci] Examples in Rust documentation, and that every crate can be packaged
+  no_arguments "$@"
   use_dev
   dev/scripts/test.sh --doc --quiet
   dev/scripts/package.sh crates --no-verify --quiet
 }
 
 part_clients() { ## [ci] S2's Python and TypeScript SDKs, and the examples in the docs
+  no_arguments "$@"
   use_dev --example quickstart --example first_records
   dev/scripts/clients.sh "$MILLRACE_BIN"
 }
@@ -105,6 +113,7 @@ part_bench-tests() { ## Tests of the benchmark runner
 }
 
 part_long-tests() { ## Rust tests that take minutes
+  no_arguments "$@"
   run_ignored_tests "takes minutes"
 }
 
@@ -115,6 +124,7 @@ part_model() { ## Every interleaving of the protocol models; "seal --drop RULE" 
 }
 
 part_checks-build() { ## The optimized programs that the following parts share
+  no_arguments "$@"
   use_checks
 }
 
@@ -142,17 +152,17 @@ part_jepsen() { ## A live cluster under kills, pauses, partitions, and clock and
 }
 
 part_upgrade() { ## Rolling upgrades and rollbacks under load, from each earlier release
+  [ -z "${MILLRACE_RELEASE:-}" ] || : "${RELEASE:?must name the commit of MILLRACE_RELEASE}"
   use_checks
   local release old moves
-  for release in ${RELEASE:-dev/releases/*}; do
-    release=${release##*/}
+  for release in ${RELEASE:-$(ls dev/releases)}; do
     old=$(dev/scripts/release.sh "$release")
     # Streams move throughout, except beside 030deb2, which cannot move them.
     case $release in 030deb2*) moves=() ;; *) moves=(--moves) ;; esac
     "$jepsen" live --also "$old" --nemesis release --workload followers,sessions --rounds "${ROUNDS:-2}" "${moves[@]}" "$@"
     "$jepsen" measure upgrade --also "$old" --rolls "${ROLLS:-4}" "${moves[@]}"
   done
-  run_ignored_tests "needs the programs of earlier releases"
+  [ -n "${RELEASE:-}" ] || run_ignored_tests "needs the programs of earlier releases"
 }
 
 part_crash() { ## kill -9 of a standalone node under load, on a directory and on an S3 server
@@ -196,6 +206,7 @@ part_scale() { ## Autoscaling from 3 to 8 to 3 nodes under load and kills; --plo
 }
 
 part_cli() { ## S2's command line and SDKs, against `millrace server` and `millrace lite`
+  no_arguments "$@"
   use_dev
   S2=$(dev/scripts/s2.sh)
   export S2
@@ -214,6 +225,7 @@ part_slow-browser() { ## The browser tests that take minutes, and the console's 
 }
 
 part_monitoring() { ## Alerts and dashboard queries, on a Prometheus that scrapes a cluster
+  no_arguments "$@"
   use_checks
   dev/scripts/monitoring.sh "$MILLRACE_BIN"
 }
@@ -226,11 +238,12 @@ part_chart() { ## The Helm chart on a Kubernetes control plane; Values, Standalo
   dev/scripts/chart.sh "$MILLRACE_BIN" "$@"
 }
 
-part_fuzz() { ## Each fuzz target for 20 seconds, or as many as the argument says
-  dev/scripts/fuzz.sh "${1:-20}"
+part_fuzz() { ## Each fuzz target for 20 seconds, or as many as the argument says; TARGET FILE repeats one input
+  dev/scripts/fuzz.sh "${@:-20}"
 }
 
 part_crates() { ## Each crate builds from its package
+  no_arguments "$@"
   dev/scripts/package.sh crates
 }
 

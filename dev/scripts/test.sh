@@ -17,6 +17,8 @@ case " $* " in
   *" -p"* | *" --package"*) build=(--locked) ;;
 esac
 [ $# -gt 0 ] || set -- --tests
+# These tests start `millrace`, which Cargo does not build for another package.
+[[ " $* " != *" --test jepsen "* ]] || with_commit build_dev
 
 # Many tests mostly wait, so run more of them than there are cores.
 threads=$(($(nproc) + 4))
@@ -25,5 +27,12 @@ export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$threads} NEXTEST_TEST_THREADS=${N
 if [[ " $* " != *" --doc "* ]] && cargo nextest --version > /dev/null 2>&1; then
   with_commit cargo nextest run "${build[@]}" "$@"
 else
-  with_commit cargo test --no-fail-fast "${build[@]}" "$@"
+  # Like nextest, fail if a filter matches nothing.
+  log=$(mktemp "${TMPDIR:-/tmp}/millrace-test.XXXXXX")
+  trap 'rm -f "$log"' EXIT
+  with_commit cargo test --no-fail-fast "${build[@]}" "$@" | tee "$log"
+  if grep -q '^test result: ' "$log" && ! grep -q '^test result: ok. [1-9]' "$log"; then
+    echo "test.sh: no test ran" >&2
+    exit 1
+  fi
 fi

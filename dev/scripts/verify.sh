@@ -13,10 +13,14 @@ source dev/scripts/env.sh
 
 describe() { sed -n 's/^part_\([a-z-]*\)() { ## /\1 /p' dev/scripts/parts.sh; }
 
-# A hash of the working copy, including uncommitted changes and new files.
+# A hash of the working copy, including uncommitted changes and new files, and of the variables that change what runs.
 fingerprint() {
-  { git rev-parse 'HEAD^{tree}'; git diff HEAD --binary; git ls-files -z --others --exclude-standard | xargs -0r sha256sum; } \
-    | sha256sum | cut -c 1-12
+  {
+    git rev-parse 'HEAD^{tree}'
+    git diff HEAD --binary
+    git ls-files -z --others --exclude-standard | xargs -0r sha256sum
+    env | sed -nE '/^(PROGRAM|ROUNDS|ROLLS|SEEDS|RELEASE|MILLRACE_(BIN|RELEASE)|PROPTEST_[A-Z_]+)=./p' | sort
+  } | sha256sum | cut -c 1-12
 }
 
 # report PART SECONDS RESULT
@@ -39,6 +43,7 @@ for word in "$@"; do
 done
 [ $# -gt 0 ] || mapfile -t parts < <(describe | cut -d ' ' -f 1)
 
+git rev-parse HEAD > /dev/null 2>&1 || { echo "verify.sh: needs git, and a clone of the repository" >&2; exit 1; }
 logs=$MILLRACE_CACHE/verify/$(fingerprint)
 mkdir -p "$logs"
 echo "Logs are in $logs"
@@ -62,7 +67,11 @@ for part in "${parts[@]}"; do
   fi
   seconds=$((SECONDS - start))
   case $status in
-    0) echo "$seconds" > "$passed"; report "$part" "$seconds" passed ;;
+    0)
+      echo "$seconds" > "$passed"
+      report "$part" "$seconds" passed
+      sed -n 's/^skipped: /    &/p' "$log"
+      ;;
     77) skipped+=("$part"); report "$part" "$seconds" "skipped: $(tail -n 1 "$log")" ;;
     *)
       failed+=("$part")
