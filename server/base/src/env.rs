@@ -226,8 +226,9 @@ fn for_backups(mut variables: BTreeMap<String, String>) -> BTreeMap<String, Stri
     variables
 }
 
-/// Connections that wait to be accepted. Beyond this the kernel drops attempts, and clients pause for seconds.
-const BACKLOG: u32 = 1024;
+/// Connections that wait to be accepted. Beyond this the kernel drops attempts, and clients pause for seconds. This
+/// is the most that Linux allows by default (`net.core.somaxconn`).
+const BACKLOG: u32 = 4096;
 /// Bytes that the kernel holds for a connection beyond those in flight. Without a limit it takes megabytes and asks for
 /// more only when a third of them has left, so that a slow reader looks like a stalled one.
 #[cfg(target_os = "linux")]
