@@ -12,9 +12,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::Round;
+use super::digest::Digest;
 use super::fault::{Fault, PATIENCE};
 use crate::live::cluster::{Cluster, Metadata, Plan};
-use crate::live::judge::last_reads;
 use crate::live::report::{FaultReport, RoundReport};
 use crate::live::run::{CLIENTS_END_WITHIN, basin_of, ended_by_themselves, judge_all, outcomes};
 use crate::live::{BASIN, builder_of, way_to};
@@ -33,6 +33,8 @@ pub(super) struct Job {
     serving: usize,
     /// Of the rounds so far.
     tracks: Vec<Track>,
+    /// Of those tracks, at the end of their round.
+    digests: Vec<Digest>,
     /// Streams whose creation was acknowledged.
     created: BTreeSet<String>,
     seed: u64,
@@ -50,6 +52,7 @@ impl Job {
             metadata,
             serving: 0,
             tracks: Vec::new(),
+            digests: Vec::new(),
             created: BTreeSet::new(),
             seed,
         })
@@ -127,7 +130,12 @@ impl Job {
             findings,
         };
         let stays = |track: &Track| !track.deleted && !track.may_vanish;
-        self.tracks.extend(tracks.into_iter().filter(stays));
+        for track in tracks.into_iter().filter(stays) {
+            if report.findings.is_empty() {
+                self.digests.push(Digest::of(&self.basin()?, &track).await?);
+            }
+            self.tracks.push(track);
+        }
         Ok(report)
     }
 
@@ -145,6 +153,10 @@ impl Job {
                 .fault
                 .inject(&mut self.cluster, self.metadata, self.serving, &mut rng)
                 .await?;
+            // A node that says that it is ready answers at the first attempt.
+            if let Some(digest) = self.digests.first() {
+                digest.check(&self.basin()?).await.map_err(anyhow::Error::msg)?;
+            }
         }
         acknowledges(pulse).await
     }
@@ -157,11 +169,18 @@ impl Job {
         self.cluster.start_node(self.serving)?;
         self.cluster.serves(self.serving, PATIENCE).await?;
         let (basin, mut findings) = (self.basin()?, Vec::new());
-        for track in &self.tracks {
-            // It compares what it reads with what the clients were shown.
-            last_reads(track, std::slice::from_ref(&basin), PATIENCE).await;
-            let found = track.findings.list().into_iter();
-            findings.extend(found.map(|text| format!("{} at the end: {text}", track.stream)));
+        for digest in &self.digests {
+            findings.extend(digest.check(&basin).await.err());
+        }
+        let dir = self.cluster.plan().dir.join("end");
+        for judged in judge_all(&dir, &self.tracks, &[basin], false).await? {
+            let stream = &judged.stream;
+            findings.extend(
+                judged
+                    .findings
+                    .iter()
+                    .map(|text| format!("{stream} at the end: {text}")),
+            );
         }
         ensure!(
             !self.created.is_empty(),

@@ -1,5 +1,6 @@
 //! Tests a standalone node: kills it under load and, if its metadata is in the store, has other processes take over.
 
+mod digest;
 mod fault;
 mod job;
 
