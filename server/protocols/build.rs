@@ -1,6 +1,6 @@
 //! Generates the servers of the public gRPC services, whose messages are those of `millrace-api`.
 
-/// The service for records is written by hand: see `frontend/grpc/stream.rs`.
+/// The service for records is written by hand: see `src/grpc/stream.rs`.
 const SERVICES: [&str; 2] = ["millrace/v1/account.proto", "millrace/v1/basin.proto"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

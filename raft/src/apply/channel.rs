@@ -270,7 +270,7 @@ fn must_be_registered(txn: &Txn<'_>, c: &AssignChannel) -> Outcome<()> {
     if c.gens.is_empty() || c.gens.len() > GENS_MAX {
         return Err(Refused::Invalid(format!("an epoch is written to 1 to {GENS_MAX} zones")).into());
     }
-    let registered = txn.rows::<Zones>(&[], None, STEP)?;
+    let registered = txn.rows::<Zones>(&[], None, STEP.max(GENS_MAX))?;
     for (at, wanted) in c.gens.iter().enumerate() {
         if c.gens[..at].contains(wanted) {
             return Err(Refused::Invalid(format!("zone gen {wanted} is named twice")).into());

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! [`prost`] would copy every message into one buffer. Here its large parts stay where they are. What the messages mean
-//! is up to the users of this module: `frontend/grpc` for clients, `peer` and others for nodes.
+//! is up to the users of this module: `grpc` for clients, `peer` and others for nodes.
 
 pub mod calls;
 pub mod chunks;

@@ -1,8 +1,9 @@
 //! Appends that race with each other, with reads, with changes and with deletion.
 
 use futures::future::join_all;
-use millrace_testkit::wait::eventually;
+use millrace_testkit::wait::{PATIENCE, eventually};
 use serde_json::json;
+use tokio::time::timeout;
 
 use super::deletion::slow_to_delete;
 use super::*;
@@ -100,7 +101,13 @@ async fn changes_of_config_lose_no_append() {
 async fn an_append_that_races_with_a_deletion_is_before_it_or_refused() {
     let (node, pending) = (slow_to_delete(), "stream_deletion_pending");
     let rule = async |api: Caller| {
-        let single = |_| eventually("it is refused", async || api.append(input(&["x"])).await.err());
+        // Without a pause, so that an append is under way at the deletion.
+        let until_refused = async || loop {
+            if let Err(refusal) = api.append(input(&["x"])).await {
+                break refusal;
+            }
+        };
+        let single = |_| async { timeout(PATIENCE, until_refused()).await.expect("a refusal") };
         let mut session = api.append_session().await.unwrap();
         let pipelined = async {
             (0..20).for_each(|_| session.submit(input(&["x"])));

@@ -1,18 +1,18 @@
 //! The tail fan-out: all sessions of a node that wait for the same record share one question to the stream's owner, and
-//! one encoded reply. Paths are those under `server/src`.
+//! one encoded reply. Steps 1 to 4 are in this crate, 5 in `base` and 6 in `protocols`.
 //!
 //! ```text
 //!                        the owner of the stream, on this node or another
 //!               one question ▲           │ one answer: frames from memory
 //!                            │           ▼
-//!  1  frontend/service/fan_out/mod.rs        joins all waits for the same (stream, record)
-//!  2  frontend/service/fan_out/encoded.rs    frames and compresses the answer, once for each protocol
+//!  1  operations/fan_out/mod.rs              joins all waits for the same (stream, record)
+//!  2  operations/fan_out/encoded.rs          frames and compresses the answer, once for each protocol
 //!                  ┌─────────┼──────────┐
-//!  3  frontend/service/read/at_tail.rs       each session at the tail takes the encoded chunks as they are
-//!  4  frontend/session/read.rs               gives them to its response body; the session's own code sleeps
+//!  3  operations/read/at_tail.rs             each session at the tail takes the encoded chunks as they are
+//!  4  session/read.rs                        gives them to its response body; the session's own code sleeps
 //!  5  rpc/output.rs                          the response body, read by the connection
 //!                  └─────────┼──────────┘
-//!  6  frontend/listener/gather.rs            the writes of all sessions of a connection, in one system call
+//!  6  listener/gather.rs                     the writes of all sessions of a connection, in one system call
 //! ```
 //!
 //! What a thousand followers cost is mostly the memory that each of them touches: hence the shared reply, and sessions
