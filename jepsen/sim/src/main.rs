@@ -107,7 +107,7 @@ struct ManyBugs {
     bugs: Vec<Bug>,
 
     /// The first seed, and the one behind the last
-    #[arg(long, value_name = "A..B", value_parser = parse_seeds, default_value = "1..31")]
+    #[arg(long, value_name = "A..B", value_parser = parse_seeds, default_value = "1..301")]
     seeds: Range<u64>,
 
     /// How many at a time
