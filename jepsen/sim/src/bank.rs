@@ -10,11 +10,11 @@ use crate::jobs;
 use crate::speed::Speed;
 
 /// The runs that are kept in a directory: the lines of all its files, in order of their names. What follows a `#` is
-/// for people. With `brief`, only the runs that have a comment beside or directly above them.
+/// for people.
 ///
 /// # Errors
 /// If it cannot be read.
-pub fn kept(dir: &Path, brief: bool) -> anyhow::Result<Vec<Vec<String>>> {
+pub fn kept(dir: &Path) -> anyhow::Result<Vec<Vec<String>>> {
     let cannot = || format!("cannot read {}", dir.display());
     let mut files = std::fs::read_dir(dir)
         .with_context(cannot)?
@@ -25,15 +25,11 @@ pub fn kept(dir: &Path, brief: bool) -> anyhow::Result<Vec<Vec<String>>> {
     let mut runs = Vec::new();
     for file in files {
         let text = std::fs::read_to_string(&file).with_context(cannot)?;
-        let mut commented = false;
-        for line in text.lines() {
-            commented |= line.contains('#');
-            let run = line.split('#').next().unwrap_or_default();
-            let words: Vec<_> = run.split_whitespace().map(str::to_owned).collect();
-            if !words.is_empty() && (std::mem::take(&mut commented) || !brief) {
-                runs.push(words);
-            }
-        }
+        let lines = text
+            .lines()
+            .map(|line| line.split('#').next().unwrap_or_default());
+        let words = lines.map(|line| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>());
+        runs.extend(words.filter(|words| !words.is_empty()));
     }
     Ok(runs)
 }
@@ -95,14 +91,6 @@ mod tests {
         std::fs::write(dir.path().join("b"), "run --seed 2\n").unwrap();
         std::fs::write(dir.path().join("a"), "# why\n\nrun --seed 1 # because\n").unwrap();
         let run = |seed: &str| ["run", "--seed", seed].map(str::to_owned).to_vec();
-        assert_eq!(kept(dir.path(), false).unwrap(), [run("1"), run("2")]);
-    }
-
-    #[test]
-    fn a_brief_bank_has_one_run_for_each_comment() {
-        let dir = tempfile::tempdir().unwrap();
-        let lines = "# why\n1\n2\n3 # because\n4\n# and\n# so on\n5\n6\n";
-        std::fs::write(dir.path().join("a"), lines).unwrap();
-        assert_eq!(kept(dir.path(), true).unwrap(), [["1"], ["3"], ["5"]]);
+        assert_eq!(kept(dir.path()).unwrap(), [run("1"), run("2")]);
     }
 }

@@ -146,10 +146,6 @@ struct ManySeeds {
     #[arg(long, value_name = "DIR", conflicts_with = "seeds")]
     dir: Option<PathBuf>,
 
-    /// With --dir, only the runs that have a comment beside or directly above them
-    #[arg(long, requires = "dir")]
-    brief: bool,
-
     /// How many at a time
     #[arg(long, default_value_t = 1)]
     jobs: usize,
@@ -390,7 +386,7 @@ fn run(seed: u64, args: RunArgs) -> anyhow::Result<bool> {
 
 fn run_bank(bank: &ManySeeds) -> anyhow::Result<bool> {
     let runs = match &bank.dir {
-        Some(dir) => bank::kept(dir, bank.brief)?,
+        Some(dir) => bank::kept(dir)?,
         None => {
             let seeds = bank.seeds.clone().unwrap_or_default();
             let run = |seed| [vec!["run".to_owned()], bank.run.of(seed)].concat();
