@@ -429,14 +429,7 @@ impl Cluster {
             .with_context(|| format!("node {} does not serve", node + 1))
     }
 
-    /// CPU time that the processes of all nodes have used, in seconds.
-    pub fn cpu_seconds(&self) -> anyhow::Result<f64> {
-        let processes = (0..self.len()).filter_map(|node| self.pid(node));
-        let ticks = processes.map(cpu_ticks).sum::<anyhow::Result<u64>>()?;
-        Ok(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
-    }
-
-    /// The same of one node.
+    /// CPU time that a node's process has used, in seconds.
     pub fn cpu_seconds_of(&self, node: usize) -> anyhow::Result<f64> {
         let pid = self
             .pid(node)

@@ -295,6 +295,19 @@ const NO_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ip
 mod tests {
     use super::*;
 
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn thousands_of_connections_wait_to_be_accepted() {
+        let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
+        let listener = TcpNetwork.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        for number in 0..allowed.trim().parse::<u32>().unwrap().min(2000) {
+            // A connection stays in the queue after the client closes it.
+            let connected = std::net::TcpStream::connect_timeout(&addr, std::time::Duration::from_secs(30));
+            assert!(connected.is_ok(), "connection {number}: {connected:?}");
+        }
+    }
+
     #[test]
     fn backup_credentials_replace_those_of_their_provider_as_a_whole() {
         let set = [
