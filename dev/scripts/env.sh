@@ -21,13 +21,11 @@ DEV_BUILD=(--locked --workspace --no-default-features --features
 
 # Cargo, with the RocksDB archive for the profile that the arguments select. The archive is built if it is missing.
 cargo() {
-  local kind=dev rocksdb="$MILLRACE_ROOT/dev/scripts/rocksdb.sh" argument
-  for argument in "$@"; do
-    case $argument in
-      --) break ;;
-      install | -r | --release | --profile* | --cargo-profile*) kind=release ;;
-    esac
-  done
+  local kind=dev rocksdb="$MILLRACE_ROOT/dev/scripts/rocksdb.sh" options=" $* "
+  case "${options%% -- *} " in
+    *" --debug "*) ;;
+    " install "* | *" -r "* | *" --release "* | *profile[\ =]"release "*) kind=release ;;
+  esac
   case ${1:-} in
     check | clean | clippy | fmt | metadata | tree) ;;
     *) [[ " $* " = *" --version "* ]] || "$rocksdb" build "$kind" || return ;;

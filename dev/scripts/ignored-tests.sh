@@ -36,19 +36,20 @@ with tempfile.NamedTemporaryFile(dir=os.environ.get("TMPDIR", "/tmp")) as file:
 PYTHON
 }
 
+# On each line, a check and the reason that it satisfies.
+PREREQUISITES='true needs a store in MILLRACE_TEST_STORE_URL or MILLRACE_TEST_S3_URL
+has_only_loopback needs a network with only loopback
+can_mount_tmpfs needs permission to mount a tmpfs
+has_tmp_on_disk needs a temporary directory on a disk
+has_kept_nodes needs archives of nodes
+has_libfaketime needs libfaketime'
+
 # Prints the reasons whose prerequisites this machine has. The caller starts the S3 server.
 available_prerequisites() {
   local check reason
   while read -r check reason; do
     if "$check" 2> /dev/null; then echo "$reason"; else echo "skipped: the tests marked \"$reason\"" >&2; fi
-  done <<'REASONS'
-true needs a store in MILLRACE_TEST_STORE_URL or MILLRACE_TEST_S3_URL
-has_only_loopback needs a network with only loopback
-can_mount_tmpfs needs permission to mount a tmpfs
-has_tmp_on_disk needs a temporary directory on a disk
-has_kept_nodes needs archives of nodes
-has_libfaketime needs libfaketime
-REASONS
+  done <<< "$PREREQUISITES"
 }
 
 # run_ignored_tests REASON…: runs the tests whose reason starts with one of these. Each must match a test.
@@ -61,4 +62,14 @@ run_ignored_tests() {
     mapfile -t -O ${#names[@]} names <<< "$found"
   done
   dev/scripts/test.sh --lib --bins --test '*' -- --ignored "${names[@]}"
+}
+
+# Fails if a test is ignored for a reason that no part runs, unless it is a measurement or a helper.
+check_ignore_reasons() {
+  local known=(slow "takes minutes" "needs the programs of earlier releases" "needs a store in MILLRACE_TEST_STORE_URL"
+    "a measurement" "prints measurements" "the test below runs it" "writes what dev/scripts/keep.sh keeps")
+  mapfile -t -O ${#known[@]} known < <(cut -d ' ' -f 2- <<< "$PREREQUISITES")
+  git grep -n --untracked '^ *#\[ignore' -- '*.rs' | grep -vF "$(printf '#[ignore = "%s\n' "${known[@]}")" || return 0
+  echo "No part of make verify runs these tests. Use a reason from dev/scripts/ignored-tests.sh."
+  return 1
 }

@@ -2,9 +2,7 @@
 # Builds Millrace as those do who have no checkout: each crate from its package, and the program by `cargo install --git`.
 #
 #   dev/scripts/package.sh crates [OPTIONS OF cargo package]
-#   dev/scripts/package.sh program      takes what is committed
-#
-# With INSTALL_ROOT, the program is installed under that directory and kept.
+#   dev/scripts/package.sh program ROOT [OPTIONS OF cargo install]      installs the last commit under ROOT
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 source dev/scripts/env.sh
@@ -19,17 +17,18 @@ crates() {
     cargo package --locked --workspace --exclude millrace-testkit --allow-dirty "$@"
 }
 
-# Dependencies are shared with `make build`. Cargo would also keep our build scripts' output, and with it the name of an
-# earlier commit.
+# Dependencies are shared with the other builds. Cargo would also reuse the output of our build scripts for the next
+# commit, so what this build adds for our crates is removed afterwards.
 program() {
-  local root=${INSTALL_ROOT:-$work}
-  rm -rf "$CARGO_TARGET_DIR"/release/{.fingerprint,build}/millrace-*
-  cargo install --locked --git "file://$PWD" --root "$root" millrace-server
-  "$root/bin/millrace" --version | grep -F "$(git rev-parse --short=7 HEAD)"
+  touch "$work/started"
+  trap 'find "$CARGO_TARGET_DIR"/*/{.fingerprint,build} -maxdepth 1 -name "millrace-*" -newer "$work/started" \
+    -exec rm -rf {} +; rm -rf "$work"' EXIT
+  cargo install --locked --git "file://$PWD" --root "$1" "${@:2}" millrace-server
+  "$1/bin/millrace" --version | grep -F "$(git rev-parse --short=7 HEAD)"
 }
 
 case "${1:-}" in
   crates) crates "${@:2}" ;;
-  program) program ;;
+  program) program "${@:2}" ;;
   *) sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//p}' "$0"; exit 2 ;;
 esac

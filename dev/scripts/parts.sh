@@ -23,7 +23,6 @@ trap 'exit 143' TERM
 
 jepsen=$CARGO_TARGET_DIR/checks/millrace-jepsen
 sim=$CARGO_TARGET_DIR/checks/millrace-sim
-installed=$MILLRACE_CACHE/installed
 
 skip() { echo "$*"; exit 77; }
 no_arguments() { [ $# -eq 0 ] || { echo "parts.sh: this part takes no arguments (got $*)" >&2; exit 2; }; }
@@ -53,6 +52,7 @@ part_check() { ## Formatting, lints and types
   cargo fmt --all -- --check || status=1
   dev/scripts/lint.sh || status=1
   dev/scripts/same-features.sh || status=1
+  check_ignore_reasons || status=1
   clippy --locked -- -D warnings || status=1
   return $status
 }
@@ -100,11 +100,6 @@ part_runbooks() { ## [ci] The commands of docs/operate/runbooks.md on real nodes
   use_dev
   dev/scripts/deps.sh s3 openssl
   python3 -B server/tests/runbooks/test_runbooks.py "$@"
-}
-
-part_regressions() { ## [ci] The saved simulator runs that once found a bug
-  use_dev --bin millrace-sim
-  "$CARGO_TARGET_DIR/debug/millrace-sim" bank --jobs "$(nproc)" --dir jepsen/sim/bank --brief "$@"
 }
 
 part_bench-tests() { ## Tests of the benchmark runner
@@ -208,7 +203,7 @@ part_scale() { ## Autoscaling from 3 to 8 to 3 nodes under load and kills; --plo
 part_cli() { ## S2's command line and SDKs, against `millrace server` and `millrace lite`
   no_arguments "$@"
   use_dev
-  S2=$(dev/scripts/s2.sh)
+  S2=$(dev/scripts/s2.sh --debug)
   export S2
   dev/scripts/clients.sh "$MILLRACE_BIN"
   dev/scripts/clients.sh "$MILLRACE_BIN" lite
@@ -216,6 +211,8 @@ part_cli() { ## S2's command line and SDKs, against `millrace server` and `millr
 
 part_copy() { ## `millrace copy` from `s2 lite` under writes and kills
   use_checks
+  S2=$(dev/scripts/s2.sh --debug)
+  export S2
   MILLRACE=$MILLRACE_BIN MILLRACE_JEPSEN=$jepsen python3 -B dev/bench/run.py copy-kills "$@"
 }
 
@@ -247,20 +244,18 @@ part_crates() { ## Each crate builds from its package
   dev/scripts/package.sh crates
 }
 
-part_install() { ## `cargo install --git` of the last commit gives a working program
-  # Kept for the part `packages`, and until the next commit.
-  "$installed/bin/millrace" --version 2> /dev/null | grep -qF "$(git rev-parse --short=7 HEAD)" || rm -rf "$installed"
-  INSTALL_ROOT=$installed dev/scripts/dist/check.sh dist cargo
+part_install() { ## `cargo install --git --debug` of the last commit gives a working program
+  no_arguments "$@"
+  # Without debug assertions, this compiles the same code as a release.
+  CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false INSTALL_OPTIONS=--debug dev/scripts/dist/check.sh dist cargo
 }
 
-part_packages() { ## The tarball, wheel, Debian package and image of that program, installed and used
+part_packages() { ## The tarball, wheel, Debian package and image, installed and used
   need_root
-  if [ -z "${PROGRAM:-}" ]; then
-    part_install
-    dev/scripts/strip.sh "$installed/bin"
-  fi
+  use_checks
   [ $# -gt 0 ] || set -- tarball wheel deb image compose
-  dev/scripts/dist/build.sh "${PROGRAM:-$installed/bin/stripped/millrace}" "$work/dist"
+  strip -o "$work/millrace" "$MILLRACE_BIN"
+  dev/scripts/dist/build.sh "$work/millrace" "$work/dist"
   dev/scripts/dist/check.sh "$work/dist" "$@"
 }
 

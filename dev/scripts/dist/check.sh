@@ -8,7 +8,7 @@
 #   deb       installed, upgraded, removed and purged in a Debian root that runs systemd; lintian. Needs root
 #   image     run by runc without privileges, as `server` and as `lite`, also on an S3 server. Needs root
 #   compose   both Compose files, run by Podman. Needs root, and Compose 2 or later
-#   cargo     `cargo install --git` of the current commit. Set INSTALL_ROOT to keep the result, or to use a kept one
+#   cargo     `cargo install --git` of the current commit. INSTALL_OPTIONS are passed to it
 set -euo pipefail
 # shellcheck source=dev/scripts/dist/common.sh
 source "$(dirname "${BASH_SOURCE[0]}")/common.sh"

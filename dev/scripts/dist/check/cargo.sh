@@ -3,12 +3,7 @@
 # shellcheck source=dev/scripts/dist/check/support.sh
 source "$(dirname "${BASH_SOURCE[0]}")/support.sh"
 
-export INSTALL_ROOT=${INSTALL_ROOT:-$work/installed}
-[[ $INSTALL_ROOT = /* ]] || die "INSTALL_ROOT must be an absolute path (got $INSTALL_ROOT)"
-if [ -x "$INSTALL_ROOT/bin/millrace" ]; then
-  echo "using $INSTALL_ROOT, which has $("$INSTALL_ROOT/bin/millrace" --version)"
-else
-  "$repo/dev/scripts/deps.sh" build
-  "$repo/dev/scripts/package.sh" program
-fi
-exercise_program cargo "$INSTALL_ROOT/bin/millrace"
+read -r -a options <<< "${INSTALL_OPTIONS:-}"
+"$repo/dev/scripts/deps.sh" build
+"$repo/dev/scripts/package.sh" program "$work/installed" "${options[@]}"
+exercise_program cargo "$work/installed/bin/millrace"
