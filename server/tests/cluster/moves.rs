@@ -10,10 +10,12 @@ use bytesize::ByteSize;
 use futures::future::{join, join_all, join4};
 use millrace_api::batch::AppendBatch;
 use millrace_api::name::StreamName;
-use millrace_server_node::config::Settings;
+use millrace_server_node::admin::args::Reach;
+use millrace_server_node::admin::client::Client;
+use millrace_server_node::admin::pb::{ListMovesRequest, moved_stream::Outcome};
+use millrace_server_node::config::{CLUSTER_NAME_DEFAULT, Role, Settings};
 use millrace_server_service::cipher::RequestKey;
 use millrace_server_service::operations::types::ReadEvent;
-use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use crate::cell::{Cell, PATIENCE, batch, batch_with, decode, eventually, stream};
@@ -53,6 +55,18 @@ pub async fn write(cell: &Cell, name: &StreamName, stop: &AtomicBool) -> u64 {
         acked += 1;
     }
     sent
+}
+
+/// Like `write`, at ten appends a second. With a paused clock, the load does not depend on the machine.
+pub async fn write_steadily(cell: &Cell, name: &StreamName, stop: &AtomicBool) -> u64 {
+    let mut written = 0;
+    while !stop.load(Ordering::Relaxed) {
+        let ack = cell.append(0, name, "record").await;
+        assert_eq!(ack.expect("no client sees a move").start.seq_num, written);
+        written += 1;
+        sleep(Duration::from_millis(100)).await;
+    }
+    written
 }
 
 /// Follows the stream until it has seen `wanted` records, once that is known.
@@ -252,7 +266,7 @@ async fn a_session_goes_on_after_its_stream_has_rested() {
 }
 
 /// With marks so low that a few appends a second fill a channel.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn full_channels_get_another_one_that_takes_streams_from_them() {
     let cell = Cell::start_with(|settings| Settings {
         channels: Some(1),
@@ -271,7 +285,7 @@ async fn full_channels_get_another_one_that_takes_streams_from_them() {
     let there: BTreeSet<_> = channels.iter().map(|it| it.channel).collect();
     assert_eq!(there.len(), 3, "one for each node");
     let stop = AtomicBool::new(false);
-    let writing = join_all(names.iter().map(|name| write(&cell, name, &stop)));
+    let writing = join_all(names.iter().map(|name| write_steadily(&cell, name, &stop)));
     let relieved = async {
         let is_relieved = |name: &StreamName| cell.channel_of(name).is_some_and(|it| !there.contains(&it));
         eventually("a new channel has a stream", async || {
@@ -283,12 +297,17 @@ async fn full_channels_get_another_one_that_takes_streams_from_them() {
     timeout(PATIENCE, join(writing, relieved))
         .await
         .expect("another channel has a stream");
-    let told = cell.admin(&["moves"]).await;
-    let created = |it: &&Value| it["outcome"] == "created";
-    let created = told.as_array().expect("a list").iter().find(created);
-    assert_eq!(
-        created.expect("it says so")["why"],
-        "all standard channels are full"
-    );
+    // The command line cannot reach nodes whose clock is paused.
+    let leader = cell.cluster_addrs()[cell.leader().await].to_string();
+    let reach = Reach {
+        cluster: CLUSTER_NAME_DEFAULT.into(),
+        nodes: vec![leader.clone()],
+        tls: None,
+    };
+    let client = Client::new(reach, cell.guest(Role::Frontend).env, PATIENCE).expect("a client");
+    let listed = client.admin(&leader).list_moves(ListMovesRequest {}).await;
+    let moves = listed.expect("a list").into_inner().moves;
+    let created = moves.iter().find(|it| it.outcome == Some(Outcome::Created(true)));
+    assert_eq!(created.expect("it says so").why, "all standard channels are full");
     cell.stop_all().await;
 }

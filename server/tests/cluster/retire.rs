@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use crate::cell::{Cell, PATIENCE, batch, eventually, express, stream};
-use crate::moves::{follow, write};
+use crate::moves::{follow, write, write_steadily};
 
 fn records(cell: &Cell) -> Vec<ChannelRecord> {
     cell.meta(0).state().channels().expect("channels")
@@ -294,7 +294,7 @@ async fn spare_channels_make_no_store_requests() {
     cell.stop_all().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_burst_spreads_to_spare_channels_which_are_spare_again_afterwards() {
     let cell = three_channels(|settings| Settings {
         channels_in_use_min: None,
@@ -316,7 +316,7 @@ async fn a_burst_spreads_to_spare_channels_which_are_spare_again_afterwards() {
         channels.collect::<BTreeSet<_>>().len()
     };
     let stop = AtomicBool::new(false);
-    let writing = join_all(names.iter().map(|name| write(&cell, name, &stop)));
+    let writing = join_all(names.iter().map(|name| write_steadily(&cell, name, &stop)));
     let spread = async {
         eventually("all channels have streams", async || channels() == 3).await;
         stop.store(true, Ordering::Relaxed);
