@@ -261,8 +261,8 @@ class Cluster(Case):
             evict("millrace-1")
         self.refused(release, "would interrupt the quorum", settings={})
         release.check()
-        kubelet.held = set()
         release.uninstall()
+        kubelet.held = set()
 
     def test_workers_follow_the_load_beside_caches(self) -> None:
         # One client is a high load. Caches must be spared the settings that they would refuse.
