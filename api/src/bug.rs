@@ -105,6 +105,14 @@ bugs! {
     MovedAsRefused => "moved-as-refused",
     /// A session does not answer "not applied" for an input that it has sent again and that is still unanswered.
     ResentAsRefused => "resent-as-refused",
+    /// A session holds no room for an append while it waits for its own lock.
+    RoomBeforeLock => "room-before-lock",
+    /// Appends that a node forwards do not take the room of those for its own channels.
+    OneAppendRoom => "one-append-room",
+    /// A node that the others cannot reach loses its channels, although its heartbeats arrive.
+    UnreachableKeeps => "unreachable-keeps",
+    /// So does a node whose metadata replica stands still.
+    StalledKeeps => "stalled-keeps",
     /// An owner answers nothing more for a stream that has moved.
     AnsweredAfterMove => "answered-after-move",
     /// An owner that does not know whether a stream has moved waits until it does.

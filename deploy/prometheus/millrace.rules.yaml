@@ -352,3 +352,35 @@ groups:
           summary: A member of {{ $labels.job }} does not catch up with the metadata
           description: Read the member and the cause in /readyz of the leader, and check its network, disk and CPU.
           runbook: docs/operate/troubleshooting.md#conditions
+
+      - alert: MillraceNodeUnreachable
+        expr: millrace_condition{job=~".*millrace.*",name="unreachable"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: The voters cannot reach the forward port of {{ $labels.instance }}
+          description: Check forward-advertise and the firewall.
+          runbook: docs/operate/failures-and-backup.md#a-node-that-runs-but-cannot-serve
+
+      - alert: MillraceReplicaStalled
+        expr: millrace_condition{job=~".*millrace.*",name="replica_stalled"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: The metadata replica of {{ $labels.instance }} does not advance
+          description: Check that the leader can reach its cluster-advertise, and check its disk.
+          runbook: docs/operate/failures-and-backup.md#a-node-that-runs-but-cannot-serve
+
+      - alert: MillraceFlushFailing
+        expr: millrace_condition{job=~".*millrace.*",name="flush_failing"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Flushes of {{ $labels.instance }} keep failing
+          description: Look for the error of the store in its log.
+          runbook: docs/operate/failures-and-backup.md#a-node-that-runs-but-cannot-serve
+
+      - alert: MillraceChannelsWithheld
+        expr: millrace_condition{job=~".*millrace.*",name="channels_withheld"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: The leader has taken channels away from {{ $labels.instance }}
+          description: It gets them back by itself. Read the cause in its log.
+          runbook: docs/operate/failures-and-backup.md#a-node-that-runs-but-cannot-serve

@@ -29,6 +29,10 @@ tests:
       - {series: 'millrace_condition{job="millrace",name="cache_unused"}', values: 0x22 1 0x30}
       - {series: 'millrace_condition{job="millrace",name="cache_store_unusable"}', values: 0x23 1 0x30}
       - {series: 'millrace_condition{job="millrace",name="member_behind"}', values: 0x24 1 0x30}
+      - {series: 'millrace_condition{job="millrace",name="unreachable"}', values: 0x25 1 0x30}
+      - {series: 'millrace_condition{job="millrace",name="replica_stalled"}', values: 0x26 1 0x30}
+      - {series: 'millrace_condition{job="millrace",name="flush_failing"}', values: 0x27 1 0x30}
+      - {series: 'millrace_condition{job="millrace",name="channels_withheld"}', values: 0x28 1 0x30}
     promql_expr_test:
       - {expr: ALERTS, eval_time: 0m, exp_samples: []}
       - expr: &firing sum by (alertname, severity) (ALERTS{alertstate="firing"})
@@ -106,4 +110,16 @@ tests:
       - expr: *firing
         eval_time: 25m
         exp_samples: [{labels: '{alertname="MillraceMemberBehind",severity="warning"}', value: 1}]
-      - {expr: ALERTS, eval_time: 26m, exp_samples: []}
+      - expr: *firing
+        eval_time: 26m
+        exp_samples: [{labels: '{alertname="MillraceNodeUnreachable",severity="warning"}', value: 1}]
+      - expr: *firing
+        eval_time: 27m
+        exp_samples: [{labels: '{alertname="MillraceReplicaStalled",severity="warning"}', value: 1}]
+      - expr: *firing
+        eval_time: 28m
+        exp_samples: [{labels: '{alertname="MillraceFlushFailing",severity="warning"}', value: 1}]
+      - expr: *firing
+        eval_time: 29m
+        exp_samples: [{labels: '{alertname="MillraceChannelsWithheld",severity="warning"}', value: 1}]
+      - {expr: ALERTS, eval_time: 30m, exp_samples: []}

@@ -68,44 +68,25 @@ impl View<'_> {
         Ok(self.state.row::<RootSecrets>(secret_hash)?.is_some())
     }
 
-    /// Tokens that are `shown`, in byte order of their ids, with the parameters of [`View::list_basins`]. The others
-    /// leave no trace in the page.
+    /// Tokens in byte order of their ids, with the parameters of [`View::list_basins`]. Expired ones are among them.
     pub fn list_access_tokens(
         &self,
         prefix: &str,
         start_after: &str,
         limit: usize,
-        shown: impl Fn(&AccessTokenRecord) -> bool,
     ) -> Result<Page<AccessTokenRecord>, StoreError> {
         let limit = page_limit(limit);
         let within = |text: &str| [AccessTokenIds::PREFIX, text.as_bytes()].concat();
-        let prefix = within(prefix);
-        let mut after = (!start_after.is_empty()).then(|| within(start_after));
+        let after = (!start_after.is_empty()).then(|| within(start_after));
+        let rows = self
+            .state
+            .rows::<AccessTokenIds>(&within(prefix), after.as_deref(), limit + 1)?;
         let mut items = Vec::new();
-        loop {
-            let step = self
-                .state
-                .rows::<AccessTokenIds>(&prefix, after.as_deref(), STEP)?;
-            for (_, secret_hash) in &step {
-                items.extend(self.access_token_like(secret_hash)?.filter(&shown));
-                if items.len() > limit {
-                    items.truncate(limit);
-                    return Ok(Page {
-                        items,
-                        has_more: true,
-                    });
-                }
-            }
-            match step.last() {
-                Some((last, _)) if step.len() == STEP => after = Some(AccessTokenIds::key(last)),
-                _ => {
-                    return Ok(Page {
-                        items,
-                        has_more: false,
-                    });
-                }
-            }
+        for (_, secret_hash) in rows.iter().take(limit) {
+            items.extend(self.access_token_like(secret_hash)?);
         }
+        let has_more = rows.len() > limit;
+        Ok(Page { items, has_more })
     }
 }
 

@@ -55,7 +55,7 @@ pub fn quotas() -> BoxedStrategy<Command> {
 
 /// Makes the direct issuer a token that exists, if there is one.
 pub fn steer(view: View<'_>, c: &mut IssueToken) {
-    let tokens = view.list_access_tokens("", "", 1, |_| true).unwrap().items;
+    let tokens = view.list_access_tokens("", "", 1).unwrap().items;
     if let (Some(issuer), Some(token)) = (c.token.issuers.first_mut(), tokens.first()) {
         *issuer = token.as_issuer();
     }

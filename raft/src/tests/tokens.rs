@@ -41,7 +41,7 @@ pub fn revoke(token: &AccessTokenRecord) -> RevokeToken {
 }
 
 pub fn ids(model: &Model) -> Vec<String> {
-    let page = model.view().list_access_tokens("", "", 0, |_| true).unwrap();
+    let page = model.view().list_access_tokens("", "", 0).unwrap();
     page.items.iter().map(|token| token.id.to_string()).collect()
 }
 
@@ -114,21 +114,4 @@ fn a_root_token_that_was_revoked_does_not_come_back() {
     );
     model.ok(install(3, false));
     assert_eq!(valid(&model), Some(4));
-}
-
-#[test]
-fn tokens_that_are_not_shown_leave_no_trace_in_a_page() {
-    let mut model = Model::default();
-    for n in 0..9 {
-        model.ok(issue(token(&format!("t{n}"), n)));
-    }
-    let page = |after: &str, limit| {
-        let odd = |token: &AccessTokenRecord| token.secret_hash[0] % 2 == 1;
-        let page = model.view().list_access_tokens("t", after, limit, odd).unwrap();
-        let ids: Vec<_> = page.items.iter().map(|token| token.id.to_string()).collect();
-        (ids.join(" "), page.has_more)
-    };
-    assert_eq!(page("", 2), ("t1 t3".to_owned(), true));
-    assert_eq!(page("t3", 2), ("t5 t7".to_owned(), false));
-    assert_eq!(page("t7", 2), (String::new(), false));
 }

@@ -9,15 +9,19 @@
 //! - A stream that holds nothing may take what is free, so that somebody always goes on.
 //! - **No client takes everything**, however many streams and basins it writes to: it waits at seven eighths.
 //!   Meanwhile, other clients pass it in the queue of a stream.
+//! - **Appends for other nodes have a room of their own.** They hold it while they wait for room on the owner. With one
+//!   room, two nodes that forward to each other would deadlock. Those for one node wait at three quarters.
 
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
+use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::batch::AppendBatch;
+use millrace_api::bug::{Bug, planted};
 use millrace_api::error::ErrorCode;
-use millrace_api::id::{BasinId, StreamId};
+use millrace_api::id::{BasinId, NodeId, StreamId};
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::memory::Client;
 use millrace_server_base::metrics::Registry;
@@ -28,7 +32,7 @@ use tokio::time::timeout;
 
 /// What a batch costs in memory beside its records until it is acknowledged: headers, index entry, bookkeeping.
 const BATCH_OVERHEAD_BYTES: usize = 512;
-/// A stream or basin may hold this many times the bytes that are free.
+/// A stream, a basin or another node may hold this many times the bytes that are free.
 const SHARE: usize = 3;
 /// The same for a client. Two of its basins can have their full shares.
 const CLIENT_SHARE: usize = 7;
@@ -40,7 +44,10 @@ const LOOKED_AT_MAX: usize = 256;
 /// Gives out permits for the node's appends. Clones share its room.
 #[derive(Clone)]
 pub struct Admission {
+    /// For this node's channels.
     room: Arc<Budget>,
+    /// For those of other nodes.
+    forwarded: Arc<Budget>,
     /// How long an append waits for a permit, and then for storage.
     pub timeout: Duration,
 }
@@ -53,6 +60,8 @@ pub struct Holder {
     pub basin: Option<BasinId>,
     /// `None` for an append that was admitted before, here or on another node.
     pub client: Option<Client>,
+    /// The owner of its channel, if that is another node.
+    pub owner: Option<NodeId>,
 }
 
 /// The bytes that one node admits, and who has them.
@@ -68,6 +77,7 @@ pub struct Permit {
     bytes: usize,
 }
 
+#[derive(Default)]
 struct Shares {
     free: usize,
     /// Streams that hold room or wait for some.
@@ -76,6 +86,8 @@ struct Shares {
     basins: FxHashMap<BasinId, usize>,
     /// The same for clients.
     clients: FxHashMap<Client, usize>,
+    /// The same for other nodes.
+    owners: FxHashMap<NodeId, usize>,
     /// Streams that wait, each once. The first is the next to be served.
     turns: VecDeque<StreamId>,
     /// The number of the next one that waits.
@@ -97,31 +109,32 @@ struct Waiting {
 
 impl Admission {
     pub fn new(bytes: usize, timeout: Duration) -> Self {
-        let shares = Shares {
-            free: bytes,
-            streams: FxHashMap::default(),
-            basins: FxHashMap::default(),
-            clients: FxHashMap::default(),
-            turns: VecDeque::new(),
-            next: 0,
-        };
-        let room = Arc::new(Budget {
-            bytes,
-            shares: Mutex::new(shares),
-        });
-        Self { room, timeout }
+        Self {
+            room: Budget::new(bytes),
+            forwarded: Budget::new(bytes),
+            timeout,
+        }
     }
 
     pub fn register(&self, registry: &mut Registry) {
-        let mut metrics = registry.computed(self.room.clone());
+        let mut metrics = registry.computed(self.clone());
         let help = "Bytes of memory held by unacknowledged appends";
-        metrics.gauge("append_in_flight_bytes", help, |room| {
-            room.bytes().saturating_sub(room.free())
+        metrics.gauge("append_in_flight_bytes", help, |admission| {
+            let rooms = [&admission.room, &admission.forwarded];
+            rooms.iter().map(|room| room.bytes - room.free()).sum::<usize>()
         });
     }
 
     pub fn room(&self) -> &Arc<Budget> {
         &self.room
+    }
+
+    fn room_of(&self, holder: Holder) -> &Arc<Budget> {
+        if holder.owner.is_some() && !planted(Bug::OneAppendRoom) {
+            &self.forwarded
+        } else {
+            &self.room
+        }
     }
 
     /// Waits until the batch fits. If that takes too long, refuses it with nothing applied.
@@ -135,16 +148,18 @@ impl Admission {
 
     /// A permit, if there is room for the batch and nothing of its stream waits.
     pub fn at_once(&self, holder: Holder, batch: &AppendBatch) -> Option<Permit> {
-        let bytes = self.room.size(batch);
-        let taken = self.room.shares.lock().take(holder, bytes);
-        taken.then(|| self.room.permit(holder, bytes))
+        let room = self.room_of(holder);
+        let bytes = room.size(batch);
+        let taken = room.shares.lock().take(holder, bytes);
+        taken.then(|| room.permit(holder, bytes))
     }
 
     async fn in_turn(&self, holder: Holder, bytes: usize) -> Result<Permit, ServiceError> {
         let (granted, permit) = oneshot::channel();
-        let number = self.room.change(|shares| shares.wait(holder, bytes, granted));
+        let room = self.room_of(holder);
+        let number = room.change(|shares| shares.wait(holder, bytes, granted));
         let _place = PlaceInQueue {
-            room: &self.room,
+            room,
             stream: holder.stream,
             number,
         };
@@ -172,6 +187,14 @@ impl Drop for PlaceInQueue<'_> {
 }
 
 impl Budget {
+    fn new(bytes: usize) -> Arc<Self> {
+        let shares = Mutex::new(Shares {
+            free: bytes,
+            ..Shares::default()
+        });
+        Arc::new(Self { bytes, shares })
+    }
+
     /// All of it.
     pub fn bytes(&self) -> usize {
         self.bytes
@@ -229,7 +252,9 @@ impl Shares {
     /// Whatever the size of the batch, so that a client's small ones do not keep its large ones waiting.
     fn has_full_share(&self, holder: Holder) -> bool {
         let by_client = holder.client.and_then(|client| self.clients.get(&client));
+        let by_owner = holder.owner.and_then(|owner| self.owners.get(&owner));
         by_client.is_some_and(|held| *held > self.free.saturating_mul(CLIENT_SHARE))
+            || by_owner.is_some_and(|held| *held > self.free.saturating_mul(SHARE))
     }
 
     /// Whether all that is free is kept for the stream whose turn it is: it holds nothing and lacks nothing but room.
@@ -267,6 +292,9 @@ impl Shares {
         if let Some(client) = holder.client {
             *self.clients.entry(client).or_default() += bytes;
         }
+        if let Some(owner) = holder.owner {
+            *self.owners.entry(owner).or_default() += bytes;
+        }
     }
 
     fn give_back(&mut self, holder: Holder, bytes: usize) {
@@ -277,18 +305,9 @@ impl Shares {
                 share.remove();
             }
         }
-        if let Some(Entry::Occupied(mut held)) = holder.basin.map(|basin| self.basins.entry(basin)) {
-            *held.get_mut() -= bytes;
-            if *held.get() == 0 {
-                held.remove();
-            }
-        }
-        if let Some(Entry::Occupied(mut held)) = holder.client.map(|client| self.clients.entry(client)) {
-            *held.get_mut() -= bytes;
-            if *held.get() == 0 {
-                held.remove();
-            }
-        }
+        subtract(&mut self.basins, holder.basin, bytes);
+        subtract(&mut self.clients, holder.client, bytes);
+        subtract(&mut self.owners, holder.owner, bytes);
     }
 
     /// Gives the number under which it waits.
@@ -357,6 +376,15 @@ impl Shares {
     }
 }
 
+fn subtract<K: Eq + Hash>(all: &mut FxHashMap<K, usize>, of: Option<K>, bytes: usize) {
+    if let Some(Entry::Occupied(mut held)) = of.map(|of| all.entry(of)) {
+        *held.get_mut() -= bytes;
+        if *held.get() == 0 {
+            held.remove();
+        }
+    }
+}
+
 impl Share {
     fn is_unused(&self) -> bool {
         self.held == 0 && self.waiting.is_empty()
@@ -378,6 +406,7 @@ impl Permit {
             stream: StreamId(0),
             basin: None,
             client: None,
+            owner: None,
         };
         let room = Admission::new(1, Duration::ZERO).room;
         room.shares.lock().hold(holder, 1);
@@ -416,6 +445,7 @@ mod tests {
             stream: StreamId(stream),
             basin: None,
             client: None,
+            owner: None,
         }
     }
 
@@ -483,6 +513,25 @@ mod tests {
         assert!(all.at_once(of(2, 200), &size).is_some());
         drop(permits);
         assert!(all.room().shares.lock().clients.is_empty());
+    }
+
+    #[test]
+    fn appends_for_one_node_leave_room_for_other_nodes_and_take_none_from_this_one() {
+        let (all, size) = (room(1024), batch(8 * KIB));
+        let to = |owner, stream| Holder {
+            owner: Some(NodeId(owner)),
+            ..holder(stream)
+        };
+        let unanswered: Vec<_> = (0..200)
+            .filter_map(|stream| all.at_once(to(2, stream), &size))
+            .collect();
+        assert_eq!(
+            unanswered.len(),
+            97,
+            "three quarters, and the batch that crosses them"
+        );
+        assert!(all.at_once(to(3, 200), &size).is_some());
+        assert_eq!(all.room().free(), all.room().bytes());
     }
 
     #[tokio::test(start_paused = true)]
@@ -603,6 +652,7 @@ mod tests {
                             stream: StreamId(random.random_range(0..50)),
                             basin: Some(BasinId(random.random_range(0..3))),
                             client: Some(Client::Token(random.random_range(0..2))),
+                            owner: None,
                         };
                         waiting.push(Box::pin(room.permit(holder, &size[random.random_range(0..4)])));
                     }

@@ -5,12 +5,15 @@
 //!                └─ There ──► two queues ─► links of `peer` ─► the owner's node
 //! ```
 
+use std::time::Duration;
+
 use millrace_api::batch::AppendBatch;
-use millrace_api::id::{ChannelId, StreamId, StreamletId};
+use millrace_api::id::{ChannelId, NodeId, StreamId, StreamletId};
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::read::Seek;
 use millrace_server_base::traces::{Span, Trace};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
 
 use super::admission::Permit;
 use super::message::{Append, Read, ReadReply, Refusal, Request, Source};
@@ -21,6 +24,8 @@ use crate::message::AppendAck;
 
 /// Requests that may wait for the channel's task before senders have to wait. Permits bound what they hold.
 pub const REQUESTS_QUEUED_MAX: usize = 4096;
+/// Time for another node to catch up with the metadata and act upon them.
+pub const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A way to one channel. Requests of one handle are taken in the order in which they were sent.
 #[derive(Clone)]
@@ -38,6 +43,7 @@ enum Way {
     Here(mpsc::Sender<Request>),
     /// To another node. Appends have a queue of their own, so that they do not hold up the rest.
     There {
+        node: NodeId,
         appends: mpsc::Sender<Outgoing>,
         others: mpsc::Sender<Outgoing>,
     },
@@ -67,8 +73,17 @@ impl ChannelHandle {
     }
 
     /// A channel of another node, by the two queues of the links to it.
-    pub fn remote(id: ChannelId, appends: mpsc::Sender<Outgoing>, others: mpsc::Sender<Outgoing>) -> Self {
-        let way = Way::There { appends, others };
+    pub fn remote(
+        id: ChannelId,
+        node: NodeId,
+        appends: mpsc::Sender<Outgoing>,
+        others: mpsc::Sender<Outgoing>,
+    ) -> Self {
+        let way = Way::There {
+            node,
+            appends,
+            others,
+        };
         let known_at = 0;
         Self { id, way, known_at }
     }
@@ -80,6 +95,14 @@ impl ChannelHandle {
 
     pub fn id(&self) -> ChannelId {
         self.id
+    }
+
+    /// The node that it leads to, if that is another one.
+    pub fn owner(&self) -> Option<NodeId> {
+        match self.way {
+            Way::Here(_) => None,
+            Way::There { node, .. } => Some(node),
+        }
     }
 
     /// Waits for a place for an append. Cancel safe.
@@ -158,8 +181,15 @@ impl ChannelHandle {
             applied,
             reply,
         };
-        self.send(request).await;
-        pending.await.unwrap_or(Err(Refusal::Stopped))
+        let answer = async {
+            self.send(request).await;
+            pending.await.unwrap_or(Err(Refusal::Stopped))
+        };
+        if self.owner().is_none() {
+            return answer.await;
+        }
+        let answer = timeout(REFRESH_TIMEOUT, answer).await;
+        answer.unwrap_or(Err(Refusal::Unreachable))
     }
 
     /// Has the channel hand the stream over to another one. Returns when it is known where the stream is.

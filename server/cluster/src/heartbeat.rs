@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChannelId, NodeId};
 use millrace_raft::group::{Leadership, Meta};
 use millrace_server_base::clock::{CellClock, MedianClock};
@@ -13,6 +14,7 @@ use millrace_server_base::lifecycle::condition::{Condition, Status};
 use millrace_server_base::limits::Limits;
 use millrace_server_base::space::Space;
 use millrace_server_channel::claims::VoterClaims;
+use millrace_server_channel::flusher::Flusher;
 use millrace_server_channel::lease::Lease;
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_channel::peer::directory::Peers;
@@ -22,6 +24,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use crate::disks;
+use crate::handicaps::{Probes, ReplicaWatch, give_way, votes};
 use crate::holds::Holds;
 use crate::leader::{Control, limited};
 use crate::registration::Registration;
@@ -52,6 +55,7 @@ pub struct HeartbeatTask {
     pub space: Space,
     pub holds: Holds,
     pub voter_claims: Option<VoterClaims>,
+    pub flusher: Flusher,
 }
 
 /// The group has expired this registration, or another process has it.
@@ -62,6 +66,17 @@ impl HeartbeatTask {
     /// Beats until `stop`, or until this registration is over. A node that the cluster has left behind cannot see which channels
     /// are its own. It falls silent, so that the leader frees all of them.
     pub async fn run(self, stop: CancellationToken) -> Result<(), Over> {
+        let probes = Probes::default();
+        tokio::select! {
+            biased;
+            ended = self.beat(&probes, stop) => ended,
+            never = probes.run(&self.meta, &self.peers), if !planted(Bug::UnreachableKeeps) => match never {},
+            never = give_way(&self.meta, &self.peers) => match never {},
+        }
+    }
+
+    async fn beat(&self, probes: &Probes, stop: CancellationToken) -> Result<(), Over> {
+        let mut replica = ReplicaWatch::default();
         let every = self.control.heartbeat_interval();
         let mut beats = interval(every);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -93,7 +108,7 @@ impl HeartbeatTask {
                 continue;
             }
             let asked = self.lease.ask();
-            let request = self.request(&mut rates);
+            let request = self.request(&mut rates, probes, &replica);
             let tells = draining;
             let answer = tokio::select! {
                 answer = self.ask(whom, request, every * 2) => answer,
@@ -102,6 +117,7 @@ impl HeartbeatTask {
             match answer {
                 Some(Answer::Granted(granted)) => {
                     self.lease.grant(asked, Duration::from_millis(granted.ttl_ms));
+                    replica.compare(self.meta.applied_index(), granted.applied_index, Instant::now());
                     self.act_upon(granted);
                     silent = false;
                     if tells {
@@ -190,7 +206,14 @@ impl HeartbeatTask {
         }
     }
 
-    fn request(&self, rates: &mut Rates) -> pb::HeartbeatRequest {
+    fn request(&self, rates: &mut Rates, probes: &Probes, replica: &ReplicaWatch) -> pb::HeartbeatRequest {
+        let handicap = if replica.is_stalled() && !planted(Bug::StalledKeeps) {
+            pb::Handicap::ReplicaStalled
+        } else if self.flusher.is_failing() {
+            pb::Handicap::FlushFailing
+        } else {
+            pb::Handicap::None
+        };
         let (owned, now) = (self.channels.owned(), Instant::now());
         let loads = owned.iter().map(|(channel, owned)| {
             let loads = owned.stats.loads.lock().clone();
@@ -226,6 +249,9 @@ impl HeartbeatTask {
             workers_wanted: self.control.workers_wanted(),
             claim_wanted: self.voter_claims.as_ref().and_then(VoterClaims::wanted),
             claimed_through: self.voter_claims.as_ref().and_then(VoterClaims::claimed),
+            handicap: handicap.into(),
+            unreachable: probes.unreachable(),
+            wants_limits: !self.limits.has_file() && !votes(&self.meta, self.meta.node()),
         }
     }
 
@@ -233,6 +259,11 @@ impl HeartbeatTask {
         self.control.caches().hear(&granted);
         self.lifecycle.hear_tokens_required(granted.tokens_required);
         self.control.hear_workers_wanted(granted.workers_wanted);
+        self.control.hear_sidelined(granted.sidelined);
+        let follows = !votes(&self.meta, self.meta.node());
+        self.lifecycle
+            .hear_read_links_off(follows && granted.read_links_off);
+        self.limits.adopt(granted.limits);
         if let Some(claims) = &self.voter_claims {
             claims.hear(granted.claim_wanted, granted.claimed_through);
         }

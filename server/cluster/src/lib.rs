@@ -8,6 +8,7 @@
 pub mod backup;
 pub mod caches;
 mod disks;
+mod handicaps;
 pub mod heartbeat;
 pub mod holds;
 pub mod identity;

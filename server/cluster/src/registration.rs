@@ -259,6 +259,7 @@ impl Registrations {
             space: self.space.clone(),
             holds: self.holds.clone(),
             voter_claims: self.parts.claims.voters().cloned(),
+            flusher: self.parts.flusher.clone(),
         };
         // The heartbeat goes on until the channels have stopped: what they still answer needs the lease.
         let (stop_owning, stop_heartbeat) = (CancellationToken::new(), CancellationToken::new());

@@ -209,6 +209,11 @@ impl Cell {
         self.wire.deafen(self.places[node].cluster_addrs[node]);
     }
 
+    /// Nothing that others send to the node's forward port arrives any more, until the wire is healed.
+    pub fn cut_forward_port(&self, node: usize) {
+        self.wire.deafen(self.places[node].forward_addr);
+    }
+
     /// The stream's row in the metadata of `node`.
     pub fn record(&self, node: usize, stream: &StreamName) -> StreamRecord {
         self.running(node).record(stream)

@@ -29,6 +29,7 @@ mod resend;
 mod restore;
 mod retire;
 mod security;
+mod sidelined;
 mod speculation;
 mod status;
 mod top;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use futures::future::{join, join_all};
+use millrace_api::config::{BasinReconfiguration, Named};
 use millrace_api::id::ChannelId;
 use millrace_api::name::StreamName;
 use millrace_server_node::config::Settings;
@@ -176,5 +177,23 @@ async fn a_stored_deletion_is_not_denied_because_its_owner_cannot_be_told() {
     assert!(error.may_have_happened(), "{error}");
     stores.iter().for_each(|store| store.open());
     drop(state);
+    cell.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_append_whose_stream_creation_has_no_answer_is_not_applied() {
+    let cell = Cell::start().await;
+    let mut change = Named::<BasinReconfiguration>::default();
+    change.config.create_stream_on_append = Some(true);
+    cell.node(0).reconfigure_basin(&cell.basin, change).await.unwrap();
+    let node = (cell.leader().await + 1) % 3;
+    cell.meta(node).linearize().await.unwrap();
+    // Its command commits, and it never sees that.
+    cell.leave_behind(node);
+    let name = stream("new");
+    let error = cell.append(node, &name, "first").await.unwrap_err();
+    assert!(!error.may_have_happened(), "{error}");
+    cell.wire.heal();
+    assert_eq!(cell.append(node, &name, "again").await.unwrap().start.seq_num, 0);
     cell.stop_all().await;
 }

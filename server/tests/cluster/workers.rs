@@ -21,7 +21,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::cell::{
-    Cell, Guest, PATIENCE, Running, Target, Wire, World, batch, copy_dir, env, eventually, express, stream,
+    Cell, Guest, PATIENCE, Running, Target, Wire, World, batch, copy_dir, env, eventually, express, http_get,
+    stream,
 };
 
 /// The machine of a worker that wants one channel and runs every task.
@@ -561,5 +562,37 @@ async fn a_worker_that_is_removed_before_it_has_caught_up_ends_its_start() {
         said.contains("this worker was removed from the cluster"),
         "{said}"
     );
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_without_the_settings_takes_the_limits_and_read_links_of_the_voters() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let path = file.path().to_owned();
+    std::fs::write(&path, "[basins.'*']\nstreams = 0").unwrap();
+    let cell = Cell::start_with(move |settings| Settings {
+        limits: Some(path.clone()),
+        read_links: Some(false),
+        ..settings
+    })
+    .await;
+    cell.finalize().await;
+    let mut guest = machine(&cell);
+    (guest.settings.limits, guest.settings.read_links) = (None, None);
+    let worker = guest.start().await.expect("the worker starts");
+    eventually("the worker refuses links", async || {
+        http_get(worker.http, "/v1/streams/s/records?link=x", None)
+            .await
+            .0
+            == 501
+    })
+    .await;
+    assert!(worker.create(&stream("s")).await.is_err());
+    std::fs::write(file.path(), "").unwrap();
+    eventually("the worker follows a reload", async || {
+        worker.create(&stream("s")).await
+    })
+    .await;
+    worker.stop().await;
     cell.stop_all().await;
 }

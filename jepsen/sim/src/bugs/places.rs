@@ -49,6 +49,9 @@ pub(super) fn place(bug: Bug) -> Setup {
         Bug::MovedInFlight => ("plain", Drawn("move,store-slow")),
         Bug::MovedUnflushed | Bug::AnsweredAfterMove => ("plain", Drawn("move")),
         Bug::MovedAsRefused => ("mixed", Series("long-handover")),
+        Bug::RoomBeforeLock | Bug::OneAppendRoom | Bug::UnreachableKeeps | Bug::StalledKeeps => {
+            ("plain", Series("pressure"))
+        }
         Bug::ResentAsRefused => ("mixed", Series("handover")),
         Bug::MoveForgotten => ("many", Planned(LEADER_DIES_DURING_MOVES)),
         Bug::BroughtUnwritten => ("plain", Drawn("move")),

@@ -62,8 +62,8 @@ fn pending(view: &View<'_>) -> Result<Option<String>, StoreError> {
             return Ok(Some("the stream index is not built".into()));
         }
         // Every token of a run that expires at all does so within seconds.
-        let expiring = view.list_access_tokens("", "", 1, |token| token.expires_at.is_some())?;
-        if let Some(token) = expiring.items.first() {
+        let tokens = view.list_access_tokens("", "", 0)?;
+        if let Some(token) = tokens.items.iter().find(|token| token.expires_at.is_some()) {
             return Ok(Some(format!("the expired token {} is still stored", token.id)));
         }
     }

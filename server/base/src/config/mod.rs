@@ -95,6 +95,8 @@ pub struct ConnectionLimits {
     pub wide: usize,
     /// The stream window of all other HTTP/2 connections, in bytes.
     pub narrow_window: u32,
+    /// Open HTTP/2 streams of all connections. Each address has a share.
+    pub streams: Option<usize>,
 }
 
 impl Default for ConnectionLimits {
@@ -106,6 +108,7 @@ impl Default for ConnectionLimits {
             idle_timeout: Duration::from_secs(75),
             wide: usize::MAX,
             narrow_window: u32::MAX,
+            streams: None,
         }
     }
 }

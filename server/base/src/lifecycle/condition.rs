@@ -66,6 +66,26 @@ pub static STUCK: Rule = rule("stuck", Level::ERROR, 0, Unready::Always, Status:
 pub static NO_LEASE: Rule = rule("no_lease", Level::ERROR, 10, Unready::Always, Status::Known);
 /// The node is no member of its cluster any more.
 pub static REMOVED: Rule = rule("removed", Level::ERROR, 10, Unready::Always, Status::Known);
+/// Most other voters get no answer from this node's forward port.
+pub static UNREACHABLE: Rule = rule("unreachable", Level::ERROR, 0, Unready::Always, Status::Degraded);
+/// This node's metadata replica is behind the leader's and applies nothing.
+pub static REPLICA_STALLED: Rule = rule(
+    "replica_stalled",
+    Level::ERROR,
+    0,
+    Unready::Always,
+    Status::Degraded,
+);
+/// A flush keeps failing to store a segment object.
+pub static FLUSH_FAILING: Rule = rule("flush_failing", Level::ERROR, 0, Unready::Never, Status::Degraded);
+/// The node has lost its channels for one of these three reasons, and waits before it gets any again.
+pub static CHANNELS_WITHHELD: Rule = rule(
+    "channels_withheld",
+    Level::WARN,
+    0,
+    Unready::Never,
+    Status::Remark,
+);
 /// The standard store takes nothing: it is full, denies it, or does not answer.
 pub static STORE_REFUSES: Rule = rule(
     "store_refuses",
@@ -191,13 +211,17 @@ pub static CERTIFICATE_ENDS_SOON: Rule = rule(
 );
 
 /// Every rule.
-pub static RULES: [&Rule; 27] = [
+pub static RULES: [&Rule; 31] = [
     &STARTING,
     &STOPPING,
     &LEFT_BEHIND,
     &STUCK,
     &NO_LEASE,
     &REMOVED,
+    &UNREACHABLE,
+    &REPLICA_STALLED,
+    &FLUSH_FAILING,
+    &CHANNELS_WITHHELD,
     &STORE_REFUSES,
     &ZONE_FOREIGN,
     &ZONE_REFUSES,

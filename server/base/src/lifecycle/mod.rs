@@ -26,6 +26,7 @@ pub struct Lifecycle {
     left_behind: Arc<OnceLock<String>>,
     cordoned: Arc<AtomicBool>,
     tokens_required: Arc<AtomicBool>,
+    read_links_off: Arc<AtomicBool>,
     removed: CancellationToken,
     found: Arc<ArcSwap<Vec<Condition>>>,
     /// When the node's threads were last seen to get on; `None` before anybody looks.
@@ -88,6 +89,15 @@ impl Lifecycle {
 
     pub fn leader_requires_tokens(&self) -> bool {
         self.tokens_required.load(Relaxed)
+    }
+
+    /// Takes from a heartbeat whether the leader has turned read links off. Only nodes without a vote follow that.
+    pub fn hear_read_links_off(&self, is_off: bool) {
+        self.read_links_off.store(is_off, Relaxed);
+    }
+
+    pub fn leader_refuses_read_links(&self) -> bool {
+        self.read_links_off.load(Relaxed)
     }
 
     /// The leader says that the node is no member of the cluster any more. No such node becomes one again.

@@ -14,6 +14,7 @@
 //! - How much is stored is read off the metadata, which are a minute behind the stores.
 //! - Limits on the number of streams, basins and tokens go into the command that creates one, and the metadata group
 //!   decides. Below version 3 of the cluster, each node counts streams itself: see [`StreamTurn`].
+//! - A node without a vote and without a file takes the leader's, so that forgetting the setting undoes nothing.
 //! - Without a file there is nothing to this: no name has a meter.
 
 mod limited;
@@ -29,7 +30,7 @@ mod tests;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use millrace_api::error::ErrorCode;
@@ -61,10 +62,15 @@ const TOLD_MAX: usize = 1000;
 pub struct Limits(Option<Arc<Shared>>);
 
 struct Shared {
-    file: PathBuf,
+    file: Option<PathBuf>,
+    /// What `rules` were parsed from.
+    text: Mutex<String>,
+    /// False if there is no file, and the leader has said that it has no rules either.
+    is_in_use: AtomicBool,
     reload: Notify,
     meta: Meta,
     rules: Mutex<Rules>,
+    digest: AtomicU64,
     names: Mutex<HashMap<Name, Arc<Named>>>,
     /// What the clients of the other nodes ask for.
     others: Mutex<HashMap<u64, Demand>>,
@@ -83,19 +89,68 @@ impl Limits {
     ///
     /// What is wrong with the file, for people.
     pub fn begin(file: &Path, meta: Meta) -> Result<Self, String> {
-        let rules = read(file)?;
+        let (text, rules) = read_with_text(file)?;
         warn_of_unmatchable(file, &rules);
-        Ok(Self(Some(Arc::new(Shared {
-            file: file.to_owned(),
+        Ok(Self::new(Some(file), text, rules, meta))
+    }
+
+    /// No limits, until it [adopts](Self::adopt) some.
+    pub fn without_file(meta: Meta) -> Self {
+        Self::new(None, String::new(), Rules::default(), meta)
+    }
+
+    fn new(file: Option<&Path>, text: String, rules: Rules, meta: Meta) -> Self {
+        Self(Some(Arc::new(Shared {
+            file: file.map(Path::to_owned),
+            text: Mutex::new(text),
+            is_in_use: AtomicBool::new(true),
             reload: Notify::new(),
             meta,
+            digest: AtomicU64::new(rules.digest()),
             rules: Mutex::new(rules),
             names: Mutex::default(),
             others: Mutex::default(),
             wrong: Mutex::default(),
             charging: Mutex::default(),
             refusals: Default::default(),
-        }))))
+        })))
+    }
+
+    fn in_use(&self) -> Option<&Arc<Shared>> {
+        self.0.as_ref().filter(|shared| shared.is_in_use.load(Relaxed))
+    }
+
+    pub fn has_file(&self) -> bool {
+        self.0.as_ref().is_some_and(|shared| shared.file.is_some())
+    }
+
+    /// The text of the rules in force.
+    pub fn text(&self) -> String {
+        self.0
+            .as_ref()
+            .map_or_else(String::new, |shared| shared.text.lock().clone())
+    }
+
+    /// Takes the text of the leader's file, or `None` if nothing is to change. A node with a file of its own keeps that.
+    pub fn adopt(&self, text: Option<String>) {
+        let Some(shared) = self.0.as_ref().filter(|shared| shared.file.is_none()) else {
+            return;
+        };
+        if let Some(text) = text.filter(|text| *shared.text.lock() != *text) {
+            match Rules::parse(&text) {
+                Ok(rules) => shared.change(text, rules),
+                Err(why) => {
+                    tracing::error!(
+                        why,
+                        "failed to parse the leader's limits; keeping the previous limits"
+                    );
+                    *shared.text.lock() = text;
+                }
+            }
+        }
+        shared
+            .is_in_use
+            .store(*shared.rules.lock() != Rules::default(), Relaxed);
     }
 
     /// Makes [`run`](Self::run) read the file now.
@@ -114,10 +169,11 @@ impl Limits {
             .await
             .is_some()
         {
-            match read(&shared.file) {
-                Ok(rules) => {
+            match shared.file.as_deref().map(read_with_text).transpose() {
+                Ok(None) => {}
+                Ok(Some((text, rules))) => {
                     wrong = None;
-                    shared.change(rules);
+                    shared.change(text, rules);
                 }
                 Err(why) if wrong.as_ref() != Some(&why) => {
                     tracing::warn!(
@@ -141,7 +197,7 @@ impl Limits {
     /// Of the rules in force. No file is the same as an empty one.
     pub fn digest(&self) -> u64 {
         match &self.0 {
-            Some(shared) => shared.rules.lock().digest(),
+            Some(shared) => shared.digest.load(Relaxed),
             None => Rules::default().digest(),
         }
     }
@@ -154,7 +210,7 @@ impl Limits {
         basin: &BasinName,
         stream: &StreamName,
     ) -> Option<Limited> {
-        let shared = self.0.as_ref()?;
+        let shared = self.in_use()?;
         let names = Name::all(tokens, basin, stream).into_iter();
         let names: Vec<_> = names.filter_map(|name| shared.limited(name)).collect();
         (!names.is_empty()).then(|| Limited::new(shared.clone(), names, basin, stream))
@@ -168,7 +224,9 @@ impl Limits {
         basin: &BasinName,
         stream: &StreamName,
     ) -> Result<Option<LimitedSession>, ServiceError> {
-        let Some(shared) = &self.0 else { return Ok(None) };
+        let Some(shared) = self.in_use() else {
+            return Ok(None);
+        };
         let names = Name::all(tokens, basin, stream).into_iter();
         let names = names.map(|name| shared.named(name)).collect();
         Limited::new(shared.clone(), names, basin, stream)
@@ -232,8 +290,12 @@ impl Limits {
 
 /// The rules in a file, or what is wrong with it.
 pub fn read(file: &Path) -> Result<Rules, String> {
+    read_with_text(file).map(|(_, rules)| rules)
+}
+
+fn read_with_text(file: &Path) -> Result<(String, Rules), String> {
     let text = text_file::read(file).map_err(|error| error.to_string());
-    text.and_then(|text| Rules::parse(&text))
+    text.and_then(|text| Rules::parse(&text).map(|rules| (text, rules)))
         .map_err(|why| format!("{}: {why}", file.display()))
 }
 
@@ -282,22 +344,32 @@ impl Shared {
         named.clone()
     }
 
-    fn change(&self, rules: Rules) {
+    fn change(&self, text: String, rules: Rules) {
+        *self.text.lock() = text;
         if *self.rules.lock() == rules {
             return;
         }
-        warn_of_unmatchable(&self.file, &rules);
+        if let Some(file) = &self.file {
+            warn_of_unmatchable(file, &rules);
+        }
         // Locked in this order everywhere. A name that comes meanwhile gets what holds from now on.
         let names = self.names.lock();
         for named in names.values() {
             named.follow(&rules);
         }
         let is_empty = rules == Rules::default();
+        self.digest.store(rules.digest(), Relaxed);
         *self.rules.lock() = rules;
+        let Some(file) = &self.file else {
+            return tracing::info!(
+                is_empty,
+                "this node has no limits file; adopted the leader's limits"
+            );
+        };
         if is_empty {
-            tracing::warn!(file = %self.file.display(), "reloaded the limits file, which has no entries; no limits apply any more");
+            tracing::warn!(file = %file.display(), "reloaded the limits file, which has no entries; no limits apply any more");
         } else {
-            tracing::info!(file = %self.file.display(), "reloaded the limits file");
+            tracing::info!(file = %file.display(), "reloaded the limits file");
         }
     }
 

@@ -1,6 +1,6 @@
 //! The operator's file: what each token, basin and stream may use.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytesize::ByteSize;
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
@@ -70,6 +70,9 @@ pub struct Rules {
     basins: ByName,
     /// By basin, slash and name.
     streams: ByName,
+    /// The lengths of all prefixes, so that a lookup does not depend on the number of entries.
+    #[serde(skip)]
+    prefix_lens: BTreeSet<usize>,
 }
 
 /// Whose limits they are.
@@ -95,7 +98,7 @@ impl Rules {
     ///
     /// What to write instead, for people.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let rules: Self = toml::from_str(text).map_err(|error| crate::config::toml_error(&error))?;
+        let mut rules: Self = toml::from_str(text).map_err(|error| crate::config::toml_error(&error))?;
         for (table, _, limits) in rules.tables() {
             for (name, limit) in limits {
                 let refused = |why: &str| Err(format!("[{table}.{name:?}]: {why}"));
@@ -120,6 +123,13 @@ impl Rules {
                 }
             }
         }
+        let names = rules
+            .tables()
+            .into_iter()
+            .flat_map(|(_, _, limits)| limits.keys());
+        rules.prefix_lens = names
+            .filter_map(|name| Some(name.strip_suffix('*')?.len()))
+            .collect();
         Ok(rules)
     }
 
@@ -183,12 +193,13 @@ impl Rules {
         if let Some(own) = limits.get(name) {
             return *own;
         }
-        let begins = limits.iter().filter(|(pattern, _)| {
-            let beginning = pattern.strip_suffix('*');
-            beginning.is_some_and(|beginning| name.starts_with(beginning))
-        });
-        let longest = begins.max_by_key(|(pattern, _)| pattern.len());
-        longest.map_or_else(Limit::default, |(_, limit)| *limit)
+        let prefixes = self
+            .prefix_lens
+            .range(..=name.len())
+            .rev()
+            .filter_map(|len| name.get(..*len));
+        let mut matches = prefixes.filter_map(|prefix| limits.get(&format!("{prefix}*")));
+        matches.next().copied().unwrap_or_default()
     }
 }
 

@@ -46,7 +46,7 @@ impl Fixture {
             .0
             .as_ref()
             .unwrap()
-            .change(Rules::parse(rules).unwrap());
+            .change(rules.to_owned(), Rules::parse(rules).unwrap());
     }
 }
 

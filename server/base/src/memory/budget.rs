@@ -2,6 +2,8 @@
 //!
 //! - **A client may hold as much as it leaves free.** One alone gets half, two get a third each, and a newcomer finds
 //!   some. A client that holds nothing may take whatever is free.
+//! - **A token and all tokens below it may hold three times as much as they leave free,** so issuing tokens gains little,
+//!   and one of them still cannot take what its siblings need.
 //! - **Clients that wait are served in turns**, and the leases of one client in the order in which they asked.
 //! - **A budget may [keep turns](Budget::keeping_turns)**, so that smaller amounts cannot pass a larger one for ever.
 //! - **Small amounts do not queue**, and may go an eighth beyond the share: a client's short requests pass its long ones.
@@ -27,6 +29,8 @@ use crate::metrics::Counter;
 const SMALL_BYTES: usize = 64 * 1024;
 /// [`Client::Followers`] hold at most one part in so many, because any client can fill their share beside its own.
 const FOLLOWERS_PART: usize = 8;
+/// A [family](Client::family) holds at most this many times the bytes that are free.
+const FAMILY_SHARE: usize = 3;
 /// If only small amounts come back for this long, the rest is held by clients that do not read.
 const STANDSTILL: Duration = Duration::from_secs(2);
 /// For this long after a standstill, no turns are kept.
@@ -69,6 +73,8 @@ struct State {
     free: usize,
     /// Those that hold bytes or wait for some.
     clients: BTreeMap<Client, Share>,
+    /// Bytes that [`Client::Issued`] hold, by their family.
+    issued: BTreeMap<Client, usize>,
     /// Those that wait, each once. The first is served next.
     turns: VecDeque<Client>,
     keeps_turns: bool,
@@ -117,6 +123,7 @@ impl Budget {
                 size,
                 free: size,
                 clients: BTreeMap::new(),
+                issued: BTreeMap::new(),
                 turns: VecDeque::new(),
                 keeps_turns: false,
                 passing_until: None,
@@ -312,14 +319,29 @@ impl Drop for Lease {
 }
 
 impl State {
-    fn allows(&self, held: usize, bytes: usize, rule: Rule) -> bool {
+    /// What the client's whole family holds. The client itself holds `held`.
+    fn of_family(&self, client: Client, held: usize) -> usize {
+        let family = client.family();
+        let by_issuer = match self.clients.get(&family) {
+            _ if family == client => held,
+            issuer => issuer.map_or(0, |share| share.held),
+        };
+        by_issuer + self.issued.get(&family).copied().unwrap_or(0)
+    }
+
+    fn allows(&self, client: Client, held: usize, bytes: usize, rule: Rule) -> bool {
         let Some(left) = self.free.checked_sub(bytes) else {
             return false;
         };
+        let of_family = self.of_family(client, held);
+        let fits = |share: usize| {
+            (held == 0 || held + bytes <= share)
+                && (of_family == 0 || of_family + bytes <= share.saturating_mul(FAMILY_SHARE))
+        };
         match rule {
-            Rule::Spare => held + bytes + self.size / 2 <= left,
-            Rule::InTurn => held == 0 || held + bytes <= left,
-            Rule::Ahead => held == 0 || held + bytes <= left + left / 8,
+            Rule::Spare => of_family + bytes + self.size / 2 <= left,
+            Rule::InTurn => fits(left),
+            Rule::Ahead => fits(left + left / 8),
             Rule::Briefly => left >= self.size / 3,
         }
     }
@@ -329,7 +351,7 @@ impl State {
         let share = &self.clients[&client];
         let first = share.waiting.values().next();
         self.keeps_turns
-            && share.held == 0
+            && self.of_family(client, share.held) == 0
             && first.is_some_and(|(bytes, _)| *bytes <= self.size)
             && self.passing_until.is_none_or(|until| until <= Instant::now())
     }
@@ -349,15 +371,22 @@ impl State {
         let (held, waits) = share.map_or((0, false), |share| (share.held, !share.waiting.is_empty()));
         let is_behind =
             || waits || (self.keeps_turns && self.turns.iter().any(|other| self.keeps_its_turn(*other)));
-        if (matches!(rule, Rule::InTurn) && is_behind()) || !self.allows(held, bytes, rule) {
+        if (matches!(rule, Rule::InTurn) && is_behind()) || !self.allows(client, held, bytes, rule) {
             return false;
         }
         if client == Client::Followers && held + bytes > self.size / FOLLOWERS_PART {
             return false;
         }
+        self.hold(client, bytes);
+        true
+    }
+
+    fn hold(&mut self, client: Client, bytes: usize) {
         self.free -= bytes;
         self.clients.entry(client).or_default().held += bytes;
-        true
+        if client.family() != client {
+            *self.issued.entry(client.family()).or_default() += bytes;
+        }
     }
 
     fn give_back(&mut self, client: Client, bytes: usize) {
@@ -367,6 +396,14 @@ impl State {
             share.get_mut().held -= bytes;
             if share.get().held == 0 && share.get().waiting.is_empty() {
                 share.remove();
+            }
+        }
+        if client.family() != client
+            && let Entry::Occupied(mut held) = self.issued.entry(client.family())
+        {
+            *held.get_mut() -= bytes;
+            if *held.get() == 0 {
+                held.remove();
             }
         }
     }
@@ -402,7 +439,7 @@ impl State {
         while let Some(&client) = self.turns.get(at) {
             let share = &self.clients[&client];
             let first = share.waiting.values().next();
-            if !first.is_some_and(|(bytes, _)| self.allows(share.held, *bytes, Rule::InTurn)) {
+            if !first.is_some_and(|(bytes, _)| self.allows(client, share.held, *bytes, Rule::InTurn)) {
                 if self.keeps_its_turn(client) {
                     break;
                 }
@@ -410,14 +447,14 @@ impl State {
                 continue;
             }
             let share = self.clients.entry(client).or_default();
-            if let Some((_, (bytes, waker))) = share.waiting.pop_first() {
-                share.held += bytes;
-                self.free -= bytes;
-                served.push(waker);
-            }
+            let first = share.waiting.pop_first();
             self.turns.remove(at);
             if !share.waiting.is_empty() {
                 self.turns.push_back(client);
+            }
+            if let Some((_, (bytes, waker))) = first {
+                self.hold(client, bytes);
+                served.push(waker);
             }
         }
         served

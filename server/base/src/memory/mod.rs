@@ -1,4 +1,4 @@
-//! The memory that clients can make a node hold: three [budgets](Budget), of which each [`Client`] gets a share.
+//! The memory that clients can make a node hold: [budgets](Budget), of which each [`Client`] gets a share.
 //!
 //! ```text
 //!  connection ─► unread ─► requests ─► service ─► responses ─► connection
@@ -18,10 +18,13 @@ use http::Extensions;
 pub use self::budget::{Account, Budget, Lease};
 pub use self::buffers::Buffers;
 pub use self::held::Held;
+use crate::error::ServiceError;
 use crate::metrics::{Registry, Samples};
 use crate::socket::PeerAddr;
 
 const MIB: usize = 1024 * 1024;
+/// The state of a read that waits at the tail over HTTP/2, which is about that of a session.
+const OPEN_REQUEST_BYTES: usize = 12 * 1024;
 /// How long a request body waits for memory. Less than the time after which a stalled upload is cut: on a shared HTTP/2
 /// connection, the bodies that wait may be what stalls the others.
 const REQUEST_WAIT: Duration = Duration::from_secs(10);
@@ -36,6 +39,8 @@ pub struct Sizes {
     pub responses: usize,
     /// See [`Memory::fetch`].
     pub fetch: usize,
+    /// See [`Memory::open`]. `None` without a memory limit.
+    pub open: Option<usize>,
 }
 
 impl Default for Sizes {
@@ -45,6 +50,7 @@ impl Default for Sizes {
             requests: 384 * MIB,
             responses: 256 * MIB,
             fetch: 0,
+            open: None,
         }
     }
 }
@@ -61,6 +67,7 @@ pub struct Memory {
     /// Bytes of `responses` that a read reserves before it fetches from a store. This bounds the reads that hold pages.
     /// 0 on a node without a memory limit.
     pub fetch: usize,
+    open: Option<Budget>,
 }
 
 impl Default for Memory {
@@ -78,13 +85,21 @@ impl Memory {
             responses: Budget::new("responses", sizes.responses, RESPONSE_WAIT)
                 .keeping_turns(sizes.fetch > 0),
             fetch: sizes.fetch,
+            open: sizes
+                .open
+                .map(|size| Budget::new("open_requests", size, Duration::ZERO)),
         }
+    }
+
+    /// Counts the state of a request or session for as long as it is open, or refuses it at once.
+    pub fn open(&self, client: Client) -> Result<Option<Held>, ServiceError> {
+        let lease = |budget: &Budget| budget.of(client).lease_now(OPEN_REQUEST_BYTES).map(Held::new);
+        self.open.as_ref().map(lease).transpose()
     }
 
     pub fn register(&self, registry: &mut Registry) {
         let mut metrics = registry.computed(self.clone());
-        let help =
-            "Bytes of memory held for clients: unread HTTP/2 input, request bodies and unsent responses";
+        let help = "Bytes of memory held for clients: unread HTTP/2 input, request bodies, unsent responses and open requests";
         metrics.gauges("client_memory_bytes", help, |memory| {
             memory.samples(|budget| budget.used() as u64)
         });
@@ -102,6 +117,7 @@ impl Memory {
     fn samples(&self, read: fn(&Budget) -> u64) -> Samples<u64> {
         let budgets = [&self.unread, &self.requests, &self.responses].into_iter();
         budgets
+            .chain(&self.open)
             .map(|budget| (vec![("budget", budget.name().to_owned())], read(budget)))
             .collect()
     }
@@ -110,8 +126,10 @@ impl Memory {
 /// Who has a share of a budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Client {
-    /// The first bytes of the hash of an access token's secret.
+    /// An access token: the first bytes of the hash of its secret.
     Token(u64),
+    /// The same below another token than the root token, with the highest such issuer.
+    Issued { issuer: u64, token: u64 },
     /// An IPv4 address without a token.
     Ipv4(u32),
     /// An IPv6 network without a token. A host can use any address of its /64.
@@ -123,12 +141,25 @@ pub enum Client {
 }
 
 impl Client {
+    /// The token that stands for itself and all tokens below it. Any other client stands for itself.
+    pub fn family(self) -> Self {
+        match self {
+            Self::Issued { issuer, .. } => Self::Token(issuer),
+            other => other,
+        }
+    }
+
     /// The sender of a request, by its address.
     pub fn at(request: &Extensions) -> Self {
-        match request.get::<PeerAddr>().map(|peer| peer.0.ip().to_canonical()) {
-            Some(IpAddr::V4(address)) => Self::Ipv4(address.to_bits()),
-            Some(IpAddr::V6(address)) => Self::Ipv6((address.to_bits() >> 64) as u64),
-            None => Self::Local,
+        request
+            .get::<PeerAddr>()
+            .map_or(Self::Local, |peer| Self::of(peer.0.ip()))
+    }
+
+    pub fn of(address: IpAddr) -> Self {
+        match address.to_canonical() {
+            IpAddr::V4(address) => Self::Ipv4(address.to_bits()),
+            IpAddr::V6(address) => Self::Ipv6((address.to_bits() >> 64) as u64),
         }
     }
 }

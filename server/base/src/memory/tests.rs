@@ -35,6 +35,21 @@ fn a_client_holds_no_more_than_it_leaves_free() {
 }
 
 #[test]
+fn tokens_of_one_issuer_leave_a_quarter_free_and_keep_no_turn_against_others() {
+    let budget = budget(64).keeping_turns(true);
+    let child = |token| budget.of(Client::Issued { issuer: 1, token }).lease();
+    let mut children: Vec<_> = (100..200).map(child).collect();
+    let served = children.iter_mut().map(|lease| has(lease, MIB));
+    assert_eq!(served.filter(|it| *it).count(), 48);
+    assert!(!lease(&budget, 1).try_grow(MIB), "the issuer is one of them");
+    assert!(lease(&budget, 2).try_grow(8 * MIB));
+    children[0].shrink(0);
+    assert!(has(&mut children[48], MIB));
+    drop(children);
+    assert_eq!(fill(&budget, 1).len(), 32);
+}
+
+#[test]
 fn a_client_waits_in_order_and_holds_up_neither_others_nor_its_own_small_requests() {
     let budget = budget(64);
     let mut held = fill(&budget, 1);

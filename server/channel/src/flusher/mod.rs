@@ -37,7 +37,9 @@ use millrace_server_segments::SegmentTarget;
 use millrace_server_segments::cache::PageCache;
 use millrace_wal::segment::SegmentObject;
 use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use tracing::{Instrument, Span, info_span};
 
 use self::build::Built;
@@ -56,6 +58,8 @@ const OWN_UPLOADS: usize = 16;
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// The longest wait between attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// See [`Flusher::is_failing`].
+const FAILING_AFTER: Duration = Duration::from_secs(60);
 
 /// Flushes for all channels of a node.
 #[derive(Clone)]
@@ -68,6 +72,8 @@ pub struct Flusher {
     cache: Arc<PageCache>,
     /// Bounds the flushes in memory to [`AT_A_TIME`].
     turns: Arc<Semaphore>,
+    /// Has a token for each upload that has failed for [`FAILING_AFTER`].
+    failing: TaskTracker,
 }
 
 /// A flush that is in the metadata.
@@ -98,6 +104,7 @@ impl Flusher {
             to,
             cache,
             turns: Arc::new(Semaphore::new(AT_A_TIME)),
+            failing: TaskTracker::new(),
         }
     }
 
@@ -224,11 +231,20 @@ impl Flusher {
         Ok(())
     }
 
+    /// Whether a flush has been unable to store an object for so long that another node should try.
+    pub fn is_failing(&self) -> bool {
+        !self.failing.is_empty()
+    }
+
     /// Returns when the object is stored, however long that takes.
     async fn upload(&self, object: &SegmentObject) {
         let key = object.id.to_string();
         let mut pause = PAUSE_MIN;
+        let (began, mut failing) = (Instant::now(), None);
         while let Err(error) = self.to.store.upload(&key, &object.payload).await {
+            if began.elapsed() >= FAILING_AFTER {
+                failing.get_or_insert_with(|| self.failing.token());
+            }
             tracing::warn!(key, %error, "failed to write a segment object; will retry");
             fail(&Span::current(), &error);
             tokio::time::sleep(pause).await;

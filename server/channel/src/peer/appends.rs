@@ -68,6 +68,7 @@ impl Appends {
             stream,
             basin: None,
             client: None,
+            owner: None,
         };
         let before = self.last_of(stream);
         let room = trace.as_ref().map(|trace| trace.part("room"));

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use millrace_api::config::StorageClass;
@@ -10,9 +11,11 @@ use millrace_raft::error::StoreError;
 use millrace_raft::group::Meta;
 use millrace_server_base::metrics::{Registry, Samples};
 use millrace_wal::EpochProgress;
+use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
-use crate::handle::ChannelHandle;
+use crate::handle::{ChannelHandle, REFRESH_TIMEOUT};
 use crate::lease::Lease;
 use crate::message::Refusal;
 use crate::moving::Moved;
@@ -20,6 +23,9 @@ use crate::peer::directory::Peers;
 use crate::peer::rendezvous;
 use crate::speculation::Router;
 use crate::stats::{AllStats, ChannelStats};
+
+/// Background tasks do not ask a node again for so long after it has kept one of them waiting.
+const SILENT_PAUSE: Duration = Duration::from_secs(15);
 
 /// Every channel of the cell, as this node sees them. Clones share one view.
 #[derive(Clone)]
@@ -42,6 +48,8 @@ struct Shared {
     /// Tells when this node begins to serve a channel.
     changed: watch::Sender<()>,
     stats: AllStats,
+    /// See [`Channels::tell`].
+    silent_until: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 /// A channel that this node serves.
@@ -70,6 +78,7 @@ impl Channels {
                 lease: ArcSwap::from_pointee(Lease::always()),
                 changed: watch::Sender::new(()),
                 stats: AllStats::default(),
+                silent_until: Mutex::default(),
             }),
         }
     }
@@ -217,6 +226,26 @@ impl Channels {
         let peers = self.shared.peers.as_ref()?;
         let known_at = self.shared.meta.applied_index();
         Some(peers.channel(owner, channel).known_at(known_at))
+    }
+
+    /// Has the owner act upon the stream's present metadata, for a background task. Returns `false` if it has to be told
+    /// again. A node that does not answer costs the tasks one timeout, not one for each of its streams.
+    pub async fn tell(&self, owner: &ChannelHandle, stream: StreamId) -> bool {
+        let (began, node) = (Instant::now(), owner.owner());
+        {
+            let mut silent = self.shared.silent_until.lock();
+            silent.retain(|_, until| *until > began);
+            if node.is_some_and(|node| silent.contains_key(&node)) {
+                return false;
+            }
+        }
+        let told = owner.refresh(stream, self.shared.meta.applied_index()).await;
+        if let Some(node) = node.filter(|_| told.is_err() && began.elapsed() >= REFRESH_TIMEOUT) {
+            tracing::warn!(%node, "an owner did not confirm a change to a stream in time; will retry");
+            let until = Instant::now() + SILENT_PAUSE;
+            self.shared.silent_until.lock().insert(node, until);
+        }
+        !told.is_err_and(|refused| refused.is_elsewhere())
     }
 
     /// Hands a stream over from one channel to another, wherever their owners are.

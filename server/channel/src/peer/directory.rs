@@ -81,7 +81,7 @@ impl Peers {
                 sender
             })
         });
-        ChannelHandle::remote(channel, appends.clone(), others.clone())
+        ChannelHandle::remote(channel, node, appends.clone(), others.clone())
     }
 
     /// Asks a node that leads, or is believed to, for the lease.
@@ -100,6 +100,14 @@ impl Peers {
             Ok(answer) => Ok(answer?.into_inner()),
             Err(_) => Err(tonic::Status::deadline_exceeded("timed out")),
         }
+    }
+
+    /// Whether the node answers on its forward port. Every release answers an empty heartbeat there, without any effect.
+    pub async fn answers(&self, node: NodeId, timeout: Duration) -> bool {
+        let Ok(peer) = self.peer(node) else { return false };
+        let mut client = client(self.shared.heartbeats.channel(&peer));
+        let asked = client.heartbeat(pb::HeartbeatRequest::default());
+        matches!(tokio::time::timeout(timeout, asked).await, Ok(Ok(_)))
     }
 
     /// The address that the metadata have of a node.

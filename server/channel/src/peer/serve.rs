@@ -35,12 +35,13 @@ use super::codec;
 use super::parts::reply_parts;
 use super::pb::{self, link_reply::Reply, link_request};
 use crate::admission::Admission;
-use crate::handle::{ChannelHandle, ReadBounds};
+use crate::handle::{ChannelHandle, REFRESH_TIMEOUT, ReadBounds};
 use crate::message::{Refusal, SessionGate, Source};
 use crate::peer::channels::Channels;
 
-/// Requests of one link that are answered at a time. While there are as many, no more are read from it.
-const ANSWERING_MAX: usize = 8192;
+/// Requests of one link that are answered at a time. While there are as many, no more are read from it. As many as the
+/// other node has under way, or its requests would time out behind reads that wait at the tail.
+const ANSWERING_MAX: usize = super::link::PENDING_MAX;
 /// Small answers that are ready at the same time are sent together, up to about this many bytes.
 const JOINED_MAX: usize = 16 * 1024;
 /// A read that waits at the tail is answered after this long, so that a requester that went away costs no more.
@@ -291,7 +292,8 @@ impl Link {
     fn refresh(&self, channel: ChannelHandle, stream: StreamId, refresh: pb::Refresh) -> Later {
         let meta = self.meta.clone();
         Box::pin(async move {
-            if meta.wait_applied(refresh.applied_index).await.is_err() {
+            let caught_up = tokio::time::timeout(REFRESH_TIMEOUT, meta.wait_applied(refresh.applied_index));
+            if !matches!(caught_up.await, Ok(Ok(_))) {
                 return codec::refusal_reply(Refusal::Stopped, 0);
             }
             match channel.refresh(stream, refresh.applied_index).await {

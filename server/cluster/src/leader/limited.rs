@@ -6,6 +6,7 @@ use millrace_raft::group::Meta;
 use millrace_raft::version::Version;
 use millrace_server_base::limits::Limits;
 use millrace_server_base::limits::meter::Demand;
+use millrace_server_base::rpc::messages::MESSAGE_MAX;
 use millrace_server_channel::peer::pb;
 
 /// Of this node's limits, for its heartbeat, if the version of the cluster allows for it.
@@ -51,6 +52,14 @@ pub fn of_others<'a>(
         }
     }
     sums
+}
+
+/// The leader's limits file, if the node wants it and does not have it yet.
+pub fn for_node(limits: &Limits, request: &pb::HeartbeatRequest) -> Option<String> {
+    let differs = request.limits.is_some_and(|theirs| theirs != limits.digest());
+    let text = (request.wants_limits && differs).then(|| limits.text());
+    // A longer one would cost the node its lease. The condition `limits_differ` reports it.
+    text.filter(|text| text.len() <= MESSAGE_MAX / 2)
 }
 
 #[cfg(test)]

@@ -9,8 +9,8 @@
 //! ```
 //!
 //! All of this is in memory only, for one term. A new leader begins without knowledge, and waits until every lease that
-//! an earlier one may have granted has run out. Voters tell it from when on that counts. [`leases`] and [`placement`]
-//! decide, as plain functions of state and time; this module asks the group.
+//! an earlier one may have granted has run out. Voters tell it from when on that counts. [`leases`], [`placement`] and
+//! `sidelines` decide, as plain functions of state and time; this module asks the group.
 
 pub mod balance;
 pub mod leases;
@@ -19,6 +19,7 @@ pub mod observed;
 pub mod placement;
 mod roles;
 mod scaling;
+mod sidelines;
 mod standby;
 pub mod supply;
 
@@ -35,6 +36,7 @@ use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::group::{Meta, Role};
 use millrace_server_base::clock::MedianClock;
 use millrace_server_base::config::{BalanceConfig, LeaseTiming};
+use millrace_server_base::limits::Limits;
 use millrace_server_base::limits::meter::Demand;
 use millrace_server_channel::peer::pb::{self, heartbeat_response::Answer};
 use millrace_server_channel::peer::serve::Heartbeats;
@@ -45,7 +47,9 @@ use tokio_util::sync::CancellationToken;
 use self::leases::{Leases, Registration};
 use self::placement::{Candidate, Placement, place};
 use self::scaling::Pace;
+use self::sidelines::{Said, Sidelines};
 use crate::caches::Caches;
+use crate::handicaps::votes;
 
 /// Heartbeats, and looks at the channels, in the time of a lease.
 const TICKS_PER_TTL: u32 = 6;
@@ -69,7 +73,11 @@ struct Shared {
     balance: BalanceConfig,
     /// What a leader last told this node.
     workers_wanted: Mutex<Option<u32>>,
+    sidelined: Mutex<Option<pb::Sidelined>>,
     caches: Caches,
+    /// The settings that nodes without a vote take from the leader.
+    limits: Limits,
+    read_links_off: bool,
     term: Mutex<Option<Term>>,
 }
 
@@ -91,6 +99,7 @@ struct Term {
     pace: Option<Pace>,
     /// As [`balance`] last decided.
     spare: Option<pb::SpareChannels>,
+    sidelines: Sidelines,
 }
 
 /// A node's last heartbeat.
@@ -113,6 +122,8 @@ struct Report {
     /// See [`VoterClaims`](millrace_server_channel::claims::VoterClaims).
     claim_wanted: Option<u64>,
     claimed_through: Option<u64>,
+    handicap: pb::Handicap,
+    unreachable: Vec<u64>,
 }
 
 impl Report {
@@ -131,6 +142,8 @@ impl Report {
             workers_wanted: request.workers_wanted,
             claim_wanted: request.claim_wanted,
             claimed_through: request.claimed_through,
+            handicap: request.handicap(),
+            unreachable: request.unreachable.clone(),
         }
     }
 
@@ -156,6 +169,8 @@ impl Control {
         channels_per_node: u32,
         balance: BalanceConfig,
         caches: Caches,
+        limits: Limits,
+        read_links_off: bool,
     ) -> Self {
         Self {
             shared: Arc::new(Shared {
@@ -164,7 +179,10 @@ impl Control {
                 channels_per_node,
                 balance,
                 workers_wanted: Mutex::new(None),
+                sidelined: Mutex::new(None),
                 caches,
+                limits,
+                read_links_off,
                 term: Mutex::new(None),
             }),
         }
@@ -172,6 +190,15 @@ impl Control {
 
     pub fn caches(&self) -> &Caches {
         &self.shared.caches
+    }
+
+    pub fn hear_sidelined(&self, sidelined: Option<pb::Sidelined>) {
+        *self.shared.sidelined.lock() = sidelined;
+    }
+
+    /// Why the leader keeps channels from this node, as it last said.
+    pub fn sidelined(&self) -> Option<pb::Sidelined> {
+        *self.shared.sidelined.lock()
     }
 
     /// Does the work of the leader while this node leads, until `stop`.
@@ -225,6 +252,7 @@ impl Control {
                 silent_since: BTreeMap::new(),
                 pace: None,
                 spare: None,
+                sidelines: Sidelines::default(),
             });
         }
         true
@@ -312,6 +340,16 @@ impl Control {
         let now = Instant::now();
         let patience = self.patience();
         let spoke = |report: &&Report| now.duration_since(report.at) < patience;
+        let said = nodes.iter().filter(|it| !it.expired).map(|it| {
+            let report = term.reports.get(&it.node).filter(spoke);
+            Said {
+                node: it.node,
+                votes: votes(meta, it.node),
+                handicap: report.map_or(pb::Handicap::None, |report| report.handicap),
+                unreachable: report.map_or(&[], |report| &report.unreachable),
+            }
+        });
+        term.sidelines.hear(&said.collect::<Vec<_>>(), now);
         let mut all = Vec::new();
         let mut unheard = 0;
         for node in &nodes {
@@ -357,6 +395,7 @@ impl Control {
             for candidate in &mut candidates {
                 candidate.avoid.retain(is_of_class);
             }
+            term.sidelines.apply(&mut candidates, &owners, now);
             let kept = standby::set_aside(&mut candidates, &nodes, &held, self.shared.balance.channel_load);
             let before: Placement = term
                 .placement
@@ -368,6 +407,12 @@ impl Control {
                 placement.entry(node).or_default().extend(wanted);
             }
         }
+        let owns = |node| {
+            channels
+                .iter()
+                .any(|it| it.owner.is_some_and(|owner| owner.node == node))
+        };
+        term.sidelines.watch_releases(owns, now);
         term.placement = placement;
         term.placed_at = placed_at;
         Ok(())
@@ -401,6 +446,9 @@ impl Control {
         // A node that was removed from the group no longer hears what it decides.
         let removed = !is_member(meta, node);
         let alive = record.is_some_and(|record| record.incarnation == incarnation && !record.expired);
+        if alive && !removed && term.sidelines.is_overdue(node, Instant::now()) {
+            return Ok(not_leader(meta));
+        }
         if removed || !alive || term.leases.grant(registration, Instant::now()).is_err() {
             return Ok(Answer::Ended(pb::Ended { removed }));
         }
@@ -454,6 +502,10 @@ impl Control {
             claim_wanted,
             claimed_through,
             spare: term.spare.clone(),
+            applied_index: meta.applied_index(),
+            sidelined: term.sidelines.of(node, now),
+            limits: limited::for_node(&self.shared.limits, request),
+            read_links_off: self.shared.read_links_off,
             tokens_required: meta.state().security()?.is_some_and(|security| security.tokens),
         }))
     }

@@ -166,7 +166,14 @@ impl Ownership {
                 () = stop.cancelled() => break,
                 // An error cannot be: the registration is kept here, too.
                 Ok(()) = self.assigned.changed() => {}
-                Some(ended) = self.tasks.join_next() => self.ended(ended).await?,
+                Some(ended) = self.tasks.join_next() => {
+                    // In one command: with a stalled replica, each takes the whole timeout.
+                    let mut stopped = Vec::from_iter(self.ended(ended)?);
+                    while let Some(ended) = self.tasks.try_join_next() {
+                        stopped.extend(self.ended(ended)?);
+                    }
+                    self.release(stopped).await;
+                }
                 Ok(()) = changed.changed() => {
                     let assigned = self.assigned.borrow().clone();
                     self.release_strays(&assigned).await;
@@ -204,17 +211,16 @@ impl Ownership {
         }
     }
 
-    async fn ended(
+    /// Returns the channel if it has to be released.
+    fn ended(
         &mut self,
         ended: Result<(ChannelId, Exit), tokio::task::JoinError>,
-    ) -> Result<(), ExitReason> {
+    ) -> Result<Option<ReleasedChannel>, ExitReason> {
         let (channel, gone) = ended.map_err(|panic| ExitReason::Panicked(panic.to_string()))?;
         self.running.remove(&channel);
         let alone = !self.parts.in_cluster;
         match self.unless_failing_for_long(channel, gone) {
-            Exit::Stopped(epoch, sealed_end) => {
-                self.release(vec![released(channel, epoch, sealed_end)]).await;
-            }
+            Exit::Stopped(epoch, sealed_end) => return Ok(Some(released(channel, epoch, sealed_end))),
             Exit::Fenced(_, by) if alone => return Err(ExitReason::Fenced { channel, by }),
             Exit::Failed(RecoveryError::Meta(error))
                 if error.retryable() && self.parts.meta.store_lease().is_some() =>
@@ -230,18 +236,18 @@ impl Ownership {
                 tracing::info!(%channel, %epoch, by, "released a channel that another node has taken over");
                 self.exclude(channel, RETRY_PAUSE);
                 // If the group still names this node as the owner, nobody else serves the channel.
-                self.release(vec![released(channel, epoch, None)]).await;
+                return Ok(Some(released(channel, epoch, None)));
             }
             Exit::Unflushable(_, why) if alone => return Err(ExitReason::Unflushable { channel, why }),
             Exit::Unflushable(epoch, why) => {
                 tracing::error!(%channel, %epoch, why, "released a channel that this node cannot flush");
                 self.exclude(channel, EXCLUDE_FOR);
-                self.release(vec![released(channel, epoch, None)]).await;
+                return Ok(Some(released(channel, epoch, None)));
             }
             Exit::Stuck(epoch) => {
                 tracing::warn!(%channel, %epoch, "released a channel that this node cannot write to");
                 self.exclude(channel, EXCLUDE_FOR);
-                self.release(vec![released(channel, epoch, None)]).await;
+                return Ok(Some(released(channel, epoch, None)));
             }
             Exit::Failed(error @ RecoveryError::NoWal(NoWal::NoExpress(_))) => {
                 tracing::error!(%channel, %error, "this node cannot take over the channel");
@@ -252,7 +258,7 @@ impl Ownership {
                 self.exclude(channel, RETRY_PAUSE);
             }
         }
-        Ok(())
+        Ok(None)
     }
 
     fn is_express(&self, channel: ChannelId) -> bool {

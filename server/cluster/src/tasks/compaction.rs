@@ -33,9 +33,11 @@ use super::unreadable::Unreadable;
 const BYTES_PER_SECOND: u64 = 64 << 20;
 /// An object that could not be read is left out for so many rounds at first.
 const UNREAD_ROUNDS: u32 = 10;
+/// The longest that one channel is compacted in a round.
+const TURN: Duration = Duration::from_secs(600);
 /// Trimmed segments that are shortened in one round. All other compaction waits meanwhile.
 const SHORTENED_MAX: usize = 100;
-/// A stream is left alone for so long after its segment was shortened, or could not be.
+/// A stream is left alone for so long after its segment was shortened.
 const SHORTENED_PAUSE: Duration = Duration::from_secs(3600);
 
 /// The compaction on this node, for the channels that it owns.
@@ -44,8 +46,10 @@ pub struct Compaction {
     compactor: Compactor,
     /// Streams of this node's share with a mostly trimmed first segment.
     trimmed: MostlyTrimmed,
-    /// Streams whose segment was shortened, or could not be, and when.
+    /// Streams whose segment was shortened, and when.
     shortened: HashMap<StreamId, Instant>,
+    /// Streams whose segment could not be shortened.
+    unshortened: Unreadable<StreamId>,
     /// Time between two rounds.
     interval: Duration,
     /// The last number of a compaction in each channel, and the number of attempts under it. The names of a failed
@@ -56,7 +60,7 @@ pub struct Compaction {
     settled: HashMap<ChannelId, (u64, Vec<ChannelId>)>,
     /// The streams of interleaved candidates, so that each is read only once.
     interleaved: HashMap<ChannelId, HashMap<SegmentObjectId, Span>>,
-    /// Objects that could not be read. A round finds at most one in each channel.
+    /// Objects that could not be read or rewritten.
     unread: Unreadable,
 }
 
@@ -69,6 +73,7 @@ impl Compaction {
             compactor,
             trimmed,
             shortened: HashMap::new(),
+            unshortened: Unreadable::new(interval),
             interval,
             begun: HashMap::new(),
             interleaved: HashMap::new(),
@@ -90,6 +95,7 @@ impl Compaction {
             if self.unread.release(Instant::now()) {
                 self.settled.clear();
             }
+            self.unshortened.release(Instant::now());
             self.shortened
                 .retain(|_, since| since.elapsed() < SHORTENED_PAUSE);
             for (channel, epoch) in &owned {
@@ -108,9 +114,10 @@ impl Compaction {
     }
 
     /// Compacts until nothing is left that pays, or until nothing was replaced: then the same objects would be chosen
-    /// again.
+    /// again. After [`TURN`], the other channels come first.
     async fn merge(&mut self, channel: ChannelId, epoch: Epoch) -> Result<(), MergeError> {
-        loop {
+        let began = Instant::now();
+        while began.elapsed() < TURN {
             let (small_bytes, room) = (
                 self.compactor.small_bytes,
                 self.compactor.to.space.room_to_reclaim(),
@@ -131,7 +138,8 @@ impl Compaction {
                     return Ok(());
                 };
                 let span = trace("merge", channel, chosen.len());
-                let written = self.compactor.merge(name, &chosen).traced(span.clone()).await?;
+                let written = self.compactor.merge(name, &chosen).traced(span.clone()).await;
+                let written = written.inspect_err(|error| self.back_off(&chosen, error))?;
                 record(span, written);
                 if written.replaced == 0 {
                     return Ok(());
@@ -147,13 +155,24 @@ impl Compaction {
             match interleaved::choose(&interleaved) {
                 Some(chosen) => {
                     let span = trace("sort", channel, chosen.len());
-                    let written = self.sort(channel, epoch, &chosen).traced(span.clone()).await?;
+                    let written = self.sort(channel, epoch, &chosen).traced(span.clone()).await;
+                    let written = written.inspect_err(|error| self.back_off(&chosen, error))?;
                     record(span, written);
                 }
                 None => {
                     self.settled.insert(channel, seen);
                     return Ok(());
                 }
+            }
+        }
+        Ok(())
+    }
+
+    /// Leaves the objects of a failed rewrite out for a while. Otherwise each round would choose them again.
+    fn back_off(&mut self, chosen: &[SegmentObjectId], error: &MergeError) {
+        if matches!(error, MergeError::Store(_) | MergeError::Meta(_)) {
+            for object in chosen {
+                self.unread.failed(*object, Instant::now());
             }
         }
     }
@@ -164,7 +183,7 @@ impl Compaction {
         while tried < SHORTENED_MAX
             && let Some((stream, trim)) = self.trimmed.next()
         {
-            if self.shortened.contains_key(&stream) {
+            if self.shortened.contains_key(&stream) || self.unshortened.is_left_out(stream) {
                 continue;
             }
             let mut names = owned
@@ -174,7 +193,6 @@ impl Compaction {
                 return Ok(());
             };
             tried += 1;
-            self.shortened.insert(stream, Instant::now());
             let span = trace("shorten", name.channel, 1);
             match self
                 .compactor
@@ -183,17 +201,19 @@ impl Compaction {
                 .await
             {
                 Ok(written) => {
+                    self.shortened.insert(stream, Instant::now());
                     record(span, written);
                     tokio::time::sleep(pause_after(written.bytes)).await;
                 }
-                Err(error @ MergeError::Meta(_)) => return Err(error),
                 // It is tried again when the next walk over the streams notes it.
-                Err(error @ MergeError::NoRoom(_)) => {
-                    self.shortened.remove(&stream);
+                Err(error @ MergeError::NoRoom(_)) => return Err(error),
+                Err(error @ MergeError::Meta(_)) => {
+                    self.unshortened.failed(stream, Instant::now());
                     return Err(error);
                 }
                 // Other streams do not wait for it.
                 Err(error) => {
+                    self.unshortened.failed(stream, Instant::now());
                     tracing::warn!(%stream, %error, "failed to compact a trimmed segment; will retry");
                 }
             }

@@ -185,10 +185,7 @@ impl Deletion {
     async fn tell_owner(&self, stream: StreamId, channel: Option<ChannelId>) {
         let Some(channel) = channel else { return };
         let told = match self.channels.get(channel) {
-            Ok(Some(owner)) => {
-                let told = owner.refresh(stream, self.meta.applied_index()).await;
-                !told.is_err_and(|refused| refused.is_elsewhere())
-            }
+            Ok(Some(owner)) => self.channels.tell(&owner, stream).await,
             Ok(None) | Err(_) => false,
         };
         if !told {

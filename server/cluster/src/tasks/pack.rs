@@ -87,7 +87,7 @@ impl Packing {
             match self.look_at(&stream).await {
                 Ok(true) => self.long.done(id),
                 Ok(false) => {}
-                Err(ChainError::Meta(error)) => return Err(error),
+                Err(ChainError::Meta(error)) if !matches!(error, MetaError::Refused(_)) => return Err(error),
                 Err(error) => {
                     tracing::warn!(stream = %stream.name, %error, "failed to pack the segments of a stream");
                 }

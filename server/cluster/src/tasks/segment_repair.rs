@@ -201,7 +201,10 @@ impl SegmentRepair {
                 && let Ok(id) = key.parse()
                 && within(store.get(&key, ReadRange::Suffix(0))).await?.is_none()
             {
-                self.copy(zone, &*store, id).await?;
+                let (_, left) = self.copy_all(zone, &*store, vec![id]).await?;
+                if left > 0 {
+                    continue;
+                }
             }
             self.mirror.forget_missed(zone, &key);
         }
@@ -255,7 +258,7 @@ impl SegmentRepair {
 
     /// Checks all copies of the objects that readers have marked as corrupt, and replaces the bad ones.
     async fn marked_corrupt(&self) -> Result<(), SweepError> {
-        for key in self.mirror.marked_corrupt() {
+        'objects: for key in self.mirror.marked_corrupt() {
             let Ok(id) = key.parse::<SegmentObjectId>() else {
                 self.mirror.settled(&key);
                 continue;
@@ -265,8 +268,15 @@ impl SegmentRepair {
                     continue;
                 };
                 if let Copy::Bad(why) = look_at(&*store, id, self.blocking()).await? {
-                    let Some(bytes) = self.source(zone, id).await? else {
-                        continue;
+                    let bytes = match self.source(zone, id).await {
+                        Ok(Some(bytes)) => bytes,
+                        Ok(None) => continue,
+                        // It stays marked, and the other objects are healed nevertheless.
+                        Err(SweepError::Store(StoreError::Corrupt(why))) => {
+                            tracing::error!(object = %id, why, "no zone has an intact copy of an object");
+                            continue 'objects;
+                        }
+                        Err(error) => return Err(error),
                     };
                     // Readers find the object in the other stores meanwhile, and nobody draws a conclusion from its
                     // absence.

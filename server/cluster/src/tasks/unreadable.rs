@@ -1,8 +1,9 @@
-//! Objects that compaction leaves out because it failed to read them, with exponential backoff.
+//! Objects and streams that compaction leaves out because it failed to read or rewrite them, with exponential backoff.
 //!
 //! A damaged object must not hold up the others, but a failed read may also be a single timeout of the store.
 
 use std::collections::HashMap;
+use std::hash::Hash;
 use std::time::Duration;
 
 use millrace_api::segment::SegmentObjectId;
@@ -10,9 +11,9 @@ use tokio::time::Instant;
 
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
-pub(super) struct Unreadable {
+pub(super) struct Unreadable<K = SegmentObjectId> {
     first_pause: Duration,
-    objects: HashMap<SegmentObjectId, Failure>,
+    objects: HashMap<K, Failure>,
 }
 
 struct Failure {
@@ -21,7 +22,7 @@ struct Failure {
     is_left_out: bool,
 }
 
-impl Unreadable {
+impl<K: Eq + Hash> Unreadable<K> {
     pub fn new(first_pause: Duration) -> Self {
         Self {
             first_pause,
@@ -29,7 +30,7 @@ impl Unreadable {
         }
     }
 
-    pub fn failed(&mut self, object: SegmentObjectId, at: Instant) {
+    pub fn failed(&mut self, object: K, at: Instant) {
         let last = self.objects.get(&object);
         let pause = last
             .map_or(self.first_pause, |last| last.pause * 2)
@@ -44,7 +45,7 @@ impl Unreadable {
         );
     }
 
-    pub fn is_left_out(&self, object: SegmentObjectId) -> bool {
+    pub fn is_left_out(&self, object: K) -> bool {
         self.objects.get(&object).is_some_and(|it| it.is_left_out)
     }
 

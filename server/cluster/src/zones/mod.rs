@@ -75,7 +75,12 @@ pub fn redacted(url: &str) -> String {
     let _ = parsed.set_username("");
     parsed.set_fragment(None);
     // An endpoint is a URL itself. A mistyped separator leaves the following settings in a value or in the path.
-    let public_part = |text: &str| without_userinfo(text.split(['?', '&', ';']).next().unwrap_or_default());
+    let public_part = |text: &str| {
+        let text = text.split(['?', '&', ';']).next().unwrap_or_default();
+        let before_a_value = &text[..text.rfind('=').unwrap_or(0)];
+        let end = before_a_value.find([',', ' ', '|', '%']).unwrap_or(text.len());
+        without_userinfo(&text[..end])
+    };
     if parsed.scheme() != "file" {
         let path = public_part(parsed.path());
         parsed.set_path(&path);
@@ -116,6 +121,9 @@ mod tests {
             "s3://HIDDEN:HIDDEN@bucket/p#HIDDEN",
             "s3://bucket/p?endpoint=http://user:HIDDEN@localhost:9",
             "az://bucket/p?endpoint=http://localhost:9/?sig=HIDDEN",
+            "s3://bucket/p?endpoint=http://localhost:9,secret_access_key=HIDDEN",
+            "s3://bucket/p?region=x secret_access_key=HIDDEN",
+            "s3://bucket/p secret_access_key=HIDDEN",
             "s3://bucket/p&secret_access_key=HIDDEN",
             "s3://bucket/p?region=x;secret_access_key=HIDDEN",
         ] {

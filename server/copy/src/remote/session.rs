@@ -13,6 +13,7 @@ use millrace_api::s2s::{Frame, FrameDecoder};
 use prost::Message;
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Body, Method, RequestBuilder, Response};
+use tokio::time::Instant;
 
 use super::{Shared, StreamApi};
 use crate::error::{Error, Result};
@@ -163,14 +164,21 @@ impl<'a> Reader<'a> {
             }
         };
         let session = self.session.insert(session);
+        let deadline = Instant::now() + super::TIMEOUT;
         loop {
             let message = match session.next().await {
                 Err(error) if error.status() == Some(TailResponse::UNREADABLE_STATUS) => None,
                 message => message?,
             };
             match message.map(|message| stream.decode_batch(message)).transpose()? {
-                // A heartbeat.
-                Some(batch) if batch.is_empty() => {}
+                // A heartbeat. The records exist, so they should come.
+                Some(batch) if batch.is_empty() && Instant::now() < deadline => {}
+                Some(batch) if batch.is_empty() => {
+                    let side = stream.endpoint.side;
+                    return Err(Error::Temporary(format!(
+                        "the {side} sends heartbeats, but no records"
+                    )));
+                }
                 batch => return Ok(batch),
             }
         }

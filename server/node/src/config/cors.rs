@@ -1,9 +1,11 @@
 //! `no-cors` and `cors-origins`.
 
+use std::sync::Arc;
+
 use axum::http::HeaderValue;
 use url::{Origin, Url};
 
-use super::{ConfigError, Cors, Settings};
+use super::{AuthConfig, ConfigError, Cors, NodeConfig, Settings, TlsConfig};
 
 pub(super) fn resolve(settings: &Settings) -> Result<Cors, ConfigError> {
     let off = settings.no_cors.unwrap_or(false);
@@ -18,6 +20,24 @@ pub(super) fn resolve(settings: &Settings) -> Result<Cors, ConfigError> {
             .map(origin)
             .collect::<Result<_, _>>()
             .map(Cors::Origins),
+    }
+}
+
+impl NodeConfig {
+    /// The host names that the node answers under, if nothing but loopback and CORS keeps web pages out.
+    pub(crate) fn local_domains(&self) -> Option<Arc<[String]>> {
+        let origins = match &self.cors {
+            Cors::AnyOrigin | Cors::Mirror => return None,
+            Cors::Off => &[][..],
+            Cors::Origins(origins) => origins,
+        };
+        let host =
+            |origin: &HeaderValue| Some(Url::parse(origin.to_str().ok()?).ok()?.host_str()?.to_owned());
+        let domains = origins.iter().filter_map(host).chain(["localhost".to_owned()]);
+        let domains = domains.chain(self.basin_domain.as_deref().map(str::to_ascii_lowercase));
+        let is_loopback = self.http_addr.ip().to_canonical().is_loopback();
+        (is_loopback && self.auth == AuthConfig::None && self.tls == TlsConfig::Off)
+            .then(|| domains.collect())
     }
 }
 

@@ -28,6 +28,9 @@ const PER_CONNECTION: u64 = 128 << 10;
 const PER_WIDE_CONNECTION: u64 = 32 * MIB;
 /// Memory per byte of the stream window of other connections.
 const PER_WINDOW_BYTE: u64 = 4096;
+/// Memory per open HTTP/2 stream. An address gets more of them than one client may have open requests, so that a tenant
+/// behind a proxy leaves some for the others.
+const PER_HTTP2_STREAM: u64 = 24 << 10;
 /// Memory per active stream, of which the stream and its flush use a small part.
 const PER_ACTIVE_STREAM: u64 = 16 << 10;
 
@@ -128,6 +131,7 @@ pub(super) fn divide(
     });
     config.connections.wide = usize::try_from(limit.bytes / PER_WIDE_CONNECTION).unwrap_or(usize::MAX);
     config.connections.narrow_window = u32::try_from(limit.bytes / PER_WINDOW_BYTE).unwrap_or(u32::MAX);
+    config.connections.streams = usize::try_from(limit.bytes / PER_HTTP2_STREAM).ok();
     if config.is_cache() {
         // Its other defaults come from `cache::narrowed`.
         choose("cache_bytes", &mut config.cache_bytes, &|it| {
@@ -218,6 +222,7 @@ fn clients(limit: MemoryLimit) -> Sizes {
         unread: limit.fit(16, 0, default.unread),
         requests: limit.fit(32, REQUESTS_MIN, default.requests),
         responses,
+        open: Some(limit.fit(64, 0, usize::MAX)),
         // Once the budget has its full size, more memory lets more reads fetch at a time.
         fetch: (FETCH_BYTES * responses as u64 / limit.share(24).max(RESPONSES_MIN)) as usize,
     }
@@ -255,7 +260,8 @@ fn planned(config: &NodeConfig) -> u64 {
             clients.requests,
             // The pages that a response was cut from stay with its reader.
             2 * clients.responses,
-            config.appends.bytes_in_flight,
+            // In a cluster, as much again for appends that are forwarded.
+            config.appends.bytes_in_flight * (1 + usize::from(config.cluster.is_some())),
             config.recent_bytes,
             // For chunks and for segments.
             2 * config.read_ahead_bytes,

@@ -175,7 +175,7 @@ pub struct Settings {
     /// Create and accept signed read links [default: true]
     ///
     /// Links are signed with the token hashes in the metadata, so anyone who can read a backup or a data directory can
-    /// forge them. To rule that out, set this to false on every node.
+    /// forge them. To rule that out, set this to false on every voter. Other nodes without the setting follow the leader.
     #[arg(long, value_name = "BOOL", env = "MILLRACE_READ_LINKS", num_args = 0..=1,
           value_parser = BoolishValueParser::new(),
           default_missing_value = "true", hide_possible_values = true, help_heading = "Network",
@@ -269,7 +269,7 @@ pub struct Settings {
 
     /// TOML file with usage limits for access tokens, basins and streams
     ///
-    /// Reloaded when it changes. Must be the same on every node. Without it, no such limits apply.
+    /// Reloaded when it changes. Must be the same on every voter. Other nodes without it take the leader's limits.
     #[arg(long, value_name = "FILE", env = "MILLRACE_LIMITS", help_heading = "Authentication and limits",
           hide_short_help = true)]
     pub limits: Option<PathBuf>,
@@ -507,7 +507,8 @@ pub struct Settings {
     /// Memory for unacknowledged appends, across all clients [default: 64MiB]
     ///
     /// Further appends wait, and streams take turns. One stream or basin can use at most three quarters of
-    /// it. Should be at least the store's bandwidth times its latency. At least 4 MiB.
+    /// it. Should be at least the store's bandwidth times its latency. At least 4 MiB. A cluster node has as much
+    /// again for the appends that it forwards to other nodes.
     #[arg(long, value_name = "SIZE", env = "MILLRACE_APPEND_BYTES_IN_FLIGHT", help_heading = "Memory",
           hide_short_help = true)]
     pub append_bytes_in_flight: Option<ByteSize>,
@@ -858,7 +859,7 @@ pub struct NodeConfig {
     pub tls: TlsConfig,
     pub cors: Cors,
     pub console: bool,
-    pub read_links: bool,
+    pub read_links: Option<bool>,
     pub init_file: Option<PathBuf>,
     pub connections: ConnectionLimits,
     pub channels: u32,
@@ -982,7 +983,7 @@ impl NodeConfig {
             audit_retention: auth::audit_retention(settings.audit_retention)?,
             basin_domain: settings.basin_domain,
             console: settings.console.unwrap_or(false),
-            read_links: settings.read_links.unwrap_or(true),
+            read_links: settings.read_links,
             location: LocationName::new(settings.location.as_deref().unwrap_or(LOCATION_DEFAULT))
                 .map_err(|error| ConfigError::Invalid(format!("invalid location: {error}")))?,
             tls: match (settings.tls_cert, settings.tls_key, settings.tls_self) {

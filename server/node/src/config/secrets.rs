@@ -7,6 +7,9 @@ use millrace_server_cluster::zones::redacted;
 
 use super::{ConfigError, NodeConfig, Settings};
 
+/// A longer invalid value is not repeated in the error.
+const SHOWN_LEN_MAX: usize = 20;
+
 /// Parses a settings file. An error gives the position, but does not quote the line as the parser's own does.
 pub(super) fn parse_settings(path: &Path, text: &str) -> Result<Settings, ConfigError> {
     toml::from_str(text).map_err(|mut cause: toml::de::Error| {
@@ -17,11 +20,17 @@ pub(super) fn parse_settings(path: &Path, text: &str) -> Result<Settings, Config
             format!(" at line {line}, column {column}")
         });
         cause.set_input(None);
+        let mut message = super::toml_error(&cause).trim_end().replace('\n', " ");
+        let quoted = cause.span().and_then(|span| text.get(span)).unwrap_or_default();
+        // It may be a secret under the wrong key.
+        if quoted.starts_with(['"', '\'']) && quoted.len() > SHOWN_LEN_MAX {
+            message = message.replace(quoted.trim_matches(['"', '\'']), "…");
+        }
         ConfigError::Invalid(format!(
             "failed to parse {}{}: {}",
             path.display(),
             position.unwrap_or_default(),
-            super::toml_error(&cause).trim_end().replace('\n', " ")
+            message
         ))
     })
 }
@@ -55,6 +64,8 @@ mod tests {
             format!("stor = '{STORE}'"),
             format!("store = '{STORE}"),
             format!("store = {STORE}"),
+            format!("auth = '{STORE}'"),
+            format!("channels = \"{STORE}\""),
             format!("express = ['{STORE}']"),
         ] {
             let error = parse_settings(Path::new("a.toml"), &format!("channels = 1\n{line}\n")).unwrap_err();

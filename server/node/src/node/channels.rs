@@ -183,6 +183,8 @@ impl TakingOver<'_> {
             self.config.channels,
             settings.balance,
             cluster.caches.clone(),
+            self.frontend.limits().clone(),
+            self.config.read_links == Some(false),
         );
         let heartbeats: Arc<dyn Heartbeats> = Arc::new(control.clone());
         cluster.heartbeats.answer_with(&heartbeats);

@@ -392,6 +392,7 @@ impl Node {
         let usage = Usage::new(meta.clone());
         let limits = match &config.limits {
             Some(file) => Limits::begin(file, meta.clone()).map_err(NodeError::Limits)?,
+            None if basis.in_cluster => Limits::without_file(meta.clone()),
             None => Limits::default(),
         };
         let (audit, auditor) = match &audit_basin {
@@ -556,6 +557,7 @@ impl Node {
         tasks.spawn(Watch::new(watched, basis.certificates.clone(), &config).run());
         let options = HttpOptions {
             cors: config.cors.clone(),
+            local_domains: config.local_domains(),
             metrics_need_token: matches!(config.auth, AuthConfig::Tokens { metrics: true, .. }),
             auth,
             metrics: Arc::new(move |exposition| metrics::render(&registry, exposition)),
@@ -577,6 +579,7 @@ impl Node {
         let for_owner = api(HttpOptions {
             auth: Auth::Open,
             metrics_need_token: false,
+            local_domains: None,
             ..options.clone()
         });
         if let Some(member) = membership.member() {

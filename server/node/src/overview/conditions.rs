@@ -77,6 +77,14 @@ fn remedy(name: &str) -> &'static str {
         }
         "removed" => "Stop the node. Do not reuse its ID or its data directory.",
         "left_behind" => "Upgrade this node to the release that the others run.",
+        "unreachable" => {
+            "Check the node's `forward-advertise`, and that the firewall lets other nodes reach it."
+        }
+        "replica_stalled" => {
+            "Check that the leader can reach the node's `cluster-advertise`, and check its disk."
+        }
+        "flush_failing" => "Look for the store's error in the node's log.",
+        "channels_withheld" => "Wait. The node gets channels again by itself.",
         "stuck" => "Check for a hung disk, then restart the node.",
         "store_refuses" | "zone_refuses" => {
             "Check that the store is reachable, has free space and accepts the credentials. No restart is needed."

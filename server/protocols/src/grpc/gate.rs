@@ -33,7 +33,10 @@ pub(super) async fn authorized(
         access.authorize(operation, None, None).map_err(Status::from)?;
     }
     compression::take(&mut request);
-    Ok(bounded(access.memory(), access.payer(), request, next).await)
+    let payer = access.payer();
+    // The handler has an `Access` of its own, and each counts as an open request.
+    drop(access);
+    Ok(bounded(entrance.frontend.memory(), payer, request, next).await)
 }
 
 /// For the services that need no token.

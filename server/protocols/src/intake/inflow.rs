@@ -14,6 +14,8 @@ pub(crate) struct Backlog {
     pub received: AtomicUsize,
     /// Set while the connection does not read from its socket.
     pub is_paused: AtomicBool,
+    /// Set by a request that finds no memory to spare, until the connection has seen it.
+    pub is_short: AtomicBool,
     /// Of the connection, while it is paused.
     pub waker: AtomicWaker,
 }

@@ -12,6 +12,7 @@ mod messages;
 
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -143,7 +144,13 @@ impl Intake {
 
     /// Reserves `bytes` for the current message, which will never need more than `most`. Cancel safe.
     pub async fn reserve(&mut self, bytes: usize, most: usize) -> Result<(), Unreceived> {
-        if bytes <= UNCOUNTED_BYTES || self.lease.try_grow_spare(bytes) || self.lease.try_grow(most) {
+        if bytes <= UNCOUNTED_BYTES || self.lease.try_grow_spare(bytes) {
+            return Ok(());
+        }
+        if let Some(inflow) = &self.inflow {
+            inflow.backlog().is_short.store(true, Relaxed);
+        }
+        if self.lease.try_grow(most) {
             return Ok(());
         }
         // Boxed, so that the many sessions that wait for an input have no room for it.

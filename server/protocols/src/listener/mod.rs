@@ -35,10 +35,11 @@ use axum::Router;
 use millrace_relay::rare;
 use millrace_server_base::config::ConnectionLimits;
 use millrace_server_base::env::{BoxedIo, Listener};
+use millrace_server_base::memory::{Budget, Client};
 use millrace_server_base::metrics::Registry;
 use millrace_server_base::tls::Tls;
 use millrace_server_service::traffic::Traffic;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -106,8 +107,11 @@ impl Server {
                 routes: server.routes.clone(),
                 tls,
                 idle_timeout: limits.idle_timeout,
-                wide: Arc::new(Semaphore::new(limits.wide.min(Semaphore::MAX_PERMITS))),
+                wide: Budget::new("wide", limits.wide.min(usize::MAX / 2), Duration::ZERO),
                 narrow_window: limits.narrow_window,
+                streams: limits
+                    .streams
+                    .map(|count| Budget::new("streams", count, Duration::ZERO)),
             },
         };
         server.connections.spawn(acceptor.run());
@@ -218,9 +222,10 @@ struct Connection {
     routes: Routes,
     tls: Option<Tls>,
     idle_timeout: Duration,
-    /// See [`ConnectionLimits::wide`].
-    wide: Arc<Semaphore>,
+    /// See [`ConnectionLimits::wide`]. Each address has a share.
+    wide: Budget,
     narrow_window: u32,
+    streams: Option<Budget>,
 }
 
 /// Ready when idle connections have been kept for long enough after `shutdown`.
@@ -266,10 +271,14 @@ impl Connection {
                 http1::serve(io, self.routes, peer.clone(), self.idle_timeout).await?;
             }
             sniff::Sniffed::Http2(io) => {
+                let client = Client::of(peer.addr.ip());
                 // Held until the connection ends.
-                let wide = self.wide.try_acquire_owned().ok();
-                let window = wide.is_none().then_some(self.narrow_window);
-                http2::serve(io, self.routes, peer.clone(), self.idle_timeout, window).await?;
+                let mut wide = self.wide.of(client).lease();
+                let allowance = http2::Allowance {
+                    narrow_window: (!wide.try_grow(1)).then_some(self.narrow_window),
+                    streams: self.streams.map(|streams| streams.of(client)),
+                };
+                http2::serve(io, self.routes, peer.clone(), self.idle_timeout, allowance).await?;
             }
             sniff::Sniffed::Closed => {}
         }

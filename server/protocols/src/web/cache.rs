@@ -8,6 +8,7 @@ use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::Response;
 use axum::routing::get;
 use millrace_server_base::lifecycle::Lifecycle;
+use millrace_server_service::auth::Auth;
 use tower::util::MapResponseLayer;
 
 use super::starting::refuse as refuse_with;
@@ -22,7 +23,7 @@ type Metrics = Arc<dyn Fn(Exposition) -> String + Send + Sync>;
 /// The router of a dedicated cache.
 pub fn of_cache(lifecycle: Lifecycle, metrics: Metrics) -> Router {
     let scraped: Router = Router::new().route("/metrics", get(scrape)).with_state(metrics);
-    operate::probes(lifecycle)
+    operate::probes(lifecycle, Auth::Open)
         .merge(scraped)
         .fallback(refuse)
         .layer(MapResponseLayer::new(reply::uncached))

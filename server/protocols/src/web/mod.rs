@@ -10,6 +10,7 @@ mod compress;
 mod cors;
 pub(crate) mod failure;
 pub(crate) mod headers;
+mod hosts;
 pub(crate) mod media;
 mod operate;
 pub(crate) mod reply;
@@ -19,6 +20,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::http::HeaderMap;
+use axum::middleware::map_request_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use futures::future::BoxFuture;
@@ -45,6 +47,8 @@ pub type CellOverview = Arc<dyn Fn() -> BoxFuture<'static, Result<Vec<u8>, Servi
 pub struct HttpOptions {
     pub cors: Cors,
     pub auth: Auth,
+    /// If set, requests without a token are refused under any other host name. Health checks are exempt.
+    pub local_domains: Option<Arc<[String]>>,
     /// Whether `/metrics` needs a token, too.
     pub metrics_need_token: bool,
     /// Gives the text of `/metrics`.
@@ -68,7 +72,7 @@ pub fn router(routes: Router, frontend: Arc<Frontend>, options: HttpOptions) -> 
     let app = App {
         entrance: Entrance {
             frontend: frontend.clone(),
-            auth: options.auth,
+            auth: options.auth.clone(),
         },
         metrics: options.metrics,
         overview: options.overview,
@@ -84,9 +88,13 @@ pub fn router(routes: Router, frontend: Arc<Frontend>, options: HttpOptions) -> 
         MapResponseLayer::new(reply::uncached),
         CompressLayer,
     );
+    let mut routes = routes.merge(operate);
+    if let Some(domains) = options.local_domains {
+        let state = (domains, options.auth.clone());
+        routes = routes.layer(map_request_with_state(state, hosts::refuse_foreign));
+    }
     let router = routes
-        .merge(operate)
-        .merge(operate::probes(frontend.lifecycle().clone()))
+        .merge(operate::probes(frontend.lifecycle().clone(), options.auth))
         .fallback(unknown_path)
         .method_not_allowed_fallback(unknown_method)
         .layer(layers);

@@ -7,7 +7,9 @@ use axum::response::Response;
 use axum::routing::get;
 use millrace_api::access::Operation;
 use millrace_server_base::lifecycle::Lifecycle;
+use millrace_server_base::lifecycle::condition::Unready;
 use millrace_server_base::memory::Client;
+use millrace_server_service::auth::Auth;
 
 use super::failure::Failure;
 use super::{App, media, reply};
@@ -15,11 +17,14 @@ use super::{App, media, reply};
 const TEXT: &str = "text/plain; charset=utf-8";
 
 /// The health checks. They need nothing but the node's state, so they are served during startup, too.
-pub(super) fn probes(lifecycle: Lifecycle) -> Router {
+pub(super) fn probes(lifecycle: Lifecycle, auth: Auth) -> Router {
     Router::new()
         .route("/health", get(health))
         .route("/ping", get(health))
-        .route("/readyz", get(readyz))
+        .route(
+            "/readyz",
+            get(move |lifecycle| readyz(lifecycle, auth.requires_tokens())),
+        )
         .route("/livez", get(livez))
         .with_state(lifecycle)
 }
@@ -34,7 +39,9 @@ async fn health(State(lifecycle): State<Lifecycle>) -> Response {
 }
 
 /// 503 if another node would do better. Every condition that holds has a line, whatever the status.
-async fn readyz(State(lifecycle): State<Lifecycle>) -> Response {
+///
+/// It takes no token. So where tokens are required, it leaves out what may quote files, paths, tenants or a store.
+async fn readyz(State(lifecycle): State<Lifecycle>, is_guarded: bool) -> Response {
     let mut conditions = lifecycle.conditions();
     conditions.retain(|condition| condition.holds);
     let (status, first) = if conditions.iter().any(|condition| condition.unready) {
@@ -43,8 +50,12 @@ async fn readyz(State(lifecycle): State<Lifecycle>) -> Response {
         (StatusCode::OK, "ready")
     };
     let lines = conditions.iter().map(|condition| {
-        // Stores may have said anything.
-        let why = condition.why.replace(['\r', '\n'], " ");
+        let why = if is_guarded && condition.rule.unready != Unready::Always {
+            "see the node's log or `millrace cluster status`".to_owned()
+        } else {
+            // Stores may have said anything.
+            condition.why.replace(['\r', '\n'], " ")
+        };
         format!("{}: {why}\n", condition.rule.name)
     });
     let text = format!("{first}\n{}", lines.collect::<String>());

@@ -10,6 +10,7 @@ use millrace_server_base::error::ServiceError;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::rpc::error::not_applied;
 use millrace_server_base::rpc::reply::Refusal;
+use millrace_server_service::auth::Auth;
 use tower::util::MapResponseLayer;
 
 use super::failure::Failure;
@@ -21,7 +22,7 @@ const STARTING: &str = "this node is starting and did not apply the request; ret
 
 /// The router of a node that is starting.
 pub fn starting(lifecycle: Lifecycle, cors: Cors) -> Router {
-    let router = operate::probes(lifecycle.clone())
+    let router = operate::probes(lifecycle.clone(), Auth::Open)
         .route("/metrics", get(|| async { StatusCode::SERVICE_UNAVAILABLE }))
         .fallback(|method: Method, headers: HeaderMap| async move { refuse(&method, &headers, STARTING) })
         .layer(MapResponseLayer::new(reply::uncached));

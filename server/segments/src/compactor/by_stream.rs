@@ -16,14 +16,15 @@ use millrace_api::segment::SegmentObjectId;
 use millrace_raft::query::SegmentRecord;
 use tokio::task::yield_now;
 
+use super::choose::JOINED_RUNS_MAX;
 use super::live::Group;
 use super::{Compactor, MergeError};
 use crate::compactor::interleaved::{Span, worth_it};
 
 /// Bytes of a batch, unless an object is closed before.
 const BATCH_BYTES: u64 = 32 << 20;
-/// Runs of a batch: one command takes no more.
-const BATCH_RUNS: usize = 16_384;
+/// Runs of a batch.
+const BATCH_RUNS: usize = JOINED_RUNS_MAX as usize;
 
 /// A walk over some objects, stream by stream.
 pub struct Walk {
@@ -167,10 +168,10 @@ mod tests {
             "one that is larger"
         );
         assert_eq!(steps(walk([(1, 99), (2, 99)]), 10), [1, 1]);
-        let many = (0..40_000).map(|at| (at, 1));
+        let many = (0..20_000).map(|at| (at, 1));
         assert_eq!(
             steps(walk(many), 1 << 30),
-            [BATCH_RUNS, BATCH_RUNS, 40_000 - 2 * BATCH_RUNS]
+            [BATCH_RUNS, BATCH_RUNS, 20_000 - 2 * BATCH_RUNS]
         );
     }
 }

@@ -21,10 +21,10 @@ pub(super) const MERGED_MIN: usize = 8;
 pub(super) const MERGED_MAX: usize = 16;
 /// Live bytes that are joined at a time. They are all in memory.
 const MERGED_BYTES_MAX: u64 = 64 << 20;
-/// Runs that are joined at a time: one command takes no more.
+/// The most runs of one object. One with more than [`JOINED_RUNS_MAX`] live ones is rewritten in several commits.
 pub(super) const MERGED_RUNS_MAX: u64 = FLUSH_STREAMS_MAX as u64;
-/// Runs of small objects that are joined at a time. Each may be another stream's, and all other metadata commands wait
-/// while they are applied. Objects with more than half as many are [interleaved](super::interleaved) instead.
+/// Runs in one commit of any compaction. Each may be another stream's, and all other metadata commands wait while they
+/// are applied. Small objects with more than half as many are [interleaved](super::interleaved) instead.
 pub(super) const JOINED_RUNS_MAX: u64 = 8192;
 /// An object is mostly dead if less than one part in this many is live.
 const LIVE_PART_MIN: u64 = 4;
@@ -59,7 +59,7 @@ pub fn objects(all: &[SegmentObjectRecord], small_bytes: u64) -> Option<Vec<Segm
     let mostly_dead = alive
         .iter()
         .filter(|object| is_mostly_dead(object.len, object.live_bytes, small_bytes));
-    let rewritten = within_bounds(mostly_dead.copied(), small_bytes, MERGED_RUNS_MAX).objects;
+    let rewritten = within_bounds(mostly_dead.copied(), small_bytes).objects;
     if !rewritten.is_empty() {
         return Some(rewritten);
     }
@@ -74,7 +74,7 @@ pub fn objects(all: &[SegmentObjectRecord], small_bytes: u64) -> Option<Vec<Segm
         let mut alike: Vec<_> = small.iter().filter(|object| class(object) == wanted).collect();
         alike.sort_by_key(|object| (object.committed_at_ms, object.object));
         let alike = alike.into_iter().map(|object| **object);
-        let chosen = within_bounds(alike, small_bytes, JOINED_RUNS_MAX);
+        let chosen = within_bounds(alike, small_bytes);
         let enough = if chosen.is_all_that_fits { 2 } else { MERGED_MIN };
         (chosen.objects.len() >= enough).then_some(chosen.objects)
     })
@@ -91,7 +91,7 @@ pub fn within_room(all: &[SegmentObjectRecord], small_bytes: u64, room: u64) -> 
         left = rest.unwrap_or(left);
         rest.is_some()
     });
-    let reclaimed = within_bounds(wasteful.into_iter(), small_bytes, MERGED_RUNS_MAX).objects;
+    let reclaimed = within_bounds(wasteful.into_iter(), small_bytes).objects;
     if reclaimed.is_empty() {
         let is_tiny = |object: &&SegmentObjectRecord| object.len < room / (4 * MERGED_MAX as u64);
         let tiny: Vec<_> = all.iter().filter(is_tiny).copied().collect();
@@ -137,11 +137,7 @@ struct Chosen {
     is_all_that_fits: bool,
 }
 
-fn within_bounds<'a>(
-    objects: impl Iterator<Item = &'a SegmentObjectRecord>,
-    small_bytes: u64,
-    runs_max: u64,
-) -> Chosen {
+fn within_bounds<'a>(objects: impl Iterator<Item = &'a SegmentObjectRecord>, small_bytes: u64) -> Chosen {
     // A node with small flushes has little memory. It still takes one large object at a time.
     let together_max = (small_bytes * MERGED_MAX as u64).clamp(SMALL_BYTES_MAX, MERGED_BYTES_MAX);
     let (mut bytes, mut runs) = (0, 0);
@@ -152,7 +148,7 @@ fn within_bounds<'a>(
     for object in objects.take(MERGED_MAX) {
         bytes += object.live_bytes;
         runs += object.live_runs;
-        chosen.is_all_that_fits = runs > runs_max;
+        chosen.is_all_that_fits = runs > JOINED_RUNS_MAX && !chosen.objects.is_empty();
         let bytes_max = if chosen.objects.is_empty() {
             MERGED_BYTES_MAX
         } else {
@@ -244,7 +240,7 @@ mod tests {
             len: 8 << 20,
             ..many(1, 2 * JOINED_RUNS_MAX)
         };
-        assert_eq!(chosen(&[mostly_dead]), [1], "a rewrite may name more");
+        assert_eq!(chosen(&[mostly_dead; 2]), [1], "it is rewritten alone, in parts");
     }
 
     #[test]

@@ -12,6 +12,7 @@ use millrace_raft::query::{ChainLink, SegmentRecord};
 use millrace_wal::segment::{SegmentFooter, SegmentSuffix};
 use millrace_wal::{FormatError, Frame, ReadRange};
 
+use super::choose::JOINED_RUNS_MAX;
 use super::{Compactor, MergeError};
 use crate::checked::read_checked;
 
@@ -50,7 +51,7 @@ impl Group {
 type FramesAddress = (SegmentObjectId, u64);
 
 impl Compactor {
-    /// The live records of the objects, in the order of streams, and of records within one.
+    /// The live records of the objects, as many as one commit takes, in the order of streams and of records within one.
     pub(super) async fn live(&self, objects: &[SegmentObjectId]) -> Result<Vec<Group>, MergeError> {
         let mut segments = Vec::new();
         let mut footers = self.footers(objects);
@@ -59,6 +60,8 @@ impl Compactor {
                 segments.extend(self.named(object, run.stream, run.place.first_seq, run.place.offset)?);
             }
         }
+        // The object stays mostly dead, so the rest is chosen next.
+        segments.truncate(JOINED_RUNS_MAX as usize);
         let groups = self.grouped(segments)?;
         self.fetch(groups).await
     }

@@ -19,6 +19,7 @@ impl Access {
     /// Shows basins within the caller's scope only.
     pub async fn list_basins(&self, request: ListRequest) -> Result<Page<BasinInfo>, ServiceError> {
         self.may(Operation::ListBasins, None, None, None)?;
+        self.require_room_for(&request)?;
         let names = self.caller.listed(|scope| &scope.basins);
         let Some(request) = narrowed(request, &names) else {
             return Ok(Page::empty());
@@ -114,8 +115,10 @@ impl Access {
     /// Shows tokens within the caller's scope only.
     pub async fn list_tokens(&self, request: ListRequest) -> Result<Page<AccessTokenInfo>, ServiceError> {
         self.may(Operation::ListAccessTokens, None, None, None)?;
+        self.require_room_for(&request)?;
+        let names = self.caller.listed(|scope| &scope.access_tokens);
         self.frontend
-            .list_tokens(request, |token| self.caller.sees(token))
+            .list_tokens(narrowed(request, &names), &names, |token| self.caller.sees(token))
             .await
     }
 

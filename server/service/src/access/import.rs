@@ -110,6 +110,7 @@ impl Access {
         self.import_shown_as(name, found)
     }
 
+    /// Another cipher than the basin's takes the right to reconfigure the basin.
     pub async fn begin_import(
         &self,
         basin: &BasinName,
@@ -117,6 +118,12 @@ impl Access {
         request: BeginImportRequest,
     ) -> Result<Provisioned<StreamImport>, ServiceError> {
         let whole = self.enter(Operation::CreateStream, basin, &name)?;
+        let may_override = self
+            .caller
+            .may(Operation::ReconfigureBasin, Some(basin), None, None);
+        if may_override.is_err() && request.cipher != self.frontend.basin_cipher(basin).await? {
+            self.may(Operation::ReconfigureBasin, Some(basin), None, None)?;
+        }
         let done = self
             .asked(self.frontend.begin_import(basin, &whole, request))
             .await;

@@ -107,7 +107,7 @@ impl Entrance {
             }
             let access = Access {
                 link_deadline: Some(Instant::now() + Duration::from_millis(left_ms.min(EXPIRY_MAX_MS))),
-                ..self.access(caller, request)
+                ..self.access(caller, request)?
             };
             Ok((access, link.basin))
         };

@@ -30,12 +30,13 @@ use tokio::time::Instant;
 pub use self::connection::{ConnectionUser, User};
 pub use self::links::{LinkExpiry, ReadLink};
 use millrace_server_base::error::ServiceError;
+use millrace_server_base::memory::Held;
 use millrace_server_base::socket::{PeerAddr, PeerCertificate};
 
 use crate::audit::{Actor, Audit, Subject};
 use crate::auth::{Auth, Caller, Ending};
-use crate::operations::Frontend;
 use crate::operations::types::ListRequest;
+use crate::operations::{Frontend, page_limit};
 use crate::traffic::{Code, Exchange};
 
 /// Where callers come in.
@@ -53,7 +54,7 @@ impl Entrance {
         request: &Extensions,
         operation: Option<Operation>,
     ) -> Result<Access, ServiceError> {
-        Ok(self.access(self.caller(headers, request, operation).await?, request))
+        self.access(self.caller(headers, request, operation).await?, request)
     }
 
     /// Who sends a request with these headers.
@@ -89,27 +90,29 @@ impl Entrance {
     /// For a request whose sender was looked at before: it has their [`Caller`].
     pub fn admitted(&self, request: &Extensions) -> Result<Access, ServiceError> {
         match (&self.auth, request.get::<Caller>()) {
-            (Auth::Open, _) => Ok(self.access(Caller::anybody(), request)),
-            (Auth::Tokens(_), Some(caller)) => Ok(self.access(caller.clone(), request)),
+            (Auth::Open, _) => self.access(Caller::anybody(), request),
+            (Auth::Tokens(_), Some(caller)) => self.access(caller.clone(), request),
             (Auth::Tokens(_), None) => Err(crate::auth::missing()),
         }
     }
 
-    fn access(&self, caller: Caller, request: &Extensions) -> Access {
+    fn access(&self, caller: Caller, request: &Extensions) -> Result<Access, ServiceError> {
         connection::claim(request, &caller);
         let exchange = Exchange::of(request);
         if let Some(token) = caller.token_id() {
             exchange.made_with(token);
         }
-        Access {
+        let caller = caller.at(request);
+        Ok(Access {
             frontend: self.frontend.clone(),
-            caller: caller.at(request),
+            _open: self.frontend.memory().open(caller.client())?,
+            caller,
             address: address(request),
             certificate: request.get::<PeerCertificate>().cloned(),
             import: None,
             link_deadline: None,
             exchange,
-        }
+        })
     }
 }
 
@@ -121,6 +124,8 @@ fn address(request: &Extensions) -> Option<SocketAddr> {
 #[derive(Clone)]
 pub struct Access {
     frontend: Arc<Frontend>,
+    /// The request counts as open until the last clone is gone.
+    _open: Option<Held>,
     caller: Caller,
     address: Option<SocketAddr>,
     certificate: Option<PeerCertificate>,
@@ -132,6 +137,14 @@ pub struct Access {
 }
 
 impl Access {
+    /// Refuses a list before it is built, if the caller's share of memory has no room for a full page.
+    fn require_room_for(&self, request: &ListRequest) -> Result<(), ServiceError> {
+        const ITEM_BYTES: usize = 512;
+        self.responses()
+            .lease_now(page_limit(request.limit) * ITEM_BYTES)
+            .map(drop)
+    }
+
     /// Resolves when a request or a session has to end early, with the error that says why: the node stops, or the
     /// caller's token is not valid any more. Cancel safe.
     pub async fn ended(&self) -> ServiceError {

@@ -39,6 +39,7 @@ impl Access {
         request: ListRequest,
     ) -> Result<(Names, Option<ListRequest>), ServiceError> {
         self.may(Operation::ListStreams, Some(basin), None, None)?;
+        self.require_room_for(&request)?;
         let names = self.caller.listed(|scope| &scope.streams);
         let prefix = self.caller.stream_prefix();
         let whole = ListRequest {

@@ -66,9 +66,7 @@ impl Caller {
     }
 
     pub(super) fn with(token: AccessTokenRecord, tokens: Arc<Tokens>) -> Self {
-        let client = Client::Token(u64::from_be_bytes(std::array::from_fn(|at| {
-            token.secret_hash[at]
-        })));
+        let client = client_of(&token);
         let found_at = tokens.now();
         Self(
             Some(Arc::new(Known {
@@ -263,6 +261,22 @@ impl Caller {
     /// A token as the caller sees it; `None` if it is none of their business.
     pub fn sees(&self, token: &AccessTokenRecord) -> Option<AccessTokenInfo> {
         seen(self.own(), token)
+    }
+}
+
+/// Whose share of memory the token takes. The root token issues those of all tenants, so it does not count as an issuer.
+fn client_of(token: &AccessTokenRecord) -> Client {
+    let number = |hash: &[u8]| u64::from_be_bytes(std::array::from_fn(|at| hash[at]));
+    match token
+        .issuers
+        .iter()
+        .rfind(|issuer| issuer.id.as_str() != super::root::ID)
+    {
+        None => Client::Token(number(&token.secret_hash)),
+        Some(issuer) => Client::Issued {
+            issuer: number(&issuer.key),
+            token: number(&token.secret_hash),
+        },
     }
 }
 

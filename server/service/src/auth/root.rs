@@ -25,7 +25,7 @@ use millrace_server_base::text_file;
 
 use super::Secret;
 
-const ID: &str = "root";
+pub(super) const ID: &str = "root";
 
 #[derive(Debug, thiserror::Error)]
 pub enum RootTokenError {
@@ -51,7 +51,16 @@ impl RootTokenError {
 
 /// The secret in a file.
 pub fn read(path: &Path) -> Result<Secret, RootTokenError> {
-    let text = text_file::read(path).map_err(|error| RootTokenError::file(path, error))?;
+    let text = text_file::read(path).map_err(|error| {
+        let may_be_secret = path.is_relative()
+            && path.extension().is_none()
+            && path.to_str().is_some_and(|name| Secret::given(name).is_ok());
+        if may_be_secret && error.kind() == io::ErrorKind::NotFound {
+            let why = "no such file; root-token-file takes a path, and root-token the token itself";
+            return RootTokenError::file(Path::new("(name not shown)"), why);
+        }
+        RootTokenError::file(path, error)
+    })?;
     Secret::given(&text).map_err(|why| RootTokenError::file(path, why))
 }
 

@@ -103,7 +103,7 @@ impl Frontend {
                 .begin_append(Audit::asker, &batch, (basin, stream))
                 .await;
             let holder = Holder {
-                client: Some(who.client()),
+                client: Some(who.client().family()),
                 ..resolved.holder()
             };
             let permit = admission.permit(holder, &batch).await?;

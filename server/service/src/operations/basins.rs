@@ -214,7 +214,7 @@ fn config_of(basin: BasinRecord) -> Named<BasinConfig> {
 }
 
 /// The page size for a requested limit.
-pub(super) fn page_limit(limit: usize) -> usize {
+pub(crate) fn page_limit(limit: usize) -> usize {
     if (1..=LIST_PAGE_MAX).contains(&limit) {
         limit
     } else {

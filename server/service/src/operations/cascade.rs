@@ -184,7 +184,7 @@ mod tests {
             limits: Default::default(),
             audit: Default::default(),
             space: Default::default(),
-            read_links: false,
+            read_links: None,
         })
     }
 

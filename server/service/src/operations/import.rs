@@ -4,7 +4,7 @@
 
 use millrace_api::access::Operation;
 use millrace_api::bug::{Bug, planted};
-use millrace_api::config::{Named, StreamConfig};
+use millrace_api::config::{Cipher, Named, StreamConfig};
 use millrace_api::error::ErrorCode;
 use millrace_api::id::StreamId;
 use millrace_api::json::{
@@ -76,6 +76,12 @@ impl Frontend {
         } else {
             Ok(())
         }
+    }
+
+    pub(crate) async fn basin_cipher(&self, name: &BasinName) -> Result<Option<Cipher>, ServiceError> {
+        self.admit()?;
+        self.linearize().await?;
+        Ok(self.basin(name)?.config.stream_cipher)
     }
 
     pub async fn basin_import(&self, name: &BasinName) -> Result<BasinImport, ServiceError> {

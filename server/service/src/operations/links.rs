@@ -11,10 +11,13 @@ const SINCE: Version = Version(3);
 
 impl Frontend {
     pub(crate) fn accepts_links(&self) -> Result<(), ServiceError> {
-        if self.read_links {
-            return Ok(());
-        }
-        let why = "read links are disabled on this node (read-links = false)";
+        let why = match self.read_links {
+            Some(false) => "read links are disabled on this node (read-links = false)",
+            None if self.lifecycle.leader_refuses_read_links() => {
+                "read links are disabled in this cluster (read-links = false)"
+            }
+            Some(true) | None => return Ok(()),
+        };
         Err(ServiceError::new(ErrorCode::NotImplemented, why))
     }
 

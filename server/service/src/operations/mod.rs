@@ -62,6 +62,7 @@ use tokio::time::timeout;
 use self::fan_out::TailFanOut;
 use crate::audit::Audit;
 
+pub(crate) use self::basins::page_limit;
 pub use self::fan_out::encoded::Form;
 pub use self::import::ImportOf;
 pub use self::read::{ReadMemory, ReadSession, Rendering};
@@ -90,7 +91,7 @@ pub struct ServiceParts {
     pub limits: Limits,
     pub audit: Audit,
     pub space: Space,
-    pub read_links: bool,
+    pub read_links: Option<bool>,
 }
 
 /// The service that every protocol calls. There is one for each node.
@@ -116,7 +117,7 @@ pub struct Frontend {
     limits: Limits,
     audit: Audit,
     space: Space,
-    read_links: bool,
+    read_links: Option<bool>,
 }
 
 impl Frontend {

@@ -81,6 +81,7 @@ impl Resolved {
             stream: self.stream,
             basin: Some(self.basin),
             client: None,
+            owner: self.channel.owner(),
         }
     }
 }
@@ -180,7 +181,7 @@ impl Frontend {
         let check = |cipher| key.map_or(Ok(()), |key| key.check(cipher));
         // The stream may exist already, without this node knowing it.
         if !planted(Bug::MissUnconfirmed) {
-            self.linearize().await?;
+            self.linearize().await.map_err(|error| unsent(error, intent))?;
         }
         let found = self.look_up(basin_name, name)?;
         if !intent.is_import() {
@@ -200,7 +201,7 @@ impl Frontend {
                 let activate_as = (intent == Intent::Append).then_some(class);
                 let created =
                     self.provision_stream(basin_name, name.clone(), config, CreateMode::Auto, activate_as);
-                Arc::new(created.await?.stream)
+                Arc::new(created.await.map_err(|error| unsent(error, intent))?.stream)
             }
         };
         check(record.cipher)?;
@@ -257,4 +258,13 @@ impl Frontend {
             by_importer: intent.is_import(),
         })
     }
+}
+
+/// The lookup or creation of a stream for an append has failed. Whatever became of the stream, no record was sent.
+fn unsent(error: ServiceError, intent: Intent) -> ServiceError {
+    if intent != Intent::Append || !error.may_have_happened() {
+        return error;
+    }
+    let why = format!("failed to find or create the stream; nothing was appended, retry later: {error}");
+    ServiceError::new(ErrorCode::HotServer, why)
 }

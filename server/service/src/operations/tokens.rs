@@ -1,6 +1,6 @@
 //! Access tokens: issue, list, revoke. Who may do that is looked at before.
 
-use millrace_api::access::Operation;
+use millrace_api::access::{Names, Operation};
 use millrace_api::error::ErrorCode;
 use millrace_api::json::AccessTokenInfo;
 use millrace_api::name::AccessTokenId;
@@ -15,6 +15,9 @@ use super::types::{ListRequest, Page};
 use super::{Frontend, change_error, read_error};
 use crate::audit::Subject;
 use crate::auth::{NewToken, Secret, now_ms};
+
+/// Tokens that a list reads before other requests get the thread.
+const LIST_STEP: usize = 32;
 
 impl Frontend {
     /// Issues the token, and returns its secret, which nobody can learn later.
@@ -53,26 +56,45 @@ impl Frontend {
         Ok(secret)
     }
 
-    /// Valid tokens in byte order of their ids, as they are `seen`. The others leave no trace.
+    /// Valid tokens in byte order of their ids, as they are `seen`. The others leave no trace. Only IDs among `names` are
+    /// read, and none without a request.
     pub async fn list_tokens(
         &self,
-        request: ListRequest,
+        request: Option<ListRequest>,
+        names: &Names,
         seen: impl Fn(&AccessTokenRecord) -> Option<AccessTokenInfo>,
     ) -> Result<Page<AccessTokenInfo>, ServiceError> {
         self.admit()?;
         self.linearize().await?;
-        let now_ms = now_ms(&self.env, &self.clock);
-        let shown = |token: &AccessTokenRecord| !token.is_over(now_ms) && seen(token).is_some();
-        let page = self.meta.state().at_once(|state| {
-            let limit = page_limit(request.limit);
-            state.list_access_tokens(&request.prefix, &request.start_after, limit, shown)
-        });
-        let page = page.map_err(|error| read_error(&error.into()))?;
         self.usage.account_did(Counter::ListAccessTokens);
-        Ok(Page {
-            items: page.items.iter().filter_map(seen).collect(),
-            has_more: page.has_more,
-        })
+        let mut items = Vec::new();
+        let Some(mut request) = request else {
+            return Ok(Page {
+                items,
+                has_more: false,
+            });
+        };
+        let (now_ms, limit) = (now_ms(&self.env, &self.clock), page_limit(request.limit));
+        loop {
+            let step = self
+                .meta
+                .state()
+                .at_once(|state| state.list_access_tokens(&request.prefix, &request.start_after, LIST_STEP));
+            let step = step.map_err(|error| read_error(&error.into()))?;
+            let valid = step.items.iter().filter(|token| !token.is_over(now_ms));
+            items.extend(valid.filter_map(&seen));
+            let has_more = items.len() > limit;
+            match step.items.last() {
+                Some(last) if step.has_more && !has_more && names.contain(&last.id) => {
+                    request.start_after = last.id.to_string();
+                }
+                _ => {
+                    items.truncate(limit);
+                    return Ok(Page { items, has_more });
+                }
+            }
+            tokio::task::yield_now().await;
+        }
     }
 
     /// Revokes a token that is `seen`: it fails from now on, here at once and elsewhere within a second.

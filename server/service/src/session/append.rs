@@ -16,7 +16,8 @@ use std::pin::pin;
 use std::task::Poll;
 
 use bytes::BytesMut;
-use futures::poll;
+use futures::future::try_join;
+use futures::{FutureExt, poll};
 use millrace_relay::rare;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::rpc::output::{Broken, Output};
@@ -184,7 +185,8 @@ impl Chunk<'_> {
         if let Poll::Ready(outcome) = poll!(outcome.as_mut()) {
             return Ok(outcome);
         }
-        self.send().await?;
-        Ok(outcome.await)
+        // Side by side: a resend holds room for appends, which must not wait for a client that does not read.
+        let ((), outcome) = try_join(self.send(), outcome.map(Ok)).await?;
+        Ok(outcome)
     }
 }

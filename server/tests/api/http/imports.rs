@@ -311,3 +311,21 @@ async fn below_version_3_an_import_is_refused_with_the_remedy() {
         .expect_error(501, "not_implemented");
     assert!(refused.json().to_string().contains("upgrade finalize"));
 }
+
+#[tokio::test]
+async fn another_cipher_than_the_basins_takes_the_right_to_reconfigure_the_basin() {
+    let node = audited();
+    let operator = operator_of(&node).await;
+    let config = json!({"stream_cipher": "aegis-256"});
+    operator
+        .patch(&format!("/basins/{}", operator.basin), config)
+        .await
+        .expect(200);
+    let creator = user(&operator, &["create-stream"], json!({})).await;
+    begin(&creator, "s", 0, None)
+        .await
+        .expect_error(403, "permission_denied");
+    begin(&creator, "s", 0, Some("aegis-256")).await.expect(201);
+    let owner = user(&operator, &["create-stream", "reconfigure-basin"], json!({})).await;
+    begin(&owner, "t", 0, None).await.expect(201);
+}

@@ -1,10 +1,14 @@
 //! Tokens that tokens have issued: who is shown as their issuer, whose limits they use, and revoking with cascade.
 
+use bytesize::ByteSize;
 use futures::future::join_all;
+use millrace_testkit::wait::eventually;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
+use crate::cell::http_get;
 use crate::http::access_tokens::{ids, issue, node, operator_of, with};
+use crate::http::memory::over_h2;
 use crate::http::support::{Api, TestNode};
 
 /// A token for everything but the tokens whose IDs do not start with `prefix`.
@@ -142,4 +146,68 @@ async fn a_cascade_that_could_miss_descendants_is_refused() {
     child(&last, "a-14").await;
     assert_eq!(cascade(&root, "a-14").await, 3);
     last.get("/basins").await.expect_error(401, "authn");
+}
+
+#[tokio::test]
+async fn a_list_passes_over_more_hidden_tokens_than_it_reads_at_a_time() {
+    let node = node(|_| {});
+    let root = operator_of(&node).await;
+    let prefixed = |id: &str, prefix: &str| {
+        let mut request = request(id, "a-");
+        request["scope"]["streams"] = json!({"prefix": prefix});
+        request["auto_prefix_streams"] = json!(true);
+        request
+    };
+    let own = |number: usize| if number % 40 == 39 { "own/" } else { "other/" };
+    join_all((0..130).map(|number| issue(&root, prefixed(&format!("a-{number:03}"), own(number))))).await;
+    let tenant = with(&root, &issue(&root, prefixed("tenant", "own/")).await);
+    for (after, expected, has_more) in [
+        ("", ["a-039", "a-079"], true),
+        ("a-039", ["a-079", "a-119"], false),
+    ] {
+        let page = tenant
+            .get(&format!("/access-tokens?limit=2&start_after={after}"))
+            .await;
+        let page = page.expect(200).json();
+        assert_eq!(ids(&page), expected);
+        assert_eq!(page["has_more"], has_more);
+    }
+}
+
+#[tokio::test]
+async fn readyz_names_a_condition_but_quotes_no_file() {
+    let (node, file) = limited("");
+    std::fs::write(file.path(), "[basins.secret-tenant]\n[basins.secret-tenant]").unwrap();
+    let text = eventually("the condition is shown", async || {
+        let (_, text) = http_get(node.addr, "/readyz", None).await;
+        text.contains("limits_invalid: ").then_some(text)
+    })
+    .await;
+    assert!(
+        !text.contains("secret-tenant") && !text.contains(file.path().to_str().unwrap()),
+        "{text}"
+    );
+}
+
+#[tokio::test]
+async fn the_tokens_of_one_issuer_cannot_keep_all_requests_open() {
+    let node = node(|settings| settings.memory = Some(ByteSize::mib(80)));
+    let root = operator_of(&node).await;
+    let tail = format!("{}/tail", root.stream().await);
+    let follow = tail.replace("/tail", "?tail_offset=0");
+    let (issuer, mut open) = (child(&root, "a-issuer").await, Vec::new());
+    let tokens = (0..10).map(|number| issue(&issuer, request(&format!("a-{number}"), "a-")));
+    // Each token has a connection, which takes 250 requests.
+    for token in join_all(tokens).await {
+        let api = over_h2(&root, &token);
+        open.extend(join_all((0..200).map(|_| api.read_session(&follow))).await);
+    }
+    assert!(open.iter().filter(|it| it.is_err()).count() > 500);
+    issuer.get(&tail).await.expect_error(502, "hot_server");
+    child(&root, "a-other").await.get(&tail).await.expect(200);
+    drop(open);
+    eventually("they count no more", async || {
+        issuer.get(&tail).await.status == 200
+    })
+    .await;
 }

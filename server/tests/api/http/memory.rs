@@ -33,7 +33,7 @@ async fn issue(operator: &Api, id: &str, ops: &[&str]) -> String {
 }
 
 /// Over one HTTP/2 connection, on which the node can send little that is not read.
-fn over_h2(api: &Api, token: &str) -> Api {
+pub fn over_h2(api: &Api, token: &str) -> Api {
     let headers = HeaderMap::from_iter([(AUTHORIZATION, format!("Bearer {token}").parse().unwrap())]);
     let client = http_client::builder()
         .http2_prior_knowledge()

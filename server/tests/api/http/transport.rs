@@ -403,3 +403,18 @@ async fn cors_can_be_switched_off() {
         None
     );
 }
+
+#[tokio::test]
+async fn a_node_that_relies_on_cors_answers_only_under_its_own_names() {
+    let node = TestNode::start(|settings| settings.cors_origins = Some("https://app.example".into()));
+    for (host, path, status) in [
+        ("localhost:1", "/v1/basins", 200),
+        ("app.example", "/v1/basins", 200),
+        ("rebound.example", "/v1/basins", 403),
+        ("rebound.example", "/metrics", 403),
+        ("rebound.example", "/readyz", 200),
+    ] {
+        let request = Api::at(node.addr).client.get(format!("{}{path}", node.url()));
+        Reply::of(request.header("host", host)).await.expect(status);
+    }
+}

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use futures::future::try_join_all;
 use millrace_api::name::StreamName;
 use millrace_api::read::ReadStart;
 use millrace_server_node::config::Settings;
 use tokio::time::sleep;
 
-use crate::cell::{Running, eventually, stream};
+use crate::cell::{Running, env, eventually, stream};
 use crate::in_process::segments::{emptied, hasty, objects, settled};
 
 /// Flushes each batch by itself. An object of a kilobyte is large.
@@ -68,5 +69,33 @@ async fn objects_that_hold_a_little_of_many_streams_are_sorted_and_read_from_eve
         node.trim(name, u64::MAX).await;
     }
     emptied(dir.path()).await;
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_mostly_dead_object_with_very_many_streams_is_rewritten_in_several_commits() {
+    let node = Running::in_memory(env(), |_| {}).await;
+    let (names, large): (Vec<_>, _) = ((0..8_300).map(stream).collect(), stream("large"));
+    for some in names.chunks(500) {
+        try_join_all(some.iter().map(|name| node.create(name)))
+            .await
+            .unwrap();
+    }
+    node.create(&large).await.unwrap();
+    try_join_all(names.iter().map(|name| node.append(name, &[b"small"])))
+        .await
+        .unwrap();
+    for _ in 0..8 {
+        node.append(&large, &[&[0; 1_000_000]]).await.unwrap();
+    }
+    eventually("all is flushed", async || node.flushed_records(&large) == 8).await;
+    node.delete(&large).await;
+    sleep(Duration::from_secs(180)).await;
+    let channels = node.meta.state().channels().unwrap();
+    assert_eq!(channels.iter().map(|it| it.merge_seq.0).sum::<u64>(), 2);
+    for name in names.iter().step_by(10) {
+        assert_eq!(node.all_bodies(name).await, ["small"]);
+    }
     node.stop().await;
 }

@@ -6,6 +6,7 @@
 //!   else did not happen. Nothing is sent again here: whoever asked finds out who serves the stream now.
 //! - The same goes for requests that are not answered when metadata have had another owner of their channel for a
 //!   moment: the node at the other end may be cut off, which its connection shows much later.
+//! - And for requests that a node leaves unanswered for too long, although its connection is alive.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -19,7 +20,7 @@ use millrace_server_base::rpc::messages::Malformed;
 use millrace_server_base::rpc::messages::Messages;
 use millrace_server_base::traces::Span;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::client::GrpcService;
@@ -39,7 +40,7 @@ use crate::speculation::cut::Offered;
 /// Where a link is asked for; where that goes, the connection decides.
 const LINK: &str = "http://millrace.peer/millrace.peer.v1.Peer/Link";
 /// Requests on their way and not answered, beyond which more are refused.
-const PENDING_MAX: usize = 65_536;
+pub(super) const PENDING_MAX: usize = 65_536;
 /// Requests handed to the connection and not taken by it yet.
 const OUTGOING_MAX: usize = 256;
 /// After a failed connect nobody is kept waiting for the next one.
@@ -47,6 +48,15 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 /// An owner that gave its channel away has this long to bring its last answers here.
 const LAST_ANSWERS: Duration = Duration::from_millis(500);
+
+/// Time for a node to accept a link.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for an answer. An owner answers a read that waits at the tail after half of it.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+/// The same for a move, which flushes its stream first.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time between two looks for overdue requests.
+const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Who waits for an answer.
 enum Waiting {
@@ -73,7 +83,8 @@ enum Waiting {
 pub async fn run(dialer: Dialer, mut outgoing: mpsc::Receiver<Outgoing>) {
     let mut is_logged = false;
     while let Some(first) = outgoing.recv().await {
-        match dialer.link().await {
+        let opened = timeout(OPEN_TIMEOUT, dialer.link()).await;
+        match opened.unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out opening a link"))) {
             Ok(opened) => {
                 is_logged = false;
                 let (may_own, channels) = (|channel| dialer.may_own(channel), dialer.channels_changed());
@@ -125,7 +136,10 @@ async fn connected(
     (sender, mut answers): Opened,
 ) -> Option<End> {
     const CLOSED: &str = "the connection was closed or lost";
+    const SILENT: &str = "the node has stopped answering";
     let mut pending = Pending::default();
+    let mut looks = interval(LOOK_INTERVAL);
+    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut next = Some(first);
     // When to give up what waits for channels that have another owner.
     let mut due: Option<Instant> = None;
@@ -150,6 +164,9 @@ async fn connected(
                         }
                         due = None;
                     }
+                    _ = looks.tick() => if !pending.give_up_overdue() {
+                        break Err(SILENT);
+                    },
                 }
             };
             match room {
@@ -172,11 +189,14 @@ async fn connected(
                 let left = pending.abandon(&may_own);
                 due = left.then(|| Instant::now() + LAST_ANSWERS);
             }
+            _ = looks.tick(), if !pending.is_empty() => if !pending.give_up_overdue() {
+                break SILENT;
+            },
             more = outgoing.recv() => match more {
                 Some(more) => next = Some(more),
                 None if pending.is_empty() => return None,
                 None => {
-                    pending.take_answers(&mut answers).await;
+                    let _ = timeout(MOVE_TIMEOUT, pending.take_answers(&mut answers)).await;
                     break CLOSED;
                 }
             },
@@ -194,6 +214,8 @@ struct Broken;
 struct Pending {
     waiting: HashMap<u64, Asked>,
     last_id: u64,
+    /// Looks for overdue requests since the last answer.
+    silent_looks: u32,
 }
 
 /// A request that is on its way.
@@ -201,6 +223,18 @@ struct Asked {
     channel: ChannelId,
     since: Instant,
     waiting: Waiting,
+}
+
+impl Asked {
+    fn is_overdue(&self, now: Instant) -> bool {
+        let waited = now.duration_since(self.since);
+        match &self.waiting {
+            // Its sender has the node's append timeout.
+            Waiting::Append { reply, .. } => waited >= ANSWER_TIMEOUT && reply.is_closed(),
+            Waiting::Move(_) => waited >= MOVE_TIMEOUT,
+            _ => waited >= ANSWER_TIMEOUT,
+        }
+    }
 }
 
 impl Pending {
@@ -308,6 +342,7 @@ impl Pending {
     }
 
     fn answer(&mut self, answer: pb::LinkReply) {
+        self.silent_looks = 0;
         let Some(asked) = self.waiting.remove(&answer.id) else {
             return;
         };
@@ -347,6 +382,20 @@ impl Pending {
             asked.waiting.lost();
         }
         self.waiting.values().any(|asked| lost.contains(&asked.channel))
+    }
+
+    /// Returns `false` if something is overdue and the node answers nothing at all. Then the link has to end, because the
+    /// connection may still hold the bytes of appends.
+    fn give_up_overdue(&mut self) -> bool {
+        let now = Instant::now();
+        self.silent_looks = self.silent_looks.saturating_add(1);
+        if LOOK_INTERVAL * self.silent_looks >= ANSWER_TIMEOUT {
+            return !self.waiting.values().any(|asked| asked.is_overdue(now));
+        }
+        for (_, asked) in self.waiting.extract_if(|_, asked| asked.is_overdue(now)) {
+            asked.waiting.lost();
+        }
+        true
     }
 
     fn broken(&mut self) {

@@ -104,6 +104,42 @@ async fn what_waits_for_channels_that_did_not_move_goes_on_waiting() {
     assert!(!pending.is_empty());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_node_that_answers_other_requests_loses_only_the_overdue_ones() {
+    let mut pending = Pending::default();
+    let (mut tail, _) = check_tail(&mut pending, STAYS);
+    let mut awaited = append(&mut pending, STAYS);
+    drop(append(&mut pending, STAYS));
+    advance(ANSWER_TIMEOUT).await;
+    assert!(pending.give_up_overdue());
+    assert_eq!(tail.try_recv().unwrap().unwrap_err(), Refusal::Unreachable);
+    assert!(
+        awaited.try_recv().is_err(),
+        "its sender decides how long it waits"
+    );
+    assert_eq!(pending.waiting.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_link_ends_when_its_node_answers_nothing() {
+    // With one place, the second append waits for the connection to take it.
+    for (places, outcome) in [(2, Refusal::Unknown), (1, Refusal::Unreachable)] {
+        let ((sender, _connection), (_answers, answers)) = (mpsc::channel(places), mpsc::channel(1));
+        let opened = (sender, Messages::new(Body::new(Outbox::new(answers))));
+        let ((_changed, channels), (requests, mut outgoing)) = (watch::channel(0), mpsc::channel(1));
+        let ((given_up, _), (second, acked)) = (new_append(STAYS), new_append(STAYS));
+        assert!(requests.send(second).await.is_ok());
+        let link = connected(|_| true, channels, given_up, &mut outgoing, opened);
+        assert!(
+            timeout(2 * ANSWER_TIMEOUT, link)
+                .await
+                .expect("it ends")
+                .is_some()
+        );
+        assert_eq!(acked.await.unwrap().unwrap_err(), outcome);
+    }
+}
+
 /// An append for [`STAYS`] fills a connection that has room for one request. Then [`MOVED`] gets another owner, and after
 /// `delay` comes an append for `second`. The connection takes nothing for `blocked` more. Returns the answers so far.
 async fn blocked_link(delay: Duration, second: ChannelId, blocked: Duration) -> [Option<Refusal>; 2] {

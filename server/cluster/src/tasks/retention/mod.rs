@@ -354,8 +354,7 @@ impl Retention {
         let Some(channel) = self.channels.get(open.channel)? else {
             return Ok(());
         };
-        let told = channel.refresh(stream, self.meta.applied_index()).await;
-        if told.is_err_and(|refused| refused.is_elsewhere()) {
+        if !self.channels.tell(&channel, stream).await {
             self.untold().insert(stream);
         }
         Ok(())
@@ -376,11 +375,11 @@ async fn finish_all<F: Future<Output = Result<(), MetaError>>>(jobs: Vec<F>) -> 
     join_all(jobs).await.into_iter().collect()
 }
 
-/// Logs a manifest that cannot be read, so that its stream delays no other. Returns whether the segments were dropped.
+/// Logs a manifest that cannot be read or a refused command, so that its stream delays no other. Returns whether the segments were dropped.
 pub fn tolerate_unread(stream: StreamId, done: Result<bool, ChainError>) -> Result<bool, MetaError> {
     match done {
         Ok(done) => Ok(done),
-        Err(ChainError::Meta(error)) => Err(error),
+        Err(ChainError::Meta(error)) if !matches!(error, MetaError::Refused(_)) => Err(error),
         Err(error) => {
             tracing::warn!(%stream, %error, "failed to drop segments that are no longer readable; will retry");
             Ok(false)

@@ -4,9 +4,10 @@ use millrace_raft::error::StoreError;
 use millrace_raft::group::Behind;
 use millrace_raft::query::{ChannelRecord, NodeRecord, is_transient};
 use millrace_server_base::lifecycle::condition::{
-    CHANNEL_UNSERVED, MEMBER_BEHIND, MEMBER_SILENT, NO_LEASE, REMOVED, SECURITY_DIFFERS, STUCK,
-    TASK_UNASSIGNED,
+    CHANNEL_UNSERVED, CHANNELS_WITHHELD, FLUSH_FAILING, MEMBER_BEHIND, MEMBER_SILENT, NO_LEASE, REMOVED,
+    REPLICA_STALLED, SECURITY_DIFFERS, STUCK, TASK_UNASSIGNED, UNREACHABLE,
 };
+use millrace_server_channel::peer::pb::{Handicap, Sidelined};
 use millrace_server_cluster::leader::Control;
 use millrace_server_cluster::tasks::share::Crew;
 
@@ -45,6 +46,7 @@ impl Watch {
         } else if !self.of.channels.may_answer() {
             seen.push(Sighting::new(&NO_LEASE, self.why_no_lease()));
         } else {
+            seen.extend(control.sidelined().and_then(sidelined));
             // An error: the metadata cannot be read, which ends the node.
             seen.extend(self.see_others(control).unwrap_or_default());
         }
@@ -117,6 +119,41 @@ impl Watch {
         );
         (!tasks.is_empty()).then(|| Sighting::new(&TASK_UNASSIGNED, why))
     }
+}
+
+/// `None` for a handicap that only a later release knows.
+fn sidelined(told: Sidelined) -> Option<Sighting> {
+    let (rule, cause, remedy) = match told.handicap() {
+        Handicap::None => return None,
+        Handicap::Unreachable => (
+            &UNREACHABLE,
+            "the voters get no answer from this node's forward port",
+            "check forward-advertise and the firewall",
+        ),
+        Handicap::ReplicaStalled => (
+            &REPLICA_STALLED,
+            "this node's metadata replica does not advance",
+            "check that the leader can reach cluster-advertise, and check the data directory's disk",
+        ),
+        Handicap::FlushFailing => (
+            &FLUSH_FAILING,
+            "this node fails to write segment objects",
+            "see its log for the store's error",
+        ),
+    };
+    if told.is_past {
+        let why = format!("this node gets no channels for a while, because it lost some to this: {cause}");
+        return Some(Sighting::new(&CHANNELS_WITHHELD, why));
+    }
+    let channels = if told.is_last_resort {
+        "it keeps its channels, because no other node is better"
+    } else {
+        "other nodes get its channels"
+    };
+    Some(Sighting {
+        is_last_resort: told.is_last_resort,
+        ..Sighting::new(rule, format!("{cause}; {channels}; {remedy}"))
+    })
 }
 
 fn lagging(behind: &Behind) -> Sighting {

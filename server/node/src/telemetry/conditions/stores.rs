@@ -80,10 +80,9 @@ fn see_zone(zone: &ZoneView, refusal: Option<String>, accept: &str) -> Option<Si
         (ZoneState::Ok, None) => return None,
     };
     Some(Sighting {
-        rule,
         of: number.into(),
         amount: zone.backlog,
-        why: format!("zone {number} {why}"),
+        ..Sighting::new(rule, format!("zone {number} {why}"))
     })
 }
 

@@ -16,6 +16,8 @@ pub struct Sighting {
     pub amount: u64,
     /// For people.
     pub why: String,
+    /// No other node would do better, so this one stays ready.
+    pub is_last_resort: bool,
 }
 
 impl Sighting {
@@ -25,6 +27,7 @@ impl Sighting {
             of: 0,
             amount: 0,
             why: why.into(),
+            is_last_resort: false,
         }
     }
 
@@ -117,7 +120,7 @@ impl Tracker {
             unready: match rule.unready {
                 Unready::Never => false,
                 Unready::Alone => self.alone,
-                Unready::Always => true,
+                Unready::Always => !seen.sighting.is_last_resort,
             },
         }
     }

@@ -104,7 +104,7 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
-    use crate::listener::http2::serve;
+    use crate::listener::http2::{Allowance, serve};
     use crate::listener::peer::Peer;
     use crate::listener::routes::Routes;
     use crate::listener::stall::PERIOD;
@@ -115,7 +115,13 @@ mod tests {
     async fn connect() -> (SendRequest<Bytes>, Arc<Peer>) {
         let router = Router::new().route("/", any(|| async { vec![0_u8; RESPONSE_BYTES] }));
         let (peer, (near, far)) = (Peer::alone(), duplex(1 << 20));
-        tokio::spawn(serve(far, Routes::new(router), peer.clone(), 100 * PERIOD, None));
+        tokio::spawn(serve(
+            far,
+            Routes::new(router),
+            peer.clone(),
+            100 * PERIOD,
+            Allowance::default(),
+        ));
         let handshake = Builder::new()
             .initial_window_size(WINDOW_BYTES)
             .initial_connection_window_size(1 << 24)

@@ -9,6 +9,7 @@ mod backlog;
 mod metered;
 mod request;
 mod response;
+mod window;
 
 use std::future::poll_fn;
 use std::io;
@@ -18,14 +19,16 @@ use std::task::Poll;
 use std::time::Duration;
 
 use h2::server::{Builder, Connection};
-use h2::{Ping, PingPong};
+use h2::{Ping, PingPong, Reason};
 use millrace_relay::rare;
+use millrace_server_base::memory::Account;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep_until, timeout};
 
 use self::backlog::Outgoing;
 use self::metered::Meter;
 use self::request::Bodies;
+use self::window::StreamWindow;
 use super::gather::gather;
 use super::peer::Peer;
 use super::routes::Routes;
@@ -63,17 +66,27 @@ const DATA_FRAME_BUDGET: usize = usize::MAX;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
+/// What a node with a memory limit allows a connection.
+#[derive(Default)]
+pub(super) struct Allowance {
+    /// Lowers the stream window, and the frame size with it. Small frames alone would not do: requests that wait for memory
+    /// would fill their windows and pause the connection, ahead of the rest of those that have memory.
+    pub narrow_window: Option<u32>,
+    /// The open streams of the client's address. A request takes memory before it is known whose it is.
+    pub streams: Option<Account>,
+}
+
 /// Serves requests until the client leaves. Once the connection is closing, or has had no request for `idle_timeout`,
 /// sends GOAWAY and answers the requests that the client sent before it saw that.
-///
-/// `narrow_window` lowers the stream window, and the frame size with it. Small frames alone would not do: requests that
-/// wait for memory would fill their windows and pause the connection, ahead of the rest of those that have memory.
 pub(super) async fn serve<T>(
     io: T,
     routes: Routes,
     peer: Arc<Peer>,
     idle_timeout: Duration,
-    narrow_window: Option<u32>,
+    Allowance {
+        narrow_window,
+        streams,
+    }: Allowance,
 ) -> Result<(), Error>
 where
     T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -98,17 +111,17 @@ where
     let lost = pin!(keep_alive(pings, &meter, &peer.congestion));
     let mut lost = rare(lost);
     let closing = pin!(peer.closing.run_until_cancelled(peer.idle_for(idle_timeout)));
-    let mut bodies = Bodies::default();
+    let (mut bodies, mut window) = (Bodies::default(), StreamWindow::new(window));
     tokio::select! {
         biased;
-        served = writes.drive(accept(&mut connection, &routes, &peer, &meter, &mut bodies)) => return served,
+        served = writes.drive(accept(&mut connection, &routes, &peer, &meter, &mut bodies, &mut window, streams.as_ref())) => return served,
         why = &mut lost => return Err(why),
         _ = rare(closing) => {}
     }
     connection.graceful_shutdown();
     tokio::select! {
         biased;
-        served = writes.drive(accept(&mut connection, &routes, &peer, &meter, &mut bodies)) => served,
+        served = writes.drive(accept(&mut connection, &routes, &peer, &meter, &mut bodies, &mut window, streams.as_ref())) => served,
         why = lost => Err(why),
         () = peer.idle_for(GOAWAY_TIMEOUT) => Ok(()),
     }
@@ -121,15 +134,28 @@ async fn accept<T: AsyncRead + AsyncWrite + Unpin>(
     peer: &Arc<Peer>,
     meter: &Meter,
     bodies: &mut Bodies,
+    window: &mut StreamWindow,
+    streams: Option<&Account>,
 ) -> Result<(), Error> {
     poll_fn(|cx| {
         loop {
             match connection.poll_accept(cx)? {
-                Poll::Ready(Some((request, respond))) => {
+                Poll::Ready(Some((request, mut respond))) => {
+                    let Ok(counted) = streams.map(|streams| streams.lease_now(1)).transpose() else {
+                        respond.send_reset(Reason::REFUSED_STREAM);
+                        continue;
+                    };
                     let request = bodies.open(request);
-                    millrace_relay::spawn(response::answer(routes.current(), peer, request, respond));
+                    millrace_relay::spawn(response::answer(
+                        routes.current(),
+                        peer,
+                        request,
+                        respond,
+                        counted,
+                    ));
                 }
                 Poll::Ready(None) => return Poll::Ready(Ok(())),
+                Poll::Pending if window.adjust(connection, bodies, meter.total()) => {}
                 Poll::Pending if meter.is_round_over() && bodies.compact(cx) => meter.next_round(),
                 Poll::Pending => {
                     bodies.set_received(meter.total());

@@ -13,6 +13,7 @@ use h2::server::SendResponse;
 use h2::{Reason, SendStream};
 use http::{HeaderValue, Method, Request, Response, header};
 use http_body::Body as _;
+use millrace_server_base::memory::Lease;
 use millrace_server_service::traffic::{Code, Exchange};
 use tower::Service;
 
@@ -29,6 +30,7 @@ pub(super) fn answer(
     peer: &Arc<Peer>,
     mut request: Request<Body>,
     mut respond: SendResponse<Outgoing>,
+    counted: Option<Lease>,
 ) -> impl Future<Output = ()> + Send + use<> {
     let busy = peer.begin(&mut request);
     let if_stalled = reason_if_stalled(&request);
@@ -51,6 +53,7 @@ pub(super) fn answer(
         if let Err(error) = sent {
             tracing::debug!(%error, "failed to send the complete response");
         }
+        drop(counted);
     }
 }
 

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::metered::ROUND_BYTES;
 use super::request::UNCOVERED_BYTES_MAX;
 use super::*;
-use crate::intake::BodyBudget;
+use crate::intake::{BodyBudget, Framing, Intake, Messages};
 
 const IDLE: Duration = Duration::from_secs(1);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -35,6 +35,17 @@ async fn connect() -> Client {
 
 /// Without `memory`, no handler says whose input it has.
 async fn connect_within(memory: Option<Memory>) -> Client {
+    let budgets = memory.clone().unwrap_or_default();
+    // Counts the bytes of whole messages, each of which needs memory as a session's input does.
+    let messages = async move |request: Request<Body>| {
+        let budget = BodyBudget::new(&budgets, memory::Client::Local, request.extensions());
+        let mut messages = Messages::new(Intake::new(&budget, request.into_body()), Framing::S2s);
+        let mut bytes = 0;
+        while let Ok(Some(message)) = messages.next().await {
+            bytes += message.len();
+        }
+        bytes.to_string()
+    };
     let charge = move |request: Request<Body>| {
         if let Some(memory) = &memory {
             BodyBudget::new(memory, memory::Client::Local, request.extensions());
@@ -60,11 +71,18 @@ async fn connect_within(memory: Option<Memory>) -> Client {
     };
     let router = Router::new()
         .route("/echo", post(echo))
+        .route("/messages", post(messages))
         .route("/count", post(count))
         .route("/ignore", post(ignore))
         .layer(tower::util::MapRequestLayer::new(charge));
     let (near, far) = duplex(4 << 20);
-    let server = tokio::spawn(serve(far, Routes::new(router), Peer::alone(), IDLE_TIMEOUT, None));
+    let server = tokio::spawn(serve(
+        far,
+        Routes::new(router),
+        Peer::alone(),
+        IDLE_TIMEOUT,
+        Allowance::default(),
+    ));
     let (requests, connection) = h2::client::handshake(near).await.unwrap();
     tokio::spawn(connection);
     sleep(IDLE).await;
@@ -147,6 +165,34 @@ async fn connections_stop_reading_beyond_their_clients_share_and_lose_nothing() 
         assert!(body_of(response).await == sent);
     }
     assert_eq!(memory.unread.used(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_sessions_that_interleave_large_messages_do_not_wait_for_each_other() {
+    const LEN: usize = 1_000_000;
+    // As with 256 MiB.
+    let memory = Memory::new(Sizes {
+        unread: 16 << 20,
+        requests: 50 << 20,
+        ..Sizes::default()
+    });
+    let message = Bytes::from([&(LEN as u32 - 3).to_be_bytes()[1..], &vec![0; LEN - 3]].concat());
+    for sessions in [100, 250] {
+        let mut client = connect_within(Some(memory.clone())).await;
+        let began = Instant::now();
+        let sent = (0..sessions).map(|_| {
+            let (response, mut stream) = client.post("/messages");
+            for at in (0..2 * LEN).step_by(20_000) {
+                let piece = message.slice(at % LEN..at % LEN + 20_000);
+                stream.send_data(piece, at + 20_000 == 2 * LEN).unwrap();
+            }
+            body_of(response)
+        });
+        for count in futures::future::join_all(sent).await {
+            assert_eq!(String::from_utf8(count).unwrap(), (2 * LEN).to_string());
+        }
+        assert!(began.elapsed() < IDLE, "{:?}", began.elapsed());
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -248,9 +294,15 @@ async fn a_client_that_ignores_goaway_is_disconnected() {
     let (mut near, far) = duplex(1 << 16);
     near.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
     let start = Instant::now();
-    serve(far, Routes::new(Router::new()), Peer::alone(), IDLE, None)
-        .await
-        .unwrap();
+    serve(
+        far,
+        Routes::new(Router::new()),
+        Peer::alone(),
+        IDLE,
+        Allowance::default(),
+    )
+    .await
+    .unwrap();
     assert_eq!(start.elapsed(), IDLE + GOAWAY_TIMEOUT);
 }
 
@@ -259,9 +311,15 @@ async fn a_client_that_answers_no_ping_is_disconnected() {
     let (mut near, far) = duplex(1 << 16);
     near.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
     let start = Instant::now();
-    let error = serve(far, Routes::new(Router::new()), Peer::alone(), IDLE_TIMEOUT, None)
-        .await
-        .unwrap_err();
+    let error = serve(
+        far,
+        Routes::new(Router::new()),
+        Peer::alone(),
+        IDLE_TIMEOUT,
+        Allowance::default(),
+    )
+    .await
+    .unwrap_err();
     assert!(error.to_string().contains("ping"), "{error}");
     assert_eq!(start.elapsed(), PING_INTERVAL + PING_TIMEOUT);
 }
@@ -291,7 +349,7 @@ async fn a_reader_on_a_slow_link_is_not_cut_for_a_late_pong() {
     });
     let peer = Peer::alone();
     let far = Impatient::new(far, peer.congestion.clone());
-    let server = tokio::spawn(serve(far, routes, peer, IDLE_TIMEOUT, None));
+    let server = tokio::spawn(serve(far, routes, peer, IDLE_TIMEOUT, Allowance::default()));
     let mut client = h2::client::Builder::new();
     client
         .initial_window_size(16 << 20)
@@ -303,4 +361,36 @@ async fn a_reader_on_a_slow_link_is_not_cut_for_a_late_pong() {
     let _response = response.await.unwrap();
     sleep(Duration::from_secs(300)).await;
     assert!(!server.is_finished());
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_beyond_the_share_of_an_address_are_refused_before_any_handler() {
+    let budget = memory::Budget::new("test", 8, Duration::ZERO);
+    let allowance = Allowance {
+        streams: Some(budget.of(memory::Client::Local)),
+        ..Allowance::default()
+    };
+    let router = Router::new().route("/", post(std::future::pending::<()>));
+    let (near, far) = duplex(1 << 20);
+    tokio::spawn(serve(
+        far,
+        Routes::new(router),
+        Peer::alone(),
+        IDLE_TIMEOUT,
+        allowance,
+    ));
+    let (mut requests, connection) = h2::client::handshake(near).await.unwrap();
+    tokio::spawn(connection);
+    let request = || Request::post("http://test/").body(()).unwrap();
+    let mut open: Vec<_> = (0..5)
+        .map(|_| requests.send_request(request(), true).unwrap().0)
+        .collect();
+    let refused = timeout(IDLE, open.pop().unwrap()).await.unwrap().unwrap_err();
+    assert_eq!(
+        (refused.reason(), budget.used()),
+        (Some(Reason::REFUSED_STREAM), 4)
+    );
+    drop(open);
+    sleep(IDLE).await;
+    assert_eq!(budget.used(), 0);
 }

@@ -19,7 +19,7 @@ use millrace_api::bug::{Bug, planted};
 use millrace_api::config::StorageClass;
 use millrace_api::id::{StreamId, WriterId};
 use millrace_api::name::{BasinName, StreamName};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use self::attempts::{Attempts, Next, NotApplied};
@@ -319,23 +319,8 @@ impl AppendSession {
                 // It may have waited for the audit.
                 self.who.check()?;
             }
-            let holder = Holder {
-                client: Some(self.who.client()),
-                ..shared.holder
-            };
-            let permit = match shared.admission.at_once(holder, &batch) {
-                Some(permit) => permit,
-                None => {
-                    let permit = shared.admission.permit(holder, &batch).await?;
-                    self.who.check()?;
-                    permit
-                }
-            };
-            let mut under_way = shared.under_way.lock().await;
-            let number = match number {
-                Some(number) => Some(number),
-                None => shared.number(&mut under_way).await?,
-            };
+            let (mut under_way, permit) = shared.lock_with_room(&self.who, &batch).await?;
+            let number = number.or_else(|| under_way.next_number());
             let bytes = match number {
                 Some(_) => batch.input().clone(),
                 None => Bytes::new(),
@@ -438,16 +423,47 @@ impl Shared {
         }
     }
 
-    /// The number of the session's next input, if it numbers them.
-    async fn number(&self, under_way: &mut UnderWay) -> Result<Option<WriterInput>, ServiceError> {
-        let Numbering::Own { opened, .. } = &under_way.numbering else {
-            return Ok(None);
-        };
-        if under_way.inputs.is_empty() && opened.elapsed() > WRITER_AGE_MAX {
-            // In memory of its own, since it is rare.
-            Box::pin(self.renew(under_way, None)).await?;
+    /// Whose room an input takes on its way to the stream's present channel. `by` is `None` if it was admitted before.
+    fn holder(&self, under_way: &UnderWay, by: Option<&auth::Caller>) -> Holder {
+        Holder {
+            client: by.map(|who| who.client().family()),
+            owner: under_way.channel.owner(),
+            ..self.holder
         }
-        Ok(under_way.next_number())
+    }
+
+    /// The session's lock, and room for a new input. It waits for neither while it holds the other: resends hold the lock
+    /// while they wait for room, and acknowledgements need the lock.
+    async fn lock_with_room(
+        &self,
+        who: &auth::Caller,
+        batch: &AppendBatch,
+    ) -> Result<(MutexGuard<'_, UnderWay>, Permit), ServiceError> {
+        loop {
+            let mut under_way = self.under_way.lock().await;
+            if let Numbering::Own { opened, .. } = &under_way.numbering
+                && under_way.inputs.is_empty()
+                && opened.elapsed() > WRITER_AGE_MAX
+            {
+                // In memory of its own, since it is rare.
+                Box::pin(self.renew(&mut under_way, None)).await?;
+            }
+            let holder = self.holder(&under_way, Some(who));
+            if let Some(permit) = self.admission.at_once(holder, batch) {
+                return Ok((under_way, permit));
+            }
+            drop(under_way);
+            let permit = self.admission.permit(holder, batch).await?;
+            who.check()?;
+            if planted(Bug::RoomBeforeLock) {
+                return Ok((self.under_way.lock().await, permit));
+            }
+            if let Ok(under_way) = self.under_way.try_lock()
+                && under_way.channel.owner() == holder.owner
+            {
+                return Ok((under_way, permit));
+            }
+        }
     }
 
     /// Another writer, for a session of which nothing under way can be applied under the present one.
@@ -488,7 +504,7 @@ impl Shared {
         for index in 0..under_way.inputs.len() {
             let batch = self.batch_of(&under_way.inputs[index]);
             let entry = self.audited(&batch).await;
-            let permit = match self.admission.permit(self.holder, &batch).await {
+            let permit = match self.admission.permit(self.holder(under_way, None), &batch).await {
                 Ok(permit) => permit,
                 Err(error) if index == 0 || planted(Bug::ResentAsRefused) => return Err(error),
                 Err(_) => break,

@@ -42,7 +42,7 @@ impl Shared {
             let batch = self.batch_of(&under_way.inputs[index]);
             let entry = self.audited(&batch).await;
             // Room becomes free as the old owner's other refusals arrive.
-            let Ok(permit) = self.admission.permit(self.holder, &batch).await else {
+            let Ok(permit) = self.admission.permit(self.holder(&under_way, None), &batch).await else {
                 return;
             };
             self.send_again(&mut under_way, index, batch, permit, entry).await;

@@ -1,0 +1,282 @@
+//! Takes channels away from a node that sends heartbeats but cannot serve them.
+//!
+//! - It loses them only if another node is better. Otherwise it keeps them, and is the last to get more.
+//! - If it does not release them, it gets no lease any more and expires. A stalled replica may not know what it owns.
+//! - A node that has lost channels is the last to get any for a while after its handicap has ended. The time doubles
+//!   whenever that happens again, so that channels do not go back and forth.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use millrace_api::id::{ChannelId, NodeId};
+use millrace_server_channel::peer::pb::{Handicap, Sidelined};
+use tokio::time::Instant;
+
+use super::placement::Candidate;
+
+/// Time for a node to release its channels.
+const RELEASE_WITHIN: Duration = Duration::from_secs(15);
+/// The first wait after a handicap.
+const WAIT: Duration = Duration::from_secs(30);
+/// The same after failing flushes. Nothing shows whether they would still fail on a node without channels.
+const FLUSH_WAIT: Duration = Duration::from_secs(300);
+/// The longest wait. Earlier ones are forgotten after as long again.
+const WAIT_MAX: Duration = Duration::from_secs(3600);
+
+/// What a live node said in its last heartbeat, or nothing if that is not recent.
+pub struct Said<'a> {
+    pub node: NodeId,
+    pub votes: bool,
+    pub handicap: Handicap,
+    pub unreachable: &'a [u64],
+}
+
+/// What one leader knows of handicaps.
+#[derive(Default)]
+pub struct Sidelines {
+    present: BTreeMap<NodeId, Handicap>,
+    /// Nodes with a handicap that some other node is better than.
+    outdone: BTreeSet<NodeId>,
+    /// Those of them that still own channels.
+    holding: BTreeSet<NodeId>,
+    waits: BTreeMap<NodeId, Wait>,
+    /// Nodes that own channels which they are to release, and until when they have time for that.
+    release_by: BTreeMap<NodeId, Instant>,
+}
+
+/// Of a node that has lost channels.
+struct Wait {
+    handicap: Handicap,
+    length: Duration,
+    until: Instant,
+    /// The handicap has ended since it last lost channels.
+    has_recovered: bool,
+}
+
+impl Sidelines {
+    /// A node is unreachable if most of the other voters say so.
+    pub fn hear(&mut self, all: &[Said<'_>], now: Instant) {
+        let handicap = |said: &Said<'_>| {
+            let judges = || all.iter().filter(|it| it.votes && it.node != said.node);
+            let failed = judges().filter(|it| it.unreachable.contains(&said.node.0));
+            match said.handicap {
+                _ if 2 * failed.count() > judges().count() => Some((said.node, Handicap::Unreachable)),
+                Handicap::None => None,
+                own => Some((said.node, own)),
+            }
+        };
+        self.present = all.iter().filter_map(handicap).collect();
+        self.outdone.clear();
+        self.holding.clear();
+        self.waits.retain(|node, wait| {
+            if !self.present.contains_key(node) {
+                wait.has_recovered = true;
+            } else if !wait.has_recovered {
+                wait.until = now + wait.length;
+            }
+            now < wait.until + WAIT_MAX
+        });
+    }
+
+    /// Removes or demotes candidates for the channels of one class, which are given with their owners.
+    pub fn apply(
+        &mut self,
+        candidates: &mut Vec<Candidate>,
+        channels: &[(ChannelId, Option<NodeId>)],
+        now: Instant,
+    ) {
+        if channels.is_empty() {
+            return;
+        }
+        let is_better = |other: &Candidate, than: Handicap| {
+            let waits_for = self.waits_for(other.node, now);
+            let may_fail_alike = than == Handicap::FlushFailing && waits_for == Some(than);
+            other.avoid.is_empty() && !self.present.contains_key(&other.node) && !may_fail_alike
+        };
+        let mut outdone = self.present.clone();
+        outdone.retain(|_, handicap| candidates.iter().any(|other| is_better(other, *handicap)));
+        candidates.retain(|it| !outdone.contains_key(&it.node));
+        for (node, handicap) in outdone {
+            self.outdone.insert(node);
+            if channels.iter().any(|(_, owner)| *owner == Some(node)) {
+                self.begin_wait(node, handicap, now);
+                self.holding.insert(node);
+            }
+        }
+        for it in candidates {
+            if self.present.contains_key(&it.node) || self.waits_for(it.node, now).is_some() {
+                it.avoid.extend(channels.iter().map(|(channel, _)| *channel));
+            }
+        }
+    }
+
+    /// To be called after [`apply`](Self::apply) for all classes. `owns` tells whether a node has any channel.
+    pub fn watch_releases(&mut self, owns: impl Fn(NodeId) -> bool, now: Instant) {
+        // A node without a lease is not heard, so its handicap is not seen any more.
+        let holding = &self.holding;
+        self.release_by
+            .retain(|node, by| holding.contains(node) || (*by <= now && owns(*node)));
+        for node in holding {
+            self.release_by.entry(*node).or_insert(now + RELEASE_WITHIN);
+        }
+    }
+
+    /// Whether the node's lease is to run out.
+    pub fn is_overdue(&self, node: NodeId, now: Instant) -> bool {
+        self.release_by.get(&node).is_some_and(|by| *by <= now)
+    }
+
+    fn begin_wait(&mut self, node: NodeId, handicap: Handicap, now: Instant) {
+        let first = match handicap {
+            Handicap::FlushFailing => FLUSH_WAIT,
+            _ => WAIT,
+        };
+        let length = match self.waits.get(&node) {
+            Some(last) if !last.has_recovered => return,
+            Some(last) => (2 * last.length).clamp(first, WAIT_MAX),
+            None => first,
+        };
+        tracing::warn!(%node, handicap = handicap.as_str_name(), "the node cannot serve its channels; moving them to other nodes");
+        let wait = Wait {
+            handicap,
+            length,
+            until: now + length,
+            has_recovered: false,
+        };
+        self.waits.insert(node, wait);
+    }
+
+    fn waits_for(&self, node: NodeId, now: Instant) -> Option<Handicap> {
+        let wait = self.waits.get(&node).filter(|wait| now < wait.until)?;
+        Some(wait.handicap)
+    }
+
+    /// What the node is told.
+    pub fn of(&self, node: NodeId, now: Instant) -> Option<Sidelined> {
+        let present = self.present.get(&node).copied();
+        Some(Sidelined {
+            handicap: present.or(self.waits_for(node, now))?.into(),
+            is_past: present.is_none(),
+            is_last_resort: present.is_some() && !self.outdone.contains(&node),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use Handicap::{FlushFailing, ReplicaStalled};
+
+    use super::*;
+    use crate::leader::placement::{Placement, place};
+
+    const FINE: Handicap = Handicap::None;
+
+    /// Three voters and one channel, which node 1 has at first.
+    struct Cell {
+        sidelines: Sidelines,
+        owner: u64,
+        now: Instant,
+    }
+
+    impl Cell {
+        fn new() -> Self {
+            Self {
+                sidelines: Sidelines::default(),
+                owner: 1,
+                now: Instant::now(),
+            }
+        }
+
+        /// One second, in which each node says this. Returns the owner afterwards.
+        fn step(&mut self, said: [(Handicap, &[u64]); 3]) -> u64 {
+            self.now += Duration::from_secs(1);
+            let all = (1..).zip(said).map(|(node, (handicap, unreachable))| Said {
+                node: NodeId(node),
+                votes: true,
+                handicap,
+                unreachable,
+            });
+            self.sidelines.hear(&all.collect::<Vec<_>>(), self.now);
+            for owner in [Some(NodeId(self.owner)), None] {
+                let candidate = |node| Candidate {
+                    node: NodeId(node),
+                    zone: String::new(),
+                    avoid: BTreeSet::new(),
+                };
+                let (mut candidates, channels) = ([1, 2, 3].map(candidate).into(), [(ChannelId(1), owner)]);
+                self.sidelines.apply(&mut candidates, &channels, self.now);
+                let placed = place(&candidates, &channels, &Placement::new(), usize::MAX);
+                if let Some((node, _)) = placed.iter().find(|(_, channels)| !channels.is_empty()) {
+                    self.owner = node.0;
+                    return node.0;
+                }
+            }
+            panic!("the channel has no owner");
+        }
+    }
+
+    #[test]
+    fn a_node_is_unreachable_if_most_other_voters_say_so() {
+        let mut cell = Cell::new();
+        assert_eq!(cell.step([(FINE, &[]), (FINE, &[1, 3]), (FINE, &[])]), 1);
+        assert_eq!(cell.step([(FINE, &[]), (FINE, &[1]), (FINE, &[1])]), 2);
+        let told = cell.sidelines.of(NodeId(1), cell.now).unwrap();
+        assert_eq!(
+            (told.handicap(), told.is_last_resort),
+            (Handicap::Unreachable, false)
+        );
+    }
+
+    #[test]
+    fn a_node_keeps_its_channels_if_no_other_is_better() {
+        let mut cell = Cell::new();
+        assert_eq!(cell.step([(FINE, &[2, 3]), (FINE, &[1, 3]), (FINE, &[1, 2])]), 1);
+        assert!(cell.sidelines.of(NodeId(1), cell.now).unwrap().is_last_resort);
+        assert_eq!(cell.step([(ReplicaStalled, &[]); 3]), 1);
+    }
+
+    #[test]
+    fn a_node_that_has_recovered_waits_but_is_better_than_one_that_has_not() {
+        let mut cell = Cell::new();
+        let stalled = (ReplicaStalled, &[][..]);
+        assert_eq!(cell.step([stalled, (FINE, &[]), (FINE, &[])]), 2);
+        assert_eq!(cell.step([(FINE, &[]), stalled, (FINE, &[])]), 3);
+        assert!(cell.sidelines.of(NodeId(1), cell.now).unwrap().is_past);
+        assert_eq!(cell.step([(FINE, &[]), stalled, stalled]), 1);
+    }
+
+    #[test]
+    fn flushes_that_fail_on_every_node_move_a_channel_ever_more_rarely() {
+        let (mut cell, mut owned_for, mut moves) = (Cell::new(), 0, Vec::new());
+        for second in 0..4 * 3600 {
+            let mut said = [(FINE, &[][..]); 3];
+            let before = cell.owner;
+            if owned_for >= 60 {
+                said[before as usize - 1].0 = FlushFailing;
+            }
+            owned_for += 1;
+            if cell.step(said) != before {
+                owned_for = 0;
+                moves.push(second);
+            }
+        }
+        let in_last_hour = moves.iter().filter(|second| **second >= 3 * 3600).count();
+        assert!((1..=3).contains(&in_last_hour), "{moves:?}");
+    }
+
+    #[test]
+    fn a_node_that_does_not_release_its_channels_gets_no_lease_until_it_has_none() {
+        let (mut cell, node) = (Cell::new(), NodeId(1));
+        for second in 0..=RELEASE_WITHIN.as_secs() {
+            assert!(!cell.sidelines.is_overdue(node, cell.now), "after {second} s");
+            cell.owner = 1;
+            cell.step([(ReplicaStalled, &[]), (FINE, &[]), (FINE, &[])]);
+            cell.sidelines.watch_releases(|_| true, cell.now);
+        }
+        cell.step([(FINE, &[]); 3]);
+        for owns in [true, false] {
+            cell.sidelines.watch_releases(|_| owns, cell.now);
+            assert_eq!(cell.sidelines.is_overdue(node, cell.now), owns);
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Protection against DNS rebinding. A web page can point its own name at 127.0.0.1, and CORS then lets it in. So a
+//! loopback node that relies on CORS instead of tokens answers only under names that are known to be its own.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::http::header::HOST;
+use axum::http::uri::Authority;
+use millrace_api::error::ErrorCode;
+use millrace_server_base::error::ServiceError;
+use millrace_server_service::auth::Auth;
+
+use super::failure::Failure;
+
+pub(super) async fn refuse_foreign(
+    State((domains, auth)): State<(Arc<[String]>, Auth)>,
+    request: Request,
+) -> Result<Request, Failure> {
+    let header = request.headers().get(HOST).map(|host| host.as_bytes());
+    let named = request.uri().authority().map(|it| it.as_str().as_bytes());
+    if named.or(header).is_none_or(|host| is_local(host, &domains)) || auth.requires_tokens() {
+        return Ok(request);
+    }
+    let why = "this node has no authentication and does not answer under this host name; use localhost or an IP \
+               address, add the name to cors-origins, or set auth = tokens";
+    Err(ServiceError::new(ErrorCode::PermissionDenied, why).into())
+}
+
+/// Whether it is an IP address, one of the domains, or a name below one.
+fn is_local(authority: &[u8], domains: &[String]) -> bool {
+    let Ok(authority) = Authority::try_from(authority) else {
+        return false;
+    };
+    let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
+    let is_within = |domain: &String| {
+        let rest = host.strip_suffix(domain.as_str());
+        rest.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+    };
+    host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok() || domains.iter().any(is_within)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_addresses_and_known_domains_are_local() {
+        let is_local = |host: &str| is_local(host.as_bytes(), &["localhost".into()]);
+        for host in [
+            "localhost:8080",
+            "LOCALHOST.",
+            "my-basin.localhost",
+            "127.0.0.1:1",
+            "[::1]:1",
+        ] {
+            assert!(is_local(host), "{host}");
+        }
+        for host in [
+            "site.example",
+            "notlocalhost",
+            "localhost.site.example",
+            "127.0.0.1.site.example",
+            "",
+        ] {
+            assert!(!is_local(host), "{host}");
+        }
+    }
+}
