@@ -19,6 +19,7 @@ use crate::cluster::{HTTP_PORT, World, host};
 use crate::invariant::{objects, timestamps};
 use crate::lifetimes::Lifetimes;
 use crate::network::Wires;
+use crate::progress::{self, Progress};
 use crate::tenants::{self, Tenants};
 use crate::trace;
 
@@ -82,6 +83,8 @@ pub struct Clients {
     pub tenants: Option<Tenants>,
     /// Others that give streams and tokens short lives.
     pub lifetimes: Option<Lifetimes>,
+    /// Others that judge progress.
+    pub progress: Option<Progress>,
     /// What is left over in the stores, if that is to go.
     pub left: Option<objects::Left>,
     pub seen: Rc<RefCell<Seen>>,
@@ -146,7 +149,13 @@ impl Clients {
                 .run(named, doors, &self.world.findings, stop.subscribe());
             Some(working.await)
         };
-        let (healed, tracks, others, brief) = tokio::join!(heal, working, others, brief);
+        let pressed = self.basins(progress::BASIN)?;
+        let pressure = async {
+            if let Some(progress) = &self.progress {
+                progress.run(&pressed, &stop.subscribe()).await;
+            }
+        };
+        let (healed, tracks, others, brief, ()) = tokio::join!(heal, working, others, brief, pressure);
         others?;
         let brief = brief
             .transpose()

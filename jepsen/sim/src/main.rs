@@ -26,6 +26,7 @@ mod limit;
 mod log;
 mod network;
 mod operator;
+mod progress;
 mod recovery;
 mod releases;
 mod replacement;

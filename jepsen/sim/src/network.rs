@@ -31,6 +31,14 @@ pub struct Wires {
     trace: Trace,
     lines: Arc<Mutex<Vec<Weak<Line>>>>,
     lags: Arc<Mutex<BTreeMap<(IpAddr, IpAddr), Lag>>>,
+    barred: Arc<Mutex<BTreeMap<SocketAddr, Barrier>>>,
+}
+
+/// What a firewall does with new connections.
+#[derive(Debug, Clone, Copy)]
+pub enum Barrier {
+    Refuses,
+    Drops,
 }
 
 /// By how much later than it arrives something is given to whom it was sent. It grows as time passes, up to `by`:
@@ -45,6 +53,7 @@ struct Lag {
 struct Line {
     /// This one, and the other.
     ends: (IpAddr, IpAddr),
+    ports: (u16, u16),
     /// Of what the other one sends.
     lag: Mutex<Lag>,
     /// Whether there is one.
@@ -77,12 +86,37 @@ impl Wires {
             trace,
             lines: Arc::default(),
             lags: Arc::default(),
+            barred: Arc::default(),
         }
     }
 
     /// Connects to `host:port`, from the host that runs.
     pub async fn connect(&self, address: &str) -> io::Result<Wire> {
-        self.wire(TcpStream::connect(address).await?)
+        let stream = TcpStream::connect(address).await?;
+        let barrier = self.barred.lock().get(&stream.peer_addr()?).copied();
+        match barrier {
+            None => self.wire(stream),
+            Some(Barrier::Refuses) => Err(io::ErrorKind::ConnectionRefused.into()),
+            Some(Barrier::Drops) => {
+                drop(stream);
+                std::future::pending().await
+            }
+        }
+    }
+
+    /// Connections to this port break, and no new one is made.
+    pub fn bar(&self, port: SocketAddr, barrier: Barrier) {
+        self.barred.lock().insert(port, barrier);
+        for line in self.lock().iter().filter_map(Weak::upgrade) {
+            let ends = [(line.ends.0, line.ports.0), (line.ends.1, line.ports.1)];
+            if ends.contains(&(port.ip(), port.port())) {
+                line.cut();
+            }
+        }
+    }
+
+    pub fn unbar(&self, port: SocketAddr) {
+        self.barred.lock().remove(&port);
     }
 
     /// Connections between the two hosts end with an error, on both sides: what a peer does that has sent again in
@@ -117,6 +151,7 @@ impl Wires {
         self.trace.absorb(CONNECTED, format!("{local} {peer}").as_bytes());
         let line = Arc::new(Line {
             ends: (local.ip(), peer.ip()),
+            ports: (local.port(), peer.port()),
             lag: Mutex::default(),
             lags: AtomicBool::new(false),
             broken: Mutex::default(),

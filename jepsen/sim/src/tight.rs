@@ -19,7 +19,7 @@ pub struct Tight {
     inflight_chunks: usize,
     chunk_bytes: usize,
     /// Room for unacknowledged appends on each node. An append of the workloads takes about one KiB.
-    append_bytes: usize,
+    pub append_bytes: usize,
     append_timeout: Duration,
     /// Clients wait this many times as long as usual.
     pub patience_factor: u32,
@@ -36,11 +36,14 @@ impl Tight {
         let short_in_eight = match series {
             Some(Series::Handover) => 7,
             Some(Series::LongHandover) => 1,
+            Some(Series::Pressure) => 0,
             _ => 4,
         };
         let is_short = rng.random_ratio(short_in_eight, 8);
         let (timeout_ms, room_bits) = if is_short {
             (400..1_500, 11..14)
+        } else if series == Some(Series::Pressure) {
+            (17_000..21_000, 13..15)
         } else {
             (17_000..21_000, 13..18)
         };

@@ -326,7 +326,7 @@ fn judge(finding: &str) -> &'static str {
         () if has("did not serve") || has("did not end") || has("could not go on") || has("no cluster") => {
             "progress"
         }
-        () if has("no owner has written") => "progress",
+        () if has("no owner has written") || has("no progress") => "progress",
         () if INVARIANTS.iter().any(|invariant| has(invariant)) => "invariant",
         () => "workload",
     }

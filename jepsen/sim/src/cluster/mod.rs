@@ -43,6 +43,8 @@ use crate::zones::Zones;
 
 /// Where clients reach a node.
 pub const HTTP_PORT: u16 = 8080;
+pub const CLUSTER_PORT: u16 = 7000;
+pub const FORWARD_PORT: u16 = 7001;
 /// A supervisor starts a process that has ended by itself again after this.
 const STARTS_AGAIN_AFTER: Duration = Duration::from_millis(500);
 

@@ -14,7 +14,7 @@ use millrace_server_node::node::cache::Cache;
 use millrace_server_node::node::{Ended, Node, NodeError};
 use tokio::sync::Notify;
 
-use super::{HTTP_PORT, Shape, Shown, World, host};
+use super::{CLUSTER_PORT, FORWARD_PORT, HTTP_PORT, Shape, Shown, World, host};
 use crate::backups::Requests;
 use crate::elastic::Hiring;
 use crate::haste::Haste;
@@ -23,8 +23,6 @@ use crate::operator::Orders;
 use crate::standalone::{self, Standalone};
 use crate::tenants;
 
-const CLUSTER_PORT: u16 = 7000;
-const FORWARD_PORT: u16 = 7001;
 /// What a node's lease is worth after it was last heard of, and an election.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// In the error of a worker that the cluster has forgotten.

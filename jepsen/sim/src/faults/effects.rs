@@ -1,6 +1,6 @@
 //! What each kind of fault does when it is put in and taken away.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use rand::SeedableRng;
@@ -8,8 +8,9 @@ use rand::rngs::SmallRng;
 use turmoil::Sim;
 
 use super::{CLIENTS, Fault, Kind, Lag, Way};
-use crate::cluster::{SimNode, World, host, members};
+use crate::cluster::{CLUSTER_PORT, FORWARD_PORT, SimNode, World, host, members};
 use crate::elastic::Hiring;
+use crate::network::Barrier;
 use crate::operator::{Errand, change_membership, move_a_stream, promote, restore_membership, send};
 use crate::replacement::Replacement;
 use crate::store::{Creates, ExitReason, Store};
@@ -36,6 +37,8 @@ impl Fault {
             Kind::Hold => format!("what nodes {node} and {others:?} send each other is late"),
             Kind::Partition => format!("what nodes {node} and {others:?} send each other is lost"),
             Kind::OneWay => format!("what node {node} sends to {others:?} is lost"),
+            Kind::ForwardCut => format!("nobody reaches the forward port of node {node}"),
+            Kind::ClusterCut => format!("nobody reaches the cluster port of node {node}"),
             Kind::Lag => {
                 let Lag { by, way } = self.lag;
                 match way {
@@ -122,6 +125,10 @@ impl Fault {
             Kind::Hold => self.pairs(|a, b| sim.hold(a, b)),
             Kind::Partition => self.pairs(|a, b| sim.partition(a, b)),
             Kind::OneWay => self.pairs(|a, b| sim.partition_oneway(a, b)),
+            Kind::ForwardCut | Kind::ClusterCut => {
+                let barrier = [Barrier::Refuses, Barrier::Drops][(self.draw >> 8) as usize % 2];
+                world.wires.bar(self.port(sim), barrier);
+            }
             Kind::Lag => self.lag(self.lag.by, sim, world),
             Kind::HoldClients => sim.hold(host(self.node), CLIENTS),
             Kind::StoreFlaky | Kind::StoreSlow | Kind::StoreLies => world.store.set_trouble(self.trouble),
@@ -200,6 +207,7 @@ impl Fault {
                     world.wires.reset(between);
                 });
             }
+            Kind::ForwardCut | Kind::ClusterCut => world.wires.unbar(self.port(sim)),
             Kind::Lag => self.lag(Duration::ZERO, sim, world),
             Kind::HoldClients => sim.release(host(self.node), CLIENTS),
             Kind::StoreFlaky | Kind::StoreSlow | Kind::StoreLies => {
@@ -250,6 +258,14 @@ impl Fault {
             // Clocks stay as they are.
             Kind::ClockStep => {}
         }
+    }
+
+    fn port(&self, sim: &Sim<'_>) -> SocketAddr {
+        let port = match self.kind {
+            Kind::ForwardCut => FORWARD_PORT,
+            _ => CLUSTER_PORT,
+        };
+        SocketAddr::new(sim.lookup(host(self.node)), port)
     }
 
     /// Whether a worker or cache runs until the end.

@@ -26,6 +26,10 @@ pub enum Kind {
     Partition,
     /// The same for one direction only.
     OneWay,
+    /// Nobody can connect to a node's forward port. Its own connections work.
+    ForwardCut,
+    /// The same for its cluster port, so its replica stands still.
+    ClusterCut,
     /// What a node sends to the others takes long, or what they send to it, or its answers to clients.
     Lag,
     /// What is sent between a node and clients is late.
@@ -100,6 +104,7 @@ impl Kind {
         all.filter(|kind| {
             !matches!(kind, Self::StoreLies | Self::Release | Self::Move | Self::Drain)
                 && !matches!(kind, Self::ChunkHold | Self::ChunkCut | Self::SegmentHold)
+                && !kind.is_of_a_port()
                 && !kind.is_elastic()
                 && !kind.is_of_zones()
                 && !kind.needs_standalone()
@@ -127,6 +132,11 @@ impl Kind {
     /// Whether it is a change of an elastic cell. Any number of these can be there at the same time.
     pub fn is_elastic(self) -> bool {
         self.area() == Self::Moves.area()
+    }
+
+    /// These are drawn apart.
+    pub fn is_of_a_port(self) -> bool {
+        matches!(self, Self::ForwardCut | Self::ClusterCut)
     }
 
     /// Whether it needs machines besides those of the members.
@@ -197,6 +207,7 @@ impl Kind {
             Self::Moves | Self::Retire | Self::Echo | Self::Worker | Self::Cache | Self::Promote => 15,
             Self::ChunkHold | Self::ChunkCut => 16,
             Self::SegmentHold => 17,
+            Self::ForwardCut | Self::ClusterCut => 18,
         }
     }
 }

@@ -255,6 +255,12 @@ impl Faults {
         }
     }
 
+    /// The port that nobody reaches now: the kind of fault, its node, and since when.
+    pub fn cut_port(&self) -> Option<(Kind, u64, Duration)> {
+        let cut = self.installed.iter().find(|fault| fault.kind.is_of_a_port())?;
+        Some((cut.kind, cut.node, cut.from))
+    }
+
     /// Their time is over, and none is there.
     pub fn are_over(&self, now: Duration) -> bool {
         now >= self.until

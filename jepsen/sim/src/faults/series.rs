@@ -9,6 +9,7 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 
 use super::{Fault, Kind, Lag, Way};
+use crate::progress;
 use crate::schedule::Whom;
 
 /// Nobody hears a node for so long that it is expired, in milliseconds.
@@ -61,6 +62,9 @@ pub enum Series {
     Retirement,
     /// Streams move and channels are retired while nothing goes wrong. Without other faults, no client may get an error.
     Calm,
+    /// Large appends compete for little room while streams move and nodes are drained. Then one port of a node may be cut
+    /// for long. See [`progress`](crate::progress).
+    Pressure,
     /// Workers and caches come, have faults, and go.
     Scaling,
     /// With the metadata in the store: one or two processes start while the owner runs, is cut off, or stops.
@@ -124,7 +128,7 @@ impl Series {
         match self {
             Self::SlowGrant | Self::OtherLeader | Self::Speculation => Some(Duration::from_secs(6)),
             Self::Behind | Self::FarBehind => Some(Duration::from_secs(9)),
-            Self::Loss | Self::Absence | Self::Handover | Self::LongHandover => None,
+            Self::Loss | Self::Absence | Self::Handover | Self::LongHandover | Self::Pressure => None,
             Self::SpeculationExpiry | Self::Retirement | Self::Calm | Self::Scaling => None,
             Self::Succession | Self::SlowStart | Self::LostAnswer | Self::LateCreate => None,
         }
@@ -189,6 +193,7 @@ impl Series {
             }
             Self::Retirement => (0..ROUNDS).for_each(|_| series.retirement()),
             Self::Calm => (0..ROUNDS).for_each(|_| series.calm()),
+            Self::Pressure => series.pressure(),
             Self::Scaling => (0..SCALINGS).for_each(|_| series.scaling()),
             Self::Succession | Self::SlowStart | Self::LostAnswer | Self::LateCreate => {
                 (0..TAKEOVERS).for_each(|number| series.takeover(self, number));
@@ -245,6 +250,28 @@ impl<'a> Drawing<'a> {
 
     pub fn ms(&mut self, range: Range<u64>) -> Duration {
         ms(self.rng, range)
+    }
+
+    fn pressure(&mut self) {
+        self.whom = Whom::Owner;
+        for number in 0..ROUNDS {
+            self.number = number;
+            let (kind, lasts) = ([Kind::Drain, Kind::Move][number % 2], self.ms(1_500..3_000));
+            self.add(kind, Duration::from_secs(1), lasts);
+            self.begins += lasts + Duration::from_secs(1);
+        }
+        // Until the channels are spread again.
+        self.begins += progress::BOUND;
+        self.number = ROUNDS;
+        self.whom = [Whom::Follower, Whom::Leader][self.rng.random_range(0..2)];
+        let cuts = [Kind::ForwardCut, Kind::ClusterCut];
+        if let Some(kind) = cuts.get(self.rng.random_range(0..=cuts.len())) {
+            self.add(
+                *kind,
+                Duration::ZERO,
+                progress::GIVEN_UP_WITHIN + 2 * progress::BOUND,
+            );
+        }
     }
 
     fn handovers(&mut self, (count, lasts): (usize, Range<u64>)) {

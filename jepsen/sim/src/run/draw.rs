@@ -30,6 +30,8 @@ const HANDOVER_SEED: u64 = 0x4841_4e44;
 const RELOCATION_SEED: u64 = 0x5245_4c4f_4341;
 /// Mixed into the seed for the choice of a series of an elastic cell, and of the cluster version.
 const ELASTIC_SEED: u64 = 0x4f46_4645_5253;
+/// Mixed into the seed for the choice of a run under pressure, and of a port that is cut.
+const PROGRESS_SEED: u64 = 0x5052_4f47_5245;
 
 /// The releases that the nodes of a run have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,8 +86,13 @@ impl Run {
         let is_elastic = may_draw_series && !stays_at_2 && is_third && self.elastic != Some(false);
         let series = hands_over.then_some(handover).or(self.series);
         let series = series.or(is_elastic.then(|| Series::draw_elastic(&mut of_elastic)));
+        // One in four of the remaining runs is under pressure, unless it is to be of another kind.
+        let mut of_progress = SmallRng::seed_from_u64(self.seed ^ PROGRESS_SEED);
+        let is_open = may_draw_series && !must_recover && self.workload.is_none() && self.is_ordinary();
+        let series = series.or((of_progress.random_ratio(1, 4) && is_open).then_some(Series::Pressure));
+        let is_pressed = series == Some(Series::Pressure);
         // Nothing else goes wrong then, unless it is asked for.
-        let is_calm = series == Some(Series::Calm);
+        let is_calm = series == Some(Series::Calm) || is_pressed;
         let draws_faults = draws_faults && !is_calm;
         let mixed = (hands_over && of_handovers.random_ratio(2, 3)).then_some(Workload::Mixed);
         let suited = series.and_then(|series| draw_workload_for(series, &mut of_elastic));
@@ -98,6 +105,7 @@ impl Run {
         let wants_tight = match series {
             // Its appends are larger than the room for them would be.
             _ if workload == Workload::Skewed => Some(false),
+            _ if is_pressed => Some(true),
             Some(series) if series.is_handover() => Some(of_handovers.random_ratio(7, 8)),
             _ => (!draws_faults).then_some(false),
         };
@@ -127,6 +135,9 @@ impl Run {
             if class == StorageClass::Express {
                 let zones = Kind::of_zones();
                 kinds.push(zones[of_zones.random_range(0..zones.len())]);
+            }
+            if of_progress.random_ratio(1, 6) {
+                kinds.push([Kind::ForwardCut, Kind::ClusterCut][of_progress.random_range(0..2)]);
             }
             let may_upgrade = may_be_older && !stays_at_2 && self.cluster_version.is_none();
             let may_upgrade = may_upgrade && !series.is_some_and(Series::is_elastic);
@@ -158,8 +169,11 @@ impl Run {
         let has = |kind| kinds.contains(&kind) || self.has_planned(kind);
         self.check_zones(class, layout, has)?;
         // The earlier release asks for no tokens.
-        let has_tenants =
-            is_newest && tenants::draw(self.seed, self.tenants.or(must_recover.then_some(false)));
+        let has_tenants = is_newest
+            && tenants::draw(
+                self.seed,
+                self.tenants.or((must_recover || is_pressed).then_some(false)),
+            );
         // A recovery may undo the revocation of a token, and on own disks it needs new nodes.
         let can_recover = is_cluster
             && self.nodes >= 3
@@ -194,7 +208,7 @@ impl Run {
             // A stream needs another channel to move to.
             channels: rng
                 .random_range(1..=4)
-                .max(if series.is_some_and(Series::is_handover) {
+                .max(if series.is_some_and(Series::is_handover) || is_pressed {
                     3
                 } else {
                     1
@@ -286,6 +300,15 @@ impl Run {
         Ok(Some(true))
     }
 
+    /// Whether no option asks for a particular kind of run.
+    fn is_ordinary(&self) -> bool {
+        let wishes = [self.tenants, self.lifetimes, self.backups, self.elastic];
+        !wishes.contains(&Some(true))
+            && self.tight.is_none()
+            && self.layout.is_none()
+            && self.cluster_version.is_none()
+    }
+
     fn lacks_a_store(&self) -> bool {
         self.layout.is_some_and(|layout| layout != Layout::Store)
     }
@@ -365,7 +388,7 @@ fn draw_workload_for(series: Series, rng: &mut SmallRng) -> Option<Workload> {
         Series::Retirement => &[
             Many, Many, Watched, Watched, Mixed, Resting, Recreate, Retention, Trims,
         ],
-        Series::Calm => &[Mixed, Sessions, Many, Followers],
+        Series::Calm | Series::Pressure => &[Mixed, Sessions, Many, Followers],
         Series::Scaling => &[
             Many, Watched, Mixed, Sessions, Followers, Recreate, Retention, Trims,
         ],

@@ -32,6 +32,7 @@ use crate::invariant::{Ending, Invariants, Settling, calm, objects};
 use crate::layout::Layout;
 use crate::lifetimes::Builds;
 use crate::network::Wires;
+use crate::progress::Progress;
 use crate::recovery::{Disaster, Recovery};
 use crate::releases::Releases;
 use crate::schedule::Schedule;
@@ -209,7 +210,10 @@ impl Run {
         let clocks_agree = !self.has_planned(Kind::ClockStep) && !kinds.contains(&Kind::ClockStep);
         let appends = Rc::new(Appends::default());
         let door = |node| Door::new(world.wires.clone(), format!("{}:{HTTP_PORT}", host(node)));
+        let progress = tight.filter(|_| series == Some(Series::Pressure));
+        let progress = progress.map(|tight| Progress::new(self.nodes, tight.append_bytes, findings.clone()));
         let clients = Clients {
+            progress: progress.clone(),
             world: world.clone(),
             tenants: has_tenants.then(|| Tenants {
                 doors: (1..=self.nodes).map(door).collect(),
@@ -310,6 +314,9 @@ impl Run {
                 && *phase.borrow() == Phase::Working
             {
                 faults.step(&events, &mut sim, &mut nodes, &world);
+                if let Some((progress, cut)) = progress.as_ref().zip(faults.cut_port()) {
+                    progress.note(now, cut);
+                }
                 if let Some(disaster) = disaster.as_mut().filter(|_| faults.are_over(now)) {
                     let (members, guests) = nodes.split_at_mut(members);
                     for guest in guests.iter_mut().filter(|guest| !guest.is_free()) {
