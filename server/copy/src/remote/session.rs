@@ -184,3 +184,43 @@ impl<'a> Reader<'a> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use futures::{StreamExt, stream};
+    use millrace_api::name::{BasinName, StreamName};
+
+    use super::super::{Endpoint, TIMEOUT};
+    use super::*;
+    use crate::error::Side;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_source_that_sends_only_heartbeats_is_given_up() {
+        let endpoint = Arc::new(Endpoint {
+            side: Side::Source,
+            url: String::new(),
+            basin_url: String::new(),
+            clients: Vec::new(),
+            turn: 0.into(),
+        });
+        let heartbeats = stream::iter(0..100).then(async |_| {
+            tokio::time::sleep(TIMEOUT / 10).await;
+            // A frame with an empty message.
+            Ok::<_, Infallible>(Bytes::from_static(&[0, 0, 1, 0]))
+        });
+        let (basin, name) = (BasinName::new("basin-one"), StreamName::new("s"));
+        let stream = StreamApi::new(&endpoint, &basin.unwrap(), &name.unwrap());
+        let mut reader = Reader::new(&stream, 0..1);
+        reader.session = Some(Messages {
+            endpoint,
+            request: None,
+            response: Some(hyper::Response::new(Body::wrap_stream(heartbeats)).into()),
+            decoder: FrameDecoder::new(),
+            received: Bytes::new(),
+        });
+        let error = reader.session_batch().await.unwrap_err();
+        assert!(matches!(error, Error::Temporary(why) if why.contains("no records")));
+    }
+}

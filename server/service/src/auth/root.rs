@@ -198,6 +198,14 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn a_token_that_is_given_as_the_path_is_not_printed() {
+        let token = "x".repeat(40);
+        let error = |path: &str| read(Path::new(path)).err().unwrap().to_string();
+        assert!(!error(&token).contains(&token));
+        assert!(error(&format!("/missing/{token}")).contains(&token));
+    }
+
     #[tokio::test(flavor = "multi_thread")]
     async fn the_first_token_is_in_a_file_and_does_not_come_back_when_it_was_revoked() {
         let dir = tempfile::tempdir().unwrap();

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use millrace_api::config::{Patch, RetentionPolicy, StreamConfig};
@@ -10,10 +13,11 @@ use millrace_api::read::ReadStart;
 use millrace_server_node::config::Settings;
 use millrace_server_service::operations::types::{ListRequest, ReadEvent};
 use millrace_wal::FrameKind;
+use millrace_wal::fault::{Fault, Faults, Op, Rule};
 use millrace_wal::format::decode_chunk;
 use tokio::time::sleep;
 
-use crate::cell::{Running, decode, eventually, stream};
+use crate::cell::{Running, decode, eventually, stream, with_faults};
 
 /// Flushes at once, and keeps nothing for long.
 pub fn hasty(settings: &mut Settings) {
@@ -212,6 +216,35 @@ async fn most_of_a_segment_goes_with_what_is_trimmed_while_the_stream_rests() {
 
     let node = Running::start(dir.path(), hasty).await;
     assert_eq!(node.read_all(&name).await.len(), 6, "and the trim");
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_merge_that_fails_is_retried_with_backoff() {
+    let (dir, faults, name) = (tempfile::tempdir().unwrap(), Faults::new(0), stream("s"));
+    let tried = Arc::new(AtomicUsize::new(0));
+    let count = tried.clone();
+    faults.add(Rule::new(Fault::FailBefore).op(Op::Upload).key(move |key| {
+        let is_merged = key.contains("/m");
+        count.fetch_add(is_merged.into(), Relaxed);
+        is_merged
+    }));
+    let node = Running::start_in(dir.path(), with_faults(&faults), hasty).await;
+    node.create(&name).await.unwrap();
+    for count in 1..=8 {
+        node.append(&name, &[b"x"]).await.unwrap();
+        eventually("it is flushed", async || node.flushed_records(&name) == count).await;
+    }
+    sleep(Duration::from_secs(60)).await;
+    let at_first = tried.swap(0, Relaxed);
+    sleep(Duration::from_secs(60)).await;
+    assert!(
+        (1..=at_first / 3).contains(&tried.load(Relaxed)),
+        "{at_first}, then {tried:?}"
+    );
+    faults.heal();
+    sleep(Duration::from_secs(180)).await;
+    assert_eq!(objects(dir.path(), 'm').len(), 1);
     node.stop().await;
 }
 

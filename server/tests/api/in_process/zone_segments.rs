@@ -10,7 +10,7 @@ use millrace_wal::fault::Cut;
 use millrace_wal::{ReadRange, ZoneStore};
 use tokio::time::{sleep, timeout};
 
-use crate::cell::{PATIENCE, Running, eventually, stream};
+use crate::cell::{PATIENCE, Running, eventually, from_start, stream};
 use crate::in_process::segments::hasty;
 use crate::in_process::zones::Zones;
 
@@ -211,6 +211,37 @@ async fn a_bad_copy_of_a_segment_is_never_served_and_is_replaced() {
         near.get(&key, ReadRange::Full).await.unwrap().as_ref() == Some(&good)
     })
     .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_object_without_a_good_copy_does_not_hold_up_the_repair_of_others() {
+    let (zones, names) = (Zones::new(), [stream("lost"), stream("kept")]);
+    let node = zones.start(zones_alone).await;
+    for name in &names {
+        node.create(name).await.unwrap();
+        node.append(name, &[b"x"]).await.unwrap();
+        eventually("it is flushed", async || node.flushed_records(name) == 1).await;
+    }
+    node.stop().await;
+    let [lost, kept]: [String; 2] = zones.segments(1).await.try_into().unwrap();
+    let copy = async |zone: usize, key: &str| zones.zone(zone).store.get(key, ReadRange::Full).await.unwrap();
+    for (zone, key) in [(1, &lost), (2, &lost), (3, &lost), (1, &kept)] {
+        let zeros = vec![0; copy(zone, key).await.unwrap().len()];
+        zones.zone(zone).store.overwrite(key, zeros.into());
+    }
+    let node = zones.start(zones_alone).await;
+    assert!(
+        node.frontend
+            .read(&node.basin, &names[0], from_start())
+            .await
+            .is_err()
+    );
+    assert_eq!(node.count(&names[1]).await, 1);
+    eventually("the other object is repaired", async || {
+        copy(1, &kept).await == copy(2, &kept).await
+    })
+    .await;
+    node.stop().await;
 }
 
 /// Reads all records with nodes that have nothing in memory, until copies that are bad were found and replaced. A reader
