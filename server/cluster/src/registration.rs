@@ -55,6 +55,7 @@ pub struct Registration {
 struct Shared {
     assigned: watch::Sender<BTreeSet<ChannelId>>,
     excluded: Mutex<BTreeSet<ChannelId>>,
+    unwritable: Mutex<BTreeSet<ChannelId>>,
     departure_known: CancellationToken,
 }
 
@@ -93,8 +94,13 @@ impl Registration {
         *self.shared.excluded.lock() = channels;
     }
 
+    /// The same for as long as their stores refuse this node's writes.
+    pub fn set_unwritable(&self, channels: BTreeSet<ChannelId>) {
+        *self.shared.unwritable.lock() = channels;
+    }
+
     pub fn excluded(&self) -> BTreeSet<ChannelId> {
-        self.shared.excluded.lock().clone()
+        &*self.shared.excluded.lock() | &*self.shared.unwritable.lock()
     }
 
     /// A leader knows that the node is about to stop.

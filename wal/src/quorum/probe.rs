@@ -1,10 +1,12 @@
 //! Whether each zone takes objects, for people who look after it.
 
 use bytes::Bytes;
+use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::Wal;
-use crate::zone::{Payload, StoreError};
+use super::health::Admission;
+use crate::zone::{Payload, StoreError, ZoneStore};
 
 /// As large as a small chunk: a store that is almost full may still take less.
 const PROBE_BYTES: usize = 64 << 10;
@@ -20,22 +22,38 @@ impl Wal {
     /// out by themselves, but there may be none. The object is deleted at once. `nonce` is a random number that this
     /// process always uses, so that a store which loses answers keeps no more than one such object.
     pub async fn ask_again(&self, nonce: u128) {
+        for zone in &self.inner.zones {
+            if let Some(admission) = zone.health.admit_unasked() {
+                self.ask(&*zone.store, admission, nonce).await;
+            }
+        }
+    }
+
+    /// The same for the zones that are not known to refuse, when there is reason to doubt them.
+    pub async fn probe(&self, nonce: u128) {
+        let zones = self.inner.zones.iter().filter(|zone| !zone.health.failing());
+        join_all(zones.map(async |zone| self.ask(&*zone.store, zone.health.admit().await, nonce).await))
+            .await;
+    }
+
+    /// Whether too many zones refuse creates for any chunk to become durable.
+    pub fn is_unwritable(&self) -> bool {
+        let zones = self.inner.zones.iter();
+        zones.filter(|zone| !zone.health.failing()).count() < self.quorum()
+    }
+
+    async fn ask(&self, store: &dyn ZoneStore, admission: Admission<'_>, nonce: u128) {
         let key = format!("probe/{nonce:032x}");
         let limit = self.inner.options.create_timeout;
-        for zone in &self.inner.zones {
-            let Some(admission) = zone.health.admit_unasked() else {
-                continue;
-            };
-            let payload = Payload::from(Bytes::from_static(&[0; PROBE_BYTES]));
-            match timeout(limit, zone.store.create(&key, &payload)).await {
-                // Or it exists, from an attempt whose answer was lost.
-                Ok(Ok(_)) => admission.answered(),
-                Ok(Err(error)) => admission.failed(&error),
-                Err(_) => admission.failed(&StoreError::Retry(format!("timed out after {limit:?}"))),
-            }
-            // If this fails, the next attempt deletes it, or the object stays: nothing reads it.
-            let _ = timeout(limit, zone.store.delete(&key)).await;
+        let payload = Payload::from(Bytes::from_static(&[0; PROBE_BYTES]));
+        match timeout(limit, store.create(&key, &payload)).await {
+            // Or it exists, from an attempt whose answer was lost.
+            Ok(Ok(_)) => admission.answered(),
+            Ok(Err(error)) => admission.failed(&error),
+            Err(_) => admission.failed(&StoreError::Retry(format!("timed out after {limit:?}"))),
         }
+        // If this fails, the next attempt deletes it, or the object stays: nothing reads it.
+        let _ = timeout(limit, store.delete(&key)).await;
     }
 }
 

@@ -174,6 +174,7 @@ mod tests {
             "s3:///hidden",
             "s3://hidden:hidden@bucket/",
             "s3://bucket?unknown_setting=hidden",
+            "s3://bucket?secret_access_key:hidden",
             "s3://bucket?allow_http=hidden",
             "s3://bucket/bad%20prefix/hidden?secret_access_key=hidden",
             "file://relative/path",

@@ -95,6 +95,8 @@ pub struct ConnectionLimits {
     pub wide: usize,
     /// The stream window of all other HTTP/2 connections, in bytes.
     pub narrow_window: u32,
+    /// What the client of an HTTP/2 connection may send beyond the bytes that have been counted.
+    pub in_flight: u32,
     /// Open HTTP/2 streams of all connections. Each address has a share.
     pub streams: Option<usize>,
 }
@@ -108,6 +110,7 @@ impl Default for ConnectionLimits {
             idle_timeout: Duration::from_secs(75),
             wide: usize::MAX,
             narrow_window: u32::MAX,
+            in_flight: u32::MAX,
             streams: None,
         }
     }

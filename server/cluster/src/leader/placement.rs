@@ -4,7 +4,8 @@
 //! - One without an owner goes to the node with the fewest, and among equals to the availability zone with the fewest.
 //! - If a node has at least two channels more than another, it gives back one at a time.
 //! - A node that could not write a channel is excluded from it for a while. Perhaps it does not reach the store, so it
-//!   gets other channels only if no other node can have them.
+//!   gets other channels only if no other node can have them. It gives back an excluded one that a node without
+//!   exclusions has room for.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,8 +68,26 @@ pub fn place(
             wanted.insert(channel);
         }
     }
+    relieve(candidates, &mut placement, share_max);
     even_out(candidates, &mut placement);
     placement
+}
+
+/// Takes channels away from the nodes that are excluded from them, if they have somewhere better to go.
+fn relieve(candidates: &[Candidate], placement: &mut Placement, share_max: usize) {
+    let has_room = |it: &Candidate| {
+        placement
+            .get(&it.node)
+            .is_some_and(|owned| owned.len() < share_max)
+    };
+    if !candidates.iter().any(|it| !it.is_troubled() && has_room(it)) {
+        return;
+    }
+    for candidate in candidates {
+        if let Some(owned) = placement.get_mut(&candidate.node) {
+            owned.retain(|channel| !candidate.avoid.contains(channel));
+        }
+    }
 }
 
 fn may_have(candidates: &[Candidate], node: NodeId, channel: ChannelId) -> bool {

@@ -8,6 +8,7 @@
 
 mod closing;
 mod giving_up;
+mod unwritable;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -159,6 +160,10 @@ impl Ownership {
     /// there is no other node.
     pub async fn run(mut self, stop: CancellationToken) -> Result<(), ExitReason> {
         let mut changed = self.parts.meta.channels_changed();
+        let mut beside = JoinSet::new();
+        if self.parts.in_cluster {
+            beside.spawn(unwritable::watch(self.parts.clone(), self.registration.clone()));
+        }
         loop {
             self.reconcile();
             let retry = self.excluded_until.values().map(|(until, _)| *until).min();
@@ -181,6 +186,7 @@ impl Ownership {
                 () = sleep_until(retry), if retry.is_some() => self.forget_exclusions(),
             }
         }
+        beside.shutdown().await;
         for token in self.running.values() {
             token.cancel();
         }

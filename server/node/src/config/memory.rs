@@ -28,6 +28,8 @@ const PER_CONNECTION: u64 = 128 << 10;
 const PER_WIDE_CONNECTION: u64 = 32 * MIB;
 /// Memory per byte of the stream window of other connections.
 const PER_WINDOW_BYTE: u64 = 4096;
+/// Memory per byte that a client may have in flight on one HTTP/2 connection.
+const PER_BYTE_IN_FLIGHT: u64 = 256;
 /// Memory per open HTTP/2 stream. An address gets more of them than one client may have open requests, so that a tenant
 /// behind a proxy leaves some for the others.
 const PER_HTTP2_STREAM: u64 = 24 << 10;
@@ -131,6 +133,7 @@ pub(super) fn divide(
     });
     config.connections.wide = usize::try_from(limit.bytes / PER_WIDE_CONNECTION).unwrap_or(usize::MAX);
     config.connections.narrow_window = u32::try_from(limit.bytes / PER_WINDOW_BYTE).unwrap_or(u32::MAX);
+    config.connections.in_flight = u32::try_from(limit.bytes / PER_BYTE_IN_FLIGHT).unwrap_or(u32::MAX);
     config.connections.streams = usize::try_from(limit.bytes / PER_HTTP2_STREAM).ok();
     if config.is_cache() {
         // Its other defaults come from `cache::narrowed`.

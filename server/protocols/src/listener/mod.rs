@@ -109,6 +109,7 @@ impl Server {
                 idle_timeout: limits.idle_timeout,
                 wide: Budget::new("wide", limits.wide.min(usize::MAX / 2), Duration::ZERO),
                 narrow_window: limits.narrow_window,
+                in_flight: limits.in_flight,
                 streams: limits
                     .streams
                     .map(|count| Budget::new("streams", count, Duration::ZERO)),
@@ -225,6 +226,7 @@ struct Connection {
     /// See [`ConnectionLimits::wide`]. Each address has a share.
     wide: Budget,
     narrow_window: u32,
+    in_flight: u32,
     streams: Option<Budget>,
 }
 
@@ -276,6 +278,7 @@ impl Connection {
                 let mut wide = self.wide.of(client).lease();
                 let allowance = http2::Allowance {
                     narrow_window: (!wide.try_grow(1)).then_some(self.narrow_window),
+                    in_flight: Some(self.in_flight),
                     streams: self.streams.map(|streams| streams.of(client)),
                 };
                 http2::serve(io, self.routes, peer.clone(), self.idle_timeout, allowance).await?;

@@ -23,11 +23,11 @@ pub(super) async fn refuse_foreign(
         return Ok(request);
     }
     let why = "this node has no authentication and does not answer under this host name; use localhost or an IP \
-               address, add the name to cors-origins, or set auth = tokens";
+               address (a proxy can send that as Host), list https://NAME in cors-origins, or set auth = tokens";
     Err(ServiceError::new(ErrorCode::PermissionDenied, why).into())
 }
 
-/// Whether it is an IP address, one of the domains, or a name below one.
+/// Whether it is an IP address, a name without a dot, which no web site has, one of the domains, or a name below one.
 fn is_local(authority: &[u8], domains: &[String]) -> bool {
     let Ok(authority) = Authority::try_from(authority) else {
         return false;
@@ -37,7 +37,10 @@ fn is_local(authority: &[u8], domains: &[String]) -> bool {
         let rest = host.strip_suffix(domain.as_str());
         rest.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
     };
-    host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok() || domains.iter().any(is_within)
+    // An IPv6 address has no dot either.
+    !host.contains('.')
+        || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+        || domains.iter().any(is_within)
 }
 
 #[cfg(test)]
@@ -50,6 +53,7 @@ mod tests {
         for host in [
             "localhost:8080",
             "LOCALHOST.",
+            "upstream",
             "my-basin.localhost",
             "127.0.0.1:1",
             "[::1]:1",
@@ -58,7 +62,7 @@ mod tests {
         }
         for host in [
             "site.example",
-            "notlocalhost",
+            "site.notlocalhost",
             "localhost.site.example",
             "127.0.0.1.site.example",
             "",

@@ -122,7 +122,11 @@ impl Access {
             .caller
             .may(Operation::ReconfigureBasin, Some(basin), None, None);
         if may_override.is_err() && request.cipher != self.frontend.basin_cipher(basin).await? {
-            self.may(Operation::ReconfigureBasin, Some(basin), None, None)?;
+            let allowed = self.may(Operation::ReconfigureBasin, Some(basin), None, None);
+            allowed.map_err(|error| {
+                let why = format!("cipher differs from the basin's: {error}");
+                ServiceError::new(ErrorCode::PermissionDenied, why)
+            })?;
         }
         let done = self
             .asked(self.frontend.begin_import(basin, &whole, request))

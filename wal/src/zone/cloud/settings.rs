@@ -79,7 +79,14 @@ impl Settings {
             .collect();
         for (name, value) in &self.url {
             let key = name.parse().map_err(|_| {
-                StoreError::Invalid(format!("the store's URL has an unknown setting {name:?}"))
+                // With a mistyped `=`, the value follows, which may be a secret.
+                let name = name
+                    .split(|it: char| !it.is_ascii_alphanumeric() && !"_-".contains(it))
+                    .next();
+                StoreError::Invalid(format!(
+                    "the store's URL has an unknown setting {:?}",
+                    name.unwrap_or("")
+                ))
             })?;
             if !value.is_empty() {
                 known.push((key, value.clone()));

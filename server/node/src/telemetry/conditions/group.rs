@@ -57,7 +57,11 @@ impl Watch {
         let (own, leader) = (self.of.node.0, self.of.meta.metrics().leader);
         let why = match leader {
             None => "the cluster has no leader".to_owned(),
-            Some(leader) if leader == own => "this node is the leader but cannot reach a quorum".to_owned(),
+            Some(leader) if leader == own => {
+                "this node is the leader but cannot reach a quorum, or has been \
+                replaced and is not reached at its cluster-advertise (ask another node)"
+                    .to_owned()
+            }
             Some(leader) => format!("the leader, node {leader}, has not granted this node a lease"),
         };
         format!(
@@ -127,7 +131,7 @@ fn sidelined(told: Sidelined) -> Option<Sighting> {
         Handicap::None => return None,
         Handicap::Unreachable => (
             &UNREACHABLE,
-            "the voters get no answer from this node's forward port",
+            "the voters get no answer from the node's forward port",
             "check forward-advertise and the firewall",
         ),
         Handicap::ReplicaStalled => (

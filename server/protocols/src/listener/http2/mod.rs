@@ -28,7 +28,7 @@ use tokio::time::{sleep_until, timeout};
 use self::backlog::Outgoing;
 use self::metered::Meter;
 use self::request::Bodies;
-use self::window::StreamWindow;
+use self::window::Windows;
 use super::gather::gather;
 use super::peer::Peer;
 use super::routes::Routes;
@@ -72,6 +72,8 @@ pub(super) struct Allowance {
     /// Lowers the stream window, and the frame size with it. Small frames alone would not do: requests that wait for memory
     /// would fill their windows and pause the connection, ahead of the rest of those that have memory.
     pub narrow_window: Option<u32>,
+    /// Lowers the connection window, as long as the requests read their bodies.
+    pub in_flight: Option<u32>,
     /// The open streams of the client's address. A request takes memory before it is known whose it is.
     pub streams: Option<Account>,
 }
@@ -85,6 +87,7 @@ pub(super) async fn serve<T>(
     idle_timeout: Duration,
     Allowance {
         narrow_window,
+        in_flight,
         streams,
     }: Allowance,
 ) -> Result<(), Error>
@@ -96,9 +99,12 @@ where
     let window = narrow_window.map_or(STREAM_WINDOW, |bytes| {
         bytes.clamp(STREAM_WINDOW_MIN, STREAM_WINDOW)
     });
+    let in_flight = in_flight.map_or(CONNECTION_WINDOW, |bytes| {
+        bytes.clamp(FRAME_BYTES_MAX, CONNECTION_WINDOW)
+    });
     let handshake = Builder::new()
         .initial_window_size(window)
-        .initial_connection_window_size(CONNECTION_WINDOW)
+        .initial_connection_window_size(in_flight)
         .data_frame_budget(DATA_FRAME_BUDGET)
         .max_frame_size(FRAME_BYTES_MAX.min(window / 4))
         .max_send_buffer_size(SEND_BUFFER_BYTES_MAX)
@@ -111,7 +117,7 @@ where
     let lost = pin!(keep_alive(pings, &meter, &peer.congestion));
     let mut lost = rare(lost);
     let closing = pin!(peer.closing.run_until_cancelled(peer.idle_for(idle_timeout)));
-    let (mut bodies, mut window) = (Bodies::default(), StreamWindow::new(window));
+    let (mut bodies, mut window) = (Bodies::default(), Windows::new(window, in_flight));
     tokio::select! {
         biased;
         served = writes.drive(accept(&mut connection, &routes, &peer, &meter, &mut bodies, &mut window, streams.as_ref())) => return served,
@@ -134,7 +140,7 @@ async fn accept<T: AsyncRead + AsyncWrite + Unpin>(
     peer: &Arc<Peer>,
     meter: &Meter,
     bodies: &mut Bodies,
-    window: &mut StreamWindow,
+    window: &mut Windows,
     streams: Option<&Account>,
 ) -> Result<(), Error> {
     poll_fn(|cx| {

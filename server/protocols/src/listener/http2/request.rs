@@ -72,6 +72,11 @@ impl Bodies {
         self.backlog.is_short.load(Relaxed) && self.backlog.is_short.swap(false, Relaxed)
     }
 
+    /// As of the last compaction.
+    pub(super) fn unread(&self) -> usize {
+        self.backlog.bytes.load(Relaxed)
+    }
+
     pub(super) fn count(&self) -> usize {
         self.inboxes
             .iter()

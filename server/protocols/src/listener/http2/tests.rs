@@ -35,6 +35,10 @@ async fn connect() -> Client {
 
 /// Without `memory`, no handler says whose input it has.
 async fn connect_within(memory: Option<Memory>) -> Client {
+    connect_as(memory, Allowance::default()).await
+}
+
+async fn connect_as(memory: Option<Memory>, allowance: Allowance) -> Client {
     let budgets = memory.clone().unwrap_or_default();
     // Counts the bytes of whole messages, each of which needs memory as a session's input does.
     let messages = async move |request: Request<Body>| {
@@ -81,7 +85,7 @@ async fn connect_within(memory: Option<Memory>) -> Client {
         Routes::new(router),
         Peer::alone(),
         IDLE_TIMEOUT,
-        Allowance::default(),
+        allowance,
     ));
     let (requests, connection) = h2::client::handshake(near).await.unwrap();
     tokio::spawn(connection);
@@ -177,11 +181,18 @@ async fn many_sessions_that_interleave_large_messages_do_not_wait_for_each_other
         ..Sizes::default()
     });
     let message = Bytes::from([&(LEN as u32 - 3).to_be_bytes()[1..], &vec![0; LEN - 3]].concat());
-    for sessions in [100, 250] {
-        let mut client = connect_within(Some(memory.clone())).await;
+    for (connections, sessions) in [(1, 100), (1, 250), (4, 64), (4, 400)] {
+        let mut clients = Vec::new();
+        for _ in 0..connections {
+            let allowance = Allowance {
+                in_flight: Some(1 << 20),
+                ..Allowance::default()
+            };
+            clients.push(connect_as(Some(memory.clone()), allowance).await);
+        }
         let began = Instant::now();
-        let sent = (0..sessions).map(|_| {
-            let (response, mut stream) = client.post("/messages");
+        let sent = (0..sessions).map(|number| {
+            let (response, mut stream) = clients[number % connections].post("/messages");
             for at in (0..2 * LEN).step_by(20_000) {
                 let piece = message.slice(at % LEN..at % LEN + 20_000);
                 stream.send_data(piece, at + 20_000 == 2 * LEN).unwrap();
