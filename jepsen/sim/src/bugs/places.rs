@@ -144,7 +144,8 @@ pub(super) fn place(bug: Bug) -> Setup {
         | Bug::RestoreReusesEpochs
         | Bug::RestoreKeepsCheckpoint
         | Bug::RestoreBasinUncounted => ("plain", Drawn("none")),
-        Bug::BackupFromStaleReplica => ("resting", Drawn("lag,hold")),
+        // The follower knows none of the streams.
+        Bug::BackupFromStaleReplica => ("resting", Planned("hold:follower:0-14")),
         Bug::BackupForgetsMoved => ("plain", Drawn("store-slow,store-hold")),
         Bug::BackupSkipsGone => ("retention", Drawn("none")),
         Bug::PruneBesideBackup | Bug::PruneUnfenced | Bug::PruneFilesFirst | Bug::BackupTrustsCondemned => {
