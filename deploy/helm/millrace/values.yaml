@@ -31,6 +31,12 @@ persistence:
   # Default: the default storage class.
   storageClass: ""
 
+restore:
+  # URL of a backup target, for a new release. While it is set, a Job restores the backup and no node runs.
+  from: ""
+  # Further flags of `millrace restore`. Example: ["--at=2026-01-31T12:00:00Z"]
+  args: []
+
 auth:
   # Require access tokens.
   enabled: true

@@ -70,6 +70,7 @@ class Values(Case):
             "env[0].name=MILLRACE_LEASE_TTL": "from env to settings",
             "settings.root-token=x": "manages the setting root-token",
             "store=http://key:secret@b": 'got "http://b"',
+            "restore.at=1": "/restore",
             "nodes=2": "/nodes",
             "replicas=3": "replicas",
             "store=file:///data": "store must be",
@@ -338,6 +339,59 @@ class Cluster(Case):
         release.check()
         self.refused(release, "nodes from 5 to 3", nodes=3, cluster=cluster | {"nodeIds": [1, 4, 3]})
         release.uninstall()
+
+
+class Restore(Case):
+    def test_into_each_shape(self) -> None:
+        source = Release(kubelet, "source")
+        self.install(source, 1)
+        create = f"backup create --json --to {bucket('backups')}"
+        restore = {"from": bucket("backups"), "args": ["--at", json.loads(source.operate(create))["id"]]}
+        records = source.acknowledged
+        source.append()
+        source.operate(create)
+        self.refused(source, "would stop this release", restore=restore)
+        source.uninstall()
+        self.refused(source, "requires new volumes", restore=restore)
+
+        for shape, pods, values in [
+            ("volume", 1, {"settings": {"cache-bytes": "16MiB"}}),
+            ("alone", 1, {"store": bucket("restored-alone"), "metadata": "store"}),
+            ("bucket", 4, {"store": bucket("restored"), "nodes": 3, "frontends": {"enabled": True, "minReplicas": 1}}),
+            ("disks", 3, {"nodes": 3}),
+        ]:
+            release = Release(kubelet, f"restored-{shape}", **values)
+            if shape == "volume":
+                release.apply(restore={"from": bucket("no-backups")})
+                release.kubectl("wait", "--for=jsonpath={.status.failed}", "--timeout=5m", "job/millrace-restore")
+                self.refused(release, "has not succeeded", restore={})
+                release.kubectl("delete", "job/millrace-restore")
+            release.apply(restore=restore)
+            release.kubectl("wait", "--for=condition=complete", "--timeout=2m", "job/millrace-restore")
+            self.assertEqual(release.kubectl("get", "statefulsets,deployments", "-o", "name"), "")
+            run("helm", "upgrade", "millrace", CHART, "-n", release.namespace, "--reuse-values", "--set=restore.from=")
+            if "nodes" in values:
+                self.add_nodes(release)
+            release.wait(pods)
+
+            # The release's root token replaces the backup's.
+            release.log_in()
+            release.acknowledged = records
+            release.check()
+            release.token = source.token
+            with self.assertRaisesRegex(OSError, "401"):
+                release.call("basins")
+            self.refused(release, "would stop this release", restore=restore)
+            release.uninstall()
+
+    def add_nodes(self, release: Release) -> None:
+        until("the nodes", lambda: all(release.pods()[f"millrace-{pod}"].live for pod in range(3)))
+        until("the first node", lambda: release.operate("cluster nodes"))
+        for pod in (1, 2):
+            address = f"millrace-{pod}.millrace-peers.{release.namespace}.svc.cluster.local:9080"
+            release.operate(f"cluster add {pod + 1} {address} --promote")
+        self.healthy(release)
+        until("every copy", lambda: release.operate("storage verify"))
 
 
 def certificate(host: str) -> dict[str, str]:

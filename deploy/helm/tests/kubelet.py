@@ -2,7 +2,7 @@
 
 Runs each scheduled pod with runc as its specification says, in its own network namespace and at a new address, and
 reports its readiness. Unlike a kubelet, it writes secrets and config maps only when a pod starts, and restarts nothing:
-a container that exits by itself or fails its liveness probe is a fault.
+a container that exits by itself, except a Job's, or fails its liveness probe is a fault.
 """
 
 import base64
@@ -10,6 +10,7 @@ import itertools
 import json
 import os
 import re
+import subprocess
 import threading
 import time
 import traceback
@@ -137,6 +138,18 @@ class Pod:
         relay = spawn("relays", "ip", "netns", "exec", self.link, "socat", *s3)
         process = spawn(self.log, *RUNC, "run", f"--bundle={self.dir}", self.id)
         self.report(False)
+        if self.spec["restartPolicy"] == "Never":
+            phase = "Failed" if process.wait() else "Succeeded"
+            api(f"{self.api}/pods/{self.name}/status", "PATCH", {"status": {"phase": phase}})
+        else:
+            self.serve(process)
+        process.wait()
+        relay.terminate()
+        relay.wait()
+        run("ip", "link", "delete", self.link)
+        run("ip", "netns", "delete", self.link)
+
+    def serve(self, process: subprocess.Popen[bytes]) -> None:
         first_readiness = time.monotonic() + self.container["readinessProbe"].get("initialDelaySeconds", 0)
         while not self.deleted.wait(1):
             was_live, self.live = self.live, self.probe("livenessProbe")
@@ -151,11 +164,6 @@ class Pod:
             run(*RUNC, "kill", self.id, "TERM")
             status = process.wait(self.spec["terminationGracePeriodSeconds"] - pause)
             assert status == 0, f"{self.log} stopped with status {status}"
-        process.wait()
-        relay.terminate()
-        relay.wait()
-        run("ip", "link", "delete", self.link)
-        run("ip", "netns", "delete", self.link)
 
 
 class Kubelet:
@@ -183,7 +191,9 @@ class Kubelet:
     def see(self, found: Any) -> None:
         metadata = found["metadata"]
         pod = self.pods.get(metadata["uid"])
-        if "deletionTimestamp" in metadata:
+        if found["status"]["phase"] in ("Succeeded", "Failed"):
+            self.pods.pop(metadata["uid"], None)
+        elif "deletionTimestamp" in metadata:
             if pod and not pod.ended:
                 pod.deleted.set()
             elif metadata["deletionGracePeriodSeconds"]:

@@ -197,3 +197,13 @@ spec:
     {{- end }}
 {{- end -}}
 {{- end -}}
+
+{{/* The specification of a node's volume claim. */}}
+{{- define "millrace.claim" -}}
+accessModes: [ReadWriteOnce]
+{{- with .Values.persistence.storageClass }}
+storageClassName: {{ quote . }}
+{{- end }}
+resources:
+  requests: {storage: {{ .Values.persistence.size }}}
+{{- end -}}

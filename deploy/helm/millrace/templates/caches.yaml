@@ -1,4 +1,4 @@
-{{- if .Values.caches.enabled -}}
+{{- if and .Values.caches.enabled (not (.Values.restore).from) -}}
 {{ include "millrace.scaled" (list . "cache" .Values.caches.replicas) }}
 ---
 {{- /* For metrics only: caches serve no clients. */}}

@@ -1,4 +1,4 @@
-{{- if .Values.frontends.enabled }}
+{{- if and .Values.frontends.enabled (not (.Values.restore).from) }}
 {{- $name := include "millrace.name" . -}}
 {{ include "millrace.scaled" (list . "frontend" nil) }}
 ---

@@ -1,4 +1,5 @@
 {{- include "millrace.checkValues" . }}
+{{- if not (.Values.restore).from }}
 {{- $name := include "millrace.name" . }}
 {{- $pod := include "millrace.pod" (list . "node") }}
 {{- $onBucketAlone := eq .Values.metadata "store" }}
@@ -30,11 +31,6 @@ spec:
       kind: PersistentVolumeClaim
       metadata:
         name: data
-      spec:
-        accessModes: [ReadWriteOnce]
-        {{- with .Values.persistence.storageClass }}
-        storageClassName: {{ quote . }}
-        {{- end }}
-        resources:
-          requests: {storage: {{ .Values.persistence.size }}}
+      spec: {{- include "millrace.claim" . | nindent 8 }}
   {{- end }}
+{{- end }}

@@ -1,4 +1,4 @@
-{{- if .Values.workers.enabled }}
+{{- if and .Values.workers.enabled (not (.Values.restore).from) }}
 {{- $name := include "millrace.name" . }}
 {{- $workers := .Values.workers }}
 {{- /* The metric falls slowly by itself, so the default window of five minutes would only add to that. */}}
