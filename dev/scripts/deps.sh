@@ -2,7 +2,7 @@
 # What the machine must have besides Rust. Installs what is missing on Debian and its relatives. Elsewhere, or without
 # permission to install, it says what is missing and fails.
 #
-#   dev/scripts/deps.sh [build|s3|openssl|make|lint|browser|python|wrk|redis|faults|chart|dist-PART|check-PART]…      default: build
+#   dev/scripts/deps.sh [build|s3|openssl|make|lint|browser|python|wrk|redis|faults|fuse|chart|dist-PART|check-PART]…      default: build
 #
 #   build   a C++ compiler and libclang with its headers: RocksDB is C++, its Rust bindings are generated
 #   s3      Python with venv, and curl: the S3 server that tests start (dev/scripts/s3-server.sh)
@@ -11,6 +11,7 @@
 #   browser Chromium and a font: dev/scripts/browser.sh
 #   wrk, redis   the load generator, strace and Redis: dev/bench
 #   faults  iproute2 and libfaketime: partitions and clock faults of live clusters
+#   fuse    pyfuse3 and iproute2: server/tests/power
 #   chart   runc, socat and iproute2: dev/scripts/chart.sh
 #   make    make itself, for those who came without it
 #   python  Python with venv
@@ -100,6 +101,10 @@ want() {
     wrk) need wrk strace python3 ;;
     redis) need redis-server ;;
     faults) need ip:iproute2 faketime ;;
+    fuse)
+      need ip:iproute2
+      /usr/bin/python3 -c 'import pyfuse3' 2>/dev/null || { missing+=(pyfuse3); packages+=(python3-pyfuse3); }
+      ;;
     chart) want openssl; want dist-image; need runc socat ip:iproute2 ;;
     make) has make || { missing+=(make); packages+=(make); } ;;
     python) python3 -c 'import venv, ensurepip' 2>/dev/null || { missing+=("python3 with venv"); packages+=(python3-venv); } ;;

@@ -4,7 +4,7 @@
 #   dev/scripts/parts.sh PART [ARGUMENTS]      the same as: make PART ARGS="ARGUMENTS"
 #
 #   PROGRAM   test this `millrace` instead of building one, in the parts that start it as a process
-#   ROUNDS    kills of `crash`, `bucket` and `stores`; rounds of `jepsen` and `upgrade`
+#   ROUNDS    kills of `crash`, `bucket` and `stores`; rounds of `jepsen` and `upgrade`; random cuts of `power`
 #   SEEDS     A..B for `sim`, instead of the saved runs
 #   RELEASE   the commit that `upgrade` starts from; default: each one in dev/releases
 #   ROLLS     how often `upgrade` switches all nodes back and forth
@@ -173,13 +173,18 @@ part_crash() { ## kill -9 of a standalone node under load, on a directory and on
   done
 }
 
+part_power() { ## Power cuts under nodes, backups, restores and recovery; -k NAME selects
+  use_checks
+  server/tests/power/run.sh "$@"
+}
+
 part_bucket() { ## Kills and takeovers of a node with --metadata store, on an S3 server
   use_checks
   s3_begin
   MILLRACE_JEPSEN_STORE=$MILLRACE_TEST_S3_URL "$jepsen" bucket --kills "${ROUNDS:-20}" "$@"
 }
 
-part_stores() { ## Store conformance and kills on Azurite, Moto and s3rver; an argument selects one
+part_stores() { ## Store conformance, kills and backups on MinIO, SeaweedFS, Azurite, Moto and s3rver; an argument selects one
   unshare -rn true || skip "needs permission to create a network namespace (unshare -rn)"
   use_checks
   dev/scripts/stores.sh "$@"

@@ -1,0 +1,283 @@
+"""Power cuts under the real program. Run it with `make power`.
+
+Each test runs a workload once on a recording disk, and notes when something was promised. It then starts the program on
+what a cut would have left at each promise and at some syncs in between. `needs` shows that the test notices lost syncs.
+"""
+
+import os
+import random
+import re
+import shutil
+import tempfile
+import unittest
+from collections.abc import Callable
+from pathlib import Path
+
+from cell import BASIN, Cell
+from disk import mounted
+
+ROUNDS = int(os.environ.get("ROUNDS") or 4)
+CLUSTER = "node_id={node} cluster_addr=127.0.0.1:90{node}0 cluster_plain=true election_timeout=1s"
+SHARED = "store=file://{root}/shared/store"
+TARGET = "file://{root}/backups/target"
+RESTORE = f"restore --from {TARGET}"
+
+Check = Callable[[Cell, int], None]
+
+
+def cluster(nodes: int) -> str:
+    return f"{CLUSTER} peers=" + ",".join(f"{node}=127.0.0.1:90{node}0" for node in range(1, nodes + 1))
+
+
+def from_snapshots(check: Check) -> Check:
+    """Removes the state databases first, which would hide a lost snapshot."""
+
+    def without_states(cell: Cell, moment: int) -> None:
+        for state in cell.root.glob("[12]/data/meta/state-*"):
+            shutil.rmtree(state)
+        check(cell, moment)
+
+    return without_states
+
+
+class Power(unittest.TestCase):
+    def setUp(self) -> None:
+        self.work = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.disk = self.enterContext(mounted(self.work))
+        self.live = Cell(self.work / "direct")
+        self.addCleanup(self.live.kill)
+        # Each with the moment of its acknowledgement.
+        self.streams: dict[str, int] = {}
+        self.records: dict[str, int] = {}
+
+    # The steps of a workload return the moment at which they were complete.
+
+    def start(self, settings: str, nodes: int = 1) -> int:
+        self.live.kill()
+        self.live.start(settings, nodes)
+        return self.disk.now()
+
+    def create(self, stream: str = "s") -> int:
+        self.live.api("PUT", f"basins/{BASIN}", {})
+        self.live.api("PUT", f"streams/{stream}", {})
+        return self.streams.setdefault(stream, self.disk.now())
+
+    def append(self, count: int = 3, size: int = 5000) -> int:
+        for _ in range(count):
+            body = str(len(self.records)).ljust(size, "x")
+            batch = {"records": [{"body": body}], "match_seq_num": len(self.records)}
+            self.live.api("POST", "streams/s/records", batch)
+            self.records[body] = self.disk.now()
+        return self.records[body]
+
+    def command(self, arguments: str, settings: str = "") -> int:
+        self.live.run(arguments, settings)
+        return self.disk.now()
+
+    def back_up(self) -> int:
+        """Also flushes."""
+        return self.command(f"backup create --to {TARGET}")
+
+    def back_up_another_cell(self) -> None:
+        self.start("data_dir={root}/original")
+        self.create()
+        self.append()
+        self.back_up()
+        self.live.kill()
+
+    def after_each(self, pattern: str) -> list[int]:
+        return [at for at, event in enumerate(self.disk.history, 1) if re.search(pattern, event.sync)]
+
+    def after(self, *patterns: str) -> int:
+        """The moment at which syncs that match the patterns have first happened in this order."""
+        events, moment = enumerate(self.disk.history, 1), 0
+        for pattern in patterns:
+            moment = next((at for at, event in events if re.search(pattern, event.sync)), 0)
+            assert moment, f"no sync matches {pattern}"
+        return moment
+
+    def serves(self, settings: str, nodes: int = 1) -> Check:
+        """The nodes start, and have everything that was acknowledged before the cut."""
+
+        def check(cell: Cell, moment: int) -> None:
+            cell.start(settings, nodes)
+            cell.api("GET", "basins")
+            for stream in (stream for stream, at in self.streams.items() if at <= moment):
+                cell.api("GET", f"streams/{stream}")
+            if promised := sum(at <= moment for at in self.records.values()):
+                tail = cell.api("GET", "streams/s/records/tail")["tail"]["seq_num"]
+                assert tail >= promised, f"{tail} of {promised} acknowledged records are left"
+                # With own disks, the third copy of an object may still await repair.
+                cell.run("storage verify --repair" if nodes == 3 else "storage verify")
+                read: list[str] = []
+                while len(read) < tail:
+                    page = cell.api("GET", f"streams/s/records?seq_num={len(read)}")["records"]
+                    assert page, f"record {len(read)} is missing"
+                    read += [record["body"] for record in page]
+                assert read == list(self.records)[:tail], "the records differ"
+                cell.api("POST", "streams/s/records", {"records": [{"body": "next"}], "match_seq_num": tail})
+
+        return check
+
+    def cut(self, check: Check, moment: int, keep_names: bool, ignored: str | None = None) -> None:
+        self.live.kill()
+        cell = Cell(self.work / "image")
+        self.disk.write_image(cell.root, moment, keep_names, ignored)
+        try:
+            check(cell, moment)
+        finally:
+            cell.kill()
+            shutil.rmtree(cell.root)
+
+    def survives(self, check: Check, *promises: int, since: int = 0, rounds: int = ROUNDS) -> None:
+        """Cuts at each promise, and just before `rounds` random syncs."""
+        history = self.disk.history
+        syncs = [at for at in range(since, max(promises)) if history[at].sync]
+        between = [(at, keep_names) for at in syncs for keep_names in (False, True)]
+        cuts = {(at, False) for at in promises} | {(max(promises), True)}
+        for moment, keep_names in sorted(cuts.union(random.sample(between, min(rounds, len(between))))):
+            last = [event.sync for event in history[:moment] if event.sync][-3:]
+            with self.subTest(moment=moment, keep_names=keep_names, last_syncs=last):
+                self.cut(check, moment, keep_names)
+
+    def needs(self, check: Check, moment: int, *patterns: str) -> None:
+        """A cut that is otherwise survived fails without the syncs that match any one pattern; see `Event.sync`."""
+        for pattern in patterns:
+            with self.subTest(ignored=pattern), self.assertRaises(AssertionError):
+                self.cut(check, moment, False, pattern)
+
+    def test_local_log(self) -> None:
+        self.live.root = self.work / "overlay"
+        check = self.serves("auth=tokens")
+        started, created, appended = self.start("auth=tokens"), self.create(), self.append()
+        flushed = self.back_up()
+        self.append()
+        restarted = self.start("auth=tokens")
+        token_valid = self.after(r"/root-token", r"/meta/log/\d+\.log$")
+        log_named = self.after(r"wal\+log/ .*\.log")
+        moments = token_valid, log_named, started, created, appended, flushed, restarted, self.append()
+        self.survives(check, *moments, *self.after_each(r"wal\+log/( |manifest|lock)|/claims/\w+/ \w"))
+        self.needs(check, log_named, r"\.blank$", r"wal\+log/manifest$")
+        self.needs(check, token_valid, r"/root-token\.new$", r"/data/ .*root-token")
+        self.needs(check, created, r"^/ ", r"^/1/ ", r"/meta/ ", r"/meta/log/\d+\.log$", r"/meta/\w+\.part$")
+        self.needs(check, appended, r"wal\+log/\w+\.log$", r"wal\+log/ .*\.log", r"/store/ ")
+        self.needs(check, flushed, r"/store/segments/\w+/\w+/ \w", r"/store/segments/ ")
+
+    def test_full_log_file_and_large_objects(self) -> None:
+        self.live.root = self.work / "overlay"
+        settings = "flush_bytes=64MiB"
+        self.start(settings)
+        created, appended = self.create(), self.append(36, 1_000_000)
+        next_file = self.after(r"wal\+log/ .*\.log", r"wal\+log/ .*\.log")
+        self.survives(self.serves(settings), next_file, appended, self.back_up(), since=created, rounds=ROUNDS // 4)
+
+    def test_chunks_as_files(self) -> None:
+        settings = f"{SHARED} {cluster(1)}"
+        check = self.serves(settings)
+        self.start(settings)
+        created, appended = self.create(), self.append()
+        chunk = min(self.live.root.glob("shared/store/wal/*/*/*"))
+        self.back_up()
+        self.live.wait("a flushed chunk is deleted", lambda: not chunk.exists())
+        marked = self.after(r"^/shared/store/ .*zone")
+        self.survives(check, marked, created, appended, self.append())
+        self.needs(check, marked, r"/data/ ")
+        self.needs(check, appended, r"/wal/\w+/\w+/ \w", r"/wal/\w+/ ", r"^/shared/ ", r"/store/\S*[^/ ]$")
+
+    def test_metadata_in_the_store(self) -> None:
+        settings = f"{SHARED} metadata=store"
+        check = self.serves(settings)
+        self.start(settings)
+        created = self.create()
+        self.survives(check, created, self.append(), rounds=ROUNDS // 4)
+        self.needs(check, created, r"/store/meta/log/ \w")
+
+    def test_own_disks(self) -> None:
+        settings = f"express=disk://1,disk://2,disk://3 {cluster(3)}"
+        check = self.serves(settings, 3)
+        self.start(settings, 3)
+        created, appended = self.create(), self.append()
+        flushed = self.back_up()
+        self.survives(check, appended, flushed, since=created, rounds=ROUNDS // 4)
+
+    def test_becoming_a_cluster(self) -> None:
+        self.live.root = self.work / "overlay"
+        one = f"{SHARED} {cluster(1)}"
+        self.start(SHARED)
+        self.create()
+        alone, converted = self.append(), self.start(one)
+        self.survives(self.serves(one), self.after(r"wal\+gone"), converted, since=alone)
+
+    def test_joining_and_recovery(self) -> None:
+        one, two = f"{SHARED} {cluster(1)}", f"{SHARED} {cluster(2)}"
+        # A restored node has no log to send, so the new member gets a snapshot.
+        self.back_up_another_cell()
+        self.command(RESTORE, one)
+        self.start(one)
+        self.live.spawn(2, two)
+        self.live.wait("node 2 listens", lambda: "waiting to be added" in self.live.log(2))
+        self.command("cluster add 2 127.0.0.1:9020 --promote")
+        self.create("joined")
+        joined = self.append()
+        self.live.kill()
+        recover = "recover --yes millrace"
+        stopped, recovered = self.disk.now(), self.command(recover, two)
+
+        def recovers(cell: Cell, moment: int) -> None:
+            if moment < recovered and not any(cell.root.glob("1/data/meta-before-recovery-*")):
+                cell.run(recover, two)
+            self.serves(two)(cell, moment)
+
+        both = self.serves(two, 2)
+        receiving, installed = self.after("/received-"), self.after("/received-", "^/2/data/meta/ .*current")
+        self.survives(both, installed, joined, since=receiving, rounds=ROUNDS // 2)
+        self.survives(from_snapshots(both), joined, rounds=0)
+        self.needs(from_snapshots(both), joined, r"/received-\d+/\d+\.sst$")
+        moved_aside = self.after("meta-before-recovery")
+        self.survives(recovers, moved_aside, recovered, since=stopped, rounds=ROUNDS // 4)
+
+    def test_backup_and_prune(self) -> None:
+        self.start("")
+        self.create()
+        self.append()
+        first = self.back_up()
+        self.append()
+        second = self.back_up()
+        pruned = self.command(f"backup prune --from {TARGET} --keep 1ms")
+
+        def restores(cell: Cell, moment: int) -> None:
+            shutil.rmtree(cell.root / "1")
+            cell.run(f"backup verify --from {TARGET}")
+            cell.run(RESTORE)
+            self.serves("")(cell, first if moment < second else second)
+
+        self.survives(restores, first, second, pruned, since=first)
+        self.needs(restores, first, r"^/backups/ ", r"/target/\S*[^/ ]$")
+        self.needs(restores, second, r"/target/objects\S*/ ", r"/target/parts\S*/ ", r"/target/backups\S*/ ")
+
+    def test_restore(self) -> None:
+        self.back_up_another_cell()
+        began, restored = self.disk.now(), self.command(RESTORE, SHARED)
+        # The store has just become the new cell's.
+        marked = self.after(r"^/shared/store/ .*zone")
+
+        def finishes(cell: Cell, moment: int) -> None:
+            if moment < restored:
+                unfinished = (cell.root / "1/data/.restoring").exists()
+                if unfinished or (moment >= marked and not (cell.root / "1/data/meta").exists()):
+                    with self.assertRaisesRegex(AssertionError, "unfinished restore"):
+                        cell.start(SHARED)
+                if unfinished or moment < marked:
+                    cell.run(RESTORE, SHARED)
+            self.serves(SHARED)(cell, moment)
+
+        self.survives(finishes, marked, restored, since=began, rounds=3 * ROUNDS)
+        self.needs(finishes, marked, r"^/1/data/ .*\.restoring")
+        self.needs(finishes, restored, r"^/1/data/ .*\.restoring", r"/meta\.part/ ")
+        has_snapshot = from_snapshots(self.serves(SHARED))
+        self.survives(has_snapshot, restored, rounds=0)
+        self.needs(has_snapshot, restored, r"/snapshots/ ", r"/snapshot\.part$", r"/built-\d+/ .*snapshot\.manifest")
+
+
+if __name__ == "__main__":
+    unittest.main(verbosity=2)
