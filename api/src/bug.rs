@@ -307,6 +307,10 @@ bugs! {
     PruneFilesFirst => "prune-files-first",
     /// A backup does not count on files that a prune has condemned.
     BackupTrustsCondemned => "backup-trusts-condemned",
+    /// A 404 means "absent" only if the store has sent it, and not a proxy.
+    ForeignNotFoundTrusted => "foreign-404-trusted",
+    /// Every upload has a checksum, by which the store rejects damaged bytes.
+    UploadUnchecked => "upload-unchecked",
     /// A restored channel continues after its last epoch and flush, so that new objects get new keys.
     RestoreReusesEpochs => "restore-reuses-epochs",
     /// A restored channel has no history to replay, because a backup has no chunks.

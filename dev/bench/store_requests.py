@@ -39,6 +39,7 @@ class MillraceOnS3(Millrace):
 def add_options(parser: ArgumentParser) -> None:
     add_number(parser, "--seconds", 60, "time of each load")
     add_number(parser, "--settle", 150, "seconds before the idle count, for the streams to become dormant", minimum=0)
+    parser.add_argument("--only", choices=LOADS, help="run only this load, on Standard")
 
 
 def append(port: int, load: str, storage_class: str, seconds: int) -> None:
@@ -46,9 +47,9 @@ def append(port: int, load: str, storage_class: str, seconds: int) -> None:
     bench(port, "append", "--streams=100", *LOADS[load].split(), f"--storage-class={storage_class}", *times)
 
 
-def rates(load: str, storage_class: str, requests: Counter[str], seconds: int) -> Row:
+def rates(load: str, storage_class: str, requests: Counter[str], cpu_seconds: float, seconds: int) -> Row:
     figures = {name: sum(requests[method] for method in methods) / seconds for name, methods in BILLED.items()}
-    return {"load": load, "class": storage_class, **figures}
+    return {"load": load, "class": storage_class, **figures, "CPU %": 100 * cpu_seconds / seconds}
 
 
 def run(options: Namespace) -> list[Table]:
@@ -59,12 +60,15 @@ def run(options: Namespace) -> list[Table]:
         running(Delay(bucket, EXPRESS_SECONDS), options.dir) as express,
     ):
         server = MillraceOnS3(standard.port, express.port)
-        for load in LOADS:
-            for storage_class in in_turns(CLASSES, options.rounds):
+        for load in [options.only] if options.only else LOADS:
+            for storage_class in in_turns(CLASSES[:1] if options.only else CLASSES, options.rounds):
                 with running(server, options.dir) as node:
-                    before = bucket.requests()
+                    before, cpu_before, cpu_before = bucket.requests(), node.cpu_seconds(), node.cpu_seconds()
                     append(node.port, load, storage_class, options.seconds)
-                    table.add(rates(load, storage_class, bucket.requests() - before, options.seconds))
+                    cpu = node.cpu_seconds() - cpu_before
+                    table.add(rates(load, storage_class, bucket.requests() - before, cpu, options.seconds))
+        if options.only:
+            return [table]
         with running(server, options.dir) as node:
             for storage_class in CLASSES:
                 append(node.port, "1,000 records a second", storage_class, 1)
@@ -72,7 +76,8 @@ def run(options: Namespace) -> list[Table]:
             time.sleep(options.settle)
             before = bucket.requests()
             time.sleep(options.seconds)
-            table.add(rates("none", "both", bucket.requests() - before, options.seconds))
+            cpu = node.cpu_seconds() - cpu_before
+            table.add(rates("none", "both", bucket.requests() - before, cpu, options.seconds))
     return [table]
 
 

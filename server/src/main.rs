@@ -209,6 +209,10 @@ fn run_copy(args: CopyArgs) -> anyhow::Result<()> {
 }
 
 fn run_restore(args: &RestoreArgs) -> anyhow::Result<()> {
+    if args.one_stream.stream.is_some() {
+        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+        return runtime.block_on(admin::restore::run_for_stream(args, Env::system()));
+    }
     let settings = server::with_file(&args.settings, args.config.as_deref())?;
     let config = serve::resolve(settings, serve::Mode::Server)?;
     run_operator(admin::restore::run(args, &config, Env::system()))

@@ -25,7 +25,7 @@ pub async fn suite(store: Arc<dyn ZoneStore>) {
     large_uploads_read_back(&*store).await;
     deletes_are_idempotent(&*store).await;
     odd_keys_work_and_bad_keys_do_not(&*store).await;
-    crate::zone::preflight(&*store, 0x5eed)
+    crate::zone::preflight(store.retrying(), 0x5eed)
         .await
         .expect("preflight passes");
 }

@@ -55,6 +55,6 @@ pub use segment::{
 };
 pub use zone::{
     Blocking, CreateOutcome, DiskOptions, DiskStore, LocalStore, LogSettings, MemoryStore, ObjectStoreZone,
-    Payload, ReadRange, Salvage, StoreEnvOptions, StoreError, Use, ZoneStore, check_whole, open_url,
-    preflight,
+    Payload, ReadRange, Salvage, StoreEnvOptions, StoreError, StoreHandle, Use, ZoneStore, check_whole,
+    open_url, preflight, with_timeout,
 };

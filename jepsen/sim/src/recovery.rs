@@ -19,7 +19,7 @@ use anyhow::{bail, ensure};
 use millrace_jepsen::workload::Workload;
 use millrace_server_base::env::Env;
 use millrace_server_node::config::NodeConfig;
-use millrace_server_node::node::recover::{Loss, RecoverError, look};
+use millrace_server_node::node::recover::{Accepted, Loss, RecoverError, look};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use turmoil::Sim;
@@ -88,7 +88,7 @@ impl Recovery {
         let progress = Arc::new(move |step: &str| lines.line(&format!("recover: {step}")));
         if let Some(recovery) = look(config, env, None, progress).await? {
             // Only the last report counts: before the fence, nodes that still write are a possible loss.
-            for loss in recovery.carry_out(true).await?.losses {
+            for loss in recovery.carry_out(Accepted::ALL).await?.losses {
                 trace.line(&format!("recover reports a loss: {loss}"));
                 self.0.has_losses.set(true);
                 // Nearly every recovery that is behind has this warning. It is about trims, expiry and the moves of cluster

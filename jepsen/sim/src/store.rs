@@ -2,7 +2,8 @@
 //!
 //! It is a party of its own: what a node asked of it happens whether or not the node is still there to hear of it. It
 //! is strongly consistent and never loses anything, as object stores promise; but requests may fail before or after
-//! they took effect, hang, or take their time.
+//! they took effect, hang, or take their time. Some failures are those of real stores and their proxies: a foreign 404, a
+//! conflict without a winner, throttling, or a bit that changes on its way.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -15,6 +16,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use millrace_api::segment::SEGMENT_PREFIX;
 use millrace_server_base::env::Stores;
+use millrace_wal::zone::{UploadChecksum, is_not_found_from_store};
 use millrace_wal::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore};
 use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::SmallRng;
@@ -42,14 +44,21 @@ const SLOW_TIMES: u64 = 20;
 const FAILS_WITHIN_MS: u64 = 2_000;
 /// A client that hears nothing gives up after this.
 const PATIENCE: Duration = Duration::from_secs(4);
+/// On a slow store, one listing in so many takes this much longer, which its client waits for.
+const SLOW_LISTING: (u32, Duration) = (4, Duration::from_secs(6));
 
 type Objects = BTreeMap<String, Bytes>;
 type Act = Box<dyn FnOnce(&mut Objects) + Send>;
 
 /// What a store may say.
-trait Answer: Send + 'static {
+trait Answer: Sized + Send + 'static {
     /// The trace has it in place of the answer, which may be long.
     fn hash(&self) -> u64;
+
+    /// What the client makes of an unusual response to a request that had no effect.
+    fn unusual() -> Result<Self, StoreError> {
+        Err(StoreError::Retry("429".into()))
+    }
 }
 
 impl Answer for () {
@@ -62,17 +71,31 @@ impl Answer for CreateOutcome {
     fn hash(&self) -> u64 {
         *self as u64
     }
+
+    /// 409: a conflict with a create that came to nothing.
+    fn unusual() -> Result<Self, StoreError> {
+        Ok(Self::Exists)
+    }
 }
 
 impl Answer for Option<Bytes> {
     fn hash(&self) -> u64 {
         self.as_ref().map_or(0, |bytes| XxHash3_64::oneshot(bytes))
     }
+
+    fn unusual() -> Result<Self, StoreError> {
+        let page = "404 page not found";
+        if is_not_found_from_store(page) {
+            Ok(None)
+        } else {
+            Err(StoreError::Retry(page.into()))
+        }
+    }
 }
 
-impl Answer for Vec<String> {
+impl Answer for Vec<(String, u64)> {
     fn hash(&self) -> u64 {
-        let add = |hash, key: &String| XxHash3_64::oneshot_with_seed(hash, key.as_bytes());
+        let add = |hash, (key, _): &(String, u64)| XxHash3_64::oneshot_with_seed(hash, key.as_bytes());
         self.iter().fold(self.len() as u64, add)
     }
 }
@@ -416,6 +439,17 @@ impl StoreOf {
         });
     }
 
+    /// The bytes as they arrive, if a bit changes on their way to a flaky store.
+    fn damage(&self, bytes: &Bytes) -> Option<Bytes> {
+        let mut inner = self.store.lock();
+        let chance = inner.trouble.fails / 4.0;
+        (chance > 0.0 && !bytes.is_empty() && inner.rng.random_bool(chance)).then(|| {
+            let mut damaged = bytes.to_vec();
+            damaged[inner.rng.random_range(0..bytes.len())] ^= 1;
+            damaged.into()
+        })
+    }
+
     /// Sends a request and waits for its answer.
     async fn ask<T: Answer>(
         &self,
@@ -473,7 +507,11 @@ impl StoreOf {
             fails, loses_answer, ..
         } = inner.trouble;
         if draw < fails {
-            let refusal = Err(StoreError::Retry("503".into()));
+            let refusal = if draw < fails / 2.0 {
+                T::unusual()
+            } else {
+                Err(StoreError::Retry("503".into()))
+            };
             // Some say so at once, others after a while.
             let answers = if inner.rng.random() {
                 answers
@@ -506,6 +544,13 @@ impl StoreOf {
     }
 }
 
+/// What a client sends with these bytes.
+fn checksum(bytes: &[u8]) -> Option<(&'static str, String)> {
+    let mut checksum = UploadChecksum::md5();
+    checksum.update(bytes);
+    checksum.header()
+}
+
 impl fmt::Debug for StoreOf {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "StoreOf(node {})", self.node)
@@ -530,8 +575,15 @@ impl Stores for StoresOf {
 #[async_trait]
 impl ZoneStore for StoreOf {
     async fn create(&self, key: &str, payload: &Payload) -> Result<CreateOutcome, StoreError> {
-        let (name, bytes) = (key.to_owned(), payload.to_bytes());
+        let (name, mut bytes) = (key.to_owned(), payload.to_bytes());
         self.note(Asked::Create(XxHash3_64::oneshot(&bytes)), key);
+        if let Some(damaged) = self.damage(&bytes) {
+            if checksum(&damaged) != checksum(&bytes) {
+                self.ask(format!("damaged {key}"), |_| ()).await?;
+                return Err(StoreError::Retry("400 BadDigest".into()));
+            }
+            bytes = damaged;
+        }
         let lies = self.store.lock().trouble.lies;
         let journal = self.store.lock().journal.clone();
         let create = move |objects: &mut Objects| match objects.entry(name) {
@@ -562,22 +614,39 @@ impl ZoneStore for StoreOf {
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
+        let listed = self.list_sizes(prefix, after, limit).await?;
+        Ok(listed.into_iter().map(|(key, _)| key).collect())
+    }
+
+    async fn list_sizes(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        limit: usize,
+    ) -> Result<Vec<(String, u64)>, StoreError> {
         let (prefix, after) = (prefix.to_owned(), after.map(str::to_owned));
         let what = format!("list {prefix} {after:?} {limit}");
-        let list = move |objects: &mut Objects| -> Vec<String> {
+        let list = move |objects: &mut Objects| -> Vec<(String, u64)> {
             let from = match &after {
                 Some(after) if *after >= prefix => Bound::Excluded(after.as_str()),
                 _ => Bound::Included(prefix.as_str()),
             };
             objects
                 .range::<str, _>((from, Bound::Unbounded))
-                .map(|(key, _)| key)
-                .take_while(|key| key.starts_with(&prefix))
+                .take_while(|(key, _)| key.starts_with(&prefix))
                 .take(limit)
-                .cloned()
+                .map(|(key, bytes)| (key.clone(), bytes.len() as u64))
                 .collect()
         };
-        self.ask(what, list).await
+        let listed = self.ask(what, list).await?;
+        let is_slow = {
+            let mut inner = self.store.lock();
+            inner.trouble.slow > 0 && inner.rng.random_ratio(1, SLOW_LISTING.0)
+        };
+        if is_slow {
+            tokio::time::sleep(SLOW_LISTING.1).await;
+        }
+        Ok(listed)
     }
 
     async fn delete(&self, key: &str) -> Result<(), StoreError> {

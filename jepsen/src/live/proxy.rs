@@ -1,4 +1,4 @@
-//! A proxy between a node and its store, which passes messages on or drops them.
+//! A proxy between a node and its store, which passes messages on, drops them, or interferes with them.
 //!
 //! It knows only that requests and responses take turns on a connection. The store has acted on a request whose
 //! response is dropped: so answers get lost after the effect.
@@ -19,6 +19,17 @@ use tokio::time::sleep;
 use super::edge;
 
 const BUFFER_BYTES: usize = 64 << 10;
+/// Longer than a read may take.
+const SLOW_LISTING: Duration = Duration::from_secs(6);
+/// Responses that the store has not sent: status and body.
+const OWN_RESPONSES: [(&str, &str); 3] = [
+    ("404 Not Found", "404 page not found"),
+    (
+        "409 Conflict",
+        "<Error><Code>ConditionalRequestConflict</Code></Error>",
+    ),
+    ("429 Too Many Requests", "<Error><Code>SlowDown</Code></Error>"),
+];
 
 /// What is done to what passes.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -27,6 +38,8 @@ pub struct Manners {
     pub refuse: f64,
     /// Part of the responses that do not reach the node; their connection breaks.
     pub lose: f64,
+    /// Part of the requests that get a 404, 409 or 429 from the proxy, are damaged (uploads) or are slow (listings).
+    pub interfere: f64,
     /// The longest delay of a response; each has one of its own.
     pub delay_max: Duration,
 }
@@ -110,6 +123,7 @@ async fn pass_on(
     let mut down = vec![0; BUFFER_BYTES];
     // Whose turn it was last: a change of turns begins a request or a response.
     let mut asking = false;
+    let mut damages = false;
     loop {
         tokio::select! {
             read = from_node.read(&mut up) => {
@@ -119,6 +133,25 @@ async fn pass_on(
                 }
                 if !asking && rng.random_bool(manners().refuse) {
                     return Ok(());
+                }
+                if !asking {
+                    let has = |text: &[u8]| up[..len].windows(text.len()).any(|part| part == text);
+                    damages = false;
+                    match rng.random_bool(manners().interfere).then(|| OWN_RESPONSES.get(rng.random_range(0..5))) {
+                        Some(Some((status, body))) => {
+                            let head = format!("connection: close\r\ncontent-length: {}", body.len());
+                            to_node.write_all(format!("HTTP/1.1 {status}\r\n{head}\r\n\r\n{body}").as_bytes()).await?;
+                            // Closing with unread bytes would reset the connection.
+                            return tokio::io::copy(&mut from_node, &mut tokio::io::sink()).await.map(drop);
+                        }
+                        Some(None) if up.starts_with(b"PUT ") => damages = has(b"\r\n\r\n"),
+                        Some(None) if has(b"list-type=2") => sleep(SLOW_LISTING).await,
+                        _ => {}
+                    }
+                }
+                if damages && !up[..len].ends_with(b"\r\n\r\n") {
+                    up[len - 1] ^= 1;
+                    damages = false;
                 }
                 asking = true;
                 to_store.write_all(&up[..len]).await?;

@@ -13,13 +13,15 @@ use crate::live::target::Target;
 pub(super) const SLOW: Manners = Manners {
     refuse: 0.0,
     lose: 0.0,
+    interfere: 0.0,
     delay_max: Duration::from_millis(1500),
 };
 
-/// Half of all requests do not get there.
+/// About half of all requests do not get there, or not intact.
 pub(super) const FAILING: Manners = Manners {
-    refuse: 0.5,
+    refuse: 0.25,
     lose: 0.0,
+    interfere: 0.4,
     delay_max: Duration::from_millis(50),
 };
 
@@ -27,6 +29,7 @@ pub(super) const FAILING: Manners = Manners {
 pub(super) const LOSING: Manners = Manners {
     refuse: 0.0,
     lose: 0.33,
+    interfere: 0.0,
     delay_max: Duration::from_millis(300),
 };
 
@@ -34,6 +37,7 @@ pub(super) const LOSING: Manners = Manners {
 pub(super) const DARK: Manners = Manners {
     refuse: 1.0,
     lose: 1.0,
+    interfere: 0.0,
     delay_max: Duration::ZERO,
 };
 

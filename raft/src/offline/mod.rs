@@ -14,6 +14,8 @@ mod tests;
 
 pub use self::directory::Founder;
 pub use self::draft::Draft;
-pub use self::survivor::Survivor;
+pub use self::survivor::{Survivor, recovery_note};
 pub use crate::bucket::{Cursor, Section};
+pub use crate::group::age::ask_one;
+pub use crate::store::dir::write_durably;
 pub use crate::store::state::Moment;

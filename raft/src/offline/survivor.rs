@@ -25,11 +25,21 @@ use crate::record::{Applied, LogPosition, Members};
 use crate::state::table::AppliedTable;
 use crate::store::blocking::Blocking;
 use crate::store::cache;
-use crate::store::dir::{MetaDir, beside, finish_replacement, remove_if_there, replacement, sync_parent};
+use crate::store::dir::{
+    MetaDir, beside, finish_replacement, remove_if_there, replacement, sync_parent, write_durably,
+};
 use crate::store::log::LogStore;
 use crate::store::machine::Machine;
 use crate::types::Entry;
 use crate::version::VERSION_MAX;
+
+const NOTE: &str = "recovered";
+
+/// The path of the note that [`Survivor::replace`] leaves in a metadata directory. Finishes an interrupted replacement.
+pub fn recovery_note(dir: &Path) -> Result<PathBuf, StoreError> {
+    finish_replacement(dir)?;
+    Ok(dir.join(NOTE))
+}
 
 pub struct Survivor {
     pub identity: Identity,
@@ -106,6 +116,35 @@ impl Survivor {
         })
     }
 
+    /// The newest time of a segment object, a new stream or a node's registration. Log entries have no time of their own.
+    pub fn last_change_ms(&self) -> Result<u64, StoreError> {
+        let state = self.draft.reader();
+        let mut newest = state
+            .nodes()?
+            .iter()
+            .map(|it| it.registered_at_ms)
+            .fold(0, u64::max);
+        let (mut object, mut stream) = (None, None);
+        loop {
+            let (objects, streams) = (
+                state.segment_objects(None, object, 1000)?,
+                state.streams_after(stream, 1000)?,
+            );
+            if objects.is_empty() && streams.is_empty() {
+                return Ok(newest);
+            }
+            (object, stream) = (
+                objects.last().map(|it| it.object).or(object),
+                streams.last().map(|it| it.id).or(stream),
+            );
+            newest = objects
+                .iter()
+                .map(|it| it.committed_at_ms)
+                .chain(streams.iter().map(|it| it.created_at_ms))
+                .fold(newest, u64::max);
+        }
+    }
+
     /// The answer of each other member, or why there is none.
     pub async fn ask_members(
         &self,
@@ -123,7 +162,13 @@ impl Survivor {
 
     /// Replaces the directory by one with the rows of the draft, whose log continues after `index` at least. Returns the
     /// path of the original, which ends in `suffix`. After a crash the next open finds the original or the new one. Blocks.
-    pub fn replace(self, founder: &Founder, index: u64, suffix: &str) -> Result<PathBuf, MetaError> {
+    pub fn replace(
+        self,
+        founder: &Founder,
+        index: u64,
+        suffix: &str,
+        note: &[u8],
+    ) -> Result<PathBuf, MetaError> {
         let applied = Applied {
             last: Some(LogPosition {
                 index: index.max(self.last.index),
@@ -136,6 +181,8 @@ impl Survivor {
             Ok(())
         })?;
         self.draft.write_directory(&replacement(&self.dir), founder)?;
+        write_durably(&replacement(&self.dir).join(NOTE), note)
+            .map_err(|error| StoreError::io("record the recovery", error))?;
         let aside = beside(&self.dir, suffix);
         std::fs::rename(&self.dir, &aside)
             .map_err(|error| StoreError::io("move the original metadata aside", error))?;

@@ -154,7 +154,7 @@ async fn a_survivor_keeps_entries_that_it_does_not_know_to_be_committed() {
         (survivor.committed, survivor.last.index),
         (last.index, last.index + 1)
     );
-    let original = survivor.replace(&founder(), 1000, "-before").unwrap();
+    let original = survivor.replace(&founder(), 1000, "-before", b"").unwrap();
     let meta = open(&dir).await;
     assert!(has(&meta, 1) && has(&meta, 2));
     assert!(meta.applied_index() > 1000);

@@ -12,9 +12,8 @@
 //! incoming/       snapshots that are being received or built; emptied at the start
 //! ```
 
-use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{File, OpenOptions, TryLockError};
 use std::io::Write;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use crate::error::{MetaError, StoreError};
@@ -41,7 +40,7 @@ impl MetaDir {
     /// Locks a directory, which must be fresh or belong to this node.
     pub fn open(path: &Path, owner: impl Into<Owner>) -> Result<Self, MetaError> {
         finish_replacement(path)?;
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
+        let created = millrace_wal::zone::create_dir_durably(path);
         created.map_err(|error| StoreError::io("create data directory", error))?;
         let lock = lock(path)?;
         let identity = IdentityFile::open(path, owner.into())?;

@@ -20,11 +20,9 @@ use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::{ChannelRecord, ChannelStreamlet};
 use millrace_wal::format::decode_chunk;
-use millrace_wal::zone::{PreflightError, answered};
+use millrace_wal::zone::PreflightError;
 use millrace_wal::{ChunkId, DecodedChunk, ReadRange, StoreError, ZoneStore};
 
-/// Keys that are listed at a time.
-const PAGE: usize = if cfg!(test) { 2 } else { 16 << 10 };
 /// Chunks that are read at a time.
 const READS: usize = 8;
 
@@ -177,21 +175,13 @@ impl Survey<'_> {
     async fn list(&self, from: ChunkId) -> Result<BTreeSet<u64>, LossError> {
         let prefix = ChunkId::epoch_prefix(from.channel, from.epoch);
         let before = from.slot.0.checked_sub(1).map(ChunkSeq);
-        let mut after = before.map(|slot| ChunkId { slot, ..from }.key());
-        let mut slots = BTreeSet::new();
-        loop {
-            let page = answered(self.name, || self.store.list(&prefix, after.as_deref(), PAGE)).await;
-            let mut page = page.map_err(|cause| self.failed(cause))?;
-            slots.extend(
-                page.iter()
-                    .filter_map(|key| ChunkId::parse(key))
-                    .map(|id| id.slot.0),
-            );
-            if page.len() < PAGE {
-                return Ok(slots);
-            }
-            after = page.pop();
-        }
+        let after = before.map(|slot| ChunkId { slot, ..from }.key());
+        let keys = self.store.at_startup(self.name).list_all(&prefix, after).await;
+        let keys = keys.map_err(|cause| self.failed(cause.into()))?;
+        Ok(keys
+            .iter()
+            .filter_map(|key| Some(ChunkId::parse(key)?.slot.0))
+            .collect())
     }
 
     pub async fn read(&self, id: ChunkId) -> Result<Content, LossError> {
@@ -217,7 +207,11 @@ impl Survey<'_> {
 
     pub async fn bytes(&self, id: ChunkId) -> Result<Option<Bytes>, PreflightError> {
         let key = id.key();
-        answered(self.name, || self.store.get(&key, ReadRange::Full)).await
+        Ok(self
+            .store
+            .at_startup(self.name)
+            .get(&key, ReadRange::Full)
+            .await?)
     }
 
     fn failed(&self, cause: PreflightError) -> LossError {

@@ -8,10 +8,9 @@
 //!
 //! Slots are given to chunks in order, and chunks leave in order. A chunk goes to the writer when nothing is on its
 //! way, after `linger`, or at `chunk-bytes`, if one of `inflight-chunks` places is free. So an idle channel pays one
-//! request for each append, and a busy one few.
+//! request for each append, and a busy one few. With `strict-linger`, an idle one also keeps `linger` between chunks.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChunkSeq, StreamId, StreamletId};
@@ -26,6 +25,7 @@ use super::gate::Backlog;
 use super::message::Refusal;
 use super::unsent::{NeverLeft, Note, Outline, Unsent, of_streamlet};
 use crate::message::AppendAck;
+use crate::state::ChannelLimits;
 
 /// The chunks of the current epoch, in the states above.
 pub struct Pipeline {
@@ -37,6 +37,7 @@ pub struct Pipeline {
     pub(super) next_slot: ChunkSeq,
     /// Which slots are durable without gap.
     prefix: AckPrefix,
+    last_written_at: Option<Instant>,
     /// Slots of chunks with traced appends. Mostly there is none.
     pub(super) traced: Vec<ChunkSeq>,
 }
@@ -127,6 +128,7 @@ impl Pipeline {
             in_flight: VecDeque::new(),
             next_slot: first_slot,
             prefix: AckPrefix::new(first_slot),
+            last_written_at: None,
             traced: Vec::new(),
         }
     }
@@ -191,21 +193,28 @@ impl Pipeline {
 
     /// When the next chunk is to be written, if there is a free place: see [`next_chunk`](Self::next_chunk). `None` if there is
     /// nothing to write.
-    pub fn write_deadline(&self, linger: Duration) -> Option<Instant> {
+    pub fn write_deadline(&self, limits: &ChannelLimits) -> Option<Instant> {
         match self.closed.front() {
             Some(full) => full.opened_at,
-            None if self.in_flight.is_empty() || self.open.is_urgent => self.open.opened_at,
-            None => self.open.opened_at.map(|at| at + linger),
+            None if self.open.is_urgent => self.open.opened_at,
+            None if self.in_flight.is_empty() => {
+                let (opened_at, last) = (
+                    self.open.opened_at?,
+                    self.last_written_at.filter(|_| limits.strict_linger),
+                );
+                Some(last.map_or(opened_at, |last| opened_at.max(last + limits.linger)))
+            }
+            None => self.open.opened_at.map(|at| at + limits.linger),
         }
     }
 
     /// The next chunk to write, if its time has come. The caller has a free place and gives the chunk to the writer at
     /// once.
-    pub fn next_chunk(&mut self, linger: Duration, now: Instant) -> Option<ChunkBuilder> {
+    pub fn next_chunk(&mut self, limits: &ChannelLimits, now: Instant) -> Option<ChunkBuilder> {
         let chunk = match self.closed.pop_front() {
             Some(full) => full,
             None => {
-                if now < self.write_deadline(linger)? {
+                if now < self.write_deadline(limits)? {
                     return None;
                 }
                 self.open.close()
@@ -219,6 +228,7 @@ impl Pipeline {
             held: chunk.held,
         });
         self.next_slot.0 += 1;
+        self.last_written_at = Some(now);
         Some(builder)
     }
 

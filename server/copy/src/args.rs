@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use millrace_api::name::BasinName;
+use millrace_api::name::{BasinName, StreamName};
 
 use crate::error::Side;
 use crate::remote::Settings;
@@ -16,7 +16,7 @@ use crate::select::Name;
 /// hash. The source is not changed. Run the command again to resume it. Copied streams stay closed to clients
 /// until the cut-over: stop all writes to the source, then run with --finish. Exits with status 1 if a stream
 /// could not be copied.
-#[derive(Args)]
+#[derive(Args, Default)]
 pub struct CopyArgs {
     /// URL of the source, such as http://localhost:8080 or https://a.s2.dev
     #[arg(value_name = "FROM")]
@@ -141,6 +141,18 @@ pub struct CopyArgs {
     /// Skip TLS certificate verification for the target
     #[arg(long, conflicts_with = "to_ca", help_heading = "Target")]
     to_insecure: bool,
+
+    #[arg(skip)]
+    pub(crate) only_stream: Option<StreamName>,
+}
+
+/// The target of [`CopyArgs::for_stream`].
+pub struct Target {
+    pub url: String,
+    pub token: Option<String>,
+    pub token_file: Option<PathBuf>,
+    pub ca: Option<PathBuf>,
+    pub keys: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -153,6 +165,33 @@ pub(crate) enum Mode {
 }
 
 impl CopyArgs {
+    /// Copies and opens one stream of a source that has no writers, and leaves the rest of its basin alone.
+    pub fn for_stream(
+        from: String,
+        from_token: String,
+        to: Target,
+        stream: StreamName,
+        basin: BasinName,
+        json: bool,
+    ) -> Self {
+        Self {
+            from,
+            from_token: Some(from_token),
+            to: to.url,
+            to_token: to.token,
+            to_token_file: to.token_file,
+            to_ca: to.ca,
+            keys: to.keys,
+            basins: vec![basin],
+            only_stream: Some(stream),
+            finish: true,
+            jobs: 1,
+            retry_for: Duration::from_secs(120),
+            json,
+            ..Self::default()
+        }
+    }
+
     pub(crate) fn mode(&self) -> Mode {
         let flags = [
             (self.follow, Mode::Follow),

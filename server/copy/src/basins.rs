@@ -9,6 +9,7 @@ use millrace_api::name::BasinName;
 use reqwest::Method;
 
 use crate::copier::Copier;
+use crate::decide::{self, Found, Origin};
 use crate::error::{Error, Result};
 use crate::listing::Listing;
 use crate::remote::{Endpoint, if_found, with_json};
@@ -55,10 +56,11 @@ pub async fn target_cipher(copier: &Copier, basin: &Basin) -> Result<Option<Ciph
 /// that the copy has not reached. A basin that was cut over before is left to its clients.
 pub async fn prepare(copier: &Copier, basin: &Basin) -> Result<()> {
     let (target, name) = (&copier.target, &basin.name);
+    let is_in_use = copier.in_use.lock().contains(name);
     if if_found(config(target, name).await)?.is_none() {
         let mut config = basin.config.clone();
-        config.create_stream_on_append = false;
-        config.create_stream_on_read = false;
+        config.create_stream_on_append &= is_in_use;
+        config.create_stream_on_read &= is_in_use;
         let body = CreateBasinRequest {
             basin: name.clone(),
             config: Some(config),
@@ -72,7 +74,7 @@ pub async fn prepare(copier: &Copier, basin: &Basin) -> Result<()> {
             _ => {}
         }
     }
-    if !copier.imports {
+    if !copier.imports || is_in_use {
         return Ok(());
     }
     // Read first: if a cut-over completes during the listing, the revision is stale and nothing changes.
@@ -81,6 +83,23 @@ pub async fn prepare(copier: &Copier, basin: &Basin) -> Result<()> {
         set_hold(copier, name, state, true).await?;
     }
     Ok(())
+}
+
+/// Whether the target lacks one of the source's streams, or has a copy of one. If not, both may be the same service.
+pub async fn differs(copier: &Copier, basin: &Basin) -> Result<bool> {
+    let mut listing = Listing::of_both(copier, &basin.name);
+    while let Some(pair) = listing.next_pair().await? {
+        let origin = pair.source.map(|stream| Origin {
+            basin: basin.created_at,
+            stream: stream.created_at,
+        });
+        if origin
+            .is_some_and(|origin| !matches!(decide::find(origin, pair.target.as_ref()), Found::Foreign(_)))
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 async fn was_cut_over(copier: &Copier, basin: &BasinName, state: BasinImport) -> Result<bool> {
@@ -104,7 +123,8 @@ async fn was_cut_over(copier: &Copier, basin: &BasinName, state: BasinImport) ->
 
 /// Gives the target's basin the source's configuration, unless an earlier cut-over has released it.
 pub async fn configure(copier: &Copier, basin: &Basin) -> Result<()> {
-    if copier.imports && !hold(copier, &basin.name).await?.importing {
+    let is_in_use = copier.in_use.lock().contains(&basin.name);
+    if is_in_use || (copier.imports && !hold(copier, &basin.name).await?.importing) {
         return Ok(());
     }
     let body = EnsureBasinRequest {
@@ -119,7 +139,7 @@ pub async fn configure(copier: &Copier, basin: &Basin) -> Result<()> {
 
 /// Lets clients create streams in the basin.
 pub async fn release(copier: &Copier, basin: &BasinName) -> Result<()> {
-    if !copier.imports {
+    if !copier.imports || copier.in_use.lock().contains(basin) {
         return Ok(());
     }
     let state = hold(copier, basin).await?;

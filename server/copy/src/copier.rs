@@ -1,6 +1,6 @@
 //! What all parts of one run share.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,6 +39,8 @@ pub struct Copier {
     /// The result of the last complete pass over all streams.
     pub tally: Mutex<Tally>,
     pub known: Mutex<HashMap<(BasinName, StreamName), Known>>,
+    /// Basins that only get streams back. Their clients are not kept out, and their configuration stays.
+    pub in_use: Mutex<HashSet<BasinName>>,
 }
 
 /// What this run has established about the copy of one stream.
@@ -83,12 +85,14 @@ impl Copier {
             selection: Selection {
                 basins: args.basins.clone(),
                 excluded: args.exclude.clone(),
+                only_stream: args.only_stream.clone(),
             },
             keys,
             console,
             progress: Progress::new(console.note),
             tally: Mutex::default(),
             known: Mutex::default(),
+            in_use: Mutex::default(),
             args,
         };
         copier.imports = !copier.args.renumber && copier.target_imports().await?;

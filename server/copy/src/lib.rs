@@ -36,10 +36,11 @@ use anyhow::{Result, anyhow, bail};
 use futures::future::LocalBoxFuture;
 use tokio::signal::unix::{SignalKind, signal};
 
-pub use self::args::CopyArgs;
 use self::args::Mode;
+pub use self::args::{CopyArgs, Target};
 use self::copier::Copier;
 use self::report::Outcome;
+pub use self::select::Name;
 
 /// Where the command prints.
 #[derive(Clone, Copy)]

@@ -90,19 +90,28 @@ async fn check(copier: &Arc<Copier>) -> Result<Vec<Arc<Basin>>> {
         let is_missing = copier.selection.has_basin(name) && at_source(name).is_none();
         ensure!(!is_missing, "the source has no basin {name}");
     }
+    let is_one_stream = copier.selection.only_stream.is_some();
+    if is_one_stream {
+        copier.in_use.lock().extend(copier.selection.basins.clone());
+    }
     for info in target_basins(copier).await? {
         let name = &info.name;
         match at_source(name) {
-            Some(basin) => ensure!(
-                basin.created_at != info.created_at,
-                "FROM and TO are the same service: basin {name} has the same creation time at both"
-            ),
+            // A restored basin has the creation time of its original.
+            Some(basin) if basin.created_at == info.created_at && !is_one_stream => {
+                ensure!(
+                    copier.imports && basins::differs(copier, basin).await?,
+                    "FROM and TO are the same service, or one is restored from the other and no stream is missing: \
+                     basin {name} has the same creation time at both"
+                );
+                copier.in_use.lock().insert(name.clone());
+            }
             None if copier.mode == Mode::Finish && copier.imports => ensure!(
                 !copier.retry(|| basins::hold(copier, name)).await?.importing,
                 "the target has an unfinished copy of basin {name}, which the source does not have. Check that \
                  FROM is right and has its data; then delete that basin at the target, or pass --exclude {name}"
             ),
-            None => {}
+            _ => {}
         }
     }
     ensure!(

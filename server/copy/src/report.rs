@@ -76,7 +76,7 @@ pub fn print(copier: &Copier, outcome: Outcome, error: Option<&anyhow::Error>) -
     };
     let line = if copier.args.json {
         printable::json(&serde_json::to_string(&report)?)
-    } else if let Some(text) = text(&report, copier.mode) {
+    } else if let Some(text) = text(&report, copier) {
         text
     } else {
         return Ok(());
@@ -85,7 +85,8 @@ pub fn print(copier: &Copier, outcome: Outcome, error: Option<&anyhow::Error>) -
     (copier.console.print)(&format!("{line}\n"))
 }
 
-fn text(report: &Report, mode: Mode) -> Option<String> {
+fn text(report: &Report, copier: &Copier) -> Option<String> {
+    let (mode, is_restore) = (copier.mode, copier.selection.only_stream.is_some());
     let (streams, open) = (counted(report.streams, "stream"), counted(report.open, "stream"));
     let copied = format!(
         "Copied {} ({}) in {:.1} s.",
@@ -94,6 +95,8 @@ fn text(report: &Report, mode: Mode) -> Option<String> {
         report.seconds
     );
     Some(match report.outcome {
+        Outcome::Finished if is_restore => format!("{copied} The stream is restored and open to clients."),
+        Outcome::Interrupted if is_restore => format!("{copied} The stream is not open yet."),
         Outcome::Failed if mode == Mode::Status && report.stopped > 0 => format!(
             "The source has {streams}, {} of them open at the target. Those without problems have {} left to copy.",
             report.open,

@@ -31,6 +31,7 @@ pub struct Selection {
     /// Empty for all.
     pub basins: Vec<BasinName>,
     pub excluded: Vec<Name>,
+    pub only_stream: Option<StreamName>,
 }
 
 impl Selection {
@@ -44,7 +45,7 @@ impl Selection {
     }
 
     pub fn has_stream(&self, basin: &BasinName, stream: &StreamName) -> bool {
-        !self.excludes(basin, Some(stream))
+        self.only_stream.as_ref().is_none_or(|only| only == stream) && !self.excludes(basin, Some(stream))
     }
 
     /// Whether `--exclude` names this stream, or with `None` this whole basin.
@@ -66,6 +67,7 @@ mod tests {
     #[test]
     fn the_audit_basin_is_copied_only_on_request() {
         let mut selection = Selection {
+            only_stream: None,
             basins: Vec::new(),
             excluded: Vec::new(),
         };
@@ -77,6 +79,7 @@ mod tests {
     #[test]
     fn excluding_a_stream_keeps_the_rest_of_its_basin() {
         let selection = Selection {
+            only_stream: None,
             basins: Vec::new(),
             excluded: ["s2://my-basin/logs/eu", "old-basin"]
                 .map(|name| Name::parse(name).unwrap())

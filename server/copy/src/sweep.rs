@@ -67,7 +67,10 @@ async fn listed(copier: &Arc<Copier>, basins: &[Arc<Basin>], step: Step) -> Resu
             if copier.selection.has_stream(&basin.name, &pair.name) {
                 let basin = basin.clone();
                 sweep.start(Job { basin, pair }).await?;
-            } else if step == Step::Open && pair.target.as_ref().and_then(decide::unfinished).is_some() {
+            } else if step == Step::Open
+                && copier.selection.only_stream.is_none()
+                && pair.target.as_ref().and_then(decide::unfinished).is_some()
+            {
                 copier
                     .progress
                     .left_closed(&format!("{}/{}", basin.name, pair.name));

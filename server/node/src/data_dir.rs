@@ -1,12 +1,13 @@
 //! The data directory of a node, used by one process at a time.
 
-use std::fs::{DirBuilder, File, TryLockError};
+use std::fs::{File, TryLockError};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 /// Not a valid key, because the data directory may also be the store.
 pub(crate) const RESTORING: &str = ".restoring";
+/// How the names of temporary directories begin, which `backup verify` and `restore` may keep here.
+pub const SCRATCH_PREFIX: &str = ".millrace-backup-metadata-";
 
 /// A locked data directory. It is unlocked when this is dropped or the process ends.
 pub struct DataDir {
@@ -118,7 +119,7 @@ impl DataDir {
 
 /// Creates a directory and its missing parents for their owner alone. Existing ones keep their mode.
 pub fn create_private(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path)
+    millrace_wal::zone::create_dir_durably(path)
 }
 
 /// The metadata of the node that uses this data directory.

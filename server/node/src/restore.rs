@@ -8,13 +8,14 @@ use std::path::Path;
 use millrace_api::id::NodeId;
 use millrace_raft::identity::{ClusterId, DirectoryId};
 use millrace_raft::offline::Founder;
-pub use millrace_server_cluster::backup::restore::{Request, RestoreError, Step};
+use millrace_raft::record::Security;
+pub use millrace_server_cluster::backup::restore::{Gap, Request, RestoreError, Scope, Step};
 
 use millrace_server_base::env::Env;
 use millrace_server_cluster::backup::restore::{Layout, Place, Plan};
 
 use crate::config::{ClusterConfig, ExpressZone, MetadataMode, NodeConfig};
-use crate::data_dir::{DataDir, RESTORING, metadata_in, zone_in};
+use crate::data_dir::{DataDir, RESTORING, SCRATCH_PREFIX, metadata_in, zone_in};
 
 /// A cell that is ready to start.
 #[derive(Debug, Clone)]
@@ -26,18 +27,24 @@ pub struct Restored {
     pub expired_streams: u64,
     /// Nodes whose disks are replica stores, and that have to join.
     pub awaited_disks: Vec<NodeId>,
+    pub gaps: Vec<Gap>,
+    /// Settings of the original that are not in force in the new cell.
+    pub unprotected: Vec<&'static str>,
 }
 
 /// Verifies the backup, then writes it to the empty stores and data directory of `config`. A node started with the same
 /// settings is a standalone node or a cluster of one.
 ///
-/// Cancel safe: no node starts on what an interrupted restore leaves, and a restore of the same backup continues it.
+/// Cancel safe: no node starts on what an interrupted restore leaves, and the next one continues or replaces it.
 pub async fn restore(config: &NodeConfig, env: &Env, request: Request<'_>) -> Result<Restored, RestoreError> {
-    let layout = layout(config)?;
     let path = config.data_dir.as_deref();
+    let cell = path
+        .and_then(unfinished_cell)
+        .unwrap_or_else(|| env.random_u128());
+    let layout = layout(config, cell)?;
     path.map(must_be_unused).transpose()?;
     let plan = Plan::new(request, &layout, env).await?;
-    let data_dir = path.map(begin).transpose()?;
+    let data_dir = path.map(|path| begin(path, cell)).transpose()?;
     let filled = plan.copy().await?;
     (request.report)(Step::WritingMetadata);
     match (config.metadata, &data_dir, &filled.stores.store) {
@@ -60,10 +67,31 @@ pub async fn restore(config: &NodeConfig, env: &Env, request: Request<'_>) -> Re
         bytes: filled.bytes,
         expired_streams: filled.expired_streams,
         awaited_disks: layout.other_disks(),
+        unprotected: unprotected(config, &filled.security, filled.rows.reader().security()?),
+        gaps: filled.gaps,
     })
 }
 
-fn layout(config: &NodeConfig) -> Result<Layout, RestoreError> {
+/// A cluster enforces the settings in its metadata too, and a standalone node only its own.
+fn unprotected(config: &NodeConfig, original: &Security, recorded: Option<Security>) -> Vec<&'static str> {
+    let recorded = recorded.filter(|_| config.cluster.is_some()).unwrap_or_default();
+    let now = crate::security::configured(config).with(&recorded);
+    let lost = [
+        (original.tokens && !now.tokens, "auth = tokens"),
+        (original.metrics && !now.metrics, "auth-metrics"),
+        (original.audit.is_some() && now.audit.is_none(), "audit"),
+    ];
+    lost.into_iter()
+        .filter_map(|(is_lost, setting)| is_lost.then_some(setting))
+        .collect()
+}
+
+/// The ID that an interrupted restore into this directory has given its cell.
+fn unfinished_cell(path: &Path) -> Option<u128> {
+    u128::from_str_radix(&fs::read_to_string(path.join(RESTORING)).ok()?, 16).ok()
+}
+
+fn layout(config: &NodeConfig, cell: u128) -> Result<Layout, RestoreError> {
     if config.is_in_memory() {
         return Err(RestoreError::Settings(
             "an in-memory store would be discarded when this command ends; set store to a directory or a bucket",
@@ -81,6 +109,7 @@ fn layout(config: &NodeConfig) -> Result<Layout, RestoreError> {
         (ExpressZone::Disk(node), _) => Place::OtherDisk(*node),
     };
     Ok(Layout {
+        cell: (config.metadata == MetadataMode::Disk).then_some(cell),
         store: config.store.clone(),
         express: config
             .express
@@ -126,7 +155,7 @@ fn must_be_unused(path: &Path) -> Result<(), RestoreError> {
         let entry = entry.map_err(|cause| unusable(path, &cause))?;
         let name = entry.file_name().to_string_lossy().into_owned();
         let is_empty = || fs::read_dir(entry.path()).is_ok_and(|mut entries| entries.next().is_none());
-        if name != "lock" && name != "lost+found" && !is_empty() {
+        if name != "lock" && name != "lost+found" && !name.starts_with(SCRATCH_PREFIX) && !is_empty() {
             let path = path.to_owned();
             return Err(RestoreError::DirectoryInUse { path, name });
         }
@@ -135,12 +164,15 @@ fn must_be_unused(path: &Path) -> Result<(), RestoreError> {
 }
 
 /// Locks the directory, and keeps nodes from starting on it until [`finish`].
-fn begin(path: &Path) -> Result<DataDir, RestoreError> {
+fn begin(path: &Path, cell: u128) -> Result<DataDir, RestoreError> {
     let data_dir = DataDir::lock(path).map_err(|error| RestoreError::Directory(error.to_string()))?;
     // A node may have used it while the backup was verified.
     must_be_unused(path)?;
     let begun = || -> io::Result<()> {
-        File::create(data_dir.restoring())?;
+        if unfinished_cell(path) != Some(cell) {
+            fs::write(data_dir.restoring(), format!("{cell:032x}"))?;
+        }
+        File::open(data_dir.restoring())?.sync_all()?;
         // An interrupted restore wrote it, and no node has opened it.
         if data_dir.metadata().exists() {
             fs::remove_dir_all(data_dir.metadata())?;

@@ -6,7 +6,6 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 use millrace_api::printable;
-use millrace_wal::zone::answered;
 use millrace_wal::{StoreEnvOptions, open_url};
 
 use super::location::Location;
@@ -15,7 +14,6 @@ use super::{LiteArgs, Variables};
 /// SlateDB's directories, and the suffix of the numbered files in each. A separate WAL location has only the second.
 const SIGNS: [(&str, &str); 2] = [("manifest", ".manifest"), ("wal", ".sst")];
 const NUMBER_DIGITS: usize = 20;
-const PAGE_KEYS: usize = if cfg!(test) { 2 } else { 1000 };
 
 /// Fails if a location holds such data, or cannot be read. Waits for a bucket that does not answer. Writes nothing.
 pub async fn refuse(locations: &[Location], args: &LiteArgs, variables: &Variables) -> anyhow::Result<()> {
@@ -71,17 +69,8 @@ async fn in_bucket(url: &str, variables: &Variables, directory: &str, suffix: &s
     };
     let store = open_url(url, &options)?;
     let prefix = format!("{directory}/");
-    let mut after: Option<String> = None;
-    loop {
-        let mut keys = answered(url, || store.list(&prefix, after.as_deref(), PAGE_KEYS)).await?;
-        if keys.iter().any(|key| is_numbered(&key[prefix.len()..], suffix)) {
-            return Ok(true);
-        }
-        if keys.len() < PAGE_KEYS {
-            return Ok(false);
-        }
-        after = keys.pop();
-    }
+    let is_sign = |key: &str| is_numbered(&key[prefix.len()..], suffix);
+    Ok(store.at_startup(url).find(&prefix, is_sign).await?.is_some())
 }
 
 fn instructions(location: &Location, args: &LiteArgs, variables: &Variables) -> String {

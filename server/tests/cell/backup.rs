@@ -37,7 +37,7 @@ impl Target {
         let request = Request {
             archive: &self.archive(),
             manifest,
-            basin: None,
+            scope: Default::default(),
             scratch: None,
             report: &|_| {},
         };

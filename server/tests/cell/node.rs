@@ -65,8 +65,16 @@ pub struct Running {
 impl Running {
     /// Starts a node with exactly these settings, and creates no basin.
     pub async fn launch(settings: Settings, env: Env) -> Result<Self, NodeError> {
+        Self::launch_within(PATIENCE, settings, env).await
+    }
+
+    pub async fn launch_within(
+        limit: std::time::Duration,
+        settings: Settings,
+        env: Env,
+    ) -> Result<Self, NodeError> {
         let config = NodeConfig::resolve(settings).expect("a valid configuration");
-        let started = timeout(PATIENCE, Node::start(config, env)).await;
+        let started = timeout(limit, Node::start(config, env)).await;
         let node = started.expect("the start ends in time")?;
         let (stop, stopped) = oneshot::channel();
         Ok(Self {

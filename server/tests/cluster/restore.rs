@@ -10,7 +10,7 @@ use millrace_server_cluster::backup::archive::Archive;
 use millrace_server_cluster::backup::format::Manifest;
 use millrace_server_cluster::backup::verify::verify;
 use millrace_server_node::config::{MetadataMode, NodeConfig, Settings};
-use millrace_server_node::restore::{Request, RestoreError, Restored, Step, restore};
+use millrace_server_node::restore::{Request, RestoreError, Restored, Scope, Step, restore};
 use millrace_server_service::operations::types::{CreateBasin, CreateStream};
 use millrace_wal::Use;
 use tokio::sync::Notify;
@@ -101,7 +101,10 @@ impl Backup {
         let request = Request {
             archive: &self.archive,
             manifest: &self.manifest,
-            basin,
+            scope: Scope {
+                basin,
+                ..Scope::default()
+            },
             scratch: None,
             report,
         };

@@ -230,6 +230,17 @@ async fn tokens_fences_encryption_and_imports_come_back_from_a_bucket() -> Resul
         0
     );
 
+    // The temporary directory is not writable either.
+    let open = dir.join("open").display().to_string();
+    let mut command = millrace(&["restore", "--from", &target, "--data-dir", &open]);
+    let ran = support::run(command.env("TMPDIR", "/proc/none"))
+        .await
+        .assert_ok();
+    assert!(
+        ran.says("ran with `auth = tokens`") && ran.says("s ago)"),
+        "{ran:?}"
+    );
+
     // Without the file of the root token.
     let restored = with_tokens(dir, "restored");
     let server = restore_to(&restored, &target, &[]).await?;
@@ -287,4 +298,100 @@ async fn tokens_fences_encryption_and_imports_come_back_from_a_bucket() -> Resul
     );
     server.stop().await?;
     Ok(())
+}
+
+#[tokio::test]
+async fn a_deleted_stream_comes_back_and_the_rest_of_its_basin_stays_as_it_is() -> Result<()> {
+    let scratch = Scratch::new("backup-stream")?;
+    let node = Node::local(scratch.path(), "node").with(["--deletion-grace=100ms"]);
+    let server = node.start().await?;
+    let (api, basin) = (server.api().in_basin(BASINS[0]), BASINS[0]);
+    api.write("deleted").await?;
+    api.append("sibling", "before").await?;
+    let target = format!("file://{}/backups", scratch.path().display());
+    succeed(&[
+        "backup",
+        "create",
+        "--to",
+        &target,
+        "--data-dir",
+        &node.data_dir.to_string_lossy(),
+    ])
+    .await;
+    api.append("sibling", "after").await?;
+    let (caller, config) = (Caller(&server, "any"), format!("basins/{basin}"));
+    let changed = answer(
+        caller
+            .request(Method::PATCH, basin, &config)
+            .json(&json!({"create_stream_on_append": false})),
+    )
+    .await?;
+
+    let restore = |name| {
+        [
+            "restore",
+            "--from",
+            &target,
+            "--to",
+            server.url(),
+            "--stream",
+            name,
+        ]
+    };
+    run(&restore("wanted-basin/none"))
+        .await
+        .assert_fails("has no stream");
+    run(&restore("wanted-basin/sibling"))
+        .await
+        .assert_fails("already has a stream");
+    let part = restore_to(&Node::local(scratch.path(), "part"), &target, &["--basin", basin]).await?;
+    let copy = [
+        "copy",
+        part.url(),
+        server.url(),
+        "--finish",
+        "--quiet-for=0s",
+        "--exclude",
+        "wanted-basin/sibling",
+    ];
+    for command in [restore("wanted-basin/s"), copy] {
+        answer(caller.request(Method::DELETE, basin, "streams/s")).await?;
+        assert_eq!(succeed(&command).await["records"], 1);
+        run(&restore("wanted-basin/s"))
+            .await
+            .assert_fails("restored earlier");
+        assert_eq!(api.append("s", "new").await?, 1);
+        assert_eq!(api.bodies("s").await?, ["deleted", "new"]);
+        assert_eq!(api.bodies("sibling").await?, ["before", "after"]);
+        assert_eq!(
+            answer(caller.request(Method::GET, basin, &config)).await?,
+            changed
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn storage_check_finds_a_store_whose_concurrent_creates_all_succeed() {
+    for is_racy in [false, true] {
+        let bucket = DocumentedStore::behind(Cloud::S3, Weather::FAIR, move |request| {
+            // Only the key of the startup check has no dash.
+            if is_racy && request.path.contains('-') {
+                request.headers.remove("if-none-match");
+            }
+            None
+        })
+        .await;
+        let ran = run(&["storage", "check", &bucket.url("cell")]).await;
+        assert_eq!(
+            (ran.is_ok(), ran.says("several concurrent creates")),
+            (!is_racy, is_racy),
+            "{ran:?}"
+        );
+        assert_eq!(
+            ran.json()["latency"].as_array().map(Vec::len),
+            Some(if is_racy { 0 } else { 5 })
+        );
+        assert_eq!(bucket.keys(), [""; 0]);
+    }
 }

@@ -105,6 +105,8 @@ async fn nothing_acknowledged_is_lost_and_the_killed_majority_refuses_to_start()
     let recovered = recover_typing(survivor, "streams").await.assert_ok();
     for text in [
         "no loss of acknowledged records",
+        "s ago) or later",
+        "deleted streams return",
         "(nodes 1, 2) must be off",
         "Recovered: node 3",
     ] {
@@ -154,13 +156,20 @@ async fn a_survivor_that_was_behind_gets_the_records_and_stops_a_majority_that_w
         cluster.process(id).signal(Signal::STOP).unwrap();
     }
 
-    let refused = recover(&cluster[3], &["--yes", "streams"]).await;
+    recover(&cluster[3], &["--yes", "streams", "--accept-loss"])
+        .await
+        .assert_fails("--accept-live-majority");
+    let refused = recover(&cluster[3], &["--yes", "streams", "--accept-live-majority"]).await;
     let report = refused.assert_fails("--accept-loss").json();
     let losses = report["losses"].as_array().unwrap();
     for kind in ["listening", "unknown_stream"] {
         assert!(losses.iter().any(|loss| loss["kind"] == kind), "{report}");
     }
-    let recovered = recover(&cluster[3], &["--yes", "streams", "--accept-loss"]).await;
+    let recovered = recover(
+        &cluster[3],
+        &["--yes", "streams", "--accept-loss", "--accept-live-majority"],
+    )
+    .await;
     let report = recovered.assert_ok().json();
     assert_eq!(report["behind"], true);
     assert!(report["kept_objects"].as_u64() > Some(0), "{report}");
@@ -196,4 +205,32 @@ async fn on_their_own_disks_the_lost_nodes_refuse_for_good_once_they_have_met_th
     added.assert_fails(FENCED);
     cluster.kill(&[3]).await;
     assert_refused(&cluster, &[1, 2]).await;
+}
+
+#[tokio::test]
+async fn an_abandoned_survivor_does_not_start_even_while_the_majority_is_down() {
+    for has_store in [true, false] {
+        let mut args = vec!["--yes", "streams", "--accept-loss"];
+        let mut cluster = Cluster::new();
+        if !has_store {
+            cluster = cluster.only_on_zones("disk://1,disk://2,disk://3");
+            args.extend(["--zones-from", "3"]);
+        }
+        let mut cluster = start(cluster).await;
+        let mut acknowledged = vec![append(&cluster.api(3), "s", "a").await];
+        cluster.kill(&FOUNDERS).await;
+        recover(&cluster[3], &args).await.assert_ok();
+        for id in [1, 2].into_iter().filter(|_| has_store) {
+            let fence = format!("store/claims/{id:016x}/4000000000000000");
+            std::fs::remove_file(cluster.scratch.path().join(fence)).unwrap();
+        }
+        cluster.start_nodes(&[1, 2]).await;
+        acknowledged.push(append(&cluster.api(1), "s", "b").await);
+        let beside = cluster[3].refusal().await.unwrap();
+        assert_has(&cluster.api(2), "s", &acknowledged).await;
+        cluster.kill(&[1, 2]).await;
+        for said in [beside, cluster[3].refusal().await.unwrap()] {
+            assert!(said.contains("this node was recovered, but"), "{said}");
+        }
+    }
 }

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use tokio::time::timeout;
-
 use super::Wal;
 use crate::format::ChunkId;
 use crate::zone::StoreError;
@@ -15,13 +13,7 @@ impl Wal {
         let prefix = ChunkId::epoch_prefix(id.channel, id.epoch);
         let mut found = BTreeSet::new();
         for zone in &self.inner.zones {
-            let keys = timeout(
-                self.inner.options.read_timeout,
-                zone.store.list(&prefix, None, limit),
-            )
-            .await;
-            let unanswered = |_| StoreError::Retry("list request timed out".into());
-            let keys = keys.map_err(unanswered)??;
+            let keys = zone.store.once().list(&prefix, None, limit).await?;
             found.extend(keys.iter().filter_map(|key| ChunkId::parse(key)));
         }
         Ok(found.into_iter().filter(|chunk| *chunk < id).collect())

@@ -2,11 +2,10 @@
 
 use bytes::Bytes;
 use futures::future::join_all;
-use tokio::time::timeout;
 
 use super::Wal;
 use super::health::Admission;
-use crate::zone::{Payload, StoreError, ZoneStore};
+use crate::zone::{Payload, ZoneStore, with_timeout};
 
 /// As large as a small chunk: a store that is almost full may still take less.
 const PROBE_BYTES: usize = 64 << 10;
@@ -46,14 +45,13 @@ impl Wal {
         let key = format!("probe/{nonce:032x}");
         let limit = self.inner.options.create_timeout;
         let payload = Payload::from(Bytes::from_static(&[0; PROBE_BYTES]));
-        match timeout(limit, store.create(&key, &payload)).await {
+        match with_timeout(limit, store.create(&key, &payload)).await {
             // Or it exists, from an attempt whose answer was lost.
-            Ok(Ok(_)) => admission.answered(),
-            Ok(Err(error)) => admission.failed(&error),
-            Err(_) => admission.failed(&StoreError::Retry(format!("timed out after {limit:?}"))),
+            Ok(_) => admission.answered(),
+            Err(error) => admission.failed(&error),
         }
         // If this fails, the next attempt deletes it, or the object stays: nothing reads it.
-        let _ = timeout(limit, store.delete(&key)).await;
+        let _ = with_timeout(limit, store.delete(&key)).await;
     }
 }
 

@@ -148,8 +148,7 @@ impl Wal {
         }
         let limit = options.create_timeout;
         let delete = |key: String, store: Arc<dyn ZoneStore>| async move {
-            let unanswered = |_| StoreError::Retry(format!("timed out after {limit:?}"));
-            timeout(limit, store.delete(&key)).await.map_err(unanswered)?
+            crate::with_timeout(limit, store.delete(&key)).await
         };
         let deletes: Vec<_> = ids
             .iter()

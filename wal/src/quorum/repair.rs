@@ -49,13 +49,7 @@ impl Wal {
         };
         let (mut next, mut missing) = (id.slot.0, Vec::new());
         while next < end && missing.len() < limit {
-            let listed = timeout(
-                self.inner.options.read_timeout,
-                store.list(&prefix, after.as_deref(), PAGE),
-            );
-            let listed = listed
-                .await
-                .map_err(|_| StoreError::Retry("list request timed out".into()))??;
+            let listed = store.once().list(&prefix, after.as_deref(), PAGE).await?;
             let stop = match listed.last() {
                 Some(_) if listed.len() < PAGE => end,
                 Some(last) => ChunkId::parse(last).map_or(end, |last| end.min(last.slot.0 + 1)),

@@ -28,7 +28,8 @@ impl Alone {
             return Ok(CreateOutcome::Exists);
         }
         let _turn = Turn { alone: self, path };
-        match store.head(path).await {
+        // Not `HEAD`, whose 404 has no body that shows who sent it.
+        match store.get(path).await {
             Ok(_) => Ok(CreateOutcome::Exists),
             Err(error) if is_absent(&error) => store.put(path, body).await.map(|_| CreateOutcome::Created),
             Err(error) => Err(error),

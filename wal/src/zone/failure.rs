@@ -30,6 +30,12 @@ const NO_BUCKET: [&str; 3] = [
 ];
 /// What they say of an upload in parts that is over: S3 and Google, Azure.
 const NO_UPLOAD: [&str; 2] = ["NoSuchUpload", "InvalidBlockList"];
+/// What MinIO and Ceph say when they have no room.
+const FULL: [&str; 3] = ["XMinioStorageFull", "QuotaExceeded", "507 Insufficient Storage"];
+/// How a delete in a batch is denied on Azure: for lack of permission, or by a retention policy or a legal hold.
+const DELETE_DENIED: [&str; 2] = ["(code: 403)", "blob is immutable"];
+/// What stores say of a kind of request that they do not take.
+const UNSUPPORTED: [&str; 3] = ["InvalidRequest", "InvalidArgument", "405 Method Not Allowed"];
 /// What S3 says when it was asked in another region than the bucket's.
 const OTHER_REGION: [&str; 4] = [
     "incorrectly configured region",
@@ -100,6 +106,12 @@ pub(super) fn explain(error: &Error) -> StoreError {
             "the credentials have expired: replace them unless they renew automatically ({message})"
         ));
     }
+    if says(&FULL) {
+        return StoreError::full(&message);
+    }
+    if says(&DELETE_DENIED) {
+        return StoreError::Denied(message);
+    }
     if says(&NO_BUCKET) {
         return no_bucket(error);
     }
@@ -120,6 +132,8 @@ pub(super) fn explain(error: &Error) -> StoreError {
         | Error::NotSupported { .. }
         | Error::NotImplemented { .. }
         | Error::UnknownConfigurationKey { .. } => StoreError::Invalid(message),
+        // The library does not classify the errors of listings and batches.
+        _ if matches!(status(&message), Some(401 | 403)) => StoreError::Denied(message),
         _ if status(&message) == Some(501) => StoreError::Invalid(format!(
             "the store does not support a request that Millrace requires, possibly a conditional write: \
              see docs/operate/stores.md ({message})"
@@ -157,6 +171,22 @@ pub(super) fn is_absent(error: &Error) -> bool {
 pub(super) fn is_upload_gone(error: &Error) -> bool {
     let message = error.to_string();
     NO_UPLOAD.iter().any(|what| message.contains(what))
+}
+
+/// Whether the same request would be rejected again.
+pub(super) fn is_rejected(error: &Error) -> bool {
+    let message = error.to_string();
+    matches!(error, Error::NotFound { .. })
+        || !explain(error).retryable()
+        || UNSUPPORTED.iter().any(|what| message.contains(what))
+}
+
+/// Whether a conditional create has met an object, or another create that may still fail.
+pub(super) fn is_conflict(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::AlreadyExists { .. } | Error::Precondition { .. } | Error::NotModified { .. }
+    )
 }
 
 fn status(message: &str) -> Option<u16> {

@@ -15,6 +15,7 @@ mod cloud;
 mod disk;
 mod failure;
 mod grouped;
+mod handle;
 mod key;
 mod local;
 mod logged;
@@ -26,7 +27,6 @@ mod preflight;
 mod salvage;
 mod shaped;
 mod upload;
-mod wait;
 
 use std::fmt::Debug;
 use std::ops::Range;
@@ -37,10 +37,11 @@ use bytes::Bytes;
 pub use blocking::Blocking;
 #[cfg(any(test, feature = "testing"))]
 pub use cloud::documented;
-pub use cloud::is_exclusive;
+pub use cloud::{UploadChecksum, is_exclusive, is_not_found_from_store};
 pub use disk::{DISK_OBJECT_BYTES_MAX, DiskOptions, DiskStore, LogSettings};
+pub use handle::{Pages, StoreHandle, with_timeout};
 pub use key::{KEY_LEN_MAX, check_key, check_prefix};
-pub use local::LocalStore;
+pub use local::{LocalStore, create_dir_durably};
 pub use logged::{LoggedStore, Use, check_whole};
 pub use memory::MemoryStore;
 pub use object::{ObjectStoreClients, ObjectStoreOptions, ObjectStoreZone};
@@ -50,7 +51,6 @@ pub use preflight::{PreflightError, preflight};
 pub use salvage::Salvage;
 pub use shaped::{Latency, Shape, ShapedStore};
 pub use upload::Uploads;
-pub use wait::answered;
 
 /// What became of a create.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -105,6 +105,8 @@ pub enum StoreError {
 
 /// How the text of a [misconfiguration](StoreError::is_misconfigured) starts.
 const MISCONFIGURED: &str = "configuration error: ";
+/// How the text starts if the store [is full](StoreError::is_full).
+const FULL: &str = "out of space: ";
 
 impl StoreError {
     /// See [`Self::is_misconfigured`].
@@ -116,6 +118,16 @@ impl StoreError {
     /// A running node retries, because its store did work and may be put right at any time.
     pub fn is_misconfigured(&self) -> bool {
         matches!(self, Self::Retry(why) if why.starts_with(MISCONFIGURED))
+    }
+
+    /// See [`Self::is_full`].
+    pub fn full(why: &str) -> Self {
+        Self::Retry(format!("{FULL}{why}"))
+    }
+
+    /// Whether the store has no space left, or has reached a quota.
+    pub fn is_full(&self) -> bool {
+        matches!(self, Self::Retry(why) if why.starts_with(FULL))
     }
 
     /// Whether asking again without changing anything may help.
@@ -144,8 +156,8 @@ pub trait ZoneStore: Debug + Send + Sync + 'static {
     /// nothing of the outcome: try the same key and bytes again.
     async fn create(&self, key: &str, payload: &Payload) -> Result<CreateOutcome, StoreError>;
 
-    /// Puts an object under a key that only one writer ever uses, always with the same bytes. So it needs no condition,
-    /// and may be repeated after any error, also by the client library. `Ok` means that the object is there, whole and
+    /// Puts an object under a key that only one writer ever uses, always with the same bytes. So it
+    /// may be repeated after any error, also by the client library. `Ok` means that the object is there, whole and
     /// durable, whichever attempt put it there. A call that failed or was dropped may still take effect later, even
     /// after a delete.
     async fn upload(&self, key: &str, payload: &Payload) -> Result<(), StoreError> {
@@ -185,6 +197,25 @@ pub trait ZoneStore: Debug + Send + Sync + 'static {
     /// The first `limit` keys under `prefix` that come after `after`, in byte order. `prefix` is empty, or a directory
     /// with its closing slash.
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError>;
+
+    /// Like [`list`](Self::list), with the size of each object, or 0 if it was deleted meanwhile. The default reads
+    /// every object; directories and buckets do not.
+    async fn list_sizes(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        limit: usize,
+    ) -> Result<Vec<(String, u64)>, StoreError> {
+        let mut sizes = Vec::new();
+        for key in self.list(prefix, after, limit).await? {
+            let size = self
+                .get(&key, ReadRange::Full)
+                .await?
+                .map_or(0, |bytes| bytes.len());
+            sizes.push((key, size as u64));
+        }
+        Ok(sizes)
+    }
 
     /// Deletes an object; `Ok` also if there was none. A power loss may undo it.
     async fn delete(&self, key: &str) -> Result<(), StoreError>;

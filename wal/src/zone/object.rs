@@ -17,9 +17,9 @@ use object_store::{
 use tokio::time::timeout;
 
 use super::alone::Alone;
-use super::failure::{explain, is_absent, no_bucket};
+use super::failure::{explain, is_absent, is_conflict, no_bucket};
 use super::grouped::Grouped;
-use super::upload::{Uploads, upload};
+use super::upload::{Uploader, Uploads};
 use super::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore, check_key, check_prefix};
 
 /// How a store is used.
@@ -54,6 +54,7 @@ impl Default for ObjectStoreOptions {
 pub struct ObjectStoreClients {
     /// Never retries by itself: a retry after a lost answer would turn its own success into `Exists`.
     pub creates: Arc<dyn ObjectStore>,
+    /// Has no short timeout, so it also takes listings and groups of deletes.
     pub uploads: Arc<dyn Uploads>,
     /// May retry.
     pub others: Arc<dyn ObjectStore>,
@@ -71,6 +72,7 @@ pub struct ObjectStoreZone {
     alone: Alone,
     /// Used if [deletes are grouped](ObjectStoreOptions::grouped_deletes).
     deletes: Grouped,
+    uploader: Uploader,
 }
 
 impl ObjectStoreZone {
@@ -84,6 +86,7 @@ impl ObjectStoreZone {
         check_prefix(prefix)?;
         Ok(Self {
             name: name.into(),
+            uploader: Uploader::new(clients.uploads.clone(), !options.exclusive),
             clients,
             prefix: prefix.to_owned(),
             options,
@@ -124,13 +127,13 @@ impl ObjectStoreZone {
         Path::parse(format!("{}{key}", self.prefix)).map_err(|error| StoreError::Invalid(error.to_string()))
     }
 
-    /// Asks once more for an object that `HEAD` has not found. That has no body, which could say that the whole bucket is
-    /// missing.
-    async fn absent(&self, path: &Path) -> Result<Option<Bytes>, StoreError> {
-        match self.clients.others.get_opts(path, GetOptions::default()).await {
-            Err(error) if !is_absent(&error) => Err(explain(&error)),
-            // Also one that was created since.
-            _ => Ok(None),
+    /// The length of an object. A rejection of `HEAD` has no body that says why or by whom, so a `GET` has to confirm it.
+    async fn length(&self, path: &Path) -> object_store::Result<u64> {
+        match self.clients.others.head(path).await {
+            Err(Error::NotFound { .. } | Error::PermissionDenied { .. } | Error::Unauthenticated { .. }) => {
+                Ok(self.clients.others.get(path).await?.meta.size)
+            }
+            found => Ok(found?.size),
         }
     }
 
@@ -142,10 +145,10 @@ impl ObjectStoreZone {
         range: &ReadRange,
         refused: Option<Error>,
     ) -> Result<Option<Bytes>, StoreError> {
-        let len = match self.clients.others.head(path).await {
-            Ok(meta) => meta.size,
-            Err(error) if is_absent(&error) => return self.absent(path).await,
-            Err(error) => return Err(explain(&refused.unwrap_or(error))),
+        let len = match self.length(path).await {
+            Ok(len) => len,
+            Err(error) if is_absent(&error) => return Ok(None),
+            Err(error) => return Err(explain(&error)),
         };
         let is_suffix = matches!(range, ReadRange::Suffix(_));
         let range = range.within(len);
@@ -201,9 +204,7 @@ impl ZoneStore for ObjectStoreZone {
         match timeout(limit, self.put_new(&path, body)).await {
             Ok(Ok(outcome)) => Ok(outcome),
             // 409 comes back like 412 does, though it only says that another create is under way: the caller looks.
-            Ok(Err(Error::AlreadyExists { .. } | Error::Precondition { .. } | Error::NotModified { .. })) => {
-                Ok(CreateOutcome::Exists)
-            }
+            Ok(Err(error)) if is_conflict(&error) => Ok(CreateOutcome::Exists),
             Ok(Err(error @ Error::NotFound { .. })) => Err(no_bucket(&error)),
             Ok(Err(error)) => Err(explain(&error)),
             Err(_) => Err(StoreError::Retry(format!("timed out after {limit:?}"))),
@@ -213,7 +214,7 @@ impl ZoneStore for ObjectStoreZone {
     /// Above 16 MiB in parts, which are aborted when it fails.
     async fn upload(&self, key: &str, payload: &Payload) -> Result<(), StoreError> {
         check_key(key)?;
-        upload(&self.clients.uploads, &self.path(key)?, payload).await
+        self.uploader.upload(&self.path(key)?, payload).await
     }
 
     async fn get(&self, key: &str, range: ReadRange) -> Result<Option<Bytes>, StoreError> {
@@ -282,6 +283,16 @@ impl ZoneStore for ObjectStoreZone {
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
+        let listed = self.list_sizes(prefix, after, limit).await?;
+        Ok(listed.into_iter().map(|(key, _)| key).collect())
+    }
+
+    async fn list_sizes(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        limit: usize,
+    ) -> Result<Vec<(String, u64)>, StoreError> {
         check_prefix(prefix)?;
         let directory = self.path(prefix.trim_end_matches('/'))?;
         let mut objects = match after {
@@ -289,9 +300,9 @@ impl ZoneStore for ObjectStoreZone {
             Some(after) if self.options.list_ordered => {
                 let after = Path::parse(format!("{}{after}", self.prefix))
                     .map_err(|error| StoreError::Invalid(error.to_string()))?;
-                self.clients.others.list_with_offset(Some(&directory), &after)
+                self.clients.uploads.list_with_offset(Some(&directory), &after)
             }
-            _ => self.clients.others.list(Some(&directory)),
+            _ => self.clients.uploads.list(Some(&directory)),
         };
         // The smallest keys so far, the largest of them on top: a listing may come in any order.
         let mut smallest = BinaryHeap::new();
@@ -306,7 +317,7 @@ impl ZoneStore for ObjectStoreZone {
             if self.options.list_ordered && smallest.len() == limit {
                 break;
             }
-            smallest.push(key.to_owned());
+            smallest.push((key.to_owned(), object.size));
             if smallest.len() > limit {
                 smallest.pop();
             }

@@ -1,10 +1,8 @@
 //! Finds out before the first append whether a store keeps its promises.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 
-use super::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore};
+use super::{CreateOutcome, Payload, ReadRange, StoreError, StoreHandle};
 
 /// Why a store must not be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -22,35 +20,43 @@ pub enum PreflightError {
     Broken(&'static str),
 }
 
-impl PreflightError {
-    /// Whether asking again without changing anything may help.
-    pub fn retryable(&self) -> bool {
-        matches!(self, Self::Store(error) if error.retryable() && !error.is_misconfigured())
-    }
-
-    pub(super) fn unanswered(limit: Duration) -> Self {
-        StoreError::Retry(format!("timed out after {limit:?}")).into()
-    }
-}
-
-/// Creates a probe object under `probe/`, uses it in every way that Millrace does, and deletes it. `nonce` is random,
-/// because several nodes may do this at once. `Ok` means that the store behaved. Whether it is durable cannot be seen.
-pub async fn preflight(store: &dyn ZoneStore, nonce: u128) -> Result<(), PreflightError> {
+/// Creates a probe object under `probe/`, uses it in every way that Millrace depends on, and deletes it. `nonce` is
+/// random, because several nodes may do this at once. `Ok` means that the store behaved. Whether it is durable cannot be
+/// seen.
+///
+/// Each request is retried by itself: some stores take only one write a second to a key. Multipart uploads are not tried,
+/// because an upload does without them where they are rejected.
+pub async fn preflight(store: StoreHandle<'_>, nonce: u128) -> Result<(), PreflightError> {
     let key = format!("probe/{nonce:032x}");
     let result = probe(store, &key).await;
-    // Deleted whatever the checks found. Their result matters more than that of the delete.
-    let deleted = store.delete(&key).await;
-    result?;
-    deleted?;
-    match store.get(&key, ReadRange::Full).await? {
-        None => Ok(()),
-        Some(_) => Err(PreflightError::Broken(
-            "an object was still readable after it was deleted",
-        )),
-    }
+    // The result of the checks matters more than that of the delete.
+    let removed = match result {
+        Err(PreflightError::Store(_)) => Ok(()),
+        _ => remove(store, &key).await,
+    };
+    result.and(removed)
 }
 
-async fn probe(store: &dyn ZoneStore, key: &str) -> Result<(), PreflightError> {
+async fn remove(store: StoreHandle<'_>, key: &str) -> Result<(), PreflightError> {
+    // An unanswered attempt at a create may arrive after the delete.
+    for _ in 0..3 {
+        match store.delete(key).await {
+            Err(error @ StoreError::Denied(_)) => {
+                tracing::warn!(%error, "the store does not allow deletes, so it only grows");
+                return Ok(());
+            }
+            deleted => deleted?,
+        }
+        if store.get(key, ReadRange::Full).await?.is_none() {
+            return Ok(());
+        }
+    }
+    Err(PreflightError::Broken(
+        "an object was still readable after it was deleted",
+    ))
+}
+
+async fn probe(store: StoreHandle<'_>, key: &str) -> Result<(), PreflightError> {
     let check = |good: bool, what| {
         if good {
             Ok(())
@@ -69,16 +75,13 @@ async fn probe(store: &dyn ZoneStore, key: &str) -> Result<(), PreflightError> {
         "an object existed before it was created",
     )?;
     // The answer may have been lost on the way of an earlier try, so that `Exists` may be our own.
-    let outcome = store.create(key, &first).await?;
+    store.create(key, &first).await?;
     let stands = store.get(key, ReadRange::Full).await?;
     check(
         stands.as_ref() == Some(&first.to_bytes()),
         "an object read back with different contents",
     )?;
-    check(
-        outcome == CreateOutcome::Created,
-        "the first create of an object was rejected",
-    )?;
+
     if store.create(key, &second).await? == CreateOutcome::Created {
         return Err(PreflightError::IgnoresCondition);
     }
@@ -101,7 +104,8 @@ async fn probe(store: &dyn ZoneStore, key: &str) -> Result<(), PreflightError> {
         suffix == Some(first.to_bytes()),
         "a suffix read longer than the object did not return the whole object",
     )?;
-    let listed = store.list("probe/", None, usize::MAX).await?;
+    // Probes of other processes may be there too.
+    let listed = store.list("probe/", Some(&key[..key.len() - 1]), 100).await?;
     check(
         listed.iter().any(|listed| listed == key),
         "an existing object is missing from a listing",
@@ -115,7 +119,8 @@ mod tests {
     use async_trait::async_trait;
 
     use super::*;
-    use crate::zone::MemoryStore;
+    use crate::fault::{Fault, FaultStore, Faults, Rule};
+    use crate::zone::{MemoryStore, ZoneStore};
 
     /// Answers `Created` to every create, as a store does that does not know the condition.
     #[derive(Debug, Default)]
@@ -149,7 +154,22 @@ mod tests {
     #[tokio::test]
     async fn a_store_that_ignores_the_condition_is_refused() {
         let store = Overwriting::default();
-        assert_eq!(preflight(&store, 1).await, Err(PreflightError::IgnoresCondition));
+        assert_eq!(
+            preflight(<dyn ZoneStore>::once(&store), 1).await,
+            Err(PreflightError::IgnoresCondition)
+        );
         assert_eq!(store.0.object_count(), 0, "the probe is removed");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_store_passes_although_most_requests_fail() {
+        for seed in 0..20 {
+            let (faults, memory) = (Faults::new(seed), std::sync::Arc::new(MemoryStore::new()));
+            faults.add(Rule::new(Fault::FailBefore).chance(0.5));
+            faults.add(Rule::new(Fault::FailAfter).chance(0.5));
+            let store: &dyn ZoneStore = &FaultStore::new(memory.clone(), faults);
+            assert_eq!(preflight(store.at_startup("test"), 1).await, Ok(()));
+            assert_eq!(memory.object_count(), 0);
+        }
     }
 }

@@ -5,16 +5,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
-use object_store::{Error, MultipartId, ObjectStore, ObjectStoreExt, PutPayload, Result};
+use object_store::{Error, MultipartId, ObjectStore, ObjectStoreExt, PutMode, PutPayload, Result};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::failure::{explain, is_upload_gone, no_bucket};
+use super::failure::{explain, is_absent, is_conflict, is_rejected, is_upload_gone, no_bucket};
 use super::{Payload, StoreError};
 
 /// Bytes of the longest object that is sent with one request.
@@ -42,26 +43,79 @@ pub trait Uploads: ObjectStore + MultipartStore {}
 
 impl<S: ObjectStore + MultipartStore> Uploads for S {}
 
-/// Puts an object, whatever is under its key. `Ok` means that it is there whole.
-pub(super) async fn upload(
-    store: &Arc<dyn Uploads>,
-    path: &Path,
-    payload: &Payload,
-) -> Result<(), StoreError> {
-    // At the start `NotFound` means the bucket. Later it means the upload, and another one may work.
-    let begin = |error| match error {
-        Error::NotFound { .. } => no_bucket(&error),
-        error => explain(&error),
-    };
-    if payload.len() <= WHOLE_LEN_MAX {
-        let body = body(payload);
-        let put = retry(|| store.put(path, body.clone())).await;
-        return put.map(drop).map_err(begin);
+/// The uploads to one store.
+pub(super) struct Uploader {
+    store: Arc<dyn Uploads>,
+    has_conditions: bool,
+    rejects_parts: AtomicBool,
+}
+
+impl Uploader {
+    pub fn new(store: Arc<dyn Uploads>, has_conditions: bool) -> Self {
+        let rejects_parts = AtomicBool::new(false);
+        Self {
+            store,
+            has_conditions,
+            rejects_parts,
+        }
     }
-    let id = retry(|| store.create_multipart(path)).await.map_err(begin)?;
-    match in_parts(store.clone(), path, id, payload).await {
-        Err(error) if is_upload_gone(&error) && is_there(store, path, payload.len()).await => Ok(()),
-        sent => sent.map_err(|error| explain(&error)),
+
+    /// Puts an object, whatever is under its key. `Ok` means that it is there whole.
+    pub async fn upload(&self, path: &Path, payload: &Payload) -> Result<(), StoreError> {
+        let store = &self.store;
+        if payload.len() <= WHOLE_LEN_MAX || self.rejects_parts.load(Ordering::Relaxed) {
+            return self.whole(path, payload).await;
+        }
+        let sent = async {
+            let id = retry(|| store.create_multipart(path)).await?;
+            in_parts(store.clone(), path, id, payload).await
+        };
+        match sent.await {
+            Err(error) if is_upload_gone(&error) && is_there(store, path, payload.len()).await => Ok(()),
+            Err(error) if !is_upload_gone(&error) && is_rejected(&error) => {
+                self.whole(path, payload).await?;
+                if !self.rejects_parts.swap(true, Ordering::Relaxed) {
+                    tracing::warn!(error = %explain(&error), "the store rejects multipart uploads; sending each object in one request");
+                }
+                Ok(())
+            }
+            sent => sent.map_err(|error| explain(&error)),
+        }
+    }
+
+    async fn whole(&self, path: &Path, payload: &Payload) -> Result<(), StoreError> {
+        let body = body(payload);
+        retry(|| self.put(path, &body))
+            .await
+            .map_err(|error| match error {
+                Error::NotFound { .. } => no_bucket(&error),
+                error => explain(&error),
+            })
+    }
+
+    /// Conditional unless other bytes have to be replaced, because a bucket policy may require the condition.
+    async fn put(&self, path: &Path, body: &PutPayload) -> Result<()> {
+        if self.has_conditions {
+            let conflict = match self
+                .store
+                .put_opts(path, body.clone(), PutMode::Create.into())
+                .await
+            {
+                Err(error) if is_conflict(&error) => error,
+                done => return done.map(drop),
+            };
+            let found = match self.store.get(path).await {
+                Err(error) if is_absent(&error) => return Err(conflict),
+                found => found?.bytes().await?,
+            };
+            let rest = body
+                .iter()
+                .try_fold(&found[..], |rest, part| rest.strip_prefix(&part[..]));
+            if rest.is_some_and(<[u8]>::is_empty) {
+                return Ok(());
+            }
+        }
+        self.store.put(path, body.clone()).await.map(drop)
     }
 }
 
@@ -131,14 +185,14 @@ where
         if began.elapsed() >= PATIENCE {
             return Err(error);
         }
-        tracing::info!(%error, next_limit = ?limit, "retrying a part of a multipart upload");
+        tracing::info!(error = %explain(&error), next_limit = ?limit, "retrying an upload");
         sleep(pause).await;
         pause = (2 * pause).min(PAUSE_MAX);
     }
 }
 
 fn is_final(error: &Error) -> bool {
-    matches!(error, Error::NotFound { .. }) || is_upload_gone(error) || !explain(error).retryable()
+    is_rejected(error) || is_upload_gone(error) || explain(error).is_full()
 }
 
 async fn abort(store: Arc<dyn MultipartStore>, path: Path, id: MultipartId) {

@@ -193,6 +193,14 @@ groups:
           description: Appends wait. Check whether the store is full, denies access or is unreachable.
           runbook: docs/operate/troubleshooting.md#conditions
 
+      - alert: MillraceStoreLost
+        expr: millrace_condition{job=~".*millrace.*",name="store_lost"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: 'The store of {{ $labels.instance }} was emptied or replaced'
+          description: Do not restart the node. Stop what deletes objects, and restore them or a backup.
+          runbook: docs/operate/troubleshooting.md#conditions
+
       - alert: MillraceChannelUnserved
         expr: millrace_condition{job=~".*millrace.*",name="channel_unserved"} > 0
         labels: {severity: critical}

@@ -79,6 +79,7 @@ impl Plan {
             backup: self.schedule.map(|_| TARGET_URL.into()),
             backup_every: self.schedule.map(|(every, _)| every),
             backup_keep: self.schedule.map(|(_, keep)| keep),
+            backup_verify_every: self.schedule.map(|(every, _)| 4 * every),
             ..settings
         }
     }

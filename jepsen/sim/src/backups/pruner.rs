@@ -91,6 +91,7 @@ impl Pruner {
                 continue;
             };
             let options = PruneOptions {
+                is_target_full: false,
                 keep: next.keep,
                 now_ms: env.now_ms() + next.ahead.as_millis() as u64,
                 dry_run: false,

@@ -21,7 +21,7 @@ use millrace_server_cluster::backup::format::Manifest;
 use millrace_server_cluster::backup::verify::{VerifyEvent, verify};
 use millrace_server_node::config::{EXPRESS_ZONES, NodeConfig, Settings};
 use millrace_server_node::node::Node;
-use millrace_server_node::restore::{Request, restore};
+use millrace_server_node::restore::{Request, Scope, restore};
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::SmallRng;
@@ -139,12 +139,15 @@ impl Cell {
             archive,
             manifest,
             // A backup by the schedule may be older than the basin.
-            basin: (self.one_basin && oracle.has_begun(during.start)).then_some(&basin),
+            scope: Scope {
+                basin: (self.one_basin && oracle.has_begun(during.start)).then_some(&basin),
+                ..Scope::default()
+            },
             scratch: None,
             report: &|_| {},
         };
         let (id, layout, is_standalone, basin) =
-            (manifest.id, self.layout, self.is_standalone, request.basin);
+            (manifest.id, self.layout, self.is_standalone, request.scope.basin);
         let line =
             format!("restoring backup {id} of {during:?}: {layout:?}, standalone {is_standalone}, {basin:?}");
         self.world.trace.line(&line);

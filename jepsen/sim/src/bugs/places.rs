@@ -10,6 +10,7 @@ pub(super) fn place(bug: Bug) -> Setup {
         Bug::AckBeforeDurable => ("plain", Drawn("crash")),
         Bug::AckBeyondPrefix => ("sessions", Drawn("store-flaky,crash")),
         Bug::TailBeforeDurable => ("plain", Drawn("store-flaky")),
+        Bug::ForeignNotFoundTrusted | Bug::UploadUnchecked => ("plain", Drawn("store-flaky,crash")),
         Bug::ConditionOnDurable => ("matched", Drawn("store-slow")),
         Bug::RefusalBeforeDurable => ("matched", Drawn("store-flaky,crash")),
         Bug::ShownBeforeDurable => ("followers", Series("loss")),

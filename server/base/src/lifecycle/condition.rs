@@ -94,6 +94,8 @@ pub static STORE_REFUSES: Rule = rule(
     Unready::Alone,
     Status::Degraded,
 );
+/// The standard store has lost its marker, or has another one: it was emptied or replaced.
+pub static STORE_LOST: Rule = rule("store_lost", Level::ERROR, 0, Unready::Alone, Status::Degraded);
 /// A replica store is blank or another one, and is not used.
 pub static ZONE_FOREIGN: Rule = rule("zone_foreign", Level::ERROR, 0, Unready::Never, Status::Degraded);
 /// A replica store takes nothing or does not answer.
@@ -211,7 +213,7 @@ pub static CERTIFICATE_ENDS_SOON: Rule = rule(
 );
 
 /// Every rule.
-pub static RULES: [&Rule; 31] = [
+pub static RULES: [&Rule; 32] = [
     &STARTING,
     &STOPPING,
     &LEFT_BEHIND,
@@ -223,6 +225,7 @@ pub static RULES: [&Rule; 31] = [
     &FLUSH_FAILING,
     &CHANNELS_WITHHELD,
     &STORE_REFUSES,
+    &STORE_LOST,
     &ZONE_FOREIGN,
     &ZONE_REFUSES,
     &ZONE_LACKS,

@@ -40,7 +40,7 @@ use millrace_api::id::{Incarnation, NodeId};
 use millrace_raft::error::StoreError as DirectoryError;
 use millrace_raft::identity::Fenced;
 use millrace_raft::store::incarnations::Incarnations;
-use millrace_wal::{Claim, Payload, ReadRange, StoreError, Wal, ZoneStore};
+use millrace_wal::{Claim, Payload, ReadRange, StoreError, Wal, ZoneStore, with_timeout};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -61,8 +61,6 @@ const PATIENCE: Duration = Duration::from_millis(500);
 const FENCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Before a store is asked again.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Keys asked for in one listing.
-const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
 /// Why a claim was not made.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -284,7 +282,9 @@ impl Shared {
                 incarnation,
             };
             let (key, payload) = (claim.key(), Payload::from(claim.encode()));
-            let creates = stores.iter().map(|store| store.create(&key, &payload));
+            let creates = stores
+                .iter()
+                .map(|store| with_timeout(ANSWER_TIMEOUT, store.create(&key, &payload)));
             // The next look decides, not these answers: the store may have taken a claim and lost its answer.
             let (answered, error) = gather(creates, quorum).await;
             if answered.len() < quorum {
@@ -370,22 +370,12 @@ fn refuse_fenced(node: NodeId, newest: &[Option<Claim>]) -> Result<(), Fenced> {
 /// Lists a store's claims of the node and reads the newest.
 async fn look(store: &dyn ZoneStore, node: NodeId) -> Result<Seen, StoreError> {
     let prefix = Claim::prefix(node);
-    let mut older = Vec::new();
-    loop {
-        let page = store
-            .list(&prefix, older.last().map(String::as_str), PAGE)
-            .await?;
-        let is_last = page.len() < PAGE;
-        older.extend(page);
-        if is_last {
-            break;
-        }
-    }
+    let mut older = store.once().list_all(&prefix, None).await?;
     let Some(key) = older.pop() else {
         return Ok(Seen { newest: None, older });
     };
     // If it is gone, there is a newer one.
-    let bytes = store.get(&key, ReadRange::Full).await?;
+    let bytes = with_timeout(ANSWER_TIMEOUT, store.get(&key, ReadRange::Full)).await?;
     let bytes = bytes.ok_or_else(|| StoreError::Retry("the newest claim was replaced".into()))?;
     let newest = Claim::decode(&bytes)?;
     if newest.key() == key {
@@ -407,10 +397,6 @@ async fn gather<T, F>(asked: impl Iterator<Item = F>, enough: usize) -> (Vec<T>,
 where
     F: Future<Output = Result<T, StoreError>>,
 {
-    let asked = asked.map(|asked| async move {
-        let unanswered = |_| StoreError::Retry(format!("timed out after {ANSWER_TIMEOUT:?}"));
-        timeout(ANSWER_TIMEOUT, asked).await.map_err(unanswered)?
-    });
     let mut running: FuturesUnordered<_> = asked.collect();
     let (mut answers, mut failed) = (Vec::new(), None);
     let mut patience_ends = Instant::now() + ANSWER_TIMEOUT;

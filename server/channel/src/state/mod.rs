@@ -97,6 +97,8 @@ pub struct ChannelLimits {
     pub chunk_bytes: usize,
     /// A chunk is closed when its first record has waited this long, even if others are in flight.
     pub linger: Duration,
+    /// An idle channel also waits until `linger` has passed since its last chunk.
+    pub strict_linger: bool,
     /// The newest frames stay in memory for readers near the tail: those that wait for a flush, and at least this many
     /// bytes. 0 keeps none for readers. Both together, with their overhead, bound the memory.
     pub recent_bytes: usize,
@@ -369,13 +371,13 @@ impl ChannelState {
 
     /// When the next chunk is to be written. `None` if there is nothing to write.
     pub fn write_deadline(&self) -> Option<Instant> {
-        self.pipeline.write_deadline(self.limits.linger)
+        self.pipeline.write_deadline(&self.limits)
     }
 
     /// The next chunk to write, if there is one whose time has come. The caller has a free slot and gives the chunk
     /// to the writer at once.
     pub fn next_chunk(&mut self, now: Instant) -> Option<ChunkBuilder> {
-        self.pipeline.next_chunk(self.limits.linger, now)
+        self.pipeline.next_chunk(&self.limits, now)
     }
 
     /// Who watches how the chunk that was just taken is written; mostly nobody.

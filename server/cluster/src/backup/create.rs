@@ -17,7 +17,7 @@ use tracing::info_span;
 use super::archive::{Archive, Draft, StoredRows};
 use super::copy::Copier;
 use super::flush::Flush;
-use super::format::{Manifest, ObjectRef};
+use super::format::{FileKey, Manifest, ObjectRef};
 use super::{BackupError, Phase, Progress, Runner};
 
 /// Time for a flush beyond `flush-interval`: enough for an election and a takeover.
@@ -41,6 +41,8 @@ pub struct Created {
     /// How often it took the metadata: more than once if objects were deleted before they were copied.
     pub rounds: u32,
     pub took: Duration,
+    /// A damaged file that only earlier backups need.
+    pub unrepaired: Option<FileKey>,
 }
 
 pub(super) struct Creation<'a> {
@@ -89,6 +91,7 @@ impl Creation<'_> {
             row_bytes_written: content.row_bytes_written,
             rounds: content.rounds,
             took: began.elapsed(),
+            unrepaired: draft.unrepaired(),
         })
     }
 

@@ -16,6 +16,7 @@ mod error;
 mod flush;
 pub mod format;
 mod handle;
+mod known_target;
 mod progress;
 pub mod prune;
 pub mod restore;

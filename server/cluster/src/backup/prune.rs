@@ -33,6 +33,8 @@ use super::format::{BackupId, Content, Control, FileKey, Manifest, Name, PartHas
 const UNFINISHED_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
 /// Files in one list of condemned files.
 const CONDEMNED_MAX: usize = 10_000;
+/// The same in a full target: the list fits in one block of a file system.
+const CONDEMNED_WHEN_FULL: usize = if cfg!(test) { 2 } else { 24 };
 
 #[derive(Debug, Clone, Copy)]
 pub struct PruneOptions {
@@ -42,6 +44,8 @@ pub struct PruneOptions {
     pub now_ms: u64,
     /// Changes nothing, and reports what would happen.
     pub dry_run: bool,
+    /// No backup can complete before there is room. So `keep` counts from now, and unfinished backups are given up.
+    pub is_target_full: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -57,6 +61,13 @@ pub struct Pruned {
 
 /// Cancel safe: the next prune finishes the work. The newest backup is always kept.
 pub async fn prune(archive: &Archive, options: PruneOptions) -> Result<Pruned, ArchiveError> {
+    let mut pruned = Pruned::default();
+    while round(archive, options, &mut pruned).await? {}
+    Ok(pruned)
+}
+
+/// Returns whether it has deleted only some files, to make room for the list of the others.
+async fn round(archive: &Archive, options: PruneOptions, pruned: &mut Pruned) -> Result<bool, ArchiveError> {
     let mut listing = archive.list().await?;
     if let Some((_, error)) = listing.unreadable.pop() {
         return Err(error);
@@ -64,11 +75,16 @@ pub async fn prune(archive: &Archive, options: PruneOptions) -> Result<Pruned, A
     // Without a backup, the files are those of an interrupted first one, or the URL is wrong.
     let newest = listing.backups.last().ok_or(ArchiveError::NoBackup)?;
     let keep_ms = u64::try_from(options.keep.as_millis()).unwrap_or(u64::MAX);
-    let oldest_ms = newest.began_ms.min(options.now_ms).saturating_sub(keep_ms);
+    let from_ms = if options.is_target_full {
+        options.now_ms
+    } else {
+        newest.began_ms.min(options.now_ms)
+    };
+    let oldest_ms = from_ms.saturating_sub(keep_ms);
     let run = Run {
         archive,
         newest: newest.id,
-        now_ms: options.now_ms,
+        options,
     };
     let is_kept = |backup: &Manifest| backup.id == run.newest || backup.began_ms >= oldest_ms;
     let (kept, removed): (Vec<_>, Vec<_>) = listing.backups.into_iter().partition(is_kept);
@@ -83,27 +99,31 @@ pub async fn prune(archive: &Archive, options: PruneOptions) -> Result<Pruned, A
         .unfinished
         .iter()
         .find(|(id, began_ms)| run.may_run(*id, *began_ms));
-    let mut pruned = Pruned {
-        kept: kept.len(),
-        waits_for: running
-            .map(|(id, _)| *id)
-            .filter(|_| !planted(Bug::PruneBesideBackup)),
-        removed,
-        ..Pruned::default()
-    };
+    pruned.kept = kept.len();
+    pruned.waits_for = running
+        .map(|(id, _)| *id)
+        .filter(|_| !planted(Bug::PruneBesideBackup));
+    let mut is_partial = false;
     if !options.dry_run {
         if planted(Bug::PruneFilesFirst) && pruned.waits_for.is_none() {
             run.delete(keys(&garbage)).await?;
         }
-        let manifests = pruned
-            .removed
+        let manifests = removed
             .iter()
             .map(|backup| Control::Manifest(backup.id).to_string());
         let manifests: Vec<String> = manifests.collect();
         run.delete(manifests).await?;
     }
+    pruned.removed.extend(removed);
     if !options.dry_run && pruned.waits_for.is_none() {
-        let mut lists = run.condemn(&garbage).await?;
+        let mut lists = match run.condemn(&garbage).await {
+            Err(error) if error.is_full() && garbage.len() > CONDEMNED_WHEN_FULL => {
+                garbage = garbage.into_iter().take(CONDEMNED_WHEN_FULL).collect();
+                is_partial = true;
+                run.condemn(&garbage).await?
+            }
+            lists => lists?,
+        };
         match run.settle(&kept).await? {
             Settled::Running(id) => pruned.waits_for = Some(id),
             Settled::Completed(backups) => {
@@ -123,20 +143,20 @@ pub async fn prune(archive: &Archive, options: PruneOptions) -> Result<Pruned, A
         run.delete(lists).await?;
     }
     if pruned.waits_for.is_none() {
-        pruned.files = garbage.len() as u64;
+        pruned.files += garbage.len() as u64;
         for file in &garbage {
             if let Name::Object(object) = file.name {
                 pruned.object_bytes = pruned.object_bytes.saturating_add(object.len);
             }
         }
     }
-    Ok(pruned)
+    Ok(is_partial && pruned.waits_for.is_none())
 }
 
 struct Run<'a> {
     archive: &'a Archive,
     newest: BackupId,
-    now_ms: u64,
+    options: PruneOptions,
 }
 
 enum Settled {
@@ -147,7 +167,9 @@ enum Settled {
 
 impl Run<'_> {
     fn may_run(&self, id: BackupId, began_ms: u64) -> bool {
-        id > self.newest && self.now_ms.saturating_sub(began_ms) <= UNFINISHED_MS_MAX
+        !self.options.is_target_full
+            && id > self.newest
+            && self.options.now_ms.saturating_sub(began_ms) <= UNFINISHED_MS_MAX
     }
 
     /// The candidates that none of the backups needs.
@@ -165,6 +187,12 @@ impl Run<'_> {
             let objects = match files.listed(unread.clone()).await {
                 Ok(objects) => objects,
                 Err(error) => match self.archive.outcome(backup.id).await? {
+                    Outcome::Complete(_) if error.is_bad_file() => {
+                        return Err(ArchiveError::Unlisted {
+                            id: backup.id,
+                            cause: error.into(),
+                        });
+                    }
                     Outcome::Complete(_) => return Err(error),
                     // Another prune has removed it.
                     Outcome::Abandoned | Outcome::Absent => continue,
@@ -187,9 +215,18 @@ impl Run<'_> {
         let mut lists = Vec::new();
         for files in garbage.chunks(CONDEMNED_MAX) {
             let key = Control::Prune(self.archive.random()).to_string();
+            // Without the permission to delete, each prune would leave a list.
             self.archive
-                .create(&key, Content::Condemned(files.to_vec()))
+                .delete(format!("probe/{:016x}", self.archive.random()))
                 .await?;
+            if let Err(error) = self
+                .archive
+                .create(&key, Content::Condemned(files.to_vec()))
+                .await
+            {
+                self.delete(lists).await?;
+                return Err(error.into());
+            }
             lists.push(key);
         }
         Ok(lists)

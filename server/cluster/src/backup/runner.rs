@@ -7,22 +7,24 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use millrace_api::config::StorageClass;
+use millrace_api::id::Incarnation;
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::config::zone_numbers;
 use millrace_server_base::deadline::sleep_until;
 use millrace_server_base::env::Env;
 use millrace_server_base::traces::{Traced, WORK};
 use millrace_server_channel::peer::channels::Channels;
-use millrace_wal::Use;
+use millrace_wal::{StoreError, Use};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::field::Empty;
 use tracing::info_span;
 
-use super::archive::Archive;
+use super::archive::{Archive, ArchiveError, Writer};
 use super::create::{Creation, unless_canceled};
 use super::handle::{Order, Stats};
+use super::known_target::KnownTarget;
 use super::prune::{PruneOptions, prune};
 use super::{BackupError, Created, Orders, OwnPlaces, Progress, Schedule};
 use crate::holds::Holds;
@@ -39,6 +41,8 @@ pub struct Runner {
     /// After this time, owners of an earlier release flush by themselves.
     pub flush_interval: Duration,
     pub schedule: Option<Schedule>,
+    /// Bytes per second for each backup.
+    pub rate: Option<u64>,
 }
 
 /// The schedule on the node that leads.
@@ -62,6 +66,7 @@ impl Runner {
             stop,
         } = orders;
         let mut leadership = self.cell.meta.leadership();
+        let known = KnownTarget::load(&self);
         let mut timetable: Option<Timetable> = None;
         loop {
             let leads = leadership.borrow_and_update().leads;
@@ -83,7 +88,7 @@ impl Runner {
                 Ok(()) = leadership.changed() => {}
                 () = sleep_until(due) => {
                     if let Some((schedule, before)) = schedule.zip(timetable) {
-                        timetable = self.keep_schedule(schedule, before.failures, &stats, &stop).await;
+                        timetable = self.keep_schedule(schedule, &known, before.failures, &stats, &stop).await;
                     }
                 }
             }
@@ -113,6 +118,7 @@ impl Runner {
     async fn keep_schedule(
         &self,
         schedule: &Schedule,
+        known: &KnownTarget,
         failures: u32,
         stats: &Stats,
         stop: &CancellationToken,
@@ -121,7 +127,7 @@ impl Runner {
         let done = tokio::select! {
             biased;
             never = self.cancel_when_deposed(&cancel) => match never {},
-            done = self.back_up_if_due(schedule, stats, &cancel) => done,
+            done = self.back_up_if_due(schedule, known, failures > 0, stats, &cancel) => done,
         };
         let (pause, failures) = match done {
             Ok(began_ms) => (schedule.pause_after(began_ms, self.clock.records_ms()), 0),
@@ -151,50 +157,99 @@ impl Runner {
     async fn back_up_if_due(
         &self,
         schedule: &Schedule,
+        known: &KnownTarget,
+        is_retry: bool,
         stats: &Stats,
         cancel: &CancellationToken,
     ) -> Result<u64, BackupError> {
         let archive = unless_canceled(cancel, self.open(&schedule.url)).await?;
         let cell_id = self.cell.meta.state().cell_id()?;
+        let controls = unless_canceled(cancel, async {
+            archive.controls().await.map_err(ArchiveError::Store)
+        })
+        .await?;
+        if controls.manifests.is_empty() && known.had_backups() {
+            return Err(ArchiveError::Vanished.into());
+        }
+        // After a forced recovery, the newest backup may be one of the lost nodes.
+        let is_recovered = !archive.new_fences(&controls)?.is_empty();
         let newest = unless_canceled(cancel, archive.newest()).await?;
         // The backup itself says what is wrong with the target of another cell.
         if let Some(newest) = newest.filter(|newest| Some(newest.cell) == cell_id) {
+            known.note_backup();
             stats.newest_ms.store(newest.began_ms, Relaxed);
             let pause = schedule.pause_after(newest.began_ms, self.clock.records_ms());
-            if !pause.is_zero() {
+            if !pause.is_zero() && !is_recovered && !is_retry {
                 *stats.trouble.lock() = None;
                 return Ok(newest.began_ms);
             }
         }
         let progress = watch::Sender::new(Progress::default());
         let created = self.create(&archive, &schedule.url, &progress, stats, cancel);
-        let began_ms = created.await?.manifest.began_ms;
+        let created = match created.await {
+            Err(BackupError::Archive(error)) if error.is_full() => {
+                if let Err(error) = self.prune(&archive, schedule, true, cancel).await {
+                    tracing::warn!(%error, "failed to make room in the backup target");
+                }
+                return Err(error.into());
+            }
+            created => created?,
+        };
+        known.note_backup();
+        let trouble = match self.prune(&archive, schedule, false, cancel).await {
+            Ok(()) | Err(BackupError::Canceled) => created
+                .unrepaired
+                .map(|file| format!("{file} is damaged, which earlier backups may need")),
+            Err(error) => Some(format!("pruning failed: {error}")),
+        };
+        stats.failures.inc_by(trouble.is_some().into());
+        let to = redacted(&schedule.url);
+        *stats.trouble.lock() = trouble.map(|why| format!("the backup to {to} succeeded, but {why}"));
+        Ok(created.manifest.began_ms)
+    }
+
+    async fn prune(
+        &self,
+        archive: &Archive,
+        schedule: &Schedule,
+        is_target_full: bool,
+        cancel: &CancellationToken,
+    ) -> Result<(), BackupError> {
         let options = PruneOptions {
             keep: schedule.keep,
             now_ms: self.clock.earlier_ms().unwrap_or(0),
             dry_run: false,
+            is_target_full,
         };
-        let trouble = match unless_canceled(cancel, prune(&archive, options)).await {
-            Ok(pruned) => {
-                if !pruned.removed.is_empty() {
-                    tracing::info!(backups = pruned.removed.len(), "pruned old backups");
-                }
-                None
-            }
-            Err(BackupError::Canceled) => None,
-            Err(error) => {
-                stats.failures.inc();
-                let to = redacted(&schedule.url);
-                Some(format!(
-                    "the backup to {to} succeeded, but pruning failed: {error}"
-                ))
-            }
+        let pruned = async {
+            archive.new_fences(&archive.controls().await?)?;
+            prune(archive, options).await
         };
-        *stats.trouble.lock() = trouble;
-        Ok(began_ms)
+        match unless_canceled(cancel, pruned).await {
+            Ok(pruned) if pruned.removed.is_empty() => {}
+            Ok(pruned) => tracing::info!(backups = pruned.removed.len(), "pruned old backups"),
+            Err(BackupError::Archive(ArchiveError::Store(error @ StoreError::Denied(_)))) => {
+                tracing::warn!(%error, "not allowed to delete old backups; run `millrace backup prune` with other credentials");
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
     }
 
     async fn open(&self, url: &str) -> Result<Archive, BackupError> {
+        let nodes = self.cell.meta.state().nodes()?.into_iter();
+        let schedule = self
+            .schedule
+            .as_ref()
+            .filter(|it| redacted(&it.url) == redacted(url));
+        let writer = Writer {
+            fenced: nodes
+                .filter(|it| it.incarnation == Incarnation::FENCED)
+                .map(|it| it.node)
+                .collect(),
+            rate: self.rate,
+            schedule: schedule.cloned(),
+        };
         let (mut own, stores, url) = (self.own.clone(), self.env.stores.clone(), url.to_owned());
         // The settings do not name a store that replaced a zone by URL.
         for zone in zone_numbers(StorageClass::Express) {
@@ -212,7 +267,7 @@ impl Runner {
             }))
         });
         let store = opened.await??;
-        Ok(Archive::new(store, &self.env))
+        Ok(Archive::new(store, &self.env).written_by(writer))
     }
 
     async fn create(

@@ -11,12 +11,13 @@ const RETRY_MAX: Duration = Duration::from_secs(15 * 60);
 /// A backup that claims to have begun further in the future was made by a wrong clock.
 const SKEW_MAX_MS: u64 = 60_000;
 
-/// The settings `backup`, `backup-every` and `backup-keep`. Not `Debug`, because the URL may have credentials.
+/// The settings of scheduled backups. Not `Debug`, because the URL may have credentials.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Schedule {
     pub url: String,
     pub every: Duration,
     pub keep: Duration,
+    pub verify_every: Option<Duration>,
 }
 
 impl Schedule {
@@ -49,6 +50,7 @@ mod tests {
 
     fn every(seconds: u64) -> Schedule {
         Schedule {
+            verify_every: None,
             url: String::new(),
             every: Duration::from_secs(seconds),
             keep: Duration::ZERO,

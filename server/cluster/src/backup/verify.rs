@@ -161,7 +161,7 @@ impl ZoneStore for Objects {
         let Some(object) = key.parse().ok().and_then(|id| self.find(id).ok()) else {
             return Ok(None);
         };
-        Ok(self.files.get(object, range).await?.map(|(_, bytes)| bytes))
+        self.files.get(object, range).await
     }
 
     async fn list(&self, _: &str, _: Option<&str>, _: usize) -> Result<Vec<String>, StoreError> {

@@ -85,6 +85,7 @@ fn ownership(dir: &tempfile::TempDir, meta: &Meta, in_cluster: bool) -> (Ownersh
     let limits = ChannelLimits {
         chunk_bytes: 1 << 20,
         linger: Duration::ZERO,
+        strict_linger: false,
         recent_bytes: 1 << 20,
         flush: FlushLimits::default(),
         trims: millrace_server_base::config::TrimGrace::NONE,

@@ -1,5 +1,7 @@
 //! Why a forced recovery is refused, or fails.
 
+use std::path::PathBuf;
+
 use millrace_api::id::NodeId;
 use millrace_raft::error::MetaError;
 use millrace_raft::identity::Fenced;
@@ -42,6 +44,22 @@ pub enum RecoverError {
     NoZone(String),
     #[error("data may be lost ({0}). The metadata is unchanged; to recover anyway, pass --accept-loss")]
     Loss(String),
+    #[error(
+        "the majority may be alive ({0}). Nothing was changed; to recover anyway, pass --accept-live-majority"
+    )]
+    MayBeAlive(String),
+    #[error(
+        "this node was recovered, but the fence of node {0} has been deleted from the store, so the cluster went on \
+         without it. Add this machine again with a new node ID and an empty data directory"
+    )]
+    Abandoned(NodeId),
+    #[error(
+        "this node was recovered, but the lost node {node} has run since, and starting would discard what it \
+         acknowledged. If the lost nodes are in use again, add this machine with a new node ID and an empty data \
+         directory. Otherwise stop them, delete {}, and start this node again",
+        .note.display()
+    )]
+    LostNodeRuns { node: NodeId, note: PathBuf },
     #[error(
         "the other nodes are fenced and cannot be used again, but they had written more, and data may be lost \
          ({0}). To finish the recovery, run the command again with --accept-loss"

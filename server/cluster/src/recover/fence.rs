@@ -33,7 +33,6 @@ use tokio::time::sleep;
 use super::RecoverError;
 use super::stores::{Copies, Reachable};
 use super::survey::{CLASSES, extents};
-use crate::tasks::cell::retry;
 
 /// The seal of a recovery. It stops writers, but unlike other seals it does not say where the epoch ended.
 pub(super) const SEAL: ChunkKind = ChunkKind::Seal { by: Epoch(u64::MAX) };
@@ -165,7 +164,7 @@ async fn seal_slot(copies: &Copies, id: ChunkId) -> Result<bool, StoreError> {
     });
     let (key, mut was_free) = (id.key(), true);
     for store in &copies.stores {
-        was_free &= retry(|| store.create(&key, &seal.payload)).await? == CreateOutcome::Created;
+        was_free &= store.retrying().create(&key, &seal.payload).await? == CreateOutcome::Created;
     }
     Ok(was_free)
 }

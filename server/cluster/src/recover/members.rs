@@ -8,8 +8,11 @@ use millrace_api::id::NodeId;
 use millrace_raft::group::{Blocking, GroupRuntime, MemberSlot};
 use millrace_raft::grpc::GrpcTransport;
 use millrace_raft::identity::{Fenced, Identity, Introduction};
+use millrace_raft::network::Transport;
 use millrace_raft::offline::Survivor;
 use millrace_raft::record::Members;
+use millrace_server_base::config::ClusterConfig;
+use millrace_server_base::env::Env;
 use tokio::time::timeout;
 
 use super::{Loss, RecoverError, Setup};
@@ -26,15 +29,24 @@ pub struct Others {
     pub doubts: Vec<Loss>,
 }
 
+/// Connects a node that has not opened its cluster port to the others.
+pub fn transport(
+    cluster: &ClusterConfig,
+    identity: Identity,
+    env: &Env,
+) -> Result<impl Transport + use<>, RecoverError> {
+    let tls = cluster.tls.as_ref().map(read_tls).transpose()?;
+    Ok(GrpcTransport::new(
+        Connector(env.clone()),
+        tls,
+        MemberSlot::of_stopped(identity),
+        GroupRuntime::start(Blocking::Inline)?,
+    ))
+}
+
 /// Fails if the answers of the other members make a recovery wrong.
 pub async fn without_majority(setup: &Setup, survivor: &Survivor) -> Result<Others, RecoverError> {
-    let tls = setup.cluster.tls.as_ref().map(read_tls).transpose()?;
-    let transport = GrpcTransport::new(
-        Connector(setup.env.clone()),
-        tls,
-        MemberSlot::of_stopped(survivor.identity),
-        GroupRuntime::start(Blocking::Inline)?,
-    );
+    let transport = transport(&setup.cluster, survivor.identity, &setup.env)?;
     let members = &survivor.members;
     let (mut answers, mut others) = (Vec::new(), Others::default());
     for (node, answer) in survivor.ask_members(&transport).await {

@@ -16,6 +16,7 @@
 
 mod error;
 pub mod fence;
+mod first_start;
 mod members;
 mod plan;
 mod report;
@@ -41,7 +42,9 @@ use millrace_wal::claim::CLAIMS_PREFIX;
 use tokio::time::sleep;
 
 pub use self::error::RecoverError;
+pub use self::first_start::FirstStart;
 use self::plan::Plan;
+pub(crate) use self::plan::stream::label;
 pub use self::report::{Loss, Report, StreamLabel, ZoneReport};
 pub(crate) use self::rewrite::EPOCHS_SKIPPED;
 use millrace_server_base::config::{ClusterConfig, ExpressConfig};
@@ -71,6 +74,20 @@ pub struct Setup {
     pub window: u64,
     pub env: Env,
     pub progress: Progress,
+}
+
+/// The findings that the operator accepts.
+#[derive(Debug, Clone, Copy)]
+pub struct Accepted {
+    pub loss: bool,
+    pub live_majority: bool,
+}
+
+impl Accepted {
+    pub const ALL: Self = Self {
+        loss: true,
+        live_majority: true,
+    };
 }
 
 /// A recovery that has looked and has changed nothing yet.
@@ -104,6 +121,7 @@ impl Recovery {
             node,
             last_term: survivor.last.term,
             last_index: survivor.last.index,
+            last_change_ms: survivor.last_change_ms()?,
             unconfirmed_entries: survivor.last.index - survivor.committed,
             lost_nodes: lost_nodes(&survivor, &stores).await?,
             running: others.running,
@@ -142,17 +160,21 @@ impl Recovery {
         &self.report
     }
 
-    /// Fails if records may be lost and that is not accepted.
-    pub fn check(&self, accept_loss: bool) -> Result<(), RecoverError> {
-        match self.report.losses.first() {
-            Some(first) if !accept_loss => Err(RecoverError::Loss(first.to_string())),
-            _ => Ok(()),
+    /// Fails if the report has a finding that is not accepted.
+    pub fn check(&self, accepted: Accepted) -> Result<(), RecoverError> {
+        for finding in &self.report.losses {
+            match finding.is_sign_of_life() {
+                true if !accepted.live_majority => return Err(RecoverError::MayBeAlive(finding.to_string())),
+                false if !accepted.loss => return Err(RecoverError::Loss(finding.to_string())),
+                _ => {}
+            }
         }
+        Ok(())
     }
 
     /// Returns the report of what was done, which includes what other nodes wrote until they were fenced.
-    pub async fn carry_out(mut self, accept_loss: bool) -> Result<Report, RecoverError> {
-        self.check(accept_loss)?;
+    pub async fn carry_out(mut self, accepted: Accepted) -> Result<Report, RecoverError> {
+        self.check(accepted)?;
         let node = self.setup.cluster.node;
         if planted(Bug::RecoveryUnfenced) {
             self.report.lost_nodes.clear();
@@ -168,7 +190,7 @@ impl Recovery {
         check_stopped(node, &self.setup.data_dir, &segments.stores).await?;
         fence::seal(&self.stores, &self.survivor, self.setup.window).await?;
         let plan = self.plan().await?;
-        if let Some(first) = self.report.losses.first().filter(|_| !accept_loss) {
+        if let Some(first) = self.report.losses.first().filter(|_| !accepted.loss) {
             return Err(RecoverError::LossAfterFence(first.to_string()));
         }
 
@@ -191,7 +213,8 @@ impl Recovery {
             address: setup.cluster.cluster_advertise.clone(),
         };
         let suffix = format!("-before-recovery-{}", setup.env.now_ms());
-        report.original = Some(survivor.replace(&founder, index, &suffix)?);
+        let note = first_start::note(&setup, &survivor, &report)?;
+        report.original = Some(survivor.replace(&founder, index, &suffix, &note)?);
         Ok(report)
     }
 

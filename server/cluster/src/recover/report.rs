@@ -14,6 +14,8 @@ pub struct Report {
     /// Of the survivor's last log entry. Metadata changes after it are lost.
     pub last_term: u64,
     pub last_index: u64,
+    /// The newest time that the metadata records: of a flush, a new stream or the start of a node.
+    pub last_change_ms: u64,
     /// Entries that are kept although the survivor does not know them to be committed.
     pub unconfirmed_entries: u64,
     /// The stores prove that there were later entries.
@@ -113,6 +115,14 @@ pub enum Loss {
 }
 
 impl Loss {
+    /// Whether it shows that the other nodes may be running, and not that records are lost.
+    pub fn is_sign_of_life(&self) -> bool {
+        matches!(
+            self,
+            Self::StillWriting | Self::Listening { .. } | Self::Unasked { .. }
+        )
+    }
+
     /// For programs.
     pub fn kind(&self) -> &'static str {
         match self {

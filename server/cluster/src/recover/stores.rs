@@ -15,13 +15,11 @@ use millrace_wal::{
 };
 
 use super::{RecoverError, Setup, ZoneReport};
-use crate::tasks::cell::{Area, retry};
+use crate::tasks::cell::Area;
 use crate::zones::disk::local::ZoneDisk;
 use crate::zones::location::in_effect;
 use crate::zones::source::blocking;
 use crate::zones::{EXPRESS_QUORUM, class_is_there, redacted};
-
-const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
 /// The readable stores of one class.
 #[derive(Default)]
@@ -50,14 +48,9 @@ impl Copies {
     ) -> Result<BTreeSet<T>, StoreError> {
         let mut found = BTreeSet::new();
         for store in &self.stores {
-            let mut after: Option<String> = None;
-            loop {
-                let mut page = retry(|| store.list(prefix, after.as_deref(), PAGE)).await?;
+            let mut pages = store.retrying().pages(prefix, None);
+            while let Some(page) = pages.next_page().await? {
                 found.extend(page.iter().filter_map(|key| parse(key)));
-                if page.len() < PAGE {
-                    break;
-                }
-                after = page.pop();
             }
         }
         Ok(found)
@@ -87,7 +80,7 @@ impl Copies {
 
     pub async fn upload(&self, key: &str, payload: &Payload) -> Result<(), StoreError> {
         for store in &self.stores {
-            retry(|| store.upload(key, payload)).await?;
+            store.retrying().upload(key, payload).await?;
         }
         Ok(())
     }
@@ -104,7 +97,7 @@ pub async fn read<T>(
     key: &str,
     decode: impl Fn(Bytes) -> Option<T>,
 ) -> Result<Content<T>, StoreError> {
-    match retry(|| store.get(key, ReadRange::Full)).await {
+    match store.retrying().get(key, ReadRange::Full).await {
         Ok(Some(bytes)) => Ok(decode(bytes).map_or(Content::Damaged, Content::Whole)),
         Ok(None) => Ok(Content::Absent),
         Err(StoreError::Corrupt(_)) => Ok(Content::Damaged),
@@ -277,7 +270,7 @@ async fn marked(
     marker: Marker,
 ) -> Result<Arc<dyn ZoneStore>, String> {
     let store = opened.map_err(|error| error.to_string())?;
-    let found = retry(|| read_marker(&*store)).await;
+    let found = store.retrying().run(read_marker).await;
     match found.map_err(|error| error.to_string())? {
         Some(found) if found == marker => Ok(store),
         Some(_) => Err("it is not the store that this node's metadata names".into()),

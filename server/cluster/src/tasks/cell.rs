@@ -4,7 +4,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use backon::{ExponentialBuilder, Retryable};
 use millrace_api::config::StorageClass;
 use millrace_api::id::ChannelId;
 use millrace_api::segment::{SEGMENT_PREFIX, SegmentObjectId};
@@ -14,17 +13,11 @@ use millrace_server_base::config::STANDARD_ZONE;
 use millrace_server_base::config::zone_numbers;
 use millrace_server_channel::wals::{NoWal, Wals};
 use millrace_wal::{ChunkId, StoreError, Zone, ZoneStore};
-use tokio::time::timeout;
 
 use crate::zones::stores::Stores;
 
-/// Attempts at a request to a store that may succeed later.
+/// Attempts to find a leader.
 const ATTEMPTS: usize = 6;
-/// Pause after the first attempt; it doubles with each.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-
-/// Time for one attempt. Whole chunks and pages of keys are asked for.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time between two attempts to find a leader.
 const LEADER_PAUSE: Duration = Duration::from_secs(1);
@@ -165,24 +158,6 @@ impl fmt::Display for ObjectPath {
     }
 }
 
-/// Repeats a request to a store until it is answered, up to [`ATTEMPTS`] times.
-pub async fn retry<T, F>(ask: impl Fn() -> F) -> Result<T, StoreError>
-where
-    F: Future<Output = Result<T, StoreError>>,
-{
-    let ask = async || {
-        let unanswered = |_| StoreError::Retry(format!("timed out after {ANSWER_TIMEOUT:?}"));
-        timeout(ANSWER_TIMEOUT, ask()).await.map_err(unanswered)?
-    };
-    let pauses = ExponentialBuilder::new()
-        .with_min_delay(PAUSE_MIN)
-        .with_max_times(ATTEMPTS - 1);
-    ask.retry(pauses)
-        .sleep(tokio::time::sleep)
-        .when(StoreError::retryable)
-        .await
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -197,21 +172,6 @@ mod tests {
         );
         for stray in ["wal/a/b", "wal/0000000A/b", "wal/0000000a", "segments/0000000a/b"] {
             assert_eq!(wal.channel_of(stray), None, "{stray}");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn errors_and_timeouts_are_retried_up_to_the_limit() {
-        for (failures, is_ok) in [(ATTEMPTS - 1, true), (ATTEMPTS, false)] {
-            let attempts = &std::cell::Cell::new(0);
-            let answer = retry(|| async move {
-                match attempts.replace(attempts.get() + 1) {
-                    0 => std::future::pending().await,
-                    before if before < failures => Err(StoreError::Retry("busy".into())),
-                    _ => Ok(()),
-                }
-            });
-            assert_eq!((answer.await.is_ok(), attempts.get()), (is_ok, ATTEMPTS));
         }
     }
 }

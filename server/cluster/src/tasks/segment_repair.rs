@@ -22,7 +22,7 @@ use millrace_server_base::traces::{Traced, WORK};
 use millrace_server_channel::peer::channels::Channels;
 use millrace_wal::segment::Manifest;
 use millrace_wal::{Blocking, Payload, ReadRange, StoreError, ZoneStore, verify_object};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::info_span;
 
@@ -40,8 +40,6 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 /// Bytes that are copied in a second.
 const BYTES_PER_SECOND: u64 = 64 << 20;
-/// Time for an answer of a store; enough for the largest object.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The repair on this node.
 pub struct SegmentRepair {
@@ -199,7 +197,7 @@ impl SegmentRepair {
         for key in missed {
             if wanted.contains(&key)
                 && let Ok(id) = key.parse()
-                && within(store.get(&key, ReadRange::Suffix(0))).await?.is_none()
+                && store.once().get(&key, ReadRange::Suffix(0)).await?.is_none()
             {
                 let (_, left) = self.copy_all(zone, &*store, vec![id]).await?;
                 if left > 0 {
@@ -280,7 +278,7 @@ impl SegmentRepair {
                     };
                     // Readers find the object in the other stores meanwhile, and nobody draws a conclusion from its
                     // absence.
-                    within(store.delete(&key)).await?;
+                    store.once().delete(&key).await?;
                     put(&*store, id, bytes).await?;
                     self.zones.repaired(zone, 1);
                     tracing::warn!(object = %id, zone = zone + 1, why, "replaced a corrupt copy of a segment object");
@@ -333,7 +331,11 @@ impl Lacking {
         let mut answers = 0;
         for at in &self.others {
             let store = &self.stores[*at];
-            match within(store.list(SEGMENT_PREFIX, self.after.as_deref(), PAGE)).await {
+            match store
+                .once()
+                .list(SEGMENT_PREFIX, self.after.as_deref(), PAGE)
+                .await
+            {
                 Ok(keys) => {
                     answers += 1;
                     if let Some(last) = keys.last().filter(|_| keys.len() == PAGE) {
@@ -370,7 +372,7 @@ impl Lacking {
         let store = &self.stores[self.place];
         let (mut own, mut after) = (BTreeSet::new(), self.after.clone());
         loop {
-            let keys = within(store.list(SEGMENT_PREFIX, after.as_deref(), PAGE)).await?;
+            let keys = store.once().list(SEGMENT_PREFIX, after.as_deref(), PAGE).await?;
             let end = keys.last().cloned();
             own.extend(keys);
             match end {
@@ -405,7 +407,7 @@ pub async fn lacking(cell: &Cell, number: u32) -> Result<usize, SweepError> {
 
 /// Reads and checks the copy of an object in one store.
 async fn look_at(store: &dyn ZoneStore, id: SegmentObjectId, blocking: Blocking) -> Result<Copy, StoreError> {
-    let bytes = match within(store.get(&id.to_string(), ReadRange::Full)).await {
+    let bytes = match store.once().get(&id.to_string(), ReadRange::Full).await {
         Ok(None) => return Ok(Copy::Absent),
         Ok(Some(bytes)) => bytes,
         // Some stores check what they read.
@@ -436,12 +438,7 @@ fn fault(bytes: &Bytes, id: SegmentObjectId) -> Option<String> {
 
 /// Stores an object that is missing.
 async fn put(store: &dyn ZoneStore, id: SegmentObjectId, bytes: Bytes) -> Result<(), StoreError> {
-    within(store.upload(&id.to_string(), &Payload::from(bytes))).await
-}
-
-async fn within<T>(asked: impl Future<Output = Result<T, StoreError>>) -> Result<T, StoreError> {
-    let unanswered = |_| StoreError::Retry(format!("timed out after {ANSWER_TIMEOUT:?}"));
-    timeout(ANSWER_TIMEOUT, asked).await.map_err(unanswered)?
+    store.once().upload(&id.to_string(), &Payload::from(bytes)).await
 }
 
 #[cfg(test)]

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use millrace_api::segment::{SEGMENT_PREFIX, SegmentObjectId};
 use millrace_raft::error::StoreError as StateError;
@@ -11,12 +10,10 @@ use millrace_raft::query::View;
 use millrace_server_base::env::Env;
 use millrace_wal::segment::Manifest;
 use millrace_wal::{Payload, ReadRange, StoreError, ZoneStore};
-use tokio::time::timeout;
 
 pub(super) const CLAIM_PREFIX: &str = "claims/";
-/// Keys or rows that are read at a time.
+/// Rows that are read at a time.
 const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The stores that remain.
 pub(super) struct Remaining<'a> {
@@ -31,12 +28,12 @@ impl Remaining<'_> {
     pub async fn missing_segments(&self) -> Result<BTreeSet<SegmentObjectId>, StoreError> {
         let mut missing = self.in_use().await?;
         for store in &self.stores {
-            each_key(&**store, SEGMENT_PREFIX, |key| {
-                if let Ok(id) = key.parse::<SegmentObjectId>() {
+            let mut pages = store.once().pages(SEGMENT_PREFIX, None);
+            while let Some(page) = pages.next_page().await? {
+                for id in page.iter().filter_map(|key| key.parse::<SegmentObjectId>().ok()) {
                     missing.remove(&id);
                 }
-            })
-            .await?;
+            }
         }
         if !missing.is_empty() {
             // They may have been deleted during the listing.
@@ -54,17 +51,15 @@ impl Remaining<'_> {
         let Some(first) = self.stores.first() else {
             return Ok(());
         };
-        let mut keys = Vec::new();
-        each_key(&**first, CLAIM_PREFIX, |key| keys.push(key)).await?;
-        for key in keys {
+        for key in first.once().list_all(CLAIM_PREFIX, None).await? {
             let mut copies = Vec::new();
             for store in &self.stores {
-                copies.push(within(store.get(&key, ReadRange::Full)).await?);
+                copies.push(store.once().get(&key, ReadRange::Full).await?);
             }
             if let Some(Some(claim)) = copies.pop()
                 && copies.iter().all(|copy| copy.as_ref() == Some(&claim))
             {
-                within(to.create(&key, &Payload::from(claim))).await?;
+                to.once().create(&key, &Payload::from(claim)).await?;
             }
         }
         Ok(())
@@ -78,7 +73,7 @@ impl Remaining<'_> {
         for id in manifests {
             objects.insert(id);
             for store in &self.stores {
-                let bytes = within(store.get(&id.to_string(), ReadRange::Full)).await?;
+                let bytes = store.once().get(&id.to_string(), ReadRange::Full).await?;
                 if let Some(manifest) = bytes.and_then(|bytes| Manifest::decode(&bytes).ok()) {
                     let alone = manifest.entries.iter().filter(|entry| entry.alone);
                     objects.extend(alone.map(|entry| entry.row.object));
@@ -110,35 +105,8 @@ fn named(view: &View<'_>) -> Result<(BTreeSet<SegmentObjectId>, Vec<SegmentObjec
     }
 }
 
-async fn each_key(
-    store: &dyn ZoneStore,
-    prefix: &str,
-    mut found: impl FnMut(String),
-) -> Result<(), StoreError> {
-    let mut after: Option<String> = None;
-    loop {
-        let page = within(store.list(prefix, after.as_deref(), PAGE)).await?;
-        let is_last = page.len() < PAGE;
-        after = page.last().cloned();
-        page.into_iter().for_each(&mut found);
-        if is_last {
-            return Ok(());
-        }
-    }
-}
-
 fn unreadable(error: &dyn std::fmt::Display) -> StoreError {
     StoreError::Retry(format!("metadata: {error}"))
-}
-
-/// Limits the time of a request to a store.
-pub(super) async fn within<T, E: From<StoreError>>(
-    asked: impl Future<Output = Result<T, E>>,
-) -> Result<T, E> {
-    match timeout(ANSWER_TIMEOUT, asked).await {
-        Ok(answer) => answer,
-        Err(_) => Err(StoreError::Retry(format!("timed out after {ANSWER_TIMEOUT:?}")).into()),
-    }
 }
 
 #[cfg(test)]

@@ -22,8 +22,6 @@ const LOOK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The directory of all chunks.
 const WAL_PREFIX: &str = "wal/";
-/// Keys asked for in one listing.
-const LIST_PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
 /// The state of a replica store.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,24 +78,24 @@ impl Looking<'_> {
     /// Looks at the marker. A store that the metadata do not know yet is registered, with a new marker if it has none.
     /// Returns the generation that the answer is about, if there is one: the metadata may have another by now.
     pub async fn look(&self) -> (Option<ZoneGen>, ZoneState) {
-        match timeout(LOOK_TIMEOUT, self.look_now()).await {
-            Ok(Ok(seen)) => seen,
-            Ok(Err(error)) => (self.registered, ZoneState::Dark(error)),
-            Err(_) => {
-                let why = format!("timed out after {LOOK_TIMEOUT:?}");
-                (self.registered, ZoneState::Dark(why))
-            }
-        }
+        self.look_now()
+            .await
+            .unwrap_or_else(|why| (self.registered, ZoneState::Dark(why)))
     }
 
     async fn look_now(&self) -> Result<(Option<ZoneGen>, ZoneState), String> {
         let said = |error: &dyn std::fmt::Display| error.to_string();
         let registered = self.registered;
-        let store = self.source.open(registered).await.map_err(|error| said(&error))?;
-        let found = read_marker(&*store).await.map_err(|error| said(&error))?;
-        let cell = super::standard::cell_id(self.meta, self.env)
+        let read = async {
+            let store = self.source.open(registered).await.map_err(|error| said(&error))?;
+            let found = read_marker(&*store).await.map_err(|error| said(&error))?;
+            let cell = super::standard::cell_id(self.meta, self.env).await;
+            Ok::<_, String>((store, found, cell.map_err(|error| said(&error))?))
+        };
+        // The check of a new store may take much longer.
+        let (store, found, cell) = timeout(LOOK_TIMEOUT, read)
             .await
-            .map_err(|error| said(&error))?;
+            .map_err(|_| format!("timed out after {LOOK_TIMEOUT:?}"))??;
         let state = match (registered, found) {
             (_, Some(found)) if found.cell != cell => {
                 ZoneState::Foreign(format!("it belongs to another cell, {:032x}", found.cell))
@@ -160,12 +158,15 @@ impl Looking<'_> {
 
     /// Gives a blank store a marker, if it keeps the promises that a zone needs. Returns the marker that is there then.
     pub async fn mark(&self, store: &dyn ZoneStore, cell: u128) -> Result<Marker, PreflightError> {
-        preflight(store, self.env.random_u128()).await?;
+        preflight(store.retrying(), self.env.random_u128()).await?;
         let marker = Marker {
             cell,
             zone_gen: ZoneGen(self.env.random_u128()),
         };
-        Ok(create_marker(store, &marker).await?)
+        Ok(store
+            .retrying()
+            .run(|store| create_marker(store, &marker))
+            .await?)
     }
 }
 
@@ -178,15 +179,10 @@ pub(super) async fn colliding(store: &dyn ZoneStore, meta: &Meta) -> Result<Opti
         let channel = channels.iter().find(|channel| channel.channel == id.channel);
         channel.is_some_and(|channel| id.epoch <= channel.epoch)
     };
-    let mut after: Option<String> = None;
-    loop {
-        let page = store.list(WAL_PREFIX, after.as_deref(), LIST_PAGE).await?;
-        let Some(last) = page.last() else { return Ok(None) };
-        if let Some(key) = page.iter().find(|key| !ChunkId::parse(key).is_some_and(begun)) {
-            return Ok(Some(key.clone()));
-        }
-        after = Some(last.clone());
-    }
+    store
+        .once()
+        .find(WAL_PREFIX, |key| !ChunkId::parse(key).is_some_and(begun))
+        .await
 }
 
 #[cfg(test)]

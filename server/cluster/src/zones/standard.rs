@@ -23,7 +23,7 @@ use millrace_raft::version::Version;
 use millrace_server_base::config::STANDARD_ZONE;
 use millrace_server_base::env::Env;
 use millrace_server_base::patience::MayPass;
-use millrace_wal::zone::{PreflightError, answered};
+use millrace_wal::zone::PreflightError;
 use millrace_wal::{
     LogSettings, Marker, Use, Zone, ZoneStore, check_whole, create_marker, preflight, read_marker,
 };
@@ -37,6 +37,8 @@ pub(crate) const NO_STORE: ZoneGen = ZoneGen(0);
 const ALONE_SINCE: Version = Version(2);
 const OTHER_ENDS_WITHIN: Duration = Duration::from_secs(3);
 const SHARED_WITHIN: Duration = Duration::from_secs(120);
+/// Sharing copies the chunks of a local log, and gets the time for a slow transfer of this size.
+const SHARED_BYTES: u64 = 64 << 20;
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Why the standard store cannot be used.
@@ -147,7 +149,10 @@ pub async fn open(
     check(url, store.as_ref(), env).await?;
     let zone = mark(url, store, meta, env).await?;
     if in_cluster {
-        answered(&name, || zone.store.share())
+        zone.store
+            .at_startup(&name)
+            .sized(SHARED_BYTES)
+            .run(ZoneStore::share)
             .await
             .map_err(|error| unusable(url, &error))?;
     }
@@ -175,7 +180,9 @@ pub async fn open_with_metadata(url: &str, env: &Env) -> Result<Arc<dyn ZoneStor
 async fn refuse_used_without_metadata(url: &str, store: &dyn ZoneStore) -> Result<(), StoreError> {
     let name = redacted(url);
     // In this order, because a node that starts at the same time writes its log before its marker.
-    let marker = answered(&name, || read_marker(store))
+    let marker = store
+        .at_startup(&name)
+        .run(read_marker)
         .await
         .map_err(|error| unusable(url, &error))?;
     if marker.is_some() && !has_metadata(url, store).await? {
@@ -185,19 +192,25 @@ async fn refuse_used_without_metadata(url: &str, store: &dyn ZoneStore) -> Resul
 }
 
 async fn has_metadata(url: &str, store: &dyn ZoneStore) -> Result<bool, StoreError> {
-    answered(&redacted(url), || holds_log(store))
+    store
+        .at_startup(&redacted(url))
+        .listing()
+        .run(holds_log)
         .await
         .map_err(|error| unusable(url, &error))
 }
 
 async fn check(url: &str, store: &dyn ZoneStore, env: &Env) -> Result<(), StoreError> {
     let name = redacted(url);
-    answered(&name, || preflight(store, env.random_u128()))
+    preflight(store.at_startup(&name), env.random_u128())
         .await
         .map_err(|error| unusable(url, &error))?;
-    answered(&name, || check_whole(store))
+    store
+        .at_startup(&name)
+        .listing()
+        .run(check_whole)
         .await
-        .map_err(|error| not_whole(url, error))
+        .map_err(|error| not_whole(url, error.into()))
 }
 
 /// Compares the store's marker with the metadata, or creates and registers it if both are new. May be repeated.
@@ -211,7 +224,9 @@ pub async fn mark(url: &str, store: Arc<dyn ZoneStore>, meta: &Meta, env: &Env) 
         .map_err(MetaError::from)?
         .into_iter()
         .find(|zone| zone.zone == STANDARD_ZONE);
-    let found = answered(&name, || read_marker(store.as_ref()))
+    let found = store
+        .at_startup(&name)
+        .run(read_marker)
         .await
         .map_err(|error| unusable(url, &error))?;
     let zone_gen = match (known, found) {
@@ -232,7 +247,9 @@ pub async fn mark(url: &str, store: Arc<dyn ZoneStore>, meta: &Meta, env: &Env) 
                 cell,
                 zone_gen: ZoneGen(env.random_u128()),
             };
-            let standing = answered(&name, || create_marker(store.as_ref(), &marker))
+            let standing = store
+                .at_startup(&name)
+                .run(|store| create_marker(store, &marker))
                 .await
                 .map_err(|error| unusable(url, &error))?;
             if standing.cell != cell {

@@ -23,13 +23,16 @@ pub async fn check(
 ) -> Result<Visited> {
     let found = decide::find(stream.origin, listed);
     match found {
+        Found::Open { .. } if stream.copier.selection.only_stream.is_some() => {
+            return Err(foreign(stream.copier, "that was restored earlier"));
+        }
         Found::Open { tail: opened_at } => {
             if stream.copier.mode == Mode::Finish {
                 warn_of_other_config(stream).await?;
             }
             return already_open(opened_at, tail);
         }
-        Found::Foreign(why) => return Err(foreign(why)),
+        Found::Foreign(why) => return Err(foreign(stream.copier, why)),
         Found::Earlier(_) if !stream.copier.args.recopy => return Err(stream.recreated()),
         _ => stream.test_key(tail).await?,
     }
@@ -125,7 +128,7 @@ pub async fn attach(stream: &mut Stream<'_>) -> Result<Attached> {
         }
         Found::Open { tail } => Ok(Attached::Open { tail }),
         Found::Earlier(_) => Err(stream.recreated()),
-        Found::Foreign(why) => Err(foreign(why)),
+        Found::Foreign(why) => Err(foreign(stream.copier, why)),
         Found::Nothing => Err(Error::Temporary(
             "the stream is being deleted at the target".to_owned(),
         )),

@@ -127,7 +127,7 @@ async fn only_at_target(copier: &Copier, job: &Job, step: Step) -> Result<Visite
             ensure_deleted(copier, job).await?;
             (step == Step::Open).then_some(id)
         }
-        (_, Leftover::Foreign(why)) => return Err(foreign(why)),
+        (_, Leftover::Foreign(why)) => return Err(foreign(copier, why)),
         _ => None,
     };
     if let Some(id) = obsolete {
@@ -162,12 +162,17 @@ async fn ensure_deleted(copier: &Copier, job: &Job) -> Result<()> {
     }
 }
 
-fn foreign(why: &str) -> Error {
+fn foreign(copier: &Copier, why: &str) -> Error {
     if why == decide::OTHER_SOURCE {
         return Error::OtherSource;
     }
+    let other_remedy = if copier.selection.only_stream.is_some() {
+        ""
+    } else {
+        ", or leave it out with --exclude"
+    };
     Error::Permanent(format!(
-        "the target already has a stream of this name {why}; remove it there, or leave it out with --exclude"
+        "the target already has a stream of this name {why}; remove it there{other_remedy}"
     ))
 }
 

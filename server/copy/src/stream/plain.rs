@@ -51,7 +51,7 @@ async fn existing(stream: &mut Stream<'_>) -> Result<Option<(SeqNum, SeqNum)>> {
         return Ok(None);
     };
     if info.cipher != stream.cipher {
-        return Err(foreign("with another cipher"));
+        return Err(foreign(stream.copier, "with another cipher"));
     }
     let copied = stream.target.tail().await?;
     if let Some(known) = stream.known() {
@@ -66,13 +66,13 @@ async fn existing(stream: &mut Stream<'_>) -> Result<Option<(SeqNum, SeqNum)>> {
         // Trims are copied, so the first records of both sides correspond, unless retention has removed some since.
         let first = first_number(stream, tail).await?;
         let offset = first.checked_sub(stream.target.start(copied).await?.seq_num);
-        stream.source.offset = offset.ok_or_else(|| foreign(OTHER_RECORDS))?;
+        stream.source.offset = offset.ok_or_else(|| foreign(stream.copier, OTHER_RECORDS))?;
     }
     if copied.seq_num > tail.seq_num.saturating_sub(stream.source.offset) {
-        return Err(foreign(OTHER_RECORDS));
+        return Err(foreign(stream.copier, OTHER_RECORDS));
     }
     if !verify::is_equal(stream, 0..copied.seq_num, None).await? {
-        return Err(foreign(OTHER_RECORDS));
+        return Err(foreign(stream.copier, OTHER_RECORDS));
     }
     stream.remember_verified(copied.seq_num);
     Ok(Some((copied.seq_num, copied.seq_num)))

@@ -71,6 +71,9 @@ fn status(error: BackupError) -> Status {
         BackupError::Target { .. } => Status::invalid_argument(text),
         BackupError::Damaged { .. } => Status::data_loss(text),
         BackupError::Busy => Status::resource_exhausted(text),
+        BackupError::Archive(error) if error.is_full() => Status::unavailable(format!(
+            "the backup target is full; see `millrace backup prune --target-full` ({text})"
+        )),
         BackupError::Archive(ArchiveError::Store(_))
         | BackupError::Meta(_)
         | BackupError::Unflushed { .. }

@@ -1,4 +1,4 @@
-//! `backup`, `backup-every` and `backup-keep`.
+//! The settings of backups.
 
 use std::time::Duration;
 
@@ -9,18 +9,39 @@ use super::{ConfigError, ExpressZone, NodeConfig, Settings};
 const EVERY_DEFAULT: Duration = Duration::from_secs(3600);
 const EVERY_MIN: Duration = Duration::from_secs(1);
 const EVERY_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+const RATE_MIN: u64 = 64 << 10;
 const KEEP_DEFAULT: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// `None` without a target.
 pub(super) fn resolve(settings: &Settings) -> Result<Option<Schedule>, ConfigError> {
     let every = settings.backup_every.unwrap_or(EVERY_DEFAULT);
-    if !(EVERY_MIN..=EVERY_MAX).contains(&every) {
-        let got = humantime::format_duration(every);
-        let why = format!("backup-every must be between 1s and 365d (got {got})");
-        return Err(ConfigError::Invalid(why));
+    let verify_every = settings.backup_verify_every;
+    for (name, value) in [
+        ("backup-every", Some(every)),
+        ("backup-verify-every", verify_every),
+    ] {
+        if let Some(value) = value.filter(|value| !(EVERY_MIN..=EVERY_MAX).contains(value)) {
+            let got = humantime::format_duration(value);
+            return Err(ConfigError::Invalid(format!(
+                "{name} must be between 1s and 365d (got {got})"
+            )));
+        }
     }
     let keep = settings.backup_keep.unwrap_or(KEEP_DEFAULT);
-    Ok(settings.backup.clone().map(|url| Schedule { url, every, keep }))
+    Ok(settings.backup.clone().map(|url| Schedule {
+        url,
+        every,
+        keep,
+        verify_every,
+    }))
+}
+
+pub(super) fn rate(settings: &Settings) -> Result<Option<u64>, ConfigError> {
+    match settings.backup_rate.map(|rate| rate.as_u64()) {
+        None | Some(0) => Ok(None),
+        Some(rate) if rate < RATE_MIN => Err(super::size_error("backup-rate", "at least", RATE_MIN, rate)),
+        rate => Ok(rate),
+    }
 }
 
 /// Refuses a scheduled target that could never be used.

@@ -57,6 +57,7 @@ impl Settings {
             ("express-linger", self.express_linger.is_some(), express),
             ("backup-every", self.backup_every.is_some(), backup),
             ("backup-keep", self.backup_keep.is_some(), backup),
+            ("backup-verify-every", self.backup_verify_every.is_some(), backup),
             ("root-token-file", self.root_token_file.is_some(), tokens),
             ("root-token", self.root_token.is_some(), tokens),
             ("auth-grace", self.auth_grace.is_some(), tokens),

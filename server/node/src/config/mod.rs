@@ -585,11 +585,21 @@ pub struct Settings {
     /// Maximum time a record waits to be batched while another chunk is being written [default: 2ms with a
     /// file: or memory: store, otherwise 50ms]
     ///
-    /// A busy channel makes about one PUT request per interval. An idle channel writes immediately.
+    /// A busy channel makes about one PUT request per interval. An idle channel writes immediately, unless
+    /// --strict-linger is set.
     #[arg(long, value_name = "DURATION", env = "MILLRACE_LINGER", value_parser = humantime::parse_duration,
           help_heading = "Write path", hide_short_help = true)]
     #[serde(default, with = "humantime_serde::option")]
     pub linger: Option<Duration>,
+
+    /// Write at most one chunk per --linger or --express-linger, also on an idle channel [default: false]
+    ///
+    /// Bounds the number of billed requests at any load, and delays an append by up to that time. Full chunks
+    /// are still written immediately. Both times must be at most 5s, and at most half of --append-timeout.
+    #[arg(long, value_name = "BOOL", env = "MILLRACE_STRICT_LINGER", num_args = 0..=1,
+          value_parser = BoolishValueParser::new(), hide_possible_values = true,
+          default_missing_value = "true", help_heading = "Write path", hide_short_help = true)]
+    pub strict_linger: Option<bool>,
 
     /// Timeout for an append, applied first to admission and then to the store write [default: 30s]
     ///
@@ -721,6 +731,21 @@ pub struct Settings {
           value_parser = humantime::parse_duration, help_heading = "Backup", hide_short_help = true)]
     #[serde(default, with = "humantime_serde::option")]
     pub backup_keep: Option<Duration>,
+
+    /// Time in which the scheduled backups read and check every file in their target [default: never]
+    ///
+    /// Each backup reads its share, and copies a damaged file again. From 1s to 365d. Requires --backup.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_BACKUP_VERIFY_EVERY",
+          value_parser = humantime::parse_duration, help_heading = "Backup", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub backup_verify_every: Option<Duration>,
+
+    /// Bytes per second that a backup may copy and check, or 0 for no limit [default: 0]
+    ///
+    /// Also applies to `millrace backup create`. At least 64 KiB; set it well above the rate of appends.
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_BACKUP_RATE", help_heading = "Backup",
+          hide_short_help = true)]
+    pub backup_rate: Option<ByteSize>,
 
     /// Log level or filter [default: info,openraft=warn,object_store=warn]
     ///
@@ -866,6 +891,9 @@ pub struct NodeConfig {
     pub inflight_chunks: usize,
     pub chunk_bytes: usize,
     pub linger: Duration,
+    pub strict_linger: bool,
+    /// Bytes per second.
+    pub backup_rate: Option<u64>,
     pub memory: MemoryConfig,
     pub appends: AppendLimits,
     pub recent_bytes: usize,
@@ -927,6 +955,7 @@ impl NodeConfig {
         let cors = cors::resolve(&settings)?;
         let traces = traces::resolve(&settings)?;
         let backup = backup::resolve(&settings)?;
+        let backup_rate = backup::rate(&settings)?;
         let token_settings = auth::token_settings(&settings);
         let auth = auth::resolve(&settings);
         let auth_grace = auth::grace(&settings)?;
@@ -1015,6 +1044,8 @@ impl NodeConfig {
             )?,
             chunk_bytes: bytes_between("chunk-bytes", settings.chunk_bytes, chunk_default, 1, 64 * MIB)?,
             linger: settings.linger.unwrap_or(linger_default),
+            strict_linger: settings.strict_linger.unwrap_or(false),
+            backup_rate,
             memory: MemoryConfig::default(),
             appends: AppendLimits {
                 bytes_in_flight: bytes(
@@ -1058,6 +1089,7 @@ impl NodeConfig {
             express,
         };
         backup::check(&config)?;
+        check_strict_linger(&config)?;
         cache::finish(&mut config)?;
         if let Some(limit) = limit {
             memory::divide(&mut config, limit, cgroup, &given, has_local_pages)?;
@@ -1184,6 +1216,22 @@ fn local_store_url(data_dir: &Path) -> Result<String, ConfigError> {
                 dir.display()
             ))
         })
+}
+
+/// Every append may wait this long, and must still have time for its write.
+fn check_strict_linger(config: &NodeConfig) -> Result<(), ConfigError> {
+    let express = config.express.as_ref().map(|express| express.linger);
+    let (longest, max) = (
+        config.linger.max(express.unwrap_or_default()),
+        Duration::from_secs(5).min(config.appends.timeout / 2),
+    );
+    if config.strict_linger && longest > max {
+        let why = format!(
+            "with strict-linger, linger and express-linger must be at most {max:?} (got {longest:?})"
+        );
+        return Err(ConfigError::Invalid(why));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

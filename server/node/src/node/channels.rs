@@ -92,6 +92,7 @@ pub(super) fn parts(
     let standard = ChannelLimits {
         chunk_bytes: config.chunk_bytes,
         linger: config.linger,
+        strict_linger: config.strict_linger,
         recent_bytes: config.recent_bytes / expected,
         flush: config.flush.clone(),
         trims: config.trims,

@@ -129,6 +129,8 @@ pub enum NodeError {
     Claim(#[from] ClaimError),
     #[error(transparent)]
     Loss(#[from] LossError),
+    #[error(transparent)]
+    Recovered(#[from] recover::RecoverError),
     #[error("{0}")]
     Channels(String),
     #[error(transparent)]
@@ -254,6 +256,7 @@ impl Node {
         };
         let port = Port::open(&config, certificates.clients.clone(), &env).await?;
         recover::refuse_fenced(&config, &env).await?;
+        recover::refuse_abandoned(&config, data_dir.as_ref(), &env).await?;
         let space = Space::new(&config.space());
         let monitor = Monitor::start(space.clone(), env.clone()).await;
         let stop = Stops::default();

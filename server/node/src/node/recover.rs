@@ -3,8 +3,8 @@
 use millrace_raft::identity::Fenced;
 use millrace_server_base::env::Env;
 use millrace_server_channel::claims::{ClaimError, has_fence};
-use millrace_server_cluster::recover::{self, Setup};
-pub use millrace_server_cluster::recover::{Loss, Progress, RecoverError, Report};
+use millrace_server_cluster::recover::{self, FirstStart, Setup};
+pub use millrace_server_cluster::recover::{Accepted, Loss, Progress, RecoverError, Report};
 use millrace_server_cluster::zones::redacted;
 use millrace_wal::{LogSettings, Use, WalOptions};
 
@@ -75,18 +75,40 @@ pub(super) async fn refuse_fenced(config: &NodeConfig, env: &Env) -> Result<(), 
     Ok(())
 }
 
+/// Ends the start of a recovered node whose cluster has gone on without it.
+pub(super) async fn refuse_abandoned(
+    config: &NodeConfig,
+    data_dir: Option<&DataDir>,
+    env: &Env,
+) -> Result<(), RecoverError> {
+    let (Some(cluster), Some(data_dir)) = (
+        config.cluster.as_ref().filter(|cluster| !cluster.is_transient()),
+        data_dir,
+    ) else {
+        return Ok(());
+    };
+    let start = FirstStart {
+        metadata_dir: data_dir.metadata(),
+        cluster,
+        store: config.store.as_ref(),
+        express: config.express.as_ref(),
+        env,
+    };
+    start.check().await
+}
+
 impl Recovery {
     pub fn report(&self) -> &Report {
         self.recovery.report()
     }
 
-    /// Fails if records may be lost and that is not accepted.
-    pub fn check(&self, accept_loss: bool) -> Result<(), RecoverError> {
-        self.recovery.check(accept_loss)
+    /// Fails if the report has a finding that is not accepted.
+    pub fn check(&self, accepted: Accepted) -> Result<(), RecoverError> {
+        self.recovery.check(accepted)
     }
 
     /// May be dropped at any point, and begun again with [`look`].
-    pub async fn carry_out(self, accept_loss: bool) -> Result<Report, RecoverError> {
-        self.recovery.carry_out(accept_loss).await
+    pub async fn carry_out(self, accepted: Accepted) -> Result<Report, RecoverError> {
+        self.recovery.carry_out(accepted).await
     }
 }

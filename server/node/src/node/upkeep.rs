@@ -98,6 +98,7 @@ impl Upkeep<'_> {
             own: self.config.own_places(),
             flush_interval: self.config.flush.interval,
             schedule: self.config.backup.clone(),
+            rate: self.config.backup_rate,
         };
         tasks.spawn(runner.run(orders));
     }

@@ -89,6 +89,9 @@ fn remedy(name: &str) -> &'static str {
         "store_refuses" | "zone_refuses" => {
             "Check that the store is reachable, has free space and accepts the credentials. No restart is needed."
         }
+        "store_lost" => {
+            "Do not restart the node. Stop what deletes objects from the store, and restore them or a backup."
+        }
         "zone_foreign" => "Restore the replica store, or replace it with `millrace cluster zones replace`.",
         "zone_lacks" => "Check the log for repair errors. Stop no other node until the repair has finished.",
         "member_silent" => {

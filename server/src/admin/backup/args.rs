@@ -1,5 +1,6 @@
 //! The arguments of `millrace backup`.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -53,6 +54,9 @@ pub enum BackupCommand {
         /// 2026-01-31T12:00:00Z [default: the newest]
         #[arg(long, value_name = "TIME|ID", value_parser = At::parse)]
         at: Option<At>,
+        /// Directory for the temporary copy if TMPDIR is not writable
+        #[arg(long, value_name = "DIR", env = "MILLRACE_DATA_DIR")]
+        data_dir: Option<PathBuf>,
     },
     /// Delete old backups, and the files that no remaining backup needs
     ///
@@ -67,6 +71,9 @@ pub enum BackupCommand {
         /// Print what would be deleted, without deleting anything
         #[arg(long)]
         dry_run: bool,
+        /// Make room in a full target: count --keep from now, and give up backups that are running or were interrupted
+        #[arg(long)]
+        target_full: bool,
     },
 }
 

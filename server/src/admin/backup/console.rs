@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytesize::ByteSize;
+use millrace_api::json::Rfc3339;
 use millrace_api::printable;
 use millrace_server_base::env::Env;
 use millrace_server_cluster::backup::verify::VerifyEvent;
-use millrace_server_node::data_dir::create_private;
+use millrace_server_node::data_dir::{SCRATCH_PREFIX, create_private};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
@@ -96,6 +97,11 @@ pub fn size(bytes: u64) -> String {
     ByteSize::b(bytes).display().iec().to_string()
 }
 
+pub fn time_and_age(at_ms: u64, now_ms: u64) -> String {
+    let age = Duration::from_secs(now_ms.saturating_sub(at_ms) / 1000);
+    format!("{} ({} ago)", Rfc3339(at_ms), humantime::format_duration(age))
+}
+
 /// A number with its noun.
 pub fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
@@ -123,12 +129,13 @@ pub struct Scratch {
 }
 
 impl Scratch {
-    const PREFIX: &str = "millrace-backup-metadata-";
     const LOCK: &str = "lock";
 
-    pub fn new(env: &Env) -> anyhow::Result<Self> {
-        let parent = std::env::temp_dir();
-        Self::under(&parent, env.random_u128()).with_context(|| {
+    /// Under `TMPDIR`, or else in the data directory: in a container, nothing else may be writable.
+    pub fn new(data_dir: Option<&Path>, env: &Env) -> anyhow::Result<Self> {
+        let (parent, nonce) = (std::env::temp_dir(), env.random_u128());
+        let created = Self::under(&parent, nonce).or_else(|error| Self::under(data_dir.ok_or(error)?, nonce));
+        created.with_context(|| {
             format!(
                 "failed to create a directory in {}; set TMPDIR to a writable one",
                 parent.display()
@@ -137,7 +144,7 @@ impl Scratch {
     }
 
     fn under(parent: &Path, nonce: u128) -> io::Result<Self> {
-        let path = parent.join(format!("{}{nonce:032x}", Self::PREFIX));
+        let path = parent.join(format!("{}{nonce:032x}", SCRATCH_PREFIX));
         create_private(&path)?;
         // It gets its name once it is locked, so that no other command takes the directory for abandoned.
         let unnamed = path.join("lock.new");
@@ -146,7 +153,7 @@ impl Scratch {
         fs::rename(unnamed, path.join(Self::LOCK))?;
         let owner = lock.metadata()?.uid();
         for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
-            let is_ours = entry.file_name().to_string_lossy().starts_with(Self::PREFIX)
+            let is_ours = entry.file_name().to_string_lossy().starts_with(SCRATCH_PREFIX)
                 && entry
                     .metadata()
                     .is_ok_and(|found| found.is_dir() && found.uid() == owner);
@@ -178,7 +185,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let running = Scratch::under(dir.path(), 1).unwrap();
         let [killed, other] =
-            [format!("{}2", Scratch::PREFIX), "other".into()].map(|name| dir.path().join(name));
+            [format!("{}2", SCRATCH_PREFIX), "other".into()].map(|name| dir.path().join(name));
         for path in [&killed, &other] {
             fs::create_dir(path).unwrap();
             File::create(path.join(Scratch::LOCK)).unwrap();

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use millrace_api::json::Rfc3339;
 use millrace_server_base::env::Env;
+use millrace_server_cluster::backup::format::BackupId;
 use millrace_server_cluster::zones::redacted;
 use serde_json::json;
 use tokio::time::timeout_at;
@@ -121,6 +122,9 @@ fn progress_line(progress: &pb::BackupProgress) -> String {
 }
 
 fn print(console: &Console, created: &pb::BackupCreated, place: &str) -> anyhow::Result<()> {
+    if BackupId::parse(&created.id).is_some_and(|id| id.number == 1) {
+        console.note("this is the first backup in the target. If you expected earlier ones, check the URL and that the volume is mounted");
+    }
     let object = json!({
         "id": created.id, "node": created.node, "began_at": Rfc3339(created.began_ms), "took_ms": created.took_ms,
         "basins": created.basins, "streams": created.streams, "objects": created.objects,

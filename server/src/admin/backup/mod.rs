@@ -4,7 +4,7 @@ pub mod args;
 pub(super) mod console;
 mod create;
 
-use std::time::Duration;
+use std::path::Path;
 
 use anyhow::{Context, bail};
 use millrace_api::json::Rfc3339;
@@ -18,7 +18,7 @@ use millrace_wal::Use;
 use serde_json::{Value, json};
 
 use self::args::{At, BackupArgs, BackupCommand, Target};
-use self::console::{Console, Scratch, count, size, until_interrupted};
+use self::console::{Console, Scratch, count, size, time_and_age, until_interrupted};
 use super::table::table;
 
 /// Runs the command. `false` if it found a problem in the target.
@@ -36,18 +36,27 @@ pub async fn run(args: BackupArgs, env: Env) -> anyhow::Result<bool> {
         BackupCommand::List { target } => run_list(&target, &env)
             .await
             .with_context(|| redacted(&target.from)),
-        BackupCommand::Verify { target, at } => {
-            let verified =
-                until_interrupted(run_verify(&target, at, &env), "the backup was not fully verified");
+        BackupCommand::Verify { target, at, data_dir } => {
+            let verified = until_interrupted(
+                run_verify(&target, at, data_dir.as_deref(), &env),
+                "the backup was not fully verified",
+            );
             verified.await.with_context(|| redacted(&target.from))
         }
         BackupCommand::Prune {
             target,
             keep,
             dry_run,
+            target_full,
         } => {
+            let options = PruneOptions {
+                keep,
+                now_ms: env.now_ms(),
+                dry_run,
+                is_target_full: target_full,
+            };
             let pruned = until_interrupted(
-                run_prune(&target, keep, dry_run, &env),
+                run_prune(&target, options, &env),
                 "the next prune finishes the work",
             );
             pruned.await.with_context(|| redacted(&target.from))?;
@@ -67,7 +76,12 @@ pub(super) fn open(url: &str, env: &Env) -> anyhow::Result<Archive> {
 }
 
 /// The newest backup, or the one that `at` selects.
-pub(super) async fn choose(archive: &Archive, at: Option<At>, console: &Console) -> anyhow::Result<Manifest> {
+pub(super) async fn choose(
+    archive: &Archive,
+    at: Option<At>,
+    console: &Console,
+    env: &Env,
+) -> anyhow::Result<Manifest> {
     let listing = archive.list().await?;
     let skipped: Vec<String> = listing
         .unreadable
@@ -90,7 +104,7 @@ pub(super) async fn choose(archive: &Archive, at: Option<At>, console: &Console)
     console.note(&format!(
         "using backup {}, which began at {}",
         chosen.id,
-        Rfc3339(chosen.began_ms)
+        time_and_age(chosen.began_ms, env.now_ms())
     ));
     Ok(chosen)
 }
@@ -120,11 +134,16 @@ async fn run_list(target: &Target, env: &Env) -> anyhow::Result<bool> {
     Ok(listing.unreadable.is_empty())
 }
 
-async fn run_verify(target: &Target, at: Option<At>, env: &Env) -> anyhow::Result<bool> {
+async fn run_verify(
+    target: &Target,
+    at: Option<At>,
+    data_dir: Option<&Path>,
+    env: &Env,
+) -> anyhow::Result<bool> {
     let console = Console::new(target.json);
     let archive = open(&target.from, env)?;
-    let backup = choose(&archive, at, &console).await?;
-    let scratch = Scratch::new(env)?;
+    let backup = choose(&archive, at, &console, env).await?;
+    let scratch = Scratch::new(data_dir, env)?;
     let report = |event: VerifyEvent| console.verifying(&event);
     let checked = verify::verify(&archive, &backup, Some(scratch.path()), &report).await?;
     let object = json!({
@@ -149,17 +168,14 @@ async fn run_verify(target: &Target, at: Option<At>, env: &Env) -> anyhow::Resul
     Ok(checked.broken == 0)
 }
 
-async fn run_prune(target: &Target, keep: Duration, dry_run: bool, env: &Env) -> anyhow::Result<()> {
+async fn run_prune(target: &Target, options: PruneOptions, env: &Env) -> anyhow::Result<()> {
+    let dry_run = options.dry_run;
     // Opened for reading first in any case, which refuses a directory that does not exist.
     let mut archive = open(&target.from, env)?;
     if !dry_run {
         archive = Archive::new(env.stores.open_backup(&target.from, Use::Together)?, env);
     }
-    let options = PruneOptions {
-        keep,
-        now_ms: env.now_ms(),
-        dry_run,
-    };
+
     let pruned = prune::prune(&archive, options).await?;
     let mut text = String::new();
     if !pruned.removed.is_empty() {
@@ -175,7 +191,7 @@ async fn run_prune(target: &Target, keep: Duration, dry_run: bool, env: &Env) ->
     );
     if let Some(id) = pruned.waits_for {
         text += &format!(
-            "backup {id} may still be running, so files stay until a prune after the next complete backup\n"
+            "backup {id} may still be running, so files stay until a prune after the next complete backup, or with --target-full\n"
         );
     }
     let removed: Vec<Value> = pruned.removed.iter().map(backup_json).collect();

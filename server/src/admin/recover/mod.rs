@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use clap::{Arg, Args};
 use millrace_server_base::env::Env;
 use millrace_server_node::config::{NodeConfig, Settings};
-use millrace_server_node::node::recover::{self, Report};
+use millrace_server_node::node::recover::{self, Accepted, Report};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -46,6 +46,10 @@ pub struct RecoverArgs {
     /// Recover even if acknowledged records may be lost
     #[arg(long)]
     pub accept_loss: bool,
+
+    /// Recover even if the other nodes may still be running; this stops them for good
+    #[arg(long)]
+    pub accept_live_majority: bool,
     /// Continue from this Express zone alone, because the other two are lost for good
     #[arg(long, value_name = "ZONE", value_parser = clap::value_parser!(u32).range(1..=3))]
     pub zones_from: Option<u32>,
@@ -85,25 +89,29 @@ pub async fn run(args: &RecoverArgs, config: NodeConfig, env: Env) -> anyhow::Re
     };
     let report = recovery.report().clone();
     if !args.json {
-        output::print(&print::findings(&report))?;
+        output::print(&print::findings(&report, env.now_ms()))?;
     }
     if args.dry_run {
         return finish(args, &report, Outcome::DryRun);
     }
-    if let Err(refused) = recovery.check(args.accept_loss) {
+    let accepted = Accepted {
+        loss: args.accept_loss,
+        live_majority: args.accept_live_majority,
+    };
+    if let Err(refused) = recovery.check(accepted) {
         finish(args, &report, Outcome::Refused)?;
         return Err(refused.into());
     }
     if args.yes.is_none() {
         if args.json {
-            output::note(&print::findings(&report));
+            output::note(&print::findings(&report, env.now_ms()));
         }
         ask(&report)?;
     }
     progress
         .lock()
         .note("Fencing the other nodes and rewriting the metadata");
-    let done = recovery.carry_out(args.accept_loss).await;
+    let done = recovery.carry_out(accepted).await;
     progress.lock().clear();
     let done = done?;
     if !args.json && done.losses != report.losses {

@@ -3,9 +3,12 @@
 use std::collections::BTreeSet;
 
 use millrace_api::id::NodeId;
+use millrace_api::json::Rfc3339;
 use millrace_api::printable;
 use millrace_server_node::node::recover::{Loss, Report};
 use serde_json::{Value, json};
+
+use crate::admin::backup::console::time_and_age;
 
 /// Losses that the text lists. The JSON has all.
 const LISTED_MAX: usize = 20;
@@ -25,7 +28,7 @@ pub fn nothing_to_do(as_json: bool) -> String {
     }
 }
 
-pub fn findings(report: &Report) -> String {
+pub fn findings(report: &Report, now_ms: u64) -> String {
     let mut lines = vec![
         format!(
             "Survivor:     node {} of cluster {:?}",
@@ -34,6 +37,10 @@ pub fn findings(report: &Report) -> String {
         format!(
             "Last entry:   term {}, index {}",
             report.last_term, report.last_index
+        ),
+        format!(
+            "State of:     {} or later",
+            time_and_age(report.last_change_ms, now_ms)
         ),
         format!("To fence:     {}", nodes(&report.lost_nodes)),
     ];
@@ -60,6 +67,7 @@ pub fn findings(report: &Report) -> String {
     } else {
         format!("Any changes {changes}.")
     });
+    lines.push("Tokens revoked since then work again, deleted streams return, and security settings are as they were then.".into());
     text(&lines) + &records(report)
 }
 
@@ -102,7 +110,20 @@ pub fn ending(report: &Report, outcome: Outcome) -> String {
     match outcome {
         Outcome::Refused => return String::new(),
         Outcome::DryRun if report.losses.is_empty() => lines.push("Dry run: nothing was changed.".into()),
-        Outcome::DryRun => lines.push("Dry run: nothing was changed. A recovery needs --accept-loss.".into()),
+        Outcome::DryRun => {
+            let flag = |loss: &Loss| {
+                if loss.is_sign_of_life() {
+                    "--accept-live-majority"
+                } else {
+                    "--accept-loss"
+                }
+            };
+            let flags = Vec::from_iter(report.losses.iter().map(flag).collect::<BTreeSet<_>>());
+            lines.push(format!(
+                "Dry run: nothing was changed. A recovery needs {}.",
+                flags.join(" and ")
+            ));
+        }
         Outcome::Recovered => lines.extend(next_steps(report)),
     }
     text(&lines)
@@ -114,6 +135,7 @@ fn next_steps(report: &Report) -> Vec<String> {
          --promote`), and restart any frontends.",
         report.node
     )];
+    lines.push("Until then, this node has the only copy of the metadata.".into());
     for zone in report.zones.iter().filter(|zone| zone.unreadable.is_some()) {
         let zone = zone.zone;
         lines.push(format!(
@@ -123,6 +145,7 @@ fn next_steps(report: &Report) -> Vec<String> {
     let readable = report.zones.iter().filter(|zone| zone.unreadable.is_none());
     if !report.zones.is_empty() && readable.count() < 2 {
         lines.push("Express streams are not served until two zones are in use again.".into());
+        lines.push("Their records may have only one copy until `millrace storage verify` passes.".into());
     }
     if !report.has_shared_store {
         lines.push(
@@ -164,6 +187,7 @@ pub fn json(report: &Report, outcome: Outcome) -> String {
         "cluster": report.cluster,
         "node": report.node.0,
         "last_entry": {"term": report.last_term, "index": report.last_index},
+        "last_change_at": Rfc3339(report.last_change_ms),
         "unconfirmed_entries": report.unconfirmed_entries,
         "behind": report.is_behind,
         "lost_nodes": ids(&report.lost_nodes),

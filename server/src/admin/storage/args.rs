@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 
 use crate::admin::args::ReachArgs;
 
-/// Inspect, verify, clean up and repair stored data
+/// Check a store; inspect, verify, clean up and repair stored data
 ///
 /// `verify` and `sweep` scan everything that a cluster or a standalone node has stored. A running node does
 /// the work and reports progress; select it and connect to it with the same options as for
@@ -22,6 +22,19 @@ pub struct StorageArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum StorageCommand {
+    /// Test whether a store is fit for Millrace, and measure its latency
+    ///
+    /// Runs the check of a node's startup, races creates of the same key, and uploads a large object. Makes about
+    /// 300 requests, writes only under `probe/`, and deletes what it wrote. Needs no node, and is safe on a store
+    /// that is in use. It cannot show that the store keeps data through a power failure.
+    Check {
+        /// Store or backup target, as for `millrace server`: file:///DIR, s3://BUCKET/PREFIX?…
+        url: String,
+        /// Print JSON output
+        #[arg(long)]
+        json: bool,
+    },
+
     /// Print an object's header and its runs or frames, and validate its checksums
     ///
     /// Supports chunks and seals (`wal/…`), segment objects (`segments/…`), store markers (`zone`), claims

@@ -1,6 +1,7 @@
 //! `millrace storage`: prints objects, checks everything, removes orphans, repairs a damaged log.
 
 pub mod args;
+mod check;
 mod print;
 mod repair;
 mod source;
@@ -29,6 +30,7 @@ use crate::admin::pb;
 /// If it did not do all that was asked. The text is for the operator.
 pub async fn run(args: StorageArgs, env: Env) -> anyhow::Result<bool> {
     match args.command {
+        StorageCommand::Check { url, json } => check::run(&url, json, &env).await,
         StorageCommand::Inspect {
             object,
             store,

@@ -189,3 +189,43 @@ async fn the_schedule_reports_a_bad_target_recovers_and_prunes() {
     let newest = target.archive().newest().await.unwrap().unwrap();
     assert_eq!(target.bodies(&newest, &basin, &stream("s")).await, ["one"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_schedule_refuses_a_target_that_has_lost_its_backups_also_after_a_restart() {
+    let (dir, target) = (tempfile::tempdir().unwrap(), Target::new());
+    let scheduled = |settings: &mut Settings| {
+        settings.backup = Some(target.url.clone());
+        settings.backup_every = Some(Duration::from_secs(1));
+    };
+    let (node, _) = with_a_record(dir.path(), scheduled).await;
+    eventually("a backup", async || {
+        node.metric("millrace_backups_total").await > Some(0)
+    })
+    .await;
+    node.stop().await;
+    std::fs::remove_dir_all(target.url.trim_start_matches("file://")).unwrap();
+    let node = Running::start(dir.path(), scheduled).await;
+    eventually("it is noticed", async || {
+        node.backups.trouble().is_some_and(|why| why.contains("are gone"))
+    })
+    .await;
+    assert_eq!(
+        node.backups.create(&target.url).await.unwrap().manifest.id.number,
+        1
+    );
+    eventually("the schedule goes on", async || node.backups.trouble().is_none()).await;
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_keeps_to_its_rate() {
+    let (dir, target) = (tempfile::tempdir().unwrap(), Target::new());
+    let (node, _) = with_a_record(dir.path(), |settings| {
+        settings.backup_rate = Some(bytesize::ByteSize::kib(64));
+    })
+    .await;
+    node.append(&stream("s"), &[&vec![7; 640 << 10]]).await.unwrap();
+    let took = node.backups.create(&target.url).await.unwrap().took;
+    assert!((10..15).contains(&took.as_secs()), "{took:?}");
+    node.stop().await;
+}

@@ -72,6 +72,7 @@ impl Bare {
         let limits = ChannelLimits {
             chunk_bytes: 1 << 20,
             linger: Duration::from_millis(1),
+            strict_linger: false,
             recent_bytes: 1 << 20,
             flush: FlushLimits::default(),
             trims: TrimGrace::NONE,

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use millrace_api::error::ErrorCode;
 use millrace_server_base::error::ServiceError;
-use millrace_wal::MemoryStore;
+use millrace_server_node::config::MetadataMode;
 use millrace_wal::fault::{Cut, Fault, Faults, Op, Rule};
+use millrace_wal::{MemoryStore, ReadRange, ZoneStore};
 
-use crate::cell::{Running, eventually, stream, with_store};
+use crate::cell::{Running, eventually, settings, stream, with_store};
 
 /// A node with the stream `s`.
 async fn start(faults: &Faults, append_timeout: Duration) -> Running {
@@ -103,5 +104,78 @@ async fn answers_lost_after_the_effect_never_double_an_append() {
         assert_eq!(append(&node, "x").await.unwrap(), expected);
     }
     assert_eq!(node.count(&stream("s")).await, 50);
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_without_its_marker_is_reported_but_an_outage_is_not() {
+    let (store, faults) = (Arc::new(MemoryStore::new()), Faults::new(7));
+    let node = Running::in_memory(with_store(store.clone(), &faults), |_| {}).await;
+    let is_lost_later = async || {
+        tokio::time::sleep(Duration::from_secs(35)).await;
+        node.has_condition("store_lost")
+    };
+    faults.cut(Cut::Refusing);
+    assert!(!is_lost_later().await);
+    faults.heal();
+    let marker = store.get("zone", ReadRange::Full).await.unwrap().unwrap();
+    store.delete("zone").await.unwrap();
+    assert!(is_lost_later().await);
+    store.overwrite("zone", marker);
+    assert!(!is_lost_later().await);
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_starts_and_restarts_where_listings_take_over_a_minute() {
+    for metadata in [MetadataMode::Disk, MetadataMode::Store] {
+        let (dir, faults, slow) = (
+            tempfile::tempdir().unwrap(),
+            Faults::new(7),
+            Duration::from_secs(65),
+        );
+        faults.add(
+            Rule::new(Fault::Delay {
+                least: slow,
+                most: slow,
+            })
+            .op(Op::List),
+        );
+        let env = with_store(Arc::new(MemoryStore::new()), &faults);
+        for seq_num in 0..2 {
+            let settings = settings(dir.path(), |settings| {
+                settings.metadata = Some(metadata);
+                settings.store = Some("s3://slow?endpoint=http://127.0.0.1:9".into());
+            });
+            let node = Running::launch_within(15 * slow, settings, env.clone())
+                .await
+                .unwrap();
+            if seq_num == 0 {
+                node.ensure_basin().await;
+                node.create(&stream("s")).await.unwrap();
+            }
+            assert_eq!(append(&node, "one").await.unwrap(), seq_num);
+            node.stop().await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn strict_linger_bounds_the_chunks_of_a_light_load() {
+    let store = Arc::new(MemoryStore::new());
+    let node = Running::in_memory(with_store(store.clone(), &Faults::new(7)), |settings| {
+        settings.linger = Some(Duration::from_secs(1));
+        settings.strict_linger = Some(true);
+    })
+    .await;
+    node.create(&stream("s")).await.unwrap();
+    let chunks = async || store.list("wal/", None, 100).await.unwrap().len();
+    let before = chunks().await;
+    futures::future::join_all((0..50).map(async |at| {
+        tokio::time::sleep(at * Duration::from_millis(100)).await;
+        append(&node, "one").await.unwrap();
+    }))
+    .await;
+    assert_eq!(chunks().await - before, 6);
     node.stop().await;
 }

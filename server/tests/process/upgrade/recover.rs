@@ -11,6 +11,7 @@ use millrace_server_base::env::{BoxedIo, Env, Listener, Network};
 use millrace_server_cluster::zones::location::Location;
 use millrace_server_cluster::zones::relocate::Relocation;
 use millrace_server_node::config::{NodeConfig, Settings};
+use millrace_server_node::node::recover::Accepted;
 use millrace_server_node::node::{Node, recover};
 use millrace_testkit::releases::{self, Release};
 use millrace_testkit::wait::eventually;
@@ -59,8 +60,16 @@ async fn recover_from_the_first_node(release: &Release) {
     };
     let looked = recover::look(&config(1), &alone, Some(1), Arc::new(|_: &str| {})).await;
     let recovery = looked.unwrap().expect("it is one of three voters");
-    assert!(recovery.check(false).is_err(), "two zones are lost");
-    let report = recovery.carry_out(true).await.unwrap();
+    assert!(
+        recovery
+            .check(Accepted {
+                loss: false,
+                ..Accepted::ALL
+            })
+            .is_err(),
+        "two zones are lost"
+    );
+    let report = recovery.carry_out(Accepted::ALL).await.unwrap();
     assert!(report.records > 0, "some were only in chunks");
     let refused = Node::start(config(2), world.env()).await.err().expect("no start");
     assert!(refused.to_string().contains("millrace recover"), "{refused}");

@@ -37,7 +37,7 @@ pub async fn assert_restores(dir: &Path, kept: &Kept, besides: impl AsyncFn(&Run
         let request = Request {
             archive: &archive,
             manifest: &manifest,
-            basin: None,
+            scope: Default::default(),
             scratch: None,
             report: &|_| {},
         };

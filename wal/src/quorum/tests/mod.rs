@@ -617,7 +617,10 @@ async fn reads_and_seals_can_run_in_tasks_of_their_own() {
     );
     assert_eq!(send(cell.wal.delete(&[id(0), id(1)])).await, Ok(()));
     assert_eq!(cell.holds(id(0)).await, 0);
-    send(crate::preflight(&*cell.memory[0], 1))
-        .await
-        .expect("preflight passes");
+    send(crate::preflight(
+        <dyn crate::ZoneStore>::once(&*cell.memory[0]),
+        1,
+    ))
+    .await
+    .expect("preflight passes");
 }

@@ -3,9 +3,10 @@
 use object_store::ClientConfigKey::AllowHttp;
 use object_store::azure::{AzureConfigKey as Key, MicrosoftAzureBuilder};
 
+use super::checksum::Api;
 use super::credentials::from_machine;
 use super::settings::{is_on, last};
-use super::transport::Connector;
+use super::transport::{Connector, StoreConnector};
 use super::{Opened, Purpose, Settings, StoreError, is_in, refused};
 
 /// Where Azure has its storage, in each of its clouds.
@@ -28,22 +29,22 @@ pub(super) fn open(container: &str, settings: &Settings) -> Result<Opened, Store
         Connector::new(endpoint.as_deref(), &mut known, Key::Client(AllowHttp))?
     };
     let client = |purpose| client(container, &known, purpose).with_http_connector(connector.clone());
-    let machine = if asks_machine(&known)? {
-        let client = client(Purpose::Other);
-        Some(from_machine(
-            client.build().map_err(refused)?.credentials(),
-            MISSING,
-        ))
-    } else {
-        None
-    };
+    let asks_machine = asks_machine(&known)?;
+    let mut credentials = client(Purpose::Other)
+        .build()
+        .map_err(refused)?
+        .credentials()
+        .clone();
+    if asks_machine {
+        credentials = from_machine(&credentials, MISSING);
+    }
+    let to_store = StoreConnector(connector.clone(), Api::Azure(credentials.clone()));
     Opened::new(lists_in_order(&known), |purpose| {
-        let client = client(purpose);
-        let client = match &machine {
-            Some(machine) => client.with_credentials(machine.clone()),
-            None => client,
-        };
-        client.build().map_err(refused)
+        let client = client(purpose).with_credentials(credentials.clone());
+        client
+            .with_http_connector(to_store.clone())
+            .build()
+            .map_err(refused)
     })
 }
 

@@ -7,9 +7,10 @@ use object_store::ClientConfigKey::AllowHttp;
 use object_store::StaticCredentialProvider;
 use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder, GoogleConfigKey as Key};
 
+use super::checksum::Api;
 use super::credentials::from_machine;
 use super::settings::{is_on, last};
-use super::transport::Connector;
+use super::transport::{Connector, StoreConnector};
 use super::{Opened, Purpose, Settings, StoreError, is_in, refused};
 
 /// Where Google has its services.
@@ -25,19 +26,22 @@ pub(super) fn open(bucket: &str, settings: &Settings) -> Result<Opened, StoreErr
     let endpoint = last(&known, Key::BaseUrl).map(str::to_owned);
     let connector = Connector::new(endpoint.as_deref(), &mut known, Key::Client(AllowHttp))?;
     let client = |purpose| client(bucket, &known, purpose).with_http_connector(connector.clone());
-    let machine = if asks_machine(&known, settings)? {
-        let client = client(Purpose::Other).build().map_err(refused)?;
-        Some(from_machine(client.credentials(), MISSING))
-    } else {
-        None
-    };
+    let asks_machine = asks_machine(&known, settings)?;
+    let mut credentials = client(Purpose::Other)
+        .build()
+        .map_err(refused)?
+        .credentials()
+        .clone();
+    if asks_machine {
+        credentials = from_machine(&credentials, MISSING);
+    }
+    let to_store = StoreConnector(connector.clone(), Api::Google);
     Opened::new(lists_in_order(&known), |purpose| {
-        let client = client(purpose);
-        let client = match &machine {
-            Some(machine) => client.with_credentials(machine.clone()),
-            None => client,
-        };
-        client.build().map_err(refused)
+        let client = client(purpose).with_credentials(credentials.clone());
+        client
+            .with_http_connector(to_store.clone())
+            .build()
+            .map_err(refused)
     })
 }
 

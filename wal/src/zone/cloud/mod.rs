@@ -3,12 +3,13 @@
 //! [`settings`] reads both. [`s3`], [`gcs`] and [`azure`] decide what follows from them, without asking anybody, and
 //! build the clients.
 
+mod answers;
 mod azure;
+mod checksum;
 mod credentials;
 #[cfg(any(test, feature = "testing"))]
 pub mod documented;
 mod gcs;
-mod honest;
 mod s3;
 #[cfg(any(test, feature = "testing"))]
 mod server;
@@ -24,6 +25,8 @@ use std::time::Duration;
 use object_store::{BackoffConfig, ClientOptions, RetryConfig};
 use url::Url;
 
+pub use self::answers::is_not_found_from_store;
+pub use self::checksum::UploadChecksum;
 use self::settings::Settings;
 use super::{ObjectStoreClients, ObjectStoreOptions, ObjectStoreZone, StoreEnvOptions, StoreError, Uploads};
 

@@ -2,10 +2,12 @@
 
 use object_store::ClientConfigKey::AllowHttp;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, S3ConditionalPut};
+use url::Url;
 
+use super::checksum::Api;
 use super::credentials::from_machine;
 use super::settings::{is_on, last};
-use super::transport::Connector;
+use super::transport::{Connector, StoreConnector};
 use super::{Opened, Purpose, Settings, StoreError, is_in, refused};
 
 /// Where AWS has its services.
@@ -35,19 +37,22 @@ struct Bucket {
 
 pub(super) fn open(bucket: &str, settings: &Settings) -> Result<Opened, StoreError> {
     let bucket = Bucket::new(bucket, settings)?;
-    let machine = if bucket.asks_machine {
-        let client = bucket.client(Purpose::Other).build().map_err(refused)?;
-        Some(from_machine(client.credentials(), MISSING))
-    } else {
-        None
-    };
+    let mut credentials = bucket
+        .client(Purpose::Other)
+        .build()
+        .map_err(refused)?
+        .credentials()
+        .clone();
+    if bucket.asks_machine {
+        credentials = from_machine(&credentials, MISSING);
+    }
+    let to_store = StoreConnector(bucket.connector.clone(), Api::S3(credentials.clone()));
     Opened::new(bucket.lists_in_order(), |purpose| {
-        let client = bucket.client(purpose);
-        let client = match &machine {
-            Some(machine) => client.with_credentials(machine.clone()),
-            None => client,
-        };
-        client.build().map_err(refused)
+        let client = bucket.client(purpose).with_credentials(credentials.clone());
+        client
+            .with_http_connector(to_store.clone())
+            .build()
+            .map_err(refused)
     })
 }
 
@@ -76,11 +81,21 @@ impl Bucket {
             )));
         }
         let connector = Connector::new(endpoint.as_deref(), &mut settings, Key::Client(AllowHttp))?;
+        if is_aws(endpoint.as_deref()) {
+            // Much cheaper than the MD5 that other servers get, which directory buckets do not support.
+            settings.insert(0, (Key::Checksum, "crc64nvme".into()));
+        }
+        // That of a directory bucket follows from its name.
+        let mut endpoint = endpoint.filter(|_| !is_directory);
+        if last(&settings, Key::VirtualHostedStyleRequest).is_some_and(is_on) {
+            endpoint = endpoint
+                .map(|endpoint| virtual_host(&endpoint, name))
+                .transpose()?;
+        }
         Ok(Self {
             name: name.to_owned(),
             is_directory,
-            // That of a directory bucket follows from its name.
-            endpoint: endpoint.filter(|_| !is_directory),
+            endpoint,
             asks_machine: asks_machine(&settings, metadata_disabled)?,
             settings,
             connector: connector.trusting(bundle),
@@ -96,7 +111,7 @@ impl Bucket {
             .with_client_options(purpose.client())
             .with_http_connector(self.connector.clone())
             .with_s3_express(self.is_directory)
-            // Chunks carry CRCs of their own; hashing them once more for the signature costs more than all else.
+            // Uploads have a checksum instead.
             .with_unsigned_payload(true)
             .with_disable_bulk_delete(true);
         let endpoint = self.endpoint.iter().map(|endpoint| (Key::Endpoint, endpoint));
@@ -108,6 +123,25 @@ impl Bucket {
             .with_conditional_put(S3ConditionalPut::ETagMatch)
             .with_retry(purpose.config())
     }
+}
+
+/// The endpoint with the bucket in it. The client library uses it as it is, and without the bucket a server takes the
+/// first part of each key for one.
+fn virtual_host(endpoint: &str, bucket: &str) -> Result<String, StoreError> {
+    let named = Url::parse(endpoint).is_ok_and(|url| {
+        let host = url.domain().unwrap_or_default();
+        (host == bucket && host.contains('.'))
+            || host.starts_with(&format!("{bucket}."))
+            || url.path().trim_matches('/') == bucket
+    });
+    if named {
+        return Ok(endpoint.trim_end_matches('/').to_owned());
+    }
+    // Adding the bucket here would silently move a node that has run with these settings to an empty store.
+    Err(StoreError::Invalid(format!(
+        "with virtual_hosted_style_request=true, the endpoint must name the bucket, as in \
+         https://{bucket}.s3.example.com. Change the endpoint, or remove that setting"
+    )))
 }
 
 /// The session token in the environment, if it belongs to another access key than the one in the URL.
@@ -297,5 +331,30 @@ mod tests {
         assert_eq!(asked(&[mode]).as_deref(), Some(METADATA_IPV6));
         let named = ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://127.0.0.1:9");
         assert_eq!(asked(&[mode, named]).as_deref(), Some("http://127.0.0.1:9"));
+    }
+
+    #[test]
+    fn a_virtual_host_must_name_the_bucket() {
+        let endpoint = |host: &str| {
+            let url = format!("s3://mine/a?virtual_hosted_style_request=true&endpoint=https://{host}");
+            bucket(&url, &[]).ok()?.endpoint
+        };
+        assert_eq!(endpoint("mine.s3.example/").unwrap(), "https://mine.s3.example");
+        for other in ["s3.example", "mine:9000", "mineral.s3.example", "127.0.0.1:9"] {
+            assert_eq!(endpoint(other), None);
+        }
+    }
+
+    #[test]
+    fn aws_gets_a_crc_unless_the_url_names_another_checksum() {
+        let checksum = |url| {
+            bucket(url, &[])
+                .unwrap()
+                .client(Purpose::Create)
+                .get_config_value(&Key::Checksum)
+        };
+        assert_eq!(checksum("s3://a").unwrap(), "crc64nvme");
+        assert_eq!(checksum("s3://a?checksum_algorithm=sha256").unwrap(), "sha256");
+        assert_eq!(checksum("s3://a?endpoint=http://127.0.0.1:9"), None);
     }
 }

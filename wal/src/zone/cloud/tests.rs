@@ -225,7 +225,7 @@ async fn a_bucket_that_keeps_versions_is_noticed() {
 #[tokio::test]
 async fn an_exclusive_store_is_asked_without_conditions() {
     let server = Server::start(|request| match request.method {
-        Method::HEAD => answer(404, ""),
+        Method::GET => refusal(404, "NoSuchKey"),
         _ => answer(200, ""),
     })
     .await;
@@ -233,7 +233,7 @@ async fn an_exclusive_store_is_asked_without_conditions() {
     assert_eq!(store.create(KEY, &payload()).await, Ok(CreateOutcome::Created));
     let requests = server.requests();
     let methods: Vec<_> = requests.iter().map(|request| request.method.clone()).collect();
-    assert_eq!(methods, [Method::HEAD, Method::PUT]);
+    assert_eq!(methods, [Method::GET, Method::PUT]);
     assert!(!requests[1].headers.contains_key("if-none-match"));
     assert!(is_exclusive("s3://bucket?region=x&exclusive=true"));
     assert!(!is_exclusive("s3://bucket?region=x") && !is_exclusive("file:///exclusive=true"));
@@ -249,6 +249,7 @@ async fn deletes_on_azure_go_together() {
             let said = match delete {
                 gone if gone.contains("wal/3") => "404 Not Found",
                 failed if failed.contains("wal/4") => "503 Server Busy",
+denied if denied.contains("wal/5") => "403 Forbidden",
                 _ => "202 Accepted",
             };
             parts += &format!(
@@ -267,6 +268,7 @@ async fn deletes_on_azure_go_together() {
     for (at, deleted) in deleted.into_iter().enumerate() {
         match at {
             4 => assert!(matches!(&deleted, Err(error) if error.retryable()), "{deleted:?}"),
+            5 => assert!(matches!(deleted, Err(StoreError::Denied(_))), "{deleted:?}"),
             _ => assert_eq!(deleted, Ok(()), "{at}"),
         }
     }
@@ -287,4 +289,73 @@ async fn a_group_of_deletes_has_time() {
     .await;
     assert_eq!(server.azure().delete(KEY).await, Ok(()));
     assert_eq!(server.requests().len(), 1);
+}
+
+#[tokio::test]
+async fn a_truncated_listing_without_a_token_is_not_taken_for_all_keys() {
+    let server = Server::start(|_| {
+        answer(
+            200,
+            "<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>",
+        )
+    })
+    .await;
+    assert!(server.s3("").list("wal/", None, 10).await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_listing_may_take_longer_than_a_read() {
+    let tries = AtomicUsize::new(0);
+    let server = Server::start(move |_| {
+        if tries.fetch_add(1, Ordering::Relaxed) > 0 {
+            return refusal(429, "SlowDown");
+        }
+        tokio::task::block_in_place(|| std::thread::sleep(Duration::from_millis(5500)));
+        page(&["wal/1"], "")
+    })
+    .await;
+    assert_eq!(
+        server.s3("").list_sizes("wal/", None, 10).await,
+        Ok(vec![(KEY.into(), 1)])
+    );
+}
+
+#[tokio::test]
+async fn the_checksum_is_signed_and_a_signed_body_stays_signed() {
+    for (further, hash_len) in [("", "UNSIGNED-PAYLOAD".len()), ("&unsigned_payload=false", 64)] {
+        let server = Server::start(|_| answer(200, "")).await;
+        server.s3(further).create(KEY, &payload()).await.unwrap();
+        let headers = &server.requests()[0].headers;
+        let signature = headers["authorization"].to_str().unwrap();
+        assert!(
+            signature.contains("/x/s3/aws4_request, SignedHeaders=content-md5;"),
+            "{signature}"
+        );
+        assert_eq!(headers["x-amz-content-sha256"].len(), hash_len);
+    }
+}
+
+#[tokio::test]
+async fn a_full_store_is_recognized() {
+    assert!(
+        created(|| refusal(507, "XMinioStorageFull"))
+            .await
+            .unwrap_err()
+            .is_full()
+    );
+    assert!(
+        created(|| refusal(403, "QuotaExceeded"))
+            .await
+            .unwrap_err()
+            .is_full()
+    );
+}
+
+#[tokio::test]
+async fn a_denied_listing_is_not_waited_for() {
+    let server = Server::start(|_| refusal(403, "AccessDenied")).await;
+    assert!(matches!(
+        server.s3("").list("", None, 1).await,
+        Err(StoreError::Denied(_))
+    ));
 }

@@ -5,7 +5,8 @@ use object_store::{Certificate, ClientConfigKey, ClientOptions, Error};
 use url::Url;
 
 use super::StoreError;
-use super::honest::Honest;
+use super::answers::CheckedAnswers;
+use super::checksum::{Api, Checksummed};
 use super::settings::{is_on, last};
 
 /// The `store` of the error for a machine without CA certificates. Its text has no secret in it.
@@ -82,7 +83,18 @@ impl HttpConnector for Connector {
                 client
             }
         };
-        Ok(HttpClient::new(Honest(client)))
+        Ok(client)
+    }
+}
+
+/// Makes the clients that talk to the store itself, and not to a credential service.
+#[derive(Debug, Clone)]
+pub(super) struct StoreConnector(pub Connector, pub Api);
+
+impl HttpConnector for StoreConnector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let client = HttpClient::new(CheckedAnswers(self.0.connect(options)?));
+        Ok(HttpClient::new(Checksummed(client, self.1.clone())))
     }
 }
 
@@ -209,8 +221,7 @@ mod tests {
         });
         let url = format!("{S3}&endpoint=https://{address}&disable_system_certificates=true");
         let store = open_url(&url, &options(&[])).unwrap();
-        let error = preflight(&*store, 1).await.unwrap_err();
-        assert!(!error.retryable(), "{error}");
+        let error = preflight(store.at_startup("test"), 1).await.unwrap_err();
         assert!(error.to_string().contains("use http://"), "{error}");
         assert!(matches!(error, PreflightError::Store(error) if error.retryable()));
     }

@@ -32,7 +32,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::buffer::spare_capacity;
-use rustix::fs::{AtFlags, Mode, OFlags, fdatasync, fsync, mkdirat, openat, unlinkat};
+use rustix::fs::{AtFlags, Mode, OFlags, fdatasync, fstat, fsync, mkdirat, openat, stat, statat, unlinkat};
 use rustix::io::{Errno, pread};
 use temp::TempFiles;
 
@@ -181,7 +181,25 @@ impl ZoneStore for LocalStore {
         check_prefix(prefix)?;
         let after = after.map(str::to_owned);
         self.run(prefix, move |inner, prefix| {
-            list::list(&inner.root, prefix, after.as_deref(), limit).map_err(|error| explain(&prefix, error))
+            inner.list(prefix, after.as_deref(), limit)
+        })
+        .await
+    }
+
+    async fn list_sizes(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        limit: usize,
+    ) -> Result<Vec<(String, u64)>, StoreError> {
+        let keys = self.list(prefix, after, limit).await?;
+        self.run(prefix, move |inner, _| {
+            let sized = |key: String| match statat(&inner.root_fd, &key, AtFlags::SYMLINK_NOFOLLOW) {
+                Ok(file) => Ok((key, file.st_size as u64)),
+                Err(Errno::NOENT) => Ok((key, 0)),
+                Err(error) => Err(explain(&key, error.into())),
+            };
+            keys.into_iter().map(sized).collect()
         })
         .await
     }
@@ -193,6 +211,18 @@ impl ZoneStore for LocalStore {
 }
 
 impl Inner {
+    /// Listings go by path, so they prove nothing once the path leads to another directory than the open one.
+    fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
+        let keys = list::list(&self.root, prefix, after, limit).map_err(|error| explain(&prefix, error))?;
+        match (fstat(&self.root_fd), stat(&self.root)) {
+            (Ok(open), Ok(named)) if (open.st_dev, open.st_ino) == (named.st_dev, named.st_ino) => Ok(keys),
+            _ => Err(StoreError::Retry(format!(
+                "{} was moved, removed or unmounted",
+                self.root.display()
+            ))),
+        }
+    }
+
     fn create(&self, key: &str, payload: &Payload) -> Result<CreateOutcome, StoreError> {
         let (dir_key, name) = split(key);
         let failed = |error: io::Error| {
@@ -416,7 +446,7 @@ fn read_at(file: &File, range: Range<u64>) -> io::Result<Bytes> {
 }
 
 /// New directories are for their owner alone. Existing ones keep their mode.
-pub(super) fn create_dir_durably(path: &Path) -> io::Result<()> {
+pub fn create_dir_durably(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }
@@ -438,6 +468,7 @@ pub(super) fn explain(what: &dyn std::fmt::Display, error: io::Error) -> StoreEr
         Some(Errno::ACCESS | Errno::PERM | Errno::ROFS) => StoreError::Denied(message),
         Some(Errno::NOTDIR | Errno::ISDIR | Errno::NAMETOOLONG | Errno::LOOP) => StoreError::Invalid(message),
         Some(Errno::IO) => StoreError::Corrupt(message),
+        Some(Errno::NOSPC | Errno::DQUOT) => StoreError::full(&message),
         Some(Errno::OPNOTSUPP | Errno::NOSYS) => {
             StoreError::misconfigured(&format!("{message}; use another file system"))
         }

@@ -128,12 +128,12 @@ async fn after_a_failed_sync_nothing_is_promised_any_more() {
 #[test]
 fn a_file_system_without_hard_links_ends_a_start() {
     for errno in [Errno::OPNOTSUPP, Errno::NOSYS, Errno::PERM, Errno::XDEV] {
-        let error = crate::zone::PreflightError::from(no_hard_links(Path::new("/mnt"), errno));
-        assert!(!error.retryable(), "{error}");
+        let error = no_hard_links(Path::new("/mnt"), errno);
+        assert!(!error.retryable() || error.is_misconfigured(), "{error}");
         assert!(error.to_string().contains("hard links"), "{error}");
     }
-    let full = crate::zone::PreflightError::from(explain(&"key", Errno::NOSPC.into()));
-    assert!(full.retryable());
+    let full = explain(&"key", Errno::NOSPC.into());
+    assert!(full.retryable() && full.is_full());
 }
 
 #[test]
@@ -153,4 +153,17 @@ fn a_new_store_is_for_its_owner_and_an_existing_directory_keeps_its_mode() {
     let existing = LocalStore::open(dir.path(), Blocking::Inline).expect("a store");
     existing.create_now("wal/1/1", &payload("x")).expect("created");
     assert_eq!([mode("new"), mode("."), mode("wal")], [0o700, 0o755, 0o700]);
+}
+
+#[tokio::test]
+async fn a_directory_that_has_vanished_is_not_listed_as_empty() {
+    let dir = tempfile::tempdir().unwrap();
+    let root = dir.path().join("store");
+    let store = LocalStore::open(&root, Blocking::Inline).unwrap();
+    store.upload("a/b", &Bytes::from("four").into()).await.unwrap();
+    assert_eq!(store.list_sizes("a/", None, 9).await, Ok(vec![("a/b".into(), 4)]));
+    std::fs::rename(&root, dir.path().join("elsewhere")).unwrap();
+    assert!(store.list("a/", None, 9).await.is_err());
+    std::fs::create_dir(&root).unwrap();
+    assert!(store.list("a/", None, 9).await.is_err());
 }

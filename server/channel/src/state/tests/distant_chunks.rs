@@ -14,6 +14,7 @@ fn forgetful() -> Channel {
     let mut channel = Channel::with_limits(ChannelLimits {
         chunk_bytes: 1 << 20,
         linger: Duration::ZERO,
+        strict_linger: false,
         recent_bytes: 0,
         flush: FlushLimits::default(),
         trims: TrimGrace::NONE,
@@ -130,6 +131,7 @@ fn a_distant_chunk_that_is_in_memory_is_not_the_end() {
     let mut channel = Channel::with_limits(ChannelLimits {
         chunk_bytes: 1 << 20,
         linger: Duration::ZERO,
+        strict_linger: false,
         recent_bytes: 900,
         flush: none_waits(),
         trims: TrimGrace::NONE,

@@ -14,6 +14,7 @@ pub(super) fn forgetful(unflushed_bytes_max: u64) -> Channel {
     Channel::with_limits(ChannelLimits {
         chunk_bytes: 1 << 20,
         linger: Duration::ZERO,
+        strict_linger: false,
         recent_bytes: 0,
         flush: FlushLimits {
             bytes: 1000,

@@ -9,6 +9,7 @@ fn opened(importing: bool) -> Channel {
     let mut channel = Channel::without_streams(ChannelLimits {
         chunk_bytes: 1 << 20,
         linger: Duration::ZERO,
+        strict_linger: false,
         recent_bytes: 1 << 20,
         flush: FlushLimits::default(),
         trims: TrimGrace {

@@ -57,6 +57,7 @@ impl Channel {
         let limits = ChannelLimits {
             chunk_bytes: 1 << 20,
             linger: Duration::from_millis(5),
+            strict_linger: false,
             recent_bytes: 1 << 20,
             flush: FlushLimits::default(),
             trims: TrimGrace::NONE,
@@ -277,10 +278,27 @@ fn chunk_is_written_at_once_when_idle_and_at_linger_otherwise() {
 }
 
 #[test]
+fn strict_linger_spaces_the_chunks_of_an_idle_channel() {
+    for (is_strict, wait_ms) in [(false, 0), (true, 3)] {
+        let mut channel = Channel::new();
+        channel.state.limits.strict_linger = is_strict;
+        for (pause_ms, wait_ms) in [(0, 0), (2, wait_ms), (9, 0)] {
+            channel.now += Duration::from_millis(pause_ms);
+            let (_answer, slot) = (channel.append(one("a")), channel.state.pipeline.next_slot);
+            channel.now += Duration::from_millis(wait_ms);
+            assert_eq!(channel.state.write_deadline(), Some(channel.now));
+            assert!(channel.state.next_chunk(channel.now).is_some());
+            channel.durable(slot);
+        }
+    }
+}
+
+#[test]
 fn full_chunks_wait_for_slots_in_order() {
     let limits = ChannelLimits {
         chunk_bytes: 1,
         linger: Duration::from_secs(1),
+        strict_linger: false,
         recent_bytes: 1 << 20,
         flush: FlushLimits::default(),
         trims: TrimGrace::NONE,
@@ -394,6 +412,7 @@ fn a_follower_gets_a_batch_that_trims_itself_and_so_does_who_comes_a_moment_late
     let mut channel = Channel::with_limits(ChannelLimits {
         chunk_bytes: 1 << 20,
         linger: Duration::from_millis(5),
+        strict_linger: false,
         recent_bytes: 1 << 20,
         flush: FlushLimits::default(),
         trims: grace,
@@ -646,6 +665,7 @@ fn evicted_frames_are_found_in_chunks_and_memory_takes_over_without_gap() {
     let limits = ChannelLimits {
         chunk_bytes: 1 << 20,
         linger: Duration::ZERO,
+        strict_linger: false,
         recent_bytes: 1500,
         flush: none_waits(),
         trims: TrimGrace::NONE,

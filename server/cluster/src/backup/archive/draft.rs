@@ -7,17 +7,16 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use millrace_api::bug::{Bug, planted};
 use millrace_raft::query::View;
 use millrace_raft::state::keys::{Family, key_after};
 use millrace_raft::state::kv::Read;
 use millrace_raft::version::Version;
-use millrace_wal::{Payload, StoreError};
+use millrace_wal::{Payload, StoreError, preflight};
 use parking_lot::Mutex;
 use tokio::task::coop::consume_budget;
 
-use super::requests::{check_fit, patiently};
-use super::{Archive, ArchiveError, Outcome, REQUESTS};
+use super::reuse::Reusable;
+use super::{Archive, ArchiveError, Outcome, Pace, REQUESTS};
 use crate::backup::format::{
     BackupId, CELL_KEY, Content, Control, Cutter, FileKey, Manifest, Name, OBJECTS_SECTION, ObjectRef, Part,
     PartHash,
@@ -25,8 +24,6 @@ use crate::backup::format::{
 
 /// Rows that are read at a time.
 const PAGE: usize = if cfg!(test) { 2 } else { 256 };
-/// Keys that are looked at to see whether a target is empty.
-const FIRST_KEYS: usize = 100;
 
 /// A backup that is being written. If it is dropped, the next backup reuses its files.
 pub struct Draft {
@@ -34,8 +31,8 @@ pub struct Draft {
     id: BackupId,
     cell: u128,
     began_ms: u64,
-    /// Files that exist, and that no prune deletes while this backup can still complete.
-    present: Mutex<BTreeSet<Name>>,
+    present: Mutex<Reusable>,
+    pace: Pace,
 }
 
 /// Metadata rows that are in the target.
@@ -55,7 +52,16 @@ impl Archive {
     /// Begins a backup of this cell. Refuses a target that holds anything but backups of the same cell.
     pub async fn begin(&self, cell: u128, began_ms: u64) -> Result<Draft, ArchiveError> {
         self.claim(cell).await?;
-        let controls = self.controls().await?;
+        let mut controls = self.controls().await?;
+        let fences = self.new_fences(&controls)?;
+        for node in &fences {
+            self.create(&Control::Fenced(*node).to_string(), Content::Tombstone)
+                .await?;
+        }
+        if !fences.is_empty() {
+            // This backup must come after any that lost nodes began before they could see the fences.
+            controls = self.controls().await?;
+        }
         let last = controls.started.last().max(controls.manifests.last());
         let id = BackupId {
             number: last.map_or(0, |id| id.number).saturating_add(1),
@@ -67,8 +73,9 @@ impl Archive {
             cell,
             began_ms,
             present: Mutex::default(),
+            pace: Pace::new(self.writer.rate),
         };
-        match self.start(id, began_ms).await {
+        match self.start(id, began_ms, &draft.pace).await {
             Ok(present) => Ok(Draft {
                 present: Mutex::new(present),
                 ..draft
@@ -81,24 +88,12 @@ impl Archive {
     }
 
     /// Returns the files that the backup can count on. The order of the three steps matters: see `prune`.
-    async fn start(&self, id: BackupId, began_ms: u64) -> Result<BTreeSet<Name>, ArchiveError> {
+    async fn start(&self, id: BackupId, began_ms: u64, pace: &Pace) -> Result<Reusable, ArchiveError> {
         let marker = Control::Started(id).to_string();
         self.create(&marker, Content::Started { began_ms }).await?;
-        let mut condemned = BTreeSet::new();
-        for prune in self.controls().await?.prunes {
-            condemned.extend(self.condemned(prune).await?);
-        }
-        if planted(Bug::BackupTrustsCondemned) {
-            condemned.clear();
-        }
-        let mut present = BTreeSet::new();
-        let note = |file: FileKey| {
-            if !condemned.contains(&file) {
-                present.insert(file.name);
-            }
-        };
-        self.for_each_file(note).await?;
-        Ok(present)
+        let controls = self.controls().await?;
+        self.new_fences(&controls)?;
+        Reusable::find(self, controls.prunes, began_ms, pace).await
     }
 
     async fn claim(&self, cell: u128) -> Result<(), ArchiveError> {
@@ -112,8 +107,11 @@ impl Archive {
             }
             Some(_) => {}
             None => {
-                let keys = patiently(0, || self.store.list("", None, FIRST_KEYS)).await?;
-                let stray = keys.into_iter().find(|key| !key.starts_with("probe/"));
+                let stray = self
+                    .store
+                    .retrying()
+                    .find("", |key| !key.starts_with("probe/"))
+                    .await?;
                 // Another first backup may have begun meanwhile.
                 if let Some(key) = stray
                     && !self.is_claimed_by(cell).await?
@@ -123,7 +121,7 @@ impl Archive {
             }
         }
         // Tombstones need conditional creates.
-        check_fit(&*self.store, &*self.ambient).await?;
+        preflight(self.store.retrying(), self.ambient.random_u128()).await?;
         self.create(CELL_KEY, Content::Cell(cell)).await?;
         if self.is_claimed_by(cell).await? {
             Ok(())
@@ -150,7 +148,17 @@ impl Draft {
 
     /// Whether the object need not be copied.
     pub fn has(&self, object: &ObjectRef) -> bool {
-        self.present.lock().contains(&Name::Object(*object))
+        self.present.lock().has(Name::Object(*object), object.len)
+    }
+
+    /// Waits until the rate limit allows this many more bytes.
+    pub async fn admit(&self, bytes: u64) {
+        self.pace.admit(bytes).await;
+    }
+
+    /// A damaged file of earlier backups that this one has not replaced.
+    pub fn unrepaired(&self) -> Option<FileKey> {
+        self.present.lock().unrepaired().next()
     }
 
     /// Checks an object and stores it.
@@ -202,7 +210,7 @@ impl Draft {
 
     /// Completes the backup. `objects` are all that the rows and their chain indexes name.
     pub async fn commit(
-        self,
+        &self,
         rows: StoredRows,
         objects: BTreeSet<ObjectRef>,
         finished_ms: u64,
@@ -214,6 +222,10 @@ impl Draft {
                 return Err(error);
             }
         };
+        // The oldest file, and the first that a lifecycle rule takes.
+        if !self.archive.is_claimed_by(self.cell).await? {
+            return Err(ArchiveError::Vanished);
+        }
         let manifest = Manifest {
             id: self.id,
             cell: self.cell,
@@ -232,11 +244,12 @@ impl Draft {
         let key = Control::Manifest(self.id).to_string();
         let payload = Payload::from(Content::Manifest(manifest.clone()).encode().0);
         let attempts = AtomicU32::new(0);
-        patiently(payload.len(), || {
+        let store = self.archive.store.retrying().sized(payload.len());
+        let created = store.run(|store| {
             attempts.fetch_add(1, Ordering::Relaxed);
-            self.archive.create_once(&key, &payload)
-        })
-        .await?;
+            store.once().create(&key, &payload)
+        });
+        created.await?;
         let Outcome::Complete(_) = self.archive.outcome(self.id).await? else {
             return Err(ArchiveError::Abandoned);
         };
@@ -245,11 +258,18 @@ impl Draft {
         if attempts.into_inner() == 1 {
             self.remove_marker().await;
         }
+        // A later backup that does not read them would count on them.
+        let replaced = self.present.lock().replaced();
+        for file in replaced {
+            if let Err(error) = self.archive.delete(file.to_string()).await {
+                tracing::info!(%file, %error, "failed to delete a damaged backup file that has a new copy");
+            }
+        }
         Ok(manifest)
     }
 
     /// Gives the backup up, so that prunes need not wait for it.
-    pub async fn abort(self) {
+    pub async fn abort(&self) {
         self.remove_marker().await;
     }
 
@@ -279,17 +299,16 @@ impl Draft {
     /// Each attempt has its own key, so that a late one cannot bring back a file that a prune has deleted.
     async fn upload(&self, name: Name, bytes: Bytes) -> Result<(), StoreError> {
         let (archive, payload) = (&self.archive, &Payload::from(bytes));
-        patiently(payload.len(), move || {
-            let copy = archive.random();
-            async move {
-                archive
-                    .store
-                    .upload(&FileKey { name, copy }.to_string(), payload)
-                    .await
+        let uploaded = archive.store.retrying().sized(payload.len()).run(move |store| {
+            let key = FileKey {
+                name,
+                copy: archive.random(),
             }
-        })
-        .await?;
-        self.present.lock().insert(name);
+            .to_string();
+            async move { store.upload(&key, payload).await }
+        });
+        uploaded.await?;
+        self.present.lock().add(name, payload.len());
         Ok(())
     }
 }
@@ -322,11 +341,14 @@ impl<'a> Parts<'a> {
         self.hashes.push(hash);
         self.bytes += bytes.len() as u64;
         let (draft, name) = (self.draft, Name::Part(hash));
-        if draft.present.lock().contains(&name) {
+        if draft.present.lock().has(name, bytes.len() as u64) {
             return Ok(());
         }
         self.written_bytes += bytes.len() as u64;
-        self.uploads.push(Box::pin(draft.upload(name, bytes)));
+        self.uploads.push(Box::pin(async move {
+            draft.admit(bytes.len() as u64).await;
+            draft.upload(name, bytes).await
+        }));
         if self.uploads.len() >= REQUESTS {
             self.uploads.try_next().await?;
         }

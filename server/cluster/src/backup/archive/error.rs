@@ -1,12 +1,13 @@
 //! Why a backup target cannot be read or written.
 
+use millrace_api::id::NodeId;
 use millrace_api::json::Rfc3339;
 use millrace_api::segment::SegmentObjectId;
 use millrace_raft::error::{MetaError, StoreError as StateError};
 use millrace_wal::StoreError;
 use millrace_wal::zone::PreflightError;
 
-use crate::backup::format::{FormatError, Name};
+use crate::backup::format::{BackupId, FormatError, Name};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
@@ -48,11 +49,34 @@ pub enum ArchiveError {
          another"
     )]
     Abandoned,
+    #[error(
+        "the target belongs to a cluster from which `millrace recover` has removed node {0}, and this node is not \
+         part of that cluster. Stop this node. If that recovery was abandoned, use another directory or prefix"
+    )]
+    Fenced(NodeId),
+    #[error(
+        "the earlier backups are gone from the target. Check that its volume is mounted and that nothing deletes its \
+         files. To start over there, run `millrace backup create`"
+    )]
+    Vanished,
+    #[error(
+        "cannot tell what backup {id} needs; to give it up, delete backups/{id}.manifest. Cause: {cause}"
+    )]
+    Unlisted { id: BackupId, cause: Box<ArchiveError> },
     #[error("object {id} is corrupt in the cell's store: {why}. Run `millrace storage verify`")]
     BadSource { id: SegmentObjectId, why: String },
 }
 
 impl ArchiveError {
+    pub fn is_full(&self) -> bool {
+        matches!(self, Self::Store(error) if error.is_full())
+    }
+
+    /// Whether a file is damaged or missing.
+    pub fn is_bad_file(&self) -> bool {
+        matches!(self, Self::Damaged { .. } | Self::Missing { .. })
+    }
+
     /// No copy with this name exists.
     pub(in crate::backup) fn missing(name: Name) -> Self {
         Self::Missing {

@@ -9,7 +9,6 @@ use millrace_wal::segment::Manifest as ChainIndex;
 use millrace_wal::{ReadRange, StoreError, verify_object};
 use tokio::task::coop::consume_budget;
 
-use super::requests::{Pages, patiently};
 use super::{Archive, ArchiveError, REQUESTS};
 use crate::backup::format::{
     Content, FileKey, Manifest, Name, OBJECTS_PREFIX, OBJECTS_SECTION, ObjectRef, PARTS_PREFIX, Part,
@@ -26,7 +25,7 @@ impl Files {
     pub async fn list(archive: &Archive) -> Result<Self, StoreError> {
         let mut keys = BTreeSet::new();
         archive
-            .for_each_file(|file| {
+            .for_each_file(|file, _| {
                 keys.insert(file);
             })
             .await?;
@@ -40,44 +39,58 @@ impl Files {
         self.keys.range(FileKey::copies(name)).copied().collect()
     }
 
-    /// Reads the first copy that still exists: a prune may have deleted one that it condemned earlier. Checks nothing.
-    pub async fn get(
-        &self,
-        object: ObjectRef,
-        range: ReadRange,
-    ) -> Result<Option<(FileKey, Bytes)>, StoreError> {
-        for file in self.copies(Name::Object(object)) {
-            let key = file.to_string();
-            let found = patiently(object.len, || self.archive.store.get(&key, range.clone())).await?;
-            if let Some(bytes) = found {
-                return Ok(Some((file, bytes)));
+    /// Reads from the first intact copy. Checks nothing if there is only one.
+    pub async fn get(&self, object: ObjectRef, range: ReadRange) -> Result<Option<Bytes>, StoreError> {
+        let copies = self.copies(Name::Object(object));
+        if copies.len() > 1 {
+            match self.object(object).await {
+                Ok(bytes) => {
+                    let range = range.within(object.len);
+                    return Ok(Some(bytes.slice(range.start as usize..range.end as usize)));
+                }
+                Err(ArchiveError::Store(error)) => return Err(error),
+                // The caller finds out what is wrong.
+                Err(_) => {}
             }
         }
-        Ok(None)
+        let Some(file) = copies.first() else {
+            return Ok(None);
+        };
+        self.archive
+            .store
+            .retrying()
+            .sized(object.len)
+            .get(&file.to_string(), range)
+            .await
     }
 
     /// Reads a whole object and checks it.
     pub async fn object(&self, object: ObjectRef) -> Result<Bytes, ArchiveError> {
-        // One byte more, to see that it ends there.
-        let found = self
-            .get(object, ReadRange::Range(0..object.len.saturating_add(1)))
-            .await?;
-        let (file, bytes) = found.ok_or_else(|| ArchiveError::missing(Name::Object(object)))?;
-        match self.archive.fault(object, bytes.clone()).await? {
-            None => Ok(bytes),
-            Some(why) => Err(ArchiveError::damaged(file, why)),
-        }
+        self.first_intact(Name::Object(object), |file| {
+            self.archive.read_object(file, object)
+        })
+        .await
     }
 
     pub async fn part(&self, hash: PartHash) -> Result<Part, ArchiveError> {
-        for file in self.copies(Name::Part(hash)) {
-            match self.archive.read(&file.to_string()).await? {
-                Some((Content::Part(part), found)) if found == hash => return Ok(part),
-                Some(_) => return Err(ArchiveError::misplaced(file)),
-                None => {}
+        self.first_intact(Name::Part(hash), |file| self.archive.read_part(file, hash))
+            .await
+    }
+
+    /// A copy may be damaged, or deleted by a prune that condemned it earlier.
+    async fn first_intact<T, F>(&self, name: Name, read: impl Fn(FileKey) -> F) -> Result<T, ArchiveError>
+    where
+        F: Future<Output = Result<T, ArchiveError>>,
+    {
+        let mut failure = ArchiveError::missing(name);
+        for file in self.copies(name) {
+            match read(file).await {
+                Err(ArchiveError::Missing { .. }) => {}
+                Err(error @ ArchiveError::Damaged { .. }) => failure = error,
+                done => return done,
             }
         }
-        Err(ArchiveError::missing(Name::Part(hash)))
+        Err(failure)
     }
 
     /// The objects that these parts of a manifest list.
@@ -93,14 +106,47 @@ impl Files {
 }
 
 impl Archive {
-    /// Lists the objects and parts, without keeping them in memory.
-    pub(super) async fn for_each_file(&self, mut each: impl FnMut(FileKey)) -> Result<(), StoreError> {
+    pub(super) async fn read_object(&self, file: FileKey, object: ObjectRef) -> Result<Bytes, ArchiveError> {
+        // One byte more, to see that it ends there.
+        let range = ReadRange::Range(0..object.len.saturating_add(1));
+        let bytes = match self
+            .store
+            .retrying()
+            .sized(object.len)
+            .get(&file.to_string(), range)
+            .await
+        {
+            Err(StoreError::Corrupt(why)) => return Err(ArchiveError::damaged(file, why)),
+            found => found?.ok_or_else(|| ArchiveError::missing(file.name))?,
+        };
+        match self.fault(object, bytes.clone()).await? {
+            None => Ok(bytes),
+            Some(why) => Err(ArchiveError::damaged(file, why)),
+        }
+    }
+
+    pub(super) async fn read_part(&self, file: FileKey, hash: PartHash) -> Result<Part, ArchiveError> {
+        let found = match self.read(&file.to_string()).await {
+            Err(ArchiveError::Store(StoreError::Corrupt(why))) => {
+                return Err(ArchiveError::damaged(file, why));
+            }
+            found => found?,
+        };
+        match found {
+            Some((Content::Part(part), found)) if found == hash => Ok(part),
+            Some(_) => Err(ArchiveError::misplaced(file)),
+            None => Err(ArchiveError::missing(file.name)),
+        }
+    }
+
+    /// Lists the objects and parts with their sizes, without keeping them in memory.
+    pub(super) async fn for_each_file(&self, mut each: impl FnMut(FileKey, u64)) -> Result<(), StoreError> {
         for prefix in [OBJECTS_PREFIX, PARTS_PREFIX] {
-            let mut pages = Pages::new(&*self.store, prefix);
-            while let Some(page) = pages.next_page().await? {
-                for key in page {
+            let mut pages = self.store.retrying().pages(prefix, None);
+            while let Some(page) = pages.next_sizes().await? {
+                for (key, size) in page {
                     if let Some(file) = FileKey::parse(&key) {
-                        each(file);
+                        each(file, size);
                     }
                     consume_budget().await;
                 }

@@ -4,7 +4,8 @@
 mod draft;
 mod error;
 pub(super) mod files;
-pub(super) mod requests;
+mod pace;
+mod reuse;
 #[cfg(test)]
 pub(super) mod tests;
 
@@ -12,15 +13,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::stream::{self, StreamExt};
+use millrace_api::id::NodeId;
 use millrace_raft::group::Blocking;
 use millrace_raft::version::Version;
-use millrace_wal::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore};
+use millrace_wal::{Payload, ReadRange, StoreError, ZoneStore};
 
 pub use self::draft::{Draft, StoredRows};
 pub use self::error::ArchiveError;
 use millrace_server_base::env::{Ambient, Env};
 
-use self::requests::{Pages, patiently};
+use self::pace::Pace;
+use super::Schedule;
 use super::format::{BackupId, CONTROL_PREFIX, Content, Control, FileKey, Manifest, PartHash};
 
 /// Small files that are read, written or deleted at a time.
@@ -36,6 +39,18 @@ pub struct Archive {
     pub(super) blocking: Blocking,
     /// The newest cluster version whose rows this release can read.
     pub(super) knows: Version,
+    writer: Writer,
+}
+
+/// The node that writes backups to a target.
+#[derive(Clone, Default)]
+pub struct Writer {
+    /// The nodes that forced recoveries have removed from its cluster.
+    pub fenced: BTreeSet<NodeId>,
+    /// Bytes per second that a backup may copy and check.
+    pub rate: Option<u64>,
+    /// `None` unless this is the scheduled target.
+    pub schedule: Option<Schedule>,
 }
 
 /// The backups in a target.
@@ -56,6 +71,7 @@ pub(super) struct Controls {
     /// Tombstones included.
     pub manifests: BTreeSet<BackupId>,
     pub prunes: BTreeSet<u64>,
+    pub fenced: BTreeSet<NodeId>,
 }
 
 /// What is under the key of a manifest.
@@ -72,6 +88,20 @@ impl Archive {
             ambient: env.ambient.clone(),
             blocking: env.blocking,
             knows: env.release.version_max,
+            writer: Writer::default(),
+        }
+    }
+
+    pub fn written_by(self, writer: Writer) -> Self {
+        Self { writer, ..self }
+    }
+
+    /// The writer's fences that the target lacks. Fails if it has one that the writer lacks: lost nodes that run again have
+    /// the same cell ID as the recovered cluster, and would replace its backups.
+    pub(super) fn new_fences(&self, controls: &Controls) -> Result<Vec<NodeId>, ArchiveError> {
+        match controls.fenced.difference(&self.writer.fenced).next() {
+            Some(node) => Err(ArchiveError::Fenced(*node)),
+            None => Ok(self.writer.fenced.difference(&controls.fenced).copied().collect()),
         }
     }
 
@@ -81,7 +111,11 @@ impl Archive {
         let ids: Vec<BackupId> = controls.manifests.union(&controls.started).copied().collect();
         let reads = stream::iter(ids).map(|id| async move { (id, self.outcome(id).await) });
         let outcomes: Vec<_> = reads.buffered(REQUESTS).collect().await;
+        let mut vanished = None;
         for (id, outcome) in outcomes {
+            if matches!(outcome, Ok(Outcome::Absent)) && controls.manifests.contains(&id) {
+                vanished = Some(id);
+            }
             match outcome {
                 Ok(Outcome::Complete(manifest)) => listing.backups.push(*manifest),
                 Ok(Outcome::Abandoned) => {}
@@ -92,6 +126,13 @@ impl Archive {
                 Err(error) if is_unreadable(&error) => listing.unreadable.push((id, error)),
                 Err(error) => return Err(error),
             }
+        }
+        // A prune removes only older backups. Without the newest, a caller would silently take one of those.
+        if let Some(id) = vanished.filter(|id| listing.backups.last().is_none_or(|newest| newest.id < *id)) {
+            return Err(StoreError::Retry(format!(
+                "backup {id} was listed, but its manifest is gone; try again"
+            ))
+            .into());
         }
         Ok(listing)
     }
@@ -119,13 +160,14 @@ impl Archive {
 
     pub(super) async fn controls(&self) -> Result<Controls, StoreError> {
         let mut controls = Controls::default();
-        let mut pages = Pages::new(&*self.store, CONTROL_PREFIX);
+        let mut pages = self.store.retrying().pages(CONTROL_PREFIX, None);
         while let Some(page) = pages.next_page().await? {
             for control in page.iter().filter_map(|key| Control::parse(key)) {
                 match control {
                     Control::Started(id) => controls.started.insert(id),
                     Control::Manifest(id) => controls.manifests.insert(id),
                     Control::Prune(nonce) => controls.prunes.insert(nonce),
+                    Control::Fenced(node) => controls.fenced.insert(node),
                 };
             }
         }
@@ -166,7 +208,11 @@ impl Archive {
     }
 
     async fn read(&self, key: &str) -> Result<Option<(Content, PartHash)>, ArchiveError> {
-        let found = patiently(0, || self.store.get(key, ReadRange::Range(0..FILE_BYTES_MAX))).await?;
+        let found = self
+            .store
+            .retrying()
+            .get(key, ReadRange::Range(0..FILE_BYTES_MAX))
+            .await?;
         let decoded = found.map(|bytes| Content::decode(&bytes)).transpose();
         decoded.map_err(|error| ArchiveError::undecodable(key, error))
     }
@@ -174,23 +220,11 @@ impl Archive {
     /// Creates a file unless the key is taken. Afterwards the key holds this content or that of the first writer.
     pub(super) async fn create(&self, key: &str, content: Content) -> Result<(), StoreError> {
         let payload = Payload::from(content.encode().0);
-        patiently(payload.len(), || self.create_once(key, &payload))
-            .await
-            .map(drop)
-    }
-
-    async fn create_once(&self, key: &str, payload: &Payload) -> Result<CreateOutcome, StoreError> {
-        let outcome = self.store.create(key, payload).await?;
-        if outcome == CreateOutcome::Exists && self.store.get(key, ReadRange::Suffix(0)).await?.is_none() {
-            return Err(StoreError::Retry(format!(
-                "conflict with a concurrent create of {key}"
-            )));
-        }
-        Ok(outcome)
+        self.store.retrying().create(key, &payload).await.map(drop)
     }
 
     pub(super) async fn delete(&self, key: String) -> Result<(), StoreError> {
-        patiently(0, || self.store.delete(&key)).await
+        self.store.retrying().delete(&key).await
     }
 }
 

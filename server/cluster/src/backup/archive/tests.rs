@@ -9,7 +9,7 @@ use millrace_raft::state::keys::Family;
 use millrace_raft::state::memory::MemoryState;
 use millrace_raft::state::txn::Changes;
 use millrace_wal::fault::{Fault, FaultStore, Faults, Gate, Op, Rule};
-use millrace_wal::{MemoryStore, SegmentObjectBuilder};
+use millrace_wal::{CreateOutcome, MemoryStore, SegmentObjectBuilder};
 use tokio::task::JoinHandle;
 
 use super::*;
@@ -51,6 +51,23 @@ impl Target {
             .create(key, &Payload::from(Bytes::from(bytes)))
             .await
             .unwrap();
+    }
+
+    fn written_by(&self, writer: Writer) -> Self {
+        Self {
+            store: self.store.clone(),
+            archive: self.archive.clone().written_by(writer),
+        }
+    }
+
+    /// Whether every file of the backup has an intact copy.
+    async fn is_intact(&self, backup: &Manifest) -> bool {
+        let files = files::Files::list(&self.archive).await.unwrap();
+        let Ok(objects) = files.listed(backup.object_parts.clone()).await else {
+            return false;
+        };
+        let objects = futures::future::try_join_all(objects.into_iter().map(|object| files.object(object)));
+        objects.await.is_ok() && files.part(backup.row_parts[0]).await.is_ok()
     }
 
     /// The same target, as another process reaches it.
@@ -97,6 +114,7 @@ fn options(keep_ms: u64, now_ms: u64) -> PruneOptions {
         keep: Duration::from_millis(keep_ms),
         now_ms,
         dry_run: false,
+        is_target_full: false,
     }
 }
 
@@ -405,4 +423,200 @@ async fn a_manifest_that_may_arrive_again_leaves_a_tombstone_when_it_is_pruned()
         .await
         .unwrap();
     assert_eq!(target.whole().await, [20]);
+}
+
+#[tokio::test]
+async fn a_file_of_the_wrong_size_is_copied_again() {
+    for prefix in ["objects/", "parts/"] {
+        // The damaged copies stay beside the new ones.
+        let target = with(&Target::new(), Defect::NoDeletes);
+        let first = target.backup(1, &[1, 2, 3, 4, 5, 6]).await;
+        for key in target.keys(prefix).await {
+            target.store.overwrite(&key, Bytes::new());
+        }
+        assert!(!target.is_intact(&first).await);
+        let second = target.backup(2, &[1, 2, 3, 4, 5, 6]).await;
+        assert!(target.is_intact(&first).await && target.is_intact(&second).await);
+    }
+}
+
+#[tokio::test]
+async fn the_backups_of_one_period_share_the_reading_and_replace_every_damaged_file() {
+    let every = Duration::from_millis(10);
+    let schedule = Some(Schedule {
+        url: String::new(),
+        every,
+        keep: every,
+        verify_every: Some(4 * every),
+    });
+    let target = Target::new().written_by(Writer {
+        schedule,
+        ..Writer::default()
+    });
+    let all = Vec::from_iter(1..=30);
+    let first = target.backup(0, &all).await;
+    for key in [target.keys("objects/").await, target.keys("parts/").await].concat() {
+        target.damage(&key).await;
+    }
+    target.backup(10, &all).await;
+    assert!(!target.is_intact(&first).await);
+    for began_ms in [20, 40] {
+        target.backup(began_ms, &all).await;
+    }
+    assert!(target.is_intact(&first).await);
+    assert_eq!(target.archive.begin(CELL, 80).await.unwrap().unrepaired(), None);
+    assert_eq!(target.keys("objects/").await.len(), all.len());
+    for key in &target.keys("objects/").await[..2] {
+        target.store.overwrite(key, Bytes::new());
+    }
+    assert!(
+        target
+            .archive
+            .begin(CELL, 80)
+            .await
+            .unwrap()
+            .unrepaired()
+            .is_some()
+    );
+}
+
+#[tokio::test]
+async fn lost_nodes_are_refused_once_the_recovered_cluster_has_begun_a_backup() {
+    let target = Target::new();
+    let without = |nodes: &[u64]| {
+        target.written_by(Writer {
+            fenced: nodes.iter().copied().map(NodeId).collect(),
+            ..Writer::default()
+        })
+    };
+    let late = target.archive.begin(CELL, 1).await.unwrap();
+    let recovered = without(&[2, 3]).backup(2, &[1]).await;
+    finish(late, &[2]).await.unwrap();
+    for loser in [without(&[]), without(&[1, 3])] {
+        assert!(matches!(
+            loser.archive.begin(CELL, 3).await,
+            Err(ArchiveError::Fenced(NodeId(2)))
+        ));
+    }
+    assert_eq!(target.archive.choose(None).await.unwrap(), recovered);
+    // Recovered once more.
+    without(&[2, 3, 4]).backup(4, &[1]).await;
+}
+
+/// A store with one defect.
+#[derive(Debug)]
+struct Defective(Arc<MemoryStore>, Defect);
+
+#[derive(Debug, PartialEq)]
+enum Defect {
+    NoDeletes,
+    Hides(String),
+    RoomFor(u64),
+}
+
+#[async_trait::async_trait]
+impl ZoneStore for Defective {
+    async fn create(&self, key: &str, payload: &Payload) -> Result<CreateOutcome, StoreError> {
+        match self.1 {
+            Defect::RoomFor(bytes) if payload.len() > bytes => Err(StoreError::full("test")),
+            _ => self.0.create(key, payload).await,
+        }
+    }
+
+    async fn get(&self, key: &str, range: ReadRange) -> Result<Option<Bytes>, StoreError> {
+        Ok(self
+            .0
+            .get(key, range)
+            .await?
+            .filter(|_| self.1 != Defect::Hides(key.into())))
+    }
+
+    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<String>, StoreError> {
+        self.0.list(prefix, after, limit).await
+    }
+
+    async fn delete(&self, key: &str) -> Result<(), StoreError> {
+        match self.1 {
+            Defect::NoDeletes => Err(StoreError::Denied("test".into())),
+            _ => self.0.delete(key).await,
+        }
+    }
+}
+
+fn with(target: &Target, defect: Defect) -> Target {
+    let store = target.store.clone();
+    let archive = Archive::new(Arc::new(Defective(store.clone(), defect)), &Env::system());
+    Target { store, archive }
+}
+
+#[tokio::test]
+async fn an_older_backup_is_not_chosen_because_the_newest_reads_as_absent() {
+    let target = Target::new();
+    target.backup(1, &[1]).await;
+    let newest = Control::Manifest(target.backup(2, &[1]).await.id).to_string();
+    assert!(
+        with(&target, Defect::Hides(newest))
+            .archive
+            .choose(None)
+            .await
+            .is_err()
+    );
+}
+
+#[tokio::test]
+async fn backups_need_no_deletes_and_another_process_prunes_them() {
+    let target = Target::new();
+    let limited = with(&target, Defect::NoDeletes);
+    let (garbage, bytes) = object(9);
+    limited
+        .archive
+        .begin(CELL, 5)
+        .await
+        .unwrap()
+        .put(&garbage, bytes)
+        .await
+        .unwrap();
+    limited.backup(10, &[1]).await;
+    limited.backup(20, &[2]).await;
+    let before = target.keys("").await;
+    assert!(prune(&limited.archive, options(100, 30)).await.is_err());
+    assert_eq!(target.keys("").await, before);
+    target.prune(0, 30).await;
+    assert_eq!(
+        (target.whole().await, target.keys("objects/").await.len()),
+        (vec![20], 1)
+    );
+}
+
+#[tokio::test]
+async fn a_full_target_is_freed_past_an_interrupted_backup_without_room_for_a_long_list() {
+    let target = Target::new();
+    target.backup(10, &[1, 2, 3, 4, 5, 6, 7]).await;
+    target.backup(20, &[8]).await;
+    let interrupted = target.archive.begin(CELL, 30).await.unwrap();
+    assert_eq!(target.prune(50, 100).await.files, 0);
+    let full = PruneOptions {
+        is_target_full: true,
+        ..options(50, 100)
+    };
+    let pruned = prune(&with(&target, Defect::RoomFor(300)).archive, full)
+        .await
+        .unwrap();
+    assert_eq!((pruned.removed.len(), pruned.files), (1, 8));
+    assert!(matches!(
+        finish(interrupted, &[1]).await,
+        Err(ArchiveError::Abandoned)
+    ));
+    assert_eq!(target.whole().await, [20]);
+}
+
+#[tokio::test]
+async fn a_backup_fails_if_the_target_is_emptied_under_it() {
+    let target = Target::new();
+    target.backup(1, &[1]).await;
+    let draft = target.archive.begin(CELL, 2).await.unwrap();
+    for key in target.keys("").await {
+        target.store.delete(&key).await.unwrap();
+    }
+    assert!(matches!(finish(draft, &[1]).await, Err(ArchiveError::Vanished)));
 }

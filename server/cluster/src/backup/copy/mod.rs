@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use super::archive::{ArchiveError, Draft};
 use super::format::ObjectRef;
 use super::{BackupError, Phase, Progress};
-use crate::tasks::cell::{Cell, retry};
+use crate::tasks::cell::Cell;
 
 const OBJECTS_AT_ONCE: usize = 16;
 /// Reads of a damaged object. Each goes to another replica store, if there are several.
@@ -126,6 +126,7 @@ impl Copier<'_> {
 
     async fn one(&self, object: ObjectRef, job: Job, memory: &Semaphore) -> Result<Outcome, BackupError> {
         let held = memory.acquire_many(self.mib(&object)).await;
+        self.draft.admit(object.len).await;
         let done = self.with_a_good_copy(&object, job).await;
         drop(held);
         match done {
@@ -158,7 +159,14 @@ impl Copier<'_> {
         let range = ReadRange::Range(0..object.len.saturating_add(1));
         let mut reads = 0;
         loop {
-            let bytes = match retry(|| self.cell.segments.get(&key, range.clone())).await {
+            let bytes = match self
+                .cell
+                .segments
+                .retrying()
+                .sized(object.len)
+                .get(&key, range.clone())
+                .await
+            {
                 Ok(Some(bytes)) => bytes,
                 Ok(None) => return Err(damaged("missing".into())),
                 Err(StoreError::Corrupt(why)) => return Err(damaged(format!("damaged ({why})"))),

@@ -6,12 +6,13 @@
 //! | `backups/ID.started` | a backup has begun, and may count on any file that is not condemned |
 //! | `backups/ID.manifest` | a complete backup, or a tombstone in its place |
 //! | `backups/NONCE.prune` | condemned files: a prune may delete them at any time |
+//! | `backups/NODE.fenced` | a forced recovery has removed this node; a cluster that does not know that is refused |
 //! | `parts/HASH.COPY` | metadata rows, or a piece of a backup's list of objects |
 //! | `objects/CHANNEL/EPOCH/NAME.LENGTH.COMMITTED.COPY` | a segment object, unchanged |
 //!
-//! A manifest refers to a file by its [`Name`], and readers use the first copy with that name that exists. `COPY` is
-//! random, so no key is written twice and a late delete cannot hit a newer file. Once a damaged copy is deleted, a new one
-//! also repairs older backups.
+//! A manifest refers to a file by its [`Name`], and readers use the first intact copy with that name. `COPY` is
+//! random, so no key is written twice and a late delete cannot hit a newer file. A new copy of a damaged file also
+//! repairs older backups.
 
 mod codec;
 mod cut;
@@ -21,6 +22,7 @@ mod tests;
 use std::fmt;
 use std::ops::RangeInclusive;
 
+use millrace_api::id::NodeId;
 use millrace_api::segment::{SEGMENT_PREFIX, SegmentObjectId};
 use millrace_raft::version::Version;
 
@@ -76,6 +78,7 @@ pub enum Control {
     Started(BackupId),
     Manifest(BackupId),
     Prune(u64),
+    Fenced(NodeId),
 }
 
 /// A complete backup.
@@ -167,6 +170,7 @@ impl Control {
         let control = match key.strip_prefix(CONTROL_PREFIX)?.split_once('.')? {
             (id, "started") => Self::Started(BackupId::parse(id)?),
             (id, "manifest") => Self::Manifest(BackupId::parse(id)?),
+            (node, "fenced") => Self::Fenced(NodeId(node.parse().ok()?)),
             (nonce, "prune") => Self::Prune(u64::from_str_radix(nonce, 16).ok()?),
             _ => return None,
         };
@@ -211,6 +215,7 @@ impl fmt::Display for Control {
         match self {
             Self::Started(id) => write!(f, "{CONTROL_PREFIX}{id}.started"),
             Self::Manifest(id) => write!(f, "{CONTROL_PREFIX}{id}.manifest"),
+            Self::Fenced(node) => write!(f, "{CONTROL_PREFIX}{}.fenced", node.0),
             Self::Prune(nonce) => write!(f, "{CONTROL_PREFIX}{nonce:016x}.prune"),
         }
     }

@@ -9,7 +9,7 @@ use std::path::Path;
 use bytes::Bytes;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::StreamId;
-use millrace_api::name::BasinName;
+use millrace_api::name::{BasinName, StreamName};
 use millrace_api::segment::{SegmentObjectId, SegmentRow};
 use millrace_raft::command::PackChain;
 use millrace_raft::error::StoreError;
@@ -33,8 +33,13 @@ use crate::backup::verify::{Contents, Objects, empty_rows};
 /// Streams, or rows of one stream, that are read at a time.
 const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
-/// The rows of a cell that has only this basin, and the objects of the backup as they are.
-pub async fn select(all: &Contents, name: &BasinName, scratch: Option<&Path>) -> Result<Rows, RestoreError> {
+/// The rows of a cell that has only this basin or one stream of it, and the objects of the backup as they are.
+pub async fn select(
+    all: &Contents,
+    name: &BasinName,
+    only: Option<&StreamName>,
+    scratch: Option<&Path>,
+) -> Result<Rows, RestoreError> {
     let basin = all
         .rows
         .row::<Basins>(name)?
@@ -42,6 +47,13 @@ pub async fn select(all: &Contents, name: &BasinName, scratch: Option<&Path>) ->
     let basin = basin.ok_or_else(|| RestoreError::NoBasin(name.clone()))?;
     let rows = empty_rows(scratch, "basin")?;
     add_basin(&all.rows, &rows, &basin)?;
+    if let Some(only) = only {
+        let entry = all.rows.row::<StreamNames>(&(basin.id, only.clone()))?;
+        return match entry {
+            Some(entry) if add_unless_deleted(all, &rows, &entry).await? => Ok(rows),
+            _ => Err(RestoreError::NoStream(only.clone())),
+        };
+    }
     let mut after: Option<Vec<u8>> = None;
     loop {
         let page = all
@@ -52,16 +64,21 @@ pub async fn select(all: &Contents, name: &BasinName, scratch: Option<&Path>) ->
         };
         after = Some(StreamNames::key(last));
         for (_, entry) in page {
-            let stream = all.rows.row::<Streams>(&entry.id)?;
-            let stream =
-                stream.ok_or_else(|| corrupt(format!("stream {} has a name but no row", entry.id)))?;
-            if stream.deletion.is_none() {
-                let segments = add_chain(all, &rows, stream.id).await?;
-                add_stream(&all.rows, &rows, &entry, stream, segments)?;
-            }
+            add_unless_deleted(all, &rows, &entry).await?;
         }
         tokio::task::yield_now().await;
     }
+}
+
+async fn add_unless_deleted(all: &Contents, rows: &Rows, entry: &StreamEntry) -> Result<bool, RestoreError> {
+    let stream = all.rows.row::<Streams>(&entry.id)?;
+    let stream = stream.ok_or_else(|| corrupt(format!("stream {} has a name but no row", entry.id)))?;
+    if stream.deletion.is_some() {
+        return Ok(false);
+    }
+    let segments = add_chain(all, rows, stream.id).await?;
+    add_stream(&all.rows, rows, entry, stream, segments)?;
+    Ok(true)
 }
 
 fn add_basin(all: &Rows, rows: &Rows, basin: &BasinRecord) -> Result<(), StoreError> {
@@ -129,7 +146,7 @@ async fn add_chain(all: &Contents, rows: &Rows, stream: StreamId) -> Result<u64,
     }
 }
 
-async fn unpack(objects: &Objects, record: &ManifestRecord) -> Result<Vec<SegmentRow>, ArchiveError> {
+pub async fn unpack(objects: &Objects, record: &ManifestRecord) -> Result<Vec<SegmentRow>, ArchiveError> {
     let id = record.row.object;
     let bytes = objects.read(id).await?;
     let index = manifest::decode(record, &bytes).map_err(|error| objects.damaged(id, error))?;

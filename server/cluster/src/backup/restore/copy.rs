@@ -1,14 +1,16 @@
 //! Copies the objects of a backup to the stores of the new cell.
 
+use std::collections::BTreeSet;
+
 use futures::future::try_join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use millrace_api::segment::SegmentOrigin;
+use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 use millrace_raft::state::table::{ReadTable, SegmentObjects, Table};
 use millrace_wal::Payload;
 use millrace_wal::segment::Manifest as ChainIndex;
 use tokio::sync::Semaphore;
 
-use super::{Marked, Request, RestoreError, Step, basin};
+use super::{Marked, Request, RestoreError, Scope, Step, basin};
 use crate::backup::format::ObjectRef;
 use crate::backup::verify::Contents;
 
@@ -20,7 +22,7 @@ const COPIES: usize = 16;
 const MIB_MAX: u32 = 192;
 
 /// The objects that have a row, and those that only a chain index names. The rows have no dead objects.
-pub async fn needed(contents: &Contents) -> Result<Vec<ObjectRef>, RestoreError> {
+pub async fn needed(contents: &Contents, scope: Scope<'_>) -> Result<Vec<ObjectRef>, RestoreError> {
     let (objects, mut needed) = (&contents.objects, Vec::new());
     let mut after: Option<Vec<u8>> = None;
     loop {
@@ -36,7 +38,10 @@ pub async fn needed(contents: &Contents) -> Result<Vec<ObjectRef>, RestoreError>
             if id.origin != SegmentOrigin::Index {
                 continue;
             }
-            let bytes = objects.read(id).await?;
+            let bytes = match objects.read(id).await {
+                Err(error) if scope.skips_damaged && error.is_bad_file() => continue,
+                bytes => bytes?,
+            };
             let index = ChainIndex::decode(&bytes).map_err(|error| objects.damaged(id, error))?;
             for entry in index.entries.iter().filter(|entry| entry.alone) {
                 needed.push(objects.find(entry.row.object)?);
@@ -45,33 +50,38 @@ pub async fn needed(contents: &Contents) -> Result<Vec<ObjectRef>, RestoreError>
     }
 }
 
-/// Returns the size of the objects in the new cell.
+/// Returns the size of the objects in the new cell, and the damaged ones that were left out.
 pub async fn copy(
     contents: &Contents,
     objects: Vec<ObjectRef>,
     stores: &Marked,
     request: Request<'_>,
-) -> Result<u64, RestoreError> {
+) -> Result<(u64, BTreeSet<SegmentObjectId>), RestoreError> {
     let total: u64 = objects.iter().map(|object| object.len).sum();
-    let (room, strips) = (&Semaphore::new(MIB_MAX as usize), request.basin.is_some());
+    let (room, strips) = (&Semaphore::new(MIB_MAX as usize), request.scope.basin.is_some());
     let copies = stream::iter(objects).map(move |object| async move {
         let mib = u32::try_from(object.len >> 20)
             .unwrap_or(MIB_MAX)
             .min(MIB_MAX - 1)
             + 1;
         let _room = room.acquire_many(mib).await.expect("it is never closed");
-        let stored = copy_one(contents, object, stores, strips).await?;
-        Ok::<_, RestoreError>((object.len, stored))
+        match copy_one(contents, object, stores, strips).await {
+            Err(RestoreError::Archive(error)) if request.scope.skips_damaged && error.is_bad_file() => {
+                Ok((object, None))
+            }
+            stored => stored.map(|stored| (object, Some(stored))),
+        }
     });
     let mut copies = copies.buffer_unordered(COPIES);
-    let (mut bytes, mut stored_bytes) = (0, 0);
+    let (mut bytes, mut stored_bytes, mut skipped) = (0, 0, BTreeSet::new());
     (request.report)(Step::Copying { bytes, total });
-    while let Some((len, stored)) = copies.try_next().await? {
-        bytes += len;
-        stored_bytes += stored;
+    while let Some((object, stored)) = copies.try_next().await? {
+        bytes += object.len;
+        stored_bytes += stored.unwrap_or(0);
+        skipped.extend(stored.is_none().then_some(object.id));
         (request.report)(Step::Copying { bytes, total });
     }
-    Ok(stored_bytes)
+    Ok((stored_bytes, skipped))
 }
 
 async fn copy_one(

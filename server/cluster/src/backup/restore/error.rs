@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use millrace_api::name::BasinName;
+use millrace_api::name::{BasinName, StreamName};
 use millrace_api::segment::SegmentObjectId;
 use millrace_raft::error::{MetaError, StoreError as StateError};
 
@@ -16,7 +16,7 @@ pub enum RestoreError {
     Archive(#[from] ArchiveError),
     #[error(
         "the backup is damaged or incomplete, and nothing was restored: {}: {} (problems found: {problems}). \
-         Restore that file, or choose an earlier backup with --at",
+         Restore that file, choose an earlier backup with --at, or restore to a new cell with --skip-damaged",
         .first.subject,
         .first.why
     )]
@@ -25,13 +25,16 @@ pub enum RestoreError {
         "the backup has no basin {0}, or it was being deleted. Check the name, or choose another backup with --at"
     )]
     NoBasin(BasinName),
+    #[error("the backup has no stream {:?} in that basin, or it was being deleted. Check the name, or choose an earlier backup with --at", .0.as_str())]
+    NoStream(StreamName),
     #[error("the backup has a metadata row that this release cannot restore: {0}")]
     UnknownRow(String),
     #[error("cannot restore with these settings: {0}")]
     Settings(&'static str),
     #[error(
-        "store {store} is not empty: it contains {key}. Restore to an empty store or prefix; an interrupted restore \
-         can only be continued with the same backup and basin"
+        "store {store} is not empty: it contains {key}. Restore to an empty store or prefix, and on one node only: \
+         the others join it. An interrupted restore continues only with the same data directory or, with metadata = \
+         store, the same backup (--at) and basin"
     )]
     StoreInUse { store: String, key: String },
     #[error("store {store}: {cause}")]

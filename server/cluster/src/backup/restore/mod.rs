@@ -12,17 +12,20 @@ mod copy;
 mod detach;
 mod error;
 mod expired;
+mod gaps;
 mod stores;
 #[cfg(test)]
 mod tests;
 
 use std::path::Path;
 
-use millrace_api::name::BasinName;
+use millrace_api::name::{BasinName, StreamName};
 use millrace_raft::offline::Draft as Rows;
+use millrace_raft::record::Security;
 use parking_lot::Mutex;
 
 pub use self::error::RestoreError;
+pub use self::gaps::Gap;
 use self::stores::Origin;
 pub use self::stores::{Layout, Marked, Place};
 use millrace_server_base::env::Env;
@@ -30,6 +33,7 @@ use millrace_server_base::env::Env;
 use super::archive::Archive;
 use super::format::{Manifest, ObjectRef};
 use super::verify::{Contents, VerifyEvent};
+use crate::tasks::verify::Promise;
 use crate::zones::disk::OBJECT_BYTES_MAX;
 
 /// What to restore.
@@ -37,11 +41,21 @@ use crate::zones::disk::OBJECT_BYTES_MAX;
 pub struct Request<'a> {
     pub archive: &'a Archive,
     pub manifest: &'a Manifest,
-    /// Only this basin, without tokens and usage.
-    pub basin: Option<&'a BasinName>,
+    pub scope: Scope<'a>,
     /// A directory for temporary copies of the metadata; without one they are in memory.
     pub scratch: Option<&'a Path>,
     pub report: &'a (dyn Fn(Step) + Sync),
+}
+
+/// How much of a backup is restored. The default is all or nothing.
+#[derive(Clone, Copy, Default)]
+pub struct Scope<'a> {
+    /// Only this basin, without tokens and usage.
+    pub basin: Option<&'a BasinName>,
+    /// Only this stream of the basin.
+    pub stream: Option<&'a StreamName>,
+    /// Leaves out the objects that are damaged or missing.
+    pub skips_damaged: bool,
 }
 
 /// The progress of a restore.
@@ -63,6 +77,7 @@ pub struct Plan<'a> {
     env: &'a Env,
     contents: Contents,
     objects: Vec<ObjectRef>,
+    security: Security,
 }
 
 /// A cell whose stores are filled. It exists once its rows are written.
@@ -73,19 +88,37 @@ pub struct Filled {
     pub bytes: u64,
     /// Streams with records that are older than their retention.
     pub expired_streams: u64,
+    /// Records that were left out with their objects.
+    pub gaps: Vec<Gap>,
+    /// What the original cell required, as far as its metadata shows.
+    pub security: Security,
 }
 
 impl<'a> Plan<'a> {
     /// Reads every byte that is to be restored. Writes only to the scratch directory.
     pub async fn new(request: Request<'a>, layout: &'a Layout, env: &'a Env) -> Result<Self, RestoreError> {
-        layout.check(Origin::of(&request), env).await?;
+        layout.check(Origin::of(&request, layout), env).await?;
         let mut contents = Contents::load(request.archive, request.manifest, request.scratch).await?;
-        if let Some(name) = request.basin {
-            contents.rows = basin::select(&contents, name, request.scratch).await?;
+        let security = match contents.rows.reader().security()? {
+            Some(recorded) => recorded,
+            // A standalone node records no settings.
+            None => Security {
+                tokens: contents
+                    .rows
+                    .reader()
+                    .at_once(|state| state.has_had_root_token())?,
+                ..Security::default()
+            },
+        };
+        if let Some(name) = request.scope.basin {
+            contents.rows = basin::select(&contents, name, request.scope.stream, request.scratch).await?;
         }
         let first = Mutex::new(None);
         let report = |event: VerifyEvent| {
-            if let VerifyEvent::Broken(broken) = &event {
+            if let VerifyEvent::Broken(broken) = &event
+                && !(request.scope.skips_damaged
+                    && matches!(broken.promise, Promise::Present | Promise::Whole))
+            {
                 first.lock().get_or_insert_with(|| broken.clone());
             }
             (request.report)(Step::Verifying(event));
@@ -95,7 +128,7 @@ impl<'a> Plan<'a> {
             return Err(RestoreError::Broken { first, problems });
         }
         detach::detach(&contents.rows, layout, env.now_ms()).await?;
-        let objects = copy::needed(&contents).await?;
+        let objects = copy::needed(&contents, request.scope).await?;
         if layout.has_segments_on_disks()
             && let Some(object) = objects.iter().find(|object| object.len > OBJECT_BYTES_MAX)
         {
@@ -110,17 +143,25 @@ impl<'a> Plan<'a> {
             env,
             contents,
             objects,
+            security,
         })
     }
 
     /// Fills the stores. If it is interrupted, a restore of the same backup continues where it stopped.
     pub async fn copy(self) -> Result<Filled, RestoreError> {
-        let stores = self.layout.mark(Origin::of(&self.request), self.env).await?;
+        let stores = self
+            .layout
+            .mark(Origin::of(&self.request, self.layout), self.env)
+            .await?;
         let objects = self.objects.len() as u64;
-        let bytes = copy::copy(&self.contents, self.objects, &stores, self.request).await?;
+        let (bytes, skipped) = copy::copy(&self.contents, self.objects, &stores, self.request).await?;
+        let objects = objects - skipped.len() as u64;
+        let gaps = gaps::find(&self.contents, &skipped).await?;
         detach::attach(&self.contents.rows, &stores)?;
         let expired_streams = expired::count(&self.contents.rows.reader(), self.env.now_ms()).await?;
         Ok(Filled {
+            gaps,
+            security: self.security,
             expired_streams,
             rows: self.contents.rows,
             stores,

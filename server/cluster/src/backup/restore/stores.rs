@@ -2,6 +2,9 @@
 //!
 //! The generation in each marker is derived from the new cell's ID and from what is restored. So a later run can tell
 //! the stores of an interrupted restore of the same backup, whose objects have the right bytes, from all others.
+//!
+//! With the metadata on disk, the data directory records the cell's ID first, and only that directory can continue: a
+//! second one would be a second cell on the same stores. It may also start over with another backup.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,12 +19,12 @@ use millrace_server_base::config::{STANDARD_ZONE, zone_numbers};
 use millrace_server_base::env::Env;
 use millrace_wal::marker::MARKER_KEY;
 use millrace_wal::{
-    DiskOptions, LogSettings, Marker, Payload, StoreError, Use, ZoneStore, create_marker, read_marker,
+    DiskOptions, LogSettings, Marker, Payload, StoreError, Use, ZoneStore, create_marker, preflight,
+    read_marker,
 };
 use sha2::{Digest, Sha256};
 
 use super::{Request, RestoreError};
-use crate::backup::archive::requests::{Pages, check_fit, patiently};
 use crate::backup::format::BackupId;
 use crate::zones::disk::local::{TWO_LOGS_KEY, ZoneDisk};
 use crate::zones::redacted;
@@ -34,6 +37,8 @@ pub struct Layout {
     pub store: Option<String>,
     /// Three replica stores, or none.
     pub express: Vec<Place>,
+    /// The ID that the data directory records. `None` if the metadata goes to the store, which takes only one.
+    pub cell: Option<u128>,
 }
 
 #[derive(Clone)]
@@ -49,6 +54,7 @@ pub enum Place {
 pub(super) struct Origin<'a> {
     backup: BackupId,
     basin: Option<&'a BasinName>,
+    cell: Option<u128>,
 }
 
 /// The stores that have the new cell's markers.
@@ -72,16 +78,19 @@ pub(super) struct Opened {
 }
 
 impl<'a> Origin<'a> {
-    pub fn of(request: &Request<'a>) -> Self {
+    pub fn of(request: &Request<'a>, layout: &Layout) -> Self {
         Self {
             backup: request.manifest.id,
-            basin: request.basin,
+            basin: request.scope.basin,
+            cell: layout.cell,
         }
     }
 
     fn marker(self, cell: u128, zone: u32) -> Marker {
         let basin = self.basin.map(ToString::to_string).unwrap_or_default();
-        let hash: [u8; 32] = Sha256::digest(format!("{cell:032x} {zone} {} {basin}", self.backup)).into();
+        let place = if self.cell.is_some() { " on disk" } else { "" };
+        let hash: [u8; 32] =
+            Sha256::digest(format!("{cell:032x} {zone} {} {basin}{place}", self.backup)).into();
         let zone_gen = ZoneGen::from_bytes(std::array::from_fn(|at| hash[at]));
         Marker { cell, zone_gen }
     }
@@ -140,17 +149,18 @@ impl Layout {
         let earlier = stores
             .first()
             .and_then(|first| first.marker)
-            .map(|marker| marker.cell);
+            .map(|marker| marker.cell)
+            .or(origin.cell);
         for store in &stores {
             if store.marker.is_some_and(|marker| Some(marker.cell) != earlier) {
                 return Err(store.in_use(MARKER_KEY));
             }
         }
         let (mut cell, mut zones) = (earlier.unwrap_or_else(|| env.random_u128()), Vec::new());
-        for store in &stores {
+        for store in &mut stores {
             let standing = store.mark(origin.marker(cell, store.zone), env).await?;
             // A disk can have half a marker, which shows only now.
-            if zones.is_empty() {
+            if zones.is_empty() && origin.cell.is_none() {
                 cell = standing.cell;
             }
             if standing != origin.marker(cell, store.zone) {
@@ -208,7 +218,7 @@ impl Opened {
             ),
         };
         let store = store.map_err(|error| failed(&name, error))?;
-        let marker = patiently(0, || read_marker(&*store)).await;
+        let marker = store.retrying().run(read_marker).await;
         let mut opened = Self {
             zone,
             marker: marker.map_err(|error| failed(&name, error))?,
@@ -217,13 +227,14 @@ impl Opened {
             objects: BTreeSet::new(),
             metadata: Vec::new(),
         };
-        if opened
-            .marker
-            .is_some_and(|marker| marker != origin.marker(marker.cell, zone))
-        {
+        let is_foreign = |marker: Marker| match origin.cell {
+            Some(cell) => marker.cell != cell,
+            None => marker != origin.marker(marker.cell, zone),
+        };
+        if opened.marker.is_some_and(is_foreign) {
             return Err(opened.in_use(MARKER_KEY));
         }
-        let mut pages = Pages::new(&*store, "");
+        let mut pages = store.retrying().pages("", None);
         while let Some(page) = pages
             .next_page()
             .await
@@ -255,15 +266,24 @@ impl Opened {
     }
 
     /// Returns the marker that the store has afterwards.
-    async fn mark(&self, marker: Marker, env: &Env) -> Result<Marker, RestoreError> {
-        let store = &*self.store;
-        let fit = check_fit(store, &*env.ambient).await;
+    async fn mark(&mut self, marker: Marker, env: &Env) -> Result<Marker, RestoreError> {
+        let store = self.store.retrying();
+        let fit = preflight(store, env.random_u128()).await;
         fit.map_err(|error| failed(&self.name, error))?;
-        for key in &self.metadata {
-            let deleted = patiently(0, || store.delete(key)).await;
+        let mut obsolete = std::mem::take(&mut self.metadata);
+        if self
+            .marker
+            .is_some_and(|found| found.cell == marker.cell && found != marker)
+        {
+            // This directory began to restore something else. The marker goes last.
+            obsolete.extend(std::mem::take(&mut self.objects).iter().map(ToString::to_string));
+            obsolete.push(MARKER_KEY.into());
+        }
+        for key in &obsolete {
+            let deleted = store.delete(key).await;
             deleted.map_err(|error| failed(&self.name, error))?;
         }
-        let standing = patiently(0, || create_marker(store, &marker)).await;
+        let standing = store.run(|store| create_marker(store, &marker)).await;
         standing.map_err(|error| failed(&self.name, error))
     }
 
@@ -276,7 +296,7 @@ impl Opened {
             return Ok(());
         }
         let key = id.to_string();
-        let uploaded = patiently(payload.len(), || self.store.upload(&key, payload)).await;
+        let uploaded = self.store.retrying().upload(&key, payload).await;
         uploaded.map_err(|error| failed(&self.name, error))
     }
 

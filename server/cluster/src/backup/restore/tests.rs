@@ -64,17 +64,30 @@ impl Case {
 
     fn on_store(&self) -> Layout {
         Layout {
+            cell: None,
             store: Some(self.url("store")),
             express: Vec::new(),
         }
     }
 
     async fn restore(&self, layout: &Layout, basin: Option<&str>) -> Result<Filled, RestoreError> {
-        let (env, basin) = (Env::system(), basin.map(|name| BasinName::new(name).unwrap()));
+        let basin = basin.map(|name| BasinName::new(name).unwrap());
+        self.restore_in(
+            layout,
+            Scope {
+                basin: basin.as_ref(),
+                ..Scope::default()
+            },
+        )
+        .await
+    }
+
+    async fn restore_in(&self, layout: &Layout, scope: Scope<'_>) -> Result<Filled, RestoreError> {
+        let env = Env::system();
         let request = Request {
             archive: &self.target.archive,
             manifest: &self.manifest,
-            basin: basin.as_ref(),
+            scope,
             scratch: None,
             report: &|_| {},
         };
@@ -384,6 +397,7 @@ async fn only_the_same_restore_continues_in_a_store_and_only_until_a_node_has_us
 async fn the_replica_stores_of_another_restore_are_refused() {
     let case = Case::new().await;
     let with_store = |name: &str| Layout {
+        cell: None,
         store: Some(case.url(name)),
         express: ["a", "b", "c"].map(|zone| Place::Url(case.url(zone))).into(),
     };
@@ -402,6 +416,7 @@ async fn without_a_store_the_own_disk_gets_the_segments_and_the_other_disks_stay
     let case = Case::new().await;
     let others = [2, 3].map(|node| Place::OtherDisk(NodeId(node)));
     let layout = Layout {
+        cell: None,
         store: None,
         express: [Place::OwnDisk(case.path("zone"))]
             .into_iter()
@@ -420,4 +435,64 @@ async fn without_a_store_the_own_disk_gets_the_segments_and_the_other_disks_stay
     }
     let disk = crate::zones::disk::local::ZoneDisk::open(&case.path("zone"), Default::default()).unwrap();
     assert_eq!(disk.list("segments/", None, 10).await.unwrap().len(), 5);
+}
+
+#[tokio::test]
+async fn only_the_directory_that_began_a_restore_continues_it_or_starts_over() {
+    let case = Case::new().await;
+    let on_disk = || Layout {
+        cell: None,
+        store: None,
+        express: vec![Place::OwnDisk(case.path("zone"))],
+    };
+    for mut layout in [case.on_store(), on_disk()] {
+        layout.cell = Some(1);
+        case.restore(&layout, None).await.unwrap();
+        for other in [Some(2), None] {
+            layout.cell = other;
+            assert!(case.refusal(&layout, None).await.contains("is not empty"));
+        }
+        layout.cell = Some(1);
+        let filled = case.restore(&layout, Some("basin-two")).await.unwrap();
+        if let Some(store) = &filled.stores.store {
+            assert_eq!(store.list("segments/", None, 9).await.unwrap().len(), 1);
+            assert_eq!(verified(&filled).await, 1);
+        }
+    }
+}
+
+#[tokio::test]
+async fn everything_but_a_damaged_object_is_restored_and_its_records_are_named() {
+    let case = Case::new().await;
+    let scope = Scope {
+        skips_damaged: true,
+        ..Scope::default()
+    };
+    let mut found = BTreeSet::new();
+    for (at, key) in case.target.keys("objects/").await.iter().enumerate() {
+        let layout = Layout {
+            store: Some(case.url(&at.to_string())),
+            ..case.on_store()
+        };
+        case.target.damage(key).await;
+        let filled = case.restore_in(&layout, scope).await.unwrap();
+        let gaps = filled
+            .gaps
+            .into_iter()
+            .map(|gap| format!("{} {:?}", gap.stream.basin, gap.records));
+        found.insert((gaps.collect::<Vec<_>>().join(", "), filled.objects));
+        // Flips the bit back.
+        case.target.damage(key).await;
+    }
+    let expected = [
+        ("basin-one 2..5", 4),
+        ("basin-one 2..6", 3),
+        ("basin-one 5..6, basin-two 0..1", 4),
+        ("basin-one 6..7", 4),
+        ("basin-one 7..8", 4),
+    ];
+    assert_eq!(
+        found,
+        expected.map(|(gaps, objects)| (gaps.to_owned(), objects)).into()
+    );
 }

@@ -1,7 +1,7 @@
 //! Decides what becomes of every stream, and what is lost. Changes nothing.
 
 mod speculation;
-mod stream;
+pub(super) mod stream;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -29,7 +29,7 @@ use millrace_wal::{ChunkId, ReadRange, StoreError, ZoneStore};
 
 use self::judge::{ByKey, Judge};
 use self::packed::Suspects;
-use super::cell::{Area, Cell, ObjectPath, retry};
+use super::cell::{Area, Cell, ObjectPath};
 use crate::tasks::share::Share;
 
 pub use self::judge::{Orphan, Remark, Unknown};
@@ -128,7 +128,7 @@ impl Sweep {
     async fn page(&mut self, area: Area) -> Result<Option<Looked>, SweepError> {
         let store = self.cell.store(area)?;
         let after = self.after.as_deref();
-        let keys = retry(|| store.list(area.prefix(), after, PAGE)).await?;
+        let keys = store.retrying().list(area.prefix(), after, PAGE).await?;
         let Some(last) = keys.last() else {
             return Ok(None);
         };
@@ -212,7 +212,7 @@ pub async fn needed(cell: &Cell, area: Area, keys: Vec<String>) -> Result<Vec<St
 /// Reads the header of a chunk of an earlier epoch: it is an orphan unless it is a seal.
 async fn unless_seal(store: &dyn ZoneStore, key: &str, id: ChunkId) -> Result<Option<Remark>, StoreError> {
     let range = ReadRange::Range(0..CHUNK_HEADER_LEN as u64);
-    let Some(bytes) = retry(|| store.get(key, range.clone())).await? else {
+    let Some(bytes) = store.retrying().get(key, range).await? else {
         return Ok(None);
     };
     Ok(match decode_header(&bytes) {
@@ -234,7 +234,7 @@ pub fn remove(
     stream::iter(places)
         .map(move |place| async move {
             let removed = match cell.store(place.area) {
-                Ok(store) => retry(|| store.delete(&place.key)).await,
+                Ok(store) => store.retrying().delete(&place.key).await,
                 Err(error) => Err(error),
             };
             (place, removed)

@@ -11,7 +11,6 @@ use millrace_wal::segment::Manifest;
 use millrace_wal::{FormatError, ReadRange, StoreError, ZoneStore};
 
 use super::judge::{Orphan, Remark, Unknown};
-use crate::tasks::cell::retry;
 
 /// Rows of the metadata that are read at a time.
 const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
@@ -62,7 +61,11 @@ impl Suspects {
                 index if index.id == names.index => Ok(index),
                 _ => Err(FormatError::Mismatch { what: "chain index" }),
             };
-            match retry(|| read_checked(store, &key, ReadRange::Full, check)).await? {
+            match store
+                .retrying()
+                .run(|store| read_checked(store, &key, ReadRange::Full, check))
+                .await?
+            {
                 Some(Ok(index)) => {
                     let alone = index.entries.iter().filter(|entry| entry.alone);
                     let known = alone

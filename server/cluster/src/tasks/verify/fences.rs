@@ -8,7 +8,7 @@ use millrace_wal::{ChunkId, Claim, Marker, ReadRange, StoreError, Zone, read_mar
 
 use super::wal::{Copy, copy, unknown_zones};
 use super::{Broken, Promise, Report, Verify, VerifyError};
-use crate::tasks::cell::{Area, Cell, ObjectPath, retry};
+use crate::tasks::cell::{Area, Cell, ObjectPath};
 
 impl Verify {
     pub(super) async fn fences(&self, report: &mut Report) -> Result<(), VerifyError> {
@@ -86,7 +86,7 @@ async fn marker_and_claims(
         broken.push(Broken::new(promise, ObjectPath { area, key }, why));
     };
     let zone_gen = zone.zone_gen;
-    match retry(|| read_marker(&*zone.store)).await {
+    match zone.store.retrying().run(read_marker).await {
         Ok(Some(marker)) if marker == (Marker { cell, zone_gen }) => {}
         Ok(Some(_)) => found(Promise::Agreed, MARKER_KEY, "the marker belongs to another store"),
         Ok(None) => found(Promise::Present, MARKER_KEY, "the store has no marker"),
@@ -95,13 +95,10 @@ async fn marker_and_claims(
     }
     for node in nodes {
         let prefix = Claim::prefix(node.node);
-        let keys = retry(|| zone.store.list(&prefix, None, usize::MAX)).await?;
+        let keys = zone.store.retrying().list(&prefix, None, usize::MAX).await?;
         let Some(newest) = keys.last() else { continue };
-        let claim = retry(|| async {
-            let bytes = zone.store.get(newest, ReadRange::Full).await?;
-            bytes.map(|bytes| Claim::decode(&bytes)).transpose()
-        });
-        match claim.await {
+        let read = zone.store.retrying().get(newest, ReadRange::Full).await;
+        match read.and_then(|bytes| bytes.map(|bytes| Claim::decode(&bytes)).transpose()) {
             // A newer claim has replaced it.
             Ok(None) => {}
             Ok(Some(claim)) if claim.key() == *newest => {}

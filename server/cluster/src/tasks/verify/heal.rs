@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use millrace_wal::{Payload, StoreError};
 
-use crate::tasks::cell::{Cell, ObjectPath, retry};
+use crate::tasks::cell::{Cell, ObjectPath};
 
 /// A place without a good copy.
 #[derive(Clone)]
@@ -40,8 +40,8 @@ pub(super) async fn heal(cell: &Cell, wanting: Vec<Wanting>, promises: usize, go
 async fn put(cell: &Cell, place: &ObjectPath, bad: bool, good: &Bytes) -> Result<(), StoreError> {
     let store = cell.store(place.area)?;
     if bad {
-        retry(|| store.delete(&place.key)).await?;
+        store.retrying().delete(&place.key).await?;
     }
     let payload = Payload::from(good.clone());
-    retry(|| store.upload(&place.key, &payload)).await
+    store.retrying().upload(&place.key, &payload).await
 }

@@ -9,7 +9,7 @@ use millrace_server_base::config::STANDARD_ZONE;
 use millrace_wal::{ReadRange, StoreError, ZoneStore};
 
 use super::{VerifyError, blocking};
-use crate::tasks::cell::{Area, Cell, ObjectPath, retry};
+use crate::tasks::cell::{Area, Cell, ObjectPath};
 
 #[derive(Clone)]
 pub(super) enum Source {
@@ -50,7 +50,7 @@ impl Source {
         match self {
             Self::Cell(cell) => {
                 let store = cell.store(place.area)?;
-                retry(|| store.get(&place.key, range.clone())).await
+                store.retrying().get(&place.key, range).await
             }
             Self::Backup { store, .. } => store.get(&place.key, range).await,
         }

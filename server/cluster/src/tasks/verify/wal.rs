@@ -13,12 +13,10 @@ use millrace_wal::{ChunkId, ReadRange, StoreError};
 
 use super::heal::{Healed, Wanting, heal};
 use super::{Broken, Phase, Progress, Promise, Report, Verify, VerifyError, blocking};
-use crate::tasks::cell::{Area, Cell, ObjectPath, retry};
+use crate::tasks::cell::{Area, Cell, ObjectPath};
 
 /// Chunks that are read at a time.
 const READS: usize = 4;
-/// Keys that are listed at a time.
-const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
 /// The findings about one slot.
 #[derive(Default)]
@@ -89,13 +87,16 @@ impl Verify {
         let before = from.slot.0.checked_sub(1).map(ChunkSeq);
         let before = before.map(|slot| ChunkId { slot, ..from }.key());
         for area in self.cell.copies(from.channel).map_err(unknown_zones)?.0 {
-            let mut after = before.clone();
+            let prefix = ChunkId::epoch_prefix(from.channel, from.epoch);
+            let store = self.cell.store(area)?;
+            let mut pages = store.retrying().pages(&prefix, before.clone());
             loop {
-                let prefix = ChunkId::epoch_prefix(from.channel, from.epoch);
-                let store = self.cell.store(area)?;
-                let page = match retry(|| store.list(&prefix, after.as_deref(), PAGE)).await {
+                let page = match pages.next_page().await {
                     Err(error) if area.is_one_of_several() => {
-                        let place = ObjectPath { area, key: prefix };
+                        let place = ObjectPath {
+                            area,
+                            key: prefix.clone(),
+                        };
                         report
                             .broken([Broken::new(Promise::Copied, place, error)])
                             .await?;
@@ -103,18 +104,13 @@ impl Verify {
                     }
                     page => page?,
                 };
-                after = page.last().cloned();
-                // Later chunks are left out, because an owner may write faster than this reads.
-                let is_last = page.len() < PAGE;
+                let Some(page) = page else { break };
                 // Keys of another shape are reported by a sweep.
                 let ids: BTreeSet<ChunkId> = page.iter().filter_map(|key| ChunkId::parse(key)).collect();
                 let seen = stream::iter(ids)
                     .map(|id| was_listed(&self.cell, area, id))
                     .buffer_unordered(READS);
                 self.collect(report, seen, None).await?;
-                if is_last {
-                    break;
-                }
             }
         }
         Ok(())
@@ -263,7 +259,10 @@ async fn was_listed(cell: &Cell, area: Area, id: ChunkId) -> Result<Seen, Verify
 
 pub(super) async fn copy(cell: &Cell, place: &ObjectPath, id: ChunkId) -> Result<Copy, VerifyError> {
     let store = cell.store(place.area)?;
-    let bytes = retry(|| store.get(&place.key, ReadRange::Range(0..CHUNK_LEN_MAX + 1))).await;
+    let bytes = store
+        .retrying()
+        .get(&place.key, ReadRange::Range(0..CHUNK_LEN_MAX + 1))
+        .await;
     let bytes = match bytes {
         Err(StoreError::Corrupt(why)) if place.area.is_one_of_several() => return Ok(Copy::Bad(why)),
         Err(error) if place.area.is_one_of_several() => return Ok(Copy::Silent(error)),

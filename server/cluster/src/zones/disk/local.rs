@@ -167,7 +167,11 @@ impl ZoneStore for ZoneDisk {
     }
 
     async fn delete(&self, key: &str) -> Result<(), StoreError> {
-        self.log(key).delete(key).await
+        self.log(key).delete(key).await?;
+        if key == MARKER_KEY {
+            self.segments.delete(key).await?;
+        }
+        Ok(())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
@@ -10,7 +11,7 @@ use millrace_raft::grpc::Channel;
 use millrace_server_base::rpc::framing::framed;
 use millrace_server_channel::peer::directory::Peers;
 use millrace_wal::zone::{DISK_OBJECT_BYTES_MAX, check_key, check_prefix};
-use millrace_wal::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore};
+use millrace_wal::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore, with_timeout};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -23,6 +24,8 @@ const GET: &str = "http://millrace.zone/millrace.zone.v1.Zone/Get";
 const LIST: &str = "http://millrace.zone/millrace.zone.v1.Zone/List";
 const DELETE: &str = "http://millrace.zone/millrace.zone.v1.Zone/Delete";
 
+/// Time for one page of keys, which the other node has in memory.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes that one create may have on their way before the other node takes them: the window of a stream.
 const STREAM_BYTES: u64 = 2 << 20;
 /// The same for all creates together, below the window of a connection. If creates that wait for room at the other node
@@ -203,8 +206,9 @@ impl ZoneStore for RemoteDisk {
                 after: keys.last().cloned().or_else(|| after.map(str::to_owned)),
                 limit: LIST_PAGE.min(limit - keys.len()) as u64,
             };
-            let answers = call(self.channel(Kind::Others)?, LIST, vec![framed(&request)]).await?;
-            let page: pb::ListResponse = only(answers).await?;
+            let page =
+                async { only(call(self.channel(Kind::Others)?, LIST, vec![framed(&request)]).await?).await };
+            let page: pb::ListResponse = with_timeout(LIST_TIMEOUT, page).await?;
             // A page that does not go forward would be asked for again for ever.
             if page.keys.iter().any(|key| Some(key) <= keys.last()) {
                 return Err(malformed());

@@ -26,10 +26,10 @@ use futures::stream::FuturesUnordered;
 use millrace_api::config::StorageClass;
 use millrace_server_base::config::EXPRESS_ZONES;
 use millrace_server_channel::wals::Wals;
-use millrace_wal::{CreateOutcome, Payload, ReadRange, StoreError, Wal, ZoneStore};
+use millrace_wal::{CreateOutcome, Payload, ReadRange, StoreError, Wal, ZoneStore, with_timeout};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// An object in the replica stores is closed at this size. It is smaller than elsewhere, because objects on their way
 /// to three stores at a time are in memory.
@@ -160,7 +160,7 @@ impl MirroredStore {
         let hedge_after = HEDGE_AFTER + transfer(len, 64 << 20);
         let one = |at: usize| {
             let asked = ask(zones.stores[at].clone());
-            async move { (at, within(limit, asked).await) }
+            async move { (at, with_timeout(limit, asked).await) }
         };
         let mut running = FuturesUnordered::new();
         let mut failed = None;
@@ -203,7 +203,7 @@ impl MirroredStore {
             .await
             .expect("it is never closed");
         let limit = ANSWER_TIMEOUT + transfer(payload.len(), 4 << 20);
-        within(limit, store.upload(key, payload)).await
+        with_timeout(limit, store.upload(key, payload)).await
     }
 }
 
@@ -341,7 +341,7 @@ impl ZoneStore for MirroredStore {
         let lists = zones
             .stores
             .iter()
-            .map(|store| within(ANSWER_TIMEOUT, store.list(prefix, after, limit)));
+            .map(|store| store.once().list(prefix, after, limit));
         let (mut keys, mut answers, mut failed) = (Vec::new(), 0, None);
         for listed in join_all(lists).await {
             match listed {
@@ -373,7 +373,7 @@ impl ZoneStore for MirroredStore {
         }
         let deletes = asked
             .iter()
-            .map(|at| within(ANSWER_TIMEOUT, zones.stores[*at].delete(key)));
+            .map(|at| with_timeout(ANSWER_TIMEOUT, zones.stores[*at].delete(key)));
         let (mut gone, mut failed) = (0, None);
         for (at, deleted) in asked.iter().zip(join_all(deletes).await) {
             match deleted {
@@ -409,14 +409,6 @@ impl ZoneStore for MirroredStore {
 /// The time for `bytes` at this rate.
 fn transfer(bytes: u64, per_second: u64) -> Duration {
     Duration::from_secs_f64(bytes as f64 / per_second as f64)
-}
-
-async fn within<T>(
-    limit: Duration,
-    asked: impl Future<Output = Result<T, StoreError>>,
-) -> Result<T, StoreError> {
-    let unanswered = |_| StoreError::Retry(format!("timed out after {limit:?}"));
-    timeout(limit, asked).await.map_err(unanswered)?
 }
 
 /// The failure to report of two: one that may pass, if there is one.

@@ -23,7 +23,7 @@ use millrace_server_base::config::{ExpressZone, STANDARD_ZONE, zone_numbers};
 use millrace_wal::marker::MARKER_KEY;
 use millrace_wal::{Marker, ZoneStore, preflight, read_marker};
 
-use super::copies::{CLAIM_PREFIX, Remaining, within};
+use super::copies::{CLAIM_PREFIX, Remaining};
 use super::disk::local::TWO_LOGS_KEY;
 use super::express::{ExpressZones, ZoneState};
 use super::location::{Location, is_nested, is_same_store};
@@ -32,8 +32,6 @@ use super::replace::{ReplaceError, written_without};
 use super::{is_given_up, redacted};
 
 const PROBE_PREFIX: &str = "probe/";
-/// Keys that are listed at a time.
-const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 
 /// An operator's request.
 #[derive(Debug, Clone)]
@@ -93,7 +91,7 @@ impl ExpressZones {
                  nodes; for a node's own disk, use disk://NODE",
             ));
         }
-        let checked = within(preflight(&*store, self.shared.env.random_u128())).await;
+        let checked = preflight(store.retrying(), self.shared.env.random_u128()).await;
         checked.map_err(|error| request.unusable(error))
     }
 
@@ -258,19 +256,11 @@ impl ExpressZones {
                 || key.starts_with(PROBE_PREFIX)
                 || (found.is_some() && key.starts_with(CLAIM_PREFIX))
         };
-        let mut after: Option<String> = None;
-        loop {
-            let page = within(store.list("", after.as_deref(), PAGE)).await;
-            let mut page = page.map_err(|error| request.unusable(error))?;
-            if let Some(key) = page.iter().find(|key| !is_leftover(key.as_str())) {
-                return Err(request.not_empty(format_args!("it contains {key:?}")));
-            }
-            after = page.pop();
-            if after.is_none() {
-                break;
-            }
+        let stray = store.once().find("", |key| !is_leftover(key)).await;
+        if let Some(key) = stray.map_err(|error| request.unusable(error))? {
+            return Err(request.not_empty(format_args!("it contains {key:?}")));
         }
-        let standing = within(looking.mark(store, cell)).await;
+        let standing = looking.mark(store, cell).await;
         let standing = standing.map_err(|error| request.unusable(error))?;
         self.must_be_unused(request, standing, cell)?;
         Ok(standing.zone_gen)
@@ -299,7 +289,9 @@ impl ExpressZones {
 }
 
 async fn marker(request: &Relocation, store: &dyn ZoneStore) -> Result<Option<Marker>, ReplaceError> {
-    within(read_marker(store))
+    store
+        .once()
+        .run(read_marker)
         .await
         .map_err(|error| request.unusable(error))
 }

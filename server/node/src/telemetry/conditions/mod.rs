@@ -18,6 +18,7 @@ mod stores;
 mod tracker;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use millrace_api::id::NodeId;
@@ -74,6 +75,8 @@ pub struct Watch {
     certificates: Certificates,
     /// Bytes that a channel may hold for flushes before it refuses appends.
     unflushed_bytes_max: u64,
+    /// The last answer of the standard store showed no marker, or a wrong one.
+    is_store_lost: AtomicBool,
 }
 
 impl Watch {
@@ -82,12 +85,18 @@ impl Watch {
             of,
             certificates,
             unflushed_bytes_max: config.flush.unflushed_bytes_max,
+            is_store_lost: AtomicBool::new(false),
         }
     }
 
     /// Never ends.
     pub async fn run(self) {
-        tokio::join!(self.look(), self.run_threads(), self.ask_stores());
+        tokio::join!(
+            self.look(),
+            self.run_threads(),
+            self.ask_stores(),
+            self.watch_marker()
+        );
     }
 
     /// Until the node stops. That it loses its lease and its channels then is as it should be.

@@ -1,18 +1,39 @@
 //! The stores, and the records that wait for them.
 
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use bytesize::ByteSize;
 use millrace_api::config::StorageClass;
 use millrace_server_base::lifecycle::condition::{
-    STORE_REFUSES, UNFLUSHED, ZONE_FOREIGN, ZONE_LACKS, ZONE_REFUSES,
+    STORE_LOST, STORE_REFUSES, UNFLUSHED, ZONE_FOREIGN, ZONE_LACKS, ZONE_REFUSES,
 };
 use millrace_server_cluster::zones::express::{ZoneState, ZoneView};
+use millrace_wal::read_marker;
+use tokio::time::sleep;
 
 use super::Watch;
 use super::tracker::Sighting;
 
+/// Time between two reads of the standard store's marker.
+const MARKER_INTERVAL: Duration = Duration::from_secs(30);
+
 impl Watch {
+    /// An emptied store takes writes like any other, so only a read shows it. Replica stores are watched where they are used.
+    pub(super) async fn watch_marker(&self) {
+        let Some(wal) = self.of.wals.of_class(StorageClass::Standard) else {
+            return;
+        };
+        let (store, expected) = (wal.stores().remove(0), wal.gens()[0]);
+        loop {
+            sleep(MARKER_INTERVAL).await;
+            if let Ok(marker) = store.once().run(read_marker).await {
+                self.is_store_lost
+                    .store(marker.is_none_or(|marker| marker.zone_gen != expected), Relaxed);
+            }
+        }
+    }
+
     pub(super) fn see_stores(&self) -> Vec<Sighting> {
         let refusals = |class| {
             let wal = self.of.wals.of_class(class);
@@ -22,6 +43,11 @@ impl Watch {
         let standard = standard
             .map(|why| Sighting::new(&STORE_REFUSES, format!("writes to the store are failing: {why}")));
         let mut seen: Vec<_> = standard.collect();
+        if self.is_store_lost.load(Relaxed) {
+            let why = "the store no longer has this cell's marker (the object `zone`): it was emptied or replaced, \
+                       records may be lost, and no node can start on it";
+            seen.push(Sighting::new(&STORE_LOST, why.to_owned()));
+        }
         if let Some(express) = &self.of.express {
             let mut refusals = refusals(StorageClass::Express).into_iter();
             let accept = match self.of.control {

@@ -6,6 +6,8 @@
 mod azure;
 mod bucket;
 #[cfg(test)]
+mod proxy_tests;
+#[cfg(test)]
 mod tests;
 mod xml;
 
@@ -13,15 +15,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use http::{HeaderValue, Method};
+use md5::{Digest, Md5};
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use url::form_urlencoded;
 
 use self::bucket::Bucket;
-pub use super::server::Request;
-use super::server::{HttpResponse, Server, answer};
+use super::server::Server;
+pub use super::server::{HttpResponse, Request, answer, refusal};
 
 /// Whose documentation a store keeps to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,6 +68,15 @@ pub struct DocumentedStore {
 
 impl DocumentedStore {
     pub async fn start(cloud: Cloud, weather: Weather) -> Self {
+        Self::behind(cloud, weather, |_| None).await
+    }
+
+    /// `proxy` sees each request first, and may change it or answer it.
+    pub async fn behind(
+        cloud: Cloud,
+        weather: Weather,
+        proxy: impl Fn(&mut Request) -> Option<HttpResponse> + Send + Sync + 'static,
+    ) -> Self {
         let bucket = Arc::new(Mutex::new(Bucket::new(weather.page_len)));
         let service = Service {
             cloud,
@@ -73,7 +87,11 @@ impl DocumentedStore {
         };
         Self {
             cloud,
-            server: Server::start(move |request| service.answer(request)).await,
+            server: Server::start(move |request| {
+                let mut request = request.clone();
+                proxy(&mut request).unwrap_or_else(|| service.answer(&request))
+            })
+            .await,
             bucket,
         }
     }
@@ -128,6 +146,9 @@ impl Service {
                 .insert("retry-after", HeaderValue::from_static("1"));
             return busy;
         }
+        if asked.is_damaged() {
+            return self.refusal(400, "BadDigest", "Md5Mismatch");
+        }
         let mut bucket = self.bucket.lock();
         let done = match self.cloud {
             Cloud::S3 | Cloud::Google => xml::served(self.cloud, &mut bucket, &asked),
@@ -178,6 +199,19 @@ impl<'a> Asked<'a> {
 
     fn query(&self, name: &str) -> Option<&str> {
         self.query.get(name).map(String::as_str)
+    }
+
+    fn is_damaged(&self) -> bool {
+        let body = &self.request.body;
+        let md5 = || BASE64_STANDARD.encode(Md5::digest(body));
+        let crc = || {
+            format!(
+                "crc32c={}",
+                BASE64_STANDARD.encode(crc32c::crc32c(body).to_be_bytes())
+            )
+        };
+        self.header("content-md5").is_some_and(|sent| sent != md5())
+            || self.header("x-goog-hash").is_some_and(|sent| sent != crc())
     }
 
     fn is_create(&self) -> bool {

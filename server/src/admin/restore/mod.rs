@@ -1,5 +1,7 @@
 //! `millrace restore`: makes a new cell from a backup.
 
+mod stream;
+
 use std::path::PathBuf;
 
 use anyhow::{Context, bail};
@@ -10,21 +12,22 @@ use millrace_server_base::env::Env;
 use millrace_server_cluster::backup::BackupError;
 use millrace_server_cluster::zones::redacted;
 use millrace_server_node::config::{NodeConfig, Settings};
-use millrace_server_node::restore::{Request, Restored, Step, restore};
+use millrace_server_node::restore::{Gap, Request, Restored, Scope, Step, restore};
 use serde_json::json;
 
+pub use self::stream::run as run_for_stream;
 use super::backup::args::{At, Target};
 use super::backup::console::{Console, Scratch, count, size, until_interrupted};
 use super::backup::{choose, open};
 
-/// Restore a backup as a new cell
+/// Restore a backup as a new cell, or one stream of it into a running cell
 ///
 /// Takes the settings of the new node like `millrace server`: from --config, flags and MILLRACE_* variables. Its
 /// stores and data directory must be empty. The backup is verified before anything is written. Afterwards, start
 /// `millrace server` with the same settings; a cluster begins with this node as its only member.
 ///
 /// No node starts on an interrupted restore; run the same command again to continue it. Keeps a temporary copy of
-/// the metadata under TMPDIR.
+/// the metadata under TMPDIR, or in the data directory if that is not writable.
 #[derive(Args)]
 #[command(mut_args(hide_setting))]
 pub struct RestoreArgs {
@@ -37,6 +40,13 @@ pub struct RestoreArgs {
     /// Restore only this basin, without access tokens and usage
     #[arg(long, value_name = "NAME", value_parser = basin_name)]
     pub basin: Option<BasinName>,
+
+    /// Leave out damaged and missing objects, and list the records that then cannot be read; not with --stream
+    #[arg(long)]
+    pub skip_damaged: bool,
+
+    #[command(flatten)]
+    pub one_stream: stream::StreamArgs,
     /// TOML config file of the new node
     #[arg(long, value_name = "FILE", env = "MILLRACE_CONFIG")]
     pub config: Option<PathBuf>,
@@ -74,42 +84,28 @@ async fn run_to_end(args: &RestoreArgs, config: &NodeConfig, env: &Env) -> anyho
     if let Err(BackupError::Target { why, .. }) = config.own_places().check(&args.target.from) {
         bail!("cannot restore from {from}: {why}");
     }
-    let manifest = choose(&archive, args.at, &console)
+    let manifest = choose(&archive, args.at, &console, env)
         .await
         .with_context(|| from.clone())?;
-    let scratch = Scratch::new(env)?;
-    let report = |step: Step| match step {
-        Step::Verifying(event) => console.verifying(&event),
-        Step::Copying { bytes, total } => {
-            console.progress(&format!("copied {} of {}", size(bytes), size(total)));
-        }
-        Step::WritingMetadata => console.progress("writing the metadata"),
-    };
+    let scratch = Scratch::new(config.data_dir.as_deref(), env)?;
+
     let request = Request {
         archive: &archive,
         manifest: &manifest,
-        basin: args.basin.as_ref(),
+        scope: Scope {
+            basin: args.basin.as_ref(),
+            stream: None,
+            skips_damaged: args.skip_damaged,
+        },
         scratch: Some(scratch.path()),
-        report: &report,
+        report: &|step| show(&console, step),
     };
     let restored = restore(config, env, request).await?;
-    if config
-        .backup
-        .as_ref()
-        .is_some_and(|schedule| redacted(&schedule.url) == from)
-    {
-        console.note(
-            "warning: the backup setting names the target that was restored. The new cell cannot write there; set \
-             another directory or prefix",
-        );
+    let warnings = warnings(config, &restored, &from);
+    for warning in &warnings {
+        console.note(&format!("warning: {warning}"));
     }
-    if restored.expired_streams > 0 {
-        console.note(&format!(
-            "warning: retention will delete old records of {} soon after the start. To keep them, start every node \
-             with --housekeeping-interval 24h, raise the streams' retention, and restart without that setting",
-            count(restored.expired_streams, "stream")
-        ));
-    }
+    let gaps = restored.gaps.iter().map(|Gap { stream, records }| json!({"basin": stream.basin, "stream": stream.stream, "first": records.start, "end": records.end}));
     let awaited: Vec<u64> = restored.awaited_disks.iter().map(|node| node.0).collect();
     let basin = args.basin.as_ref().map(ToString::to_string);
     let text = format!(
@@ -127,15 +123,64 @@ async fn run_to_end(args: &RestoreArgs, config: &NodeConfig, env: &Env) -> anyho
         "id": manifest.id.to_string(), "began_at": Rfc3339(manifest.began_ms), "basin": basin,
         "cell": format!("{:032x}", restored.cell), "objects": restored.objects, "object_bytes": restored.bytes,
         "awaited_disks": awaited, "expired_streams": restored.expired_streams,
+        "gaps": gaps.collect::<Vec<_>>(), "warnings": warnings,
     });
     console.print(&object, &text)
+}
+
+fn show(console: &Console, step: Step) {
+    match step {
+        Step::Verifying(event) => console.verifying(&event),
+        Step::Copying { bytes, total } => {
+            console.progress(&format!("copied {} of {}", size(bytes), size(total)));
+        }
+        Step::WritingMetadata => console.progress("writing the metadata"),
+    }
+}
+
+/// How the new cell differs from the original.
+fn warnings(config: &NodeConfig, restored: &Restored, from: &str) -> Vec<String> {
+    let mut warnings = vec![
+        "everything after the backup is undone: revoked tokens work again, deleted streams return, and sequence \
+         numbers are used again"
+            .to_owned(),
+    ];
+    for setting in &restored.unprotected {
+        warnings.push(format!(
+            "the original cell ran with `{setting}`, and the new one does not; set it before the start"
+        ));
+    }
+    match &config.backup {
+        None => warnings.push("the new cell takes no scheduled backups; set backup to a new directory or prefix".into()),
+        Some(schedule) if redacted(&schedule.url) == from => warnings.push(
+            "the backup setting names the target that was restored. The new cell cannot write there; set another \
+             directory or prefix"
+                .into(),
+        ),
+        Some(_) => {}
+    }
+    if restored.expired_streams > 0 {
+        warnings.push(format!(
+            "retention will delete old records of {} soon after the start. To keep them, start every node with \
+             --housekeeping-interval 24h, raise the streams' retention, and restart without that setting",
+            count(restored.expired_streams, "stream")
+        ));
+    }
+    for Gap { stream, records } in &restored.gaps {
+        let (first, last, end) = (records.start, records.end - 1, records.end);
+        warnings.push(format!(
+            "{stream} lacks records {first} to {last}; reads of them, and backups, fail until it is trimmed to {end} \
+             or deleted and housekeeping has run (housekeeping-interval)"
+        ));
+    }
+    warnings
 }
 
 fn next_steps(config: &NodeConfig, restored: &Restored) -> String {
     let mut text = "start `millrace server` with the same settings\n".to_owned();
     if config.cluster.is_some() {
         text += "then start the other nodes with empty data directories, and add each with `millrace cluster add \
-                 --promote`\n";
+                 --promote`; until then, this node has the only copy of the metadata\n";
     }
     if config.store.is_none() && !restored.awaited_disks.is_empty() {
         let disks: Vec<String> = restored

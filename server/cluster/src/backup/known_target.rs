@@ -1,0 +1,49 @@
+//! Remembers that the scheduled target has held backups. The mount point of a volume that is not mounted looks like a
+//! new target, also after a reboot.
+
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::Runner;
+use crate::zones::redacted;
+
+/// In the data directory. Not a valid key, because that may also be the store.
+const FILE: &str = ".backup-target";
+
+pub struct KnownTarget {
+    file: Option<PathBuf>,
+    url: String,
+    had_backups: AtomicBool,
+}
+
+impl KnownTarget {
+    pub fn load(runner: &Runner) -> Self {
+        let url = runner
+            .schedule
+            .as_ref()
+            .map(|schedule| redacted(&schedule.url))
+            .unwrap_or_default();
+        let file = runner.own.data_dir.as_ref().map(|path| path.join(FILE));
+        let noted = file.as_ref().and_then(|file| std::fs::read_to_string(file).ok());
+        let had_backups = AtomicBool::new(noted.as_ref() == Some(&url));
+        Self {
+            file,
+            url,
+            had_backups,
+        }
+    }
+
+    pub fn had_backups(&self) -> bool {
+        self.had_backups.load(Relaxed)
+    }
+
+    pub fn note_backup(&self) {
+        if !self.had_backups.swap(true, Relaxed)
+            && let Some(file) = &self.file
+            && let Err(error) = std::fs::write(file, &self.url)
+        {
+            tracing::warn!(path = %file.display(), %error, "failed to record the backup target");
+        }
+    }
+}

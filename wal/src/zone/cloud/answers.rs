@@ -1,0 +1,149 @@
+//! Tells a store's answers from those of a proxy, a firewall or a login page in front of it.
+//!
+//! | Answer | Counts only with |
+//! |---|---|
+//! | 404 | The store's code for a missing key, bucket or upload |
+//! | 401, 403 | Any error code of a store |
+//! | Success of a read | An ETag or a modification time, and no HTML |
+//! | Success of a write or delete | An empty body. The client library also requires the ETag of a write |
+//! | Success of a listing | A listing in the body, with a continuation token if it is truncated |
+//!
+//! Everything else here becomes a 502, which is retried and proves nothing. Answers to `HEAD` have no body, so their
+//! rejections pass, and the caller confirms them with a `GET`.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::future::select;
+use http::header::{CONTENT_TYPE, ETAG, LAST_MODIFIED};
+use http::response::Parts;
+use http::{Method, StatusCode};
+use millrace_api::bug::{Bug, planted};
+use object_store::client::{HttpClient, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService};
+use tokio::time::{sleep, timeout};
+
+/// Time for one request of a listing. Some stores need a minute.
+const LIST_TIMEOUT: Duration = Duration::from_secs(120);
+/// A listing is sent a second time after this, so that a dead connection does not cost the whole timeout.
+const LIST_HEDGE_AFTER: Duration = Duration::from_secs(5);
+const NOT_FOUND_CODES: [&str; 5] = [
+    "NoSuchKey",
+    "BlobNotFound",
+    "NoSuchBucket",
+    "ContainerNotFound",
+    "NoSuchUpload",
+];
+/// Characters of a foreign answer that an error quotes.
+const QUOTED_MAX: usize = 200;
+
+/// A client that passes on only what the store itself has said.
+#[derive(Debug)]
+pub(super) struct CheckedAnswers(pub HttpClient);
+
+#[async_trait]
+impl HttpService for CheckedAnswers {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let query = request.uri().query().unwrap_or_default();
+        // `session` fetches the credentials of a directory bucket.
+        if query == "session" {
+            return self.0.execute(request).await;
+        }
+        if query
+            .split('&')
+            .any(|pair| matches!(pair, "list-type=2" | "comp=list"))
+        {
+            return self.list(request).await;
+        }
+        let method = request.method().clone();
+        let answer = self.0.execute(request).await?;
+        match method {
+            Method::GET | Method::HEAD if answer.status().is_success() => {
+                let (head, body) = answer.into_parts();
+                Ok(if is_object(&head) {
+                    HttpResponse::from_parts(head, body)
+                } else {
+                    foreign(head, "not an object")
+                })
+            }
+            Method::HEAD => Ok(answer),
+            Method::PUT | Method::DELETE => check(answer, |body| body.trim().is_empty()).await,
+            // The client library parses these.
+            _ => check(answer, |_| true).await,
+        }
+    }
+}
+
+impl CheckedAnswers {
+    async fn list(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let send =
+            |request: HttpRequest| async move { check(self.0.execute(request).await?, is_listing).await };
+        let first = pin!(send(request.clone()));
+        let second = pin!(async move {
+            sleep(LIST_HEDGE_AFTER).await;
+            match send(request).await {
+                // The store is reachable, so the first request may yet succeed.
+                Ok(answer) if !answer.status().is_success() => std::future::pending().await,
+                answer => answer,
+            }
+        });
+        let answer = timeout(LIST_TIMEOUT, select(first, second)).await;
+        answer
+            .map_err(|error| HttpError::new(HttpErrorKind::Timeout, error))?
+            .factor_first()
+            .0
+    }
+}
+
+/// Whether the body of a 404 shows that the store sent it.
+pub fn is_not_found_from_store(body: &str) -> bool {
+    error_code(body).is_some_and(|code| NOT_FOUND_CODES.contains(&code))
+        || planted(Bug::ForeignNotFoundTrusted)
+}
+
+async fn check(answer: HttpResponse, is_success: fn(&str) -> bool) -> Result<HttpResponse, HttpError> {
+    let (head, body) = answer.into_parts();
+    let body = body.bytes().await?;
+    let text = String::from_utf8_lossy(&body);
+    let is_from_store = match head.status.as_u16() {
+        200..300 => is_success(&text),
+        404 => is_not_found_from_store(&text),
+        401 | 403 => error_code(&text).is_some(),
+        _ => true,
+    };
+    Ok(if is_from_store {
+        HttpResponse::from_parts(head, body.clone().into())
+    } else {
+        foreign(head, &text)
+    })
+}
+
+fn error_code(body: &str) -> Option<&str> {
+    Some(body.split_once("<Code>")?.1.split_once("</Code>")?.0)
+}
+
+fn is_object(head: &Parts) -> bool {
+    let kind = head.headers.get(CONTENT_TYPE);
+    let is_page = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/html"));
+    !is_page && (head.headers.contains_key(ETAG) || head.headers.contains_key(LAST_MODIFIED))
+}
+
+/// S3 may send `200 OK` before it fails. A server that knows only the first version of the listing API sends no token,
+/// so that its first page would pass for all keys.
+fn is_listing(body: &str) -> bool {
+    let has_token = body
+        .split_once("<NextContinuationToken>")
+        .is_some_and(|(_, rest)| !rest.starts_with('<'));
+    (body.contains("ListBucketResult") || body.contains("EnumerationResults"))
+        && (has_token || !body.contains("<IsTruncated>true"))
+}
+
+fn foreign(mut head: Parts, body: &str) -> HttpResponse {
+    let quoted: String = body.trim().chars().take(QUOTED_MAX).collect();
+    let why = format!(
+        "unexpected response, possibly from a proxy or a wrong endpoint ({}, {quoted:?})",
+        head.status
+    );
+    head.status = StatusCode::BAD_GATEWAY;
+    HttpResponse::from_parts(head, why.into())
+}
