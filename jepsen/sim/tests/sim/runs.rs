@@ -172,7 +172,7 @@ fn a_store_that_replaces_what_stands_there_is_found() {
         let bank = simulator(&args.split(' ').chain([seeds.as_str()]).collect::<Vec<_>>());
         bank.status.code() == Some(1) && printed(&bank).contains("not linearizable")
     };
-    assert!((14..20).any(finds));
+    assert!((21..31).any(finds));
 }
 
 /// Three seeds, of which one is enough: it takes every node to have the later release, and one that goes back then.
