@@ -47,7 +47,7 @@ class Request(BaseHTTPRequestHandler):
         time.sleep(max(0.0, self.server.slow_until - time.monotonic()))
         found = self.server.objects.get(self.key)
         if found is None:
-            return self.reply(404)
+            return self.reply(404, b"<Error><Code>NoSuchKey</Code></Error>")
         first, last = self.range(len(found))
         self.reply(206, found[first : last + 1], {"content-range": f"bytes {first}-{last}/{len(found)}"})
 

@@ -10,7 +10,8 @@ pub(super) fn place(bug: Bug) -> Setup {
         Bug::AckBeforeDurable => ("plain", Drawn("crash")),
         Bug::AckBeyondPrefix => ("sessions", Drawn("store-flaky,crash")),
         Bug::TailBeforeDurable => ("plain", Drawn("store-flaky")),
-        Bug::ForeignNotFoundTrusted | Bug::UploadUnchecked => ("plain", Drawn("store-flaky,crash")),
+        Bug::ForeignNotFoundTrusted => ("recreate", Drawn("store-flaky,crash")),
+        Bug::UploadUnchecked => ("plain", Drawn("store-flaky,crash")),
         Bug::ConditionOnDurable => ("matched", Drawn("store-slow")),
         Bug::RefusalBeforeDurable => ("matched", Drawn("store-flaky,crash")),
         Bug::ShownBeforeDurable => ("followers", Series("loss")),
@@ -209,7 +210,7 @@ pub(super) fn place(bug: Bug) -> Setup {
             | Bug::LocationIgnored => "express",
             _ => "standard",
         },
-        standalone: bug.name().starts_with("bucket-"),
+        standalone: bug.name().starts_with("bucket-") || bug == Bug::ForeignNotFoundTrusted,
         haste: matches!(
             bug,
             Bug::FlushBeyondDurable
