@@ -114,7 +114,8 @@ moto.server.main()' -H 127.0.0.1 -p $port > "$dir/log" 2>&1 &
       url="az://test?endpoint=$http/devstoreaccount1&account_name=devstoreaccount1&allow_http=true&access_key=${azure_key//+/%2B}"
       ;;
     moto | minio) s3_put test '' ;;
-    seaweedfs) s3_put test/.ready ready -H 'if-none-match: *' ;;   # creates the bucket; waits for a volume and for locks
+    # The first write creates the bucket, and the second can take 20 s.
+    seaweedfs) s3_put test/.first ready && s3_put test/.second/key ready -H 'if-none-match: *' ;;
     minio-locked)
       s3_put test '' -H 'x-amz-bucket-object-lock-enabled: true'
       s3_put 'test?object-lock=' '<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule>
