@@ -94,7 +94,7 @@ impl Default for Thresholds {
 }
 
 /// Whether a process has ever kept its metadata in this store. Sends one request and does not retry it.
-pub async fn holds_log(store: &dyn ZoneStore) -> Result<bool, millrace_wal::StoreError> {
+pub async fn holds_log(store: millrace_wal::StoreHandle<'_>) -> Result<bool, millrace_wal::StoreError> {
     // Other files may be under the prefix, such as those of a data directory that is also the store.
     let first = store.list(format::LOG, Some(&format::log_key(0)), 1).await?;
     Ok(first

@@ -121,6 +121,23 @@ async fn nothing_acknowledged_is_lost_and_the_killed_majority_refuses_to_start()
         .await
         .assert_fails(FENCED);
     cluster.start_nodes(&[3]).await;
+    let target = cluster.scratch.path().join("backups");
+    let backup = [
+        "backup",
+        "create",
+        "--to",
+        &format!("file://{}", target.display()),
+    ];
+    append(&cluster.api(3), "other", "a").await;
+    cluster.operate(&[3], &backup).await.assert_ok();
+    let fences = files(&target)
+        .into_iter()
+        .filter(|file| file.extension().is_some_and(|it| it == "fenced"));
+    assert_eq!(
+        fences.count(),
+        2,
+        "the lost nodes are kept out of the backup target"
+    );
     assert_refused(&cluster, &[1]).await;
     cluster[2].data_dir.set_file_name("empty");
     assert_refused(&cluster, &[2]).await;

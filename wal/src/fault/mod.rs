@@ -55,7 +55,7 @@ struct State {
 struct Plan {
     delay: Duration,
     before: Vec<Gate>,
-    fail_before: bool,
+    fail_before: Option<StoreError>,
     duplicate: bool,
     damage: Option<u64>,
     after: Vec<Gate>,
@@ -128,7 +128,10 @@ impl Faults {
                 }
                 match &rule.fault {
                     Fault::None => {}
-                    Fault::FailBefore => plan.fail_before = true,
+                    Fault::FailBefore => {
+                        plan.fail_before = Some(StoreError::Retry("failed before it took effect".into()));
+                    }
+                    Fault::Refuse(error) => plan.fail_before = Some(error.clone()),
                     Fault::FailAfter => plan.fail_after = true,
                     Fault::Delay { least, most } => {
                         plan.delay += state.rng.random_range(*least..=*most.max(least));
@@ -168,11 +171,7 @@ impl Plan {
         for gate in &self.before {
             gate.pass().await;
         }
-        if self.fail_before {
-            Err(StoreError::Retry("failed before it took effect".into()))
-        } else {
-            Ok(())
-        }
+        self.fail_before.clone().map_or(Ok(()), Err)
     }
 
     async fn after<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {

@@ -30,6 +30,8 @@ pub enum Fault {
     None,
     /// An error, and no effect.
     FailBefore,
+    /// This error, and no effect.
+    Refuse(crate::StoreError),
     /// The effect, and an error in place of the answer.
     FailAfter,
     /// A wait before the call, drawn evenly from `least` to `most`, both inclusive.

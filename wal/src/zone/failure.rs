@@ -30,8 +30,12 @@ const NO_BUCKET: [&str; 3] = [
 ];
 /// What they say of an upload in parts that is over: S3 and Google, Azure.
 const NO_UPLOAD: [&str; 2] = ["NoSuchUpload", "InvalidBlockList"];
-/// What MinIO and Ceph say when they have no room.
-const FULL: [&str; 3] = ["XMinioStorageFull", "QuotaExceeded", "507 Insufficient Storage"];
+/// The codes of MinIO and Ceph for a lack of room. They must match exactly, because a full backup target is pruned harder.
+const FULL: [&str; 3] = [
+    "XMinioStorageFull",
+    "XMinioAdminBucketQuotaExceeded",
+    "QuotaExceeded",
+];
 /// How a delete in a batch is denied on Azure: for lack of permission, or by a retention policy or a legal hold.
 const DELETE_DENIED: [&str; 2] = ["(code: 403)", "blob is immutable"];
 /// What stores say of a kind of request that they do not take.
@@ -106,7 +110,8 @@ pub(super) fn explain(error: &Error) -> StoreError {
             "the credentials have expired: replace them unless they renew automatically ({message})"
         ));
     }
-    if says(&FULL) {
+    let is_full = |code| status(&message) == Some(507) || FULL.contains(&code);
+    if error_code(&message).is_some_and(is_full) && !matches!(status(&message), Some(429 | 502 | 503)) {
         return StoreError::full(&message);
     }
     if says(&DELETE_DENIED) {
@@ -187,6 +192,11 @@ pub(super) fn is_conflict(error: &Error) -> bool {
         error,
         Error::AlreadyExists { .. } | Error::Precondition { .. } | Error::NotModified { .. }
     )
+}
+
+/// The code in a store's XML error.
+pub(super) fn error_code(body: &str) -> Option<&str> {
+    Some(body.split_once("<Code>")?.1.split_once("</Code>")?.0)
 }
 
 fn status(message: &str) -> Option<u16> {

@@ -209,7 +209,7 @@ impl<'a> StoreHandle<'a> {
     }
 
     /// Allows time for a listing.
-    pub fn listing(self) -> Self {
+    fn listing(self) -> Self {
         let transfer = LIST_TIMEOUT;
         Self { transfer, ..self }
     }

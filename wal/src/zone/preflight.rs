@@ -30,8 +30,8 @@ pub async fn preflight(store: StoreHandle<'_>, nonce: u128) -> Result<(), Prefli
     let key = format!("probe/{nonce:032x}");
     let result = probe(store, &key).await;
     // The result of the checks matters more than that of the delete.
-    let removed = match result {
-        Err(PreflightError::Store(_)) => Ok(()),
+    let removed = match &result {
+        Err(PreflightError::Store(error)) if error.retryable() => Ok(()),
         _ => remove(store, &key).await,
     };
     result.and(removed)
@@ -119,7 +119,7 @@ mod tests {
     use async_trait::async_trait;
 
     use super::*;
-    use crate::fault::{Fault, FaultStore, Faults, Rule};
+    use crate::fault::{Fault, FaultStore, Faults, Op, Rule};
     use crate::zone::{MemoryStore, ZoneStore};
 
     /// Answers `Created` to every create, as a store does that does not know the condition.
@@ -171,5 +171,14 @@ mod tests {
             assert_eq!(preflight(store.at_startup("test"), 1).await, Ok(()));
             assert_eq!(memory.object_count(), 0);
         }
+    }
+
+    #[tokio::test]
+    async fn a_denied_request_leaves_no_probe() {
+        let (faults, memory) = (Faults::new(1), std::sync::Arc::new(MemoryStore::new()));
+        faults.add(Rule::new(Fault::Refuse(StoreError::Denied("test".into()))).op(Op::List));
+        let store: &dyn ZoneStore = &FaultStore::new(memory.clone(), faults);
+        assert!(preflight(store.once(), 1).await.is_err());
+        assert_eq!(memory.object_count(), 0);
     }
 }

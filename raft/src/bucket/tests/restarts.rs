@@ -9,11 +9,11 @@ use crate::bucket::holds_log;
 async fn a_restart_finds_everything_and_waits_only_after_a_crash() {
     for thresholds in [NEVER, OFTEN] {
         let world = World::new();
-        assert!(!holds_log(&*world.store).await.unwrap());
+        assert!(!holds_log(<dyn ZoneStore>::once(&*world.store)).await.unwrap());
         let began = Instant::now();
         let (mut meta, _) = world.found(thresholds).await;
         assert!(began.elapsed() < LEASE, "an empty store has no lease to wait for");
-        assert!(holds_log(&*world.store).await.unwrap());
+        assert!(holds_log(<dyn ZoneStore>::once(&*world.store)).await.unwrap());
         for round in 0..6u64 {
             create_all(&meta, round * 10..round * 11 + 1).await;
             let before = (checksum(&meta), meta.applied_index());
@@ -189,10 +189,10 @@ async fn other_files_under_the_prefix_are_no_log() {
     ] {
         world.store.overwrite(key, bytes::Bytes::new());
     }
-    assert!(!holds_log(&*world.store).await.unwrap());
+    assert!(!holds_log(<dyn ZoneStore>::once(&*world.store)).await.unwrap());
     let (meta, _) = world.found(OFTEN).await;
     create_all(&meta, 0..5).await;
-    assert!(holds_log(&*world.store).await.unwrap());
+    assert!(holds_log(<dyn ZoneStore>::once(&*world.store)).await.unwrap());
     assert_eq!(checksum(&world.read_only().await.unwrap()), checksum(&meta));
 }
 

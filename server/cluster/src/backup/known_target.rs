@@ -5,6 +5,9 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
+use millrace_raft::store::write_durably;
+use millrace_server_base::env::Env;
+
 use super::Runner;
 use crate::zones::redacted;
 
@@ -38,12 +41,19 @@ impl KnownTarget {
         self.had_backups.load(Relaxed)
     }
 
-    pub fn note_backup(&self) {
+    pub async fn note_backup(&self, env: &Env) {
         if !self.had_backups.swap(true, Relaxed)
             && let Some(file) = &self.file
-            && let Err(error) = std::fs::write(file, &self.url)
         {
-            tracing::warn!(path = %file.display(), %error, "failed to record the backup target");
+            let (file, url) = (file.clone(), self.url.clone());
+            let written = env.blocking.run(move || {
+                if let Err(error) = write_durably(&file, url.as_bytes()) {
+                    tracing::warn!(path = %file.display(), %error, "failed to record the backup target");
+                }
+                Ok(())
+            });
+            // Fails only while the process stops.
+            drop(written.await);
         }
     }
 }

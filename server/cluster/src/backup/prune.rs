@@ -213,12 +213,13 @@ impl Run<'_> {
     async fn condemn(&self, garbage: &BTreeSet<FileKey>) -> Result<Vec<String>, ArchiveError> {
         let garbage: Vec<FileKey> = garbage.iter().copied().collect();
         let mut lists = Vec::new();
+        if !garbage.is_empty() {
+            // Without the permission to delete, each prune would leave a list.
+            let probe = format!("probe/{:016x}", self.archive.random());
+            self.archive.delete(probe).await?;
+        }
         for files in garbage.chunks(CONDEMNED_MAX) {
             let key = Control::Prune(self.archive.random()).to_string();
-            // Without the permission to delete, each prune would leave a list.
-            self.archive
-                .delete(format!("probe/{:016x}", self.archive.random()))
-                .await?;
             if let Err(error) = self
                 .archive
                 .create(&key, Content::Condemned(files.to_vec()))

@@ -176,7 +176,7 @@ impl Runner {
         let newest = unless_canceled(cancel, archive.newest()).await?;
         // The backup itself says what is wrong with the target of another cell.
         if let Some(newest) = newest.filter(|newest| Some(newest.cell) == cell_id) {
-            known.note_backup();
+            known.note_backup(&self.env).await;
             stats.newest_ms.store(newest.began_ms, Relaxed);
             let pause = schedule.pause_after(newest.began_ms, self.clock.records_ms());
             if !pause.is_zero() && !is_recovered && !is_retry {
@@ -195,7 +195,7 @@ impl Runner {
             }
             created => created?,
         };
-        known.note_backup();
+        known.note_backup(&self.env).await;
         let trouble = match self.prune(&archive, schedule, false, cancel).await {
             Ok(()) | Err(BackupError::Canceled) => created
                 .unrepaired

@@ -192,10 +192,7 @@ async fn refuse_used_without_metadata(url: &str, store: &dyn ZoneStore) -> Resul
 }
 
 async fn has_metadata(url: &str, store: &dyn ZoneStore) -> Result<bool, StoreError> {
-    store
-        .at_startup(&redacted(url))
-        .listing()
-        .run(holds_log)
+    holds_log(store.at_startup(&redacted(url)))
         .await
         .map_err(|error| unusable(url, &error))
 }
@@ -207,7 +204,6 @@ async fn check(url: &str, store: &dyn ZoneStore, env: &Env) -> Result<(), StoreE
         .map_err(|error| unusable(url, &error))?;
     store
         .at_startup(&name)
-        .listing()
         .run(check_whole)
         .await
         .map_err(|error| not_whole(url, error.into()))

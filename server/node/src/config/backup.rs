@@ -93,6 +93,8 @@ mod tests {
     fn bad_settings_are_refused_without_showing_secrets() {
         for (text, expected) in [
             ("backup = 's3://b'\nbackup-every = '0s'", "backup-every must be"),
+            ("backup-verify-every = '0s'", "backup-verify-every must be"),
+            ("backup-rate = '63 KiB'", "backup-rate must be at least"),
             ("backup = '/backups'", "file:///DIR"),
             (
                 "data-dir = '/d'\nbackup = 'file:///d/backups'",

@@ -1362,4 +1362,16 @@ mod tests {
         );
         assert_eq!(defaults(NO_STORE), (Duration::from_millis(2), 256 << 20, (16, 4)));
     }
+
+    #[test]
+    fn a_strict_linger_leaves_time_for_the_write() {
+        for (text, is_valid) in [
+            ("linger = '5s'", true),
+            ("linger = '6s'", false),
+            ("linger = '3s'\nappend-timeout = '5s'", false),
+        ] {
+            let settings = toml::from_str(&format!("strict-linger = true\n{text}")).unwrap();
+            assert_eq!(NodeConfig::resolve(settings).is_ok(), is_valid, "{text}");
+        }
+    }
 }

@@ -181,7 +181,7 @@ impl Stopped {
         let name = redacted(&url);
         let store = env.stores.open_for(&url, Use::ReadOnly, &LogSettings::default());
         let store = store.context(name.clone())?;
-        if !holds_log(&*store).await.context(name.clone())? {
+        if !holds_log(store.retrying()).await.context(name.clone())? {
             bail!(
                 "store {name} holds no metadata. If its node keeps the metadata on disk, stop the node and pass \
                  its --data-dir"

@@ -8,6 +8,7 @@ use millrace_server_cluster::backup::BackupError;
 use millrace_server_cluster::backup::verify::verify;
 use millrace_server_node::config::{MetadataMode, Settings};
 use millrace_wal::fault::{Cut, Fault, Faults, Gate, Op, Rule};
+use millrace_wal::{StoreError, open_url};
 use tokio::time::sleep;
 
 use crate::cell::{Running, Target, env, eventually, stream, with_faults};
@@ -228,4 +229,37 @@ async fn a_backup_keeps_to_its_rate() {
     let took = node.backups.create(&target.url).await.unwrap().took;
     assert!((10..15).contains(&took.as_secs()), "{took:?}");
     node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_schedule_replaces_damaged_files_and_frees_a_full_target() {
+    let (dir, target) = (tempfile::tempdir().unwrap(), Target::new());
+    let (node, faults) = with_a_record(dir.path(), |settings| {
+        no_flushes(settings);
+        settings.backup = Some(target.url.clone());
+        settings.backup_every = Some(Duration::from_secs(1));
+        settings.backup_verify_every = Some(Duration::from_secs(4));
+        settings.backup_keep = Some(Duration::from_secs(10));
+    })
+    .await;
+    let count = async || target.archive().list().await.unwrap().backups.len();
+    eventually("several backups", async || count().await > 2).await;
+
+    let store = open_url(&target.url, &Default::default()).unwrap();
+    let key = store.list("objects/", None, 1).await.unwrap().remove(0);
+    let object = Path::new(target.url.trim_start_matches("file://")).join(key);
+    std::fs::write(&object, vec![0; object.metadata().unwrap().len() as usize]).unwrap();
+    eventually("the damaged copy is replaced", async || !object.exists()).await;
+
+    faults.add(
+        Rule::new(Fault::Refuse(StoreError::full("test")))
+            .op(Op::Create)
+            .key(|key| key.ends_with(".started")),
+    );
+    eventually("only the newest is left", async || count().await == 1).await;
+    assert!(node.has_condition("backup_failing"));
+    let basin = node.basin.clone();
+    node.stop().await;
+    let newest = target.archive().newest().await.unwrap().unwrap();
+    assert_eq!(target.bodies(&newest, &basin, &stream("s")).await, ["one"]);
 }

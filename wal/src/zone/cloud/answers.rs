@@ -23,6 +23,8 @@ use millrace_api::bug::{Bug, planted};
 use object_store::client::{HttpClient, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService};
 use tokio::time::{sleep, timeout};
 
+use crate::zone::failure::error_code;
+
 /// Time for one request of a listing. Some stores need a minute.
 const LIST_TIMEOUT: Duration = Duration::from_secs(120);
 /// A listing is sent a second time after this, so that a dead connection does not cost the whole timeout.
@@ -116,10 +118,6 @@ async fn check(answer: HttpResponse, is_success: fn(&str) -> bool) -> Result<Htt
     } else {
         foreign(head, &text)
     })
-}
-
-fn error_code(body: &str) -> Option<&str> {
-    Some(body.split_once("<Code>")?.1.split_once("</Code>")?.0)
 }
 
 fn is_object(head: &Parts) -> bool {

@@ -336,19 +336,21 @@ async fn the_checksum_is_signed_and_a_signed_body_stays_signed() {
 }
 
 #[tokio::test]
-async fn a_full_store_is_recognized() {
-    assert!(
-        created(|| refusal(507, "XMinioStorageFull"))
-            .await
-            .unwrap_err()
-            .is_full()
-    );
-    assert!(
-        created(|| refusal(403, "QuotaExceeded"))
-            .await
-            .unwrap_err()
-            .is_full()
-    );
+async fn only_a_store_without_room_counts_as_full() {
+    let answers: [(fn() -> _, bool); 8] = [
+        (|| refusal(507, "XMinioStorageFull"), true),
+        (|| refusal(507, "InsufficientCapacity"), true),
+        (|| refusal(400, "XMinioAdminBucketQuotaExceeded"), true),
+        (|| refusal(403, "QuotaExceeded"), true),
+        (|| refusal(429, "QuotaExceeded"), false),
+        (|| refusal(403, "RequestQuotaExceeded"), false),
+        (|| answer(403, "<html>QuotaExceeded</html>"), false),
+        (|| answer(507, "<html>the proxy's disk is full</html>"), false),
+    ];
+    for (answer, is_full) in answers {
+        let error = created(answer).await.unwrap_err();
+        assert_eq!(error.is_full(), is_full, "{error}");
+    }
 }
 
 #[tokio::test]

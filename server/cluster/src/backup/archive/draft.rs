@@ -215,17 +215,19 @@ impl Draft {
         objects: BTreeSet<ObjectRef>,
         finished_ms: u64,
     ) -> Result<Manifest, ArchiveError> {
-        let object_parts = match self.put_list(&objects).await {
+        let prepared = async {
+            let parts = self.put_list(&objects).await?;
+            // The oldest file, and the first that a lifecycle rule takes.
+            let is_claimed = self.archive.is_claimed_by(self.cell).await?;
+            is_claimed.then_some(parts).ok_or(ArchiveError::Vanished)
+        };
+        let object_parts = match prepared.await {
             Ok(parts) => parts,
             Err(error) => {
                 self.abort().await;
                 return Err(error);
             }
         };
-        // The oldest file, and the first that a lifecycle rule takes.
-        if !self.archive.is_claimed_by(self.cell).await? {
-            return Err(ArchiveError::Vanished);
-        }
         let manifest = Manifest {
             id: self.id,
             cell: self.cell,

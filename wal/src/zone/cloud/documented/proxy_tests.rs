@@ -129,3 +129,14 @@ async fn conflicts_and_throttling_of_every_other_write_change_nothing() {
         assert_eq!(server.keys(), ["prefix/small"]);
     }
 }
+
+#[tokio::test]
+async fn an_upload_replaces_other_bytes() {
+    for cloud in CLOUDS {
+        let (_server, store) = behind(cloud, |_| None).await;
+        for damaged in ["two party", "two parts and more", "two"] {
+            assert_uploads(&*store, "key", Bytes::from(damaged).into()).await;
+            assert_uploads(&*store, "key", small()).await;
+        }
+    }
+}
