@@ -9,7 +9,7 @@ import re
 import stat
 import subprocess
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -46,6 +46,8 @@ class Disk(pyfuse3.Operations):  # type: ignore[misc]
         super().__init__()
         self.inodes = {pyfuse3.ROOT_INODE: Inode(stat.S_IFDIR | 0o700)}
         self.history: list[Event] = []
+        # Called before each sync, which does not happen if it returns true.
+        self.interrupts: Callable[[str], bool] = lambda _sync: False
         self.listings: list[tuple[int, list[bytes]]] = []
         self.top = self.add(pyfuse3.ROOT_INODE, b"upper", stat.S_IFDIR | 0o700).st_ino
         self.inodes[self.top].path = ""
@@ -113,13 +115,15 @@ class Disk(pyfuse3.Operations):  # type: ignore[misc]
     # FUSE operations. The handle of a file is its inode number.
 
     async def fsync(self, number: int, _data_only: bool) -> None:
-        self.record(number, self.inodes[number].path)
+        if not self.interrupts(sync := self.inodes[number].path):
+            self.record(number, sync)
 
     async def fsyncdir(self, handle: int, _data_only: bool) -> None:
         number = self.listings[handle][0]
         directory = self.inodes[number]
-        self.record(number, f"{directory.path}/ {b' '.join(sorted(directory.changed)).decode()}")
-        directory.changed.clear()
+        if not self.interrupts(sync := f"{directory.path}/ {b' '.join(sorted(directory.changed)).decode()}"):
+            self.record(number, sync)
+            directory.changed.clear()
 
     async def lookup(self, parent: int, name: bytes, _context: object) -> Any:
         if name not in self.inodes[parent].names:

@@ -9,6 +9,7 @@ import random
 import re
 import shutil
 import tempfile
+import time
 import unittest
 from collections.abc import Callable
 from pathlib import Path
@@ -84,6 +85,22 @@ class Power(unittest.TestCase):
         self.append()
         self.back_up()
         self.live.kill()
+
+    def kill_before(self, pattern: str, step: Callable[[], object]) -> int:
+        """Runs the step until the node asks for a sync that matches. What it wrote stays visible, but not durable."""
+
+        def kills(sync: str) -> bool:
+            if found := bool(re.search(pattern, sync)):
+                while not self.live.nodes:  # `spawn` has not returned yet.
+                    time.sleep(0.01)
+                self.live.nodes[1].kill()
+            return found
+
+        self.disk.interrupts = kills
+        with self.assertRaisesRegex(AssertionError, "node 1 exited"):
+            step()
+        self.disk.interrupts = lambda _sync: False
+        return self.disk.now()
 
     def after_each(self, pattern: str) -> list[int]:
         return [at for at, event in enumerate(self.disk.history, 1) if re.search(pattern, event.sync)]
@@ -183,6 +200,63 @@ class Power(unittest.TestCase):
         self.survives(check, marked, created, appended, self.append())
         self.needs(check, marked, r"/data/ ")
         self.needs(check, appended, r"/wal/\w+/\w+/ \w", r"/wal/\w+/ ", r"^/shared/ ", r"/store/\S*[^/ ]$")
+
+    def test_killed_while_creating_the_data_directory(self) -> None:
+        self.kill_before(r"^/1/ data", lambda: self.start(""))
+        self.start("")
+        self.create()
+        check, appended = self.serves(""), self.append()
+        self.survives(check, appended, rounds=0)
+        self.needs(check, appended, r"^/1/ ")
+
+    def test_killed_while_creating_the_store(self) -> None:
+        self.kill_before(r"^/ .*shared", lambda: self.start(SHARED))
+        self.start(SHARED)
+        self.create()
+        check, appended = self.serves(SHARED), self.append()
+        self.survives(check, appended, rounds=0)
+        self.needs(check, appended, r"^/ ")
+
+    def test_vote(self) -> None:
+        settings = f"{SHARED} {cluster(1)}"
+        started = self.start(settings)
+
+        def notices_the_loss(cell: Cell, _moment: int) -> None:
+            max(cell.root.glob("1/data/meta/log/*.log")).write_bytes(b"")
+            with self.assertRaisesRegex(AssertionError, "votes or entries .* are lost"):
+                cell.start(settings)
+
+        voted = self.after(r"/log/synced$")
+        self.survives(self.serves(settings), *self.after_each(r"/log/synced$"), rounds=0)
+        self.needs(self.serves(settings), voted, r"/meta/log/\d+\.log$")
+        self.survives(notices_the_loss, voted, started, rounds=0)
+        self.needs(notices_the_loss, voted, r"/log/synced$")
+
+    def test_repair(self) -> None:
+        self.live.root = self.work / "overlay"
+        self.start("")
+        self.create()
+        self.append()
+        for body in ("damaged record", "dropped record"):
+            self.live.api("POST", "streams/s/records", {"records": [{"body": body}]})
+        self.live.kill()
+        with max(self.live.root.glob("1/data/store/wal+log/*.log")).open("r+b") as log:
+            os.pwrite(log.fileno(), b"D", log.read().index(b"damaged record"))
+            os.fsync(log)
+        repair = "storage repair --accept-data-loss --data-dir {root}/1/data"
+        damaged, repaired = self.disk.now(), self.command(repair)
+
+        def finishes(cell: Cell, moment: int) -> None:
+            if moment < repaired:
+                cell.run(repair)
+            kept = b"".join(file.read_bytes() for file in cell.root.glob("1/data/damaged-chunks-*/*"))
+            assert b"Damaged record" in kept and b"dropped record" in kept, "an original chunk is lost"
+            self.serves("")(cell, moment)
+
+        pending, set_aside = self.after(r"/data/ .*repair-pending"), self.after(r"/store/ .*wal\+damaged")
+        self.survives(finishes, pending, set_aside, repaired, since=damaged)
+        self.needs(finishes, pending, r"/repair-pending\.new$")
+        self.needs(finishes, repaired, r"/damaged-chunks-\d+/\w", r"/damaged-chunks-\d+/ ", r"/store/ wal-in-log$")
 
     def test_metadata_in_the_store(self) -> None:
         settings = f"{SHARED} metadata=store"

@@ -448,7 +448,7 @@ fn read_at(file: &File, range: Range<u64>) -> io::Result<Bytes> {
 /// New directories are for their owner alone. Existing ones keep their mode.
 pub fn create_dir_durably(path: &Path) -> io::Result<()> {
     if path.is_dir() {
-        return Ok(());
+        return sync_ancestors(path);
     }
     let parent = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -460,6 +460,35 @@ pub fn create_dir_durably(path: &Path) -> io::Result<()> {
         _ => {}
     }
     File::open(parent)?.sync_all()
+}
+
+/// Makes the path of an existing directory durable. Whoever created it may not have: a killed process, or `mkdir -p`.
+fn sync_ancestors(path: &Path) -> io::Result<()> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
+    use std::os::unix::fs::MetadataExt;
+
+    let device = path.metadata()?.dev();
+    let synced = path.canonicalize().and_then(|path| {
+        for ancestor in path.ancestors().skip(1) {
+            if ancestor.metadata()?.dev() != device {
+                break;
+            }
+            File::open(ancestor)?.sync_all()?;
+        }
+        Ok(())
+    });
+    match synced {
+        // Millrace cannot have created anything in such a directory.
+        Err(error)
+            if matches!(
+                error.kind(),
+                PermissionDenied | ReadOnlyFilesystem | InvalidInput | Unsupported
+            ) =>
+        {
+            Ok(())
+        }
+        synced => synced,
+    }
 }
 
 pub(super) fn explain(what: &dyn std::fmt::Display, error: io::Error) -> StoreError {
