@@ -5,21 +5,12 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use tokio::net::{UnixListener, UnixSocket};
 
 /// Bytes of a path that fits into an address.
 const PATH_LEN_MAX: usize = 100;
 const BACKLOG: u32 = 64;
-
-/// The address of the client, in the extensions of each request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PeerAddr(pub std::net::SocketAddr);
-
-/// The fingerprint of an operator's certificate, in the extensions of a request that came through the cluster port.
-#[derive(Debug, Clone)]
-pub struct PeerCertificate(pub Arc<str>);
 
 /// Listens there, in the place of an earlier process.
 pub fn listen(path: &Path) -> io::Result<UnixListener> {

@@ -5,6 +5,7 @@
 //!                          └─► grpc ─┘                  ▲
 //!                                └─ session ────────────┘ (append and read sessions, the same for all protocols)
 //! ```
+//! A [`context::RequestContext`] accompanies each request all the way.
 //! [`audit`] notes what callers change. [`cipher`] encrypts and decrypts what clients give a key for.
 //! [`traffic`] counts requests and writes the access log.
 //!
@@ -16,6 +17,7 @@ pub mod access;
 pub mod audit;
 pub mod auth;
 pub mod cipher;
+pub mod context;
 pub mod operations;
 pub mod session;
 pub mod traffic;

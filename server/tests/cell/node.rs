@@ -29,7 +29,9 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::{PATIENCE, batch_of, batch_with, decode, env, from_start, read_request, with_files};
+use super::{
+    PATIENCE, batch_of, batch_with, decode, env, from_start, internal, read_once, read_request, with_files,
+};
 
 pub(super) const BASIN: &str = "test-basin";
 
@@ -153,13 +155,15 @@ impl Running {
     pub async fn ensure_basin(&self) {
         let ensured = self
             .frontend
-            .ensure_basin(self.basin.clone(), CreateBasin::default());
+            .ensure_basin(internal(), self.basin.clone(), CreateBasin::default());
         ensured.await.expect("a basin");
     }
 
     pub async fn create(&self, stream: &StreamName) -> Result<(), ServiceError> {
         let request = CreateStream::default();
-        let created = self.frontend.create_stream(&self.basin, stream.clone(), request);
+        let created = self
+            .frontend
+            .create_stream(internal(), &self.basin, stream.clone(), request);
         created.await.map(drop)
     }
 
@@ -176,7 +180,9 @@ impl Running {
             config: config.into(),
             ..CreateStream::default()
         };
-        let created = self.frontend.create_stream(&self.basin, stream.clone(), request);
+        let created = self
+            .frontend
+            .create_stream(internal(), &self.basin, stream.clone(), request);
         created.await.expect("a stream");
     }
 
@@ -185,12 +191,12 @@ impl Running {
         change(&mut request);
         let changed = self
             .frontend
-            .reconfigure_stream(&self.basin, stream, request.into());
+            .reconfigure_stream(internal(), &self.basin, stream, request.into());
         changed.await.expect("the stream is reconfigured");
     }
 
     pub async fn delete(&self, stream: &StreamName) {
-        let deleted = self.frontend.delete_stream(&self.basin, stream);
+        let deleted = self.frontend.delete_stream(internal(), &self.basin, stream);
         deleted.await.expect("the deletion is accepted");
     }
 
@@ -203,7 +209,11 @@ impl Running {
         stream: &StreamName,
         batch: AppendBatch,
     ) -> Result<AppendAck, ServiceError> {
-        let appended = timeout(PATIENCE, self.frontend.append(&self.basin, stream, batch)).await;
+        let appended = timeout(
+            PATIENCE,
+            self.frontend.append(internal(), &self.basin, stream, batch),
+        )
+        .await;
         appended.expect("an answer in time")
     }
 
@@ -215,7 +225,7 @@ impl Running {
     }
 
     pub async fn tail(&self, stream: &StreamName) -> u64 {
-        let tail = self.frontend.check_tail(&self.basin, stream).await;
+        let tail = self.frontend.check_tail(internal(), &self.basin, stream).await;
         tail.expect("a tail").seq_num
     }
 
@@ -226,12 +236,14 @@ impl Running {
         wait: Option<Duration>,
     ) -> Result<ReadSession, ServiceError> {
         let request = ReadRequest { wait, ..from_start() };
-        self.frontend.read_session(&self.basin, stream, request).await
+        self.frontend
+            .read_session(internal(), &self.basin, stream, request)
+            .await
     }
 
     /// The number of records that one read from the first record returns.
     pub async fn count(&self, stream: &StreamName) -> usize {
-        let read = self.frontend.read(&self.basin, stream, from_start()).await;
+        let read = read_once(&self.frontend, &self.basin, stream, from_start()).await;
         read.expect("records").count
     }
 
@@ -239,7 +251,7 @@ impl Running {
     pub async fn read(&self, stream: &StreamName, mut start: ReadStart) -> Vec<(u64, Vec<u8>)> {
         let mut records = Vec::new();
         loop {
-            let batch = match self.frontend.read(&self.basin, stream, read_request(start)).await {
+            let batch = match read_once(&self.frontend, &self.basin, stream, read_request(start)).await {
                 Ok(batch) if batch.count > 0 => batch,
                 Ok(_) | Err(ServiceError::ReadPastTail { .. }) => return records,
                 Err(error) => panic!("{error}"),

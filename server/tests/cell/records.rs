@@ -7,7 +7,10 @@ use millrace_api::batch::AppendBatch;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_api::proto::{AppendInput, AppendRecord, ReadBatch, SequencedRecord};
 use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
-use millrace_server_service::operations::Frontend;
+use millrace_server_base::error::ServiceError;
+use millrace_server_service::context::RequestContext;
+use millrace_server_service::operations::types::RecordBatch;
+use millrace_server_service::operations::{Frontend, Rendering};
 use millrace_testkit::wait::PATIENCE;
 use prost::Message;
 use tokio::time::timeout;
@@ -58,6 +61,23 @@ pub fn decode(parts: Vec<Bytes>) -> Vec<SequencedRecord> {
     batch.expect("valid records").records
 }
 
+/// The context for calling the service directly.
+pub fn internal() -> &'static RequestContext {
+    RequestContext::internal()
+}
+
+pub async fn read_once(
+    frontend: &Arc<Frontend>,
+    basin: &BasinName,
+    stream: &StreamName,
+    request: ReadRequest,
+) -> Result<RecordBatch, ServiceError> {
+    let mut memory = frontend.read_memory(internal().client(), Rendering::Protobuf);
+    frontend
+        .read(internal(), basin, stream, request, None, &mut memory)
+        .await
+}
+
 /// The bodies that one read returns, as text.
 pub async fn bodies(
     frontend: &Arc<Frontend>,
@@ -65,7 +85,7 @@ pub async fn bodies(
     stream: &StreamName,
     from: u64,
 ) -> Vec<String> {
-    let read = frontend.read(basin, stream, read_request(ReadStart::SeqNum(from)));
+    let read = read_once(frontend, basin, stream, read_request(ReadStart::SeqNum(from)));
     let read = timeout(PATIENCE, read).await.expect("an answer in time");
     let records = decode(read.expect("records").parts).into_iter();
     let text = |record: SequencedRecord| String::from_utf8(record.body.to_vec()).expect("text");

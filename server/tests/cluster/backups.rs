@@ -9,7 +9,7 @@ use millrace_server_node::config::{Balance, Settings};
 use millrace_wal::fault::{Fault, Gate, Op, Rule};
 use tokio::time::sleep;
 
-use crate::cell::{Cell, Target, eventually, stream};
+use crate::cell::{Cell, Target, eventually, internal, stream};
 
 /// Only a backup causes a flush, and only the test moves streams.
 fn quiet(settings: Settings) -> Settings {
@@ -149,7 +149,10 @@ async fn all_nodes_keep_objects_for_a_backup_across_a_change_of_leader() {
     let reads = stall_segments(&cell, 0, Op::Get);
     let mut running = backups(&cell, 0).start(&target.url).unwrap();
     reads.reached(1).await;
-    cell.node(1).delete_stream(&cell.basin, &name).await.unwrap();
+    cell.node(1)
+        .delete_stream(internal(), &cell.basin, &name)
+        .await
+        .unwrap();
     let dead = || cell.meta(0).state().dead_objects(None, 10).unwrap().len();
     eventually("the objects are dead", async || dead() == 3).await;
     let leads = cell.leader().await;
@@ -176,7 +179,10 @@ async fn a_backup_stops_keeping_objects_before_a_disk_refuses_appends() {
     for node in 0..3 {
         cell.world(node).set_free_bytes(60 << 20);
     }
-    cell.node(1).delete_stream(&cell.basin, &name).await.unwrap();
+    cell.node(1)
+        .delete_stream(internal(), &cell.basin, &name)
+        .await
+        .unwrap();
     eventually("the object is deleted", async || {
         cell.store().list("segments/", None, 1).await.unwrap().is_empty()
     })

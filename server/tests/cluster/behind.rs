@@ -12,7 +12,7 @@ use millrace_server_base::error::ServiceError;
 use millrace_server_node::config::Settings;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, eventually, from_start, stream};
+use crate::cell::{Cell, PATIENCE, eventually, from_start, read_once, stream};
 
 /// Longer than an owner takes to notice that a stream is idle, and to ask the group twice whether it may rest.
 const LONG: Duration = Duration::from_secs(28);
@@ -98,7 +98,12 @@ async fn an_owner_that_does_not_see_why_its_stream_may_not_rest_does_not_serve_i
 
 /// Whether the read shows the stream's first record; `None` if nobody says what is there.
 async fn shows_first(cell: &Cell, node: usize, name: &StreamName) -> Option<bool> {
-    match timeout(A_WHILE, cell.node(node).read(&cell.basin, name, from_start())).await {
+    match timeout(
+        A_WHILE,
+        read_once(cell.node(node), &cell.basin, name, from_start()),
+    )
+    .await
+    {
         Ok(Ok(batch)) => Some(batch.count as u64 == batch.end_seq()),
         Ok(Err(ServiceError::ReadPastTail { .. })) => Some(false),
         Ok(Err(error)) if is_deleted(&error) => Some(false),

@@ -7,7 +7,7 @@ use millrace_api::id::StreamId;
 use millrace_raft::command::{CreateActiveStream, CreateMode, CreateStream};
 use millrace_server_node::config::Settings;
 
-use crate::cell::{Cell, eventually, stream};
+use crate::cell::{Cell, eventually, internal, stream};
 
 fn applied(cell: &Cell, command: &str) -> u64 {
     let costs = cell.meta(0).apply_costs();
@@ -24,7 +24,10 @@ async fn a_first_append_takes_one_entry() {
         },
         class_name: None,
     };
-    cell.node(0).reconfigure_basin(&cell.basin, change).await.unwrap();
+    cell.node(0)
+        .reconfigure_basin(internal(), &cell.basin, change)
+        .await
+        .unwrap();
     let name = stream("new");
     cell.append(0, &name, "first").await.unwrap();
     cell.meta(0).linearize().await.unwrap();

@@ -6,12 +6,11 @@ use futures::future::{join_all, select_ok};
 use millrace_api::limits::HEARTBEAT_MAX;
 use millrace_api::name::StreamName;
 use millrace_server_base::error::ServiceError;
-use millrace_server_service::cipher::RequestKey;
 use millrace_server_service::operations::ReadSession;
 use millrace_server_service::operations::types::ReadEvent;
 use tokio::time::{sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, batch, eventually, stream};
+use crate::cell::{Cell, PATIENCE, batch, eventually, internal, stream};
 
 /// Long enough for an answer that is due at once, if it were given.
 const A_WHILE: Duration = Duration::from_millis(300);
@@ -32,7 +31,7 @@ async fn streams(cell: &Cell) -> Vec<StreamName> {
 /// The tails that the node tells within `A_WHILE`.
 async fn tails_in_a_while(cell: &Cell, node: usize, names: &[StreamName]) -> Vec<Option<u64>> {
     let told = names.iter().map(|name| async move {
-        let tail = cell.node(node).check_tail(&cell.basin, name);
+        let tail = cell.node(node).check_tail(internal(), &cell.basin, name);
         let told = timeout(A_WHILE, tail).await.ok()?;
         Some(told.ok()?.seq_num)
     });
@@ -228,7 +227,11 @@ async fn without_a_quorum_owners_acknowledge_until_they_hold_too_much_and_tails_
         let bodies = cell.bodies(0, name).await;
         // More than these: appends that nobody waited for any more.
         assert!(bodies.len() >= 2, "{name}: {bodies:?}");
-        let told = cell.node(1).check_tail(&cell.basin, name).await.unwrap();
+        let told = cell
+            .node(1)
+            .check_tail(internal(), &cell.basin, name)
+            .await
+            .unwrap();
         assert!(told.seq_num >= bodies.len() as u64);
         append_when_there_is_room(&cell, 2, name).await;
     }
@@ -254,7 +257,11 @@ async fn a_node_that_stops_without_an_answer_leaves_its_channels_to_others() {
         cell.wire.heal();
         cell.restart(leaving).await;
         for (name, tail) in names.iter().zip(tails) {
-            let told = cell.node(leaving).check_tail(&cell.basin, name).await.unwrap();
+            let told = cell
+                .node(leaving)
+                .check_tail(internal(), &cell.basin, name)
+                .await
+                .unwrap();
             assert!(told.seq_num >= tail, "{name}");
         }
     }
@@ -274,7 +281,11 @@ async fn a_node_whose_machine_slept_answers_only_after_another_grant() {
         assert_eq!(told, [None; STREAMS], "told without a lease");
         cell.wire.heal();
         for (name, tail) in names.iter().zip(&mut tails) {
-            let told = cell.node(node).check_tail(&cell.basin, name).await.unwrap();
+            let told = cell
+                .node(node)
+                .check_tail(internal(), &cell.basin, name)
+                .await
+                .unwrap();
             assert!(told.seq_num >= *tail, "{name}");
             *tail = append_for_sure(&cell, node, name).await;
         }
@@ -292,7 +303,7 @@ async fn a_session_on_an_owner_that_is_not_heard_any_more_goes_on_with_the_next(
         for name in &names {
             let session = cell
                 .node(through)
-                .append_session(&cell.basin, name, &RequestKey::NONE)
+                .append_session(internal(), &cell.basin, name)
                 .await
                 .unwrap();
             session

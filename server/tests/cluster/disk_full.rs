@@ -6,7 +6,7 @@ use millrace_api::name::StreamName;
 use millrace_server_node::config::Settings;
 use tokio::time::{sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE};
+use crate::cell::{Cell, PATIENCE, internal};
 
 const MIB: u64 = 1 << 20;
 const PLENTY: u64 = 150 * MIB;
@@ -56,7 +56,11 @@ async fn walk(cell: Cell, steps: &[([u64; 3], bool)]) {
         until_all(&cell, &names, *accept, &mut records).await;
     }
     for (name, records) in names.iter().zip(records) {
-        let tail = cell.node(0).check_tail(&cell.basin, name).await.unwrap();
+        let tail = cell
+            .node(0)
+            .check_tail(internal(), &cell.basin, name)
+            .await
+            .unwrap();
         assert_eq!(tail.seq_num, records, "no refused append was applied");
     }
     assert!(cell.counted("millrace_disk_full_refusals_total").await >= 9);

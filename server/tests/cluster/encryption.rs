@@ -8,11 +8,10 @@ use millrace_api::error::ErrorCode;
 use millrace_api::name::StreamName;
 use millrace_api::proto;
 use millrace_server_base::error::ServiceError;
-use millrace_server_service::cipher::RequestKey;
 use millrace_server_service::operations::Writer;
 use millrace_server_service::operations::types::CreateBasin;
 
-use crate::cell::{Cell, batch, decode, from_start, stream};
+use crate::cell::{Cell, batch, decode, from_start, internal, stream};
 
 fn key(byte: u8) -> RequestKey {
     let mut headers = HeaderMap::new();
@@ -45,7 +44,9 @@ async fn send(
     numbers: std::ops::RangeInclusive<u64>,
 ) -> Vec<u64> {
     let key = key(1);
-    let resumed = cell.node(node).resume_writer(&cell.basin, name, writer, &key);
+    let resumed = cell
+        .node(node)
+        .resume_writer(internal(), &cell.basin, name, writer, &key);
     let session = resumed.await.unwrap();
     let mut starts = Vec::new();
     for number in numbers {
@@ -71,7 +72,7 @@ async fn every_node_encrypts_for_every_owner_and_what_is_sent_again_is_applied_o
             config: config.into(),
             ..CreateBasin::default()
         };
-        let ensured = cell.node(0).ensure_basin(cell.basin.clone(), request);
+        let ensured = cell.node(0).ensure_basin(internal(), cell.basin.clone(), request);
         ensured.await.unwrap();
         cell.create(1, &name).await;
         let (mut expected, right) = (Vec::new(), key(1));
@@ -84,14 +85,20 @@ async fn every_node_encrypts_for_every_owner_and_what_is_sent_again_is_applied_o
         }
 
         // Encrypted anew it is other bytes, under a number that the owner knows.
-        let opened = cell.node(0).open_writer(&cell.basin, &name, &right).await;
+        let opened = cell
+            .node(0)
+            .open_writer(internal(), &cell.basin, &name, &right)
+            .await;
         let writer = opened.unwrap().1;
         assert_eq!(send(&cell, 0, &name, writer, 1..=3).await, [3, 4, 5]);
         assert_eq!(send(&cell, 1, &name, writer, 2..=4).await, [4, 5, 6]);
         assert_eq!(send(&cell, 2, &name, writer, 1..=5).await, [3, 4, 5, 6, 7]);
         expected.extend((1..=5).map(|number| format!("input {number}")));
 
-        let session = cell.node(2).append_session(&cell.basin, &name, &right).await;
+        let session = cell
+            .node(2)
+            .append_session(internal(), &cell.basin, &name, &right)
+            .await;
         let ack = session.unwrap().submit(batch("own numbers")).await.unwrap();
         assert_eq!(ack.wait().await.unwrap().start.seq_num, 8);
         expected.push("own numbers".into());

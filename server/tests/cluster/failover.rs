@@ -1,9 +1,8 @@
 //! A node goes, and the others take over what it owned.
 
 use futures::StreamExt;
-use millrace_server_service::cipher::RequestKey;
 
-use crate::cell::{Cell, PATIENCE, batch, stream};
+use crate::cell::{Cell, PATIENCE, batch, internal, stream};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_planned_stop_loses_nothing_and_sessions_go_on() {
@@ -23,10 +22,7 @@ async fn a_planned_stop_loses_nothing_and_sessions_go_on() {
         .map(|name| {
             let (frontend, basin, stopped) = (frontend.clone(), basin.clone(), stopped.clone());
             tokio::spawn(async move {
-                let session = frontend
-                    .append_session(&basin, &name, &RequestKey::NONE)
-                    .await
-                    .unwrap();
+                let session = frontend.append_session(internal(), &basin, &name).await.unwrap();
                 let mut sent = 0u64;
                 while !*stopped.borrow() {
                     let mut acks = Vec::new();

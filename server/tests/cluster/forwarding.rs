@@ -6,11 +6,10 @@ use futures::StreamExt;
 use millrace_api::error::ErrorCode;
 use millrace_api::read::{ReadLimits, ReadRequest};
 use millrace_server_base::error::ServiceError;
-use millrace_server_service::cipher::RequestKey;
 use millrace_server_service::operations::types::ReadEvent;
 use millrace_wal::fault::{Op, Rule};
 
-use crate::cell::{Cell, PATIENCE, batch, batch_with, from_start, stream};
+use crate::cell::{Cell, PATIENCE, batch, batch_with, from_start, internal, stream};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_answers_for_every_stream() {
@@ -24,7 +23,11 @@ async fn every_node_answers_for_every_stream() {
             assert_eq!(ack.start.seq_num, node as u64, "{name} through node {node}");
         }
         for node in 0..3 {
-            let tail = cell.node(node).check_tail(&cell.basin, &name).await.unwrap();
+            let tail = cell
+                .node(node)
+                .check_tail(internal(), &cell.basin, &name)
+                .await
+                .unwrap();
             assert_eq!(tail.seq_num, 3);
             let bodies = cell.bodies(node, &name).await;
             assert_eq!(bodies, [0, 1, 2].map(|by| format!("{n} by {by}")));
@@ -50,7 +53,7 @@ async fn sessions_and_followers_work_through_nodes_that_are_not_the_owner() {
     for node in 0..3 {
         let mut session = cell
             .node(node)
-            .read_session(&cell.basin, &name, follow)
+            .read_session(internal(), &cell.basin, &name, follow)
             .await
             .unwrap();
         followers.push(tokio::spawn(async move {
@@ -66,7 +69,7 @@ async fn sessions_and_followers_work_through_nodes_that_are_not_the_owner() {
     for node in 0..3 {
         let session = cell
             .node(node)
-            .append_session(&cell.basin, &name, &RequestKey::NONE)
+            .append_session(internal(), &cell.basin, &name)
             .await
             .unwrap();
         let mut acks = Vec::new();
@@ -95,10 +98,16 @@ async fn conditions_and_deletions_hold_whichever_node_is_asked() {
     cell.append(1, &name, "first").await.unwrap();
     for node in 0..3 {
         let batch = batch_with(|input| input.match_seq_num = Some(0));
-        let refused = cell.node(node).append(&cell.basin, &name, batch).await;
+        let refused = cell
+            .node(node)
+            .append(internal(), &cell.basin, &name, batch)
+            .await;
         assert_eq!(refused, Err(ServiceError::SeqNumMismatch { next: 1 }));
     }
-    cell.node(2).delete_stream(&cell.basin, &name).await.unwrap();
+    cell.node(2)
+        .delete_stream(internal(), &cell.basin, &name)
+        .await
+        .unwrap();
     for node in 0..3 {
         let error = cell.append(node, &name, "late").await.unwrap_err();
         let gone = [ErrorCode::StreamDeletionPending, ErrorCode::StreamNotFound];
@@ -143,7 +152,11 @@ async fn a_link_keeps_its_connection_while_many_small_appends_wait() {
     while let Some(answer) = appends.join_next().await {
         answer.unwrap().expect("the link did not break");
     }
-    let tail = cell.node(owner).check_tail(&cell.basin, &name).await.unwrap();
+    let tail = cell
+        .node(owner)
+        .check_tail(internal(), &cell.basin, &name)
+        .await
+        .unwrap();
     assert_eq!(tail.seq_num, APPENDS + 1);
     cell.stop_all().await;
 }

@@ -7,7 +7,7 @@ use millrace_testkit::http_client;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::cell::{Cell, eventually, stream};
+use crate::cell::{Cell, eventually, internal, stream};
 
 const START: u64 = 1 << 40;
 
@@ -56,7 +56,7 @@ async fn assert_shut_out(cell: &Cell, nodes: impl IntoIterator<Item = usize>) {
     for node in nodes {
         let appended = cell.append(node, &name, "early").await;
         assert!(appended.unwrap_err().is_importing());
-        let tail = cell.node(node).check_tail(&cell.basin, &name).await;
+        let tail = cell.node(node).check_tail(internal(), &cell.basin, &name).await;
         assert!(tail.unwrap_err().is_importing());
     }
 }

@@ -14,11 +14,10 @@ use millrace_server_node::admin::args::Reach;
 use millrace_server_node::admin::client::Client;
 use millrace_server_node::admin::pb::{ListMovesRequest, moved_stream::Outcome};
 use millrace_server_node::config::{CLUSTER_NAME_DEFAULT, Role, Settings};
-use millrace_server_service::cipher::RequestKey;
 use millrace_server_service::operations::types::ReadEvent;
 use tokio::time::{sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, batch, batch_with, decode, eventually, stream};
+use crate::cell::{Cell, PATIENCE, batch, batch_with, decode, eventually, internal, stream};
 
 const MOVES: usize = 20;
 /// Inputs of the session that may wait for their acknowledgements.
@@ -39,7 +38,7 @@ fn input(number: u64) -> AppendBatch {
 
 /// Appends until it is told to stop. Every input has the place that it asked for. Returns their number.
 pub async fn write(cell: &Cell, name: &StreamName, stop: &AtomicBool) -> u64 {
-    let session = cell.node(0).append_session(&cell.basin, name, &RequestKey::NONE);
+    let session = cell.node(0).append_session(internal(), &cell.basin, name);
     let session = session.await.expect("a session");
     let (mut sent, mut acked) = (0, 0);
     let mut pending = std::collections::VecDeque::new();
@@ -210,7 +209,7 @@ async fn a_stream_that_moved_and_is_not_used_any_more_rests() {
     let name = stream("tired");
     cell.create(0, &name).await;
     // Through a session, whose inputs have numbers.
-    let session = cell.node(0).append_session(&cell.basin, &name, &RequestKey::NONE);
+    let session = cell.node(0).append_session(internal(), &cell.basin, &name);
     let submitted = session.await.expect("a session").submit(input(0)).await;
     let acked = submitted.expect("there is room").wait().await;
     acked.expect("it is taken");
@@ -247,7 +246,7 @@ async fn a_session_goes_on_after_its_stream_has_rested() {
     .await;
     let name = stream("now-and-then");
     cell.create(0, &name).await;
-    let session = cell.node(0).append_session(&cell.basin, &name, &RequestKey::NONE);
+    let session = cell.node(0).append_session(internal(), &cell.basin, &name);
     let session = session.await.expect("a session");
     // Without a condition, which would hide an input that is applied twice.
     for numbers in [0..3, 3..6, 6..9] {

@@ -8,12 +8,11 @@ use millrace_api::config::{BasinReconfiguration, Named};
 use millrace_api::id::ChannelId;
 use millrace_api::name::StreamName;
 use millrace_server_node::config::Settings;
-use millrace_server_service::cipher::RequestKey;
 use millrace_server_service::operations::{AppendSession, PendingAck};
 use millrace_wal::fault::{Fault, Op, Rule};
 use tokio::time::{sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, batch, eventually, stream};
+use crate::cell::{Cell, PATIENCE, batch, eventually, internal, stream};
 
 /// A stream with one record, its owner, and a channel of another node.
 struct Placed {
@@ -96,7 +95,7 @@ async fn resending_session() -> (Cell, Placed, AppendSession, Vec<PendingAck>) {
     .await;
     let placed = Placed::new(&cell).await;
     let node = cell.node(placed.target_owner);
-    let session = node.append_session(&cell.basin, &placed.name, &RequestKey::NONE);
+    let session = node.append_session(&cell.basin, &placed.name);
     let session = session.await.unwrap();
     cell.move_stream(&placed.name, placed.target).await;
     // The old owner refuses each of them, which frees its room.
@@ -124,7 +123,10 @@ async fn inputs_that_had_no_room_in_a_resend_are_sent_later() {
         store.open();
     };
     timeout(PATIENCE, join(acks, stalled)).await.unwrap();
-    let tail = cell.node(through).check_tail(&cell.basin, &placed.name).await;
+    let tail = cell
+        .node(through)
+        .check_tail(internal(), &cell.basin, &placed.name)
+        .await;
     assert_eq!(tail.unwrap().seq_num, 9);
     drop(session);
     cell.stop_all().await;
@@ -139,7 +141,7 @@ async fn a_session_without_room_to_resend_everything_does_not_deny_what_it_has_r
     let error = first.expect_err("the store has not confirmed it");
     store.open();
 
-    let tail = async || cell.node(through).check_tail(&cell.basin, name).await;
+    let tail = async || cell.node(through).check_tail(internal(), &cell.basin, name).await;
     eventually("the input is applied", async || {
         tail().await.is_ok_and(|tail| tail.seq_num > 1)
     })
@@ -168,7 +170,10 @@ async fn a_stored_deletion_is_not_denied_because_its_owner_cannot_be_told() {
     })
     .await;
 
-    let deleted = cell.node(through).delete_stream(&cell.basin, &placed.name).await;
+    let deleted = cell
+        .node(through)
+        .delete_stream(internal(), &cell.basin, &placed.name)
+        .await;
     let error = deleted.expect_err("no owner has confirmed it");
     let state = cell.meta(through).state();
     let basin = state.basin(&cell.basin).unwrap().unwrap();
@@ -185,7 +190,10 @@ async fn an_append_whose_stream_creation_has_no_answer_is_not_applied() {
     let cell = Cell::start().await;
     let mut change = Named::<BasinReconfiguration>::default();
     change.config.create_stream_on_append = Some(true);
-    cell.node(0).reconfigure_basin(&cell.basin, change).await.unwrap();
+    cell.node(0)
+        .reconfigure_basin(internal(), &cell.basin, change)
+        .await
+        .unwrap();
     let node = (cell.leader().await + 1) % 3;
     cell.meta(node).linearize().await.unwrap();
     // Its command commits, and it never sees that.

@@ -5,7 +5,7 @@ use millrace_server_node::config::Settings;
 use millrace_server_service::operations::types::CreateStream;
 use millrace_testkit::http_client;
 
-use crate::cell::{Cell, eventually, stream};
+use crate::cell::{Cell, eventually, internal, stream};
 
 #[tokio::test(start_paused = true)]
 async fn nodes_together_stay_within_a_stream_limit_and_notice_different_files() {
@@ -25,7 +25,7 @@ async fn nodes_together_stay_within_a_stream_limit_and_notice_different_files() 
 
     let creating = (0..30).map(|n| {
         cell.node(n % 3)
-            .create_stream(&cell.basin, stream(n), CreateStream::default())
+            .create_stream(internal(), &cell.basin, stream(n), CreateStream::default())
     });
     let created = join_all(creating).await;
     assert_eq!(created.iter().flatten().count(), 4, "{created:?}");

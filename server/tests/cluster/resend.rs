@@ -18,7 +18,6 @@ use millrace_api::name::StreamName;
 use millrace_raft::query::{ChannelRecord, ChannelStreamlet, Slot};
 use millrace_server_base::error::ServiceError;
 use millrace_server_node::config::Settings;
-use millrace_server_service::cipher::RequestKey;
 use millrace_server_service::operations::{AppendSession, PendingAck};
 use millrace_wal::fault::{Gate, Op, Rule};
 use millrace_wal::format::decode_chunk;
@@ -26,7 +25,7 @@ use millrace_wal::{ChunkId, FrameKind, ReadRange};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use crate::cell::{Cell, PATIENCE, batch, eventually};
+use crate::cell::{Cell, PATIENCE, batch, eventually, internal};
 
 /// Records of somebody else, of which one is enough for a flush.
 const LARGE: usize = 20 << 10;
@@ -133,7 +132,7 @@ impl Scene {
     async fn session(&self) -> AppendSession {
         let frontend = self.cell.node(self.parts.frontend);
         frontend
-            .append_session(&self.cell.basin, &self.name, &RequestKey::NONE)
+            .append_session(internal(), &self.cell.basin, &self.name)
             .await
             .expect("a session")
     }

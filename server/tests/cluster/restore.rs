@@ -15,7 +15,7 @@ use millrace_server_service::operations::types::{CreateBasin, CreateStream};
 use millrace_wal::Use;
 use tokio::sync::Notify;
 
-use crate::cell::{Running, batch, bodies, env, eventually, free_ports, settings, stream};
+use crate::cell::{Running, batch, bodies, env, eventually, free_ports, internal, settings, stream};
 
 fn basin(name: &str) -> BasinName {
     BasinName::new(name).unwrap()
@@ -44,7 +44,7 @@ async fn start(settings: &Settings) -> Running {
 /// The stream has its record of the backup, and continues after it.
 async fn assert_continues(node: &Running) {
     let (kept, name) = (basin("kept-basin"), stream("s"));
-    let appended = node.frontend.append(&kept, &name, batch("new")).await;
+    let appended = node.frontend.append(internal(), &kept, &name, batch("new")).await;
     assert_eq!(appended.unwrap().start.seq_num, 1);
     assert_eq!(
         bodies(&node.frontend, &basin("kept-basin"), &stream("s"), 0).await,
@@ -70,16 +70,22 @@ impl Backup {
         for name in ["kept-basin", "other-basin", "deleted-basin"] {
             let (frontend, basin) = (&node.frontend, basin(name));
             frontend
-                .ensure_basin(basin.clone(), CreateBasin::default())
+                .ensure_basin(internal(), basin.clone(), CreateBasin::default())
                 .await
                 .unwrap();
             frontend
-                .create_stream(&basin, stream("s"), CreateStream::default())
+                .create_stream(internal(), &basin, stream("s"), CreateStream::default())
                 .await
                 .unwrap();
-            frontend.append(&basin, &stream("s"), batch(name)).await.unwrap();
+            frontend
+                .append(internal(), &basin, &stream("s"), batch(name))
+                .await
+                .unwrap();
         }
-        node.frontend.delete_basin(&basin("deleted-basin")).await.unwrap();
+        node.frontend
+            .delete_basin(internal(), &basin("deleted-basin"))
+            .await
+            .unwrap();
         let backup = Self::of(&node, &dir.join("backups")).await;
         node.stop().await;
         backup

@@ -13,13 +13,12 @@ use millrace_api::segment::SegmentObjectId;
 use millrace_raft::query::ChannelRecord;
 use millrace_server_base::env::Env;
 use millrace_server_node::config::Settings;
-use millrace_server_service::cipher::RequestKey;
 use millrace_wal::ChunkId;
 use millrace_wal::fault::{Fault, Rule};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, batch, eventually, express, stream};
+use crate::cell::{Cell, PATIENCE, batch, eventually, express, internal, stream};
 use crate::moves::{follow, write, write_steadily};
 
 fn records(cell: &Cell) -> Vec<ChannelRecord> {
@@ -192,7 +191,7 @@ async fn an_express_channel_hands_its_stream_to_its_own_class_and_leaves_no_chun
         record
     };
     // A stream with a writer is moved, however long it has been idle.
-    let session = cell.node(0).append_session(&cell.basin, &name, &RequestKey::NONE);
+    let session = cell.node(0).append_session(internal(), &cell.basin, &name);
     let session = session.await.expect("a session");
     let append = async |body: &str| {
         let submitted = session.submit(batch(body)).await.expect("there is room");

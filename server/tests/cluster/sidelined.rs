@@ -9,7 +9,7 @@ use millrace_server_base::error::ServiceError;
 use millrace_wal::fault::{Cut, Fault, Rule};
 use tokio::time::{Instant, sleep};
 
-use crate::cell::{Cell, eventually, stream};
+use crate::cell::{Cell, eventually, internal, stream};
 
 fn owns_channels(cell: &Cell, node: usize) -> bool {
     !cell.running(node).channels.owned_epochs().is_empty()
@@ -180,7 +180,7 @@ async fn owners_that_do_not_answer_delay_neither_requests_for_ever_nor_other_del
     }
     assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
 
-    let tail = cell.node(0).check_tail(&cell.basin, &names[1]).await;
+    let tail = cell.node(0).check_tail(internal(), &cell.basin, &names[1]).await;
     assert!(
         matches!(
             tail,

@@ -10,11 +10,10 @@ use millrace_server_channel::message::Refusal;
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_channel::speculation::departures::CUT_MAX;
 use millrace_server_node::config::Settings;
-use millrace_server_service::cipher::RequestKey;
 use millrace_wal::fault::{Fault, Gate, Op, Rule};
 use tokio::time::{sleep, timeout};
 
-use crate::cell::{Cell, PATIENCE, Target, batch, eventually, stream};
+use crate::cell::{Cell, PATIENCE, Target, batch, eventually, internal, stream};
 
 /// A stream with one unflushed record on node `a`, and a channel of node `b`, which does not lead. Clients use the third node.
 struct Stage {
@@ -103,7 +102,7 @@ async fn a_session_writes_on_the_new_owner_while_the_old_one_owes_an_acknowledge
     let stage = Stage::new().await;
     let Stage { cell, name, .. } = &stage;
     let node = cell.node(stage.through);
-    let session = node.append_session(&cell.basin, name, &RequestKey::NONE);
+    let session = node.append_session(&cell.basin, name);
     let session = session.await.unwrap();
     let (old_chunks, new_chunks) = (stage.stall_chunks(stage.a), stage.stall_chunks(stage.b));
     let segments = stage.stall_segments();
@@ -182,7 +181,9 @@ async fn a_deletion_between_the_cut_and_the_decision_ends_the_move() {
     let (segments, new_chunks) = (stage.stall_segments(), stage.stall_chunks(stage.b));
     let delete = async {
         pass(&new_chunks).await;
-        cell.node(stage.through).delete_stream(&cell.basin, name).await
+        cell.node(stage.through)
+            .delete_stream(internal(), &cell.basin, name)
+            .await
     };
     let append = async {
         reached(&segments).await;

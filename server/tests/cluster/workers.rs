@@ -11,7 +11,6 @@ use millrace_api::name::{BasinName, StreamName};
 use millrace_raft::group::Meta;
 use millrace_server_node::config::{FinalizeAfter, NodeConfig, Role, Settings};
 use millrace_server_node::node::{Ended, Node, NodeError};
-use millrace_server_service::cipher::RequestKey;
 use millrace_server_service::operations::types::CreateBasin;
 use millrace_wal::fault::Cut;
 use rustix::process::{Pid, Signal, kill_process};
@@ -22,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cell::{
     Cell, Guest, PATIENCE, Running, Target, Wire, World, batch, copy_dir, env, eventually, express, http_get,
-    stream,
+    internal, stream,
 };
 
 /// The machine of a worker that wants one channel and runs every task.
@@ -82,10 +81,7 @@ async fn keys(cell: &Cell, prefix: &str) -> BTreeSet<String> {
 
 /// Appends through a session at a voter, from before `change` until after it. Fails on any error or misplaced record.
 async fn under_a_session(cell: &Cell, name: &StreamName, change: impl Future<Output = ()>) {
-    let session = cell
-        .node(0)
-        .append_session(&cell.basin, name, &RequestKey::NONE)
-        .await;
+    let session = cell.node(0).append_session(internal(), &cell.basin, name).await;
     let session = session.expect("a session");
     let mut sent: Vec<String> = Vec::new();
     let mut append_some = async || {
@@ -304,7 +300,10 @@ async fn tasks_that_nobody_runs_are_reported_until_a_worker_takes_them() {
     let names: Vec<_> = (0..8).map(stream).collect();
     for name in &names {
         cell.create(0, name).await;
-        cell.node(0).delete_stream(&cell.basin, name).await.unwrap();
+        cell.node(0)
+            .delete_stream(internal(), &cell.basin, name)
+            .await
+            .unwrap();
     }
     // Two rounds of the task.
     sleep(Duration::from_secs(1)).await;

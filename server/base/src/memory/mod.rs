@@ -13,14 +13,11 @@ mod held;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use http::Extensions;
-
 pub use self::budget::{Account, Budget, Lease};
 pub use self::buffers::Buffers;
 pub use self::held::Held;
 use crate::error::ServiceError;
 use crate::metrics::{Registry, Samples};
-use crate::socket::PeerAddr;
 
 const MIB: usize = 1024 * 1024;
 /// The state of a read that waits at the tail over HTTP/2, which is about that of a session.
@@ -147,13 +144,6 @@ impl Client {
             Self::Issued { issuer, .. } => Self::Token(issuer),
             other => other,
         }
-    }
-
-    /// The sender of a request, by its address.
-    pub fn at(request: &Extensions) -> Self {
-        request
-            .get::<PeerAddr>()
-            .map_or(Self::Local, |peer| Self::of(peer.0.ip()))
     }
 
     pub fn of(address: IpAddr) -> Self {

@@ -183,11 +183,7 @@ fn a_response_counts_until_its_last_byte_is_dropped() {
 
 #[test]
 fn a_client_without_a_token_is_its_address_or_network() {
-    let at = |address: &str| {
-        let mut request = Extensions::new();
-        request.insert(PeerAddr(address.parse().unwrap()));
-        Client::at(&request)
-    };
+    let at = |address: &str| Client::of(address.parse::<std::net::SocketAddr>().unwrap().ip());
     assert_eq!(at("192.0.2.1:1"), at("[::ffff:192.0.2.1]:2"));
     assert_ne!(at("192.0.2.1:1"), at("192.0.2.2:1"));
     assert_eq!(at("[2001:db8::1]:1"), at("[2001:db8::2]:1"));

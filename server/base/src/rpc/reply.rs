@@ -82,6 +82,12 @@ impl From<Status> for Refusal {
     }
 }
 
+impl From<crate::error::ServiceError> for Refusal {
+    fn from(error: crate::error::ServiceError) -> Self {
+        Self(error.into())
+    }
+}
+
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
         self.0.into_http::<tonic::body::Body>().into_response()

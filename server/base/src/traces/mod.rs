@@ -12,9 +12,9 @@
 //!   parts of an append are times between events of several tasks, and most of them are known only in hindsight.
 //! - No record, fencing token or key gets into a span, and neither does the text of an error, which may have them.
 
-mod caller;
 mod client;
 mod export;
+mod parent;
 mod sampler;
 mod span;
 mod work;
@@ -27,11 +27,11 @@ use std::sync::Arc;
 use opentelemetry::trace::{SpanId, TraceId};
 use tokio::time::Instant;
 
-pub use self::caller::Caller;
 #[cfg(any(test, feature = "testing"))]
 pub use self::export::Made;
 use self::export::Queue;
 pub use self::export::{Exports, TraceStats, check, start};
+pub use self::parent::TraceParent;
 use self::sampler::Sampler;
 use self::span::OnThisNode;
 pub use self::span::{Span, Trace};
@@ -85,7 +85,7 @@ impl Tracer {
     }
 
     /// The span of a whole request, if it is to be traced: because its caller says so, or because it was drawn.
-    pub fn begin(&self, name: &'static str, caller: Option<Caller>) -> Option<Box<Span>> {
+    pub fn begin(&self, name: &'static str, caller: Option<TraceParent>) -> Option<Box<Span>> {
         let shared = self.shared.as_ref()?;
         let random = shared.env.random_u128();
         let asked = caller.as_ref().map(|caller| caller.sampled);

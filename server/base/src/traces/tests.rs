@@ -20,7 +20,7 @@ fn error_of(span: &SpanData) -> Option<String> {
 async fn a_trace_goes_on_at_another_node() {
     let (asked, mut made_there) = Made::by_all();
     let (owner, mut made_here) = Made::by_all();
-    let caller = Caller {
+    let caller = TraceParent {
         trace: TraceId::from(7),
         span: SpanId::from(8),
         sampled: true,

@@ -1,8 +1,8 @@
 //! Puts operators' commands that change something into the audit.
 
 use millrace_raft::grpc::Remote;
-use millrace_server_base::socket::PeerAddr;
 use millrace_server_service::audit::{Actor, Audit, Detail, Subject};
+use millrace_server_service::context::RequestContext;
 use serde_json::Value;
 use tonic::{Code, Request, Status};
 
@@ -16,7 +16,7 @@ impl Audited {
     pub fn new<R>(audit: Audit, request: &Request<R>) -> Self {
         let remote = request.extensions().get::<Remote>();
         // Calls at the socket in the data directory come through the listener of the API.
-        let local = request.extensions().get::<PeerAddr>().map(|peer| peer.0);
+        let local = RequestContext::of(request.extensions()).address();
         let by = Actor {
             token: None,
             address: remote.map(|remote| remote.address).or(local),

@@ -4,7 +4,7 @@ use axum::Router;
 use axum::body::{Body, to_bytes};
 use http::header::CONTENT_TYPE;
 use millrace_raft::grpc::Remote;
-use millrace_server_base::socket::{PeerAddr, PeerCertificate};
+use millrace_server_service::context::RequestContext;
 use tokio::runtime::Handle;
 use tonic::{Request, Status};
 use tower::ServiceExt;
@@ -71,8 +71,10 @@ fn admitted(request: Request<pb::CallApiRequest>) -> Result<http::Request<Body>,
         .method(method.as_str())
         .uri(format!("http://localhost{path}"))
         .header(CONTENT_TYPE, "application/json")
-        .extension(PeerAddr(address))
-        .extension(PeerCertificate(fingerprint(certificate).into()))
+        .extension(RequestContext::of_operator(
+            address,
+            fingerprint(certificate).into(),
+        ))
         .body(Body::from(body))
         .map_err(|error| Status::invalid_argument(error.to_string()))
 }

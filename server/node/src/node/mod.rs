@@ -568,10 +568,7 @@ impl Node {
         };
         let api = |options: HttpOptions| {
             let grpc = grpc::router(frontend.clone(), options.auth.clone());
-            let entrance = Entrance {
-                frontend: frontend.clone(),
-                auth: options.auth.clone(),
-            };
+            let entrance = Entrance::new(frontend.clone(), options.auth.clone());
             let routes = http::router(
                 entrance,
                 config.basin_domain.as_deref(),

@@ -2,16 +2,16 @@
 
 use millrace_api::grpc::{self, *};
 use millrace_api::name::LocationName;
-use millrace_server_base::rpc::error::{invalid, status};
-use millrace_server_service::access::Entrance;
+use millrace_server_base::rpc::error::invalid;
 use millrace_server_service::operations::types::{self, CreateBasin, ProvisionOutcome};
 use tonic::{Request, Response, Status};
 
+use super::gate::unpack;
 use super::generated::account_service_server::AccountService;
 use super::{names, usage};
 use crate::http::locations;
 
-pub(super) struct Account(pub Entrance);
+pub(super) struct Account;
 
 #[tonic::async_trait]
 impl AccountService for Account {
@@ -19,18 +19,14 @@ impl AccountService for Account {
         &self,
         request: Request<CreateBasinRequest>,
     ) -> Result<Response<CreateBasinResponse>, Status> {
-        let frontend = self.0.admitted(request.extensions())?;
-        let request = request.into_inner();
+        let (access, request) = unpack(request)?;
         let name = names::basin(&request.basin)?;
         let create = CreateBasin {
             config: request.config.unwrap_or_default().try_into().map_err(invalid)?,
             location: names::location(request.location)?,
             request_token: names::request_token(request.request_token)?,
         };
-        let done = frontend
-            .create_basin(name, create)
-            .await
-            .map_err(|e| status(&e))?;
+        let done = access.create_basin(name, create).await?;
         Ok(Response::new(CreateBasinResponse {
             outcome: outcome(done.outcome).into(),
             basin: Some(info(done.item)),
@@ -41,18 +37,14 @@ impl AccountService for Account {
         &self,
         request: Request<EnsureBasinRequest>,
     ) -> Result<Response<EnsureBasinResponse>, Status> {
-        let frontend = self.0.admitted(request.extensions())?;
-        let request = request.into_inner();
+        let (access, request) = unpack(request)?;
         let name = names::basin(&request.basin)?;
         let create = CreateBasin {
             config: request.config.unwrap_or_default().try_into().map_err(invalid)?,
             location: names::location(request.location)?,
             request_token: None,
         };
-        let done = frontend
-            .ensure_basin(name, create)
-            .await
-            .map_err(|e| status(&e))?;
+        let done = access.ensure_basin(name, create).await?;
         Ok(Response::new(EnsureBasinResponse {
             outcome: outcome(done.outcome).into(),
             basin: Some(info(done.item)),
@@ -63,11 +55,10 @@ impl AccountService for Account {
         &self,
         request: Request<ListBasinsRequest>,
     ) -> Result<Response<ListBasinsResponse>, Status> {
-        let frontend = self.0.admitted(request.extensions())?;
-        let request = request.into_inner();
+        let (access, request) = unpack(request)?;
         let list = names::list(request.prefix, request.start_after, request.limit);
         list.check_basins().map_err(names::refused)?;
-        let page = frontend.list_basins(list).await.map_err(|e| status(&e))?;
+        let page = access.list_basins(list).await?;
         Ok(Response::new(ListBasinsResponse {
             basins: page.items.into_iter().map(info).collect(),
             has_more: page.has_more,
@@ -78,9 +69,9 @@ impl AccountService for Account {
         &self,
         request: Request<GetBasinConfigRequest>,
     ) -> Result<Response<GetBasinConfigResponse>, Status> {
-        let frontend = self.0.admitted(request.extensions())?;
-        let name = names::basin(&request.get_ref().basin)?;
-        let config = frontend.basin_config(&name).await.map_err(|e| status(&e))?;
+        let (access, request) = unpack(request)?;
+        let name = names::basin(&request.basin)?;
+        let config = access.basin_config(&name).await?;
         Ok(Response::new(GetBasinConfigResponse {
             config: Some(config.into()),
         }))
@@ -90,13 +81,12 @@ impl AccountService for Account {
         &self,
         request: Request<ReconfigureBasinRequest>,
     ) -> Result<Response<ReconfigureBasinResponse>, Status> {
-        let frontend = self.0.admitted(request.extensions())?;
-        let request = request.into_inner();
+        let (access, request) = unpack(request)?;
         let name = names::basin(&request.basin)?;
         let change = request.change.unwrap_or_default().try_into().map_err(invalid)?;
-        let config = frontend.reconfigure_basin(&name, change).await;
+        let config = access.reconfigure_basin(&name, change).await;
         Ok(Response::new(ReconfigureBasinResponse {
-            config: Some(config.map_err(|e| status(&e))?.into()),
+            config: Some(config?.into()),
         }))
     }
 
@@ -104,9 +94,9 @@ impl AccountService for Account {
         &self,
         request: Request<DeleteBasinRequest>,
     ) -> Result<Response<DeleteBasinResponse>, Status> {
-        let frontend = self.0.admitted(request.extensions())?;
-        let name = names::basin(&request.get_ref().basin)?;
-        frontend.delete_basin(&name).await.map_err(|e| status(&e))?;
+        let (access, request) = unpack(request)?;
+        let name = names::basin(&request.basin)?;
+        access.delete_basin(&name).await?;
         Ok(Response::new(DeleteBasinResponse {}))
     }
 
@@ -114,9 +104,9 @@ impl AccountService for Account {
         &self,
         request: Request<IssueAccessTokenRequest>,
     ) -> Result<Response<IssueAccessTokenResponse>, Status> {
-        let frontend = self.0.admitted(request.extensions())?;
-        let asked = request.into_inner().token.unwrap_or_default();
-        let secret = frontend.issue_token(asked.try_into().map_err(invalid)?).await?;
+        let (access, request) = unpack(request)?;
+        let asked = request.token.unwrap_or_default();
+        let secret = access.issue_token(asked.try_into().map_err(invalid)?).await?;
         Ok(Response::new(IssueAccessTokenResponse {
             access_token: secret.reveal().to_owned(),
         }))
@@ -126,11 +116,10 @@ impl AccountService for Account {
         &self,
         request: Request<ListAccessTokensRequest>,
     ) -> Result<Response<ListAccessTokensResponse>, Status> {
-        let frontend = self.0.admitted(request.extensions())?;
-        let request = request.into_inner();
+        let (access, request) = unpack(request)?;
         let list = names::list(request.prefix, request.start_after, request.limit);
         list.check_access_tokens().map_err(names::refused)?;
-        let page = frontend.list_tokens(list).await?;
+        let page = access.list_tokens(list).await?;
         Ok(Response::new(ListAccessTokensResponse {
             access_tokens: page.items.into_iter().map(Into::into).collect(),
             has_more: page.has_more,
@@ -141,12 +130,12 @@ impl AccountService for Account {
         &self,
         request: Request<RevokeAccessTokenRequest>,
     ) -> Result<Response<RevokeAccessTokenResponse>, Status> {
-        let frontend = self.0.admitted(request.extensions())?;
-        let id = names::access_token(&request.get_ref().id)?;
-        let revoked = if request.get_ref().cascade {
-            Some(frontend.revoke_token_tree(id).await?)
+        let (access, request) = unpack(request)?;
+        let id = names::access_token(&request.id)?;
+        let revoked = if request.cascade {
+            Some(access.revoke_token_tree(id).await?)
         } else {
-            frontend.revoke_token(id).await?;
+            access.revoke_token(id).await?;
             None
         };
         Ok(Response::new(RevokeAccessTokenResponse { revoked }))
@@ -156,8 +145,8 @@ impl AccountService for Account {
         &self,
         request: Request<ListLocationsRequest>,
     ) -> Result<Response<ListLocationsResponse>, Status> {
-        let frontend = self.0.admitted(request.extensions())?;
-        let locations = frontend.list_locations()?.iter().map(location).collect();
+        let (access, _) = unpack(request)?;
+        let locations = access.list_locations()?.iter().map(location).collect();
         Ok(Response::new(ListLocationsResponse { locations }))
     }
 
@@ -165,28 +154,26 @@ impl AccountService for Account {
         &self,
         request: Request<GetDefaultLocationRequest>,
     ) -> Result<Response<LocationInfo>, Status> {
-        let frontend = self.0.admitted(request.extensions())?;
-        Ok(Response::new(location(frontend.default_location()?)))
+        let (access, _) = unpack(request)?;
+        Ok(Response::new(location(access.default_location()?)))
     }
 
     async fn set_default_location(
         &self,
         request: Request<SetDefaultLocationRequest>,
     ) -> Result<Response<LocationInfo>, Status> {
-        let frontend = self.0.admitted(request.extensions())?;
-        let name = LocationName::new(&request.get_ref().location).map_err(names::refused)?;
-        Ok(Response::new(location(frontend.set_default_location(&name)?)))
+        let (access, request) = unpack(request)?;
+        let name = LocationName::new(&request.location).map_err(names::refused)?;
+        Ok(Response::new(location(access.set_default_location(&name)?)))
     }
 
     async fn get_account_usage(
         &self,
         request: Request<GetAccountUsageRequest>,
     ) -> Result<Response<UsageResponse>, Status> {
-        let frontend = self.0.admitted(request.extensions())?;
-        frontend.keeps_usage()?;
-        let request = request.into_inner();
-        let metrics =
-            frontend.account_usage(usage::account_set(request.set())?, usage::asked(request.period)?);
+        let (access, request) = unpack(request)?;
+        access.keeps_usage()?;
+        let metrics = access.account_usage(usage::account_set(request.set())?, usage::asked(request.period)?);
         Ok(Response::new(usage::response(metrics.await?)))
     }
 
@@ -194,11 +181,10 @@ impl AccountService for Account {
         &self,
         request: Request<GetBasinUsageRequest>,
     ) -> Result<Response<UsageResponse>, Status> {
-        let frontend = self.0.admitted(request.extensions())?;
-        frontend.keeps_usage()?;
-        let request = request.into_inner();
+        let (access, request) = unpack(request)?;
+        access.keeps_usage()?;
         let (basin, set) = (names::basin(&request.basin)?, usage::basin_set(request.set())?);
-        let metrics = frontend.basin_usage(&basin, set, usage::asked(request.period)?);
+        let metrics = access.basin_usage(&basin, set, usage::asked(request.period)?);
         Ok(Response::new(usage::response(metrics.await?)))
     }
 
@@ -206,11 +192,10 @@ impl AccountService for Account {
         &self,
         request: Request<GetStreamUsageRequest>,
     ) -> Result<Response<UsageResponse>, Status> {
-        let frontend = self.0.admitted(request.extensions())?;
-        frontend.keeps_usage()?;
-        let request = request.into_inner();
+        let (access, request) = unpack(request)?;
+        access.keeps_usage()?;
         let (basin, stream) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
-        let metrics = frontend.stream_usage(&basin, &stream, usage::asked(request.period)?);
+        let metrics = access.stream_usage(&basin, &stream, usage::asked(request.period)?);
         Ok(Response::new(usage::response(metrics.await?)))
     }
 }

@@ -25,11 +25,9 @@ use millrace_server_base::rpc::error::status;
 use millrace_server_base::rpc::framing::put_message;
 use millrace_server_base::rpc::incoming::Incoming;
 use millrace_server_base::rpc::reply;
-use millrace_server_base::traces::Caller;
 use millrace_server_channel::message::AppendAck;
-use millrace_server_service::access::Access;
-use millrace_server_service::cipher::RequestKey;
-use millrace_server_service::operations::{AppendSession, Intent, PendingAck, SESSION_WINDOW, Writer};
+use millrace_server_service::access::{Access, CreateFor};
+use millrace_server_service::operations::{AppendSession, PendingAck, SESSION_WINDOW, Writer};
 use millrace_server_service::session::append::{self, Protocol};
 use tonic::Status;
 
@@ -42,44 +40,32 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Waits for the first message, opens or resumes the session, and answers with the acknowledgements.
 pub(super) async fn reply(
-    frontend: Access,
+    access: Access,
     mut requests: Incoming<AppendSessionRequest>,
-    caller: Option<Caller>,
-    key: RequestKey,
     create: AutoCreate,
 ) -> Result<Response, Status> {
-    let open = first(&frontend, &mut requests).await?;
+    let open = first(&access, &mut requests).await?;
     let (basin, stream) = (names::basin(&open.basin)?, names::stream(&open.stream)?);
-    create
-        .apply(&frontend, &basin, &stream, Intent::Append, Some(&key))
-        .await?;
-    let opened = match open.writer {
-        None => frontend.open_writer(&basin, &stream, &key).await,
-        Some(message) => {
-            let writer = writer(&message)?;
-            let resumed = frontend.resume_writer(&basin, &stream, writer, &key).await;
-            resumed.map(|session| (session, writer))
-        }
-    };
-    let (session, writer) = opened.map_err(|error| status(&error))?;
-    let session = session.called_by(caller);
+    create.apply(&access, &basin, &stream, CreateFor::Append).await?;
+    let resumed = open.writer.as_ref().map(writer).transpose()?;
+    let (session, writer) = access.open_writer(&basin, &stream, resumed).await?;
     Ok(reply::stream(move |output| async move {
         let mut opened = BytesMut::new();
         put(self::opened(&writer), &mut opened);
         output.send(opened.freeze()).await?;
         let mut inputs = Inputs { requests, writer };
-        let failed = append::run(&frontend, &session, &mut inputs, &output).await?;
+        let failed = append::run(&access, &session, &mut inputs, &output).await?;
         Ok(failed.map_or(Ok(()), Err))
     }))
 }
 
 async fn first(
-    frontend: &Access,
+    access: &Access,
     requests: &mut Incoming<AppendSessionRequest>,
 ) -> Result<OpenAppendSession, Status> {
     let first = tokio::select! {
         biased;
-        why = frontend.ended() => return Err(status(&why)),
+        why = access.ended() => return Err(status(&why)),
         first = tokio::time::timeout(OPEN_TIMEOUT, requests.next()) => first,
     };
     let first = first.map_err(|_| {

@@ -6,9 +6,7 @@ use millrace_api::grpc::{self, STREAM_CONFIG_KEY};
 use millrace_api::name::{BasinName, StreamName};
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::rpc::error::invalid;
-use millrace_server_service::access::Access;
-use millrace_server_service::cipher::RequestKey;
-use millrace_server_service::operations::Intent;
+use millrace_server_service::access::{Access, CreateFor};
 use prost::Message;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -40,24 +38,10 @@ impl AutoCreate {
         access: &Access,
         basin: &BasinName,
         stream: &StreamName,
-        intent: Intent,
-        key: Option<&RequestKey>,
+        next: CreateFor,
     ) -> Result<(), Status> {
         if let Some(config) = self.0 {
-            Box::pin(access.create_if_missing(basin, stream, intent, *config, key)).await?;
-        }
-        Ok(())
-    }
-
-    /// The same before `CheckTail`.
-    pub async fn apply_for_check_tail(
-        self,
-        access: &Access,
-        basin: &BasinName,
-        stream: &StreamName,
-    ) -> Result<(), Status> {
-        if let Some(config) = self.0 {
-            Box::pin(access.create_for_check_tail(basin, stream, *config)).await?;
+            Box::pin(access.create_if_missing(basin, stream, next, *config)).await?;
         }
         Ok(())
     }

@@ -4,16 +4,17 @@ use std::time::Duration;
 
 use millrace_api::grpc::create_read_link_request::Expiry;
 use millrace_api::grpc::{self, *};
-use millrace_server_base::rpc::error::{invalid, status};
-use millrace_server_service::access::{Entrance, LinkExpiry};
+use millrace_server_base::rpc::error::invalid;
+use millrace_server_service::access::LinkExpiry;
 use millrace_server_service::operations::types::{self, CreateStream};
 use tonic::{Request, Response, Status};
 
 use super::account::outcome;
+use super::gate::unpack;
 use super::generated::basin_service_server::BasinService;
 use super::names;
 
-pub(super) struct Basin(pub Entrance);
+pub(super) struct Basin;
 
 #[tonic::async_trait]
 impl BasinService for Basin {
@@ -21,15 +22,13 @@ impl BasinService for Basin {
         &self,
         request: Request<CreateStreamRequest>,
     ) -> Result<Response<CreateStreamResponse>, Status> {
-        let frontend = self.0.admitted(request.extensions())?;
-        let request = request.into_inner();
+        let (access, request) = unpack(request)?;
         let (basin, name) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
         let create = CreateStream {
             config: request.config.unwrap_or_default().try_into().map_err(invalid)?,
             request_token: names::request_token(request.request_token)?,
         };
-        let done = frontend.create_stream(&basin, name, create).await;
-        let done = done.map_err(|e| status(&e))?;
+        let done = access.create_stream(&basin, name, create).await?;
         Ok(Response::new(CreateStreamResponse {
             outcome: outcome(done.outcome).into(),
             stream: Some(info(done.item)),
@@ -40,12 +39,10 @@ impl BasinService for Basin {
         &self,
         request: Request<EnsureStreamRequest>,
     ) -> Result<Response<EnsureStreamResponse>, Status> {
-        let frontend = self.0.admitted(request.extensions())?;
-        let request = request.into_inner();
+        let (access, request) = unpack(request)?;
         let (basin, name) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
         let config = request.config.unwrap_or_default().try_into().map_err(invalid)?;
-        let done = frontend.ensure_stream(&basin, name, config).await;
-        let done = done.map_err(|e| status(&e))?;
+        let done = access.ensure_stream(&basin, name, config).await?;
         Ok(Response::new(EnsureStreamResponse {
             outcome: outcome(done.outcome).into(),
             stream: Some(info(done.item)),
@@ -56,15 +53,11 @@ impl BasinService for Basin {
         &self,
         request: Request<ListStreamsRequest>,
     ) -> Result<Response<ListStreamsResponse>, Status> {
-        let frontend = self.0.admitted(request.extensions())?;
-        let request = request.into_inner();
+        let (access, request) = unpack(request)?;
         let basin = names::basin(&request.basin)?;
         let list = names::list(request.prefix, request.start_after, request.limit);
         list.check_streams().map_err(names::refused)?;
-        let page = frontend
-            .list_streams(&basin, list)
-            .await
-            .map_err(|e| status(&e))?;
+        let page = access.list_streams(&basin, list).await?;
         Ok(Response::new(ListStreamsResponse {
             streams: page.items.into_iter().map(info).collect(),
             has_more: page.has_more,
@@ -75,13 +68,9 @@ impl BasinService for Basin {
         &self,
         request: Request<GetStreamConfigRequest>,
     ) -> Result<Response<GetStreamConfigResponse>, Status> {
-        let frontend = self.0.admitted(request.extensions())?;
-        let request = request.get_ref();
+        let (access, request) = unpack(request)?;
         let (basin, name) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
-        let config = frontend
-            .stream_config(&basin, &name)
-            .await
-            .map_err(|e| status(&e))?;
+        let config = access.stream_config(&basin, &name).await?;
         Ok(Response::new(GetStreamConfigResponse {
             config: Some(config.into()),
         }))
@@ -91,13 +80,12 @@ impl BasinService for Basin {
         &self,
         request: Request<ReconfigureStreamRequest>,
     ) -> Result<Response<ReconfigureStreamResponse>, Status> {
-        let frontend = self.0.admitted(request.extensions())?;
-        let request = request.into_inner();
+        let (access, request) = unpack(request)?;
         let (basin, name) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
         let change = request.change.unwrap_or_default().try_into().map_err(invalid)?;
-        let config = frontend.reconfigure_stream(&basin, &name, change).await;
+        let config = access.reconfigure_stream(&basin, &name, change).await;
         Ok(Response::new(ReconfigureStreamResponse {
-            config: Some(config.map_err(|e| status(&e))?.into()),
+            config: Some(config?.into()),
         }))
     }
 
@@ -105,13 +93,9 @@ impl BasinService for Basin {
         &self,
         request: Request<DeleteStreamRequest>,
     ) -> Result<Response<DeleteStreamResponse>, Status> {
-        let frontend = self.0.admitted(request.extensions())?;
-        let request = request.get_ref();
+        let (access, request) = unpack(request)?;
         let (basin, name) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
-        frontend
-            .delete_stream(&basin, &name)
-            .await
-            .map_err(|e| status(&e))?;
+        access.delete_stream(&basin, &name).await?;
         Ok(Response::new(DeleteStreamResponse {}))
     }
 
@@ -119,15 +103,14 @@ impl BasinService for Basin {
         &self,
         request: Request<CreateReadLinkRequest>,
     ) -> Result<Response<CreateReadLinkResponse>, Status> {
-        let frontend = self.0.admitted(request.extensions())?;
-        let request = request.into_inner();
+        let (access, request) = unpack(request)?;
         let (basin, name) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
         let expiry = match request.expiry {
             None => LinkExpiry::Default,
             Some(Expiry::ExpiresInMs(ms)) => LinkExpiry::After(Duration::from_millis(ms)),
             Some(Expiry::ExpiresAtMs(ms)) => LinkExpiry::AtMs(ms),
         };
-        let link = frontend.read_link(&basin, &name, expiry)?;
+        let link = access.read_link(&basin, &name, expiry)?;
         Ok(Response::new(CreateReadLinkResponse {
             path: link.path,
             expires_at_ms: link.expires_at_ms,

@@ -1,4 +1,4 @@
-//! What stands between a call's head and its service: authorization by the method, and the memory of its messages.
+//! What stands between a call's head and its service: authentication, authorization, and the memory of its messages.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -6,67 +6,62 @@ use std::task::{Context, Poll, ready};
 use axum::BoxError;
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::HeaderMap;
+use axum::http::{Extensions, HeaderMap};
 use axum::middleware::Next;
 use axum::response::Response;
 use bytes::Bytes;
 use http_body::Frame;
-use millrace_api::limits::GRPC_APPEND_LEN_MAX;
 use millrace_server_base::memory::{Account, Client, Held, Memory};
 use millrace_server_base::rpc::error::status;
 use millrace_server_base::rpc::reply::Refusal;
-use millrace_server_service::access::Entrance;
+use millrace_server_service::access::{Access, Entrance};
+use millrace_server_service::auth;
+use millrace_server_service::context::RequestContext;
 use tonic::Status;
 
-use super::{SMALL_LEN_MAX, compression, operation};
-use crate::intake::{BodyBudget, Framing, Intake, Messages, Unreceived};
+use super::compression;
+use super::methods::Method;
+use crate::intake::{BodyBudget, Intake, Messages, Unreceived};
 
 /// For `millrace.v1`. Names are in the messages, so only the operation can be refused before those are read.
 pub(super) async fn authorized(
     State(entrance): State<Entrance>,
-    mut request: Request,
+    request: Request,
     next: Next,
 ) -> Result<Response, Refusal> {
-    let access = entrance.admitted(request.extensions()).map_err(Status::from)?;
+    let (mut parts, body) = request.into_parts();
+    let operation = Method::of(parts.uri.path()).operation;
+    let access = entrance.authenticate(&parts, operation).await?;
     // An unknown method is refused without reading a message.
-    if let Some(operation) = operation::of(request.uri().path()) {
-        access.authorize(operation, None, None).map_err(Status::from)?;
+    if let Some(operation) = operation {
+        access.authorize(operation, None, None)?;
     }
-    compression::take(&mut request);
     let payer = access.payer();
-    // The handler has an `Access` of its own, and each counts as an open request.
-    drop(access);
-    Ok(bounded(entrance.frontend.memory(), payer, request, next).await)
+    parts.extensions.insert(access);
+    let mut request = Request::from_parts(parts, body);
+    compression::take(&mut request);
+    Ok(bounded(entrance.memory(), payer, request, next).await)
+}
+
+/// The caller's access to the service. A handler that is not behind [`authorized`] gets none.
+pub(super) fn access(extensions: &mut Extensions) -> Result<Access, Status> {
+    extensions.remove().ok_or_else(|| auth::missing().into())
+}
+
+/// The same with the message, for generated services.
+pub(super) fn unpack<M>(mut request: tonic::Request<M>) -> Result<(Access, M), Status> {
+    Ok((access(request.extensions_mut())?, request.into_inner()))
 }
 
 /// For the services that need no token.
 pub(super) async fn open(State(memory): State<Memory>, request: Request, next: Next) -> Response {
-    let client = Client::at(request.extensions());
+    let client = RequestContext::of(request.extensions()).client();
     bounded(&memory, client, request, next).await
 }
 
-fn method(request: &Request) -> &str {
-    request.uri().path().rsplit('/').next().unwrap_or_default()
-}
-
-/// The limits are those of the method's decoder.
-fn framing(method: &str) -> Framing {
-    let (large, small) = (GRPC_APPEND_LEN_MAX, SMALL_LEN_MAX);
-    match method {
-        "Append" => Framing::GrpcUnary { len_max: large },
-        "AppendSession" => Framing::GrpcStream { len_max: large },
-        "ServerReflectionInfo" => Framing::GrpcStream { len_max: small },
-        _ => Framing::GrpcUnary { len_max: small },
-    }
-}
-
-/// Whether the replies of a method may be long, and are counted once they are built. Reads reserve before that.
-fn has_long_replies(method: &str) -> bool {
-    method.starts_with("List") || method.ends_with("Usage") || method == "ServerReflectionInfo"
-}
-
 async fn bounded(memory: &Memory, client: Client, request: Request, next: Next) -> Response {
-    let (framing, is_counted) = (framing(method(&request)), has_long_replies(method(&request)));
+    let method = Method::of(request.uri().path());
+    let (framing, is_counted) = (method.framing(), method.has_long_replies());
     let budget = BodyBudget::new(memory, client, request.extensions());
     let compression = compression::of(&request);
     let messages = |body| Messages::new(Intake::new(&budget, body), framing).decompressing(compression);

@@ -22,8 +22,8 @@ pub(crate) mod codec;
 mod compression;
 mod gate;
 mod health;
+mod methods;
 mod names;
-pub(crate) mod operation;
 mod read_session;
 mod stream;
 mod usage;
@@ -32,7 +32,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::State;
 use axum::http::{HeaderMap, Request, StatusCode, Version, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
@@ -53,6 +52,7 @@ use tower::Service;
 
 use self::generated::account_service_server::AccountServiceServer;
 use self::generated::basin_service_server::BasinServiceServer;
+pub(crate) use self::methods::classify;
 
 /// Longest message without records: names, a configuration, a token, or a request of health or reflection.
 const SMALL_LEN_MAX: usize = 16 * 1024;
@@ -66,17 +66,14 @@ mod generated {
 pub fn router(frontend: Arc<Frontend>, auth: Auth) -> Router {
     let health = HealthServer::new(health::Health(frontend.lifecycle().clone()));
     let memory = frontend.memory().clone();
-    let entrance = Entrance { frontend, auth };
-    let account = AccountServiceServer::new(account::Account(entrance.clone()));
-    let basin = BasinServiceServer::new(basin::Basin(entrance.clone()));
-    let ours = stream::router(entrance.clone());
+    let entrance = Entrance::new(frontend, auth);
+    let account = AccountServiceServer::new(account::Account);
+    let basin = BasinServiceServer::new(basin::Basin);
+    let ours = stream::router();
     let ours = route(ours, account.max_decoding_message_size(SMALL_LEN_MAX));
     let ours = route(ours, basin.max_decoding_message_size(SMALL_LEN_MAX));
-    let ours = ours.layer(from_fn_with_state(entrance.clone(), gate::authorized));
-    let ours = match entrance.auth {
-        Auth::Open => ours,
-        Auth::Tokens(_) => ours.layer(from_fn_with_state(entrance, with_caller)),
-    };
+    let ours = ours.layer(from_fn_with_state(entrance, gate::authorized));
+
     let others = route(Router::new(), health.max_decoding_message_size(SMALL_LEN_MAX));
     let reflection = reflection().build_v1().expect(DESCRIPTORS);
     let others = route(others, reflection.max_decoding_message_size(SMALL_LEN_MAX));
@@ -114,25 +111,6 @@ where
     S::Future: Send,
 {
     router.route_service(&format!("/{}/{{*rpc}}", S::NAME), service)
-}
-
-/// Notes who calls.
-async fn with_caller(
-    State(entrance): State<Entrance>,
-    mut request: axum::extract::Request,
-    next: Next,
-) -> Response {
-    let operation = operation::of(request.uri().path());
-    let caller = entrance
-        .caller(request.headers(), request.extensions(), operation)
-        .await;
-    match caller {
-        Ok(caller) => {
-            request.extensions_mut().insert(caller);
-            next.run(request).await
-        }
-        Err(error) => error::status(&error).into_http::<Body>().into_response(),
-    }
 }
 
 /// Adds the error detail to failures that were found before the service was called.

@@ -3,7 +3,6 @@
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
-use millrace_api::access::Operation;
 use millrace_api::json;
 use serde::Deserialize;
 
@@ -14,18 +13,18 @@ use crate::web::body::required_json;
 use crate::web::failure::Failure;
 use crate::web::reply;
 
-pub(super) async fn list(app: Call, Parsed(query): Parsed<ListQuery>) -> Result<Response, Failure> {
-    let page = app.frontend.list_tokens(query.of_access_tokens()?).await?;
-    app.list(&json::ListAccessTokensResponse {
+pub(super) async fn list(call: Call, Parsed(query): Parsed<ListQuery>) -> Result<Response, Failure> {
+    let page = call.access.list_tokens(query.of_access_tokens()?).await?;
+    call.list(&json::ListAccessTokensResponse {
         access_tokens: page.items,
         has_more: page.has_more,
     })
 }
 
-pub(super) async fn issue(app: Call, headers: HeaderMap, body: Body) -> Result<Response, Failure> {
-    app.frontend.authorize(Operation::IssueAccessToken, None, None)?;
-    let request: json::IssueAccessTokenRequest = required_json(&app.bodies, &headers, body).await?;
-    let secret = app.frontend.issue_token(request).await?;
+pub(super) async fn issue(call: Call, headers: HeaderMap, body: Body) -> Result<Response, Failure> {
+    let budget = call.authorize(None, None)?;
+    let request: json::IssueAccessTokenRequest = required_json(&budget, &headers, body).await?;
+    let secret = call.access.issue_token(request).await?;
     let access_token = secret.reveal().to_owned();
     Ok(reply::json(
         StatusCode::CREATED,
@@ -40,17 +39,17 @@ pub(super) struct RevokeQuery {
 }
 
 pub(super) async fn revoke(
-    app: Call,
+    call: Call,
     AccessTokenPath(id): AccessTokenPath,
     Parsed(query): Parsed<RevokeQuery>,
 ) -> Result<Response, Failure> {
     if query.cascade {
-        let revoked = app.frontend.revoke_token_tree(id).await?;
+        let revoked = call.access.revoke_token_tree(id).await?;
         return Ok(reply::json(
             StatusCode::OK,
             &json::RevokeAccessTokensResponse { revoked },
         ));
     }
-    app.frontend.revoke_token(id).await?;
+    call.access.revoke_token(id).await?;
     Ok(reply::empty(StatusCode::NO_CONTENT))
 }

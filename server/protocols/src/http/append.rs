@@ -3,24 +3,22 @@
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, StatusCode, Version, header};
+use axum::http::{HeaderValue, StatusCode, Version, header};
 use axum::response::Response;
 use bytes::Bytes;
-use millrace_api::access::Operation;
 use millrace_api::batch::{AppendBatch, AppendError};
 use millrace_api::json;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_api::proto;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::rpc::output::written_by;
-use millrace_server_service::cipher::RequestKey;
-use millrace_server_service::operations::Intent;
+use millrace_server_service::access::CreateFor;
 use prost::Message;
 
 use super::basin::Basin;
 use super::stream_path::StreamPath;
 use super::{Call, append_session, headers};
-use crate::intake::Intake;
+use crate::intake::{BodyBudget, Intake};
 use crate::revocable::revocable;
 use crate::web::body::Kind;
 use crate::web::failure::Failure;
@@ -31,38 +29,37 @@ use crate::web::{body, reply};
 ///
 /// Its future is allocated and copied for every request, so whatever a plain append does not need is boxed.
 pub(super) async fn records(
-    app: Call,
+    mut call: Call,
     Basin(basin): Basin,
     StreamPath(stream): StreamPath,
     request: Request,
 ) -> Result<Response, Failure> {
-    app.frontend
-        .authorize(Operation::Append, Some(&basin), Some(&stream))?;
-    let (app, basin, stream) = (&app, &basin, &stream);
+    let budget = call.authorize(Some(&basin), Some(&stream))?;
+    let (basin, stream) = (&basin, &stream);
     let (parts, body) = request.into_parts();
-    let key = RequestKey::of(&parts.headers)?;
+    call.access.read_key(&parts.headers)?;
     // The batch counts until it is answered.
     let (batch, _lease) = match media::content_type(&parts.headers) {
         ContentType::S2s => {
-            create(app, basin, stream, Intent::Append, &parts.headers, Some(&key)).await?;
-            return Box::pin(session(app, basin, stream, &parts, body, &key)).await;
+            return Box::pin(session(&call, basin, stream, &parts, &budget, body)).await;
         }
         ContentType::Protobuf => {
-            let received = body::receive(&app.bodies, &parts.headers, body, Kind::Protobuf).await?;
+            let received = body::receive(&budget, &parts.headers, body, Kind::Protobuf).await?;
             (AppendBatch::decode(received.bytes)?, received.lease)
         }
         _ => {
             let format = headers::format(&parts.headers)?;
-            body::json_append(&app.bodies, &parts.headers, body, format).await?
+            body::json_append(&budget, &parts.headers, body, format).await?
         }
     };
-    let needed = key.needed_by(&batch);
-    create(app, basin, stream, Intent::Append, &parts.headers, needed).await?;
-    let caller = app.frontend.caller(&parts.headers);
-    let ack = app
-        .frontend
-        .append_for(caller, &key, basin, stream, batch)
+    let next = if batch.has_only_commands() {
+        CreateFor::Commands
+    } else {
+        CreateFor::Append
+    };
+    call.create_if_missing(basin, stream, next, &parts.headers)
         .await?;
+    let ack = call.access.append(basin, stream, batch).await?;
     Ok(match media::reply_encoding(&parts.headers) {
         Encoding::Json => reply::json(
             StatusCode::OK,
@@ -75,42 +72,20 @@ pub(super) async fn records(
     })
 }
 
-/// Creates a missing stream with the configuration in the request, if there is one.
-pub(super) async fn create(
-    app: &Call,
-    basin: &BasinName,
-    stream: &StreamName,
-    intent: Intent,
-    headers: &HeaderMap,
-    key: Option<&RequestKey>,
-) -> Result<(), Failure> {
-    match headers::stream_config(headers)? {
-        None => Ok(()),
-        Some(config) => {
-            let created = Box::pin(app.frontend.create_if_missing(basin, stream, intent, config, key));
-            Ok(created.await?)
-        }
-    }
-}
-
 async fn session(
-    app: &Call,
+    call: &Call,
     basin: &BasinName,
     stream: &StreamName,
     parts: &Parts,
+    budget: &BodyBudget,
     body: Body,
-    key: &RequestKey,
 ) -> Result<Response, Failure> {
-    let caller = app.frontend.caller(&parts.headers);
-    let session = app
-        .frontend
-        .append_session(basin, stream, key)
-        .await?
-        .called_by(caller);
-    let frontend = app.frontend.clone();
-    let intake = Intake::new(&app.bodies, body);
-    let body = written_by(|output| append_session::run(frontend, session, intake, output));
-    let mut response = revocable(&app.frontend, reply::stream(media::S2S, body));
+    call.create_if_missing(basin, stream, CreateFor::Append, &parts.headers)
+        .await?;
+    let session = call.access.append_session(basin, stream).await?;
+    let (access, intake) = (call.access.clone(), Intake::new(budget, body));
+    let body = written_by(|output| append_session::run(access, session, intake, output));
+    let mut response = revocable(&call.access, reply::stream(media::S2S, body));
     if parts.version < Version::HTTP_2 {
         // A session that fails leaves input unread, so that its connection cannot carry another request. The client
         // has to know in time.

@@ -15,69 +15,67 @@ use crate::web::body::{optional_json, required_json};
 use crate::web::failure::Failure;
 use crate::web::reply;
 
-pub(super) async fn list(app: Call, Parsed(query): Parsed<ListQuery>) -> Result<Response, Failure> {
-    let page = app.frontend.list_basins(query.of_basins()?).await?;
+pub(super) async fn list(call: Call, Parsed(query): Parsed<ListQuery>) -> Result<Response, Failure> {
+    let page = call.access.list_basins(query.of_basins()?).await?;
     let basins = page.items.into_iter().map(info).collect();
-    app.list(&json::ListBasinsResponse {
+    call.list(&json::ListBasinsResponse {
         basins,
         has_more: page.has_more,
     })
 }
 
-pub(super) async fn create(app: Call, headers: HeaderMap, body: Body) -> Result<Response, Failure> {
-    app.frontend.authorize(Operation::CreateBasin, None, None)?;
+pub(super) async fn create(call: Call, headers: HeaderMap, body: Body) -> Result<Response, Failure> {
+    let budget = call.authorize(None, None)?;
     let request_token = headers::request_token(&headers)?;
-    let request: json::CreateBasinRequest = required_json(&app.bodies, &headers, body).await?;
+    let request: json::CreateBasinRequest = required_json(&budget, &headers, body).await?;
     let create = CreateBasin {
         config: request.config.map(Into::into).unwrap_or_default(),
         location: request.location,
         request_token,
     };
-    let done = app.frontend.create_basin(request.basin, create).await?;
+    let done = call.access.create_basin(request.basin, create).await?;
     Ok(provisioned(done.outcome, StatusCode::OK, &info(done.item)))
 }
 
 pub(super) async fn ensure(
-    app: Call,
+    call: Call,
     BasinPath(basin): BasinPath,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Failure> {
-    app.frontend
-        .authorize(Operation::CreateBasin, Some(&basin), None)?;
-    app.frontend
+    let budget = call.authorize(Some(&basin), None)?;
+    call.access
         .authorize(Operation::ReconfigureBasin, Some(&basin), None)?;
-    let request: Option<json::EnsureBasinRequest> = optional_json(&app.bodies, &headers, body).await?;
+    let request: Option<json::EnsureBasinRequest> = optional_json(&budget, &headers, body).await?;
     let request = request.unwrap_or_default();
     let create = CreateBasin {
         config: request.config.map(Into::into).unwrap_or_default(),
         location: request.location,
         request_token: None,
     };
-    let done = app.frontend.ensure_basin(basin, create).await?;
+    let done = call.access.ensure_basin(basin, create).await?;
     Ok(provisioned(done.outcome, StatusCode::OK, &info(done.item)))
 }
 
-pub(super) async fn config(app: Call, BasinPath(basin): BasinPath) -> Result<Response, Failure> {
-    let config = app.frontend.basin_config(&basin).await?;
+pub(super) async fn config(call: Call, BasinPath(basin): BasinPath) -> Result<Response, Failure> {
+    let config = call.access.basin_config(&basin).await?;
     Ok(reply::json(StatusCode::OK, &json::BasinConfig::from(config)))
 }
 
 pub(super) async fn reconfigure(
-    app: Call,
+    call: Call,
     BasinPath(basin): BasinPath,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Failure> {
-    app.frontend
-        .authorize(Operation::ReconfigureBasin, Some(&basin), None)?;
-    let change: json::BasinReconfiguration = required_json(&app.bodies, &headers, body).await?;
-    let config = app.frontend.reconfigure_basin(&basin, change.into()).await?;
+    let budget = call.authorize(Some(&basin), None)?;
+    let change: json::BasinReconfiguration = required_json(&budget, &headers, body).await?;
+    let config = call.access.reconfigure_basin(&basin, change.into()).await?;
     Ok(reply::json(StatusCode::OK, &json::BasinConfig::from(config)))
 }
 
-pub(super) async fn delete(app: Call, BasinPath(basin): BasinPath) -> Result<Response, Failure> {
-    app.frontend.delete_basin(&basin).await?;
+pub(super) async fn delete(call: Call, BasinPath(basin): BasinPath) -> Result<Response, Failure> {
+    call.access.delete_basin(&basin).await?;
     Ok(reply::empty(StatusCode::ACCEPTED))
 }
 

@@ -1,12 +1,15 @@
 //! A request of the API, and who sends it.
 
 use axum::extract::FromRequestParts;
+use axum::http::HeaderMap;
 use axum::http::request::Parts;
 use axum::response::Response;
-use millrace_server_service::access::Access;
+use millrace_api::access::Operation;
+use millrace_api::name::{BasinName, StreamName};
+use millrace_server_service::access::{Access, CreateFor};
 use serde::Serialize;
 
-use super::{App, headers, links, operation};
+use super::{App, headers, links};
 use crate::intake::BodyBudget;
 use crate::web::failure::Failure;
 use crate::web::{media, reply};
@@ -14,36 +17,67 @@ use crate::web::{media, reply};
 /// The first argument of every handler, so that nobody hears what else is wrong with a request before it is known who
 /// they are. The only other way to the service is [`links::read`].
 pub(super) struct Call {
-    pub frontend: Access,
-    pub bodies: BodyBudget,
+    pub access: Access,
+    operation: Option<Operation>,
+    budget: BodyBudget,
 }
 
 impl FromRequestParts<App> for Call {
     type Rejection = Failure;
 
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Self, Failure> {
-        let operation = operation::of(parts);
         if links::credential(&parts.uri).is_some() {
-            return Err(app.entrance.refuse_link(&parts.extensions, operation).into());
+            return Err(app.entrance.refuse_link(parts, app.operation).into());
         }
-        let frontend = app
-            .entrance
-            .admit(&parts.headers, &parts.extensions, operation)
-            .await?
-            .importing(headers::import(&parts.headers)?);
-        Ok(Self::new(frontend, parts))
+        let access = app.entrance.authenticate(parts, app.operation).await?;
+        Ok(Self::new(
+            access.importing(headers::import(&parts.headers)?),
+            app,
+            parts,
+        ))
     }
 }
 
 impl Call {
-    pub fn new(frontend: Access, parts: &Parts) -> Self {
-        let bodies = BodyBudget::new(frontend.memory(), frontend.payer(), &parts.extensions);
-        Self { frontend, bodies }
+    pub fn new(access: Access, app: &App, parts: &Parts) -> Self {
+        Self {
+            budget: BodyBudget::new(access.memory(), access.payer(), &parts.extensions),
+            operation: app.operation,
+            access,
+        }
+    }
+
+    /// Checks the route's operation against the names in the request's head, and returns the budget that reading the body
+    /// takes.
+    pub fn authorize(
+        &self,
+        basin: Option<&BasinName>,
+        stream: Option<&StreamName>,
+    ) -> Result<BodyBudget, Failure> {
+        if let Some(operation) = self.operation {
+            self.access.authorize(operation, basin, stream)?;
+        }
+        Ok(self.budget.clone())
+    }
+
+    /// Creates a missing stream with the configuration in the headers, if there is one.
+    pub async fn create_if_missing(
+        &self,
+        basin: &BasinName,
+        stream: &StreamName,
+        next: CreateFor,
+        headers: &HeaderMap,
+    ) -> Result<(), Failure> {
+        if let Some(config) = headers::stream_config(headers)? {
+            // Boxed, since it is rare.
+            Box::pin(self.access.create_if_missing(basin, stream, next, config)).await?;
+        }
+        Ok(())
     }
 
     /// The response with a list, which may be long. It counts for the caller until it is sent.
     pub fn list(&self, list: &impl Serialize) -> Result<Response, Failure> {
         let body = millrace_api::json::to_vec(list);
-        Ok(reply::counted(&self.frontend.responses(), media::JSON, body)?)
+        Ok(reply::counted(&self.access.responses(), media::JSON, body)?)
     }
 }

@@ -48,9 +48,8 @@ pub(super) async fn create(
     parts: Parts,
     body: Body,
 ) -> Result<Response, Failure> {
-    call.frontend
-        .authorize(Operation::Read, Some(&basin), Some(&stream))?;
-    let request: LinkRequest = optional_json(&call.bodies, &parts.headers, body)
+    let budget = call.authorize(Some(&basin), Some(&stream))?;
+    let request: LinkRequest = optional_json(&budget, &parts.headers, body)
         .await?
         .unwrap_or_default();
     let expiry = match (request.expires_in_secs, request.expires_at) {
@@ -61,7 +60,7 @@ pub(super) async fn create(
             return Err(ServiceError::invalid("set either expires_in_secs or expires_at, not both").into());
         }
     };
-    let link = call.frontend.read_link(&basin, &stream, expiry)?;
+    let link = call.access.read_link(&basin, &stream, expiry)?;
     let response = LinkResponse {
         url: origin(&parts, app.has_tls).map(|origin| origin + &link.path),
         path: link.path,
@@ -104,16 +103,20 @@ pub(super) async fn read(app: &App, parts: &mut Parts) -> Result<Response, Failu
 async fn admit_and_read(app: &App, parts: &mut Parts) -> Result<Response, Failure> {
     let StreamPath(stream) = StreamPath::from_request_parts(parts, app).await?;
     let credential = credential(&parts.uri).unwrap_or_default();
-    let (access, basin) = app
-        .entrance
-        .admit_link(credential, &stream, &parts.extensions)
-        .await?;
+    let (access, basin) = app.entrance.admit_link(credential, &stream, parts).await?;
     if headers::stream_config(&parts.headers)?.is_some() || headers::import(&parts.headers)?.is_some() {
         return Err(app
             .entrance
-            .refuse_link(&parts.extensions, Some(Operation::CreateStream))
+            .refuse_link(parts, Some(Operation::CreateStream))
             .into());
     }
     let Parsed(query) = Parsed::from_request_parts(parts, app).await?;
-    read::respond(&Call::new(access, parts), &basin, &stream, &query, &parts.headers).await
+    read::respond(
+        Call::new(access, app, parts),
+        &basin,
+        &stream,
+        &query,
+        &parts.headers,
+    )
+    .await
 }

@@ -3,7 +3,6 @@
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
-use millrace_api::access::Operation;
 use millrace_api::config::{ResolvedStreamConfig, StorageClass};
 use millrace_api::json::LocationInfo;
 use millrace_api::name::LocationName;
@@ -13,23 +12,22 @@ use crate::web::body::required_json;
 use crate::web::failure::Failure;
 use crate::web::reply;
 
-pub(super) async fn list(app: Call) -> Result<Response, Failure> {
-    let all: Vec<_> = app.frontend.list_locations()?.iter().map(info).collect();
+pub(super) async fn list(call: Call) -> Result<Response, Failure> {
+    let all: Vec<_> = call.access.list_locations()?.iter().map(info).collect();
     Ok(reply::json(StatusCode::OK, &all))
 }
 
-pub(super) async fn default(app: Call) -> Result<Response, Failure> {
+pub(super) async fn default(call: Call) -> Result<Response, Failure> {
     Ok(reply::json(
         StatusCode::OK,
-        &info(app.frontend.default_location()?),
+        &info(call.access.default_location()?),
     ))
 }
 
-pub(super) async fn set_default(app: Call, headers: HeaderMap, body: Body) -> Result<Response, Failure> {
-    app.frontend
-        .authorize(Operation::SetDefaultLocation, None, None)?;
-    let name: LocationName = required_json(&app.bodies, &headers, body).await?;
-    let chosen = app.frontend.set_default_location(&name)?;
+pub(super) async fn set_default(call: Call, headers: HeaderMap, body: Body) -> Result<Response, Failure> {
+    let budget = call.authorize(None, None)?;
+    let name: LocationName = required_json(&budget, &headers, body).await?;
+    let chosen = call.access.set_default_location(&name)?;
     Ok(reply::json(StatusCode::OK, &info(chosen)))
 }
 

@@ -47,18 +47,18 @@ enum OfStream {
     Storage,
 }
 
-pub(super) async fn account(app: Call, uri: Uri) -> Result<Response, Failure> {
-    let (set, asked) = query(&app, &uri)?;
+pub(super) async fn account(call: Call, uri: Uri) -> Result<Response, Failure> {
+    let (set, asked) = query(&call, &uri)?;
     let set = match set {
         OfAccount::ActiveBasins => AccountSet::ActiveBasins,
         OfAccount::AccountOps => AccountSet::AccountOps,
         OfAccount::EstimatedBillableUsage => AccountSet::EstimatedBillableUsage,
     };
-    answer(&app, app.frontend.account_usage(set, asked).await?)
+    answer(&call, call.access.account_usage(set, asked).await?)
 }
 
-pub(super) async fn basin(app: Call, BasinPath(basin): BasinPath, uri: Uri) -> Result<Response, Failure> {
-    let (set, asked) = query(&app, &uri)?;
+pub(super) async fn basin(call: Call, BasinPath(basin): BasinPath, uri: Uri) -> Result<Response, Failure> {
+    let (set, asked) = query(&call, &uri)?;
     let set = match set {
         OfBasin::Storage => BasinSet::Storage,
         OfBasin::AppendOps => BasinSet::AppendOps,
@@ -67,24 +67,24 @@ pub(super) async fn basin(app: Call, BasinPath(basin): BasinPath, uri: Uri) -> R
         OfBasin::AppendThroughput => BasinSet::AppendThroughput,
         OfBasin::BasinOps => BasinSet::BasinOps,
     };
-    answer(&app, app.frontend.basin_usage(&basin, set, asked).await?)
+    answer(&call, call.access.basin_usage(&basin, set, asked).await?)
 }
 
 pub(super) async fn stream(
-    app: Call,
+    call: Call,
     path: Result<Path<(String, String)>, PathRejection>,
     uri: Uri,
 ) -> Result<Response, Failure> {
     let bad_path = |error: InvalidName| Failure::bad_path(error.to_string());
     let Path((basin, stream)) = path.map_err(|rejection| Failure::bad_path(rejection.body_text()))?;
-    let (OfStream::Storage, asked) = query(&app, &uri)?;
+    let (OfStream::Storage, asked) = query(&call, &uri)?;
     let basin = BasinName::new(basin).map_err(bad_path)?;
     let stream = StreamName::new(stream).map_err(bad_path)?;
-    answer(&app, app.frontend.stream_usage(&basin, &stream, asked).await?)
+    answer(&call, call.access.stream_usage(&basin, &stream, asked).await?)
 }
 
-fn query<S: DeserializeOwned>(app: &Call, uri: &Uri) -> Result<(S, Asked), Failure> {
-    app.frontend.keeps_usage()?;
+fn query<S: DeserializeOwned>(call: &Call, uri: &Uri) -> Result<(S, Asked), Failure> {
+    call.access.keeps_usage()?;
     let query = Query::<MetricsQuery<S>>::try_from_uri(uri);
     let Query(query) = query.map_err(|rejection| Failure::bad_query(rejection.body_text()))?;
     let asked = Asked {
@@ -95,6 +95,6 @@ fn query<S: DeserializeOwned>(app: &Call, uri: &Uri) -> Result<(S, Asked), Failu
     Ok((query.set, asked))
 }
 
-fn answer(app: &Call, values: Vec<Metric>) -> Result<Response, Failure> {
-    app.list(&MetricsResponse { values })
+fn answer(call: &Call, values: Vec<Metric>) -> Result<Response, Failure> {
+    call.list(&MetricsResponse { values })
 }

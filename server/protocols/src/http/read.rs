@@ -3,7 +3,6 @@
 use axum::extract::{FromRequestParts, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
-use millrace_api::access::Operation;
 use millrace_api::json;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_api::read::{InvalidRead, ReadQuery, ReadRequest};
@@ -11,11 +10,10 @@ use millrace_api::s2s::Compression;
 use millrace_api::scan::ScanError;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::rpc::output::written_by;
-use millrace_server_service::cipher::RequestKey;
+use millrace_server_service::access::CreateFor;
+use millrace_server_service::operations::Rendering;
 use millrace_server_service::operations::types::RecordBatch;
-use millrace_server_service::operations::{Intent, Rendering};
 
-use super::append::create;
 use super::basin::Basin;
 use super::query::Parsed;
 use super::stream_path::StreamPath;
@@ -27,11 +25,11 @@ use crate::web::reply;
 
 /// `GET /streams/{stream}/records/tail`
 pub(super) async fn tail(
-    app: Call,
+    call: Call,
     Basin(basin): Basin,
     StreamPath(stream): StreamPath,
 ) -> Result<Response, Failure> {
-    let tail = app.frontend.check_tail(&basin, &stream).await?;
+    let tail = call.access.check_tail(&basin, &stream).await?;
     Ok(reply::json(StatusCode::OK, &json::TailResponse { tail }))
 }
 
@@ -45,54 +43,49 @@ pub(super) async fn records(State(app): State<App>, request: Request) -> Result<
     let Basin(basin) = Basin::from_request_parts(&mut parts, &app).await?;
     let StreamPath(stream) = StreamPath::from_request_parts(&mut parts, &app).await?;
     let Parsed(query) = Parsed::from_request_parts(&mut parts, &app).await?;
-    respond(&call, &basin, &stream, &query, &parts.headers).await
+    respond(call, &basin, &stream, &query, &parts.headers).await
 }
 
 /// Reads in the protocol that the headers ask for.
 pub(super) async fn respond(
-    app: &Call,
+    mut call: Call,
     basin: &BasinName,
     stream: &StreamName,
     query: &ReadQuery,
     headers: &HeaderMap,
 ) -> Result<Response, Failure> {
-    app.frontend
-        .authorize(Operation::Read, Some(basin), Some(stream))?;
+    call.authorize(Some(basin), Some(stream))?;
+    call.access.read_key(headers)?;
     match media::read_protocol(headers) {
-        Protocol::S2s => session(app, basin, stream, query, headers).await,
-        Protocol::EventStream => events(app, basin, stream, query, headers).await,
-        Protocol::Unary(encoding) => unary(app, basin, stream, query, headers, encoding).await,
+        Protocol::S2s => session(&call, basin, stream, query, headers).await,
+        Protocol::EventStream => events(&call, basin, stream, query, headers).await,
+        Protocol::Unary(encoding) => unary(&call, basin, stream, query, headers, encoding).await,
     }
 }
 
 async fn session(
-    app: &Call,
+    call: &Call,
     basin: &BasinName,
     stream: &StreamName,
     query: &ReadQuery,
     headers: &HeaderMap,
 ) -> Result<Response, Failure> {
-    let key = RequestKey::of(headers)?;
     let request = ReadRequest::session(query)?;
     let compression = accepted_compression(headers);
-    create(app, basin, stream, Intent::Read, headers, Some(&key)).await?;
-    let caller = app.frontend.caller(headers);
-    let session = app
-        .frontend
-        .read_session_for(caller, &key, basin, stream, request);
-    let session = Box::new(session.await?);
-    let body = written_by(|output| read_session::run(app.frontend.clone(), session, compression, output));
-    Ok(revocable(&app.frontend, reply::stream(media::S2S, body)))
+    call.create_if_missing(basin, stream, CreateFor::Read, headers)
+        .await?;
+    let session = call.access.read_session(basin, stream, request).await?;
+    let body = written_by(|output| read_session::run(call.access.clone(), session, compression, output));
+    Ok(revocable(&call.access, reply::stream(media::S2S, body)))
 }
 
 async fn events(
-    app: &Call,
+    call: &Call,
     basin: &BasinName,
     stream: &StreamName,
     query: &ReadQuery,
     headers: &HeaderMap,
 ) -> Result<Response, Failure> {
-    let key = RequestKey::of(headers)?;
     let format = headers::format(headers)?;
     let seen = headers::last_event_id(headers)?;
     let request = ReadRequest::session(query)?;
@@ -102,33 +95,30 @@ async fn events(
         return Ok(nothing_left());
     }
     let opened = async {
-        create(app, basin, stream, Intent::Read, headers, Some(&key)).await?;
-        let caller = app.frontend.caller(headers);
-        let session = app
-            .frontend
-            .read_session_for(caller, &key, basin, stream, request);
-        Ok::<_, Failure>(Box::new(session.await?))
+        call.create_if_missing(basin, stream, CreateFor::Read, headers)
+            .await?;
+        Ok::<_, Failure>(call.access.read_session(basin, stream, request).await?)
     };
     let mut session = match opened.await {
         Ok(session) => session,
         Err(failure) if failure.is_importing() => return Ok(failure.into_event()),
         Err(failure) => return Err(failure),
     };
-    session.reserve_in(app.frontend.read_memory(Rendering::Json));
+    session.reserve_in(call.access.read_memory(Rendering::Json));
     let mut first = None;
     if seen.is_some() && !request.limits.is_unlimited() {
         // What is left of the limits may be less than the next record. There is an event soon if it is not.
         first = Some(tokio::select! {
             event = session.next() => match event {
-                Some(event) => event.map_err(|error| app.frontend.told(error))?,
+                Some(event) => event.map_err(|error| call.access.redact_error(error))?,
                 None => return Ok(nothing_left()),
             },
-            why = app.frontend.ended() => return Err(why.into()),
+            why = call.access.ended() => return Err(why.into()),
         });
     }
     let events = sse::Events::new(format, seen);
-    let body = written_by(|output| sse::run(app.frontend.clone(), session, first, events, output));
-    Ok(revocable(&app.frontend, reply::stream(media::EVENT_STREAM, body)))
+    let body = written_by(|output| sse::run(call.access.clone(), session, first, events, output));
+    Ok(revocable(&call.access, reply::stream(media::EVENT_STREAM, body)))
 }
 
 /// For a client that returns and has everything that it asked for. It tells browsers not to return again; they do so
@@ -138,27 +128,23 @@ fn nothing_left() -> Response {
 }
 
 async fn unary(
-    app: &Call,
+    call: &Call,
     basin: &BasinName,
     stream: &StreamName,
     query: &ReadQuery,
     headers: &HeaderMap,
     encoding: Encoding,
 ) -> Result<Response, Failure> {
-    let key = RequestKey::of(headers)?;
     let request = ReadRequest::unary(query)?;
     // Protobuf carries bytes as they are, so that the format does not matter; a wrong one is an error even then.
     let format = headers::format(headers)?;
-    create(app, basin, stream, Intent::Read, headers, Some(&key)).await?;
-    let caller = app.frontend.caller(headers);
-    let mut memory = app.frontend.read_memory(match encoding {
+    call.create_if_missing(basin, stream, CreateFor::Read, headers)
+        .await?;
+    let mut memory = call.access.read_memory(match encoding {
         Encoding::Protobuf => Rendering::Protobuf,
         Encoding::Json => Rendering::Json,
     });
-    let batch = app
-        .frontend
-        .read_for(caller, &key, basin, stream, request, &mut memory)
-        .await?;
+    let batch = call.access.read(basin, stream, request, &mut memory).await?;
     let (content_type, mut chunks) = match encoding {
         Encoding::Protobuf => (media::PROTOBUF, frames::read_batch(batch)),
         Encoding::Json => {

@@ -17,85 +17,82 @@ use crate::web::failure::Failure;
 use crate::web::reply;
 
 pub(super) async fn list(
-    app: Call,
+    call: Call,
     Basin(basin): Basin,
     Parsed(query): Parsed<ListQuery>,
 ) -> Result<Response, Failure> {
-    let page = app.frontend.list_streams(&basin, query.of_streams()?).await?;
+    let page = call.access.list_streams(&basin, query.of_streams()?).await?;
     let streams = page.items.into_iter().map(info).collect();
-    app.list(&json::ListStreamsResponse {
+    call.list(&json::ListStreamsResponse {
         streams,
         has_more: page.has_more,
     })
 }
 
 pub(super) async fn create(
-    app: Call,
+    call: Call,
     Basin(basin): Basin,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Failure> {
-    app.frontend
-        .authorize(Operation::CreateStream, Some(&basin), None)?;
+    let budget = call.authorize(Some(&basin), None)?;
     let request_token = headers::request_token(&headers)?;
-    let request: json::CreateStreamRequest = required_json(&app.bodies, &headers, body).await?;
+    let request: json::CreateStreamRequest = required_json(&budget, &headers, body).await?;
     let create = CreateStream {
         config: request.config.map(Into::into).unwrap_or_default(),
         request_token,
     };
-    let done = app.frontend.create_stream(&basin, request.stream, create).await?;
+    let done = call.access.create_stream(&basin, request.stream, create).await?;
     Ok(provisioned(done.outcome, StatusCode::CREATED, &info(done.item)))
 }
 
 pub(super) async fn ensure(
-    app: Call,
+    call: Call,
     Basin(basin): Basin,
     StreamPath(stream): StreamPath,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Failure> {
-    app.frontend
+    call.access
         .authorize(Operation::ReconfigureStream, Some(&basin), Some(&stream))?;
-    app.frontend
-        .authorize(Operation::CreateStream, Some(&basin), Some(&stream))?;
-    let config: Option<json::StreamConfig> = optional_json(&app.bodies, &headers, body).await?;
+    let budget = call.authorize(Some(&basin), Some(&stream))?;
+    let config: Option<json::StreamConfig> = optional_json(&budget, &headers, body).await?;
     let config = config.map(Into::into).unwrap_or_default();
-    let done = app.frontend.ensure_stream(&basin, stream, config).await?;
+    let done = call.access.ensure_stream(&basin, stream, config).await?;
     Ok(provisioned(done.outcome, StatusCode::OK, &info(done.item)))
 }
 
 pub(super) async fn config(
-    app: Call,
+    call: Call,
     Basin(basin): Basin,
     StreamPath(stream): StreamPath,
 ) -> Result<Response, Failure> {
-    let config = app.frontend.stream_config(&basin, &stream).await?;
+    let config = call.access.stream_config(&basin, &stream).await?;
     Ok(reply::json(StatusCode::OK, &json::StreamConfig::from(config)))
 }
 
 pub(super) async fn reconfigure(
-    app: Call,
+    call: Call,
     Basin(basin): Basin,
     StreamPath(stream): StreamPath,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Failure> {
-    app.frontend
-        .authorize(Operation::ReconfigureStream, Some(&basin), Some(&stream))?;
-    let change: json::StreamReconfiguration = required_json(&app.bodies, &headers, body).await?;
-    let config = app
-        .frontend
+    let budget = call.authorize(Some(&basin), Some(&stream))?;
+    let change: json::StreamReconfiguration = required_json(&budget, &headers, body).await?;
+    let config = call
+        .access
         .reconfigure_stream(&basin, &stream, change.into())
         .await?;
     Ok(reply::json(StatusCode::OK, &json::StreamConfig::from(config)))
 }
 
 pub(super) async fn delete(
-    app: Call,
+    call: Call,
     Basin(basin): Basin,
     StreamPath(stream): StreamPath,
 ) -> Result<Response, Failure> {
-    app.frontend.delete_stream(&basin, &stream).await?;
+    call.access.delete_stream(&basin, &stream).await?;
     Ok(reply::empty(StatusCode::ACCEPTED))
 }
 

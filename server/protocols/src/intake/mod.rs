@@ -37,6 +37,7 @@ const UNCOUNTED_BYTES: usize = 1024;
 const GROWTH: usize = 4;
 
 /// The memory for the body of one request.
+#[derive(Clone)]
 pub(crate) struct BodyBudget {
     account: Account,
     inflow: Option<Inflow>,

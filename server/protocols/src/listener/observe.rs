@@ -1,7 +1,6 @@
 //! What the metrics and the access log learn from the head of a request and from its response.
 
 use http::{HeaderMap, HeaderName, Method, Request, Response, StatusCode, Version, header};
-use millrace_api::access::Operation;
 use millrace_api::error::ErrorCode;
 use millrace_api::grpc::decode_status_details;
 use millrace_api::grpc::error_detail::Reason;
@@ -9,7 +8,7 @@ use millrace_server_service::traffic::{Action, Code, Exchange, Protocol};
 use tonic::Status;
 
 use crate::grpc;
-use crate::web::media::{self, ContentType};
+use crate::web::PROBES;
 
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
@@ -22,34 +21,12 @@ pub(super) fn classify<B>(request: &Request<B>) -> Option<(Action, Protocol)> {
         Version::HTTP_2 => Protocol::Http2,
         _ => Protocol::Http1,
     };
-    let stream = path.strip_prefix("/v1/streams/");
-    let stream = stream.and_then(|rest| rest.strip_suffix("/records"));
-    let is_records = stream.is_some_and(|stream| !stream.contains('/'));
-    if is_records && method == Method::POST {
-        return Some(match media::content_type(headers) {
-            ContentType::S2s => (Action::AppendSession, Protocol::S2s),
-            _ => (Action::Unary(Operation::Append), http),
-        });
+    if let Some(labels) = crate::http::classify(request, http).or_else(|| grpc::classify(path)) {
+        return Some(labels);
     }
-    if is_records && (method == Method::GET || method == Method::HEAD) {
-        return Some(match media::read_protocol(headers) {
-            media::Protocol::S2s => (Action::ReadSession, Protocol::S2s),
-            media::Protocol::EventStream => (Action::ReadSession, Protocol::Sse),
-            media::Protocol::Unary(_) => (Action::Unary(Operation::Read), http),
-        });
-    }
-    if let Some(call) = path.strip_prefix("/millrace.v1.") {
-        let action = match call {
-            "StreamService/AppendSession" | "AutoCreateService/AppendSession" => Action::AppendSession,
-            "StreamService/ReadSession" | "AutoCreateService/ReadSession" => Action::ReadSession,
-            _ => grpc::operation::of(call).map_or(Action::Other, Action::Unary),
-        };
-        return Some((action, Protocol::Grpc));
-    }
-    let is_probe = matches!(path, "/health" | "/ping" | "/readyz" | "/livez" | "/metrics");
     let is_preflight =
         method == Method::OPTIONS && headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
-    if is_probe || is_preflight || path.starts_with("/grpc.") || path.starts_with("/console/") {
+    if PROBES.contains(&path) || is_preflight || path.starts_with("/grpc.") || path.starts_with("/console/") {
         return None;
     }
     let protocol = if grpc::is_grpc(headers) {
@@ -109,6 +86,7 @@ fn grpc_code(headers: &HeaderMap) -> Code {
 #[cfg(test)]
 mod tests {
     use axum::response::IntoResponse;
+    use millrace_api::access::Operation;
     use millrace_api::name::FencingToken;
     use millrace_api::position::StreamPosition;
     use millrace_server_base::error::ServiceError;
@@ -116,6 +94,7 @@ mod tests {
 
     use super::*;
     use crate::web::failure::Failure;
+    use crate::web::media;
 
     #[test]
     fn an_error_has_the_same_code_over_http_and_grpc() {

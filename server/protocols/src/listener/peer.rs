@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use http::Request;
 use millrace_api::error::ErrorCode;
-use millrace_server_base::socket::PeerAddr;
 use millrace_server_service::access::ConnectionUser;
+use millrace_server_service::context::RequestContext;
 use millrace_server_service::traffic::{Action, Code, Exchange, Protocol, Traffic};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -78,7 +78,7 @@ impl Peer {
         )
     }
 
-    /// Counts a request, and adds what its handler may know of the connection.
+    /// Counts a request, and gives it its context.
     pub(super) fn begin<B>(self: &Arc<Self>, request: &mut Request<B>) -> Busy {
         let exchange = match (&self.traffic, observe::classify(request)) {
             (Some(traffic), Some((action, protocol))) => {
@@ -86,10 +86,8 @@ impl Peer {
             }
             _ => Exchange::default(),
         };
-        let extensions = request.extensions_mut();
-        extensions.insert(PeerAddr(self.addr));
-        extensions.insert(self.client.clone());
-        extensions.insert(exchange.clone());
+        let ctx = RequestContext::new(self.addr, self.client.clone(), exchange.clone());
+        request.extensions_mut().insert(ctx);
         let mut activity = self.activity.lock();
         activity.requests += 1;
         activity.since = Instant::now();

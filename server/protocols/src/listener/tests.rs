@@ -10,7 +10,7 @@ use futures::StreamExt;
 use millrace_server_base::config::{ConnectionLimits, Cors};
 use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
-use millrace_server_base::socket::PeerAddr;
+use millrace_server_service::context::RequestContext;
 use millrace_testkit::http_client;
 use millrace_testkit::wait::{PATIENCE, eventually};
 use reqwest::Version;
@@ -279,8 +279,8 @@ async fn a_new_router_serves_open_connections_and_sees_their_address() {
         assert_eq!(response.status(), StatusCode::NOT_FOUND);
     }
     let peer = |request: Request| async move {
-        let addr = request.extensions().get::<PeerAddr>();
-        addr.expect("an address").0.ip().to_string()
+        let addr = RequestContext::of(request.extensions()).address();
+        addr.expect("an address").ip().to_string()
     };
     served.server.switch_to(Router::new().route("/peer", get(peer)));
     for client in [&h1, &h2] {

@@ -22,7 +22,9 @@ type Metrics = Arc<dyn Fn(Exposition) -> String + Send + Sync>;
 
 /// The router of a dedicated cache.
 pub fn of_cache(lifecycle: Lifecycle, metrics: Metrics) -> Router {
-    let scraped: Router = Router::new().route("/metrics", get(scrape)).with_state(metrics);
+    let scraped: Router = Router::new()
+        .route(operate::METRICS, get(scrape))
+        .with_state(metrics);
     operate::probes(lifecycle, Auth::Open)
         .merge(scraped)
         .fallback(refuse)

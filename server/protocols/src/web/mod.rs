@@ -30,6 +30,7 @@ pub use self::cache::of_cache;
 use self::compress::CompressLayer;
 use self::failure::Failure;
 pub use self::media::Exposition;
+pub(crate) use self::operate::PROBES;
 pub use self::starting::starting;
 use millrace_server_base::config::Cors;
 use millrace_server_base::error::ServiceError;
@@ -70,16 +71,13 @@ struct App {
 /// Routes that are merged into the result, as those of gRPC are, get none of its layers.
 pub fn router(routes: Router, frontend: Arc<Frontend>, options: HttpOptions) -> Router {
     let app = App {
-        entrance: Entrance {
-            frontend: frontend.clone(),
-            auth: options.auth.clone(),
-        },
+        entrance: Entrance::new(frontend.clone(), options.auth.clone()),
         metrics: options.metrics,
         overview: options.overview,
         metrics_need_token: options.metrics_need_token,
     };
     let operate: Router = Router::new()
-        .route("/metrics", get(operate::metrics))
+        .route(operate::METRICS, get(operate::metrics))
         .route("/v1/cell", get(operate::cell))
         .with_state(app);
     // One call of `layer`: each further call boxes every route again, and each box is cloned for every request.

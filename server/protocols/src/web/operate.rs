@@ -2,30 +2,39 @@
 
 use axum::Router;
 use axum::extract::State;
-use axum::http::{Extensions, HeaderMap, StatusCode};
+use axum::http::StatusCode;
+use axum::http::request::Parts;
 use axum::response::Response;
 use axum::routing::get;
 use millrace_api::access::Operation;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::lifecycle::condition::Unready;
-use millrace_server_base::memory::Client;
 use millrace_server_service::auth::Auth;
+use millrace_server_service::context::RequestContext;
 
 use super::failure::Failure;
 use super::{App, media, reply};
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
+const HEALTH: &str = "/health";
+const PING: &str = "/ping";
+const READYZ: &str = "/readyz";
+const LIVEZ: &str = "/livez";
+pub(super) const METRICS: &str = "/metrics";
+/// Requests to these paths are left out of the metrics and the access log.
+pub(crate) const PROBES: [&str; 5] = [HEALTH, PING, READYZ, LIVEZ, METRICS];
+
 /// The health checks. They need nothing but the node's state, so they are served during startup, too.
 pub(super) fn probes(lifecycle: Lifecycle, auth: Auth) -> Router {
     Router::new()
-        .route("/health", get(health))
-        .route("/ping", get(health))
+        .route(HEALTH, get(health))
+        .route(PING, get(health))
         .route(
-            "/readyz",
+            READYZ,
             get(move |lifecycle| readyz(lifecycle, auth.requires_tokens())),
         )
-        .route("/livez", get(livez))
+        .route(LIVEZ, get(livez))
         .with_state(lifecycle)
 }
 
@@ -72,14 +81,10 @@ async fn livez(State(lifecycle): State<Lifecycle>) -> Response {
 }
 
 /// `GET /v1/cell`
-pub(super) async fn cell(
-    State(app): State<App>,
-    headers: HeaderMap,
-    extensions: Extensions,
-) -> Result<Response, Failure> {
+pub(super) async fn cell(State(app): State<App>, request: Parts) -> Result<Response, Failure> {
     let access = app
         .entrance
-        .admit(&headers, &extensions, Some(Operation::AccountMetrics))
+        .authenticate(&request, Some(Operation::AccountMetrics))
         .await?;
     access.see_cell()?;
     let report = tokio::select! {
@@ -89,25 +94,17 @@ pub(super) async fn cell(
     Ok(reply::counted(&access.responses(), media::JSON, report)?)
 }
 
-pub(super) async fn metrics(
-    State(app): State<App>,
-    headers: HeaderMap,
-    extensions: Extensions,
-) -> Result<Response, Failure> {
+pub(super) async fn metrics(State(app): State<App>, request: Parts) -> Result<Response, Failure> {
     if app.metrics_need_token || app.entrance.auth.guards_metrics() {
         let admitted = app
             .entrance
-            .admit(&headers, &extensions, Some(Operation::AccountMetrics));
+            .authenticate(&request, Some(Operation::AccountMetrics));
         admitted.await?.see_metrics()?;
     }
-    let exposition = media::exposition(&headers);
+    let exposition = media::exposition(&request.headers);
     let text = (app.metrics)(exposition);
-    let account = app
-        .entrance
-        .frontend
-        .memory()
-        .responses
-        .of(Client::at(&extensions));
+    let client = RequestContext::of(&request.extensions).client();
+    let account = app.entrance.memory().responses.of(client);
     Ok(reply::counted(
         &account,
         exposition.content_type(),

@@ -23,7 +23,10 @@ const STARTING: &str = "this node is starting and did not apply the request; ret
 /// The router of a node that is starting.
 pub fn starting(lifecycle: Lifecycle, cors: Cors) -> Router {
     let router = operate::probes(lifecycle.clone(), Auth::Open)
-        .route("/metrics", get(|| async { StatusCode::SERVICE_UNAVAILABLE }))
+        .route(
+            operate::METRICS,
+            get(|| async { StatusCode::SERVICE_UNAVAILABLE }),
+        )
         .fallback(|method: Method, headers: HeaderMap| async move { refuse(&method, &headers, STARTING) })
         .layer(MapResponseLayer::new(reply::uncached));
     let router = match cors::layer(cors) {

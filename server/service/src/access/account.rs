@@ -20,7 +20,7 @@ impl Access {
     pub async fn list_basins(&self, request: ListRequest) -> Result<Page<BasinInfo>, ServiceError> {
         self.may(Operation::ListBasins, None, None, None)?;
         self.require_room_for(&request)?;
-        let names = self.caller.listed(|scope| &scope.basins);
+        let names = self.ctx.caller.listed(|scope| &scope.basins);
         let Some(request) = narrowed(request, &names) else {
             return Ok(Page::empty());
         };
@@ -47,9 +47,7 @@ impl Access {
         request: CreateBasin,
     ) -> Result<Provisioned<BasinInfo>, ServiceError> {
         self.may_on_basin(Operation::CreateBasin, &name)?;
-        let tokens = self.caller.lineage().cloned().collect();
-        self.asked(self.frontend.create_basin_by(tokens, name, request))
-            .await
+        self.frontend.create_basin(&self.ctx, name, request).await
     }
 
     pub async fn ensure_basin(
@@ -59,9 +57,7 @@ impl Access {
     ) -> Result<Provisioned<BasinInfo>, ServiceError> {
         self.may_on_basin(Operation::CreateBasin, &name)?;
         self.may_on_basin(Operation::ReconfigureBasin, &name)?;
-        let tokens = self.caller.lineage().cloned().collect();
-        self.asked(self.frontend.ensure_basin_by(tokens, name, request))
-            .await
+        self.frontend.ensure_basin(&self.ctx, name, request).await
     }
 
     pub async fn basin_config(&self, name: &BasinName) -> Result<Named<BasinConfig>, ServiceError> {
@@ -75,12 +71,12 @@ impl Access {
         change: Named<BasinReconfiguration>,
     ) -> Result<Named<BasinConfig>, ServiceError> {
         self.may_on_basin(Operation::ReconfigureBasin, name)?;
-        self.asked(self.frontend.reconfigure_basin(name, change)).await
+        self.frontend.reconfigure_basin(&self.ctx, name, change).await
     }
 
     pub async fn delete_basin(&self, name: &BasinName) -> Result<(), ServiceError> {
         self.may_on_basin(Operation::DeleteBasin, name)?;
-        self.asked(self.frontend.delete_basin(name)).await
+        self.frontend.delete_basin(&self.ctx, name).await
     }
 
     pub fn list_locations(&self) -> Result<&[LocationName], ServiceError> {
@@ -100,44 +96,40 @@ impl Access {
 
     /// Refused for whatever goes beyond the caller's own token.
     pub async fn issue_token(&self, request: IssueAccessTokenRequest) -> Result<Secret, ServiceError> {
-        self.caller.check()?;
+        self.ctx.caller.check()?;
         let subject = Subject::access_token(&request.id);
         let refused = |error: &ServiceError| {
             if error.status() == 403 {
-                let (by, audit) = (self.actor(), self.frontend.audit());
-                audit.refused(&by, Some(Operation::IssueAccessToken), || subject, error);
+                self.audit_refusal(Operation::IssueAccessToken, || subject, error);
             }
         };
-        let token = self.caller.new_token(request).inspect_err(refused)?;
-        self.asked(self.frontend.issue_token(token)).await
+        let token = self.ctx.caller.new_token(request).inspect_err(refused)?;
+        self.frontend.issue_token(&self.ctx, token).await
     }
 
     /// Shows tokens within the caller's scope only.
     pub async fn list_tokens(&self, request: ListRequest) -> Result<Page<AccessTokenInfo>, ServiceError> {
         self.may(Operation::ListAccessTokens, None, None, None)?;
         self.require_room_for(&request)?;
-        let names = self.caller.listed(|scope| &scope.access_tokens);
+        let names = self.ctx.caller.listed(|scope| &scope.access_tokens);
         self.frontend
-            .list_tokens(narrowed(request, &names), &names, |token| self.caller.sees(token))
+            .list_tokens(&self.ctx, narrowed(request, &names), &names)
             .await
     }
 
     pub async fn revoke_token(&self, id: AccessTokenId) -> Result<(), ServiceError> {
         self.may(Operation::RevokeAccessToken, None, None, Some(&id))?;
-        let seen = |token: &_| self.caller.sees(token);
-        self.asked(self.frontend.revoke_token(id, seen)).await
+        self.frontend.revoke_token(&self.ctx, id).await
     }
 
     /// Refused if a token below this one is outside the caller's scope.
     pub async fn revoke_token_tree(&self, id: AccessTokenId) -> Result<u64, ServiceError> {
         self.may(Operation::RevokeAccessToken, None, None, Some(&id))?;
         let subject = Subject::access_token(&id);
-        let is_seen = |token: &_| self.caller.sees(token).is_some();
-        let revoked = self.asked(self.frontend.revoke_token_tree(id, is_seen)).await;
+        let revoked = self.frontend.revoke_token_tree(&self.ctx, id).await;
         revoked.inspect_err(|error| {
             if error.status() == 403 {
-                let (by, audit) = (self.actor(), self.frontend.audit());
-                audit.refused(&by, Some(Operation::RevokeAccessToken), || subject, error);
+                self.audit_refusal(Operation::RevokeAccessToken, || subject, error);
             }
         })
     }

@@ -18,7 +18,7 @@ impl Access {
     ) -> Result<(), ServiceError> {
         match (basin, stream) {
             (Some(basin), Some(stream)) => self.enter(operation, basin, stream).map(drop),
-            _ if self.caller.may_somewhere(operation, basin) => Ok(()),
+            _ if self.ctx.caller.may_somewhere(operation, basin) => Ok(()),
             // This refuses too, and tells the audit.
             _ => self.may(operation, basin, None, None),
         }
@@ -26,7 +26,7 @@ impl Access {
 
     /// Whose share of memory the caller takes.
     pub fn payer(&self) -> Client {
-        self.caller.client()
+        self.ctx.client()
     }
 
     pub fn memory(&self) -> &Memory {

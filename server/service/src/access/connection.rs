@@ -2,11 +2,8 @@
 
 use std::sync::Arc;
 
-use http::Extensions;
 use millrace_api::name::AccessTokenId;
 use parking_lot::Mutex;
-
-use crate::auth::Caller;
 
 /// The sender of the last request that was let in.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,7 +16,7 @@ pub enum User {
     Token(AccessTokenId),
 }
 
-/// The client of one connection. The listener puts a clone into the extensions of each request.
+/// The client of one connection. The listener puts a clone into the context of each request.
 #[derive(Clone, Default)]
 pub struct ConnectionUser(Arc<Mutex<User>>);
 
@@ -30,18 +27,5 @@ impl ConnectionUser {
 
     pub fn set(&self, client: User) {
         *self.0.lock() = client;
-    }
-}
-
-impl User {
-    fn of(caller: &Caller) -> Self {
-        caller.token_id().cloned().map_or(Self::Anybody, Self::Token)
-    }
-}
-
-/// Counts the connection of this request as the caller's.
-pub(super) fn claim(request: &Extensions, caller: &Caller) {
-    if let Some(connection) = request.get::<ConnectionUser>() {
-        connection.set(User::of(caller));
     }
 }

@@ -11,28 +11,14 @@ use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_server_base::error::ServiceError;
 
 use super::Access;
+use crate::operations::ImportOf;
 use crate::operations::types::{ListRequest, Page, Provisioned};
-use crate::operations::{ImportOf, Intent};
 
 impl Access {
     /// The same caller, whose request names this import, or none.
-    pub fn importing(self, import: Option<ImportId>) -> Self {
-        Self {
-            import: import.map(|id| id.0),
-            ..self
-        }
-    }
-
-    /// `plain`, unless the request names an import. The stream's name is whole.
-    pub(super) fn intent(
-        &self,
-        plain: Intent,
-        basin: &BasinName,
-        stream: &StreamName,
-    ) -> Result<Intent, ServiceError> {
-        let Some(id) = self.import else { return Ok(plain) };
-        self.may(Operation::CreateStream, Some(basin), Some(stream), None)?;
-        Ok(Intent::Import(id))
+    pub fn importing(mut self, import: Option<ImportId>) -> Self {
+        self.ctx.import = import.map(|id| id.0);
+        self
     }
 
     /// The stream's whole name and the import, for a step that must name one.
@@ -42,7 +28,7 @@ impl Access {
         stream: &StreamName,
     ) -> Result<(StreamName, StreamId), ServiceError> {
         let whole = self.enter(Operation::CreateStream, basin, stream)?;
-        let id = self.import.ok_or_else(|| {
+        let id = self.ctx.import.ok_or_else(|| {
             let why = format!("the {IMPORT_HEADER} header is required and must contain the import's ID");
             ServiceError::new(ErrorCode::BadHeader, why)
         })?;
@@ -55,7 +41,7 @@ impl Access {
         name: StreamName,
         done: Result<StreamImport, ServiceError>,
     ) -> Result<StreamImport, ServiceError> {
-        let stream = done.map_err(|error| self.told(error))?;
+        let stream = done.map_err(|error| self.redact_error(error))?;
         Ok(StreamImport { name, ..stream })
     }
 
@@ -74,7 +60,7 @@ impl Access {
         wanted: BasinImport,
     ) -> Result<BasinImport, ServiceError> {
         self.may(Operation::ReconfigureBasin, Some(name), None, None)?;
-        self.asked(self.frontend.set_basin_import(name, wanted)).await
+        self.frontend.set_basin_import(&self.ctx, name, wanted).await
     }
 
     /// Shows the same streams as [`Access::list_streams`].
@@ -91,7 +77,7 @@ impl Access {
         let page = self.frontend.list_imports(basin, whole).await?;
         let page = page.within(&names, |stream| &stream.name);
         let shown = |stream: StreamImport| {
-            let name = self.caller.shown(&stream.name)?;
+            let name = self.ctx.caller.shown(&stream.name)?;
             Some(StreamImport { name, ..stream })
         };
         Ok(Page {
@@ -119,6 +105,7 @@ impl Access {
     ) -> Result<Provisioned<StreamImport>, ServiceError> {
         let whole = self.enter(Operation::CreateStream, basin, &name)?;
         let may_override = self
+            .ctx
             .caller
             .may(Operation::ReconfigureBasin, Some(basin), None, None);
         if may_override.is_err() && request.cipher != self.frontend.basin_cipher(basin).await? {
@@ -129,9 +116,10 @@ impl Access {
             })?;
         }
         let done = self
-            .asked(self.frontend.begin_import(basin, &whole, request))
+            .frontend
+            .begin_import(&self.ctx, basin, &whole, request)
             .await;
-        let Provisioned { outcome, item } = done.map_err(|error| self.told(error))?;
+        let Provisioned { outcome, item } = done.map_err(|error| self.redact_error(error))?;
         Ok(Provisioned {
             outcome,
             item: StreamImport { name, ..item },
@@ -146,8 +134,10 @@ impl Access {
     ) -> Result<StreamImport, ServiceError> {
         let (ref stream, id) = self.enter_import(basin, &name)?;
         self.may(Operation::Trim, Some(basin), Some(stream), None)?;
-        let step = self.frontend.skip_import(ImportOf { basin, stream, id }, to);
-        self.import_shown_as(name, self.asked(step).await)
+        let step = self
+            .frontend
+            .skip_import(&self.ctx, ImportOf { basin, stream, id }, to);
+        self.import_shown_as(name, step.await)
     }
 
     pub async fn note_import_verified(
@@ -171,14 +161,18 @@ impl Access {
         if !request.fencing_token.is_empty() {
             self.may(Operation::Fence, Some(basin), Some(stream), None)?;
         }
-        let step = self.frontend.end_import(ImportOf { basin, stream, id }, request);
-        self.import_shown_as(name, self.asked(step).await)
+        let step = self
+            .frontend
+            .end_import(&self.ctx, ImportOf { basin, stream, id }, request);
+        self.import_shown_as(name, step.await)
     }
 
     pub async fn abandon_import(&self, basin: &BasinName, name: &StreamName) -> Result<(), ServiceError> {
         self.enter(Operation::DeleteStream, basin, name)?;
         let (ref stream, id) = self.enter_import(basin, name)?;
-        let step = self.frontend.abandon_import(ImportOf { basin, stream, id });
-        self.asked(step).await.map_err(|error| self.told(error))
+        let step = self
+            .frontend
+            .abandon_import(&self.ctx, ImportOf { basin, stream, id });
+        step.await.map_err(|error| self.redact_error(error))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use http::Extensions;
+use http::request::Parts;
 use millrace_api::access::Operation;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::error::ErrorCode;
@@ -53,7 +53,7 @@ impl Access {
         self.enter(Operation::Read, basin, stream)?;
         self.frontend.makes_links()?;
         let expires_at_ms = expiry.resolve(self.frontend.link_time_ms())?;
-        let link = self.caller.sign_link(basin, stream, expires_at_ms);
+        let link = self.ctx.caller.sign_link(basin, stream, expires_at_ms);
         let stream = utf8_percent_encode(stream, ESCAPED);
         Ok(ReadLink {
             path: format!("/v1/streams/{stream}/records?link={}", link.reveal()),
@@ -95,7 +95,7 @@ impl Entrance {
         &self,
         credential: &str,
         stream: &StreamName,
-        request: &Extensions,
+        request: &Parts,
     ) -> Result<(Access, BasinName), ServiceError> {
         let admitted = async {
             self.frontend.accepts_links()?;
@@ -116,7 +116,7 @@ impl Entrance {
     }
 
     /// The error for a link in any request that is not a plain read.
-    pub fn refuse_link(&self, request: &Extensions, operation: Option<Operation>) -> ServiceError {
+    pub fn refuse_link(&self, request: &Parts, operation: Option<Operation>) -> ServiceError {
         let why = "a read link only allows reading the records of its stream";
         let error = ServiceError::new(ErrorCode::PermissionDenied, why);
         self.audit_refusal(request, operation, &error);

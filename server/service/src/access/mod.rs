@@ -10,130 +10,43 @@
 mod account;
 mod ahead;
 mod connection;
+mod entrance;
 mod import;
 mod links;
 mod records;
 mod streams;
 mod usage;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
-use http::{Extensions, HeaderMap};
 use millrace_api::access::{Names, Operation, Right};
 use millrace_api::error::ErrorCode;
-use millrace_api::id::StreamId;
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
-use tokio::task::futures::TaskLocalFuture;
 use tokio::time::Instant;
 
 pub use self::connection::{ConnectionUser, User};
+pub use self::entrance::Entrance;
 pub use self::links::{LinkExpiry, ReadLink};
+pub use self::records::CreateFor;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::memory::Held;
-use millrace_server_base::socket::{PeerAddr, PeerCertificate};
 
-use crate::audit::{Actor, Audit, Subject};
-use crate::auth::{Auth, Caller, Ending};
+use crate::audit::Subject;
+use crate::auth::Ending;
+use crate::context::RequestContext;
 use crate::operations::types::ListRequest;
 use crate::operations::{Frontend, page_limit};
 use crate::traffic::{Code, Exchange};
 
-/// Where callers come in.
-#[derive(Clone)]
-pub struct Entrance {
-    pub frontend: Arc<Frontend>,
-    pub auth: Auth,
-}
-
-impl Entrance {
-    /// Lets in who sends a request with these headers. The rest is for the audit, in case that they are refused.
-    pub async fn admit(
-        &self,
-        headers: &HeaderMap,
-        request: &Extensions,
-        operation: Option<Operation>,
-    ) -> Result<Access, ServiceError> {
-        self.access(self.caller(headers, request, operation).await?, request)
-    }
-
-    /// Who sends a request with these headers.
-    pub async fn caller(
-        &self,
-        headers: &HeaderMap,
-        request: &Extensions,
-        operation: Option<Operation>,
-    ) -> Result<Caller, ServiceError> {
-        if let Some(exchange) = request.get::<Exchange>() {
-            exchange.routed(operation);
-        }
-        let caller = self.auth.caller(headers).await;
-        if let Err(error) = &caller {
-            if *error == crate::auth::missing() {
-                Exchange::of(request).lacks_token();
-            }
-            self.audit_refusal(request, operation, error);
-        }
-        caller
-    }
-
-    /// Records that a sender without valid credentials was refused.
-    fn audit_refusal(&self, request: &Extensions, operation: Option<Operation>, error: &ServiceError) {
-        let by = Actor {
-            address: address(request),
-            ..Actor::default()
-        };
-        let audit = self.frontend.audit();
-        audit.refused(&by, operation, Subject::default, error);
-    }
-
-    /// For a request whose sender was looked at before: it has their [`Caller`].
-    pub fn admitted(&self, request: &Extensions) -> Result<Access, ServiceError> {
-        match (&self.auth, request.get::<Caller>()) {
-            (Auth::Open, _) => self.access(Caller::anybody(), request),
-            (Auth::Tokens(_), Some(caller)) => self.access(caller.clone(), request),
-            (Auth::Tokens(_), None) => Err(crate::auth::missing()),
-        }
-    }
-
-    fn access(&self, caller: Caller, request: &Extensions) -> Result<Access, ServiceError> {
-        connection::claim(request, &caller);
-        let exchange = Exchange::of(request);
-        if let Some(token) = caller.token_id() {
-            exchange.made_with(token);
-        }
-        let caller = caller.at(request);
-        Ok(Access {
-            frontend: self.frontend.clone(),
-            _open: self.frontend.memory().open(caller.client())?,
-            caller,
-            address: address(request),
-            certificate: request.get::<PeerCertificate>().cloned(),
-            import: None,
-            link_deadline: None,
-            exchange,
-        })
-    }
-}
-
-fn address(request: &Extensions) -> Option<SocketAddr> {
-    request.get::<PeerAddr>().map(|peer| peer.0)
-}
-
-/// The service for one caller. Cheap to clone.
+/// The service for one authenticated request. Cheap to clone.
 #[derive(Clone)]
 pub struct Access {
     frontend: Arc<Frontend>,
+    ctx: RequestContext,
     /// The request counts as open until the last clone is gone.
     _open: Option<Held>,
-    caller: Caller,
-    address: Option<SocketAddr>,
-    certificate: Option<PeerCertificate>,
-    /// The import that the request names.
-    import: Option<StreamId>,
     /// When the read link of the request expires.
     link_deadline: Option<Instant>,
-    exchange: Exchange,
 }
 
 impl Access {
@@ -156,7 +69,7 @@ impl Access {
 
     /// Resolves when the caller's token or read link is not valid any more.
     pub fn ending(&self) -> Ending {
-        self.caller.ending().or_at(self.link_deadline)
+        self.ctx.caller.ending().or_at(self.link_deadline)
     }
 
     /// Resolves when draining begins. Cancel safe.
@@ -166,16 +79,16 @@ impl Access {
 
     /// Notes the error that a session ends with, for protocols that send it in the body of the response.
     pub fn session_failed(&self, code: Code) {
-        self.exchange.failed(code);
+        self.ctx.exchange.failed(code);
     }
 
     pub(crate) fn exchange(&self) -> &Exchange {
-        &self.exchange
+        &self.ctx.exchange
     }
 
     /// An error of the service as the caller may see it.
-    pub fn told(&self, error: ServiceError) -> ServiceError {
-        self.caller.told(error)
+    pub fn redact_error(&self, error: ServiceError) -> ServiceError {
+        self.ctx.caller.redact_error(error)
     }
 
     /// The whole name of a stream, if the caller may do this there.
@@ -185,7 +98,7 @@ impl Access {
         basin: &BasinName,
         stream: &StreamName,
     ) -> Result<StreamName, ServiceError> {
-        let stream = self.caller.whole(stream)?;
+        let stream = self.ctx.caller.whole(stream)?;
         self.may(operation, Some(basin), Some(&stream), None)?;
         Ok(stream)
     }
@@ -199,15 +112,13 @@ impl Access {
         access_token: Option<&AccessTokenId>,
     ) -> Result<(), ServiceError> {
         if let Some(basin) = basin {
-            self.exchange.names(basin, stream);
+            self.ctx.exchange.names(basin, stream);
         }
-        let allowed = self.caller.check();
-        let allowed = allowed.and_then(|()| self.caller.may(operation, basin, stream, access_token));
+        let allowed = self.ctx.caller.check();
+        let allowed = allowed.and_then(|()| self.ctx.caller.may(operation, basin, stream, access_token));
         let allowed = allowed.and_then(|()| self.leave_audit_alone(operation, basin));
         if let Err(error) = &allowed {
-            let subject = || subject(basin, stream, access_token);
-            let audit = self.frontend.audit();
-            audit.refused(&self.actor(), Some(operation), subject, error);
+            self.audit_refusal(operation, || subject(basin, stream, access_token), error);
         }
         allowed
     }
@@ -218,7 +129,7 @@ impl Access {
         match basin {
             Some(basin) if !self.frontend.audit().is_in(basin) => Ok(()),
             None => Ok(()),
-            Some(_) if !self.caller.is_operator() => denied("only operators can access the audit basin"),
+            Some(_) if !self.ctx.caller.is_operator() => denied("only operators can access the audit basin"),
             Some(_) if operation.right() == Right::Write => {
                 denied("the audit basin is read-only; to change its retention, set audit-retention")
             }
@@ -228,23 +139,13 @@ impl Access {
 
     /// Whether lists leave the basin out.
     fn is_hidden(&self, basin: &str) -> bool {
-        self.frontend.audit().is_in(basin) && !self.caller.is_operator()
+        self.frontend.audit().is_in(basin) && !self.ctx.caller.is_operator()
     }
 
-    /// Has the service do something for the caller.
-    ///
-    /// Not an `async fn`, whose future would have room for the request twice.
-    fn asked<F: Future>(&self, request: F) -> TaskLocalFuture<(Actor, Caller), F> {
-        Audit::asked_by((self.actor(), self.caller.clone()), request)
-    }
-
-    /// The caller, as the audit names them.
-    fn actor(&self) -> Actor {
-        Actor {
-            token: self.caller.token_id().cloned(),
-            address: self.address,
-            certificate: self.certificate.as_ref().map(|it| Box::from(&*it.0)),
-        }
+    fn audit_refusal(&self, operation: Operation, subject: impl FnOnce() -> Subject, error: &ServiceError) {
+        self.frontend
+            .audit
+            .refused(&self.ctx.actor(), Some(operation), subject, error);
     }
 }
 

@@ -9,185 +9,157 @@ use millrace_api::position::StreamPosition;
 use millrace_api::read::ReadRequest;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::limits::{Limited, LimitedSession};
-use millrace_server_base::traces;
 use millrace_server_channel::message::AppendAck;
 
 use super::Access;
 use crate::cipher::RequestKey;
 use crate::operations::types::RecordBatch;
-use crate::operations::{AppendSession, Intent, ReadMemory, ReadSession, Writer};
+use crate::operations::{AppendSession, Intent, Lookup, ReadMemory, ReadSession, Writer};
+
+/// The operation for which a request creates its stream.
+#[derive(Debug, Clone, Copy)]
+pub enum CreateFor {
+    Append,
+    /// An append of commands only, which needs no encryption key.
+    Commands,
+    Read,
+    CheckTail,
+}
 
 impl Access {
-    /// What limits the caller there; the stream's name is whole.
-    fn limited(&self, basin: &BasinName, stream: &StreamName) -> Option<Limited> {
-        self.frontend.limits().on(self.caller.lineage(), basin, stream)
+    /// Takes the encryption key from the request's headers.
+    pub fn read_key(&mut self, headers: &HeaderMap) -> Result<(), ServiceError> {
+        self.ctx.key = RequestKey::of(headers)?;
+        Ok(())
     }
 
-    /// Counts one more session among what the caller may have there.
-    fn session(
-        &self,
-        basin: &BasinName,
-        stream: &StreamName,
-    ) -> Result<Option<LimitedSession>, ServiceError> {
-        self.frontend
-            .limits()
-            .session(self.caller.lineage(), basin, stream)
-    }
-
-    /// The caller's trace, if requests are traced.
-    pub fn caller(&self, headers: &HeaderMap) -> Option<traces::Caller> {
-        self.frontend.caller(headers)
-    }
-
-    pub async fn create_if_missing(
-        &self,
-        basin: &BasinName,
-        stream: &StreamName,
-        intent: Intent,
-        config: Named<StreamConfig>,
-        key: Option<&RequestKey>,
-    ) -> Result<(), ServiceError> {
-        let operation = match intent {
-            Intent::Append => Operation::Append,
-            Intent::Read => Operation::Read,
-            Intent::Import(_) => Operation::CreateStream,
-        };
-        self.create_for(operation, basin, stream, intent, config, key)
-            .await
-    }
-
-    /// Creates a missing stream before its tail is checked, which does not need the permission to read.
-    pub async fn create_for_check_tail(
-        &self,
-        basin: &BasinName,
-        stream: &StreamName,
-        config: Named<StreamConfig>,
-    ) -> Result<(), ServiceError> {
-        self.create_for(Operation::CheckTail, basin, stream, Intent::Read, config, None)
-            .await
-    }
-
-    async fn create_for(
+    /// Authorizes an operation on records, and returns the stream's whole name. An importer also needs the right to create
+    /// the stream.
+    fn enter_records(
         &self,
         operation: Operation,
         basin: &BasinName,
         stream: &StreamName,
-        intent: Intent,
-        config: Named<StreamConfig>,
-        key: Option<&RequestKey>,
-    ) -> Result<(), ServiceError> {
+    ) -> Result<StreamName, ServiceError> {
         let stream = self.enter(operation, basin, stream)?;
-        let intent = self.intent(intent, basin, &stream)?;
-        let created = self
-            .frontend
-            .create_if_missing(basin, &stream, intent, config, key);
-        self.asked(created).await.map_err(|error| self.told(error))
+        if self.ctx.import.is_some() {
+            self.may(Operation::CreateStream, Some(basin), Some(&stream), None)?;
+        }
+        Ok(stream)
     }
 
-    pub async fn append_for(
+    /// The same for a session, which counts against the caller's limits until the result is dropped.
+    fn enter_session(
         &self,
-        from: Option<traces::Caller>,
-        key: &RequestKey,
+        operation: Operation,
+        basin: &BasinName,
+        stream: &StreamName,
+    ) -> Result<(StreamName, Option<LimitedSession>), ServiceError> {
+        let stream = self.enter_records(operation, basin, stream)?;
+        let limited = self
+            .frontend
+            .limits
+            .session(self.ctx.caller.lineage(), basin, &stream)?;
+        Ok((stream, limited))
+    }
+
+    /// What limits the caller there; the stream's name is whole.
+    fn limited(&self, basin: &BasinName, stream: &StreamName) -> Option<Limited> {
+        self.frontend.limits.on(self.ctx.caller.lineage(), basin, stream)
+    }
+
+    /// Creates a missing stream with `config`, if the basin lets `next` create streams. An existing stream stays as it is.
+    pub async fn create_if_missing(
+        &self,
+        basin: &BasinName,
+        stream: &StreamName,
+        next: CreateFor,
+        config: Named<StreamConfig>,
+    ) -> Result<(), ServiceError> {
+        let (operation, intent, needs_key) = match next {
+            CreateFor::Append => (Operation::Append, Intent::Append, true),
+            CreateFor::Commands => (Operation::Append, Intent::Append, false),
+            CreateFor::Read => (Operation::Read, Intent::Read, true),
+            CreateFor::CheckTail => (Operation::CheckTail, Intent::Read, false),
+        };
+        let stream = self.enter_records(operation, basin, stream)?;
+        let lookup = Lookup::new(&self.ctx, basin, &stream, intent).needing_key(needs_key);
+        let found = self.frontend.find_or_create(lookup, config).await;
+        found.map(drop).map_err(|error| self.redact_error(error))
+    }
+
+    pub async fn append(
+        &self,
         basin: &BasinName,
         stream: &StreamName,
         batch: AppendBatch,
     ) -> Result<AppendAck, ServiceError> {
-        let stream = self.enter(Operation::Append, basin, stream)?;
-        let intent = self.intent(Intent::Append, basin, &stream)?;
+        let stream = self.enter_records(Operation::Append, basin, stream)?;
         if !batch.commands().is_empty() {
-            let commands = self.caller.commands(basin, &stream);
+            let commands = self.ctx.caller.commands(basin, &stream);
             self.frontend
-                .audit()
-                .allow(&self.actor(), commands, &batch, (basin, &stream))?;
+                .audit
+                .allow(&self.ctx, commands, &batch, (basin, &stream))?;
         }
         let charge = match self.limited(basin, &stream) {
             Some(limited) => Some(limited.append(&batch)?.sent()),
             None => None,
         };
         let bytes = batch.metered_bytes();
-        let ack = self.frontend.append_as(
-            (&self.caller, intent, &self.exchange),
-            from,
-            key,
-            basin,
-            &stream,
-            batch,
-        );
-        let ack = self.asked(ack).await;
+        let ack = self.frontend.append(&self.ctx, basin, &stream, batch).await;
         if let Some(charge) = charge {
             charge.settle(&ack);
         }
         if ack.is_ok() {
-            self.exchange.appended(bytes);
+            self.ctx.exchange.appended(bytes);
         }
-        ack.map_err(|error| self.told(error))
+        ack.map_err(|error| self.redact_error(error))
     }
 
     pub async fn append_session(
         &self,
         basin: &BasinName,
         stream: &StreamName,
-        key: &RequestKey,
     ) -> Result<AppendSession, ServiceError> {
-        let stream = self.enter(Operation::Append, basin, stream)?;
-        let intent = self.intent(Intent::Append, basin, &stream)?;
-        let limited = self.session(basin, &stream)?;
-        let session = self.frontend.append_session_as(intent, basin, &stream, key);
-        let session = self.asked(session).await.map_err(|error| self.told(error))?;
-        Ok(session.of_caller(self.caller.clone(), limited))
+        let (stream, limited) = self.enter_session(Operation::Append, basin, stream)?;
+        let session = self.frontend.append_session(&self.ctx, basin, &stream).await;
+        Ok(session.map_err(|error| self.redact_error(error))?.within(limited))
     }
 
+    /// Opens a session whose inputs the caller numbers: under a new writer, or under one that it resumes.
     pub async fn open_writer(
         &self,
         basin: &BasinName,
         stream: &StreamName,
-        key: &RequestKey,
+        resumed: Option<Writer>,
     ) -> Result<(AppendSession, Writer), ServiceError> {
-        let stream = self.enter(Operation::Append, basin, stream)?;
-        let limited = self.session(basin, &stream)?;
-        let opened = self.frontend.open_writer(basin, &stream, key);
-        let (session, writer) = self.asked(opened).await.map_err(|error| self.told(error))?;
-        Ok((session.of_caller(self.caller.clone(), limited), writer))
+        let (stream, limited) = self.enter_session(Operation::Append, basin, stream)?;
+        let opened = match resumed {
+            None => self.frontend.open_writer(&self.ctx, basin, &stream).await,
+            Some(writer) => {
+                let session = self.frontend.resume_writer(&self.ctx, basin, &stream, writer);
+                session.await.map(|session| (session, writer))
+            }
+        };
+        let (session, writer) = opened.map_err(|error| self.redact_error(error))?;
+        Ok((session.within(limited), writer))
     }
 
-    pub async fn resume_writer(
+    pub async fn read(
         &self,
-        basin: &BasinName,
-        stream: &StreamName,
-        writer: Writer,
-        key: &RequestKey,
-    ) -> Result<AppendSession, ServiceError> {
-        let stream = self.enter(Operation::Append, basin, stream)?;
-        let limited = self.session(basin, &stream)?;
-        let session = self.frontend.resume_writer(basin, &stream, writer, key);
-        let session = self.asked(session).await.map_err(|error| self.told(error))?;
-        Ok(session.of_caller(self.caller.clone(), limited))
-    }
-
-    pub async fn read_for(
-        &self,
-        from: Option<traces::Caller>,
-        key: &RequestKey,
         basin: &BasinName,
         stream: &StreamName,
         request: ReadRequest,
         memory: &mut ReadMemory,
     ) -> Result<RecordBatch, ServiceError> {
-        let stream = self.enter(Operation::Read, basin, stream)?;
-        let intent = self.intent(Intent::Read, basin, &stream)?;
+        let stream = self.enter_records(Operation::Read, basin, stream)?;
         let limited = self.limited(basin, &stream);
         if request.wait.is_some_and(|wait| !wait.is_zero()) {
-            self.exchange.may_wait();
+            self.ctx.exchange.may_wait();
         }
-        let batch = self.frontend.read_as(
-            (&self.caller, intent, limited.as_ref(), memory),
-            from,
-            key,
-            basin,
-            &stream,
-            request,
-        );
-        let batch = self.asked(batch);
+        let batch = self
+            .frontend
+            .read(&self.ctx, basin, &stream, request, limited.as_ref(), memory);
         let batch = match request.wait {
             None => batch.await,
             // It may wait for longer than the token is valid.
@@ -196,8 +168,8 @@ impl Access {
                 why = self.ending() => Err(why),
             },
         };
-        let batch = batch.map_err(|error| self.told(error))?;
-        self.exchange.read(batch.metered_bytes);
+        let batch = batch.map_err(|error| self.redact_error(error))?;
+        self.ctx.exchange.read(batch.metered_bytes);
         Ok(batch)
     }
 
@@ -206,29 +178,20 @@ impl Access {
         basin: &BasinName,
         stream: &StreamName,
     ) -> Result<StreamPosition, ServiceError> {
-        let stream = self.enter(Operation::CheckTail, basin, stream)?;
-        let intent = self.intent(Intent::Read, basin, &stream)?;
-        let tail = self
-            .asked(self.frontend.check_tail_as(intent, basin, &stream))
-            .await;
-        tail.map_err(|error| self.told(error))
+        let stream = self.enter_records(Operation::CheckTail, basin, stream)?;
+        let tail = self.frontend.check_tail(&self.ctx, basin, &stream).await;
+        tail.map_err(|error| self.redact_error(error))
     }
 
-    pub async fn read_session_for(
+    pub async fn read_session(
         &self,
-        from: Option<traces::Caller>,
-        key: &RequestKey,
         basin: &BasinName,
         stream: &StreamName,
         request: ReadRequest,
-    ) -> Result<ReadSession, ServiceError> {
-        let stream = self.enter(Operation::Read, basin, stream)?;
-        let intent = self.intent(Intent::Read, basin, &stream)?;
-        let limited = self.session(basin, &stream)?;
-        let session = self
-            .frontend
-            .read_session_as(intent, from, key, basin, &stream, request);
-        let session = self.asked(session).await.map_err(|error| self.told(error))?;
-        Ok(session.within(limited).counted_for(self.exchange.clone()))
+    ) -> Result<Box<ReadSession>, ServiceError> {
+        let (stream, limited) = self.enter_session(Operation::Read, basin, stream)?;
+        let session = self.frontend.read_session(&self.ctx, basin, &stream, request);
+        let session = session.await.map_err(|error| self.redact_error(error))?;
+        Ok(Box::new(session.within(limited)))
     }
 }

@@ -23,7 +23,7 @@ impl Access {
         let page = self.frontend.list_streams(basin, whole).await?;
         let page = page.within(&names, |stream| &stream.name);
         let shown = |stream: StreamInfo| {
-            let name = self.caller.shown(&stream.name)?;
+            let name = self.ctx.caller.shown(&stream.name)?;
             Some(StreamInfo { name, ..stream })
         };
         Ok(Page {
@@ -40,8 +40,8 @@ impl Access {
     ) -> Result<(Names, Option<ListRequest>), ServiceError> {
         self.may(Operation::ListStreams, Some(basin), None, None)?;
         self.require_room_for(&request)?;
-        let names = self.caller.listed(|scope| &scope.streams);
-        let prefix = self.caller.stream_prefix();
+        let names = self.ctx.caller.listed(|scope| &scope.streams);
+        let prefix = self.ctx.caller.stream_prefix();
         let whole = ListRequest {
             prefix: format!("{prefix}{}", request.prefix),
             // Also passes over a stream that is named like the prefix: without it, nothing is left of the name.
@@ -60,7 +60,8 @@ impl Access {
     ) -> Result<Provisioned<StreamInfo>, ServiceError> {
         let whole = self.enter(Operation::CreateStream, basin, &name)?;
         let done = self
-            .asked(self.frontend.create_stream(basin, whole, request))
+            .frontend
+            .create_stream(&self.ctx, basin, whole, request)
             .await;
         self.shown_as(name, done)
     }
@@ -73,9 +74,7 @@ impl Access {
     ) -> Result<Provisioned<StreamInfo>, ServiceError> {
         self.enter(Operation::ReconfigureStream, basin, &name)?;
         let whole = self.enter(Operation::CreateStream, basin, &name)?;
-        let done = self
-            .asked(self.frontend.ensure_stream(basin, whole, config))
-            .await;
+        let done = self.frontend.ensure_stream(&self.ctx, basin, whole, config).await;
         self.shown_as(name, done)
     }
 
@@ -84,7 +83,7 @@ impl Access {
         name: StreamName,
         done: Result<Provisioned<StreamInfo>, ServiceError>,
     ) -> Result<Provisioned<StreamInfo>, ServiceError> {
-        let Provisioned { outcome, item } = done.map_err(|error| self.told(error))?;
+        let Provisioned { outcome, item } = done.map_err(|error| self.redact_error(error))?;
         Ok(Provisioned {
             outcome,
             item: StreamInfo { name, ..item },
@@ -98,7 +97,7 @@ impl Access {
     ) -> Result<Named<ResolvedStreamConfig>, ServiceError> {
         let whole = self.enter(Operation::GetStreamConfig, basin, name)?;
         let config = self.frontend.stream_config(basin, &whole).await;
-        config.map_err(|error| self.told(error))
+        config.map_err(|error| self.redact_error(error))
     }
 
     pub async fn reconfigure_stream(
@@ -108,13 +107,13 @@ impl Access {
         change: Named<StreamReconfiguration>,
     ) -> Result<Named<ResolvedStreamConfig>, ServiceError> {
         let whole = self.enter(Operation::ReconfigureStream, basin, name)?;
-        let change = self.frontend.reconfigure_stream(basin, &whole, change);
-        self.asked(change).await.map_err(|error| self.told(error))
+        let change = self.frontend.reconfigure_stream(&self.ctx, basin, &whole, change);
+        change.await.map_err(|error| self.redact_error(error))
     }
 
     pub async fn delete_stream(&self, basin: &BasinName, name: &StreamName) -> Result<(), ServiceError> {
         let whole = self.enter(Operation::DeleteStream, basin, name)?;
-        let deleted = self.asked(self.frontend.delete_stream(basin, &whole)).await;
-        deleted.map_err(|error| self.told(error))
+        let deleted = self.frontend.delete_stream(&self.ctx, basin, &whole).await;
+        deleted.map_err(|error| self.redact_error(error))
     }
 }

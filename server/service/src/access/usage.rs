@@ -18,8 +18,8 @@ impl Access {
     /// Tells of no basins but those within the caller's scope.
     pub async fn account_usage(&self, set: AccountSet, asked: Asked) -> Result<Vec<Metric>, ServiceError> {
         self.may(Operation::AccountMetrics, None, None, None)?;
-        let names = self.caller.listed(|scope| &scope.basins);
-        let totals = self.caller.sees_totals(Operation::AccountMetrics);
+        let names = self.ctx.caller.listed(|scope| &scope.basins);
+        let totals = self.ctx.caller.sees_totals(Operation::AccountMetrics);
         let mut metrics = self.frontend.account_usage(set, asked, &names, totals).await?;
         for metric in &mut metrics {
             if let Metric::Label(basins) = metric {
@@ -37,7 +37,7 @@ impl Access {
         asked: Asked,
     ) -> Result<Vec<Metric>, ServiceError> {
         self.may(Operation::BasinMetrics, Some(basin), None, None)?;
-        if !self.caller.sees_totals(Operation::BasinMetrics) {
+        if !self.ctx.caller.sees_totals(Operation::BasinMetrics) {
             let why = "basin metrics cover all streams of the basin, but the access token is scoped to some; \
                        use stream metrics, or a token for all streams or for none";
             return Err(self.too_narrow(Operation::BasinMetrics, Subject::basin(basin), why));
@@ -58,7 +58,7 @@ impl Access {
     /// Refuses a caller who may not see how the node is.
     pub fn see_metrics(&self) -> Result<(), ServiceError> {
         self.may(Operation::AccountMetrics, None, None, None)?;
-        if !self.caller.sees_totals(Operation::AccountMetrics) {
+        if !self.ctx.caller.sees_totals(Operation::AccountMetrics) {
             let why = "/metrics covers the whole account, but the access token is scoped to a part of it; use a \
                        token for all basins or for none, without an automatic stream prefix";
             return Err(self.too_narrow(Operation::AccountMetrics, Subject::default(), why));
@@ -69,7 +69,7 @@ impl Access {
     /// Refuses a caller who may not see the cell's overview, which names streams of all tenants.
     pub fn see_cell(&self) -> Result<(), ServiceError> {
         self.may(Operation::AccountMetrics, None, None, None)?;
-        if !self.caller.is_operator() || self.caller.listed(|scope| &scope.streams) != Names::all() {
+        if !self.ctx.caller.is_operator() || self.ctx.caller.listed(|scope| &scope.streams) != Names::all() {
             let why =
                 "the cell overview needs an operator token: one for all basins, streams and access tokens";
             return Err(self.too_narrow(Operation::AccountMetrics, Subject::default(), why));
@@ -79,8 +79,7 @@ impl Access {
 
     fn too_narrow(&self, operation: Operation, subject: Subject, why: &str) -> ServiceError {
         let error = ServiceError::new(ErrorCode::PermissionDenied, why);
-        let audit = self.frontend.audit();
-        audit.refused(&self.actor(), Some(operation), || subject, &error);
+        self.audit_refusal(operation, || subject, &error);
         error
     }
 }

@@ -43,18 +43,14 @@ pub use self::writer::{AuditError, Writer};
 use millrace_server_base::env::Env;
 use millrace_server_base::error::ServiceError;
 
-use crate::auth::{Caller, Commands};
+use crate::auth::Commands;
+use crate::context::RequestContext;
 
 /// Changes that wait to be written, and those other than trims that are under way.
 const CHANGES_MAX: usize = 4096;
 /// Refusals that wait to be written.
 const REFUSALS_MAX: usize = 1024;
 const DONE: &str = "done";
-
-tokio::task_local! {
-    /// Whose request this task carries out.
-    static BY: (Actor, Caller);
-}
 
 /// Notes events, if there is an audit. Clones share it.
 #[derive(Clone, Default)]
@@ -103,34 +99,10 @@ impl Audit {
             .is_some_and(|shared| *shared.basin == *basin)
     }
 
-    /// Carries out a request of this caller, whose name is on whatever it changes.
-    /// Also while there is no audit: the cluster may turn it on during a session.
-    pub fn asked_by<F: Future>(
-        by: (Actor, Caller),
-        request: F,
-    ) -> tokio::task::futures::TaskLocalFuture<(Actor, Caller), F> {
-        BY.scope(by, request)
-    }
-
-    /// Whose request this task carries out: see [`Self::asked_by`].
-    pub fn asker() -> Actor {
-        let actor = BY.try_with(|(actor, _)| actor.clone());
-        actor.unwrap_or_default()
-    }
-
-    /// Fails if the asker's token is not valid any more. Nothing was proposed then, and a retry is told `authn`.
-    fn check_asker() -> Result<(), MetaError> {
-        match BY.try_with(|(_, caller)| caller.check()) {
-            Ok(Err(error)) => Err(MetaError::Retry(
-                format!("after waiting for the audit log: {error}").into(),
-            )),
-            _ => Ok(()),
-        }
-    }
-
     /// Proposes a command, and notes each thing that was changed by it. That happens also if the client is gone by then.
     pub async fn propose<P, C>(
         &self,
+        ctx: &RequestContext,
         meta: &Meta,
         command: P,
         changed: impl FnOnce(&P::Reply) -> C + Send + 'static,
@@ -146,10 +118,13 @@ impl Audit {
         let mut place = shared.changes.free_place();
         if place.is_none() {
             place = shared.changes.place().await;
-            Self::check_asker()?;
+            // Nothing was proposed, and a retry is told `authn`.
+            ctx.caller.check().map_err(|error| {
+                MetaError::Retry(format!("after waiting for the audit log: {error}").into())
+            })?;
         }
         let mut first = Some(place);
-        let (by, meta) = (Self::asker(), meta.clone());
+        let (by, meta) = (ctx.actor(), meta.clone());
         let proposed = tokio::spawn(async move {
             let reply = meta.propose(command).await?;
             let changes = Vec::from_iter(changed(&reply));
@@ -188,7 +163,7 @@ impl Audit {
     /// The same for one attempt to append a batch. The entry is empty unless the batch trims.
     pub async fn begin_append(
         &self,
-        by: impl FnOnce() -> Actor,
+        ctx: &RequestContext,
         batch: &AppendBatch,
         (basin, stream): (&BasinName, &StreamName),
     ) -> Entry {
@@ -202,7 +177,7 @@ impl Audit {
         };
         let subject = Subject::stream(basin, stream).with(Detail::Trim { trim_point });
         // In memory of its own: few appends trim.
-        Box::pin(self.begin(by(), Operation::Trim.as_str(), subject))
+        Box::pin(self.begin(ctx.actor(), Operation::Trim.as_str(), subject))
             .await
             .without_place()
     }
@@ -210,7 +185,7 @@ impl Audit {
     /// Refuses a batch with commands that this caller may not append there.
     pub fn allow(
         &self,
-        by: &Actor,
+        ctx: &RequestContext,
         commands: Commands,
         batch: &AppendBatch,
         (basin, stream): (&BasinName, &StreamName),
@@ -218,7 +193,7 @@ impl Audit {
         let allowed = commands.allow(batch);
         if let Err(error) = &allowed {
             let subject = || Subject::stream(basin, stream);
-            self.refused(by, commands.denied(batch), subject, error);
+            self.refused(&ctx.actor(), commands.denied(batch), subject, error);
         }
         allowed
     }

@@ -105,7 +105,7 @@ async fn a_trim_that_may_have_happened_is_noted_although_its_client_is_gone() {
     let (basin, stream) = (basin(), StreamName::new("s").unwrap());
     for refusal in [Refusal::Deleting, Refusal::Unknown] {
         let entry = audit
-            .begin_append(Actor::default, &batch, (&basin, &stream))
+            .begin_append(RequestContext::internal(), &batch, (&basin, &stream))
             .await;
         let (answer, reply) = oneshot::channel();
         drop(entry.watch(reply));
@@ -131,7 +131,7 @@ async fn trims_that_wait_for_their_channel_take_no_place_and_are_all_noted_later
     let mut stalled = Vec::new();
     for _ in 0..TRIMS {
         let entry = audit
-            .begin_append(Actor::default, &batch, (&basin, &stream))
+            .begin_append(RequestContext::internal(), &batch, (&basin, &stream))
             .await;
         let (answer, reply) = oneshot::channel();
         drop(entry.watch(reply));
@@ -169,8 +169,10 @@ async fn a_change_that_waited_for_the_audit_is_not_made_if_its_caller_lost_acces
     }
     let version = meta.version().unwrap();
     assert_ne!(version, VERSION_MAX);
-    let proposed = audit.propose(&meta, SetVersion { version: VERSION_MAX }, |()| None);
-    let mut proposed = std::pin::pin!(Audit::asked_by((Actor::default(), guest), proposed));
+    let mut ctx = RequestContext::internal().clone();
+    ctx.caller = guest;
+    let proposed = audit.propose(&ctx, &meta, SetVersion { version: VERSION_MAX }, |()| None);
+    let mut proposed = std::pin::pin!(proposed);
     assert!(futures::poll!(&mut proposed).is_pending());
     assert!(futures::poll!(&mut session_end).is_pending());
 

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::event::Event;
 use super::room::Place;
+use crate::context::RequestContext;
 use crate::operations::Frontend;
 use crate::operations::types::{CreateBasin, CreateStream};
 
@@ -63,6 +64,7 @@ impl Writer {
     }
 
     async fn create(&self, frontend: &Frontend, retention: Option<Duration>) -> Result<(), AuditError> {
+        let ctx = RequestContext::internal();
         let token = Some(RequestToken::new(REQUEST_TOKEN).expect("it is a token"));
         let basin = CreateBasin {
             request_token: token.clone(),
@@ -72,12 +74,12 @@ impl Writer {
             basin: self.basin.clone(),
             cause,
         };
-        match frontend.create_basin(self.basin.clone(), basin).await {
+        match frontend.create_basin(ctx, self.basin.clone(), basin).await {
             Err(error) if is_taken(&error) => return Err(AuditError::Taken(self.basin.clone())),
             created => created.map_err(failed)?,
         };
         // Earlier releases let clients give it a cipher, defaults and streams that reads create.
-        let plain = frontend.ensure_basin(self.basin.clone(), CreateBasin::default());
+        let plain = frontend.ensure_basin(ctx, self.basin.clone(), CreateBasin::default());
         plain.await.map_err(failed)?;
         let config = StreamConfig {
             retention: Some(RetentionPolicy::Age(retention.unwrap_or(KEPT).as_secs())),
@@ -87,7 +89,10 @@ impl Writer {
             config: Named::from(config),
             request_token: token,
         };
-        match frontend.create_stream(&self.basin, self.stream(), stream).await {
+        match frontend
+            .create_stream(ctx, &self.basin, self.stream(), stream)
+            .await
+        {
             // Another release may have created it in another way.
             Err(error) if !is_taken(&error) => Err(failed(error)),
             _ => self.configure(frontend, retention).await.map_err(failed),
@@ -122,7 +127,7 @@ impl Writer {
         }
         if change != StreamReconfiguration::default() {
             frontend
-                .reconfigure_stream(&self.basin, &stream, change.into())
+                .reconfigure_stream(RequestContext::internal(), &self.basin, &stream, change.into())
                 .await?;
         }
         Ok(())
@@ -150,7 +155,15 @@ impl Writer {
 
     async fn write(&self, frontend: &Frontend, batch: AppendBatch) {
         let mut silent = false;
-        while let Err(error) = frontend.append(&self.basin, &self.stream(), batch.clone()).await {
+        while let Err(error) = frontend
+            .append(
+                RequestContext::internal(),
+                &self.basin,
+                &self.stream(),
+                batch.clone(),
+            )
+            .await
+        {
             if !silent {
                 tracing::warn!(%error, "failed to write the audit log; events are queued for retry");
                 silent = true;

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::Extensions;
 use millrace_api::access::{Expiry, Names, Operation, Scope, permits};
 use millrace_api::batch::AppendBatch;
 use millrace_api::command::Command;
@@ -79,16 +78,8 @@ impl Caller {
         )
     }
 
-    /// The same as the sender of this request. Callers without a token are told apart by their addresses.
-    pub fn at(self, request: &Extensions) -> Self {
-        match self.0 {
-            Some(_) => self,
-            None => Self(None, self.1, Client::at(request)),
-        }
-    }
-
-    /// Whose memory the caller's requests take.
-    pub fn client(&self) -> Client {
+    /// Whose memory the token takes; `Local` without one.
+    pub(crate) fn client(&self) -> Client {
         self.2
     }
 
@@ -204,7 +195,7 @@ impl Caller {
     }
 
     /// The error as the caller may see it. Messages have names of streams in quotes.
-    pub fn told(&self, error: ServiceError) -> ServiceError {
+    pub fn redact_error(&self, error: ServiceError) -> ServiceError {
         match error {
             ServiceError::Code {
                 code,
@@ -377,7 +368,7 @@ pub struct Commands {
 }
 
 impl Commands {
-    pub const ALL: Self = Self {
+    const ALL: Self = Self {
         fence: true,
         trim: true,
     };

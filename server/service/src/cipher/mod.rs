@@ -17,7 +17,6 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, HeaderName};
-use millrace_api::batch::AppendBatch;
 use millrace_api::config::Cipher;
 use millrace_api::error::ErrorCode;
 use millrace_api::id::StreamId;
@@ -81,11 +80,6 @@ impl RequestKey {
             return Ok(None);
         };
         Ok(Some(StreamKey::derive(&*self.decode(cipher)?, cipher, stream)))
-    }
-
-    /// The key that a batch needs: none if it has no data, because commands stay clear.
-    pub fn needed_by(&self, batch: &AppendBatch) -> Option<&Self> {
-        (!batch.has_only_commands()).then_some(self)
     }
 
     fn decode(&self, cipher: Cipher) -> Result<Zeroizing<[u8; KEY_LEN]>, ServiceError> {

@@ -7,7 +7,7 @@ use millrace_api::batch::AppendBatch;
 use millrace_api::error::ErrorCode;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_server_base::error::ServiceError;
-use millrace_server_base::traces::{Caller, Span};
+use millrace_server_base::traces::Span;
 use millrace_server_channel::admission::{Admission, Holder};
 use millrace_server_channel::handle::Pending;
 use millrace_server_channel::message::AppendAck;
@@ -15,100 +15,57 @@ use millrace_server_channel::message::{Refusal, Source};
 use tokio::time::{Instant, timeout};
 
 use super::Frontend;
-use super::resolve::{Intent, Resolved};
-use crate::audit::Audit;
-use crate::auth;
-use crate::cipher::RequestKey;
-use crate::traffic::Exchange;
+use super::resolve::{Intent, Lookup, Resolved};
+use crate::context::RequestContext;
 
 impl Frontend {
     /// Appends one batch; it is durable when this returns `Ok`.
     pub async fn append(
         &self,
+        ctx: &RequestContext,
         basin: &BasinName,
         stream: &StreamName,
         batch: AppendBatch,
     ) -> Result<AppendAck, ServiceError> {
-        self.append_for(None, &RequestKey::NONE, basin, stream, batch)
-            .await
-    }
-
-    /// The same for a caller that may have a trace, and a key for encrypted streams.
-    pub async fn append_for(
-        &self,
-        caller: Option<Caller>,
-        key: &RequestKey,
-        basin: &BasinName,
-        stream: &StreamName,
-        batch: AppendBatch,
-    ) -> Result<AppendAck, ServiceError> {
-        let (anybody, uncounted) = (auth::Caller::anybody(), Exchange::default());
-        self.append_as(
-            (&anybody, Intent::Append, &uncounted),
-            caller,
-            key,
-            basin,
-            stream,
-            batch,
-        )
-        .await
-    }
-
-    /// The same within the share of `who`, and only while their token is valid.
-    pub(crate) async fn append_as(
-        &self,
-        asker: (&auth::Caller, Intent, &Exchange),
-        caller: Option<Caller>,
-        key: &RequestKey,
-        basin: &BasinName,
-        stream: &StreamName,
-        batch: AppendBatch,
-    ) -> Result<AppendAck, ServiceError> {
-        let span = self.trace("append", caller, (basin, stream));
-        let answer = self
-            .append_in(asker, span.as_deref(), key, basin, stream, batch)
-            .await;
+        let lookup = Lookup::new(ctx, basin, stream, Intent::Append).needing_key(!batch.has_only_commands());
+        let span = self.trace("append", ctx.trace_parent, (basin, stream));
+        let answer = self.send_to_owner(lookup, span.as_deref(), batch).await;
         if let Some(span) = span {
             span.answered(answer.as_ref().err());
         }
         answer
     }
 
-    async fn append_in(
+    /// Tries again while the stream's channel changes.
+    async fn send_to_owner(
         &self,
-        (who, intent, exchange): (&auth::Caller, Intent, &Exchange),
+        lookup: Lookup<'_>,
         span: Option<&Span>,
-        key: &RequestKey,
-        basin: &BasinName,
-        stream: &StreamName,
         batch: AppendBatch,
     ) -> Result<AppendAck, ServiceError> {
+        let (ctx, names) = (lookup.ctx, (lookup.basin, lookup.stream));
         let received = Instant::now();
-        let key = key.needed_by(&batch);
         let input = batch.input().clone();
         let mut batch = Some(batch);
         let admission = &self.admission;
-        let mut asking = self.asking(basin, stream, intent, key);
+        let mut asking = self.asking(lookup);
         loop {
             let resolved = asking.owner().await?;
-            exchange.appending(self.class_of(&resolved), received);
+            ctx.exchange.appending(self.class_of(&resolved), received);
             let batch = match batch.take() {
                 Some(batch) => batch,
                 None => AppendBatch::decode(input.clone()).expect("it was decoded before"),
             };
-            let batch = self.encrypted(batch, &resolved, key)?;
+            let batch = self.encrypted(batch, &resolved, lookup)?;
             let room = span.map(|span| span.part("room"));
-            let entry = self
-                .audit
-                .begin_append(Audit::asker, &batch, (basin, stream))
-                .await;
+            let entry = self.audit.begin_append(ctx, &batch, names).await;
             let holder = Holder {
-                client: Some(who.client().family()),
+                client: Some(ctx.client().family()),
                 ..resolved.holder()
             };
             let permit = admission.permit(holder, &batch).await?;
             let place = resolved.channel.place().await;
-            who.check()?;
+            ctx.caller.check()?;
             drop(room);
             let trace = span.map(Span::below);
             let reply = place.append(resolved.stream, batch, Source::Unary, permit, trace);
@@ -124,17 +81,14 @@ impl Frontend {
         &self,
         batch: AppendBatch,
         resolved: &Resolved,
-        key: Option<&RequestKey>,
+        lookup: Lookup<'_>,
     ) -> Result<AppendBatch, ServiceError> {
-        let key = match key {
-            Some(key) => key.for_stream(resolved.stream, resolved.cipher)?,
-            None => None,
-        };
-        let batch = match key {
+        let cipher = resolved.cipher.filter(|_| lookup.needs_key);
+        let batch = match lookup.ctx.key.for_stream(resolved.stream, cipher)? {
             Some(key) => key.encrypt(&batch, || self.env.random_u128()),
             None => batch,
         };
-        Ok(batch.with_importer(resolved.by_importer))
+        Ok(batch.with_importer(lookup.ctx.import.is_some()))
     }
 
     /// The admission permits for appends, those that other nodes forward included.

@@ -6,7 +6,7 @@ use millrace_api::error::ErrorCode;
 use millrace_api::id::BasinId;
 use millrace_api::json;
 use millrace_api::limits::LIST_PAGE_MAX;
-use millrace_api::name::{AccessTokenId, BasinName, RequestToken};
+use millrace_api::name::{BasinName, RequestToken};
 use millrace_raft::command::{self, CreateBasinBy, CreateMode, DeleteBasin, ReconfigureBasin};
 use millrace_raft::query::BasinRecord;
 use millrace_server_base::error::ServiceError;
@@ -19,6 +19,7 @@ use super::convert::{basin_info, provisioned_basin};
 use super::types::{BasinInfo, CreateBasin, ListRequest, Page, Provisioned};
 use super::{Frontend, change_error, read_error};
 use crate::audit::Subject;
+use crate::context::RequestContext;
 
 impl Frontend {
     /// Basins in byte order of their names, deleting ones included.
@@ -44,16 +45,7 @@ impl Frontend {
     /// Creates the basin. Fails if the name is taken, unless the same request created it.
     pub async fn create_basin(
         &self,
-        name: BasinName,
-        request: CreateBasin,
-    ) -> Result<Provisioned<BasinInfo>, ServiceError> {
-        self.create_basin_by(Vec::new(), name, request).await
-    }
-
-    /// The same for a caller. A new basin counts against the limits of `tokens`: the caller's and its issuers.
-    pub async fn create_basin_by(
-        &self,
-        tokens: Vec<AccessTokenId>,
+        ctx: &RequestContext,
         name: BasinName,
         request: CreateBasin,
     ) -> Result<Provisioned<BasinInfo>, ServiceError> {
@@ -65,33 +57,23 @@ impl Frontend {
             .request_token
             .as_ref()
             .map(|token| request_key(token, &requested));
-        self.provision_basin(tokens, name, request, CreateMode::CreateOnly { request_key })
+        self.provision_basin(ctx, name, request, CreateMode::CreateOnly { request_key })
             .await
     }
 
     /// Creates the basin, or replaces its configuration as a whole.
     pub async fn ensure_basin(
         &self,
+        ctx: &RequestContext,
         name: BasinName,
         request: CreateBasin,
     ) -> Result<Provisioned<BasinInfo>, ServiceError> {
-        self.ensure_basin_by(Vec::new(), name, request).await
-    }
-
-    /// The same for a caller: see [`Self::create_basin_by`].
-    pub async fn ensure_basin_by(
-        &self,
-        tokens: Vec<AccessTokenId>,
-        name: BasinName,
-        request: CreateBasin,
-    ) -> Result<Provisioned<BasinInfo>, ServiceError> {
-        self.provision_basin(tokens, name, request, CreateMode::Ensure)
-            .await
+        self.provision_basin(ctx, name, request, CreateMode::Ensure).await
     }
 
     async fn provision_basin(
         &self,
-        tokens: Vec<AccessTokenId>,
+        ctx: &RequestContext,
         name: BasinName,
         request: CreateBasin,
         mode: CreateMode,
@@ -103,6 +85,8 @@ impl Frontend {
             .validate()
             .map_err(|e| ServiceError::invalid(e.to_string()))?;
         let location = self.location_to_store(&name, request.location).await?;
+        // A new basin counts against the limits of the caller's token and of its issuers.
+        let tokens: Vec<_> = ctx.caller.lineage().cloned().collect();
         let quotas = self.basin_quotas(&name, &tokens).await?;
         let subject = Subject::basin(&name);
         let create = command::CreateBasin {
@@ -122,9 +106,9 @@ impl Frontend {
                     tokens,
                     quotas,
                 };
-                self.audit.propose(&self.meta, command, noted).await
+                self.propose(ctx, command, noted).await
             }
-            None => self.audit.propose(&self.meta, create, noted).await,
+            None => self.propose(ctx, create, noted).await,
         };
         let reply = reply.inspect_err(|error| self.limits.note_failure(LimitKey::Basins, error));
         let reply = reply.map_err(|error| change_error(&error))?;
@@ -144,6 +128,7 @@ impl Frontend {
     /// Changes single fields, and returns the new configuration. Existing streams keep theirs.
     pub async fn reconfigure_basin(
         &self,
+        ctx: &RequestContext,
         name: &BasinName,
         Named {
             config: change,
@@ -163,10 +148,7 @@ impl Frontend {
         };
         let subject = Subject::basin(name);
         let reply = self
-            .audit
-            .propose(&self.meta, command, |_| {
-                Some((Operation::ReconfigureBasin, subject))
-            })
+            .propose(ctx, command, |_| Some((Operation::ReconfigureBasin, subject)))
             .await
             .map_err(|error| change_error(&error))?;
         self.usage.account_did(Counter::ReconfigureBasin);
@@ -175,7 +157,7 @@ impl Frontend {
 
     /// Marks the basin as deleting: nothing is created in it any more. Background tasks delete its streams and free its
     /// name.
-    pub async fn delete_basin(&self, name: &BasinName) -> Result<(), ServiceError> {
+    pub async fn delete_basin(&self, ctx: &RequestContext, name: &BasinName) -> Result<(), ServiceError> {
         self.admit()?;
         self.linearize().await?;
         let command = DeleteBasin {
@@ -185,8 +167,7 @@ impl Frontend {
             now_ms: self.env.now_ms(),
         };
         let subject = Subject::basin(name);
-        self.audit
-            .propose(&self.meta, command, |_| Some((Operation::DeleteBasin, subject)))
+        self.propose(ctx, command, |_| Some((Operation::DeleteBasin, subject)))
             .await
             .map_err(|error| change_error(&error))?;
         self.usage.account_did(Counter::DeleteBasin);

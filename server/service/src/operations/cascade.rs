@@ -14,14 +14,15 @@ use super::quotas::too_early;
 use super::{Frontend, change_error, read_error};
 use crate::audit::Subject;
 use crate::auth::{ISSUERS_MAX, now_ms};
+use crate::context::RequestContext;
 
 impl Frontend {
     /// Revokes the valid token with this ID and the tokens below it. If there is none, revokes those below earlier tokens
     /// with the ID, so a repetition finishes what an interrupted call began. Returns how many were revoked.
     pub async fn revoke_token_tree(
         &self,
+        ctx: &RequestContext,
         id: AccessTokenId,
-        is_seen: impl Fn(&AccessTokenRecord) -> bool,
     ) -> Result<u64, ServiceError> {
         self.admit()?;
         self.linearize().await?;
@@ -29,10 +30,10 @@ impl Frontend {
             return Err(too_early("revoking with cascade"));
         }
         let mut revoked = 0;
-        for top in self.tops(&id, is_seen).await? {
+        for top in self.tops(&id, |token| ctx.caller.sees(token).is_some()).await? {
             loop {
                 let command = RevokeTokenTree { top: top.clone() };
-                let step = match self.audit.propose(&self.meta, command, audited).await {
+                let step = match self.propose(ctx, command, audited).await {
                     Ok(step) => step,
                     Err(error) if revoked == 0 => return Err(change_error(&error)),
                     Err(error) => {

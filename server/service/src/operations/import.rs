@@ -1,6 +1,6 @@
 //! Imports: the importer's steps, and the rule that shuts everybody else out.
 //!
-//! The importer's appends and reads take the usual way, with [`Intent::Import`](super::Intent::Import).
+//! The importer's appends and reads take the usual way, with the import in their [`RequestContext`].
 
 use millrace_api::access::Operation;
 use millrace_api::bug::{Bug, planted};
@@ -32,6 +32,7 @@ use super::streams::stream_not_found;
 use super::types::{ListRequest, Page, Provisioned};
 use super::{Frontend, change_error, read_error};
 use crate::audit::{Detail, Subject};
+use crate::context::RequestContext;
 
 /// One import, as a request names it.
 #[derive(Debug, Clone, Copy)]
@@ -93,6 +94,7 @@ impl Frontend {
     /// Returns the basin's state afterwards, which is not the wanted one if the revision is stale.
     pub async fn set_basin_import(
         &self,
+        ctx: &RequestContext,
         name: &BasinName,
         wanted: BasinImport,
     ) -> Result<BasinImport, ServiceError> {
@@ -109,8 +111,7 @@ impl Frontend {
             seq_num: None,
         });
         let reply = self
-            .audit
-            .propose(&self.meta, command, |reply| subject.provisioned(reply.outcome))
+            .propose(ctx, command, |reply| subject.provisioned(reply.outcome))
             .await
             .map_err(|error| change_error(&error))?;
         self.usage.account_did(Counter::ReconfigureBasin);
@@ -154,6 +155,7 @@ impl Frontend {
     /// Creates an importing stream, or returns the one that an import with this origin has created.
     pub async fn begin_import(
         &self,
+        ctx: &RequestContext,
         basin: &BasinName,
         name: &StreamName,
         request: BeginImportRequest,
@@ -189,7 +191,9 @@ impl Frontend {
             import: "begin",
             seq_num: Some(request.start.seq_num),
         });
-        let reply = self.import_step(command, Operation::CreateStream, subject).await;
+        let reply = self
+            .import_step(ctx, command, Operation::CreateStream, subject)
+            .await;
         let reply = self.created(basin, name, reply).await?;
         Ok(Provisioned {
             outcome: outcome(reply.outcome),
@@ -200,6 +204,7 @@ impl Frontend {
     /// Trims everything before `to`, which becomes the tail if it is beyond it.
     pub async fn skip_import(
         &self,
+        ctx: &RequestContext,
         import: ImportOf<'_>,
         to: StreamPosition,
     ) -> Result<StreamImport, ServiceError> {
@@ -209,7 +214,7 @@ impl Frontend {
             now_ms: self.clock.later_ms(),
         };
         let noted = (Operation::Trim, import.subject("skip", Some(to.seq_num)));
-        self.step_when_dormant(import, command, noted, |stream| stream.trim >= to.seq_num)
+        self.step_when_dormant(ctx, import, command, noted, |stream| stream.trim >= to.seq_num)
             .await
     }
 
@@ -231,6 +236,7 @@ impl Frontend {
     /// Opens the stream to everybody, if its tail is the one in the request.
     pub async fn end_import(
         &self,
+        ctx: &RequestContext,
         import: ImportOf<'_>,
         request: EndImportRequest,
     ) -> Result<StreamImport, ServiceError> {
@@ -245,19 +251,25 @@ impl Frontend {
         };
         let subject = import.subject("end", Some(request.tail.seq_num));
         let noted = (Operation::ReconfigureStream, subject);
-        self.step_when_dormant(import, command, noted, |stream| !stream.is_importing())
+        self.step_when_dormant(ctx, import, command, noted, |stream| !stream.is_importing())
             .await
     }
 
     /// Deletes the stream, unless its import has ended.
-    pub async fn abandon_import(&self, import: ImportOf<'_>) -> Result<(), ServiceError> {
+    pub async fn abandon_import(
+        &self,
+        ctx: &RequestContext,
+        import: ImportOf<'_>,
+    ) -> Result<(), ServiceError> {
         self.imported(import).await?;
         let command = AbandonImport {
             stream: import.id,
             now_ms: self.env.now_ms(),
         };
         let subject = import.subject("abandon", None);
-        let reply = self.import_step(command, Operation::DeleteStream, subject).await;
+        let reply = self
+            .import_step(ctx, command, Operation::DeleteStream, subject)
+            .await;
         let reply = reply.map_err(|error| change_error(&error))?;
         self.refresh(&reply.stream).await?;
         self.usage.basin_did(import.basin, Counter::DeleteStream);
@@ -277,6 +289,7 @@ impl Frontend {
     /// Has the stream's owner flush and deactivate it, and proposes the command, until `is_done` holds for its answer.
     async fn step_when_dormant<P>(
         &self,
+        ctx: &RequestContext,
         import: ImportOf<'_>,
         command: P,
         (operation, subject): (Operation, Subject),
@@ -302,7 +315,7 @@ impl Frontend {
                 let _ = timeout_at(deadline, self.refresh(stream)).await;
             } else if stalled.is_none() {
                 match self
-                    .import_step(command.clone(), operation, subject.clone())
+                    .import_step(ctx, command.clone(), operation, subject.clone())
                     .await
                 {
                     Ok(reply) if is_done(&reply.stream) => return Ok(stream_import(&reply.stream)),
@@ -328,6 +341,7 @@ impl Frontend {
     /// Proposes a command, and notes it in the audit log if it changed something.
     async fn import_step<P>(
         &self,
+        ctx: &RequestContext,
         command: P,
         operation: Operation,
         subject: Subject,
@@ -337,7 +351,7 @@ impl Frontend {
     {
         let noted =
             move |reply: &StreamProvisioned| (reply.outcome != Outcome::Noop).then_some((operation, subject));
-        self.audit.propose(&self.meta, command, noted).await
+        self.propose(ctx, command, noted).await
     }
 }
 

@@ -32,12 +32,14 @@ mod tokens;
 pub mod types;
 pub mod usage;
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::HeaderMap;
+use millrace_api::access::Operation;
 use millrace_api::error::ErrorCode;
 use millrace_api::name::{BasinName, LocationName, StreamName};
+use millrace_raft::command::Proposal;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::refused::Refused;
@@ -49,7 +51,7 @@ use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::limits::Limits;
 use millrace_server_base::memory::Memory;
 use millrace_server_base::space::Space;
-use millrace_server_base::traces::{BASIN, Caller, STREAM, Span, Tracer};
+use millrace_server_base::traces::{BASIN, STREAM, Span, TraceParent, Tracer};
 use millrace_server_base::usage::Usage;
 use millrace_server_channel::admission::Admission;
 use millrace_server_channel::chunk_reader::ChunkReader;
@@ -60,13 +62,14 @@ use millrace_server_segments::reader::SegmentReader;
 use tokio::time::timeout;
 
 use self::fan_out::TailFanOut;
-use crate::audit::Audit;
+use crate::audit::{Audit, Subject};
+use crate::context::RequestContext;
 
 pub(crate) use self::basins::page_limit;
 pub use self::fan_out::encoded::Form;
 pub use self::import::ImportOf;
 pub use self::read::{ReadMemory, ReadSession, Rendering};
-pub use self::resolve::Intent;
+pub(crate) use self::resolve::{Intent, Lookup};
 pub use self::session::{AppendSession, PendingAck, Writer};
 pub use millrace_server_channel::writers::SESSION_WINDOW;
 
@@ -96,72 +99,26 @@ pub struct ServiceParts {
 
 /// The service that every protocol calls. There is one for each node.
 pub struct Frontend {
-    env: Env,
-    /// The clock for timestamps that decide when records are deleted by age.
-    clock: CellClock,
-    meta: Meta,
-    channels: Channels,
-    wals: Wals,
-    in_cluster: bool,
-    /// Where all basins are.
-    location: LocationName,
-    chunks: Arc<ChunkReader>,
-    segments: Arc<SegmentReader>,
+    parts: ServiceParts,
     /// Shared reads at the tails of streams.
     followed: TailFanOut,
     admission: Admission,
-    memory: Memory,
-    lifecycle: Lifecycle,
-    tracer: Tracer,
-    usage: Usage,
-    limits: Limits,
-    audit: Audit,
-    space: Space,
-    read_links: Option<bool>,
+}
+
+impl Deref for Frontend {
+    type Target = ServiceParts;
+
+    fn deref(&self) -> &ServiceParts {
+        &self.parts
+    }
 }
 
 impl Frontend {
     pub fn new(parts: ServiceParts) -> Self {
-        let ServiceParts {
-            env,
-            clock,
-            meta,
-            channels,
-            wals,
-            in_cluster,
-            location,
-            chunks,
-            segments,
-            appends,
-            memory,
-            lifecycle,
-            tracer,
-            usage,
-            limits,
-            audit,
-            space,
-            read_links,
-        } = parts;
         Self {
-            env,
-            clock,
-            meta,
-            channels,
-            wals,
-            in_cluster,
-            location,
-            chunks,
-            segments,
-            followed: TailFanOut::new(lifecycle.clone()),
-            admission: Admission::new(appends.bytes_in_flight, appends.timeout),
-            memory,
-            lifecycle,
-            tracer,
-            usage,
-            limits,
-            audit,
-            space,
-            read_links,
+            followed: TailFanOut::new(parts.lifecycle.clone()),
+            admission: Admission::new(parts.appends.bytes_in_flight, parts.appends.timeout),
+            parts,
         }
     }
 
@@ -180,19 +137,14 @@ impl Frontend {
         &self.memory
     }
 
-    /// The span that a request was made in, if anybody wants to know.
-    pub fn caller(&self, headers: &HeaderMap) -> Option<Caller> {
-        self.tracer.is_on().then(|| Caller::of(headers)).flatten()
-    }
-
     /// Begins the span of a request, if it is to be traced.
-    pub fn trace(
+    fn trace(
         &self,
         name: &'static str,
-        caller: Option<Caller>,
+        parent: Option<TraceParent>,
         (basin, stream): (&BasinName, &StreamName),
     ) -> Option<Box<Span>> {
-        let mut span = self.tracer.begin(name, caller)?;
+        let mut span = self.tracer.begin(name, parent)?;
         span.say(BASIN, basin.to_string());
         span.say(STREAM, stream.to_string());
         Some(span)
@@ -216,6 +168,20 @@ impl Frontend {
     /// Resolves when draining begins. Cancel safe.
     pub async fn drained(&self) {
         self.lifecycle.drained().await;
+    }
+
+    /// Proposes a command, and records what it changed in the audit log.
+    async fn propose<P, C>(
+        &self,
+        ctx: &RequestContext,
+        command: P,
+        changed: impl FnOnce(&P::Reply) -> C + Send + 'static,
+    ) -> Result<P::Reply, MetaError>
+    where
+        P: Proposal<Reply: Send + 'static> + Send + 'static,
+        C: IntoIterator<Item = (Operation, Subject)> + 'static,
+    {
+        self.audit.propose(ctx, &self.meta, command, changed).await
     }
 
     /// Refuses new requests while the node stops.

@@ -13,14 +13,12 @@ use std::time::Duration;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::error::ErrorCode;
 use millrace_api::id::ChannelId;
-use millrace_api::name::{BasinName, StreamName};
 use millrace_server_base::error::ServiceError;
 use millrace_server_channel::message::Refusal;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::resolve::{Intent, Resolved};
+use super::resolve::{Lookup, Resolved};
 use super::{Frontend, refusal_error};
-use crate::cipher::RequestKey;
 
 /// How long a request looks for an owner before its client gets an error.
 pub const OWNER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -102,10 +100,7 @@ impl Search {
 /// another.
 pub(super) struct Asking<'a> {
     frontend: &'a Frontend,
-    basin: &'a BasinName,
-    stream: &'a StreamName,
-    intent: Intent,
-    key: Option<&'a RequestKey>,
+    lookup: Lookup<'a>,
     search: Search,
     /// This node's metadata were confirmed as up to date since the request began.
     confirmed: bool,
@@ -115,15 +110,8 @@ impl Asking<'_> {
     /// The channel to ask now.
     pub async fn owner(&mut self) -> Result<Resolved, ServiceError> {
         loop {
-            let Self {
-                frontend,
-                basin,
-                stream,
-                intent,
-                key,
-                ..
-            } = *self;
-            match frontend.resolve_settled(basin, stream, intent, key).await {
+            let Self { frontend, lookup, .. } = *self;
+            match frontend.resolve_settled(lookup).await {
                 Err(error) if is_unowned(&error) => self.search.again(frontend, Refusal::Stopped).await?,
                 found => return found.map(|resolved| self.search.redirect(frontend, resolved)),
             }
@@ -146,33 +134,18 @@ impl Asking<'_> {
 }
 
 impl Frontend {
-    pub(super) fn asking<'a>(
-        &'a self,
-        basin: &'a BasinName,
-        stream: &'a StreamName,
-        intent: Intent,
-        key: Option<&'a RequestKey>,
-    ) -> Asking<'a> {
+    pub(super) fn asking<'a>(&'a self, lookup: Lookup<'a>) -> Asking<'a> {
         Asking {
             frontend: self,
-            basin,
-            stream,
-            intent,
-            key,
+            lookup,
             search: Search::new(OWNER_TIMEOUT),
             confirmed: false,
         }
     }
 
     /// Like [`Frontend::resolve`], with confirmed metadata if the stream is dormant: then nobody else knows better.
-    pub(super) async fn resolve_settled(
-        &self,
-        basin: &BasinName,
-        stream: &StreamName,
-        intent: Intent,
-        key: Option<&RequestKey>,
-    ) -> Result<Resolved, ServiceError> {
-        let resolved = self.resolve(basin, stream, intent, key).await?;
+    pub(super) async fn resolve_settled(&self, lookup: Lookup<'_>) -> Result<Resolved, ServiceError> {
+        let resolved = self.resolve(lookup).await?;
         if resolved.dormant.is_none() {
             return Ok(resolved);
         }
@@ -180,7 +153,7 @@ impl Frontend {
             return Ok(resolved);
         }
         self.linearize().await?;
-        self.resolve(basin, stream, intent, key).await
+        self.resolve(lookup).await
     }
 }
 

@@ -22,41 +22,62 @@ use millrace_server_channel::message::{ReadReply, ReadView};
 use super::import::import_not_found;
 use super::streams::stream_not_found;
 use super::{Frontend, read_error};
-use crate::cipher::RequestKey;
+use crate::context::RequestContext;
 
 /// What the request is about to do. It decides which setting of the basin allows it to create the stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Intent {
     Append,
     Read,
-    /// Append or read as the importer of the stream with this ID. It never creates a stream.
-    Import(StreamId),
 }
 
-impl Intent {
+/// A request's search for a stream by its name.
+#[derive(Clone, Copy)]
+pub(crate) struct Lookup<'a> {
+    pub ctx: &'a RequestContext,
+    pub basin: &'a BasinName,
+    pub stream: &'a StreamName,
+    pub intent: Intent,
+    /// Whether an encrypted stream requires the request's key. Commands and tails are not encrypted.
+    pub needs_key: bool,
+}
+
+impl<'a> Lookup<'a> {
+    pub fn new(
+        ctx: &'a RequestContext,
+        basin: &'a BasinName,
+        stream: &'a StreamName,
+        intent: Intent,
+    ) -> Self {
+        Self {
+            ctx,
+            basin,
+            stream,
+            intent,
+            needs_key: true,
+        }
+    }
+
+    pub fn needing_key(self, needs_key: bool) -> Self {
+        Self { needs_key, ..self }
+    }
+
+    fn check_key(self, cipher: Option<Cipher>) -> Result<(), ServiceError> {
+        self.ctx.key.check(cipher.filter(|_| self.needs_key))
+    }
+
     fn may_create(self, basin: &BasinConfig) -> bool {
-        match self {
+        match self.intent {
             Intent::Append => basin.create_stream_on_append,
             Intent::Read => basin.create_stream_on_read,
-            Intent::Import(_) => false,
         }
     }
 
     /// Whether the request may use this stream. An import never begins again, so `true` also holds for newer metadata.
     fn may_use(self, stream: &StreamRecord) -> bool {
-        match self {
-            Intent::Append | Intent::Read => !stream.is_importing(),
-            Intent::Import(id) => stream.is_import(id),
-        }
-    }
-
-    pub(super) fn is_import(self) -> bool {
-        matches!(self, Intent::Import(_))
-    }
-
-    /// This intent, or the importer's for the stream.
-    pub(super) fn or_import(self, by_importer: bool, stream: StreamId) -> Self {
-        if by_importer { Intent::Import(stream) } else { self }
+        self.ctx
+            .import
+            .map_or(!stream.is_importing(), |id| stream.is_import(id))
     }
 }
 
@@ -70,8 +91,6 @@ pub(super) struct Resolved {
     pub channel: ChannelHandle,
     /// Set if the stream is dormant: then the metadata alone know its state.
     pub dormant: Option<Dormant>,
-    /// It was resolved for its importer.
-    pub by_importer: bool,
 }
 
 impl Resolved {
@@ -117,94 +136,70 @@ impl Dormant {
 }
 
 impl Frontend {
-    /// Creates a missing stream with the configuration in the request, if the basin allows that for such requests. An
-    /// existing stream stays as it is. `key` is set if the request needs one on an encrypted stream.
-    ///
-    /// It needs no owner: the request that follows waits for one.
-    pub async fn create_if_missing(
-        &self,
-        basin: &BasinName,
-        name: &StreamName,
-        intent: Intent,
-        config: Named<StreamConfig>,
-        key: Option<&RequestKey>,
-    ) -> Result<(), ServiceError> {
-        self.resolve_or_create(basin, name, intent, config, key)
-            .await
-            .map(drop)
+    /// Finds the stream and its channel.
+    pub(super) async fn resolve(&self, lookup: Lookup<'_>) -> Result<Resolved, ServiceError> {
+        let record = self.find_or_create(lookup, Named::default()).await?;
+        self.placed(&record)
     }
 
-    /// Finds the stream, or creates it if the basin allows that. Concurrent first requests get the same stream. A `key`
-    /// that is of no use there is refused, and then no stream is created.
-    pub(super) async fn resolve(
+    /// Finds the stream, or creates it with `config` if the basin allows that. Concurrent first requests get the same
+    /// stream. An importer creates none, and neither does a request whose key is of no use.
+    pub(crate) async fn find_or_create(
         &self,
-        basin_name: &BasinName,
-        name: &StreamName,
-        intent: Intent,
-        key: Option<&RequestKey>,
-    ) -> Result<Resolved, ServiceError> {
-        let record = self
-            .resolve_or_create(basin_name, name, intent, Named::default(), key)
-            .await?;
-        self.placed(&record, intent)
-    }
-
-    async fn resolve_or_create(
-        &self,
-        basin_name: &BasinName,
-        name: &StreamName,
-        intent: Intent,
+        lookup: Lookup<'_>,
         config: Named<StreamConfig>,
-        key: Option<&RequestKey>,
     ) -> Result<Arc<StreamRecord>, ServiceError> {
         self.admit()?;
-        if let Ok(Some(record)) = self.look_up(basin_name, name)
+        if let Ok(Some(record)) = self.look_up(lookup.basin, lookup.stream)
             && record.deletion.is_none()
-            && intent.may_use(&record)
+            && lookup.may_use(&record)
         {
-            key.map_or(Ok(()), |key| key.check(record.cipher))?;
+            lookup.check_key(record.cipher)?;
             return Ok(record);
         }
         // Boxed, so that the future of every other request stays small.
-        Box::pin(self.resolve_confirmed(basin_name, name, intent, config, key)).await
+        Box::pin(self.resolve_confirmed(lookup, config)).await
     }
 
     /// For a stream that this node's metadata do not show as usable.
     async fn resolve_confirmed(
         &self,
-        basin_name: &BasinName,
-        name: &StreamName,
-        intent: Intent,
+        lookup: Lookup<'_>,
         config: Named<StreamConfig>,
-        key: Option<&RequestKey>,
     ) -> Result<Arc<StreamRecord>, ServiceError> {
-        let check = |cipher| key.map_or(Ok(()), |key| key.check(cipher));
+        let (ctx, basin_name, name) = (lookup.ctx, lookup.basin, lookup.stream);
         // The stream may exist already, without this node knowing it.
         if !planted(Bug::MissUnconfirmed) {
-            self.linearize().await.map_err(|error| unsent(error, intent))?;
+            self.linearize().await.map_err(|error| unsent(error, lookup))?;
         }
         let found = self.look_up(basin_name, name)?;
-        if !intent.is_import() {
+        if ctx.import.is_none() {
             self.require_no_import(basin_name, found.as_deref())?;
-        } else if !found.as_ref().is_some_and(|record| intent.may_use(record)) {
+        } else if !found.as_ref().is_some_and(|record| lookup.may_use(record)) {
             return Err(import_not_found(name));
         }
         let record = match found {
             Some(record) => record,
             None => {
                 let basin = self.basin(basin_name)?.config;
-                if !intent.may_create(&basin) {
+                if !lookup.may_create(&basin) {
                     return Err(stream_not_found(name));
                 }
-                check(basin.stream_cipher)?;
+                lookup.check_key(basin.stream_cipher)?;
                 let class = config.config.resolve(&basin.default_stream_config).storage_class;
-                let activate_as = (intent == Intent::Append).then_some(class);
-                let created =
-                    self.provision_stream(basin_name, name.clone(), config, CreateMode::Auto, activate_as);
-                Arc::new(created.await.map_err(|error| unsent(error, intent))?.stream)
+                let activate_as = (lookup.intent == Intent::Append).then_some(class);
+                let created = self.provision_stream(
+                    ctx,
+                    basin_name,
+                    name.clone(),
+                    config,
+                    CreateMode::Auto,
+                    activate_as,
+                );
+                Arc::new(created.await.map_err(|error| unsent(error, lookup))?.stream)
             }
         };
-        check(record.cipher)?;
+        lookup.check_key(record.cipher)?;
         if record.deletion.is_some() {
             return Err(self.deleting(&record).await);
         }
@@ -233,7 +228,7 @@ impl Frontend {
     }
 
     /// Adds the channel that serves the stream.
-    fn placed(&self, record: &StreamRecord, intent: Intent) -> Result<Resolved, ServiceError> {
+    fn placed(&self, record: &StreamRecord) -> Result<Resolved, ServiceError> {
         let channel = match &record.open {
             Some(open) => self.channels.get(open.channel),
             None => self.channels.pick(record.config.storage_class, record.id),
@@ -255,14 +250,13 @@ impl Frontend {
             cipher: record.cipher,
             channel,
             dormant,
-            by_importer: intent.is_import(),
         })
     }
 }
 
 /// The lookup or creation of a stream for an append has failed. Whatever became of the stream, no record was sent.
-fn unsent(error: ServiceError, intent: Intent) -> ServiceError {
-    if intent != Intent::Append || !error.may_have_happened() {
+fn unsent(error: ServiceError, lookup: Lookup<'_>) -> ServiceError {
+    if lookup.intent != Intent::Append || lookup.ctx.import.is_some() || !error.may_have_happened() {
         return error;
     }
     let why = format!("failed to find or create the stream; nothing was appended, retry later: {error}");

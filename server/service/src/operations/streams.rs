@@ -29,6 +29,7 @@ use super::quotas::StreamLimit;
 use super::types::{CreateStream, ListRequest, Page, Provisioned, StreamInfo};
 use super::{Frontend, change_error, read_error};
 use crate::audit::Subject;
+use crate::context::RequestContext;
 
 impl Frontend {
     /// Streams in byte order of their names, deleting ones included.
@@ -67,6 +68,7 @@ impl Frontend {
     /// Creates the stream. Fails if the name is taken, unless the same request created it.
     pub async fn create_stream(
         &self,
+        ctx: &RequestContext,
         basin: &BasinName,
         name: StreamName,
         request: CreateStream,
@@ -78,7 +80,7 @@ impl Frontend {
             .map(|token| request_key(token, &requested));
         let mode = CreateMode::CreateOnly { request_key };
         let record = self
-            .provision_stream(basin, name, request.config, mode, None)
+            .provision_stream(ctx, basin, name, request.config, mode, None)
             .await?;
         Ok(provisioned_stream(&record))
     }
@@ -86,12 +88,13 @@ impl Frontend {
     /// Creates the stream, or replaces its configuration. The configuration is in force when this returns.
     pub async fn ensure_stream(
         &self,
+        ctx: &RequestContext,
         basin: &BasinName,
         name: StreamName,
         config: Named<StreamConfig>,
     ) -> Result<Provisioned<StreamInfo>, ServiceError> {
         let reply = self
-            .provision_stream(basin, name, config, CreateMode::Ensure, None)
+            .provision_stream(ctx, basin, name, config, CreateMode::Ensure, None)
             .await?;
         self.refresh(&reply.stream).await?;
         Ok(provisioned_stream(&reply))
@@ -100,6 +103,7 @@ impl Frontend {
     /// With `activate_as`, the class that a new stream will have, the same entry activates it if the cluster can.
     pub(super) async fn provision_stream(
         &self,
+        ctx: &RequestContext,
         basin: &BasinName,
         name: StreamName,
         Named { config, class_name }: Named<StreamConfig>,
@@ -152,16 +156,16 @@ impl Frontend {
                     channel,
                     class,
                 };
-                self.audit.propose(&self.meta, command, noted).await
+                self.propose(ctx, command, noted).await
             }
             (None, Some(most)) => {
                 let command = CreateStreamWithin {
                     create: command,
                     most,
                 };
-                self.audit.propose(&self.meta, command, noted).await
+                self.propose(ctx, command, noted).await
             }
-            (None, None) => self.audit.propose(&self.meta, command, noted).await,
+            (None, None) => self.propose(ctx, command, noted).await,
         };
         if let StreamLimit::Node(turn) = limit {
             match &created {
@@ -240,6 +244,7 @@ impl Frontend {
     /// Changes single fields, and returns the new configuration, which is then in force.
     pub async fn reconfigure_stream(
         &self,
+        ctx: &RequestContext,
         basin: &BasinName,
         name: &StreamName,
         Named {
@@ -265,10 +270,7 @@ impl Frontend {
         };
         let subject = Subject::stream(basin, name);
         let reply = self
-            .audit
-            .propose(&self.meta, command, |_| {
-                Some((Operation::ReconfigureStream, subject))
-            })
+            .propose(ctx, command, |_| Some((Operation::ReconfigureStream, subject)))
             .await
             .map_err(|error| change_error(&error))?;
         self.refresh(&reply.stream).await?;
@@ -291,7 +293,12 @@ impl Frontend {
 
     /// Marks the stream as deleting. Nothing of it is read or appended after this has returned. Background tasks free
     /// its name later.
-    pub async fn delete_stream(&self, basin: &BasinName, name: &StreamName) -> Result<(), ServiceError> {
+    pub async fn delete_stream(
+        &self,
+        ctx: &RequestContext,
+        basin: &BasinName,
+        name: &StreamName,
+    ) -> Result<(), ServiceError> {
         self.admit()?;
         self.linearize().await?;
         let found = self.look_up(basin, name)?;
@@ -309,8 +316,7 @@ impl Frontend {
         };
         let subject = Subject::stream(basin, name);
         let reply = self
-            .audit
-            .propose(&self.meta, command, |_| Some((Operation::DeleteStream, subject)))
+            .propose(ctx, command, |_| Some((Operation::DeleteStream, subject)))
             .await
             .map_err(|error| change_error(&error))?;
         self.refresh(&reply.stream).await?;

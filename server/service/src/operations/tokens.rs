@@ -15,13 +15,14 @@ use super::types::{ListRequest, Page};
 use super::{Frontend, change_error, read_error};
 use crate::audit::Subject;
 use crate::auth::{NewToken, Secret, now_ms};
+use crate::context::RequestContext;
 
 /// Tokens that a list reads before other requests get the thread.
 const LIST_STEP: usize = 32;
 
 impl Frontend {
     /// Issues the token, and returns its secret, which nobody can learn later.
-    pub async fn issue_token(&self, token: NewToken) -> Result<Secret, ServiceError> {
+    pub async fn issue_token(&self, ctx: &RequestContext, token: NewToken) -> Result<Secret, ServiceError> {
         self.admit()?;
         let now_ms = now_ms(&self.env, &self.clock);
         if token
@@ -49,20 +50,20 @@ impl Frontend {
             now_ms,
             quotas,
         };
-        let issued = self.audit.propose(&self.meta, command, noted).await;
+        let issued = self.propose(ctx, command, noted).await;
         let issued = issued.inspect_err(|error| self.limits.note_failure(LimitKey::Tokens, error));
         issued.map_err(|error| change_error(&error))?;
         self.usage.account_did(Counter::IssueAccessToken);
         Ok(secret)
     }
 
-    /// Valid tokens in byte order of their ids, as they are `seen`. The others leave no trace. Only IDs among `names` are
+    /// Valid tokens in byte order of their ids, as the caller sees them. The others leave no trace. Only IDs among `names` are
     /// read, and none without a request.
     pub async fn list_tokens(
         &self,
+        ctx: &RequestContext,
         request: Option<ListRequest>,
         names: &Names,
-        seen: impl Fn(&AccessTokenRecord) -> Option<AccessTokenInfo>,
     ) -> Result<Page<AccessTokenInfo>, ServiceError> {
         self.admit()?;
         self.linearize().await?;
@@ -82,7 +83,7 @@ impl Frontend {
                 .at_once(|state| state.list_access_tokens(&request.prefix, &request.start_after, LIST_STEP));
             let step = step.map_err(|error| read_error(&error.into()))?;
             let valid = step.items.iter().filter(|token| !token.is_over(now_ms));
-            items.extend(valid.filter_map(&seen));
+            items.extend(valid.filter_map(|token| ctx.caller.sees(token)));
             let has_more = items.len() > limit;
             match step.items.last() {
                 Some(last) if step.has_more && !has_more && names.contain(&last.id) => {
@@ -97,18 +98,14 @@ impl Frontend {
         }
     }
 
-    /// Revokes a token that is `seen`: it fails from now on, here at once and elsewhere within a second.
-    pub async fn revoke_token(
-        &self,
-        id: AccessTokenId,
-        seen: impl Fn(&AccessTokenRecord) -> Option<AccessTokenInfo>,
-    ) -> Result<(), ServiceError> {
+    /// Revokes a token that the caller sees: it fails from now on, here at once and elsewhere within a second.
+    pub async fn revoke_token(&self, ctx: &RequestContext, id: AccessTokenId) -> Result<(), ServiceError> {
         self.admit()?;
         self.linearize().await?;
         let now_ms = now_ms(&self.env, &self.clock);
         let found = self.meta.state().at_once(|state| state.access_token(&id));
         let found = found.map_err(|error| read_error(&error.into()))?;
-        let meant = found.filter(|token| !token.is_over(now_ms) && seen(token).is_some());
+        let meant = found.filter(|token| !token.is_over(now_ms) && ctx.caller.sees(token).is_some());
         let Some(AccessTokenRecord { secret_hash, .. }) = meant else {
             let message = format!("access token {id:?} does not exist");
             return Err(ServiceError::new(ErrorCode::AccessTokenNotFound, message));
@@ -116,7 +113,7 @@ impl Frontend {
         let subject = Subject::access_token(&id);
         let noted = |_: &_| Some((Operation::RevokeAccessToken, subject));
         let command = RevokeToken { id, secret_hash };
-        let revoked = self.audit.propose(&self.meta, command, noted).await;
+        let revoked = self.propose(ctx, command, noted).await;
         revoked.map_err(|error| change_error(&error))?;
         self.usage.account_did(Counter::RevokeAccessToken);
         Ok(())

@@ -99,7 +99,7 @@ async fn take_inputs<P: Protocol>(
         };
         match submitted.await {
             Ok((note, pending)) => room.send(Owed::Ack(note, pending)),
-            Err(error) => return room.send(Owed::Failed(frontend.told(error).into())),
+            Err(error) => return room.send(Owed::Failed(frontend.redact_error(error).into())),
         }
     }
 }
@@ -149,7 +149,7 @@ async fn deliver<P: Protocol>(
             }
             Err(error) => {
                 counted.settled(Instant::now(), false);
-                break Some(frontend.told(error).into());
+                break Some(frontend.redact_error(error).into());
             }
         }
         if chunk.bytes.len() >= ACK_CHUNK_BYTES {

@@ -55,7 +55,7 @@ pub async fn run<E: Encode + 'static>(
             biased;
             () = drained.as_mut() => Some(Err(ServiceError::draining())),
             why = &mut reading.ending => Some(Err(why)),
-            event = next => event.map(|event| event.map_err(|error| frontend.told(error))),
+            event = next => event.map(|event| event.map_err(|error| frontend.redact_error(error))),
         };
         let Some(event) = event else {
             return Ok(None);

@@ -9,7 +9,7 @@ use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
 use millrace_server_node::config::Settings;
 use tokio::time::sleep;
 
-use crate::cell::{Running, decode, eventually, read_request, stream};
+use crate::cell::{Running, decode, eventually, read_once, read_request, stream};
 use crate::in_process::segments::{emptied, files, hasty, objects, settled};
 
 /// Flushes each batch by itself, and packs as soon as there are five segments.
@@ -47,9 +47,7 @@ async fn few(node: &Running, name: &StreamName, start: ReadStart) -> Vec<(u64, u
         },
         ..read_request(start)
     };
-    let batch = node
-        .frontend
-        .read(&node.basin, name, request)
+    let batch = read_once(&node.frontend, &node.basin, name, request)
         .await
         .expect("records");
     let records = decode(batch.parts).into_iter();

@@ -2,7 +2,8 @@
 
 use millrace_raft::command::CloseChannel;
 use millrace_raft::query::ChannelPhase;
-use millrace_server_service::operations::Intent;
+use millrace_server_service::access::{CreateFor, Entrance};
+use millrace_server_service::auth::Auth;
 
 use crate::cell::{Running, stream};
 
@@ -65,9 +66,12 @@ async fn a_stream_configuration_in_a_request_needs_no_channel_owner() {
     for (channel, owned) in owned.iter() {
         node.channels.remove(*channel, owned.epoch);
     }
-    let ensured =
-        node.frontend
-            .create_if_missing(&node.basin, &name, Intent::Append, Default::default(), None);
+    let (head, ()) = http::Request::new(()).into_parts();
+    let access = Entrance::new(node.frontend.clone(), Auth::Open)
+        .authenticate(&head, None)
+        .await
+        .unwrap();
+    let ensured = access.create_if_missing(&node.basin, &name, CreateFor::Append, Default::default());
     ensured.await.unwrap();
     owned
         .values()

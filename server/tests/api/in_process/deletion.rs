@@ -11,7 +11,7 @@ use millrace_server_service::operations::types::{CreateBasin, CreateStream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::cell::{PATIENCE, Running, env, eventually, stream};
+use crate::cell::{PATIENCE, Running, env, eventually, internal, stream};
 
 /// What a request may be told that meets a deletion.
 fn assert_met_deletion<T>(result: Result<T, ServiceError>) {
@@ -97,7 +97,7 @@ async fn a_deletion_that_meets_a_rest_is_finished() {
                         .await
                         .expect("a session, given up at once"),
                 );
-                let deleted = node.frontend.delete_stream(&node.basin, &name);
+                let deleted = node.frontend.delete_stream(internal(), &node.basin, &name);
                 if worker % 2 == 0 {
                     deleted.await.expect("the deletion is taken up");
                 } else {
@@ -125,13 +125,18 @@ async fn a_basin_of_many_streams_goes_while_others_are_served() {
     let served = stream("served");
     node.create(&served).await.expect("a stream");
     let many = BasinName::new("of-many-streams").unwrap();
-    let create_basin = || node.frontend.create_basin(many.clone(), CreateBasin::default());
+    let create_basin = || {
+        node.frontend
+            .create_basin(internal(), many.clone(), CreateBasin::default())
+    };
     create_basin().await.expect("a basin");
     let began = Instant::now();
     futures::stream::iter(0..count)
         .for_each_concurrent(CREATES, |number| {
             let config = CreateStream::default();
-            let created = node.frontend.create_stream(&many, stream(number), config);
+            let created = node
+                .frontend
+                .create_stream(internal(), &many, stream(number), config);
             async { drop(created.await.expect("a new stream")) }
         })
         .await;
@@ -139,7 +144,10 @@ async fn a_basin_of_many_streams_goes_while_others_are_served() {
 
     let before = memory_peak_kib();
     let began = Instant::now();
-    node.frontend.delete_basin(&many).await.expect("taken up");
+    node.frontend
+        .delete_basin(internal(), &many)
+        .await
+        .expect("taken up");
     let (mut appends, mut slowest) = (0, Duration::ZERO);
     // The name is free when everything is gone.
     while create_basin().await.is_err() {

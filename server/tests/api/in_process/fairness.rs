@@ -2,11 +2,10 @@
 
 use bytesize::ByteSize;
 use millrace_api::config::StorageClass;
-use millrace_server_service::cipher::RequestKey;
 use millrace_wal::fault::{Gate, Op, Rule};
 use tokio::time::timeout;
 
-use crate::cell::{PATIENCE, batch_of, stream};
+use crate::cell::{PATIENCE, batch_of, internal, stream};
 use crate::in_process::zones::Zones;
 
 const CHUNK_BYTES: usize = 128 << 10;
@@ -24,9 +23,8 @@ async fn a_quiet_stream_waits_for_one_chunk_of_busy_ones_and_none_overtakes_itse
         let name = stream(name);
         node.create_as(&name, StorageClass::Express).await;
         node.append(&name, &[b"opens it"]).await.unwrap();
-        let key = RequestKey::NONE;
         node.frontend
-            .append_session(&node.basin, &name, &key)
+            .append_session(internal(), &node.basin, &name)
             .await
             .unwrap()
     };

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use millrace_server_service::cipher::RequestKey;
 use tokio::time::sleep;
 
-use crate::cell::{Running, batch_of, env, stream};
+use crate::cell::{Running, batch_of, env, internal, stream};
 
 /// Much more at once than a channel lets wait for a flush.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -48,7 +47,7 @@ async fn appends_of_a_session_that_had_to_wait_keep_their_order() {
         let in_session = async {
             let session = node
                 .frontend
-                .append_session(&node.basin, &name, &RequestKey::NONE)
+                .append_session(internal(), &node.basin, &name)
                 .await
                 .unwrap();
             let mut pending = Vec::new();

@@ -14,7 +14,7 @@ use millrace_wal::fault::{Cut, Fault, Faults, Op, Rule};
 use millrace_wal::{MemoryStore, ReadRange, ZoneStore};
 use tokio::time::timeout;
 
-use crate::cell::{Running, batch_with, eventually, http_get, settings, stream, with_store};
+use crate::cell::{Running, batch_with, eventually, http_get, internal, settings, stream, with_store};
 use crate::in_process::segments::hasty;
 
 /// How long a request that must not be answered is watched.
@@ -119,13 +119,18 @@ async fn a_process_that_does_not_know_of_its_successor_answers_nothing_and_then_
     }
     let (frontend, basin) = (&old.frontend, &old.basin);
     tokio::join!(
-        assert_unanswered("a tail", frontend.check_tail(basin, &open)),
-        assert_unanswered("a dormant tail", frontend.check_tail(basin, &dormant)),
-        assert_unanswered("a missing stream", frontend.check_tail(basin, &later)),
+        assert_unanswered("a tail", frontend.check_tail(internal(), basin, &open)),
+        assert_unanswered("a dormant tail", frontend.check_tail(internal(), basin, &dormant)),
+        assert_unanswered("a missing stream", frontend.check_tail(internal(), basin, &later)),
         assert_unanswered("a read", old.session(&open, None)),
         assert_unanswered(
             "a failed condition",
-            frontend.append(basin, &open, batch_with(|input| input.match_seq_num = Some(0)))
+            frontend.append(
+                internal(),
+                basin,
+                &open,
+                batch_with(|input| input.match_seq_num = Some(0))
+            )
         ),
         assert_unanswered("a configuration", frontend.stream_config(basin, &open)),
         assert_unanswered("a listing", frontend.list_streams(basin, Default::default())),
@@ -188,7 +193,7 @@ async fn a_node_reports_an_outage_of_its_store_and_recovers() {
     let lacks_lease = || node.has_condition("no_lease");
     faults.cut(Cut::Refusing);
     eventually("the lease ends", async || lacks_lease()).await;
-    assert_unanswered("a tail", node.frontend.check_tail(&node.basin, &name)).await;
+    assert_unanswered("a tail", node.frontend.check_tail(internal(), &node.basin, &name)).await;
     faults.heal();
     eventually("the lease is renewed", async || !lacks_lease()).await;
     node.append(&name, &[b"after"]).await.unwrap();

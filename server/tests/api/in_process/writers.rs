@@ -2,10 +2,9 @@
 
 use millrace_server_base::error::ServiceError;
 use millrace_server_channel::message::AppendAck;
-use millrace_server_service::cipher::RequestKey;
 use millrace_server_service::operations::Writer;
 
-use crate::cell::{Running, batch, env, eventually, stream};
+use crate::cell::{Running, batch, env, eventually, internal, stream};
 use crate::in_process::segments::{hasty, settled};
 
 /// Sends inputs `numbers` in a new session of the writer; where each stands.
@@ -17,7 +16,7 @@ async fn send(
 ) -> Result<Vec<AppendAck>, ServiceError> {
     let session = node
         .frontend
-        .resume_writer(&node.basin, &stream(name), writer, &RequestKey::NONE)
+        .resume_writer(internal(), &node.basin, &stream(name), writer)
         .await?;
     let mut pending = Vec::new();
     for number in numbers {
@@ -38,7 +37,7 @@ fn starts(acks: &[AppendAck]) -> Vec<u64> {
 async fn open(node: &Running, name: &str) -> Writer {
     let opened = node
         .frontend
-        .open_writer(&node.basin, &stream(name), &RequestKey::NONE)
+        .open_writer(internal(), &node.basin, &stream(name))
         .await;
     opened.expect("a writer").1
 }

@@ -10,7 +10,7 @@ use millrace_wal::fault::Cut;
 use millrace_wal::{ReadRange, ZoneStore};
 use tokio::time::{sleep, timeout};
 
-use crate::cell::{PATIENCE, Running, eventually, from_start, stream};
+use crate::cell::{PATIENCE, Running, eventually, from_start, read_once, stream};
 use crate::in_process::segments::hasty;
 use crate::in_process::zones::Zones;
 
@@ -231,8 +231,7 @@ async fn an_object_without_a_good_copy_does_not_hold_up_the_repair_of_others() {
     }
     let node = zones.start(zones_alone).await;
     assert!(
-        node.frontend
-            .read(&node.basin, &names[0], from_start())
+        read_once(&node.frontend, &node.basin, &names[0], from_start())
             .await
             .is_err()
     );

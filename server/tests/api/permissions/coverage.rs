@@ -22,7 +22,7 @@ fn rpcs() -> Vec<String> {
     paths
 }
 
-/// The literal paths that the source passes to `Router::route`. A router cannot list its routes.
+/// The literal paths in the source. A router cannot list its routes.
 fn paths_in(source: &Path, paths: &mut BTreeSet<String>) {
     if source.is_dir() {
         for entry in source.read_dir().unwrap() {
@@ -31,10 +31,13 @@ fn paths_in(source: &Path, paths: &mut BTreeSet<String>) {
     } else if !source.ends_with("tests.rs") {
         let text = std::fs::read_to_string(source).unwrap();
         let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
-        for arguments in product.split(".route(").skip(1) {
-            let literal = arguments.trim_start().strip_prefix('"');
-            paths.extend(literal.and_then(|it| it.split('"').next()).map(Into::into));
-        }
+        let literals = product
+            .split("\"/")
+            .skip(1)
+            .filter_map(|rest| rest.split('"').next());
+        let is_route =
+            |path: &&str| !path.starts_with('{') && !path.ends_with(['.', '/']) && !path.is_empty();
+        paths.extend(literals.filter(is_route).map(|path| format!("/{path}")));
     }
 }
 

@@ -10,6 +10,7 @@ use millrace_api::name::{BasinName, InvalidName, StreamName};
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::patience::retry;
 use millrace_server_base::text_file;
+use millrace_server_service::context::RequestContext;
 use millrace_server_service::operations::Frontend;
 use millrace_server_service::operations::types::{CreateBasin, ProvisionOutcome};
 
@@ -74,6 +75,7 @@ impl Declaration {
 
     /// Makes it so. What was done before a failure stays done; applying again goes on.
     pub async fn apply(self, frontend: &Frontend) -> Result<Converged, InitError> {
+        let ctx = RequestContext::internal();
         let mut converged = Converged::default();
         for basin in self.basins {
             if frontend.audit().is_in(&basin.name) {
@@ -87,11 +89,11 @@ impl Declaration {
                 config: basin.config,
                 ..CreateBasin::default()
             };
-            let ensured = || frontend.ensure_basin(basin.name.clone(), request.clone());
+            let ensured = || frontend.ensure_basin(ctx, basin.name.clone(), request.clone());
             let done = retry(ensured).await;
             converged.count(done.map_err(|cause| refused(&basin.name, cause))?.outcome);
             for (name, config) in basin.streams {
-                let ensured = || frontend.ensure_stream(&basin.name, name.clone(), config.clone());
+                let ensured = || frontend.ensure_stream(ctx, &basin.name, name.clone(), config.clone());
                 let done = retry(ensured).await;
                 if done.as_ref().is_err_and(ServiceError::is_importing) {
                     tracing::warn!(

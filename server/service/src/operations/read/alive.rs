@@ -46,7 +46,7 @@ impl ReadSession {
             pending.await.unwrap_or(Err(Refusal::Stopped))
         };
         self.confirming = Some(asked.boxed());
-        self.heartbeat_at = Instant::now() + CONFIRM_TIMEOUT;
+        self.timers.heartbeat_at = Instant::now() + CONFIRM_TIMEOUT;
         None
     }
 
@@ -82,7 +82,7 @@ impl ReadSession {
         &mut self,
         refused: Refusal,
     ) -> Result<Option<ReadEvent>, ServiceError> {
-        match timeout_at(self.heartbeat_at, self.find_owner(refused)).await {
+        match timeout_at(self.timers.heartbeat_at, self.find_owner(refused)).await {
             Ok(found) => found.map(|()| None),
             Err(_) => Ok(Some(self.keep_alive())),
         }
@@ -92,7 +92,7 @@ impl ReadSession {
     pub(super) fn schedule_heartbeat(&mut self) {
         let spread_ms = (HEARTBEAT_MAX - CONFIRM_TIMEOUT - HEARTBEAT_MIN).as_millis();
         let spread_ms = (self.frontend.env.random_u128() % spread_ms) as u64;
-        self.heartbeat_after = HEARTBEAT_MIN + Duration::from_millis(spread_ms);
-        self.heartbeat_at = Instant::now() + self.heartbeat_after;
+        self.timers.heartbeat_after = HEARTBEAT_MIN + Duration::from_millis(spread_ms);
+        self.timers.heartbeat_at = Instant::now() + self.timers.heartbeat_after;
     }
 }

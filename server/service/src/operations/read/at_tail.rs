@@ -12,7 +12,7 @@ use millrace_api::error::ErrorCode;
 use millrace_api::read::Seek;
 use millrace_server_base::error::ServiceError;
 
-use super::{Extent, FirstRecord, ReadSession, Source, sounded};
+use super::{Extent, FirstRecord, Phase, ReadSession, Source};
 use crate::operations::fan_out::encoded::Form;
 use crate::operations::types::ReadEvent;
 
@@ -22,8 +22,7 @@ impl ReadSession {
         self.extent == Extent::Endless
             && self.key.is_none()
             && self.read_limits().is_none()
-            && self.live
-            && !self.ended
+            && self.phase == Phase::Following
             && self.frames.is_empty()
             && !self.source.is_stored()
             && self.search.is_none()
@@ -71,18 +70,16 @@ impl ReadSession {
                 return Poll::Ready(false);
             };
             out.extend(written.chunks.iter().cloned());
-            self.used.streamed(written.batches, written.metered_bytes);
-            self.tally
-                .read(written.at, written.batches, written.metered_bytes);
+            self.meter.add(written.at, written.batches, written.metered_bytes);
             self.look_at(written.view);
             self.wanted = FirstRecord::at(written.end);
             self.seek = Seek::SeqNum(written.end);
             // Time is looked at once for all.
-            self.heartbeat_at = written.at + self.heartbeat_after;
+            self.timers.heartbeat_at = written.at + self.timers.heartbeat_after;
             return Poll::Ready(true);
         }
         // What is said then, the owner has to confirm.
-        ready!(pin!(sounded(self.alarm.as_mut(), self.heartbeat_at)).poll(cx));
+        ready!(pin!(self.timers.sleep_until(self.timers.heartbeat_at)).poll(cx));
         Poll::Ready(false)
     }
 }

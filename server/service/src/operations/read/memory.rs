@@ -97,7 +97,7 @@ impl ReadMemory {
 }
 
 impl Frontend {
-    pub(crate) fn read_memory(&self, client: Client, rendering: Rendering) -> ReadMemory {
+    pub fn read_memory(&self, client: Client, rendering: Rendering) -> ReadMemory {
         ReadMemory {
             lease: self.memory.responses.of(client).lease(),
             rendering,
@@ -195,7 +195,7 @@ impl ReadSession {
         let Some(memory) = &mut self.memory else {
             return true;
         };
-        if self.lacks_memory {
+        if matches!(self.source, Source::NoMemory) {
             return false;
         }
         let (mut count, mut metered_bytes) = (0, 0);
@@ -220,8 +220,7 @@ impl ReadSession {
         }
         memory.lease.shrink(0);
         self.frames = Default::default();
-        (self.source, self.read_without_owner) = (Source::Unknown, 0);
-        self.lacks_memory = true;
+        (self.source, self.read_without_owner) = (Source::NoMemory, 0);
         false
     }
 
@@ -229,9 +228,12 @@ impl ReadSession {
     pub(super) async fn wait_for_memory_or_speak(&mut self) -> Option<ReadEvent> {
         let memory = self.memory.as_mut()?;
         let bytes = memory.lacking;
-        let grown = timeout_at(self.heartbeat_at, memory.lease.grow_or_make_way(bytes)).await;
-        self.lacks_memory = grown.is_err();
-        self.lacks_memory.then(|| self.keep_alive())
+        let grown = timeout_at(self.timers.heartbeat_at, memory.lease.grow_or_make_way(bytes)).await;
+        if grown.is_err() {
+            return Some(self.keep_alive());
+        }
+        self.source = Source::Unknown;
+        None
     }
 }
 

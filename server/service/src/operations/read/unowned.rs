@@ -6,7 +6,7 @@
 use millrace_api::read::Seek;
 use millrace_server_channel::message::ReadView;
 
-use super::{Extent, ReadSession, Source};
+use super::{ReadSession, Source};
 
 impl ReadSession {
     /// Reads on in the segments that this node's metadata name, if they have more for the session than the last time.
@@ -20,8 +20,7 @@ impl ReadSession {
         let (stream, flushed) = (self.resolved.stream, record.tail);
         let has_more = flushed.seq_num > self.wanted.seq_num.max(self.read_without_owner);
         let is_there = record.id == stream && record.deletion.is_none();
-        if self.extent == Extent::OneReply || !matches!(self.seek, Seek::SeqNum(_)) || !is_there || !has_more
-        {
+        if self.extent.is_one_reply() || !matches!(self.seek, Seek::SeqNum(_)) || !is_there || !has_more {
             return false;
         }
         self.read_without_owner = flushed.seq_num;

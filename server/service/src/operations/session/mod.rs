@@ -11,6 +11,7 @@ mod under_way;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,18 +27,19 @@ use self::attempts::{Attempts, Next, NotApplied};
 pub use self::under_way::Writer;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::limits::{Charge, LimitedSession};
-use millrace_server_base::traces::{Caller, Span};
+use millrace_server_base::traces::Span;
 use millrace_server_channel::admission::{Admission, Holder, Permit};
 use millrace_server_channel::message::{AppendAck, Refusal, SessionGate};
 use millrace_server_channel::writers::WriterInput;
 
 use self::under_way::{Failure, Input, Numbering, UnderWay};
 use super::owner::{OWNER_TIMEOUT, Search, is_unowned};
-use super::resolve::{Intent, Resolved};
+use super::resolve::{Intent, Lookup, Resolved};
 use super::{Frontend, refusal_error};
-use crate::audit::{Actor, Audit, Entry};
-use crate::auth::{self, Commands};
-use crate::cipher::{RequestKey, StreamKey};
+use crate::audit::Entry;
+use crate::auth::Commands;
+use crate::cipher::StreamKey;
+use crate::context::RequestContext;
 use crate::traffic::Submitted;
 
 /// A writer of which nothing is under way is renewed before it is used again after this long.
@@ -47,48 +49,33 @@ impl Frontend {
     /// Opens a session on an existing stream, or on one that the basin lets appends create.
     pub async fn append_session(
         self: &Arc<Self>,
+        ctx: &RequestContext,
         basin: &BasinName,
         stream: &StreamName,
-        key: &RequestKey,
     ) -> Result<AppendSession, ServiceError> {
-        self.append_session_as(Intent::Append, basin, stream, key).await
-    }
-
-    /// The same for a caller that may be the stream's importer.
-    pub(crate) async fn append_session_as(
-        self: &Arc<Self>,
-        intent: Intent,
-        basin: &BasinName,
-        stream: &StreamName,
-        key: &RequestKey,
-    ) -> Result<AppendSession, ServiceError> {
+        let lookup = Lookup::new(ctx, basin, stream, Intent::Append);
         if !self.in_cluster {
-            let resolved = self.resolve(basin, stream, intent, Some(key)).await?;
-            return self.session(basin, stream, resolved, Numbering::None, key);
+            let resolved = self.resolve(lookup).await?;
+            return self.session(lookup, resolved, Numbering::None);
         }
-        let (resolved, writer) = self.new_writer(basin, stream, intent, Some(key)).await?;
+        let (resolved, writer) = self.new_writer(lookup).await?;
         let own = Numbering::Own {
             writer,
             opened: Instant::now(),
         };
-        self.session(basin, stream, resolved, own, key)
+        self.session(lookup, resolved, own)
     }
 
     /// Opens a session whose inputs the caller numbers, so that it outlives breaks: see [`Writer`].
     pub async fn open_writer(
         self: &Arc<Self>,
+        ctx: &RequestContext,
         basin: &BasinName,
         stream: &StreamName,
-        key: &RequestKey,
     ) -> Result<(AppendSession, Writer), ServiceError> {
-        let (resolved, writer) = self.new_writer(basin, stream, Intent::Append, Some(key)).await?;
-        let session = self.session(
-            basin,
-            stream,
-            resolved,
-            Numbering::Callers { resumed: false },
-            key,
-        )?;
+        let lookup = Lookup::new(ctx, basin, stream, Intent::Append);
+        let (resolved, writer) = self.new_writer(lookup).await?;
+        let session = self.session(lookup, resolved, Numbering::Callers { resumed: false })?;
         Ok((session, writer))
     }
 
@@ -96,27 +83,22 @@ impl Frontend {
     /// order and under their numbers.
     pub async fn resume_writer(
         self: &Arc<Self>,
+        ctx: &RequestContext,
         basin: &BasinName,
         stream: &StreamName,
         writer: Writer,
-        key: &RequestKey,
     ) -> Result<AppendSession, ServiceError> {
-        let mut asking = self.asking(basin, stream, Intent::Append, Some(key));
+        let lookup = Lookup::new(ctx, basin, stream, Intent::Append);
+        let mut asking = self.asking(lookup);
         let resolved = asking.owner().await?;
         if resolved.stream != writer.stream {
             return Err(ServiceError::WriterUnknown);
         }
-        self.session(basin, stream, resolved, Numbering::Callers { resumed: true }, key)
+        self.session(lookup, resolved, Numbering::Callers { resumed: true })
     }
 
-    async fn new_writer(
-        &self,
-        basin: &BasinName,
-        stream: &StreamName,
-        intent: Intent,
-        key: Option<&RequestKey>,
-    ) -> Result<(Resolved, Writer), ServiceError> {
-        let (resolved, tail) = self.owner_and_tail(basin, stream, intent, key).await?;
+    async fn new_writer(&self, lookup: Lookup<'_>) -> Result<(Resolved, Writer), ServiceError> {
+        let (resolved, tail) = self.owner_and_tail(lookup).await?;
         let writer = Writer {
             // 0 stands for none.
             id: WriterId((self.env.random_u128() as u64).max(1)),
@@ -128,26 +110,24 @@ impl Frontend {
 
     fn session(
         self: &Arc<Self>,
-        basin: &BasinName,
-        stream: &StreamName,
+        Lookup {
+            ctx, basin, stream, ..
+        }: Lookup<'_>,
         resolved: Resolved,
         numbering: Numbering,
-        key: &RequestKey,
     ) -> Result<AppendSession, ServiceError> {
         Ok(AppendSession {
-            caller: parking_lot::Mutex::new(None),
-            who: auth::Caller::anybody(),
-            commands: Commands::ALL,
+            has_traced: AtomicBool::new(false),
+            commands: ctx.caller.commands(basin, stream),
             limited: None,
             shared: Arc::new(Shared {
-                key: key.for_stream(resolved.stream, resolved.cipher)?,
+                key: ctx.key.for_stream(resolved.stream, resolved.cipher)?,
                 frontend: self.clone(),
-                by: Audit::asker(),
+                ctx: ctx.clone(),
                 basin: basin.clone(),
                 name: stream.clone(),
                 stream: resolved.stream,
                 class: self.class_of(&resolved),
-                by_importer: resolved.by_importer,
                 holder: resolved.holder(),
                 admission: self.admission(),
                 under_way: Mutex::new(UnderWay {
@@ -169,9 +149,8 @@ impl Frontend {
 /// submitted.
 pub struct AppendSession {
     shared: Arc<Shared>,
-    /// Until the first input. In memory of its own: few sessions have one.
-    caller: parking_lot::Mutex<Option<Box<Caller>>>,
-    who: auth::Caller,
+    /// Set from the first input on, if the node traces.
+    has_traced: AtomicBool,
     /// Those that it takes.
     commands: Commands,
     /// Set if the node has a limits file.
@@ -188,13 +167,12 @@ pub struct PendingAck {
 
 struct Shared {
     frontend: Arc<Frontend>,
-    /// Who opened the session, for the audit.
-    by: Actor,
+    /// Of the request that opened the session.
+    ctx: RequestContext,
     basin: BasinName,
     name: StreamName,
     stream: StreamId,
     class: StorageClass,
-    by_importer: bool,
     holder: Holder,
     /// Set if the stream is encrypted.
     key: Option<StreamKey>,
@@ -203,15 +181,9 @@ struct Shared {
 }
 
 impl AppendSession {
-    /// The session of a caller who may not append every command, within these limits.
-    pub fn of_caller(self, who: auth::Caller, limited: Option<LimitedSession>) -> Self {
-        let commands = who.commands(&self.shared.basin, &self.shared.name);
-        Self {
-            who,
-            commands,
-            limited,
-            ..self
-        }
+    /// The session, within these limits.
+    pub(crate) fn within(self, limited: Option<LimitedSession>) -> Self {
+        Self { limited, ..self }
     }
 
     /// Waits until the limits allow for the batch, the node stops, or the caller's token is not valid any more.
@@ -223,32 +195,22 @@ impl AppendSession {
         tokio::select! {
             allowed = limited.append(batch, self.shared.admission.timeout) => allowed,
             () = self.shared.frontend.drained() => Err(ServiceError::draining()),
-            why = self.who.ending() => Err(why),
+            why = self.shared.ctx.caller.ending() => Err(why),
         }
     }
 
-    /// The session's first input is a part of its caller's trace. Later ones may have traces of their own: a session may
-    /// last for ever, and a trace may not.
-    pub fn called_by(self, caller: Option<Caller>) -> Self {
-        Self {
-            caller: parking_lot::Mutex::new(caller.map(Box::new)),
-            ..self
-        }
-    }
-
-    /// Begins the span of the next input, if it is to be traced.
+    /// Begins the span of the next input, if it is to be traced. Only the first is part of the caller's trace: a session
+    /// may last forever, and a trace may not.
     fn trace(&self) -> Option<Box<Span>> {
-        let Shared {
-            frontend,
-            basin,
-            name,
-            ..
-        } = &*self.shared;
-        if !frontend.tracer.is_on() {
+        let shared = &self.shared;
+        if !shared.frontend.tracer.is_on() {
             return None;
         }
-        let caller = self.caller.lock().take();
-        frontend.trace("append", caller.map(|caller| *caller), (basin, name))
+        let is_first = !self.has_traced.swap(true, Ordering::Relaxed);
+        let parent = shared.ctx.trace_parent.filter(|_| is_first);
+        shared
+            .frontend
+            .trace("append", parent, (&shared.basin, &shared.name))
     }
 
     /// Waits for room, then hands the batch over. Acks are to be awaited one after the other, in the order of
@@ -295,8 +257,8 @@ impl AppendSession {
     ) -> impl Future<Output = Result<PendingAck, ServiceError>> + Send + '_ {
         async move {
             let shared = &self.shared;
-            let (by, audit) = (&shared.by, &shared.frontend.audit);
-            audit.allow(by, self.commands, &batch, (&shared.basin, &shared.name))?;
+            let (ctx, audit) = (&shared.ctx, &shared.frontend.audit);
+            audit.allow(ctx, self.commands, &batch, (&shared.basin, &shared.name))?;
             let charge = match self.limited.as_ref().filter(|limited| limited.is_limited()) {
                 // In memory of its own: few sessions have limits.
                 Some(limited) => Some(Box::pin(self.wait_for_limits(limited, &batch)).await?),
@@ -311,15 +273,15 @@ impl AppendSession {
                 Some(key) => key.encrypt(&batch, || shared.frontend.env.random_u128()),
                 None => batch,
             };
-            let batch = batch.with_importer(shared.by_importer);
+            let batch = batch.with_importer(ctx.import.is_some());
             let span = self.trace();
             let room = span.as_ref().map(|span| span.part("room"));
             let entry = shared.audited(&batch).await;
             if !batch.commands().is_empty() {
                 // It may have waited for the audit.
-                self.who.check()?;
+                ctx.caller.check()?;
             }
-            let (mut under_way, permit) = shared.lock_with_room(&self.who, &batch).await?;
+            let (mut under_way, permit) = shared.lock_with_room(&batch).await?;
             let number = number.or_else(|| under_way.next_number());
             let bytes = match number {
                 Some(_) => batch.input().clone(),
@@ -363,14 +325,15 @@ impl PendingAck {
 }
 
 impl Shared {
-    fn intent(&self) -> Intent {
-        Intent::Append.or_import(self.by_importer, self.stream)
+    /// For finding the stream again. The key was checked when the session began.
+    fn lookup(&self) -> Lookup<'_> {
+        Lookup::new(&self.ctx, &self.basin, &self.name, Intent::Append).needing_key(false)
     }
 
     /// The audit's entry for one attempt to append the batch.
     async fn audited(&self, batch: &AppendBatch) -> Entry {
         let (audit, names) = (&self.frontend.audit, (&self.basin, &self.name));
-        audit.begin_append(|| self.by.clone(), batch, names).await
+        audit.begin_append(&self.ctx, batch, names).await
     }
 
     /// What becomes of the oldest input.
@@ -424,9 +387,9 @@ impl Shared {
     }
 
     /// Whose room an input takes on its way to the stream's present channel. `by` is `None` if it was admitted before.
-    fn holder(&self, under_way: &UnderWay, by: Option<&auth::Caller>) -> Holder {
+    fn holder(&self, under_way: &UnderWay, by: Option<&RequestContext>) -> Holder {
         Holder {
-            client: by.map(|who| who.client().family()),
+            client: by.map(|ctx| ctx.client().family()),
             owner: under_way.channel.owner(),
             ..self.holder
         }
@@ -436,7 +399,6 @@ impl Shared {
     /// while they wait for room, and acknowledgements need the lock.
     async fn lock_with_room(
         &self,
-        who: &auth::Caller,
         batch: &AppendBatch,
     ) -> Result<(MutexGuard<'_, UnderWay>, Permit), ServiceError> {
         loop {
@@ -448,13 +410,13 @@ impl Shared {
                 // In memory of its own, since it is rare.
                 Box::pin(self.renew(&mut under_way, None)).await?;
             }
-            let holder = self.holder(&under_way, Some(who));
+            let holder = self.holder(&under_way, Some(&self.ctx));
             if let Some(permit) = self.admission.at_once(holder, batch) {
                 return Ok((under_way, permit));
             }
             drop(under_way);
             let permit = self.admission.permit(holder, batch).await?;
-            who.check()?;
+            self.ctx.caller.check()?;
             if planted(Bug::RoomBeforeLock) {
                 return Ok((self.under_way.lock().await, permit));
             }
@@ -468,10 +430,7 @@ impl Shared {
 
     /// Another writer, for a session of which nothing under way can be applied under the present one.
     async fn renew(&self, under_way: &mut UnderWay, oldest: Option<NotApplied>) -> Result<(), ServiceError> {
-        let (resolved, writer) = self
-            .frontend
-            .new_writer(&self.basin, &self.name, self.intent(), None)
-            .await?;
+        let (resolved, writer) = self.frontend.new_writer(self.lookup()).await?;
         if resolved.stream != self.stream {
             return Err(refusal_error(Refusal::NotFound));
         }
@@ -484,11 +443,7 @@ impl Shared {
     /// rest is sent when the inputs before it are acknowledged.
     async fn go_on(&self, under_way: &mut UnderWay, search: &mut Search) -> Result<(), ServiceError> {
         let resolved = loop {
-            match self
-                .frontend
-                .resolve(&self.basin, &self.name, self.intent(), None)
-                .await
-            {
+            match self.frontend.resolve(self.lookup()).await {
                 Ok(resolved) => break resolved,
                 Err(error) if is_unowned(&error) => search.again(&self.frontend, Refusal::Stopped).await?,
                 Err(error) => return Err(error),
@@ -520,7 +475,7 @@ impl Shared {
             None => Form::Clear,
         };
         let batch = AppendBatch::decode_as(form, input.bytes.clone()).expect("it was decoded before");
-        batch.with_importer(self.by_importer)
+        batch.with_importer(self.ctx.import.is_some())
     }
 
     /// Makes another attempt with the input at `index`.

@@ -11,13 +11,13 @@ const SAMPLED: u8 = 1;
 
 /// The span that a request was made in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Caller {
+pub struct TraceParent {
     pub trace: TraceId,
     pub span: SpanId,
     pub sampled: bool,
 }
 
-impl Caller {
+impl TraceParent {
     /// `None` if the request names none, several, or one that is not as [W3C](https://www.w3.org/TR/trace-context/) has
     /// it.
     pub fn of(headers: &HeaderMap) -> Option<Self> {
@@ -60,17 +60,17 @@ mod tests {
     const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
     const SPAN: &str = "b7ad6b7169203331";
 
-    fn of(values: &[&str]) -> Option<Caller> {
+    fn of(values: &[&str]) -> Option<TraceParent> {
         let mut headers = HeaderMap::new();
         for value in values {
             headers.append(TRACEPARENT, value.parse().unwrap());
         }
-        Caller::of(&headers)
+        TraceParent::of(&headers)
     }
 
     #[test]
     fn a_caller_names_its_trace_and_whether_it_is_recorded() {
-        let caller = Caller {
+        let caller = TraceParent {
             trace: TraceId::from(0x0af7_6519_16cd_43dd_8448_eb21_1c80_319c),
             span: SpanId::from(0xb7ad_6b71_6920_3331),
             sampled: true,
@@ -79,7 +79,7 @@ mod tests {
         // Further flags, and what later versions add.
         assert_eq!(of(&[&format!("00-{TRACE}-{SPAN}-03")]), Some(caller));
         assert_eq!(of(&[&format!("01-{TRACE}-{SPAN}-01-more")]), Some(caller));
-        let unrecorded = Caller {
+        let unrecorded = TraceParent {
             sampled: false,
             ..caller
         };

@@ -1,0 +1,94 @@
+//! The routes of the API. Each is declared here and nowhere else.
+
+use axum::Router;
+use axum::http::{Method, Request};
+use axum::routing::{MethodRouter, delete, get, patch, post, put};
+use millrace_api::access::Operation::{self, *};
+use millrace_server_service::traffic::{Action, Protocol};
+
+use super::{App, access_tokens, append, basins, imports, links, locations, metrics, read, streams};
+use crate::web::media::{self, ContentType};
+
+const RECORDS: &str = "/v1/streams/{stream}/records";
+
+/// A route's operation names its requests in the metrics and logs, and must be allowed before a body is read. The service
+/// checks it again, and whatever else the request needs.
+///
+/// Every path is written in full: `Router::nest` would build and parse a new URI for each request.
+#[rustfmt::skip]
+fn table() -> Vec<(&'static str, MethodRouter<App>, Option<Operation>)> {
+    vec![
+        ("/v1/basins",                          get(basins::list),               Some(ListBasins)),
+        ("/v1/basins",                          post(basins::create),            Some(CreateBasin)),
+        ("/v1/basins/{basin}",                  get(basins::config),             Some(GetBasinConfig)),
+        ("/v1/basins/{basin}",                  put(basins::ensure),             Some(CreateBasin)),
+        ("/v1/basins/{basin}",                  patch(basins::reconfigure),      Some(ReconfigureBasin)),
+        ("/v1/basins/{basin}",                  delete(basins::delete),          Some(DeleteBasin)),
+        ("/v1/streams",                         get(streams::list),              Some(ListStreams)),
+        ("/v1/streams",                         post(streams::create),           Some(CreateStream)),
+        ("/v1/streams/{stream}",                get(streams::config),            Some(GetStreamConfig)),
+        ("/v1/streams/{stream}",                put(streams::ensure),            Some(CreateStream)),
+        ("/v1/streams/{stream}",                patch(streams::reconfigure),     Some(ReconfigureStream)),
+        ("/v1/streams/{stream}",                delete(streams::delete),         Some(DeleteStream)),
+        (RECORDS,                               get(read::records),              Some(Read)),
+        (RECORDS,                               post(append::records),           Some(Append)),
+        ("/v1/streams/{stream}/records/tail",   get(read::tail),                 Some(CheckTail)),
+        ("/v1/streams/{stream}/read-links",     post(links::create),             Some(Read)),
+        ("/v1/import",                          get(imports::support),           None),
+        ("/v1/imports",                         get(imports::list),              Some(ListStreams)),
+        ("/v1/basins/{basin}/import",           get(imports::of_basin),          Some(GetBasinConfig)),
+        ("/v1/basins/{basin}/import",           put(imports::set_basin),         Some(ReconfigureBasin)),
+        ("/v1/streams/{stream}/import",         get(imports::of_stream),         Some(ListStreams)),
+        ("/v1/streams/{stream}/import",         put(imports::begin),             Some(CreateStream)),
+        ("/v1/streams/{stream}/import",         delete(imports::abandon),        Some(DeleteStream)),
+        ("/v1/streams/{stream}/import/skip",    post(imports::skip),             Some(CreateStream)),
+        ("/v1/streams/{stream}/import/verified", post(imports::verified),         Some(CreateStream)),
+        ("/v1/streams/{stream}/import/end",     post(imports::end),              Some(CreateStream)),
+        ("/v1/access-tokens",                   get(access_tokens::list),        Some(ListAccessTokens)),
+        ("/v1/access-tokens",                   post(access_tokens::issue),      Some(IssueAccessToken)),
+        ("/v1/access-tokens/{id}",              delete(access_tokens::revoke),   Some(RevokeAccessToken)),
+        ("/v1/metrics",                         get(metrics::account),           Some(AccountMetrics)),
+        ("/v1/metrics/{basin}",                 get(metrics::basin),             Some(BasinMetrics)),
+        ("/v1/metrics/{basin}/{stream}",        get(metrics::stream),            Some(StreamMetrics)),
+        ("/v1/locations",                       get(locations::list),            Some(ListLocations)),
+        ("/v1/locations/default",               get(locations::default),         Some(GetDefaultLocation)),
+        ("/v1/locations/default",               put(locations::set_default),     Some(SetDefaultLocation)),
+    ]
+}
+
+pub(super) fn router(app: &App) -> Router {
+    table()
+        .into_iter()
+        .fold(Router::new(), |router, (path, handler, operation)| {
+            router.route(
+                path,
+                handler.with_state(App {
+                    operation,
+                    ..app.clone()
+                }),
+            )
+        })
+}
+
+/// The labels of an append or a read. The listener needs them before routing, to count sessions, and what a starting node
+/// refuses. `unary` is the protocol of a request that is not a session.
+pub(crate) fn classify<B>(request: &Request<B>, unary: Protocol) -> Option<(Action, Protocol)> {
+    let (prefix, rest) = RECORDS.split_once('{')?;
+    let (_, suffix) = rest.split_once('}')?;
+    let stream = request.uri().path().strip_prefix(prefix)?.strip_suffix(suffix)?;
+    if stream.contains('/') {
+        return None;
+    }
+    Some(match *request.method() {
+        Method::POST => match media::content_type(request.headers()) {
+            ContentType::S2s => (Action::AppendSession, Protocol::S2s),
+            _ => (Action::Unary(Append), unary),
+        },
+        Method::GET | Method::HEAD => match media::read_protocol(request.headers()) {
+            media::Protocol::S2s => (Action::ReadSession, Protocol::S2s),
+            media::Protocol::EventStream => (Action::ReadSession, Protocol::Sse),
+            media::Protocol::Unary(_) => (Action::Unary(Read), unary),
+        },
+        _ => return None,
+    })
+}

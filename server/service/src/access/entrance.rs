@@ -1,0 +1,77 @@
+//! Authentication. It is the only way for a protocol to get an [`Access`], and so to the service.
+
+use std::sync::Arc;
+
+use http::request::Parts;
+use millrace_api::access::Operation;
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::memory::Memory;
+use millrace_server_base::traces::TraceParent;
+
+use super::{Access, User};
+use crate::audit::Subject;
+use crate::auth::{Auth, Caller, Secret};
+use crate::context::RequestContext;
+use crate::operations::Frontend;
+
+#[derive(Clone)]
+pub struct Entrance {
+    pub(super) frontend: Arc<Frontend>,
+    pub auth: Auth,
+}
+
+impl Entrance {
+    pub fn new(frontend: Arc<Frontend>, auth: Auth) -> Self {
+        Self { frontend, auth }
+    }
+
+    pub fn memory(&self) -> &Memory {
+        self.frontend.memory()
+    }
+
+    /// Checks the request's token. `operation` is that of the route, for the metrics and the audit log.
+    pub async fn authenticate(
+        &self,
+        request: &Parts,
+        operation: Option<Operation>,
+    ) -> Result<Access, ServiceError> {
+        let exchange = &RequestContext::of(&request.extensions).exchange;
+        exchange.routed(operation);
+        let caller = self.auth.caller(&request.headers).await.inspect_err(|error| {
+            if Secret::of_request(&request.headers).is_none() {
+                exchange.lacks_token();
+            }
+            self.audit_refusal(request, operation, error);
+        })?;
+        self.access(caller, request)
+    }
+
+    /// Records that a sender without valid credentials was refused.
+    pub(super) fn audit_refusal(&self, request: &Parts, operation: Option<Operation>, error: &ServiceError) {
+        let by = RequestContext::of(&request.extensions).actor();
+        self.frontend
+            .audit
+            .refused(&by, operation, Subject::default, error);
+    }
+
+    /// Completes the context, and counts the request and its connection as the caller's.
+    pub(super) fn access(&self, caller: Caller, request: &Parts) -> Result<Access, ServiceError> {
+        let mut ctx = RequestContext::of(&request.extensions).clone();
+        if let Some(connection) = ctx.connection.take() {
+            connection.set(caller.token_id().cloned().map_or(User::Anybody, User::Token));
+        }
+        if let Some(token) = caller.token_id() {
+            ctx.exchange.made_with(token);
+        }
+        if self.frontend.tracer.is_on() {
+            ctx.trace_parent = TraceParent::of(&request.headers);
+        }
+        ctx.caller = caller;
+        Ok(Access {
+            frontend: self.frontend.clone(),
+            _open: self.memory().open(ctx.client())?,
+            ctx,
+            link_deadline: None,
+        })
+    }
+}

@@ -1,0 +1,94 @@
+//! What every layer needs to know about a request.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, LazyLock};
+
+use http::Extensions;
+use millrace_api::id::StreamId;
+use millrace_server_base::memory::Client;
+use millrace_server_base::traces::TraceParent;
+
+use crate::access::ConnectionUser;
+use crate::audit::Actor;
+use crate::auth::Caller;
+use crate::cipher::RequestKey;
+use crate::traffic::Exchange;
+
+/// The listener creates it and puts it into the request's extensions. [`crate::access`] adds the caller and what the
+/// headers say, and passes it to the operation. Cheap to clone.
+#[derive(Clone)]
+pub struct RequestContext {
+    pub(crate) address: Option<SocketAddr>,
+    /// The fingerprint of an operator's certificate.
+    certificate: Option<Arc<str>>,
+    pub(crate) connection: Option<ConnectionUser>,
+    /// Reports to the metrics, `millrace top` and the access log when the request ends.
+    pub(crate) exchange: Exchange,
+    pub(crate) caller: Caller,
+    pub(crate) trace_parent: Option<TraceParent>,
+    pub(crate) key: RequestKey,
+    /// Set if the caller acts as the importer of this stream.
+    pub(crate) import: Option<StreamId>,
+}
+
+impl RequestContext {
+    /// For the node's own requests, which are not counted and have no sender in the audit log.
+    pub fn internal() -> &'static Self {
+        static INTERNAL: LazyLock<RequestContext> = LazyLock::new(|| RequestContext {
+            address: None,
+            certificate: None,
+            connection: None,
+            exchange: Exchange::default(),
+            caller: Caller::anybody(),
+            trace_parent: None,
+            key: RequestKey::NONE,
+            import: None,
+        });
+        &INTERNAL
+    }
+
+    /// For a request that has arrived on a client's connection.
+    pub fn new(address: SocketAddr, connection: ConnectionUser, exchange: Exchange) -> Self {
+        Self {
+            address: Some(address),
+            connection: Some(connection),
+            exchange,
+            ..Self::internal().clone()
+        }
+    }
+
+    /// For a request that an operator has sent through the cluster port.
+    pub fn of_operator(address: SocketAddr, certificate: Arc<str>) -> Self {
+        Self {
+            address: Some(address),
+            certificate: Some(certificate),
+            ..Self::internal().clone()
+        }
+    }
+
+    /// The context as the listener left it. A request that came through no listener has no address.
+    pub fn of(request: &Extensions) -> &Self {
+        request.get().unwrap_or(Self::internal())
+    }
+
+    pub fn address(&self) -> Option<SocketAddr> {
+        self.address
+    }
+
+    /// Whose share of memory the request takes: that of its token, or else of its address.
+    pub fn client(&self) -> Client {
+        match (self.caller.client(), self.address) {
+            (Client::Local, Some(address)) => Client::of(address.ip()),
+            (client, _) => client,
+        }
+    }
+
+    /// The sender, as the audit log names them.
+    pub(crate) fn actor(&self) -> Actor {
+        Actor {
+            token: self.caller.token_id().cloned(),
+            address: self.address,
+            certificate: self.certificate.as_deref().map(Box::from),
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! The loop of a read session: deliver what is buffered, or wait for the source and act on its answer.
+
+use std::future::pending;
+use std::mem;
+use std::time::Duration;
+
+use futures::StreamExt;
+use millrace_api::error::ErrorCode;
+use millrace_api::read::Seek;
+use millrace_server_base::error::ServiceError;
+use millrace_server_channel::message::{ReadReply, Refusal};
+use millrace_wal::Frame;
+use tokio::time::{Instant, sleep};
+
+use super::{Phase, ReadSession, Setbacks, Source, storage};
+use crate::operations::owner::{OWNER_TIMEOUT, Search, is_unowned};
+use crate::operations::refusal_error;
+use crate::operations::resolve::{Intent, Lookup};
+use crate::operations::stored::Unread;
+use crate::operations::types::{ReadEvent, RecordBatch};
+
+/// So often in a row records may not be where they were said to be: they were flushed, merged or dropped meanwhile.
+const MOVES_MAX: u32 = 10;
+/// How long a session tries to go on while the store does not answer.
+const STORE_PATIENCE: Duration = OWNER_TIMEOUT;
+/// Before it asks anew where its records are. Others ask too.
+const STORE_PAUSE: Duration = Duration::from_millis(500);
+
+/// The result of one turn of the loop. Without an event it goes on, unless the phase is [`Phase::Ended`].
+type Turn = Result<Option<ReadEvent>, ServiceError>;
+
+enum Step {
+    Reply(Result<ReadReply, Refusal>),
+    Stored(Option<Result<Vec<Frame>, Unread>>),
+    Confirmed(Result<ReadReply, Refusal>),
+    /// The client has heard nothing for a while.
+    Due,
+    WaitOver,
+}
+
+impl ReadSession {
+    /// The next thing to say; `None` at a clean end.
+    ///
+    /// Cancel safe: what was not returned is returned by the next call.
+    pub async fn next(&mut self) -> Option<Result<ReadEvent, ServiceError>> {
+        if let Some(limited) = self.read_limits() {
+            Box::pin(limited.read()).await;
+        }
+        let event = loop {
+            if self.phase == Phase::Ended {
+                break None;
+            }
+            if let Some(event) = self.advance().await.transpose() {
+                break Some(event);
+            }
+        };
+        if matches!(event, Some(Err(_))) {
+            self.phase = Phase::Ended;
+        }
+        if let Some(span) = self.until_first.take() {
+            // What is fetched ahead is for later events.
+            if let Some(trace) = self.trace.take() {
+                trace.close();
+            }
+            span.answered(event.as_ref().and_then(|event| event.as_ref().err()));
+        }
+        event
+    }
+
+    async fn advance(&mut self) -> Turn {
+        if !self.remaining.is_exhausted() && !self.reserve() {
+            // Boxed, since it is rare.
+            return Ok(Box::pin(self.wait_for_memory_or_speak()).await);
+        }
+        if let Some(batch) = self.cut()? {
+            return Ok(Some(self.deliver(batch)));
+        }
+        if self.remaining.is_exhausted() {
+            self.phase = Phase::Ended;
+            return Ok(None);
+        }
+        if self.is_about_to_fetch() {
+            return Ok(Some(self.keep_alive()));
+        }
+        match self.step().await {
+            Step::Reply(Ok(reply)) => return Ok(self.on_reply(reply)),
+            Step::Reply(Err(refusal)) => return self.on_refusal(refusal).await,
+            Step::Stored(Some(Ok(frames))) => {
+                self.setbacks = Setbacks::default();
+                self.frames.extend(frames);
+            }
+            Step::Stored(Some(Err(unread))) => return self.on_failed_fetch(unread).await,
+            Step::Stored(None) => {
+                self.release_fetch();
+                if let Source::Stored(stored) = mem::replace(&mut self.source, Source::Unknown) {
+                    self.seek = Seek::SeqNum(self.wanted.seq_num.max(stored.end));
+                }
+            }
+            Step::Confirmed(reply) => {
+                self.confirming = None;
+                return Ok(Some(self.confirmed(reply)));
+            }
+            Step::Due => return Ok(self.due()),
+            Step::WaitOver => self.phase = Phase::Ended,
+        }
+        Ok(None)
+    }
+
+    fn deliver(&mut self, batch: RecordBatch) -> ReadEvent {
+        if !self.extent.is_one_reply() {
+            self.meter.add(Instant::now(), 1, batch.metered_bytes);
+        }
+        if let Some(limited) = self.read_limits() {
+            limited.has_read(batch.metered_bytes);
+        }
+        self.timers.silent_since = None;
+        self.schedule_heartbeat();
+        ReadEvent::Batch(batch)
+    }
+
+    fn on_reply(&mut self, reply: ReadReply) -> Option<ReadEvent> {
+        (self.source, self.confirming, self.search) = (Source::Unknown, None, None);
+        self.look_at(reply.view());
+        match reply {
+            ReadReply::AtTail { view } if self.phase.follows() => {
+                self.phase = Phase::Following;
+                // It may wait for long, and is empty.
+                self.frames.shrink_to_fit();
+                return Some(self.at_tail(view));
+            }
+            ReadReply::AtTail { .. } => self.phase = Phase::Ended,
+            reply => self.take(reply, self.seek),
+        }
+        None
+    }
+
+    async fn on_refusal(&mut self, refusal: Refusal) -> Turn {
+        (self.source, self.confirming) = (Source::Unknown, None);
+        if self.frontend.draining() {
+            Err(ServiceError::draining())
+        } else if !refusal.is_elsewhere() {
+            Err(refusal_error(refusal))
+        } else if self.read_on_without_owner() {
+            Ok(None)
+        } else {
+            self.find_owner_or_speak(refusal).await
+        }
+    }
+
+    async fn on_failed_fetch(&mut self, unread: Unread) -> Turn {
+        let unavailable = |why: &str| Err(ServiceError::new(ErrorCode::Unavailable, why));
+        match unread {
+            Unread::Failed(why) => Err(storage(&why)),
+            Unread::Behind => {
+                unavailable("this node's metadata is too far behind; retry or use another node")
+            }
+            Unread::Untold => {
+                unavailable("the stream's owner has not confirmed the removal of old records yet; retry")
+            }
+            Unread::Unanswered(why) => {
+                (self.source, self.read_without_owner) = (Source::Unknown, 0);
+                let since = *self.setbacks.unanswered_since.get_or_insert_with(Instant::now);
+                if self.extent.is_one_reply() || since.elapsed() >= STORE_PATIENCE {
+                    return Err(storage(&why));
+                }
+                sleep(STORE_PAUSE).await;
+                Ok(None)
+            }
+            Unread::Moved => {
+                self.source = Source::Unknown;
+                self.setbacks.moved += 1;
+                if self.setbacks.moved > MOVES_MAX {
+                    return Err(storage(
+                        &"records were not found at the location given by the metadata",
+                    ));
+                }
+                self.find_owner_or_speak(Refusal::NotHere { applied: 0 }).await
+            }
+        }
+    }
+
+    /// Another look for who serves the stream; the session goes on there where it stands. Cancel safe: what was not
+    /// found is looked for by the next call.
+    pub(super) async fn find_owner(&mut self, refused: Refusal) -> Result<(), ServiceError> {
+        let search = self.search.get_or_insert_with(|| Search::new(OWNER_TIMEOUT));
+        search.again(&self.frontend, refused).await?;
+        let (basin, stream) = &self.names;
+        let lookup = Lookup::new(&self.ctx, basin, stream, Intent::Read).needing_key(false);
+        match self.frontend.resolve_settled(lookup).await {
+            Ok(resolved) if resolved.stream == self.resolved.stream => self.resolved = resolved,
+            Ok(_) => return Err(refusal_error(Refusal::NotFound)),
+            // Asked again through the former owner, who will refuse again.
+            Err(error) if is_unowned(&error) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Waits for the next thing that happens to a session with nothing buffered.
+    async fn step(&mut self) -> Step {
+        if let Source::Unknown = self.source {
+            if let Some(dormant) = self.idle() {
+                return Step::Reply(Ok(dormant.answer(self.seek)));
+            }
+            // A new owner says first whether there is anything.
+            let wait = self.phase == Phase::Following && self.search.is_none();
+            if wait && !self.is_owed() {
+                // The next record may be long in coming.
+                self.release_fetch();
+            }
+            self.source = Source::Asked(self.ask(self.seek, wait).await);
+        }
+        let is_waiting = match self.phase {
+            Phase::Following => !self.is_owed(),
+            Phase::Finishing => true,
+            Phase::UpToTail | Phase::CatchingUp | Phase::Ended => false,
+        };
+        let wait_over = self
+            .timers
+            .wait
+            .filter(|_| is_waiting && !self.source.is_stored())
+            .map(|wait| *self.timers.silent_since.get_or_insert_with(Instant::now) + wait);
+        let alarm_at = wait_over.map_or(self.timers.heartbeat_at, |over| {
+            over.min(self.timers.heartbeat_at)
+        });
+        let progress = async {
+            match &mut self.source {
+                Source::Stored(stored) => Step::Stored(stored.frames.next().await),
+                Source::Asked(asked) => Step::Reply(asked.await),
+                Source::Unknown | Source::NoMemory => unreachable!("it has memory, and has asked above"),
+            }
+        };
+        let confirmed = async {
+            match &mut self.confirming {
+                Some(confirming) => confirming.await,
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            step = progress => step,
+            reply = confirmed => Step::Confirmed(reply),
+            () = self.timers.sleep_until(alarm_at) => match wait_over {
+                Some(over) if over <= alarm_at => Step::WaitOver,
+                _ => Step::Due,
+            },
+        }
+    }
+}

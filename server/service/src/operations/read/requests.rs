@@ -1,0 +1,185 @@
+//! The operations that read: one reply, a session, and the tail.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use millrace_api::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, UNARY_WAIT_MAX};
+use millrace_api::name::{BasinName, StreamName};
+use millrace_api::position::StreamPosition;
+use millrace_api::read::ReadRequest;
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::limits::Limited;
+use millrace_server_base::traces::Span;
+use millrace_server_base::usage::OfBasin;
+use millrace_server_base::usage::counter::Counter;
+
+use super::memory::start_again;
+use super::{Extent, Failed, ReadMemory, ReadSession};
+use crate::context::RequestContext;
+use crate::operations::Frontend;
+use crate::operations::resolve::{Intent, Lookup, Resolved};
+use crate::operations::types::{ReadEvent, RecordBatch};
+use crate::traffic::Tally;
+
+impl Frontend {
+    /// Durable records from the start asked for, as many as the limits allow; empty when all in range are gone, or
+    /// when nothing came within the wait. Reserves `memory` for their response.
+    pub async fn read(
+        self: &Arc<Self>,
+        ctx: &RequestContext,
+        basin: &BasinName,
+        stream: &StreamName,
+        mut request: ReadRequest,
+        limited: Option<&Limited>,
+        memory: &mut ReadMemory,
+    ) -> Result<RecordBatch, ServiceError> {
+        limited.map_or(Ok(()), Limited::may_read)?;
+        let lookup = Lookup::new(ctx, basin, stream, Intent::Read);
+        let span = self.trace("read", ctx.trace_parent, (basin, stream));
+        let attempts = async {
+            loop {
+                let (batch, used) = self
+                    .collect_batch(lookup, span.as_deref(), request, memory)
+                    .await?;
+                if memory.try_reserve(batch.count, batch.metered_bytes) {
+                    limited.map_or(Ok(()), |limited| limited.reply(batch.metered_bytes))?;
+                    used.read(batch.metered_bytes);
+                    return Ok(batch);
+                }
+                let first = batch.end_seq() - batch.count as u64;
+                // No budget covers these records.
+                drop((batch, used));
+                (request.start, request.wait) = (start_again(request.start, request.clamp, first), None);
+                Box::pin(self.wait_for_memory(&ctx.caller, memory, request.limits)).await?;
+            }
+        };
+        let answer = attempts.await;
+        if let Some(span) = span {
+            span.answered(answer.as_ref().err());
+        }
+        answer
+    }
+
+    /// Begins a session: records from the start asked for, then, unless limits forbid it, what is appended. Its trace
+    /// ends with the first event.
+    pub async fn read_session(
+        self: &Arc<Self>,
+        ctx: &RequestContext,
+        basin: &BasinName,
+        stream: &StreamName,
+        request: ReadRequest,
+    ) -> Result<ReadSession, ServiceError> {
+        let lookup = Lookup::new(ctx, basin, stream, Intent::Read);
+        let span = self.trace("read", ctx.trace_parent, (basin, stream));
+        match self.start_reading(lookup, span.as_deref(), request).await {
+            Ok(mut session) => {
+                (session.until_first, session.meter.tally) = (span, Tally::new(ctx.exchange.clone()));
+                Ok(session)
+            }
+            Err(error) => {
+                if let Some(span) = span {
+                    span.answered(Some(&error));
+                }
+                Err(error)
+            }
+        }
+    }
+
+    /// The durable tail: everything acknowledged before the call is below it.
+    pub async fn check_tail(
+        &self,
+        ctx: &RequestContext,
+        basin: &BasinName,
+        stream: &StreamName,
+    ) -> Result<StreamPosition, ServiceError> {
+        let lookup = Lookup::new(ctx, basin, stream, Intent::Read).needing_key(false);
+        let (_resolved, tail) = self.owner_and_tail(lookup).await?;
+        self.usage.basin_did(basin, Counter::CheckTail);
+        Ok(tail)
+    }
+
+    /// The channel that serves the stream and the durable tail, as one linearizable read.
+    pub(in crate::operations) async fn owner_and_tail(
+        &self,
+        lookup: Lookup<'_>,
+    ) -> Result<(Resolved, StreamPosition), ServiceError> {
+        let mut asking = self.asking(lookup);
+        loop {
+            let resolved = asking.owner().await?;
+            let tail = match resolved.dormant {
+                Some(dormant) => Ok(dormant.tail),
+                None => resolved.channel.check_tail(resolved.stream).await,
+            };
+            match tail {
+                Ok(tail) => return Ok((resolved, tail)),
+                Err(refused) => asking.refused(refused).await?,
+            }
+        }
+    }
+
+    /// Runs a session for the length of one batch.
+    async fn collect_batch(
+        self: &Arc<Self>,
+        lookup: Lookup<'_>,
+        span: Option<&Span>,
+        mut request: ReadRequest,
+        memory: &mut ReadMemory,
+    ) -> Result<(RecordBatch, OfBasin), ServiceError> {
+        let at_most = |limit: Option<usize>, max: usize| Some(limit.unwrap_or(max).min(max));
+        request.limits.count = at_most(request.limits.count, BATCH_RECORDS_MAX);
+        request.limits.bytes = at_most(request.limits.bytes, BATCH_METERED_BYTES_MAX);
+        request.wait = request.wait.map(|wait| wait.min(UNARY_WAIT_MAX));
+        let mut session = self.start_reading(lookup, span, request).await?;
+        session.extent = Extent::OneReply {
+            may_fetch: !memory.counts_fetches(),
+        };
+        let mut drained = pin!(self.drained());
+        let mut all = RecordBatch::default();
+        loop {
+            let event = tokio::select! {
+                biased;
+                event = session.next() => event,
+                () = drained.as_mut() => return Err(ServiceError::draining()),
+            };
+            let Some(event) = event else { break };
+            match event? {
+                ReadEvent::Batch(batch) => {
+                    if !all.extend(batch) {
+                        // What lay between was trimmed meanwhile: no state of the stream has both sides.
+                        break;
+                    }
+                    // More that is there already, but nothing that has to be waited for.
+                    session.phase = session.phase.without_following();
+                }
+                ReadEvent::KeepAlive { .. } if session.is_about_to_fetch() => {
+                    self.reserve_fetch(&lookup.ctx.caller, memory).await?;
+                    session.extent = Extent::OneReply { may_fetch: true };
+                }
+                ReadEvent::Heartbeat { .. } | ReadEvent::KeepAlive { .. } => {}
+            }
+        }
+        let tail = session.view.map(|view| view.tail);
+        all.tail = tail.filter(|tail| all.count == 0 || all.end_seq() == tail.seq_num);
+        Ok((all, session.meter.used))
+    }
+
+    /// Finds the stream's owner and the first record.
+    async fn start_reading(
+        self: &Arc<Self>,
+        lookup: Lookup<'_>,
+        span: Option<&Span>,
+        request: ReadRequest,
+    ) -> Result<ReadSession, ServiceError> {
+        let trace = span.map(Span::below);
+        let mut asking = self.asking(lookup);
+        loop {
+            let resolved = asking.owner().await?;
+            let mut session = ReadSession::new(self.clone(), lookup, resolved, &request, trace.clone())?;
+            match session.start(&request).await {
+                Ok(()) => return Ok(session),
+                Err(Failed::Refused(refused)) => asking.refused(refused).await?,
+                Err(Failed::Service(error)) => return Err(error),
+            }
+        }
+    }
+}
