@@ -112,7 +112,7 @@ pub(super) fn explain(error: &Error) -> StoreError {
     }
     let is_full = |code| status(&message) == Some(507) || FULL.contains(&code);
     if error_code(&message).is_some_and(is_full) && !matches!(status(&message), Some(429 | 502 | 503)) {
-        return StoreError::full(&message);
+        return StoreError::Full(message);
     }
     if says(&DELETE_DENIED) {
         return StoreError::Denied(message);
@@ -129,7 +129,7 @@ pub(super) fn explain(error: &Error) -> StoreError {
     if !says(&OUT_OF_DATE)
         && let Some((_, remedy)) = MISCONFIGURED.iter().find(|(signs, _)| says(signs))
     {
-        return StoreError::misconfigured(&format!("{remedy} ({message})"));
+        return StoreError::Misconfigured(format!("{remedy} ({message})"));
     }
     match error {
         Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => StoreError::Denied(message),

@@ -319,8 +319,8 @@ mod tests {
         ];
         for (error, expected) in [
             (StoreError::Retry("busy".into()), [1, ATTEMPTS, 100, 100, 100]),
-            (StoreError::full("no space"), [1, 2, 100, 100, 100]),
-            (StoreError::misconfigured("certificate"), [1, 2, 2, 2, 100]),
+            (StoreError::Full("no space".into()), [1, 2, 100, 100, 100]),
+            (StoreError::Misconfigured("certificate".into()), [1, 2, 2, 2, 100]),
             (StoreError::Denied("wrong key".into()), [1, 2, 2, 2, 100]),
             (StoreError::Invalid("no bucket".into()), [1, 2, 2, 2, 100]),
             (StoreError::Corrupt("sync failed".into()), [1, 2, 2, 2, 2]),

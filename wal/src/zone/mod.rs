@@ -92,6 +92,13 @@ pub enum StoreError {
     /// Ask again. A create or delete that ended like this may have taken effect, or may yet.
     #[error("store unavailable: {0}")]
     Retry(String),
+    /// Like `Retry`, but the store has no space left, or has reached a quota.
+    #[error("store unavailable: out of space: {0}")]
+    Full(String),
+    /// Like `Retry`, but requests fail until the setup changes, as with an untrusted certificate. A starting node gives up.
+    /// A running node retries, because its store did work and may be fixed at any time.
+    #[error("store unavailable: configuration error: {0}")]
+    Misconfigured(String),
     /// The request can never work: a bad key, a missing bucket, a store that cannot do conditional creates.
     #[error("invalid request to the store: {0}")]
     Invalid(String),
@@ -103,41 +110,23 @@ pub enum StoreError {
     Corrupt(String),
 }
 
-/// How the text of a [misconfiguration](StoreError::is_misconfigured) starts.
-const MISCONFIGURED: &str = "configuration error: ";
-/// How the text starts if the store [is full](StoreError::is_full).
-const FULL: &str = "out of space: ";
-
 impl StoreError {
-    /// See [`Self::is_misconfigured`].
-    pub(crate) fn misconfigured(why: &str) -> Self {
-        Self::Retry(format!("{MISCONFIGURED}{why}"))
-    }
-
-    /// Whether the request fails until somebody changes the setup, as with an untrusted certificate. That ends a start.
-    /// A running node retries, because its store did work and may be put right at any time.
     pub fn is_misconfigured(&self) -> bool {
-        matches!(self, Self::Retry(why) if why.starts_with(MISCONFIGURED))
+        matches!(self, Self::Misconfigured(_))
     }
 
-    /// See [`Self::is_full`].
-    pub fn full(why: &str) -> Self {
-        Self::Retry(format!("{FULL}{why}"))
-    }
-
-    /// Whether the store has no space left, or has reached a quota.
     pub fn is_full(&self) -> bool {
-        matches!(self, Self::Retry(why) if why.starts_with(FULL))
+        matches!(self, Self::Full(_))
     }
 
     /// Whether asking again without changing anything may help.
     pub fn retryable(&self) -> bool {
-        matches!(self, Self::Retry(_))
+        matches!(self, Self::Retry(_) | Self::Full(_) | Self::Misconfigured(_))
     }
 
     /// Whether a create or delete that failed like this may still have taken effect.
     pub fn may_have_happened(&self) -> bool {
-        matches!(self, Self::Retry(_) | Self::Corrupt(_))
+        self.retryable() || matches!(self, Self::Corrupt(_))
     }
 }
 

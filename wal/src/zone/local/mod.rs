@@ -497,9 +497,9 @@ pub(super) fn explain(what: &dyn std::fmt::Display, error: io::Error) -> StoreEr
         Some(Errno::ACCESS | Errno::PERM | Errno::ROFS) => StoreError::Denied(message),
         Some(Errno::NOTDIR | Errno::ISDIR | Errno::NAMETOOLONG | Errno::LOOP) => StoreError::Invalid(message),
         Some(Errno::IO) => StoreError::Corrupt(message),
-        Some(Errno::NOSPC | Errno::DQUOT) => StoreError::full(&message),
+        Some(Errno::NOSPC | Errno::DQUOT) => StoreError::Full(message),
         Some(Errno::OPNOTSUPP | Errno::NOSYS) => {
-            StoreError::misconfigured(&format!("{message}; use another file system"))
+            StoreError::Misconfigured(format!("{message}; use another file system"))
         }
         _ => StoreError::Retry(message),
     }
@@ -514,7 +514,7 @@ fn no_hard_links(root: &Path, error: Errno) -> StoreError {
     );
     match error {
         Errno::PERM => StoreError::Denied(message),
-        _ => StoreError::misconfigured(&message),
+        _ => StoreError::Misconfigured(message),
     }
 }
 

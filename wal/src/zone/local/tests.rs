@@ -133,7 +133,7 @@ fn a_file_system_without_hard_links_ends_a_start() {
         assert!(error.to_string().contains("hard links"), "{error}");
     }
     let full = explain(&"key", Errno::NOSPC.into());
-    assert!(full.retryable() && full.is_full());
+    assert!(full.retryable() && full.may_have_happened() && full.is_full());
 }
 
 #[test]
