@@ -8,7 +8,8 @@ use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::printable;
 use millrace_api::scan::ScanError;
 
-const IMPORTING: &str = "the stream or its basin is being imported; retry once `millrace copy` has finished or abandoned the import";
+/// The message that clients get for [`ServiceError::Importing`].
+pub const IMPORTING_MESSAGE: &str = "the stream or its basin is being imported; retry once `millrace copy` has finished or abandoned the import";
 
 /// The error of a request. Its [`ErrorCode`] says whether the request may have been applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -19,6 +20,10 @@ pub enum ServiceError {
         message: String,
         retry_after: Option<Duration>,
     },
+    /// Only the importer may use the stream. That can last for hours, so a node does not wait for it to pass. The code
+    /// `hot_server` promises that nothing was applied, which `unavailable` does not.
+    #[error("{}: {}", ErrorCode::HotServer, IMPORTING_MESSAGE)]
+    Importing,
     /// 412. Judged against durable state; nothing was applied.
     #[error("fencing token mismatch: the current token is {actual:?}")]
     FencingTokenMismatch { actual: FencingToken },
@@ -60,24 +65,33 @@ impl ServiceError {
         Self::new(ErrorCode::ServerDraining, "this node is stopping")
     }
 
-    /// The error for everybody but the importer. Its code promises that nothing was applied, which `unavailable` does not.
-    pub fn importing() -> Self {
-        Self::Code {
-            code: ErrorCode::HotServer,
-            message: IMPORTING.into(),
-            retry_after: Some(Duration::from_secs(1)),
+    pub fn is_importing(&self) -> bool {
+        matches!(self, Self::Importing)
+    }
+
+    /// `None` for errors that the table of codes does not describe.
+    pub fn code(&self) -> Option<ErrorCode> {
+        match self {
+            Self::Code { code, .. } => Some(*code),
+            Self::Importing => Some(ErrorCode::HotServer),
+            _ => None,
         }
     }
 
-    /// Whether this is [`ServiceError::importing`]. That can last for hours, so a node does not wait for it to pass.
-    pub fn is_importing(&self) -> bool {
-        matches!(self, Self::Code { message, .. } if message == IMPORTING)
+    /// How long the client should wait before it retries.
+    pub fn retry_after(&self) -> Option<Duration> {
+        match self {
+            Self::Code { retry_after, .. } => *retry_after,
+            Self::Importing => Some(Duration::from_secs(1)),
+            _ => None,
+        }
     }
 
     /// One word for the kind of error, without anything that only its client may know.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Code { code, .. } => code.as_str(),
+            Self::Importing => ErrorCode::HotServer.as_str(),
             Self::FencingTokenMismatch { .. } => "fencing_token_mismatch",
             Self::SeqNumMismatch { .. } => "seq_num_mismatch",
             Self::WriterUnknown => "writer_unknown",
@@ -89,6 +103,7 @@ impl ServiceError {
     pub fn may_have_happened(&self) -> bool {
         match self {
             Self::Code { code, .. } => code.may_have_happened(),
+            Self::Importing => ErrorCode::HotServer.may_have_happened(),
             Self::WriterUnknown => true,
             Self::FencingTokenMismatch { .. } | Self::SeqNumMismatch { .. } | Self::ReadPastTail { .. } => {
                 false
@@ -100,6 +115,7 @@ impl ServiceError {
     pub fn status(&self) -> u16 {
         match self {
             Self::Code { code, .. } => code.status(),
+            Self::Importing => ErrorCode::HotServer.status(),
             Self::WriterUnknown => ErrorCode::Other.status(),
             Self::FencingTokenMismatch { .. } | Self::SeqNumMismatch { .. } => 412,
             Self::ReadPastTail { .. } => 416,

@@ -24,9 +24,8 @@ impl MayPass for MetaError {
 
 impl MayPass for ServiceError {
     fn may_pass(&self) -> bool {
-        // What a disk says does not pass. An import ends only once the node serves.
+        // What a disk says does not pass. Nor does `Importing`: an import ends only once the node serves.
         matches!(self, Self::Code { code, .. } if code.retryable() && *code != ErrorCode::Storage)
-            && !self.is_importing()
     }
 }
 

@@ -6,7 +6,7 @@ use millrace_api::grpc::error_detail::Reason;
 use millrace_api::grpc::{ErrorDetail, InvalidMessage, encode_status_details};
 use tonic::{Code, Status};
 
-use crate::error::ServiceError;
+use crate::error::{IMPORTING_MESSAGE, ServiceError};
 
 /// The status of a failed call.
 pub fn status(error: &ServiceError) -> Status {
@@ -25,6 +25,7 @@ pub fn not_applied(error: &ServiceError) -> Status {
 fn with_detail(error: &ServiceError, detail: &ErrorDetail) -> Status {
     let (code, message) = match error {
         ServiceError::Code { code, message, .. } => (grpc_code(*code), message.clone()),
+        ServiceError::Importing => (grpc_code(ErrorCode::HotServer), IMPORTING_MESSAGE.to_owned()),
         ServiceError::FencingTokenMismatch { .. } | ServiceError::SeqNumMismatch { .. } => {
             (Code::FailedPrecondition, error.to_string())
         }
@@ -69,16 +70,17 @@ fn detail(error: &ServiceError) -> ErrorDetail {
         reason: Some(reason),
         ..ErrorDetail::default()
     };
+    let retry_after = error.retry_after();
+    let coded = |code: ErrorCode| ErrorDetail {
+        code: code.as_str().to_owned(),
+        retryable: code.retryable(),
+        may_have_happened: code.may_have_happened(),
+        retry_after_ms: retry_after.map(|after| u64::try_from(after.as_millis()).unwrap_or(u64::MAX)),
+        reason: None,
+    };
     match error {
-        ServiceError::Code {
-            code, retry_after, ..
-        } => ErrorDetail {
-            code: code.as_str().to_owned(),
-            retryable: code.retryable(),
-            may_have_happened: code.may_have_happened(),
-            retry_after_ms: retry_after.map(|after| u64::try_from(after.as_millis()).unwrap_or(u64::MAX)),
-            reason: None,
-        },
+        ServiceError::Code { code, .. } => coded(*code),
+        ServiceError::Importing => coded(ErrorCode::HotServer),
         ServiceError::FencingTokenMismatch { actual } => {
             reason(Reason::FencingTokenMismatch(actual.as_str().to_owned()))
         }
@@ -158,6 +160,19 @@ mod tests {
                 assert!(code.retryable(), "clients retry {code} by themselves");
             }
         }
+    }
+
+    #[test]
+    fn an_import_looks_like_hot_server_to_clients() {
+        let coded = ServiceError::Code {
+            code: ErrorCode::HotServer,
+            message: IMPORTING_MESSAGE.into(),
+            retry_after: Some(Duration::from_secs(1)),
+        };
+        let importing = ServiceError::Importing;
+        assert_eq!(status(&importing).details(), status(&coded).details());
+        let view = |it: &ServiceError| (it.to_string(), it.kind(), it.status(), it.may_have_happened());
+        assert_eq!(view(&importing), view(&coded));
     }
 
     #[test]
