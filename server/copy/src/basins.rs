@@ -93,9 +93,8 @@ pub async fn differs(copier: &Copier, basin: &Basin) -> Result<bool> {
             basin: basin.created_at,
             stream: stream.created_at,
         });
-        if origin
-            .is_some_and(|origin| !matches!(decide::find(origin, pair.target.as_ref()), Found::Foreign(_)))
-        {
+        let found = origin.map(|origin| decide::find(origin, pair.target.as_ref()));
+        if !matches!(found, None | Some(Found::Foreign(_) | Found::OtherSource)) {
             return Ok(true);
         }
     }

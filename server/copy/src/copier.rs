@@ -152,7 +152,7 @@ async fn greet(endpoint: &Endpoint) -> anyhow::Result<()> {
         .fetch(endpoint.account(Method::GET, "basins?limit=1"))
         .await
     {
-        Err(Error::Temporary(why)) if why.contains("certificate") => {
+        Err(Error::Certificate(why)) => {
             let flag = endpoint.side.flag();
             bail!("{why}; to trust a private CA, pass {flag}-ca")
         }

@@ -41,6 +41,8 @@ pub enum Found {
     },
     /// An unfinished copy of an earlier stream of this name.
     Earlier(ImportId),
+    /// An unfinished copy from another source, or from an earlier basin of this name.
+    OtherSource,
     /// Neither a copy of this stream nor of an earlier one, so it is left unchanged.
     Foreign(&'static str),
 }
@@ -60,12 +62,9 @@ pub fn find(origin: Origin, target: Option<&StreamImport>) -> Found {
         (true, Some(tail)) => Found::Open { tail },
         (false, Some(_)) => Found::Foreign("that was copied from another stream and is open to clients"),
         (false, None) if import.origin.starts_with(&basin_part(origin.basin)) => Found::Earlier(import.id),
-        (false, None) => Found::Foreign(OTHER_SOURCE),
+        (false, None) => Found::OtherSource,
     }
 }
-
-pub const OTHER_SOURCE: &str =
-    "that is being copied from another source, or from an earlier basin of this name";
 
 /// What to do with a stream that only the target has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,14 +73,14 @@ pub enum Leftover {
     /// An unfinished copy of a stream that was deleted at the source.
     Remove(ImportId),
     /// An unfinished copy from elsewhere. The source may be the wrong one, or have been restarted without its data.
-    Foreign(&'static str),
+    OtherSource,
 }
 
 pub fn leftover(basin_created_at: Rfc3339, target: &StreamImport) -> Leftover {
     match unfinished(target) {
         None => Leftover::Keep,
         Some((id, origin)) if origin.starts_with(&basin_part(basin_created_at)) => Leftover::Remove(id),
-        Some(_) => Leftover::Foreign(OTHER_SOURCE),
+        Some(_) => Leftover::OtherSource,
     }
 }
 
@@ -166,7 +165,8 @@ mod tests {
         assert_eq!(found(Some(OURS), None), Found::Importing { id: ID, verified: 3 });
         assert_eq!(found(Some(OURS), Some(9)), Found::Open { tail: 9 });
         assert_eq!(found(Some(EARLIER), None), Found::Earlier(ID));
-        for (origin, ended_at) in [(None, None), (Some(EARLIER), Some(9)), (Some(ELSEWHERE), None)] {
+        assert_eq!(found(Some(ELSEWHERE), None), Found::OtherSource);
+        for (origin, ended_at) in [(None, None), (Some(EARLIER), Some(9))] {
             assert!(matches!(found(origin, ended_at), Found::Foreign(_)), "{origin:?}");
         }
     }
@@ -177,7 +177,7 @@ mod tests {
         assert_eq!(left(Some(EARLIER), None), Leftover::Remove(ID));
         assert_eq!(left(Some(OURS), Some(9)), Leftover::Keep);
         assert_eq!(left(None, None), Leftover::Keep);
-        assert!(matches!(left(Some(ELSEWHERE), None), Leftover::Foreign(_)));
+        assert_eq!(left(Some(ELSEWHERE), None), Leftover::OtherSource);
     }
 
     #[test]

@@ -38,6 +38,9 @@ pub enum Error {
     /// Another attempt may succeed.
     #[error("{0}")]
     Temporary(String),
+    /// An endpoint's TLS certificate was rejected. It may be replaced, so this is temporary too.
+    #[error("{0}")]
+    Certificate(String),
     /// An endpoint answered with an error.
     #[error("{0}")]
     Refused(Refusal),
@@ -84,6 +87,13 @@ impl Error {
         matches!(self, Self::Refused(Refusal { error: Some(error), .. }) if error.code == code.as_str())
     }
 
+    /// Whether Millrace refused a write to its audit basin. The API has no code for that, only this message.
+    pub fn is_audit_read_only(&self) -> bool {
+        self.has_code(ErrorCode::PermissionDenied)
+            && matches!(self, Self::Refused(Refusal { error: Some(error), .. })
+                if error.message.contains("the audit basin is read-only"))
+    }
+
     fn is_from(&self, side: Side) -> bool {
         matches!(self, Self::Refused(refusal) if refusal.side == side)
     }
@@ -102,7 +112,7 @@ impl Error {
     }
 
     pub fn is_temporary(&self) -> bool {
-        matches!(self, Self::Temporary(_))
+        matches!(self, Self::Temporary(_) | Self::Certificate(_))
             || matches!(self.status(), Some(408 | 429 | 499 | 500 | 502..=599))
             || self.has_code(ErrorCode::TransactionConflict)
             // The name becomes free again.

@@ -112,10 +112,11 @@ impl Endpoint {
             "lost the HTTP/2 connection to"
         };
         let error = anyhow::Error::new(error.without_url());
-        Err(Error::Temporary(format!(
-            "{what} the {side} at {url}: {}",
-            error.root_cause()
-        )))
+        let message = format!("{what} the {side} at {url}: {}", error.root_cause());
+        if error.chain().any(is_certificate_error) {
+            return Err(Error::Certificate(message));
+        }
+        Err(Error::Temporary(message))
     }
 
     fn invalid(&self, why: impl std::fmt::Display) -> Error {
@@ -123,6 +124,18 @@ impl Endpoint {
             "the {} at {} sent a response that is not valid in the S2 API: {why}",
             self.side, self.url
         ))
+    }
+}
+
+fn is_certificate_error(error: &(dyn std::error::Error + 'static)) -> bool {
+    use rustls::Error::{InvalidCertificate, NoCertificatesPresented};
+    // The `source` of an I/O error skips the error that it wraps.
+    match error.downcast_ref().and_then(std::io::Error::get_ref) {
+        Some(wrapped) => is_certificate_error(wrapped),
+        None => matches!(
+            error.downcast_ref::<rustls::Error>(),
+            Some(InvalidCertificate(_) | NoCertificatesPresented)
+        ),
     }
 }
 
@@ -144,4 +157,20 @@ pub fn if_found<T>(result: Result<T>) -> Result<Option<T>> {
 
 fn escaped(name: &str) -> String {
     utf8_percent_encode(name, ESCAPED).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::is_certificate_error;
+
+    #[test]
+    fn a_certificate_error_is_found_inside_io_errors() {
+        let wrapped = |error: rustls::Error| io::Error::other(io::Error::other(error));
+        let untrusted = wrapped(rustls::CertificateError::UnknownIssuer.into());
+        assert!(is_certificate_error(&untrusted));
+        assert!(!is_certificate_error(&wrapped(rustls::Error::DecryptError)));
+        assert!(!is_certificate_error(&io::Error::other("certificate")));
+    }
 }

@@ -142,15 +142,11 @@ impl StreamApi {
                         .invalid("a failed append does not name the fencing token")),
                 }
             }
-            Err(error) if error.has_code(ErrorCode::PermissionDenied) => {
-                // Only nodes write to Millrace's audit log, and they do not fence it.
-                if error.to_string().contains("the audit basin is read-only") {
-                    return Ok(FencingToken::default());
-                }
-                Err(Error::Permanent(format!(
-                    "{error}; reading a fencing token requires the append permission at the {side}"
-                )))
-            }
+            // Only nodes write to Millrace's audit log, and they do not fence it.
+            Err(error) if error.is_audit_read_only() => Ok(FencingToken::default()),
+            Err(error) if error.has_code(ErrorCode::PermissionDenied) => Err(Error::Permanent(format!(
+                "{error}; reading a fencing token requires the append permission at the {side}"
+            ))),
             Err(error) => Err(error),
             Ok(_) => Err(self
                 .endpoint

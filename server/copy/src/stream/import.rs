@@ -32,6 +32,7 @@ pub async fn check(
             }
             return already_open(opened_at, tail);
         }
+        Found::OtherSource => return Err(Error::OtherSource),
         Found::Foreign(why) => return Err(foreign(stream.copier, why)),
         Found::Earlier(_) if !stream.copier.args.recopy => return Err(stream.recreated()),
         _ => stream.test_key(tail).await?,
@@ -128,6 +129,7 @@ pub async fn attach(stream: &mut Stream<'_>) -> Result<Attached> {
         }
         Found::Open { tail } => Ok(Attached::Open { tail }),
         Found::Earlier(_) => Err(stream.recreated()),
+        Found::OtherSource => Err(Error::OtherSource),
         Found::Foreign(why) => Err(foreign(stream.copier, why)),
         Found::Nothing => Err(Error::Temporary(
             "the stream is being deleted at the target".to_owned(),

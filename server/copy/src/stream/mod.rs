@@ -127,7 +127,7 @@ async fn only_at_target(copier: &Copier, job: &Job, step: Step) -> Result<Visite
             ensure_deleted(copier, job).await?;
             (step == Step::Open).then_some(id)
         }
-        (_, Leftover::Foreign(why)) => return Err(foreign(copier, why)),
+        (_, Leftover::OtherSource) => return Err(Error::OtherSource),
         _ => None,
     };
     if let Some(id) = obsolete {
@@ -163,9 +163,6 @@ async fn ensure_deleted(copier: &Copier, job: &Job) -> Result<()> {
 }
 
 fn foreign(copier: &Copier, why: &str) -> Error {
-    if why == decide::OTHER_SOURCE {
-        return Error::OtherSource;
-    }
     let other_remedy = if copier.selection.only_stream.is_some() {
         ""
     } else {
