@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::Body;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
@@ -12,7 +13,6 @@ use tokio::net::TcpStream;
 use url::Url;
 
 use super::tls;
-use super::upload::Upload;
 use crate::driver::DriveError;
 
 /// A connection, whatever it runs on.
@@ -37,7 +37,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Cheap to clone; closed when the last clone and the last session are gone.
 #[derive(Clone)]
 pub(super) struct Connection {
-    sender: SendRequest<Upload>,
+    sender: SendRequest<Body>,
 }
 
 impl Connection {
@@ -70,7 +70,7 @@ impl Connection {
     /// Resolves when the answer's head is there. The request is under way at once, before the first poll.
     pub(super) fn send(
         &self,
-        request: Request<Upload>,
+        request: Request<Body>,
     ) -> impl Future<Output = Result<Response<Incoming>, DriveError>> + Send + 'static {
         let response = self.sender.clone().send_request(request);
         async move { response.await.map_err(|error| broken(&error)) }

@@ -4,11 +4,11 @@
 mod connection;
 mod session;
 mod tls;
-mod upload;
 
 use std::time::Duration;
 
 use async_trait::async_trait;
+use axum::body::Body;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request};
@@ -20,7 +20,6 @@ use url::Url;
 
 use self::connection::Connection;
 use self::session::{FrameReader, S2sAcks, S2sBatches, S2sInputs};
-use self::upload::Upload;
 use super::driver::{Acks, Batches, DriveError, Driver, Endpoint, Inputs, SessionKind, StreamRef};
 
 const S2S: HeaderValue = HeaderValue::from_static("s2s/proto");
@@ -108,7 +107,7 @@ impl S2sDriver {
         }
     }
 
-    fn request(&self, base: &Url, method: Method, path: &str, body: Upload) -> Request<Upload> {
+    fn request(&self, base: &Url, method: Method, path: &str, body: Body) -> Request<Body> {
         let base = base.as_str().trim_end_matches('/').trim_end_matches("/v1");
         let mut request = Request::new(body);
         *request.method_mut() = method;
@@ -121,14 +120,14 @@ impl S2sDriver {
         request
     }
 
-    fn of_account(&self, method: Method, path: &str, body: Option<Value>) -> Request<Upload> {
+    fn of_account(&self, method: Method, path: &str, body: Option<Value>) -> Request<Body> {
         with_json(
-            self.request(&self.endpoint.url, method, path, Upload::empty()),
+            self.request(&self.endpoint.url, method, path, Body::empty()),
             body,
         )
     }
 
-    fn of_stream(&self, stream: &StreamRef, method: Method, path: &str, body: Upload) -> Request<Upload> {
+    fn of_stream(&self, stream: &StreamRef, method: Method, path: &str, body: Body) -> Request<Body> {
         let mut request = self.request(&self.stream_base, method, path, body);
         let in_host = matches!(&self.endpoint.basin_url, Some(url) if url.contains(BASIN_PLACEHOLDER));
         if !in_host {
@@ -142,10 +141,10 @@ impl S2sDriver {
     }
 }
 
-fn with_json(mut request: Request<Upload>, body: Option<Value>) -> Request<Upload> {
+fn with_json(mut request: Request<Body>, body: Option<Value>) -> Request<Body> {
     if let Some(body) = body {
         request.headers_mut().insert(CONTENT_TYPE, JSON);
-        *request.body_mut() = Upload::whole(Bytes::from(body.to_string()));
+        *request.body_mut() = body.to_string().into();
     }
     request
 }
@@ -159,7 +158,7 @@ fn stream_path(stream: &StreamRef) -> String {
 }
 
 /// The whole body of a successful answer.
-async fn whole(connection: &Connection, request: Request<Upload>) -> Result<Bytes, DriveError> {
+async fn whole(connection: &Connection, request: Request<Body>) -> Result<Bytes, DriveError> {
     let answer = async {
         let response = connection.send(request).await?;
         let status = response.status();
@@ -220,20 +219,20 @@ impl Driver for S2sDriver {
             StorageClass::Express => "express",
         };
         let body = json!({ "stream": stream.stream, "config": { "storage_class": class } });
-        let request = self.of_stream(stream, Method::POST, "/streams", Upload::empty());
+        let request = self.of_stream(stream, Method::POST, "/streams", Body::empty());
         whole(&self.control, with_json(request, Some(body)))
             .await
             .map(drop)
     }
 
     async fn delete_stream(&self, stream: &StreamRef) -> Result<(), DriveError> {
-        let request = self.of_stream(stream, Method::DELETE, &stream_path(stream), Upload::empty());
+        let request = self.of_stream(stream, Method::DELETE, &stream_path(stream), Body::empty());
         whole(&self.control, request).await.map(drop)
     }
 
     async fn tail(&self, stream: &StreamRef) -> Result<u64, DriveError> {
         let path = format!("{}/records/tail", stream_path(stream));
-        let request = self.of_stream(stream, Method::GET, &path, Upload::empty());
+        let request = self.of_stream(stream, Method::GET, &path, Body::empty());
         let body = whole(&self.control, request).await?;
         let reply: Value = serde_json::from_slice(&body)
             .map_err(|error| DriveError::Protocol(format!("the tail response is not valid JSON: {error}")))?;
@@ -247,12 +246,12 @@ impl Driver for S2sDriver {
         stream: &StreamRef,
         lane: SessionKind,
     ) -> Result<(Box<dyn Inputs>, Box<dyn Acks>), DriveError> {
-        let (inputs, body) = Upload::channel();
+        let (inputs, body) = S2sInputs::channel();
         let path = format!("{}/records", stream_path(stream));
         let mut request = self.of_stream(stream, Method::POST, &path, body);
         request.headers_mut().insert(CONTENT_TYPE, S2S);
         let frames = FrameReader::new(self.lane(lane).send(request));
-        Ok((Box::new(S2sInputs::new(inputs)), Box::new(S2sAcks::new(frames))))
+        Ok((Box::new(inputs), Box::new(S2sAcks::new(frames))))
     }
 
     async fn read_session(
@@ -263,7 +262,7 @@ impl Driver for S2sDriver {
     ) -> Result<Box<dyn Batches>, DriveError> {
         let count = until.map_or_else(String::new, |count| format!("&count={count}"));
         let path = format!("{}/records?seq_num=0{count}", stream_path(stream));
-        let mut request = self.of_stream(stream, Method::GET, &path, Upload::empty());
+        let mut request = self.of_stream(stream, Method::GET, &path, Body::empty());
         request.headers_mut().insert(CONTENT_TYPE, S2S);
         let frames = FrameReader::new(self.lane(lane).send(request));
         Ok(Box::new(S2sBatches::new(frames)))

@@ -1,8 +1,12 @@
 //! Sessions: frames out of a response, batches into a request.
 
+use std::convert::Infallible;
+
 use async_trait::async_trait;
+use axum::body::Body;
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use futures::{StreamExt, stream};
 use http::Response;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -15,6 +19,9 @@ use super::connection::broken;
 use super::{read_whole, refused};
 use crate::batch::EncodedBatch;
 use crate::driver::{Ack, Acks, Batches, Delivery, DriveError, Inputs};
+
+/// Batches that wait for the connection; more than one, so that it always has something to send.
+const QUEUED_BATCHES_MAX: usize = 2;
 
 /// The messages of one response.
 pub(super) struct FrameReader {
@@ -93,8 +100,11 @@ impl FrameReader {
 pub(super) struct S2sInputs(mpsc::Sender<Bytes>);
 
 impl S2sInputs {
-    pub(super) fn new(body: mpsc::Sender<Bytes>) -> Self {
-        Self(body)
+    /// Also returns the request body, which ends when the inputs are dropped.
+    pub(super) fn channel() -> (Self, Body) {
+        let (sender, mut frames) = mpsc::channel(QUEUED_BATCHES_MAX);
+        let frames = stream::poll_fn(move |cx| frames.poll_recv(cx));
+        (Self(sender), Body::from_stream(frames.map(Ok::<_, Infallible>)))
     }
 }
 
