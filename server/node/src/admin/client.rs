@@ -20,9 +20,10 @@ use millrace_server_cluster::{Connector, read_tls};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, timeout_at};
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 use super::args::Reach;
+use super::failure::CallFailure;
 use super::pb::{self, admin_client::AdminClient};
 
 /// The timeout of commands that have no time limit.
@@ -194,8 +195,11 @@ impl Client {
         for address in &self.reach.nodes {
             match self.describe(address).await {
                 Ok(answer) if answer.serving => return Ok(address.clone()),
-                Ok(_) => silent.insert(address.clone(), "the node is starting or stopping".to_owned()),
-                Err(status) => silent.insert(address.clone(), self.why(&status)),
+                Ok(_) => silent.insert(
+                    address.clone(),
+                    Status::unavailable("the node is starting or stopping"),
+                ),
+                Err(status) => silent.insert(address.clone(), status),
             };
         }
         anyhow::bail!(self.no_answer(&silent))
@@ -244,53 +248,55 @@ impl Client {
                     }
                 }
                 Some((address, Err(status))) => {
-                    silent.insert(address, self.why(&status));
+                    silent.insert(address, status);
                 }
                 None => break,
             }
         }
-        let said = silent.clone();
-        Seen::new(answers, silent).with_context(|| self.no_answer(&said))
+        let reasons = silent
+            .iter()
+            .map(|(address, status)| (address.clone(), self.why(status)));
+        Seen::new(answers, reasons.collect()).with_context(|| self.no_answer(&silent))
     }
 
     /// Why a node gave no answer, and what the operator can do about it.
     pub fn why(&self, status: &Status) -> String {
-        let said = said(status);
-        let hint = match status.code() {
-            Code::PermissionDenied if said.contains("cluster") => {
+        let hint = match CallFailure::of(status) {
+            CallFailure::WrongCluster => {
                 format!(" (--cluster is {:?})", self.reach.cluster)
             }
-            Code::Unimplemented if self.is_standalone() => {
+            CallFailure::Unimplemented if self.is_standalone() => {
                 return "the node is a member of a cluster, or its release does not support this command"
                     .into();
             }
             _ if self.is_standalone() => String::new(),
-            Code::Unimplemented => {
+            CallFailure::Unimplemented => {
                 " (check that this is the node's cluster address, not its HTTP API address, and that its \
                  release supports this command)"
                     .into()
             }
-            _ if said.contains("TLS:") => {
+            CallFailure::TlsHandshake => {
                 " (use --cluster-plain if the node runs without TLS; otherwise check that the certificates \
                  belong to its cluster)"
                     .into()
             }
-            _ if said.contains("no answer:") && self.reach.tls.is_none() => {
+            CallFailure::NoResponse if self.reach.tls.is_none() => {
                 " (if the node requires TLS, set --cluster-tls-ca, --cluster-tls-cert and --cluster-tls-key)"
                     .into()
             }
-            _ if said.contains("no answer:") => " (the node may have rejected the client certificate)".into(),
-            _ => String::new(),
+            CallFailure::NoResponse => " (the node may have rejected the client certificate)".into(),
+            CallFailure::Other => String::new(),
         };
-        said + &hint
+        said(status) + &hint
     }
 
-    fn no_answer(&self, silent: &BTreeMap<String, String>) -> String {
+    fn no_answer(&self, silent: &BTreeMap<String, Status>) -> String {
         let each: Vec<String> = silent
             .iter()
-            .map(|(address, why)| format!("\n  {address}: {why}"))
+            .map(|(address, status)| format!("\n  {address}: {}", self.why(status)))
             .collect();
-        let remedy = if silent.values().any(|why| why.contains("(--cluster is ")) {
+        let mut failures = silent.values().map(CallFailure::of);
+        let remedy = if failures.any(|failure| failure == CallFailure::WrongCluster) {
             "Pass the cluster's name with --cluster, or a node's --config."
         } else if self.is_standalone() {
             "For a standalone node, pass its --config or --data-dir and run this command as the node's user; \

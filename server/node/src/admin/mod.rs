@@ -7,6 +7,7 @@ mod backup;
 mod caches;
 mod check;
 pub mod client;
+pub mod failure;
 pub mod maintenance;
 mod moves;
 mod reach;

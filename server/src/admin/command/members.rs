@@ -10,6 +10,7 @@ use super::drain::lives;
 use super::status::{ask_member, doubt};
 use super::{Session, again};
 use crate::admin::client::Seen;
+use crate::admin::failure::leader_cannot_reach;
 use crate::admin::pb::{self, State};
 use crate::admin::render::state;
 use crate::admin::verdict::too_few_without;
@@ -80,7 +81,7 @@ impl Session {
             if !again(&status) {
                 bail!("adding node {node}: {why}");
             }
-            silent_since = if is_silent(&why, node, address) {
+            silent_since = if leader_cannot_reach(&status, node, address) {
                 silent_since.or_else(|| Some(Instant::now()))
             } else {
                 None
@@ -188,11 +189,6 @@ fn may_be_drained(node: u64) -> String {
     )
 }
 
-/// Whether the leader gets no answer from the node, and not the operator from the leader.
-fn is_silent(why: &str, node: u64, address: &str) -> bool {
-    why.contains(&format!("node {node} at {address}: "))
-}
-
 /// What an added node still has to do; `None` if it has caught up.
 fn lacks(seen: &Seen, node: u64) -> Option<String> {
     let known = match seen.node(node) {
@@ -207,18 +203,5 @@ fn lacks(seen: &Seen, node: u64) -> Option<String> {
         (State::Joining, Some(_)) => Some("it has replicated the log but has not registered yet".into()),
         (_, None) => Some("it has not responded to the leader yet".into()),
         (other, _) => Some(format!("it is {}", state(other))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_that_does_not_answer_the_leader_is_told_from_a_leader_that_does_not_answer() {
-        let silent = "temporarily unavailable: node 4 at d.example:8080: unreachable: connection refused";
-        assert!(is_silent(silent, 4, "d.example:8080"));
-        assert!(!is_silent(silent, 5, "d.example:8080"));
-        assert!(!is_silent("request timed out", 4, "d.example:8080"));
     }
 }
