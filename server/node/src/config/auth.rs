@@ -21,16 +21,29 @@ pub enum AuthMode {
     Tokens,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone)]
 pub enum AuthConfig {
-    #[default]
     None,
     Tokens {
-        /// `None`: the first node of a cell makes one.
-        root_token_file: Option<PathBuf>,
+        root_token: RootToken,
         /// Whether `/metrics` needs a token, too.
         metrics: bool,
     },
+}
+
+impl AuthConfig {
+    pub fn requires_tokens(&self) -> bool {
+        matches!(self, Self::Tokens { .. })
+    }
+}
+
+/// Where the root token's secret comes from.
+#[derive(Debug, Clone)]
+pub enum RootToken {
+    Given(Secret),
+    File(PathBuf),
+    /// The first node of a cell generates it, and writes it to its data directory.
+    Generated,
 }
 
 pub(super) fn grace(settings: &Settings) -> Result<Duration, ConfigError> {
@@ -44,28 +57,25 @@ pub(super) fn grace(settings: &Settings) -> Result<Duration, ConfigError> {
     Ok(grace)
 }
 
-pub(super) fn resolve(settings: &Settings) -> AuthConfig {
-    match settings.auth.unwrap_or_default() {
+pub(super) fn resolve(settings: &Settings) -> Result<AuthConfig, ConfigError> {
+    // An invalid root token is an error even without authentication.
+    let root_token = root_token(settings).map_err(ConfigError::Invalid)?;
+    let metrics = settings.auth_metrics.unwrap_or(false);
+    Ok(match settings.auth.unwrap_or_default() {
         AuthMode::None => AuthConfig::None,
-        AuthMode::Tokens => AuthConfig::Tokens {
-            root_token_file: settings.root_token_file.clone(),
-            metrics: settings.auth_metrics.unwrap_or(false),
-        },
-    }
+        AuthMode::Tokens => AuthConfig::Tokens { root_token, metrics },
+    })
 }
 
-pub(super) fn root_token(settings: &Settings) -> Result<Option<Secret>, ConfigError> {
-    let Some(text) = &settings.root_token else {
-        return Ok(None);
-    };
-    if settings.root_token_file.is_some() {
-        return Err(ConfigError::Invalid(
-            "root-token cannot be combined with root-token-file: remove one of them".into(),
-        ));
+fn root_token(settings: &Settings) -> Result<RootToken, String> {
+    match (&settings.root_token, &settings.root_token_file) {
+        (None, None) => Ok(RootToken::Generated),
+        (None, Some(path)) => Ok(RootToken::File(path.clone())),
+        (Some(text), None) => Secret::given(text)
+            .map(RootToken::Given)
+            .map_err(|why| format!("invalid root-token: {why}")),
+        _ => Err("root-token cannot be combined with root-token-file: remove one of them".into()),
     }
-    Secret::given(text)
-        .map(Some)
-        .map_err(|why| ConfigError::Invalid(format!("invalid root-token: {why}")))
 }
 
 pub(super) fn audit_retention(given: Option<Duration>) -> Result<Option<Duration>, ConfigError> {
@@ -94,15 +104,15 @@ mod tests {
 
     #[test]
     fn tokens_are_asked_for_only_where_somebody_says_so() {
-        let resolve = |text: &str| resolve(&toml::from_str(text).unwrap());
-        assert_eq!(resolve(""), AuthConfig::None);
-        assert_eq!(resolve("auth = 'none'"), AuthConfig::None);
+        let resolve = |text: &str| resolve(&toml::from_str(text).unwrap()).unwrap();
+        assert!(!resolve("").requires_tokens());
+        assert!(!resolve("auth = 'none'").requires_tokens());
         let tokens = resolve("auth = 'tokens'\nroot-token-file = '/run/secrets/root'\nauth-metrics = true");
-        let expected = AuthConfig::Tokens {
-            root_token_file: Some("/run/secrets/root".into()),
-            metrics: true,
-        };
-        assert_eq!(tokens, expected);
+        assert!(matches!(
+            tokens,
+            AuthConfig::Tokens { root_token: RootToken::File(path), metrics: true }
+                if path.to_str() == Some("/run/secrets/root")
+        ));
         let grace = |text: &str| grace(&toml::from_str(text).unwrap());
         assert_eq!(grace("").unwrap(), Duration::from_secs(60));
         assert!(grace("auth-grace = '1ms'").is_err());
@@ -111,10 +121,15 @@ mod tests {
 
     #[test]
     fn a_root_token_in_a_setting_is_checked_and_never_shown() {
-        let given = |text: &str| root_token(&toml::from_str(text).unwrap());
+        let given = |text: &str| resolve(&toml::from_str(text).unwrap());
         let good = format!("root-token = '{}'", "HIDDEN".repeat(6));
-        let secret = given(&good).unwrap().unwrap();
-        assert_eq!(secret.reveal(), "HIDDEN".repeat(6));
+        let auth = given(&format!("{good}\nauth = 'tokens'")).unwrap();
+        assert!(!format!("{auth:?}").contains("HIDDEN"));
+        assert!(matches!(
+            auth,
+            AuthConfig::Tokens { root_token: RootToken::Given(secret), .. }
+                if secret.reveal() == "HIDDEN".repeat(6)
+        ));
         let both = format!("{good}\nroot-token-file = 'root'");
         for (bad, expected) in [
             ("root-token = 'HIDDEN'", "(got 6)"),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::http::HeaderValue;
 use url::{Origin, Url};
 
-use super::{AuthConfig, ConfigError, Cors, NodeConfig, Settings, TlsConfig};
+use super::{ConfigError, Cors, NodeConfig, Settings, TlsConfig};
 
 pub(super) fn resolve(settings: &Settings) -> Result<Cors, ConfigError> {
     let off = settings.no_cors.unwrap_or(false);
@@ -36,8 +36,7 @@ impl NodeConfig {
         let domains = origins.iter().filter_map(host).chain(["localhost".to_owned()]);
         let domains = domains.chain(self.basin_domain.as_deref().map(str::to_ascii_lowercase));
         let is_loopback = self.http_addr.ip().to_canonical().is_loopback();
-        (is_loopback && self.auth == AuthConfig::None && self.tls == TlsConfig::Off)
-            .then(|| domains.collect())
+        (is_loopback && !self.auth.requires_tokens() && self.tls == TlsConfig::Off).then(|| domains.collect())
     }
 }
 

@@ -13,7 +13,6 @@ use millrace_raft::group::Thresholds;
 use millrace_server_base::space::SpaceOptions;
 use millrace_server_base::text_file;
 use millrace_server_cluster::backup::Schedule;
-use millrace_server_service::auth::Secret;
 use millrace_wal::segment::CHAIN_ENTRIES_MAX;
 use serde::Deserialize;
 
@@ -31,7 +30,7 @@ mod store;
 mod tasks;
 mod traces;
 
-pub use self::auth::{AuthConfig, AuthMode};
+pub use self::auth::{AuthConfig, AuthMode, RootToken};
 pub use self::cluster::NAME_DEFAULT as CLUSTER_NAME_DEFAULT;
 pub use self::cluster::{parse_peers, tls_files};
 pub use self::memory::{MEMORY_MIN, MemoryConfig, MemoryLimit, parse_memory};
@@ -864,8 +863,6 @@ pub struct NodeConfig {
     pub express: Option<ExpressConfig>,
     pub http_addr: SocketAddr,
     pub auth: AuthConfig,
-    /// Never set together with a root token file.
-    pub root_token: Option<Secret>,
     /// The given settings that only apply with `auth = tokens`, by name.
     pub token_settings: Vec<&'static str>,
     /// How long a node that does not hear the leader goes by the tokens that it knows. Also where only its cluster requires
@@ -957,9 +954,8 @@ impl NodeConfig {
         let backup = backup::resolve(&settings)?;
         let backup_rate = backup::rate(&settings)?;
         let token_settings = auth::token_settings(&settings);
-        let auth = auth::resolve(&settings);
         let auth_grace = auth::grace(&settings)?;
-        let root_token = auth::root_token(&settings)?;
+        let auth = auth::resolve(&settings)?;
         let data_dir_default = (metadata == MetadataMode::Disk).then(|| PathBuf::from(DATA_DIR_DEFAULT));
         let data_dir = settings
             .data_dir
@@ -1003,7 +999,6 @@ impl NodeConfig {
             cluster,
             http_addr: settings.http_addr.unwrap_or(HTTP_ADDR_DEFAULT),
             auth,
-            root_token,
             token_settings,
             auth_grace,
             limits: settings.limits,

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Basis, upkeep};
 use crate::admin::pb::admin_server::{AdminServer, SERVICE_NAME};
 use crate::admin::service::AdminService;
-use crate::config::{AuthConfig, MetadataMode, NodeConfig};
+use crate::config::{AuthConfig, MetadataMode, NodeConfig, RootToken};
 use crate::data_dir::DataDir;
 use crate::security::{self, Follower, Policy, SecurityError};
 
@@ -55,21 +55,21 @@ pub async fn begin(
 ) -> Result<(Auth, Option<Follower>), AccessError> {
     let Basis { env, meta, clock, .. } = basis;
     match &config.auth {
-        AuthConfig::Tokens { root_token_file, .. } => {
+        AuthConfig::Tokens { root_token, .. } => {
             settle_version(config, basis).await?;
             let is_durable = config.metadata == MetadataMode::Disk;
-            match (&config.root_token, root_token_file, data_dir) {
-                (Some(secret), _, _) => root::take_secret(meta, secret, "root-token").await?,
-                (None, Some(path), Some(dir)) if is_durable => {
+            match (root_token, data_dir) {
+                (RootToken::Given(secret), _) => root::take_secret(meta, secret, "root-token").await?,
+                (RootToken::File(path), Some(dir)) if is_durable => {
                     root::take(meta, path, &dir.root_token_hash()).await?;
                 }
-                (None, Some(path), _) => {
+                (RootToken::File(path), _) => {
                     let secret = root::read(path)?;
                     root::take_secret(meta, &secret, "root-token-file").await?;
                 }
-                (None, None, Some(dir)) => root::make(meta, env, &dir.root_token()).await?,
+                (RootToken::Generated, Some(dir)) => root::make(meta, env, &dir.root_token()).await?,
                 // The settings refuse this.
-                (None, None, None) => {}
+                (RootToken::Generated, None) => {}
             }
         }
         AuthConfig::None if basis.in_cluster => {}

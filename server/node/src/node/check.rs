@@ -13,7 +13,7 @@ use millrace_wal::Use;
 
 use super::NodeError;
 use super::access::AccessError;
-use crate::config::{AuthConfig, ConfigError, ExpressZone, NodeConfig};
+use crate::config::{AuthConfig, ConfigError, ExpressZone, NodeConfig, RootToken};
 use crate::node::init_file::Declaration;
 
 /// Reads the files that the settings name, and the URLs of stores. Starts, writes and asks nothing.
@@ -72,7 +72,7 @@ pub(super) fn check_files(config: &NodeConfig, env: &Env) -> Result<(), NodeErro
         Declaration::read(path)?;
     }
     if let AuthConfig::Tokens {
-        root_token_file: Some(path),
+        root_token: RootToken::File(path),
         ..
     } = &config.auth
     {

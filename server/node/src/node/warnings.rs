@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 
 use millrace_server_base::limits;
 
-use crate::config::{AuthConfig, Cors, NodeConfig, TlsConfig};
+use crate::config::{Cors, NodeConfig, TlsConfig};
 
 /// What `millrace server --check` prints. Reads the limits file.
 pub fn warnings(config: &NodeConfig) -> Vec<String> {
-    warnings_for(config, config.auth != AuthConfig::None)
+    warnings_for(config, config.auth.requires_tokens())
 }
 
 /// Logs the warnings at startup, when it is known whether the node has adopted its cluster's authentication.

@@ -52,7 +52,7 @@ pub enum SecurityError {
 /// What a node's own settings say.
 pub fn configured(config: &NodeConfig) -> Security {
     Security {
-        tokens: config.auth != AuthConfig::None,
+        tokens: config.auth.requires_tokens(),
         metrics: matches!(config.auth, AuthConfig::Tokens { metrics: true, .. }),
         audit: config.audit.clone(),
     }
