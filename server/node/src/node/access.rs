@@ -12,11 +12,8 @@ use millrace_server_service::auth::root::{self, RootTokenError};
 use millrace_server_service::auth::{Auth, Tokens};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
 
-use super::{Basis, upkeep};
-use crate::admin::pb::admin_server::{AdminServer, SERVICE_NAME};
-use crate::admin::service::AdminService;
+use super::{NodeContext, upkeep};
 use crate::config::{AuthConfig, MetadataMode, NodeConfig, RootToken};
 use crate::data_dir::DataDir;
 use crate::security::{self, Follower, Policy, SecurityError};
@@ -47,16 +44,14 @@ pub enum AccessError {
 /// Has the node look at tokens from now on, if it is to, and be there for its operator when all are lost.
 /// In a cluster, start the follower before the node serves.
 pub async fn begin(
-    config: &NodeConfig,
+    context: &NodeContext,
     data_dir: Option<&DataDir>,
-    basis: &Basis,
     tasks: &mut JoinSet<()>,
-    stop: &CancellationToken,
 ) -> Result<(Auth, Option<Follower>), AccessError> {
-    let Basis { env, meta, clock, .. } = basis;
+    let (config, env, meta) = (&context.config, &context.env, &context.meta);
     match &config.auth {
         AuthConfig::Tokens { root_token, .. } => {
-            settle_version(config, basis).await?;
+            settle_version(config, context).await?;
             let is_durable = config.metadata == MetadataMode::Disk;
             match (root_token, data_dir) {
                 (RootToken::Given(secret), _) => root::take_secret(meta, secret, "root-token").await?,
@@ -72,7 +67,7 @@ pub async fn begin(
                 (RootToken::Generated, None) => {}
             }
         }
-        AuthConfig::None if basis.in_cluster => {}
+        AuthConfig::None if context.in_cluster => {}
         AuthConfig::None => {
             if security::has_had_tokens(meta)? {
                 tracing::warn!(
@@ -91,7 +86,7 @@ pub async fn begin(
     let tokens = Arc::new(Tokens::new(
         meta.clone(),
         env.clone(),
-        clock.clone(),
+        context.clock.clone(),
         config.auth_grace,
     ));
     let mut follower = None;
@@ -116,29 +111,20 @@ pub async fn begin(
             audit_retention,
         });
     }
-    tasks.spawn(tokens.clone().run(stop.clone()));
+    tasks.spawn(tokens.clone().run(context.stop.serving.clone()));
     Ok((Auth::Tokens(tokens), follower))
 }
 
 /// Serves `api`, which asks for no token, at a socket in the data directory: any user who can open it could read the
-/// metadata, too. A standalone node serves its admin service there as well. `None` if there can be no socket.
+/// metadata, too. `None` if there can be no socket.
 pub async fn listen_for_owner(
-    config: &NodeConfig,
+    context: &NodeContext,
     data_dir: Option<&DataDir>,
-    basis: &Basis,
     api: axum::Router,
-    standalone: Option<Arc<AdminService>>,
 ) -> Option<Server> {
     let path = data_dir?.socket();
-    let router = match standalone {
-        Some(service) => api.route_service(
-            &format!("/{SERVICE_NAME}/{{*rpc}}"),
-            AdminServer::from_arc(service),
-        ),
-        None => api,
-    };
-    let server = match basis.env.network.listen_in(&path).await {
-        Ok(listener) => Server::start(listener, None, router, config.connections),
+    let server = match context.env.network.listen_in(&path).await {
+        Ok(listener) => Server::start(listener, None, api, context.config.connections),
         Err(error) => Err(error),
     };
     match server {
@@ -153,7 +139,7 @@ pub async fn listen_for_owner(
 }
 
 /// Waits until the cluster is at a version with tokens, if it is about to.
-async fn settle_version(config: &NodeConfig, basis: &Basis) -> Result<(), AccessError> {
+async fn settle_version(config: &NodeConfig, basis: &NodeContext) -> Result<(), AccessError> {
     let deadline = Instant::now() + VERSION_PATIENCE;
     loop {
         if basis.meta.version()? >= TOKENS_SINCE {
@@ -175,7 +161,7 @@ async fn settle_version(config: &NodeConfig, basis: &Basis) -> Result<(), Access
         if !is_fresh || config.finalize_after.0.is_none() || Instant::now() > deadline {
             return Err(AccessError::Version(version));
         }
-        upkeep::finalizing(basis, config).begin().await;
+        upkeep::finalizing(basis).begin().await;
         sleep(VERSION_PAUSE).await;
     }
 }

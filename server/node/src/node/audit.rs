@@ -1,4 +1,4 @@
-//! What a start does for the audit log, beside opening it.
+//! What a start does for the audit log.
 
 use std::time::Duration;
 
@@ -6,11 +6,65 @@ use millrace_api::name::{AccessTokenId, BasinName};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_server_cluster::tasks::deletion::Deletion;
-use millrace_server_service::audit::{Actor, Audit, Subject};
+use millrace_server_service::audit::{Actor, Audit, Subject, Writer};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use super::{Components, NodeContext, NodeError};
+use crate::security::Follower;
+
 const PAUSE: Duration = Duration::from_millis(200);
+
+/// An audit log whose events are queued until the node can append.
+pub(super) struct PendingLog {
+    basin: BasinName,
+    retention: Option<Duration>,
+    writer: Writer,
+}
+
+/// In a cluster, the settings of `security` replace the node's own.
+pub(super) fn new(context: &NodeContext, security: Option<&Follower>) -> (Audit, Option<PendingLog>) {
+    let (basin, retention) = match security {
+        Some(security) => (security.audit.clone(), security.audit_retention),
+        None => (context.config.audit.clone(), context.config.audit_retention),
+    };
+    let Some(basin) = basin else {
+        return (Audit::default(), None);
+    };
+    let (audit, writer) = Audit::new(basin.clone(), context.node, context.env.clone());
+    let log = PendingLog {
+        basin,
+        retention,
+        writer,
+    };
+    (audit, Some(log))
+}
+
+impl Components<'_> {
+    /// Starts writing the node's audit log, then following the cluster's security settings, which may name another log.
+    pub async fn start_audit(
+        &self,
+        log: Option<PendingLog>,
+        security: Option<Follower>,
+        has_new_root: bool,
+        tasks: &mut JoinSet<()>,
+    ) -> Result<(), NodeError> {
+        let (context, frontend, stop) = (self.context, &self.frontend, &self.context.stop.tasks);
+        if let Some(log) = log {
+            wait_for_deletion(&context.meta, &log.basin, self.deletion()).await?;
+            log.writer.prepare(frontend, log.retention).await?;
+            tasks.spawn(log.writer.run(frontend.clone(), stop.clone()));
+        }
+        if let Some(security) = security {
+            security.start(frontend, &context.lifecycle, tasks, stop).await?;
+        }
+        if has_new_root {
+            note_root_secret(frontend.audit()).await;
+        }
+        Ok(())
+    }
+}
 
 fn root_id() -> AccessTokenId {
     AccessTokenId::new("root").expect("it is short")
@@ -23,7 +77,7 @@ pub(super) fn root_secret(meta: &Meta) -> Result<Option<[u8; 32]>, MetaError> {
 }
 
 /// Records that this start has installed or replaced the root token's secret.
-pub(super) async fn note_root_secret(audit: &Audit) {
+async fn note_root_secret(audit: &Audit) {
     let subject = Subject::access_token(&root_id());
     let entry = audit.begin(Actor::default(), "install-root-token", subject).await;
     // It has happened already, and cannot fail.
@@ -33,11 +87,7 @@ pub(super) async fn note_root_secret(audit: &Audit) {
 }
 
 /// Waits while `basin` is being deleted. Does this node's share of that meanwhile: its background tasks have not started.
-pub(super) async fn wait_for_deletion(
-    meta: &Meta,
-    basin: &BasinName,
-    deletion: Deletion,
-) -> Result<(), MetaError> {
+async fn wait_for_deletion(meta: &Meta, basin: &BasinName, deletion: Deletion) -> Result<(), MetaError> {
     if !is_deleting(meta, basin)? {
         return Ok(());
     }

@@ -14,12 +14,8 @@ use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::Duties;
 use millrace_server_base::env::Env;
-use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::patience::retry;
-use millrace_server_base::traces::Tracer;
-use millrace_server_base::usage::Usage;
 use millrace_server_channel::lease::Lease;
-use millrace_server_channel::peer::channels::Channels;
 use millrace_server_channel::peer::serve::Heartbeats;
 use millrace_server_channel::peer::serve::PeerParts;
 use millrace_server_channel::peer::serve::PeerService;
@@ -27,7 +23,6 @@ use millrace_server_channel::recovery::RecoveryError;
 use millrace_server_channel::state::ChannelLimits;
 use millrace_server_channel::task::looks_every;
 use millrace_server_channel::wals::Wals;
-use millrace_server_cluster::backup::Backups;
 use millrace_server_cluster::leader::Control;
 use millrace_server_cluster::leader::balance::{Balancer, MoveLog};
 use millrace_server_cluster::leader::supply::Addition;
@@ -40,9 +35,6 @@ use millrace_server_cluster::registration::Registrations;
 use millrace_server_cluster::registration::incarnation_before;
 use millrace_server_cluster::tasks::cell::Cell;
 use millrace_server_cluster::zones::class_is_there;
-use millrace_server_cluster::zones::stores::Stores;
-use millrace_server_service::operations::Frontend;
-use millrace_server_service::traffic::Traffic;
 use tokio::sync::watch;
 use tokio::task::JoinError;
 use tokio::task::JoinHandle;
@@ -53,40 +45,19 @@ use tokio_util::sync::CancellationToken;
 use crate::admin::maintenance::Maintenance;
 use crate::admin::service::AdminParts;
 use crate::config::NodeConfig;
-use crate::node::Basis;
-use crate::node::NodeError;
-use crate::node::Stops;
-use crate::node::ZONES_PATIENCE;
-use crate::node::membership::Member;
-use crate::node::membership::Membership;
-use crate::node::storage::Storage;
+use crate::node::membership::{Member, Membership};
+use crate::node::{Components, NodeError, Stops, ZONES_PATIENCE, waiting};
 
 /// A node that is alone waits so long for its Express channels before it serves without them.
 const EXPRESS_PATIENCE: Duration = Duration::from_secs(5);
 
-/// What channels are taken over with.
-pub(super) struct TakingOver<'a> {
-    pub basis: &'a Basis,
-    pub config: &'a NodeConfig,
-    pub stores: &'a Stores,
-    pub storage: &'a Storage,
-    pub frontend: &'a Arc<Frontend>,
-    pub lifecycle: &'a Lifecycle,
-    pub traffic: &'a Traffic,
-    pub tracer: &'a Tracer,
-    pub backups: &'a Backups,
-    pub parts: Parts,
-}
+/// Owns the node's channels until they are stopped, and ends once it has released them.
+type OwnershipTask = JoinHandle<Result<(), ExitReason>>;
 
 /// What every channel of the node is made with.
-pub(super) fn parts(
-    config: &NodeConfig,
-    basis: &Basis,
-    stores: &Stores,
-    storage: &Storage,
-    channels: &Channels,
-    usage: &Usage,
-) -> Parts {
+fn parts(node: &Components<'_>) -> Parts {
+    let (context, stores, storage) = (node.context, &node.stores, &node.storage);
+    let config = &context.config;
     let classes = usize::from(config.store.is_some()) + usize::from(config.express.is_some());
     let expected = classes * config.channels.max(1) as usize;
     let standard = ChannelLimits {
@@ -96,17 +67,17 @@ pub(super) fn parts(
         recent_bytes: config.recent_bytes / expected,
         flush: config.flush.clone(),
         trims: config.trims,
-        disk: basis.space.allowance(StorageClass::Standard),
+        disk: context.space.allowance(StorageClass::Standard),
     };
     let linger = config.express.as_ref().map(|express| express.linger);
     let express = ChannelLimits {
         linger: linger.unwrap_or(config.linger),
-        disk: basis.space.allowance(StorageClass::Express),
+        disk: context.space.allowance(StorageClass::Express),
         ..standard.clone()
     };
     Parts {
-        env: basis.env.clone(),
-        meta: basis.meta.clone(),
+        env: context.env.clone(),
+        meta: context.meta.clone(),
         wals: stores.wals.clone(),
         claims: storage.claims.clone(),
         express: stores.express.clone(),
@@ -118,28 +89,37 @@ pub(super) fn parts(
             expected,
         },
         idle_timeout: config.idle_timeout,
-        channels: channels.clone(),
-        usage: usage.clone(),
+        channels: context.channels.clone(),
+        usage: node.usage.clone(),
         // In a cluster each registration brings its own.
-        lease: basis
+        lease: context
             .meta
             .store_lease()
             .map_or_else(Lease::always, Lease::of_store),
-        in_cluster: basis.in_cluster,
+        in_cluster: context.in_cluster,
     }
 }
 
-impl TakingOver<'_> {
-    /// Answers when the node can serve. The channels are owned until they are to stop; then they were given back. A member
-    /// of a cluster gets its part of the leader's work, too.
-    pub async fn start(
-        self,
+impl Components<'_> {
+    /// Returns when the node can serve. A member of a cluster also starts its part of the leader's work.
+    pub async fn take_over_channels(
+        &self,
         membership: &Membership,
         tasks: &mut JoinSet<()>,
-        stop: &Stops,
-    ) -> Result<(JoinHandle<Result<(), ExitReason>>, Option<Control>), NodeError> {
+    ) -> Result<(OwnershipTask, Option<Control>), NodeError> {
+        let causes = || waiting::store_troubles(&self.stores.wals, &self.context.space);
+        let owned = self.start_ownership(membership, tasks);
+        waiting::logged("taking over channels", causes, owned).await
+    }
+
+    async fn start_ownership(
+        &self,
+        membership: &Membership,
+        tasks: &mut JoinSet<()>,
+    ) -> Result<(OwnershipTask, Option<Control>), NodeError> {
+        let stop = &self.context.stop;
         let Some(member) = membership.member() else {
-            let ownership = own_all(self.parts, self.config, stop.channels.clone()).await?;
+            let ownership = own_all(parts(self), &self.context.config, stop.channels.clone()).await?;
             return Ok((ownership, None));
         };
         let (control, balancer, registrations) = self.among_others(member, stop.serving.clone()).await?;
@@ -155,24 +135,24 @@ impl TakingOver<'_> {
 
     /// What the admin service answers with, in a cluster and on a standalone node.
     pub fn admin_parts(&self, control: Option<Control>, moves: MoveLog) -> AdminParts {
-        let cell = Cell::new(&self.basis.meta, self.stores);
+        let cell = Cell::new(&self.context.meta, &self.stores);
         AdminParts {
             control,
             relay: OnceLock::new(),
-            lifecycle: self.lifecycle.clone(),
-            storage: Maintenance::new(cell, self.config.trims.readers),
+            lifecycle: self.context.lifecycle.clone(),
+            storage: Maintenance::new(cell, self.context.config.trims.readers),
             express: self.stores.express.clone(),
-            channels: self.parts.channels.clone(),
+            channels: self.context.channels.clone(),
             moves,
             audit: self.frontend.audit().clone(),
-            traffic: self.traffic.clone(),
+            traffic: self.context.traffic.clone(),
             backups: self.backups.clone(),
         }
     }
 
     /// Opens the ways from and to other nodes, until `stop`.
     async fn among_others(
-        self,
+        &self,
         member: &Member,
         stop: CancellationToken,
     ) -> Result<(Control, Balancer, Registrations), NodeError> {
@@ -181,17 +161,17 @@ impl TakingOver<'_> {
         let control = Control::new(
             cluster.meta.clone(),
             settings.lease,
-            self.config.channels,
+            self.context.config.channels,
             settings.balance,
             cluster.caches.clone(),
             self.frontend.limits().clone(),
-            self.config.read_links == Some(false),
+            self.context.config.read_links == Some(false),
         );
         let heartbeats: Arc<dyn Heartbeats> = Arc::new(control.clone());
         cluster.heartbeats.answer_with(&heartbeats);
         let answering = PeerParts {
             meta: cluster.meta.clone(),
-            channels: self.parts.channels.clone(),
+            channels: self.context.channels.clone(),
             admission: self.frontend.admission(),
             heartbeats,
             tracer: self.tracer.clone(),
@@ -210,9 +190,9 @@ impl TakingOver<'_> {
             config: settings.balance,
             meta: cluster.meta.clone(),
             control: control.clone(),
-            channels: self.parts.channels.clone(),
-            log: MoveLog::new(self.basis.env.clone()),
-            looks_every: looks_every(self.config.idle_timeout),
+            channels: self.context.channels.clone(),
+            log: MoveLog::new(self.context.env.clone()),
+            looks_every: looks_every(self.context.config.idle_timeout),
         };
         let for_operators = self.admin_parts(Some(control.clone()), balancer.log.clone());
         member.operators.fill(for_operators, stop.clone());
@@ -222,21 +202,21 @@ impl TakingOver<'_> {
             zone: settings.zone.clone(),
             role: settings.role,
             duties: Duties {
-                channels: self.config.channels,
-                skipped_tasks: self.config.tasks.skipped,
+                channels: self.context.config.channels,
+                skipped_tasks: self.context.config.tasks.skipped,
             },
             address,
-            env: self.basis.env.clone(),
+            env: self.context.env.clone(),
             control: control.clone(),
             peers: peers.clone(),
             runtime: cluster.runtime.clone(),
-            lifecycle: self.lifecycle.clone(),
+            lifecycle: self.context.lifecycle.clone(),
             limits: self.frontend.limits().clone(),
-            space: self.basis.space.clone(),
-            holds: self.basis.holds.clone(),
+            space: self.context.space.clone(),
+            holds: self.context.holds.clone(),
             margin: settings.lease.margin,
-            clock: self.basis.clock.clone(),
-            parts: self.parts,
+            clock: self.context.clock.clone(),
+            parts: parts(self),
             registered: watch::Sender::new(false),
         };
         Ok((control, balancer, registrations))
@@ -248,7 +228,7 @@ async fn own_all(
     parts: Parts,
     config: &NodeConfig,
     stop: CancellationToken,
-) -> Result<JoinHandle<Result<(), ExitReason>>, NodeError> {
+) -> Result<OwnershipTask, NodeError> {
     let incarnation = register(&parts.meta, &parts.env).await?;
     let (meta, wals) = (parts.meta.clone(), parts.wals.clone());
     let asked = config.channels;
@@ -301,7 +281,7 @@ async fn want_express(meta: &Meta, wals: &Wals, asked: u32, registration: &Regis
 }
 
 /// Owns the channels that the leader assigns to this node, until `stop`. Answers when the node is registered.
-async fn own_assigned(registrations: Registrations, stop: &Stops) -> JoinHandle<Result<(), ExitReason>> {
+async fn own_assigned(registrations: Registrations, stop: &Stops) -> OwnershipTask {
     let owning = stop.owning.clone().lock_owned().await;
     let stop = stop.channels.clone();
     let mut registered = registrations.registered.subscribe();

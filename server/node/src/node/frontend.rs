@@ -14,13 +14,16 @@ use millrace_raft::command::{RegisterFrontend, RegisterWorker};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{MemberSlot, Meta};
 use millrace_server_base::env::Env;
+use millrace_server_cluster::removal;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin::args::Reach;
 use crate::admin::client::Client;
 use crate::admin::pb;
 use crate::config::{ClusterConfig, Role};
-use crate::node::NodeError;
+use crate::node::membership::Membership;
+use crate::node::{NodeContext, NodeError, waiting};
 
 /// Before another member is asked.
 const PAUSE: Duration = Duration::from_millis(300);
@@ -118,9 +121,28 @@ impl Joining {
     }
 }
 
+/// On a frontend or worker, starts watching for its removal, and waits until the cluster is ready for it.
+pub async fn wait_for_cluster(
+    context: &NodeContext,
+    membership: &Membership,
+    tasks: &mut JoinSet<()>,
+) -> Result<(), NodeError> {
+    let Some(member) = membership.member().filter(|_| context.role.is_transient()) else {
+        return Ok(());
+    };
+    tasks.spawn(removal::watch(
+        context.meta.clone(),
+        member.peers.clone(),
+        context.channels.clone(),
+        context.lifecycle.clone(),
+    ));
+    let ready = must_have_a_place(&context.meta, context.role);
+    waiting::logged("waiting for a node to open the store", Vec::new, ready).await
+}
+
 /// Waits until a node has registered the store, then checks that the cluster supports the role. A node that starts
 /// together with a new cluster can join before its nodes have done either.
-pub async fn must_have_a_place(meta: &Meta, role: Role) -> Result<(), NodeError> {
+async fn must_have_a_place(meta: &Meta, role: Role) -> Result<(), NodeError> {
     while meta.state().zones().map_err(MetaError::from)?.is_empty() {
         sleep(PAUSE).await;
     }

@@ -1,4 +1,4 @@
-//! The one place where a node is wired: metadata, store, channels, frontend, listener, background work.
+//! Starts and stops a node. `Node::start_on` lists the steps of a start, and the child modules implement them.
 
 mod access;
 mod audit;
@@ -6,14 +6,18 @@ pub mod cache;
 pub(crate) mod certificates;
 mod channels;
 mod check;
+mod context;
 mod frontend;
 pub mod in_store;
 pub mod init_file;
 mod membership;
+mod monitoring;
 mod port;
 pub mod recover;
+mod routes;
 mod space;
 mod storage;
+mod stores;
 mod upkeep;
 mod waiting;
 mod warnings;
@@ -23,80 +27,50 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use futures::future::BoxFuture;
-use millrace_api::config::StorageClass;
-use millrace_api::id::{ChannelId, NodeId};
+use millrace_api::id::ChannelId;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_raft::identity::Fenced;
 use millrace_raft::version::TooNew;
-use millrace_server_cluster::recover::fence;
-use millrace_wal::{LogSettings, Zone};
+use millrace_server_base::env::Env;
+use millrace_server_base::lifecycle::Lifecycle;
+use millrace_server_base::space::{Monitor, Space};
+use millrace_server_base::tls::TlsError;
+use millrace_server_base::traces::Exports;
+use millrace_server_base::usage::reports::Reports;
+use millrace_server_channel::claims::{ClaimError, Claims};
+use millrace_server_channel::losses::LossError;
+use millrace_server_channel::peer::channels::Channels;
+use millrace_server_channel::recovery::RecoveryError;
+use millrace_server_cluster::backup::Backups;
+use millrace_server_cluster::holds::Holds;
+use millrace_server_cluster::ownership::ExitReason;
+use millrace_server_cluster::zones::express::ExpressZones;
+use millrace_server_cluster::zones::replace::ReplaceError;
+use millrace_server_cluster::zones::standard::StoreError;
+use millrace_server_cluster::{ClusterError, zones};
+use millrace_server_protocols::listener::Server;
+use millrace_server_service::audit::AuditError;
+use millrace_server_service::operations::Frontend;
+use millrace_server_service::traffic::Traffic;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use self::access::AccessError;
 use self::certificates::Certificates;
-use self::channels::{channel_failure, parts};
+use self::channels::channel_failure;
 pub use self::check::check;
+use self::context::Components;
+pub(crate) use self::context::NodeContext;
+use self::init_file::{Declaration, InitError};
+use self::membership::Membership;
+use self::port::Port;
+use self::storage::Storage;
+use self::upkeep::MeteredTasks;
 pub use self::warnings::warnings;
-use millrace_server_base::clock::CellClock;
-use millrace_server_base::env::Env;
-use millrace_server_base::lifecycle::Lifecycle;
-use millrace_server_base::limits::Limits;
-use millrace_server_base::memory::Memory;
-use millrace_server_base::metrics::Registry;
-use millrace_server_base::patience::retry;
-use millrace_server_base::space::{Monitor, Space};
-use millrace_server_base::tls::{Tls, TlsError};
-use millrace_server_base::traces::{self, Exports, Tracer};
-use millrace_server_base::usage::Usage;
-use millrace_server_base::usage::reports::Reports;
-use millrace_server_channel::claims::{ClaimError, Claims};
-use millrace_server_channel::losses::{LossError, Survey};
-use millrace_server_channel::peer::channels::Channels;
-use millrace_server_channel::recovery::RecoveryError;
-use millrace_server_cluster::backup::Backups;
-use millrace_server_cluster::holds::Holds;
-use millrace_server_cluster::leader::Control;
-use millrace_server_cluster::leader::balance::MoveLog;
-use millrace_server_cluster::ownership::ExitReason;
-use millrace_server_cluster::tasks::cell::Cell;
-use millrace_server_cluster::tasks::index::Indexing;
-use millrace_server_cluster::tasks::replace_alone::Replacement;
-use millrace_server_cluster::tasks::usage::StoredBytes;
-use millrace_server_cluster::zones::express::ExpressZones;
-use millrace_server_cluster::zones::replace::ReplaceError;
-use millrace_server_cluster::zones::standard::{self, StoreError};
-use millrace_server_cluster::zones::stores::Stores;
-use millrace_server_cluster::zones::{self};
-use millrace_server_cluster::{ClusterError, removal};
-use millrace_server_protocols::grpc;
-use millrace_server_protocols::http;
-use millrace_server_protocols::listener::Server;
-use millrace_server_protocols::web::{self, HttpOptions};
-use millrace_server_service::access::Entrance;
-use millrace_server_service::audit::{Audit, AuditError};
-use millrace_server_service::auth::Auth;
-use millrace_server_service::operations::Frontend;
-use millrace_server_service::operations::ServiceParts;
-use millrace_server_service::traffic::Traffic;
-
-use crate::admin::relay::Relay;
-use crate::admin::service::AdminService;
-use crate::config::{AuthConfig, ConfigError, MetadataMode, NodeConfig, Role};
+use crate::config::{ConfigError, MetadataMode, NodeConfig, Role};
 use crate::data_dir::{DataDir, DataDirError, socket_in};
-use crate::node::channels::TakingOver;
-use crate::node::init_file::{Declaration, InitError};
-use crate::node::membership::Membership;
-use crate::node::port::Port;
-use crate::node::storage::Storage;
-use crate::node::upkeep::Upkeep;
-use crate::overview::{self, Source, Totals};
-use crate::telemetry::conditions::{self, Watch};
-use crate::telemetry::metrics;
 
 /// A node that starts waits so long for its Express zones to show what they are, and serves without those that do not.
 const ZONES_PATIENCE: Duration = Duration::from_secs(2);
@@ -196,20 +170,6 @@ pub struct Node {
     traces: Option<Exports>,
 }
 
-/// What every part of a node is made with.
-#[derive(Clone)]
-pub(crate) struct Basis {
-    pub node: NodeId,
-    /// See [`Membership::in_cluster`].
-    pub in_cluster: bool,
-    pub env: Env,
-    pub clock: CellClock,
-    pub meta: Meta,
-    pub space: Space,
-    pub holds: Holds,
-    pub certificates: Certificates,
-}
-
 /// They end in this order when the node stops.
 #[derive(Clone, Default)]
 struct Stops {
@@ -283,8 +243,12 @@ impl Node {
                 return Err(ConfigError::Invalid(why.into()).into());
             }
         };
-        let basis = Basis {
+        let (role, lifecycle, channels_timeout) = (membership.role(), port.lifecycle, config.appends.timeout);
+        let peers = membership.member().map(|member| member.peers.clone());
+        let context = NodeContext {
+            config,
             node: membership.node(),
+            role,
             in_cluster: membership.in_cluster(),
             clock: membership.clock(&env, data_dir.as_ref()),
             env,
@@ -292,12 +256,14 @@ impl Node {
             holds: Holds::new(space.clone(), membership.in_cluster()),
             space,
             certificates,
+            channels: Channels::new(membership.node(), meta.clone(), peers),
+            lifecycle: lifecycle.clone(),
+            traffic: port.traffic,
+            stop: stop.clone(),
         };
-        let (role, lifecycle) = (membership.role(), port.lifecycle.clone());
-        let (stops, channels_timeout) = (stop.clone(), config.appends.timeout);
         let mut started = tokio::select! {
             biased;
-            started = Self::start_on(config, data_dir, basis, membership, monitor, stop, port) => started,
+            started = Self::start_on(data_dir, context, membership, monitor, port.http) => started,
             // Nobody waits for a group that will not answer any more.
             why = meta.failed() => Err(MetaError::Closed(why).into()),
             () = lifecycle.left_cluster(), if role.is_transient() => Err(NodeError::Frontend(frontend::removed(role))),
@@ -310,8 +276,8 @@ impl Node {
             if role.is_transient() {
                 // The leader assigns channels to a registered worker before it is ready.
                 lifecycle.drain();
-                stops.channels.cancel();
-                if tokio::time::timeout(channels_timeout, stops.owning.lock())
+                stop.channels.cancel();
+                if tokio::time::timeout(channels_timeout, stop.owning.lock())
                     .await
                     .is_err()
                 {
@@ -322,307 +288,97 @@ impl Node {
                 if !lifecycle.has_left_cluster() {
                     frontend::leave(&meta, meta.node(), role).await;
                 }
-                stops.serving.cancel();
+                stop.serving.cancel();
             }
             meta.shutdown().await;
         }
         started
     }
 
+    /// The steps from open metadata to a serving node.
     async fn start_on(
-        config: NodeConfig,
         data_dir: Option<DataDir>,
-        basis: Basis,
+        context: NodeContext,
         membership: Membership,
         monitor: Monitor,
-        stop: Stops,
-        port: Port,
+        http: Server,
     ) -> Result<Self, NodeError> {
-        let Port {
-            http,
-            lifecycle,
-            traffic,
-        } = port;
-        let Basis { env, meta, space, .. } = &basis;
-        let role = membership.role();
-        let peers = membership.member().map(|member| member.peers.clone());
-        let channels = Channels::new(basis.node, meta.clone(), peers.clone());
+        let (config, meta, stop) = (&context.config, &context.meta, &context.stop);
         let mut tasks = JoinSet::new();
-        if let Some(peers) = peers.filter(|_| role.is_transient()) {
-            tasks.spawn(removal::watch(
-                meta.clone(),
-                peers,
-                channels.clone(),
-                lifecycle.clone(),
-            ));
-        }
-        if role.is_transient() {
-            let place = frontend::must_have_a_place(meta, role);
-            waiting::logged("waiting for a node to open the store", Vec::new, place).await?;
-        }
-        tasks.spawn(space::monitor(monitor, channels.clone(), meta.clone()));
-        upkeep::finalizing(&basis, &config).begin().await;
+
+        // The cluster's version and security settings.
+        frontend::wait_for_cluster(&context, &membership, &mut tasks).await?;
+        tasks.spawn(space::monitor(monitor, context.channels.clone(), meta.clone()));
+        upkeep::finalizing(&context).begin().await;
         let root_before = audit::root_secret(meta)?;
-        let (auth, security) =
-            access::begin(&config, data_dir.as_ref(), &basis, &mut tasks, &stop.serving).await?;
-        warnings::log(&config, auth.requires_tokens());
+        let (auth, security) = access::begin(&context, data_dir.as_ref(), &mut tasks).await?;
+        warnings::log(config, auth.requires_tokens());
         let has_new_root = audit::root_secret(meta)?.is_some_and(|now| Some(now) != root_before);
-        let (audit_basin, audit_retention) = match &security {
-            Some(security) => (security.audit.clone(), security.audit_retention),
-            None => (config.audit.clone(), config.audit_retention),
-        };
-        let log = zones::logs::settings(&config.flush, &config.trims, meta);
-        tasks.spawn(zones::logs::follow_version(log.clone(), meta.clone()));
-        let causes = || Vec::from_iter(space.shortage());
-        let standard = standard_store(&config, &log, &basis, &membership);
-        let standard = waiting::logged("opening the store", causes, standard).await?;
-        let disks = membership.disks(data_dir.as_ref(), &log, space, &stop.serving);
-        let mut stores = Stores::new(
-            standard,
-            disks,
-            config.express.as_ref(),
-            config.inflight_chunks,
-            meta,
-            env,
-        )?;
-        stores.segments = stores.segments.within(space);
-        let cache_peers = membership.cache_peers(&stop.serving)?;
-        let (storage, collector) = Storage::new(&stores, cache_peers, &config, &basis);
-        let causes = || waiting::store_troubles(&stores.wals, space);
-        let checked = refuse_losses(&stores, &storage.claims, &config, &basis);
-        waiting::logged("checking the store", causes, checked).await?;
-        let (tracer, mut traces) = trace(&config, &basis)?;
-        let usage = Usage::new(meta.clone());
-        let limits = match &config.limits {
-            Some(file) => Limits::begin(file, meta.clone()).map_err(NodeError::Limits)?,
-            None if basis.in_cluster => Limits::without_file(meta.clone()),
-            None => Limits::default(),
-        };
-        let (audit, auditor) = match &audit_basin {
-            Some(basin) => {
-                let (audit, writer) = Audit::new(basin.clone(), basis.node, env.clone());
-                (audit, Some(writer))
-            }
-            None => (Audit::default(), None),
-        };
-        let frontend = Arc::new(Frontend::new(ServiceParts {
-            env: env.clone(),
-            clock: basis.clock.clone(),
-            meta: meta.clone(),
-            channels: channels.clone(),
-            wals: stores.wals.clone(),
-            in_cluster: basis.in_cluster,
-            location: config.location.clone(),
-            chunks: storage.chunks.clone(),
-            segments: storage.segments.clone(),
-            appends: config.appends.clone(),
-            memory: Memory::new(config.memory.clients),
-            lifecycle: lifecycle.clone(),
-            tracer: tracer.clone(),
-            usage: usage.clone(),
-            limits: limits.clone(),
-            audit,
-            space: space.clone(),
-            read_links: config.read_links,
-        }));
-        let reloaded = limits.clone();
-        tasks.spawn(env.process.reloads().for_each(move || reloaded.reload()));
-        tasks.spawn(limits.run(stop.tasks.clone()));
-        tasks.spawn(follow_version(meta.left_behind(), lifecycle.clone()));
-        start_zones(&stores, &config, &basis, &mut tasks, &stop).await?;
-        if basis.in_cluster && !role.is_transient() {
-            if storage.claims.finds_fence().await {
-                return Err(ClaimError::from(Fenced(basis.node)).into());
-            }
-            tasks.spawn(fence::watch(
-                meta.clone(),
-                storage.claims.clone(),
-                channels.clone(),
-            ));
-            tasks.spawn(storage.claims.clone().renew_for_others());
-        }
-        if role == Role::Worker {
-            let (wals, channels) = (stores.wals.clone(), channels.clone());
-            tasks.spawn(fence::watch_voters(
-                meta.clone(),
-                wals,
-                channels,
-                lifecycle.clone(),
-            ));
-        }
-        if !role.is_transient() {
-            // Whoever takes a channel over waits for it; the first to do so may be in a hurry. What comes of it is known there.
-            let claims = storage.claims.clone();
-            tasks.spawn(async move { drop(claims.renew(Duration::MAX).await) });
-            let (claims, wals) = (storage.claims.clone(), stores.wals.clone());
-            tasks.spawn(zones::replace::claim_after_replacements(claims, wals));
-        }
+
+        // Stores and caches.
+        let stores = stores::open(&context, &membership, data_dir.as_ref(), &mut tasks).await?;
+        let (storage, collector) = Storage::new(&stores, membership.cache_peers(&stop.serving)?, &context);
+        stores::check(&context, &stores, &storage.claims).await?;
+
+        // The service.
+        let (tracer, mut traces) = monitoring::start_tracing(&context)?;
+        let (audit, audit_log) = audit::new(&context, security.as_ref());
         let (backups, backup_orders) = Backups::new(stop.tasks.clone());
-        let taking_over = TakingOver {
-            backups: &backups,
-            basis: &basis,
-            config: &config,
-            stores: &stores,
-            storage: &storage,
-            frontend: &frontend,
-            lifecycle: &lifecycle,
-            traffic: &traffic,
-            tracer: &tracer,
-            parts: parts(&config, &basis, &stores, &storage, &channels, &usage),
-        };
-        let (standalone, described_by) = match membership.member() {
-            Some(member) => (
-                None,
-                Source::Cluster(Box::new(member.cluster.config().clone()), meta.clone()),
-            ),
-            None => {
-                let parts = taking_over.admin_parts(None, MoveLog::new(env.clone()));
-                let admin = Arc::new(AdminService::standalone(
-                    meta,
-                    crate::security::configured(&config),
-                    parts,
-                ));
-                (Some(admin.clone()), Source::Standalone(admin, Totals::default()))
-            }
-        };
-        let taken_over = taking_over.start(&membership, &mut tasks, &stop);
-        let taken_over = waiting::logged("taking over channels", causes, taken_over).await;
+        let node = Components::new(&context, stores, storage, tracer, audit, backups, &mut tasks)?;
+        tasks.spawn(follow_version(meta.left_behind(), context.lifecycle.clone()));
+
+        // Channels.
+        node.start_express_zones(&mut tasks).await?;
+        node.claim_stores(&mut tasks).await?;
+        let taken_over = node.take_over_channels(&membership, &mut tasks).await;
         if let Some(traces) = traces.take_if(|_| taken_over.is_err()) {
             traces.finish().await;
         }
         let (ownership, control) = taken_over?;
-        if let Some(basin) = &audit_basin {
-            let deletion = upkeep::deletion(&basis, &config, &stores, &storage, &channels);
-            audit::wait_for_deletion(meta, basin, deletion).await?;
-        }
-        if let Some(auditor) = auditor {
-            auditor.prepare(&frontend, audit_retention).await?;
-            tasks.spawn(auditor.run(frontend.clone(), stop.tasks.clone()));
-        }
+
+        // What must exist before the first request.
         let policy = security.as_ref().map(|security| security.policy.clone());
-        if let Some(security) = security {
-            security
-                .start(&frontend, &lifecycle, &mut tasks, &stop.tasks)
-                .await?;
-        }
-        if has_new_root {
-            audit::note_root_secret(frontend.audit()).await;
-        }
+        node.start_audit(audit_log, security, has_new_root, &mut tasks)
+            .await?;
         if let Some(path) = &config.init_file {
-            let converged = Declaration::read(path)?.apply(&frontend).await?;
+            let converged = Declaration::read(path)?.apply(&node.frontend).await?;
             tracing::info!(?converged, path = %path.display(), "applied the init file");
         }
         if let Some(policy) = &policy {
             policy.record().await?;
         }
-        let mut registry = Registry::default();
-        metrics::register(&basis, &config, &mut registry);
-        let stored = StoredBytes::new(meta.clone());
-        stored.register(&mut registry);
-        let indexing = Indexing::new(meta.clone(), basis.clock.clone(), config.index, space.clone());
-        indexing.register(&mut registry);
-        channels.register(&mut registry);
-        stores.wals.register(&mut registry);
-        storage.cache.register(&mut registry);
-        storage.chunks.stats().register(&mut registry);
-        frontend.admission().register(&mut registry);
-        frontend.memory().register(&mut registry);
-        frontend.limits().register(&mut registry);
-        traffic.register(&mut registry);
-        http.register(&mut registry);
-        lifecycle.register(&mut registry);
-        space.register(&mut registry);
-        backups.register(config.backup.as_ref().map(|it| it.every), &mut registry);
-        env.process.register(&mut registry);
-        if let Some(express) = &stores.express {
-            express.register(&mut registry);
-        }
-        if let Some(traces) = tracer.stats() {
-            traces.register(&mut registry);
-        }
-        Control::register(control.clone(), &mut registry);
-        let watched = conditions::Sources {
-            node: basis.node,
-            env: env.clone(),
-            clock: basis.clock.clone(),
-            meta: meta.clone(),
-            lifecycle: lifecycle.clone(),
-            channels: channels.clone(),
-            wals: stores.wals.clone(),
-            pages: storage.cache.clone(),
-            express: stores.express.clone(),
-            control,
-            policy,
-            space: space.clone(),
-            limits: frontend.limits().clone(),
-            backups: backups.clone(),
-        };
-        tasks.spawn(Watch::new(watched, basis.certificates.clone(), &config).run());
-        let options = HttpOptions {
-            cors: config.cors.clone(),
-            local_domains: config.local_domains(),
-            metrics_need_token: matches!(config.auth, AuthConfig::Tokens { metrics: true, .. }),
-            auth,
-            metrics: Arc::new(move |exposition| metrics::render(&registry, exposition)),
-            overview: overview::provider(described_by, config.backup.clone(), env.clone()),
-        };
-        let api = |options: HttpOptions| {
-            let grpc = grpc::router(frontend.clone(), options.auth.clone());
-            let entrance = Entrance {
-                frontend: frontend.clone(),
-                auth: options.auth.clone(),
-            };
-            let routes = http::router(
-                entrance,
-                config.basin_domain.as_deref(),
-                basis.certificates.clients.is_some(),
-            );
-            web::router(routes, frontend.clone(), options).merge(grpc)
-        };
-        let for_owner = api(HttpOptions {
-            auth: Auth::Open,
-            metrics_need_token: false,
-            local_domains: None,
-            ..options.clone()
-        });
-        if let Some(member) = membership.member() {
-            member.operators.relay_to(Relay::new(for_owner.clone()));
-        }
-        let socket =
-            access::listen_for_owner(&config, data_dir.as_ref(), &basis, for_owner, standalone).await;
-        http.switch_to(api(options).merge(millrace_server_console::router(config.console)));
-        let (express, claims) = (stores.express.clone(), storage.claims.clone());
+
+        // Monitoring and the API.
+        let metered = MeteredTasks::new(&context);
+        let registry = node.register_metrics(&metered, &http, control.clone());
+        tasks.spawn(node.watch_conditions(control, policy).run());
+        let routes = node.routes(&membership, auth, registry);
+        let socket = access::listen_for_owner(&context, data_dir.as_ref(), routes.owner).await;
+        http.switch_to(routes.public);
+
+        // Background work.
         tasks.spawn(collector.run(stop.tasks.clone()));
-        let upkeep = Upkeep {
-            basis: &basis,
-            config: &config,
-            stores,
-            storage,
-            channels: channels.clone(),
-        };
-        upkeep.spawn(&mut tasks, &stop.tasks);
-        tasks.spawn(indexing.run(stop.tasks.clone()));
-        upkeep.back_up(backup_orders, &mut tasks);
-        let usage = upkeep.report_usage(usage, stored, &mut tasks, &stop.tasks);
-        lifecycle.set_ready();
+        let usage = node.start_upkeep(metered, backup_orders, &mut tasks);
+
+        context.lifecycle.set_ready();
         let store = config.store.as_deref().map_or("none".to_owned(), zones::redacted);
         tracing::info!(http = %http.local_addr(), store, "serving");
         Ok(Self {
             _data_dir: data_dir,
-            config,
-            meta: basis.meta,
-            channels,
-            frontend,
+            frontend: node.frontend,
+            express: node.stores.express,
+            claims: node.storage.claims,
+            backups: node.backups,
+            config: context.config,
+            meta: context.meta,
+            channels: context.channels,
+            lifecycle: context.lifecycle,
+            traffic: context.traffic,
+            stop: context.stop,
             usage,
-            express,
-            claims,
-            backups,
-            lifecycle,
             http,
-            traffic,
             socket,
             ownership,
-            stop,
             tasks,
             traces,
         })
@@ -760,17 +516,6 @@ impl Node {
     }
 }
 
-/// Nothing is traced, and nobody asked, without a collector.
-fn trace(config: &NodeConfig, basis: &Basis) -> Result<(Tracer, Option<Exports>), NodeError> {
-    let Some(traces) = &config.traces else {
-        return Ok((Tracer::default(), None));
-    };
-    let cluster = config.cluster.as_ref().map(|cluster| cluster.name.as_str());
-    let started = traces::start(traces, &basis.env, cluster, basis.node);
-    let (tracer, exports) = started.map_err(|error| NodeError::Traces(error.to_string()))?;
-    Ok((tracer, Some(exports)))
-}
-
 /// A former process that was killed may take a moment to end; the lock is its until then.
 async fn lock_with_retry(path: &Path) -> Result<DataDir, DataDirError> {
     const PATIENCE: Duration = Duration::from_secs(3);
@@ -797,97 +542,4 @@ async fn follow_version(mut left_behind: watch::Receiver<Option<TooNew>>, lifecy
     if let Some(why) = why {
         lifecycle.leave_behind(why.to_string());
     }
-}
-
-/// The standard store, if the node has one; otherwise its cell has to be one without.
-async fn standard_store(
-    config: &NodeConfig,
-    log: &LogSettings,
-    basis: &Basis,
-    membership: &Membership,
-) -> Result<Option<Zone>, StoreError> {
-    match (&config.store, membership) {
-        (Some(url), Membership::InStore(store)) => {
-            let marked = retry(|| standard::mark(url, store.clone(), &basis.meta, &basis.env));
-            marked.await.map(Some)
-        }
-        (Some(url), _) => {
-            let opened = standard::open(url, basis.in_cluster, log, &basis.meta, &basis.env);
-            opened.await.map(Some)
-        }
-        (None, _) => {
-            standard::none(&basis.meta).await?;
-            Ok(None)
-        }
-    }
-}
-
-/// Ends the start of a standalone node whose store lacks chunks, before a recovery records anything. In a cluster the
-/// channel waits for them instead.
-async fn refuse_losses(
-    stores: &Stores,
-    claims: &Claims,
-    config: &NodeConfig,
-    basis: &Basis,
-) -> Result<(), NodeError> {
-    let wal = stores.wals.of_class(StorageClass::Standard);
-    let (Some(url), Some(wal), false) = (&config.store, wal, basis.in_cluster) else {
-        return Ok(());
-    };
-    // An old copy of the data directory misses chunks too, and has another remedy.
-    claims.renew(Duration::MAX).await?;
-    // The survey does not wait for a store that holds the metadata and is unavailable.
-    retry(|| basis.meta.linearize()).await?;
-    let options = wal.options();
-    let survey = Survey {
-        store: &*wal.stores()[0],
-        name: &zones::redacted(url),
-        meta: &basis.meta,
-        window: (options.inflight_chunks * options.window_factor) as u64,
-    };
-    // A damaged object of another store holds up only its own channel, and can be restored while the node runs.
-    Ok(survey.check(survey.store.has_log()).await?)
-}
-
-async fn start_zones(
-    stores: &Stores,
-    config: &NodeConfig,
-    basis: &Basis,
-    tasks: &mut JoinSet<()>,
-    stop: &Stops,
-) -> Result<(), ReplaceError> {
-    let Some(zones) = &stores.express else {
-        return Ok(());
-    };
-    let backups = config.backup.iter().map(|schedule| &schedule.url);
-    zones.keep_apart_from(config.store.iter().chain(backups).cloned().collect());
-    zones.report_to(&basis.space);
-    zones.start(tasks, &stop.serving);
-    // In a cluster nobody waits: the nodes' disks may be zones, and they may wait for this one.
-    if !basis.in_cluster {
-        zones.looked(ZONES_PATIENCE).await;
-    }
-    if let Some(number) = config.express.as_ref().and_then(|express| express.replace) {
-        let replacement = Replacement::begin(zones.clone(), number).await?;
-        let cell = Cell::new(&basis.meta, stores);
-        tasks.spawn(replacement.tell_of_end(cell, stop.tasks.clone()));
-    }
-    Ok(())
-}
-
-async fn listen(
-    config: &NodeConfig,
-    tls: Option<Tls>,
-    env: &Env,
-    api: Router,
-    traffic: Traffic,
-) -> Result<Server, NodeError> {
-    let addr = config.http_addr;
-    let listener = env
-        .network
-        .listen(addr)
-        .await
-        .map_err(|cause| NodeError::Listen { addr, cause })?;
-    Server::start_counting(listener, tls, api, config.connections, Some(traffic))
-        .map_err(|cause| NodeError::Listen { addr, cause })
 }

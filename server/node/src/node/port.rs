@@ -12,7 +12,7 @@ use millrace_server_service::traffic::Traffic;
 use millrace_server_service::traffic::access_log::AccessLog;
 use tokio::time::{Instant, sleep};
 
-use super::{NodeError, listen};
+use super::NodeError;
 use crate::config::NodeConfig;
 
 /// A former process may release its port a moment after the data directory.
@@ -39,14 +39,17 @@ impl Port {
             .map(|path| AccessLog::open(path, env.clone()));
         let traffic = Traffic::new(log.transpose().map_err(NodeError::AccessLog)?);
         let deadline = Instant::now() + PATIENCE;
-        let http = loop {
-            match listen(config, tls.clone(), env, router.clone(), traffic.clone()).await {
-                Err(NodeError::Listen { cause, .. })
-                    if cause.kind() == ErrorKind::AddrInUse && Instant::now() < deadline => {}
-                opened => break opened?,
+        let addr = config.http_addr;
+        let listener = loop {
+            match env.network.listen(addr).await {
+                Err(cause) if cause.kind() == ErrorKind::AddrInUse && Instant::now() < deadline => {}
+                opened => break opened,
             }
             sleep(PAUSE).await;
         };
+        let http = listener
+            .and_then(|it| Server::start_counting(it, tls, router, config.connections, Some(traffic.clone())))
+            .map_err(|cause| NodeError::Listen { addr, cause })?;
         tracing::info!(http = %http.local_addr(), "starting; answering only health checks");
         Ok(Self {
             http,

@@ -11,8 +11,8 @@ use millrace_server_segments::cache::zone::ZonePeers;
 use millrace_server_segments::cache::{PageCache, PageCacheOptions};
 use millrace_server_segments::reader::SegmentReader;
 
-use crate::config::{ClusterConfig, ExpressZone, MetadataMode, NodeConfig};
-use crate::node::Basis;
+use crate::config::{ExpressZone, MetadataMode};
+use crate::node::NodeContext;
 
 #[derive(Clone)]
 pub struct Storage {
@@ -30,10 +30,9 @@ impl Storage {
     pub fn new(
         stores: &Stores,
         cache_peers: Option<ZonePeers>,
-        config: &NodeConfig,
-        basis: &Basis,
+        context: &NodeContext,
     ) -> (Self, GarbageCollector) {
-        let (wals, to) = (&stores.wals, &stores.segments);
+        let (config, wals, to) = (&context.config, &stores.wals, &stores.segments);
         let options = PageCacheOptions {
             capacity_bytes: config.cache_bytes as u64,
             downloads_max: config.memory.buffers.downloads,
@@ -42,15 +41,14 @@ impl Storage {
             Some(peers) => PageCache::in_zone(to.store.clone(), &options, Arc::new(peers)),
             None => PageCache::new(to.store.clone(), &options),
         };
-        let (clock, meta) = (basis.clock.clone(), basis.meta.clone());
-        let is_transient = config.cluster.as_ref().is_some_and(ClusterConfig::is_transient);
+        let (clock, meta) = (context.clock.clone(), context.meta.clone());
         let mut claims = match (config.metadata, &config.data_dir) {
-            (MetadataMode::Disk, Some(data_dir)) if !is_transient => {
-                Claims::new(basis.node, data_dir.clone(), basis.env.clone(), wals.clone())
+            (MetadataMode::Disk, Some(data_dir)) if !context.role.is_transient() => {
+                Claims::new(context.node, data_dir.clone(), context.env.clone(), wals.clone())
             }
             _ => Claims::not_needed(),
         };
-        if basis.in_cluster {
+        if context.in_cluster {
             claims = claims.with_voters(VoterClaims::new(meta.clone()));
         }
         let (garbage, collector) = Garbage::new(wals.clone(), claims.clone(), config.trims.readers);

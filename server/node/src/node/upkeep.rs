@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use millrace_server_base::usage::Usage;
 use millrace_server_base::usage::reports::{INTERVAL_MAX, Reports};
-use millrace_server_channel::peer::channels::Channels;
 use millrace_server_cluster::backup::{Orders, Runner};
 use millrace_server_cluster::tasks::cell::Cell;
 use millrace_server_cluster::tasks::compaction::Compaction;
 use millrace_server_cluster::tasks::deletion::Deletion;
+use millrace_server_cluster::tasks::index::Indexing;
 use millrace_server_cluster::tasks::objects::DeadObjects;
 use millrace_server_cluster::tasks::pack::Packing;
 use millrace_server_cluster::tasks::repair::Repair;
@@ -18,7 +17,6 @@ use millrace_server_cluster::tasks::segment_repair::SegmentRepair;
 use millrace_server_cluster::tasks::sweeps::Sweeps;
 use millrace_server_cluster::tasks::upgrade::Finalizing;
 use millrace_server_cluster::tasks::usage::{StorageUsage, StoredBytes};
-use millrace_server_cluster::zones::stores::Stores;
 use millrace_server_segments::compactor::Compactor;
 use millrace_server_segments::compactor::trimmed::MostlyTrimmed;
 use millrace_server_segments::manifest::Chains;
@@ -26,101 +24,89 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::{ClusterConfig, NodeConfig};
-use crate::node::Basis;
-use crate::node::storage::Storage;
+use super::{Components, NodeContext};
 
 /// The store is not listed more often, whatever is asked for.
 const SWEEP_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// What the node does about upgrades.
-pub fn finalizing(basis: &Basis, config: &NodeConfig) -> Finalizing {
+pub fn finalizing(context: &NodeContext) -> Finalizing {
     Finalizing {
-        meta: basis.meta.clone(),
-        clock: basis.clock.clone(),
-        after: config.finalize_after,
+        meta: context.meta.clone(),
+        clock: context.clock.clone(),
+        after: context.config.finalize_after,
     }
 }
 
-/// Purges deleted streams and basins.
-pub fn deletion(
-    basis: &Basis,
-    config: &NodeConfig,
-    stores: &Stores,
-    storage: &Storage,
-    channels: &Channels,
-) -> Deletion {
-    Deletion {
-        node: basis.node,
-        env: basis.env.clone(),
-        meta: basis.meta.clone(),
-        chains: chains(basis, stores, storage),
-        channels: channels.clone(),
-        grace: config.deletion_grace,
-        untold: Mutex::default(),
+/// Background work that has metrics. These are registered before the work starts.
+pub(super) struct MeteredTasks {
+    pub stored: StoredBytes,
+    pub indexing: Indexing,
+}
+
+impl MeteredTasks {
+    pub fn new(context: &NodeContext) -> Self {
+        let (meta, clock, space) = (&context.meta, context.clock.clone(), context.space.clone());
+        Self {
+            stored: StoredBytes::new(meta.clone()),
+            indexing: Indexing::new(meta.clone(), clock, context.config.index, space),
+        }
     }
 }
 
-fn chains(basis: &Basis, stores: &Stores, storage: &Storage) -> Chains {
-    Chains {
-        env: basis.env.clone(),
-        meta: basis.meta.clone(),
-        store: stores.segments.store.clone(),
-        cache: storage.cache.clone(),
-    }
-}
-
-pub struct Upkeep<'a> {
-    pub basis: &'a Basis,
-    pub config: &'a NodeConfig,
-    pub stores: Stores,
-    pub storage: Storage,
-    pub channels: Channels,
-}
-
-impl Upkeep<'_> {
-    /// Starts every task, until `stop`.
-    pub fn spawn(&self, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
+impl Components<'_> {
+    /// Starts every task. Returns the usage reports, which the node finishes when it stops.
+    pub fn start_upkeep(
+        &self,
+        metered: MeteredTasks,
+        backups: Orders,
+        tasks: &mut JoinSet<()>,
+    ) -> Arc<Reports> {
+        let stop = &self.context.stop.tasks;
         self.keep_streams_short(tasks, stop);
         self.delete(tasks, stop);
         self.repair_zones(tasks, stop);
-        tasks.spawn(finalizing(self.basis, self.config).run(stop.clone()));
+        tasks.spawn(finalizing(self.context).run(stop.clone()));
+        tasks.spawn(metered.indexing.run(stop.clone()));
+        self.back_up(backups, tasks);
+        self.report_usage(metered.stored, tasks)
+    }
+
+    /// Purges deleted streams and basins.
+    pub fn deletion(&self) -> Deletion {
+        Deletion {
+            node: self.context.node,
+            env: self.context.env.clone(),
+            meta: self.context.meta.clone(),
+            chains: self.chains(),
+            channels: self.context.channels.clone(),
+            grace: self.context.config.deletion_grace,
+            untold: Mutex::default(),
+        }
     }
 
     /// Makes the backups that are asked for, and the scheduled ones.
-    pub fn back_up(&self, orders: Orders, tasks: &mut JoinSet<()>) {
+    fn back_up(&self, orders: Orders, tasks: &mut JoinSet<()>) {
         let runner = Runner {
             cell: self.cell(),
-            env: self.basis.env.clone(),
-            clock: self.basis.clock.clone(),
-            channels: self.channels.clone(),
-            holds: self.basis.holds.clone(),
-            own: self.config.own_places(),
-            flush_interval: self.config.flush.interval,
-            schedule: self.config.backup.clone(),
-            rate: self.config.backup_rate,
+            env: self.context.env.clone(),
+            clock: self.context.clock.clone(),
+            channels: self.context.channels.clone(),
+            holds: self.context.holds.clone(),
+            own: self.context.config.own_places(),
+            flush_interval: self.context.config.flush.interval,
+            schedule: self.context.config.backup.clone(),
+            rate: self.context.config.backup_rate,
         };
         tasks.spawn(runner.run(orders));
     }
 
-    /// Reports what was used, each minute or as often as there is housekeeping. The rest is for the node to report when it
-    /// ends.
-    pub fn report_usage(
-        &self,
-        usage: Usage,
-        total: StoredBytes,
-        tasks: &mut JoinSet<()>,
-        stop: &CancellationToken,
-    ) -> Arc<Reports> {
-        let Basis {
-            node,
-            env,
-            meta,
-            clock,
-            ..
-        } = self.basis;
-        let interval = self.config.housekeeping_interval.min(INTERVAL_MAX);
-        let reports = Arc::new(Reports::new(*node, env, meta.clone(), clock.clone(), usage));
+    /// Reports usage each minute, or at the housekeeping interval if that is shorter.
+    fn report_usage(&self, total: StoredBytes, tasks: &mut JoinSet<()>) -> Arc<Reports> {
+        let NodeContext { node, env, meta, .. } = self.context;
+        let (clock, stop) = (self.context.clock.clone(), &self.context.stop.tasks);
+        let interval = self.context.config.housekeeping_interval.min(INTERVAL_MAX);
+        let reports = Arc::new(Reports::new(*node, env, meta.clone(), clock, self.usage.clone()));
         let stored = StorageUsage::new(meta.clone(), reports.clone(), total, interval);
         tasks.spawn(stored.run(stop.clone()));
         let (reporting, stop) = (reports.clone(), stop.clone());
@@ -130,14 +116,14 @@ impl Upkeep<'_> {
 
     /// Retention, compaction, manifests.
     fn keep_streams_short(&self, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
-        let (basis, config, channels) = (self.basis, self.config, &self.channels);
+        let (context, config, channels) = (self.context, &self.context.config, &self.context.channels);
         let interval = config.housekeeping_interval;
         let small_bytes = config.small_object_bytes();
         let trimmed = MostlyTrimmed::new(small_bytes, config.trims.readers);
         let retention = Retention {
-            node: basis.node,
-            clock: basis.clock.clone(),
-            meta: basis.meta.clone(),
+            node: context.node,
+            clock: context.clock.clone(),
+            meta: context.meta.clone(),
             chains: self.chains(),
             channels: channels.clone(),
             interval,
@@ -148,8 +134,8 @@ impl Upkeep<'_> {
         };
         tasks.spawn(retention.run(stop.clone()));
         let compactor = Compactor {
-            env: basis.env.clone(),
-            meta: basis.meta.clone(),
+            env: context.env.clone(),
+            meta: context.meta.clone(),
             to: self.stores.segments.clone(),
             cache: self.storage.cache.clone(),
             small_bytes,
@@ -157,36 +143,41 @@ impl Upkeep<'_> {
         let compaction = Compaction::new(channels.clone(), compactor, trimmed, interval);
         tasks.spawn(compaction.run(stop.clone()));
         let chains = self.chains();
-        let packing = Packing::new(basis.node, channels.clone(), chains, config.chain_rows, interval);
+        let packing = Packing::new(
+            context.node,
+            channels.clone(),
+            chains,
+            config.chain_rows,
+            interval,
+        );
         tasks.spawn(packing.run(stop.clone()));
     }
 
     /// Streams that were deleted, objects that hold nothing any more, and what nobody names.
     fn delete(&self, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
-        let (basis, config) = (self.basis, self.config);
-        let deletion = deletion(basis, config, &self.stores, &self.storage, &self.channels);
-        tasks.spawn(deletion.run(stop.clone()));
+        let (context, config) = (self.context, &self.context.config);
+        tasks.spawn(self.deletion().run(stop.clone()));
         let dead_objects = DeadObjects {
-            node: basis.node,
-            env: basis.env.clone(),
-            meta: basis.meta.clone(),
+            node: context.node,
+            env: context.env.clone(),
+            meta: context.meta.clone(),
             store: self.stores.segments.store.clone(),
             claims: self.storage.claims.clone(),
-            holds: basis.holds.clone(),
+            holds: context.holds.clone(),
             grace: config.trims.readers,
-            applied: basis.in_cluster.then(Mutex::default),
+            applied: context.in_cluster.then(Mutex::default),
         };
         tasks.spawn(dead_objects.run(stop.clone()));
         let sweeps = Sweeps {
-            node: basis.node,
+            node: context.node,
             cell: self.cell(),
             claims: self.storage.claims.clone(),
-            holds: basis.holds.clone(),
+            holds: context.holds.clone(),
             interval: self.sweep_interval(),
             interval_min: config.trims.readers.max(SWEEP_INTERVAL_MIN),
-            space: basis.space.clone(),
+            space: context.space.clone(),
         };
-        if !config.cluster.as_ref().is_some_and(ClusterConfig::is_transient) {
+        if !context.role.is_transient() {
             tasks.spawn(sweeps.run(stop.clone()));
         }
     }
@@ -198,9 +189,9 @@ impl Upkeep<'_> {
         };
         if let Some(mirror) = &self.stores.mirror {
             let repair = SegmentRepair {
-                node: self.basis.node,
+                node: self.context.node,
                 cell: self.cell(),
-                channels: self.channels.clone(),
+                channels: self.context.channels.clone(),
                 zones: zones.clone(),
                 mirror: mirror.clone(),
                 full_interval: self.sweep_interval(),
@@ -208,9 +199,9 @@ impl Upkeep<'_> {
             tasks.spawn(repair.run(stop.clone()));
         }
         let repair = Repair {
-            meta: self.basis.meta.clone(),
+            meta: self.context.meta.clone(),
             wals: self.stores.wals.clone(),
-            channels: self.channels.clone(),
+            channels: self.context.channels.clone(),
             zones: zones.clone(),
             full_interval: self.sweep_interval(),
         };
@@ -218,15 +209,21 @@ impl Upkeep<'_> {
     }
 
     fn sweep_interval(&self) -> Duration {
-        let asked = self.config.sweep_interval;
-        asked.max(self.config.trims.readers).max(SWEEP_INTERVAL_MIN)
+        let config = &self.context.config;
+        let interval = config.sweep_interval.max(config.trims.readers);
+        interval.max(SWEEP_INTERVAL_MIN)
     }
 
     fn cell(&self) -> Cell {
-        Cell::new(&self.basis.meta, &self.stores)
+        Cell::new(&self.context.meta, &self.stores)
     }
 
     fn chains(&self) -> Chains {
-        chains(self.basis, &self.stores, &self.storage)
+        Chains {
+            env: self.context.env.clone(),
+            meta: self.context.meta.clone(),
+            store: self.stores.segments.store.clone(),
+            cache: self.storage.cache.clone(),
+        }
     }
 }

@@ -9,21 +9,21 @@ use millrace_server_protocols::web::Exposition;
 
 use super::{exposition, process};
 use crate::config::{NodeConfig, TlsConfig};
-use crate::node::Basis;
+use crate::node::NodeContext;
 use crate::node::certificates::Certificates;
 
-pub(crate) fn register(basis: &Basis, config: &NodeConfig, registry: &mut Registry) {
-    process::register(&basis.env, registry);
-    register_group(&basis.meta, registry);
+pub(crate) fn register(context: &NodeContext, registry: &mut Registry) {
+    process::register(&context.env, registry);
+    register_group(&context.meta, registry);
     let help = "Size of the volume that holds the directory, in bytes";
-    let mut space = registry.computed(basis.space.clone());
+    let mut space = registry.computed(context.space.clone());
     space.gauges("disk_size_bytes", help, |space| {
         let disks = space.disks().into_iter();
         disks
             .map(|(directory, disk)| (vec![("directory", directory.name)], disk.bytes))
             .collect()
     });
-    register_certificates(&basis.certificates, config, registry);
+    register_certificates(&context.certificates, &context.config, registry);
 }
 
 /// For a dedicated cache, which has neither metadata nor disks.

@@ -1,0 +1,110 @@
+//! What the steps of a node's start share.
+
+use std::sync::Arc;
+
+use millrace_api::id::NodeId;
+use millrace_raft::group::Meta;
+use millrace_server_base::clock::CellClock;
+use millrace_server_base::env::Env;
+use millrace_server_base::lifecycle::Lifecycle;
+use millrace_server_base::limits::Limits;
+use millrace_server_base::memory::Memory;
+use millrace_server_base::space::Space;
+use millrace_server_base::traces::Tracer;
+use millrace_server_base::usage::Usage;
+use millrace_server_channel::peer::channels::Channels;
+use millrace_server_cluster::backup::Backups;
+use millrace_server_cluster::holds::Holds;
+use millrace_server_cluster::zones::stores::Stores;
+use millrace_server_service::audit::Audit;
+use millrace_server_service::operations::{Frontend, ServiceParts};
+use millrace_server_service::traffic::Traffic;
+use tokio::task::JoinSet;
+
+use super::certificates::Certificates;
+use super::storage::Storage;
+use super::{NodeError, Stops};
+use crate::config::{NodeConfig, Role};
+
+/// What a node has once its metadata is open.
+pub(crate) struct NodeContext {
+    pub config: NodeConfig,
+    pub node: NodeId,
+    pub role: Role,
+    /// Whether there are other nodes, or may be.
+    pub in_cluster: bool,
+    pub env: Env,
+    pub clock: CellClock,
+    pub meta: Meta,
+    pub space: Space,
+    pub holds: Holds,
+    pub certificates: Certificates,
+    pub channels: Channels,
+    pub lifecycle: Lifecycle,
+    pub traffic: Traffic,
+    pub(super) stop: Stops,
+}
+
+/// What a node has once its stores are open. The later steps of the start are its methods.
+pub(super) struct Components<'a> {
+    pub context: &'a NodeContext,
+    pub stores: Stores,
+    pub storage: Storage,
+    pub frontend: Arc<Frontend>,
+    pub tracer: Tracer,
+    pub usage: Usage,
+    pub backups: Backups,
+}
+
+impl<'a> Components<'a> {
+    /// Loads the limits, and builds the service that every protocol calls.
+    pub fn new(
+        context: &'a NodeContext,
+        stores: Stores,
+        storage: Storage,
+        tracer: Tracer,
+        audit: Audit,
+        backups: Backups,
+        tasks: &mut JoinSet<()>,
+    ) -> Result<Self, NodeError> {
+        let (config, env, meta) = (&context.config, &context.env, &context.meta);
+        let usage = Usage::new(meta.clone());
+        let limits = match &config.limits {
+            Some(file) => Limits::begin(file, meta.clone()).map_err(NodeError::Limits)?,
+            None if context.in_cluster => Limits::without_file(meta.clone()),
+            None => Limits::default(),
+        };
+        let frontend = Arc::new(Frontend::new(ServiceParts {
+            env: env.clone(),
+            clock: context.clock.clone(),
+            meta: meta.clone(),
+            channels: context.channels.clone(),
+            wals: stores.wals.clone(),
+            in_cluster: context.in_cluster,
+            location: config.location.clone(),
+            chunks: storage.chunks.clone(),
+            segments: storage.segments.clone(),
+            appends: config.appends.clone(),
+            memory: Memory::new(config.memory.clients),
+            lifecycle: context.lifecycle.clone(),
+            tracer: tracer.clone(),
+            usage: usage.clone(),
+            limits: limits.clone(),
+            audit,
+            space: context.space.clone(),
+            read_links: config.read_links,
+        }));
+        let reloaded = limits.clone();
+        tasks.spawn(env.process.reloads().for_each(move || reloaded.reload()));
+        tasks.spawn(limits.run(context.stop.tasks.clone()));
+        Ok(Self {
+            context,
+            stores,
+            storage,
+            frontend,
+            tracer,
+            usage,
+            backups,
+        })
+    }
+}

@@ -1,0 +1,136 @@
+//! Opens a node's stores at its start, checks them, and claims them.
+
+use std::time::Duration;
+
+use millrace_api::config::StorageClass;
+use millrace_raft::identity::Fenced;
+use millrace_server_base::patience::retry;
+use millrace_server_channel::claims::{ClaimError, Claims};
+use millrace_server_channel::losses::Survey;
+use millrace_server_cluster::recover::fence;
+use millrace_server_cluster::tasks::cell::Cell;
+use millrace_server_cluster::tasks::replace_alone::Replacement;
+use millrace_server_cluster::zones;
+use millrace_server_cluster::zones::standard::{self, StoreError};
+use millrace_server_cluster::zones::stores::Stores;
+use millrace_wal::{LogSettings, Zone};
+use tokio::task::JoinSet;
+
+use super::membership::Membership;
+use super::{Components, NodeContext, NodeError, ZONES_PATIENCE, waiting};
+use crate::config::Role;
+use crate::data_dir::DataDir;
+
+pub(super) async fn open(
+    context: &NodeContext,
+    membership: &Membership,
+    data_dir: Option<&DataDir>,
+    tasks: &mut JoinSet<()>,
+) -> Result<Stores, NodeError> {
+    let (config, meta, space) = (&context.config, &context.meta, &context.space);
+    let log = zones::logs::settings(&config.flush, &config.trims, meta);
+    tasks.spawn(zones::logs::follow_version(log.clone(), meta.clone()));
+    let causes = || Vec::from_iter(space.shortage());
+    let standard = open_standard(context, membership, &log);
+    let standard = waiting::logged("opening the store", causes, standard).await?;
+    let disks = membership.disks(data_dir, &log, space, &context.stop.serving);
+    let (express, env) = (config.express.as_ref(), &context.env);
+    let mut stores = Stores::new(standard, disks, express, config.inflight_chunks, meta, env)?;
+    stores.segments = stores.segments.within(space);
+    Ok(stores)
+}
+
+/// Opens the standard store. If the node has none, checks that its cell has none either.
+async fn open_standard(
+    context: &NodeContext,
+    membership: &Membership,
+    log: &LogSettings,
+) -> Result<Option<Zone>, StoreError> {
+    let NodeContext { env, meta, .. } = context;
+    let Some(url) = &context.config.store else {
+        standard::none(meta).await?;
+        return Ok(None);
+    };
+    Ok(Some(match membership {
+        Membership::InStore(store) => retry(|| standard::mark(url, store.clone(), meta, env)).await?,
+        _ => standard::open(url, context.in_cluster, log, meta, env).await?,
+    }))
+}
+
+/// Fails if a standalone node's store lacks chunks, before a recovery records anything. In a cluster the channel waits for
+/// them instead.
+pub(super) async fn check(context: &NodeContext, stores: &Stores, claims: &Claims) -> Result<(), NodeError> {
+    let causes = || waiting::store_troubles(&stores.wals, &context.space);
+    let checked = refuse_losses(context, stores, claims);
+    waiting::logged("checking the store", causes, checked).await
+}
+
+async fn refuse_losses(context: &NodeContext, stores: &Stores, claims: &Claims) -> Result<(), NodeError> {
+    let wal = stores.wals.of_class(StorageClass::Standard);
+    let (Some(url), Some(wal), false) = (&context.config.store, wal, context.in_cluster) else {
+        return Ok(());
+    };
+    // An old copy of the data directory misses chunks too, and has another remedy.
+    claims.renew(Duration::MAX).await?;
+    // The survey does not wait for a store that holds the metadata and is unavailable.
+    retry(|| context.meta.linearize()).await?;
+    let options = wal.options();
+    let survey = Survey {
+        store: &*wal.stores()[0],
+        name: &zones::redacted(url),
+        meta: &context.meta,
+        window: (options.inflight_chunks * options.window_factor) as u64,
+    };
+    // A damaged object of another store holds up only its own channel, and can be restored while the node runs.
+    Ok(survey.check(survey.store.has_log()).await?)
+}
+
+impl Components<'_> {
+    pub async fn start_express_zones(&self, tasks: &mut JoinSet<()>) -> Result<(), NodeError> {
+        let Self { context, stores, .. } = self;
+        let NodeContext { config, stop, .. } = context;
+        let Some(zones) = &stores.express else {
+            return Ok(());
+        };
+        let backups = config.backup.iter().map(|schedule| &schedule.url);
+        zones.keep_apart_from(config.store.iter().chain(backups).cloned().collect());
+        zones.report_to(&context.space);
+        zones.start(tasks, &stop.serving);
+        // In a cluster nobody waits: the nodes' disks may be zones, and they may wait for this one.
+        if !context.in_cluster {
+            zones.looked(ZONES_PATIENCE).await;
+        }
+        if let Some(number) = config.express.as_ref().and_then(|express| express.replace) {
+            let replacement = Replacement::begin(zones.clone(), number).await?;
+            let cell = Cell::new(&context.meta, stores);
+            tasks.spawn(replacement.tell_of_end(cell, stop.tasks.clone()));
+        }
+        Ok(())
+    }
+
+    /// Fails if a recovery has fenced this node. Otherwise watches for a fence, and keeps the node's claims current.
+    pub async fn claim_stores(&self, tasks: &mut JoinSet<()>) -> Result<(), ClaimError> {
+        let (context, claims, wals) = (self.context, &self.storage.claims, &self.stores.wals);
+        let (meta, channels) = (context.meta.clone(), context.channels.clone());
+        if context.role.is_transient() {
+            if context.role == Role::Worker {
+                let lifecycle = context.lifecycle.clone();
+                tasks.spawn(fence::watch_voters(meta, wals.clone(), channels, lifecycle));
+            }
+            return Ok(());
+        }
+        if context.in_cluster {
+            if claims.finds_fence().await {
+                return Err(Fenced(context.node).into());
+            }
+            tasks.spawn(fence::watch(meta, claims.clone(), channels));
+            tasks.spawn(claims.clone().renew_for_others());
+        }
+        // Renew early, because a channel's takeover waits for it. The takeover also reports a failure.
+        let renewing = claims.clone();
+        tasks.spawn(async move { drop(renewing.renew(Duration::MAX).await) });
+        let reclaiming = zones::replace::claim_after_replacements(claims.clone(), wals.clone());
+        tasks.spawn(reclaiming);
+        Ok(())
+    }
+}
