@@ -6,15 +6,7 @@ use std::path::{Path, PathBuf};
 use millrace_server_base::text_file;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use time::PrimitiveDateTime;
-use time::macros::format_description;
-
-const INTEGER: u8 = 0x02;
-const UTC_TIME: u8 = 0x17;
-const GENERALIZED_TIME: u8 = 0x18;
-const SEQUENCE: u8 = 0x30;
-/// The version of a certificate, which the first one leaves out.
-const VERSION: u8 = 0xa0;
+use x509_parser::time::ASN1Time;
 
 /// A file with certificates that the node uses.
 #[derive(Debug, Clone)]
@@ -46,66 +38,12 @@ fn ends_ms(certificate: &[u8]) -> Option<u64> {
     validity_ms(certificate).map(|validity| validity.end)
 }
 
-/// The validity of an X.509 certificate (RFC 5280, section 4.1); `None` if it is none.
-fn validity_ms(certificate: &[u8]) -> Option<Range<u64>> {
-    let mut certificate = Fields(Fields(certificate).next_of(SEQUENCE)?);
-    let mut signed = Fields(certificate.next_of(SEQUENCE)?);
-    if signed.0.first() == Some(&VERSION) {
-        signed.next()?;
-    }
-    signed.next_of(INTEGER)?;
-    let (_algorithm, _issuer) = (signed.next_of(SEQUENCE)?, signed.next_of(SEQUENCE)?);
-    let mut validity = Fields(signed.next_of(SEQUENCE)?);
-    Some(time_ms(validity.next()?)?..time_ms(validity.next()?)?)
-}
-
-fn time_ms((tag, content): (u8, &[u8])) -> Option<u64> {
-    let text = std::str::from_utf8(content).ok()?;
-    let text = match tag {
-        // Two digits for the year, from 1950 to 2049.
-        UTC_TIME if text < "50" => format!("20{text}"),
-        UTC_TIME => format!("19{text}"),
-        GENERALIZED_TIME => text.to_owned(),
-        _ => return None,
-    };
-    let format = format_description!("[year][month][day][hour][minute][second]Z");
-    let at = PrimitiveDateTime::parse(&text, format).ok()?.assume_utc();
-    Some(
-        u64::try_from(at.unix_timestamp())
-            .unwrap_or(0)
-            .saturating_mul(1000),
-    )
-}
-
-/// Fields in DER, one after the other.
-struct Fields<'a>(&'a [u8]);
-
-impl<'a> Fields<'a> {
-    /// Tag and content of the next field.
-    fn next(&mut self) -> Option<(u8, &'a [u8])> {
-        let [tag, first, rest @ ..] = self.0 else {
-            return None;
-        };
-        let (len, rest) = match first {
-            0..=0x7f => (usize::from(*first), rest),
-            // So many bytes hold the length.
-            0x81..=0x84 => {
-                let (len, rest) = rest.split_at_checked(usize::from(first - 0x80))?;
-                let len = len.iter().fold(0, |len, byte| len << 8 | usize::from(*byte));
-                (len, rest)
-            }
-            _ => return None,
-        };
-        let (content, rest) = rest.split_at_checked(len)?;
-        self.0 = rest;
-        Some((*tag, content))
-    }
-
-    fn next_of(&mut self, tag: u8) -> Option<&'a [u8]> {
-        self.next()
-            .filter(|(found, _)| *found == tag)
-            .map(|(_, content)| content)
-    }
+/// Returns `None` for a malformed certificate. Times before 1970 become 0.
+fn validity_ms(der: &[u8]) -> Option<Range<u64>> {
+    let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+    let ms = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0) * 1000;
+    let validity = certificate.validity();
+    Some(ms(validity.not_before)..ms(validity.not_after))
 }
 
 #[cfg(test)]
