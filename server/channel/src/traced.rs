@@ -78,7 +78,7 @@ fn note(traces: &[Trace], put: &Put<'_>) {
 
 fn kind(error: &StoreError) -> &'static str {
     match error {
-        StoreError::Retry(_) => "unavailable",
+        StoreError::Retry(_) | StoreError::Full(_) | StoreError::Misconfigured(_) => "unavailable",
         StoreError::Invalid(_) => "invalid",
         StoreError::Denied(_) => "denied",
         StoreError::Corrupt(_) => "corrupt",

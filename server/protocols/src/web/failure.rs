@@ -5,7 +5,7 @@ use axum::response::{IntoResponse, Response};
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{self, ConditionFailed, ErrorBody, TailResponse};
 use millrace_api::sse;
-use millrace_server_base::error::ServiceError;
+use millrace_server_base::error::{IMPORTING_MESSAGE, ServiceError};
 use millrace_server_service::traffic::Code;
 
 use super::{headers, media, reply};
@@ -44,7 +44,7 @@ impl Failure {
     }
 
     pub fn is_temporary(&self) -> bool {
-        matches!(self.error, ServiceError::Code { code, .. } if code.retryable())
+        self.error.code().is_some_and(ErrorCode::retryable)
     }
 
     /// The error as a server-sent event with status 200. A browser's EventSource reconnects after that, but gives up for
@@ -90,11 +90,7 @@ impl IntoResponse for Failure {
             let wanted = HeaderValue::from_static("Bearer");
             response.headers_mut().insert(header::WWW_AUTHENTICATE, wanted);
         }
-        if let ServiceError::Code {
-            retry_after: Some(after),
-            ..
-        } = &self.error
-        {
+        if let Some(after) = self.error.retry_after() {
             let millis = u64::try_from(after.as_millis()).unwrap_or(u64::MAX);
             response
                 .headers_mut()
@@ -116,6 +112,7 @@ fn status(error: &ServiceError) -> StatusCode {
 pub(crate) fn error_body(error: &ServiceError) -> Vec<u8> {
     match error {
         ServiceError::Code { code, message, .. } => json::to_vec(&ErrorBody::new(*code, message.as_str())),
+        ServiceError::Importing => json::to_vec(&ErrorBody::new(ErrorCode::HotServer, IMPORTING_MESSAGE)),
         ServiceError::WriterUnknown => json::to_vec(&ErrorBody::new(ErrorCode::Other, error.to_string())),
         ServiceError::FencingTokenMismatch { actual } => {
             json::to_vec(&ConditionFailed::FencingTokenMismatch(actual.clone()))
@@ -154,6 +151,14 @@ mod tests {
             assert_eq!(body, format!(r#"{{"code":"{code}","message":"why \"not\""}}"#));
             assert_eq!(retry, None);
         }
+    }
+
+    #[tokio::test]
+    async fn an_import_is_a_temporary_hot_server_error() {
+        let body = format!(r#"{{"code":"hot_server","message":"{IMPORTING_MESSAGE}"}}"#);
+        let expected = (ErrorCode::HotServer.status(), body, Some("1000".to_owned()));
+        assert_eq!(answer(ServiceError::Importing).await, expected);
+        assert!(Failure::from(ServiceError::Importing).is_temporary());
     }
 
     #[tokio::test]

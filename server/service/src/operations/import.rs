@@ -73,7 +73,7 @@ impl Frontend {
         found: Option<&StreamRecord>,
     ) -> Result<(), ServiceError> {
         if self.basin(basin)?.reserves_for_import(found) {
-            Err(ServiceError::importing())
+            Err(ServiceError::Importing)
         } else {
             Ok(())
         }

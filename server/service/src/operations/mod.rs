@@ -221,7 +221,7 @@ fn read_error(error: &MetaError) -> ServiceError {
 /// The error of a failed metadata change.
 fn change_error(error: &MetaError) -> ServiceError {
     let code = match error {
-        MetaError::Refused(Refused::Importing) => return ServiceError::importing(),
+        MetaError::Refused(Refused::Importing) => return ServiceError::Importing,
         MetaError::Refused(Refused::TailMismatch { next }) => {
             return ServiceError::SeqNumMismatch { next: *next };
         }

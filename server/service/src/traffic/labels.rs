@@ -151,6 +151,7 @@ impl From<&ServiceError> for Code {
     fn from(error: &ServiceError) -> Self {
         match error {
             ServiceError::Code { code, .. } => Self::Api(*code),
+            ServiceError::Importing => Self::Api(ErrorCode::HotServer),
             ServiceError::FencingTokenMismatch { .. } => Self::FencingTokenMismatch,
             ServiceError::SeqNumMismatch { .. } => Self::SeqNumMismatch,
             ServiceError::WriterUnknown => Self::WriterUnknown,

@@ -252,7 +252,7 @@ async fn the_schedule_replaces_damaged_files_and_frees_a_full_target() {
     eventually("the damaged copy is replaced", async || !object.exists()).await;
 
     faults.add(
-        Rule::new(Fault::Refuse(StoreError::full("test")))
+        Rule::new(Fault::Refuse(StoreError::Full("test".into())))
             .op(Op::Create)
             .key(|key| key.ends_with(".started")),
     );

@@ -518,7 +518,7 @@ enum Defect {
 impl ZoneStore for Defective {
     async fn create(&self, key: &str, payload: &Payload) -> Result<CreateOutcome, StoreError> {
         match self.1 {
-            Defect::RoomFor(bytes) if payload.len() > bytes => Err(StoreError::full("test")),
+            Defect::RoomFor(bytes) if payload.len() > bytes => Err(StoreError::Full("test".into())),
             _ => self.0.create(key, payload).await,
         }
     }

@@ -15,8 +15,8 @@ use millrace_wal::{Payload, StoreError};
 use prost::Message;
 use tonic::body::Body;
 use tonic::client::GrpcService;
-use tonic::{Code, Status};
 
+use super::error::store_error;
 use super::{PIECE_LEN_MAX, pb};
 
 /// The field number of a create's piece in `zone.proto`.
@@ -51,18 +51,6 @@ pub async fn next<M: Message + Default>(answers: &mut Answers<M>) -> Result<M, S
         Ok(Some(answer)) => Ok(answer),
         Ok(None) => Err(StoreError::Retry("the node's response was truncated".into())),
         Err(malformed) => Err(StoreError::Retry(malformed.to_string())),
-    }
-}
-
-/// The error that a refusal means for the caller.
-fn store_error(status: Status) -> StoreError {
-    let why = status.message().to_owned();
-    match status.code() {
-        Code::InvalidArgument => StoreError::Invalid(why),
-        Code::PermissionDenied | Code::Unauthenticated => StoreError::Denied(why),
-        Code::DataLoss => StoreError::Corrupt(why),
-        // A disk of another generation, or a node that starts or stops: the disk that is meant has not answered.
-        _ => StoreError::Retry(why),
     }
 }
 

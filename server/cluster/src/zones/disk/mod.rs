@@ -8,6 +8,7 @@
 //! meant for the former one. Objects are sent in pieces, and copied as little as possible.
 
 mod call;
+mod error;
 pub mod local;
 pub mod remote;
 pub mod serve;

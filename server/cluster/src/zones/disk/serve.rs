@@ -19,13 +19,14 @@ use millrace_server_base::rpc::incoming::Incoming;
 use millrace_server_base::rpc::messages::Messages;
 use millrace_server_base::rpc::output::Broken;
 use millrace_server_base::rpc::reply::{self, Refusal};
-use millrace_wal::{CreateOutcome, Payload, ReadRange, StoreError, ZoneStore};
+use millrace_wal::{CreateOutcome, Payload, ReadRange, ZoneStore};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::call::piece_parts;
+use super::error::status;
 use super::local::ZoneDisk;
 use super::pb::{self, get_request, get_response};
 use super::{LIST_PAGE, OBJECT_BYTES_MAX, PIECE_LEN_MAX};
@@ -225,13 +226,4 @@ async fn delete(State(service): State<ZoneService>, request: Request) -> Result<
     let disk = service.disk(&request.zone_gen)?;
     disk.store.delete(&request.key).await.map_err(status)?;
     Ok(reply::message(&pb::DeleteResponse {}))
-}
-
-fn status(error: StoreError) -> Status {
-    match error {
-        StoreError::Retry(why) => Status::unavailable(why),
-        StoreError::Invalid(why) => Status::invalid_argument(why),
-        StoreError::Denied(why) => Status::permission_denied(why),
-        StoreError::Corrupt(why) => Status::data_loss(why),
-    }
 }
