@@ -48,9 +48,9 @@ class Cell:
     def log(self, node: int) -> str:
         return self.root.with_suffix(f".{node}.log").read_text()[-2000:]
 
-    def start(self, settings: str, nodes: int = 1) -> None:
+    def start(self, settings: str, nodes: int = 1, first: int = 1) -> None:
         self.settings = settings
-        for node in range(1, nodes + 1):
+        for node in range(first, nodes + 1):
             self.spawn(node, settings)
         self.wait("the nodes are ready", lambda: all(self.call("GET", "/readyz", node=n)[0] == 200 for n in self.nodes))
         token = self.root / "1/data/root-token"

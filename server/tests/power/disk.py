@@ -9,7 +9,7 @@ import re
 import stat
 import subprocess
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -56,12 +56,15 @@ class Disk(pyfuse3.Operations):  # type: ignore[misc]
     def now(self) -> int:
         return len(self.history)
 
-    def write_image(self, to: Path, moment: int, keep_names: bool, ignored: str | None = None) -> None:
-        """Writes what was durable at `moment`, had there been no syncs that match `ignored`."""
+    def write_image(self, to: Path, moment: int, keep_names: str, ignored: Container[int]) -> None:
+        """Writes what was durable at `moment`, without the syncs that completed at the `ignored` moments.
+
+        Directories whose path matches `keep_names` also keep their unsynced changes.
+        """
         durable = {
             event.number: event.inode
-            for event in self.history[:moment]
-            if (not (ignored and re.search(ignored, event.sync)) if event.sync else keep_names)
+            for at, event in enumerate(self.history[:moment], 1)
+            if (at not in ignored if event.sync else keep_names and re.search(keep_names, event.inode.path))
         }
 
         def write(number: int, path: Path) -> None:

@@ -11,17 +11,22 @@ import shutil
 import tempfile
 import time
 import unittest
-from collections.abc import Callable
+from collections.abc import Callable, Container
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from cell import BASIN, Cell
-from disk import mounted
+from disk import PAGE, Event, mounted
 
 ROUNDS = int(os.environ.get("ROUNDS") or 4)
 CLUSTER = "node_id={node} cluster_addr=127.0.0.1:90{node}0 cluster_plain=true election_timeout=1s"
 SHARED = "store=file://{root}/shared/store"
 TARGET = "file://{root}/backups/target"
 RESTORE = f"restore --from {TARGET}"
+REPAIR = "storage repair --accept-data-loss --data-dir {root}/1/data"
+OWN_DISKS = "express=disk://1,disk://2,disk://3"
+FIRST_LOG = r"wal\+log/0+1\.log$"
+EVERYWHERE = ".*"
 
 Check = Callable[[Cell, int], None]
 
@@ -86,10 +91,16 @@ class Power(unittest.TestCase):
         self.back_up()
         self.live.kill()
 
-    def kill_before(self, pattern: str, step: Callable[[], object]) -> int:
-        """Runs the step until the node asks for a sync that matches. What it wrote stays visible, but not durable."""
+    def kill_before(self, pattern: str, step: Callable[[], object], after: str = "") -> int:
+        """Runs the step until the node asks for a sync that matches. What it wrote stays visible, but not durable.
+
+        With `after`, syncs count only once one has matched that pattern.
+        """
+        began = self.disk.now()
 
         def kills(sync: str) -> bool:
+            if after and not self.after_each(after, began):
+                return False
             if found := bool(re.search(pattern, sync)):
                 while not self.live.nodes:  # `spawn` has not returned yet.
                     time.sleep(0.01)
@@ -102,8 +113,24 @@ class Power(unittest.TestCase):
         self.disk.interrupts = lambda _sync: False
         return self.disk.now()
 
-    def after_each(self, pattern: str) -> list[int]:
-        return [at for at, event in enumerate(self.disk.history, 1) if re.search(pattern, event.sync)]
+    def kill_in_append(self, pattern: str) -> int:
+        batch = {"records": [{"body": "unsynced"}]}
+        return self.kill_before(pattern, lambda: self.live.api("POST", "streams/s/records", batch))
+
+    def read_unsynced(self) -> int:
+        """Serving the record of `kill_in_append` promises as much as acknowledging it."""
+        [record] = self.live.api("GET", f"streams/s/records?seq_num={len(self.records)}")["records"]
+        return self.records.setdefault(record["body"], self.disk.now())
+
+    def append_until(self, what: str, holds: Callable[[Event], object], since: int = 0) -> int:
+        self.live.wait(what, lambda: self.append(1, 100) and self.moments(holds, since))
+        return self.moments(holds, since)[0]
+
+    def moments(self, holds: Callable[[Event], object], since: int = 0) -> list[int]:
+        return [at for at, event in enumerate(self.disk.history[since:], since + 1) if holds(event)]
+
+    def after_each(self, pattern: str, since: int = 0) -> list[int]:
+        return self.moments(lambda event: re.search(pattern, event.sync), since)
 
     def after(self, *patterns: str) -> int:
         """The moment at which syncs that match the patterns have first happened in this order."""
@@ -136,7 +163,14 @@ class Power(unittest.TestCase):
 
         return check
 
-    def cut(self, check: Check, moment: int, keep_names: bool, ignored: str | None = None) -> None:
+    def refuses(self, why: str, settings: str, nodes: int = 1, first: int = 1) -> Check:
+        def check(cell: Cell, _moment: int) -> None:
+            with self.assertRaisesRegex(AssertionError, why):
+                cell.start(settings, nodes, first)
+
+        return check
+
+    def cut(self, check: Check, moment: int, keep_names: str = "", ignored: Container[int] = ()) -> None:
         self.live.kill()
         cell = Cell(self.work / "image")
         self.disk.write_image(cell.root, moment, keep_names, ignored)
@@ -150,18 +184,18 @@ class Power(unittest.TestCase):
         """Cuts at each promise, and just before `rounds` random syncs."""
         history = self.disk.history
         syncs = [at for at in range(since, max(promises)) if history[at].sync]
-        between = [(at, keep_names) for at in syncs for keep_names in (False, True)]
-        cuts = {(at, False) for at in promises} | {(max(promises), True)}
+        between = [(at, keep_names) for at in syncs for keep_names in ("", EVERYWHERE)]
+        cuts = {(at, "") for at in promises} | {(max(promises), EVERYWHERE)}
         for moment, keep_names in sorted(cuts.union(random.sample(between, min(rounds, len(between))))):
             last = [event.sync for event in history[:moment] if event.sync][-3:]
             with self.subTest(moment=moment, keep_names=keep_names, last_syncs=last):
                 self.cut(check, moment, keep_names)
 
-    def needs(self, check: Check, moment: int, *patterns: str) -> None:
+    def needs(self, check: Check, moment: int, *patterns: str, since: int = 0, keep_names: str = "") -> None:
         """A cut that is otherwise survived fails without the syncs that match any one pattern; see `Event.sync`."""
         for pattern in patterns:
             with self.subTest(ignored=pattern), self.assertRaises(AssertionError):
-                self.cut(check, moment, False, pattern)
+                self.cut(check, moment, keep_names, self.after_each(pattern, since))
 
     def test_local_log(self) -> None:
         self.live.root = self.work / "overlay"
@@ -187,6 +221,54 @@ class Power(unittest.TestCase):
         created, appended = self.create(), self.append(36, 1_000_000)
         next_file = self.after(r"wal\+log/ .*\.log", r"wal\+log/ .*\.log")
         self.survives(self.serves(settings), next_file, appended, self.back_up(), since=created, rounds=ROUNDS // 4)
+        self.needs(self.serves(settings), appended, FIRST_LOG, since=next_file)
+
+        def notices_the_loss(cell: Cell, moment: int) -> None:
+            max(cell.root.glob("1/data/store/wal+log/*.log")).unlink()
+            self.refuses(r"\.log is missing", settings)(cell, moment)
+
+        self.cut(notices_the_loss, appended)
+        self.needs(notices_the_loss, appended, r"wal\+log/lock$")
+
+    def test_reused_log_file(self) -> None:
+        self.live.root = self.work / "overlay"
+        self.start("flush_interval=1s")
+        check, created = self.serves(""), self.create()
+        erased = self.append_until("a file is erased", lambda it: it.sync.endswith(".spare") and not it.inode.pages)
+        spare = self.disk.history[erased - 1]
+        reused = self.append_until("it is reused", lambda it: it.number == spare.number and ".log" in it.sync, erased)
+        self.survives(check, erased, reused, self.append(), since=created, rounds=ROUNDS // 2)
+        self.needs(check, erased, r"wal\+log/ .*\.spare")
+
+        def only_the_header_is_left(cell: Cell, _moment: int) -> None:
+            """The header's zeros may reach the disk before their sync, and then a start takes the file for erased."""
+            assert not Path(f"{cell.root}{spare.sync}").read_bytes()[PAGE:].strip(b"\0"), "deleted records are left"
+
+        self.cut(only_the_header_is_left, erased - 1)
+        self.needs(only_the_header_is_left, erased - 1, r"\.spare$")
+
+    def test_killed_before_syncing_the_log(self) -> None:
+        self.live.root = self.work / "overlay"
+        self.start("")
+        self.create()
+        self.append()
+        killed = self.kill_in_append(FIRST_LOG)
+        # This start ends the file, so the next one only reads it.
+        self.kill_before(FIRST_LOG, lambda: self.start(""), after=r"wal\+log/manifest$")
+        self.start("")
+        check, served = self.serves(""), self.read_unsynced()
+        self.cut(check, served)
+        self.needs(check, served, FIRST_LOG, since=killed)
+
+    def test_killed_before_syncing_the_name_of_a_chunk(self) -> None:
+        self.start("")
+        self.create()
+        self.append()
+        killed = self.kill_in_append(r"/wal/\w+/\w+/ \w")
+        self.start("")
+        check, served = self.serves(""), self.read_unsynced()
+        self.cut(check, served)
+        self.needs(check, served, r"/wal/\w+/0+1/ ", since=killed)
 
     def test_chunks_as_files(self) -> None:
         settings = f"{SHARED} {cluster(1)}"
@@ -243,12 +325,11 @@ class Power(unittest.TestCase):
         with max(self.live.root.glob("1/data/store/wal+log/*.log")).open("r+b") as log:
             os.pwrite(log.fileno(), b"D", log.read().index(b"damaged record"))
             os.fsync(log)
-        repair = "storage repair --accept-data-loss --data-dir {root}/1/data"
-        damaged, repaired = self.disk.now(), self.command(repair)
+        damaged, repaired = self.disk.now(), self.command(REPAIR)
 
         def finishes(cell: Cell, moment: int) -> None:
             if moment < repaired:
-                cell.run(repair)
+                cell.run(REPAIR)
             kept = b"".join(file.read_bytes() for file in cell.root.glob("1/data/damaged-chunks-*/*"))
             assert b"Damaged record" in kept and b"dropped record" in kept, "an original chunk is lost"
             self.serves("")(cell, moment)
@@ -257,6 +338,40 @@ class Power(unittest.TestCase):
         self.survives(finishes, pending, set_aside, repaired, since=damaged)
         self.needs(finishes, pending, r"/repair-pending\.new$")
         self.needs(finishes, repaired, r"/damaged-chunks-\d+/\w", r"/damaged-chunks-\d+/ ", r"/store/ wal-in-log$")
+
+    def test_repair_of_a_shared_chunk(self) -> None:
+        self.start("")
+        self.create("kept")
+        self.create("lost")
+
+        def append(stream: str) -> None:
+            self.live.api("POST", f"streams/{stream}/records", {"records": [{"body": f"{stream} record"}]})
+
+        def chunks_with(body: bytes) -> set[Path]:
+            return {chunk for chunk in self.live.root.glob("1/data/store/wal/*/*/*") if body in chunk.read_bytes()}
+
+        def share_a_chunk() -> set[Path]:
+            with ThreadPoolExecutor(16) as clients:
+                list(clients.map(append, ["kept", "lost"] * 8))
+            return chunks_with(b"kept record") & chunks_with(b"lost record")
+
+        append("lost")
+        self.live.wait("the streams share a chunk", share_a_chunk)
+        tail = self.live.api("GET", "streams/kept/records/tail")
+        self.live.kill()
+        min(chunks_with(b"lost record")).unlink()
+        damaged = self.disk.now()
+        self.command(REPAIR)
+
+        def finishes(cell: Cell, _moment: int) -> None:
+            cell.run(REPAIR)
+            cell.start("")
+            assert cell.api("GET", "streams/kept/records/tail") == tail, "the undamaged stream has lost records"
+
+        # The chunk is deleted, and its replacement has no name yet.
+        deleted = self.moments(lambda it: "/.tmp/" in it.sync and b"kept record" in it.inode.pages[0], damaged)[0]
+        self.cut(finishes, deleted, keep_names="/wal/")
+        self.needs(finishes, deleted, r"/data/ .*repair-pending", keep_names="/wal/")
 
     def test_metadata_in_the_store(self) -> None:
         settings = f"{SHARED} metadata=store"
@@ -267,12 +382,36 @@ class Power(unittest.TestCase):
         self.needs(check, created, r"/store/meta/log/ \w")
 
     def test_own_disks(self) -> None:
-        settings = f"express=disk://1,disk://2,disk://3 {cluster(3)}"
+        settings = f"{OWN_DISKS} {cluster(3)}"
         check = self.serves(settings, 3)
         self.start(settings, 3)
         created, appended = self.create(), self.append()
         flushed = self.back_up()
         self.survives(check, appended, flushed, since=created, rounds=ROUNDS // 4)
+
+    def test_fences_on_own_disks(self) -> None:
+        settings = f"{OWN_DISKS} {cluster(3)}"
+        self.start(settings, 3)
+        self.create()
+        self.append()
+        self.live.kill()
+        recovered = self.command("recover --yes millrace --accept-loss --zones-from 1")
+        self.live.start(settings, 3, first=2)
+        survivor_refuses = self.refuses("the lost node . has run since", settings)
+        survivor_refuses(self.live, recovered)
+        refused = self.disk.now()
+        self.live.kill()
+        (self.live.root / "1/data/meta/recovered").unlink()
+        self.start(settings)
+        self.refuses("node 2 was removed", settings, 2, first=2)(self.live, refused)
+        fenced = self.disk.now()
+
+        # Each must refuse again without reaching the other.
+        self.cut(survivor_refuses, refused)
+        self.needs(survivor_refuses, refused, r"/meta/recovered\.part$", r"/meta/ .*recovered")
+        lost_node_refuses = self.refuses("node 2 was removed", settings, 3, first=2)
+        self.cut(lost_node_refuses, fenced)
+        self.needs(lost_node_refuses, fenced, r"/meta/ .*fenced")
 
     def test_becoming_a_cluster(self) -> None:
         self.live.root = self.work / "overlay"
@@ -280,7 +419,11 @@ class Power(unittest.TestCase):
         self.start(SHARED)
         self.create()
         alone, converted = self.append(), self.start(one)
-        self.survives(self.serves(one), self.after(r"wal\+gone"), converted, since=alone)
+        check, gone = self.serves(one), r"wal\+gone"
+        self.survives(check, self.after(gone), converted, since=alone)
+        emptied = self.moments(lambda event: event.inode.path.endswith("wal+gone") and not event.inode.names)[0]
+        self.cut(check, emptied, keep_names=gone)
+        self.needs(check, emptied, r"^/shared/store/ ", since=self.after(gone) - 1, keep_names=gone)
 
     def test_joining_and_recovery(self) -> None:
         one, two = f"{SHARED} {cluster(1)}", f"{SHARED} {cluster(2)}"
@@ -346,7 +489,7 @@ class Power(unittest.TestCase):
             self.serves(SHARED)(cell, moment)
 
         self.survives(finishes, marked, restored, since=began, rounds=3 * ROUNDS)
-        self.needs(finishes, marked, r"^/1/data/ .*\.restoring")
+        self.needs(finishes, marked, r"^/1/data/ .*\.restoring", r"/\.restoring$")
         self.needs(finishes, restored, r"^/1/data/ .*\.restoring", r"/meta\.part/ ")
         has_snapshot = from_snapshots(self.serves(SHARED))
         self.survives(has_snapshot, restored, rounds=0)
