@@ -11,8 +11,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use crate::codec::log::{entry_message, entry_of};
-use crate::codec::{DecodeError, required, strictly};
+use crate::codec::{DecodeError, Proto, from_proto, required, strictly};
 use crate::error::StoreError;
 use crate::pb;
 use crate::state::keys::Family;
@@ -107,7 +106,7 @@ pub fn encode_stopped(slot: u64, writer: u128) -> Bytes {
 
 /// `version` is the cluster's after these entries.
 pub fn encode_entries(slot: u64, writer: u128, version: Version, entries: &[Entry]) -> Bytes {
-    let entries = entries.iter().map(entry_message).collect();
+    let entries = entries.iter().map(Entry::to_proto).collect();
     let body = pb::bucket_log_object::Body::Entries(pb::bucket_log_object::Entries { entries });
     encode_log(slot, writer, version, body)
 }
@@ -124,9 +123,7 @@ pub fn decode_log(slot: u64, bytes: &[u8], knows: Version) -> Result<(u128, Body
     let convert = |object: pb::BucketLogObject| -> Result<(u64, Body), DecodeError> {
         let body = match required(object.body, "the object's content")? {
             Stored::Takeover(_) => Body::Takeover,
-            Stored::Entries(list) => {
-                Body::Entries(list.entries.into_iter().map(entry_of).collect::<Result<_, _>>()?)
-            }
+            Stored::Entries(list) => Body::Entries(from_proto(list.entries)?),
             Stored::Stopped(_) => Body::Stopped,
         };
         Ok((object.slot, body))

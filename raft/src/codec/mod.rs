@@ -1,28 +1,37 @@
 //! Conversions between the types of this crate and its protobuf messages. Decoding refuses what no release wrote, and
 //! names the value.
 //!
+//! Each message is declared once, with one of the [`macros`], which implements both directions of [`Proto`]. Only a
+//! message whose shape differs from its Rust type has a hand-written implementation.
+//!
 //! openraft is pinned to one exact alpha version, and none of its types is stored, sent, or seen outside this crate.
 //! Enumerations are matched without a catch-all, so that a change in the library fails to compile here instead of
 //! changing what is on disk. To upgrade it, read its changes, raise the version, adapt this module and
 //! [`crate::network`], and run `raft/src/tests/crash.rs` and `raft/tests/raft/cluster`. The 0.9 line has no pre-vote and
 //! another storage interface.
 
+// First, so that the other modules see its macros.
+#[macro_use]
+mod macros;
+
 pub mod command;
-pub mod common;
+mod config;
+mod convert;
 pub mod forward;
-pub mod index;
 pub mod log;
-pub mod record;
-pub mod refused;
-pub mod response;
+mod record;
+mod refused;
+mod response;
 pub mod rpc;
-pub mod security;
-pub mod segments;
-pub mod tokens;
-pub mod usage;
+mod segments;
+mod tokens;
+mod usage;
+mod values;
 
 use prost::Message;
 
+pub use self::convert::{Proto, Row, from_proto};
+pub use self::values::Name;
 use crate::error::StoreError;
 use crate::version::TooNew;
 
@@ -78,4 +87,14 @@ pub fn strictly<M: Message + Default, T>(
 /// A message field that every writer sets.
 pub fn required<T>(value: Option<T>, what: &'static str) -> Result<T, DecodeError> {
     value.ok_or(DecodeError::Missing(what))
+}
+
+/// A `oneof` to which a later release may add variants. Protobuf decodes those as `None`.
+fn known_variant<T>(value: Option<T>, what: &'static str) -> Result<T, DecodeError> {
+    value.ok_or_else(|| DecodeError::unknown(what, "a variant from a newer release"))
+}
+
+/// Encodes a value as the message `M`.
+fn encode<M: Message>(value: &impl Proto<M>) -> Vec<u8> {
+    value.to_proto().encode_to_vec()
 }

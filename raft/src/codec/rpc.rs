@@ -8,37 +8,41 @@ use openraft::raft::{
 };
 use prost::Message;
 
-use super::log::{
-    entry_message, entry_of, log_id_at, log_position, log_position_message, position_of, raises_to,
-    vote_message, vote_of,
-};
-use super::{DecodeError, required, strictly};
-use crate::pb;
+use super::log::raises_to;
+use super::{DecodeError, Proto, encode, from_proto, required, strictly};
+use crate::pb::{self, append_response};
 use crate::types::{LogId, TypeConfig, Vote};
 use crate::version::Version;
 
-fn id_message(log_id: &Option<LogId>) -> Option<pb::LogId> {
-    log_id
-        .as_ref()
-        .map(|log_id| log_position_message(position_of(log_id)))
+messages! {
+    AppendEntriesRequest<TypeConfig> = pb::AppendRequest {
+        vote, prev_log_id as previous, entries, leader_commit as committed,
+    };
+    SnapshotResponse<TypeConfig> = pb::SnapshotResponse { vote };
+    VoteRequest<TypeConfig> = pb::VoteRequest { vote, last_log_id, leadership_transfer };
+    VoteResponse<TypeConfig> = pb::VoteResponse { vote, vote_granted as granted, last_log_id };
 }
 
-fn id_of(message: Option<pb::LogId>) -> Option<LogId> {
-    message.map(|message| log_id_at(log_position(message)))
+oneof! {
+    AppendEntriesResponse<TypeConfig> = append_response::Result {
+        Success {} = Success(append_response::Success),
+        PartialSuccess(matching) = Partial,
+        Conflict {} = Conflict(append_response::Conflict),
+        HigherVote(vote) = HigherVote,
+    }
 }
 
-fn vote_in(message: Option<pb::Vote>) -> Result<Vote, DecodeError> {
-    required(message, "vote").map(vote_of)
+tuples! {
+    Option<LogId> = append_response::Partial { matching };
+    (Vote, Vec<u8>) = pb::SnapshotOpening { vote, manifest };
+}
+
+required! {
+    AppendEntriesResponse<TypeConfig> = append_response::Result, "append result";
 }
 
 pub fn encode_append(rpc: &AppendEntriesRequest<TypeConfig>) -> Vec<u8> {
-    pb::AppendRequest {
-        vote: Some(vote_message(&rpc.vote)),
-        previous: id_message(&rpc.prev_log_id),
-        entries: rpc.entries.iter().map(entry_message).collect(),
-        committed: id_message(&rpc.leader_commit),
-    }
-    .encode_to_vec()
+    encode::<pb::AppendRequest>(rpc)
 }
 
 /// Refuses everything if an entry raises the cluster to a version that this program does not know.
@@ -47,12 +51,7 @@ pub fn decode_append(bytes: &[u8], knows: Version) -> Result<AppendEntriesReques
         for version in rpc.entries.iter().filter_map(raises_to) {
             version.known_up_to(knows)?;
         }
-        Ok(AppendEntriesRequest {
-            vote: vote_in(rpc.vote)?,
-            prev_log_id: id_of(rpc.previous),
-            entries: rpc.entries.into_iter().map(entry_of).collect::<Result<_, _>>()?,
-            leader_commit: id_of(rpc.committed),
-        })
+        from_proto(rpc)
     })
 }
 
@@ -61,18 +60,9 @@ pub fn encode_appended(
     response: &AppendEntriesResponse<TypeConfig>,
     others_ago: Option<Duration>,
 ) -> Vec<u8> {
-    use pb::append_response::{Conflict, Partial, Result, Success};
-    let result = match response {
-        AppendEntriesResponse::Success => Result::Success(Success {}),
-        AppendEntriesResponse::PartialSuccess(matching) => Result::Partial(Partial {
-            matching: id_message(matching),
-        }),
-        AppendEntriesResponse::Conflict => Result::Conflict(Conflict {}),
-        AppendEntriesResponse::HigherVote(vote) => Result::HigherVote(vote_message(vote)),
-    };
     pb::AppendResponse {
-        result: Some(result),
-        others_ago_ms: others_ago.map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
+        result: response.to_proto(),
+        others_ago_ms: others_ago.to_proto(),
     }
     .encode_to_vec()
 }
@@ -81,58 +71,31 @@ pub fn encode_appended(
 pub fn decode_appended(
     bytes: &[u8],
 ) -> Result<(AppendEntriesResponse<TypeConfig>, Option<Duration>), DecodeError> {
-    use pb::append_response::Result;
     let response = pb::AppendResponse::decode(bytes)?;
-    let result = match required(response.result, "append result")? {
-        Result::Success(_) => AppendEntriesResponse::Success,
-        Result::Partial(partial) => AppendEntriesResponse::PartialSuccess(id_of(partial.matching)),
-        Result::Conflict(_) => AppendEntriesResponse::Conflict,
-        Result::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote_of(vote)),
-    };
-    Ok((result, response.others_ago_ms.map(Duration::from_millis)))
+    Ok((from_proto(response.result)?, from_proto(response.others_ago_ms)?))
 }
 
 pub fn encode_vote_request(rpc: &VoteRequest<TypeConfig>) -> Vec<u8> {
-    pb::VoteRequest {
-        vote: Some(vote_message(&rpc.vote)),
-        last_log_id: id_message(&rpc.last_log_id),
-        leadership_transfer: rpc.leadership_transfer,
-    }
-    .encode_to_vec()
+    encode::<pb::VoteRequest>(rpc)
 }
 
 pub fn decode_vote_request(bytes: &[u8]) -> Result<VoteRequest<TypeConfig>, DecodeError> {
-    let rpc = pb::VoteRequest::decode(bytes)?;
-    Ok(VoteRequest {
-        vote: vote_in(rpc.vote)?,
-        last_log_id: id_of(rpc.last_log_id),
-        leadership_transfer: rpc.leadership_transfer,
-    })
+    from_proto(pb::VoteRequest::decode(bytes)?)
 }
 
 pub fn encode_vote_response(response: &VoteResponse<TypeConfig>) -> Vec<u8> {
-    pb::VoteResponse {
-        vote: Some(vote_message(&response.vote)),
-        granted: response.vote_granted,
-        last_log_id: id_message(&response.last_log_id),
-    }
-    .encode_to_vec()
+    encode::<pb::VoteResponse>(response)
 }
 
 pub fn decode_vote_response(bytes: &[u8]) -> Result<VoteResponse<TypeConfig>, DecodeError> {
-    let response = pb::VoteResponse::decode(bytes)?;
-    Ok(VoteResponse {
-        vote: vote_in(response.vote)?,
-        vote_granted: response.granted,
-        last_log_id: id_of(response.last_log_id),
-    })
+    from_proto(pb::VoteResponse::decode(bytes)?)
 }
 
 pub fn encode_transfer(rpc: &TransferLeaderRequest<TypeConfig>) -> Vec<u8> {
     pb::TransferRequest {
-        from_leader: Some(vote_message(rpc.from_leader())),
+        from_leader: rpc.from_leader().to_proto(),
         to: *rpc.to_node_id(),
-        last_log_id: id_message(&rpc.last_log_id().copied()),
+        last_log_id: rpc.last_log_id().copied().to_proto(),
     }
     .encode_to_vec()
 }
@@ -140,9 +103,9 @@ pub fn encode_transfer(rpc: &TransferLeaderRequest<TypeConfig>) -> Vec<u8> {
 pub fn decode_transfer(bytes: &[u8]) -> Result<TransferLeaderRequest<TypeConfig>, DecodeError> {
     let rpc = pb::TransferRequest::decode(bytes)?;
     Ok(TransferLeaderRequest::new(
-        vote_in(rpc.from_leader)?,
+        from_proto(rpc.from_leader)?,
         rpc.to,
-        id_of(rpc.last_log_id),
+        from_proto(rpc.last_log_id)?,
     ))
 }
 
@@ -151,13 +114,13 @@ pub fn encode_transferred(response: &TransferLeaderResponse<TypeConfig>) -> Vec<
     let result = match response {
         Ok(()) => Result::Done(Done {}),
         Err(TransferLeaderError::VoteChanged { expected, actual }) => Result::VoteChanged(VoteChanged {
-            expected: Some(vote_message(expected)),
-            actual: Some(vote_message(actual)),
+            expected: expected.to_proto(),
+            actual: actual.to_proto(),
         }),
         Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
             Result::LogNotFlushed(LogNotFlushed {
-                expected: id_message(expected),
-                actual: id_message(actual),
+                expected: expected.to_proto(),
+                actual: actual.to_proto(),
             })
         }
     };
@@ -170,40 +133,30 @@ pub fn decode_transferred(bytes: &[u8]) -> Result<TransferLeaderResponse<TypeCon
         match required(pb::TransferResponse::decode(bytes)?.result, "transfer result")? {
             Result::Done(_) => Ok(()),
             Result::VoteChanged(changed) => Err(TransferLeaderError::VoteChanged {
-                expected: vote_in(changed.expected)?,
-                actual: vote_in(changed.actual)?,
+                expected: from_proto(changed.expected)?,
+                actual: from_proto(changed.actual)?,
             }),
             Result::LogNotFlushed(log) => Err(TransferLeaderError::LogNotFlushed {
-                expected: id_of(log.expected),
-                actual: id_of(log.actual),
+                expected: from_proto(log.expected)?,
+                actual: from_proto(log.actual)?,
             }),
         },
     )
 }
 
 pub fn encode_opening(vote: &Vote, manifest: Vec<u8>) -> Vec<u8> {
-    pb::SnapshotOpening {
-        vote: Some(vote_message(vote)),
-        manifest,
-    }
-    .encode_to_vec()
+    encode::<pb::SnapshotOpening>(&(*vote, manifest))
 }
 
 /// The sender's vote, and the encoded manifest.
 pub fn decode_opening(bytes: &[u8]) -> Result<(Vote, Vec<u8>), DecodeError> {
-    let opening = pb::SnapshotOpening::decode(bytes)?;
-    Ok((vote_in(opening.vote)?, opening.manifest))
+    from_proto(pb::SnapshotOpening::decode(bytes)?)
 }
 
 pub fn encode_installed(response: &SnapshotResponse<TypeConfig>) -> Vec<u8> {
-    pb::SnapshotResponse {
-        vote: Some(vote_message(&response.vote)),
-    }
-    .encode_to_vec()
+    encode::<pb::SnapshotResponse>(response)
 }
 
 pub fn decode_installed(bytes: &[u8]) -> Result<SnapshotResponse<TypeConfig>, DecodeError> {
-    Ok(SnapshotResponse::new(vote_in(
-        pb::SnapshotResponse::decode(bytes)?.vote,
-    )?))
+    from_proto(pb::SnapshotResponse::decode(bytes)?)
 }

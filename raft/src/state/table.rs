@@ -1,13 +1,12 @@
 //! Typed rows over families. Only this module knows which key and which encoding belong together.
 
-use millrace_api::id::{BasinId, ChannelId, Epoch, FlushSeq, NodeId, StreamId, StreamletId, ZoneGen};
+use millrace_api::id::{BasinId, ChannelId, Epoch, FlushSeq, NodeId, StreamId, ZoneGen};
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
 use millrace_api::position::SeqNum;
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 use prost::Message;
 
-use crate::codec::common::{access_token_id, basin_name, id, id_bytes, stream_name};
-use crate::codec::{DecodeError, index, record, security, segments, strictly, tokens, usage};
+use crate::codec::{DecodeError, Name, Row, strictly};
 use crate::error::StoreError;
 use crate::pb;
 use crate::record::index::{Due, IndexProgress, Summary, TrimmedSegment};
@@ -116,8 +115,8 @@ fn whole<const N: usize>(bytes: &[u8]) -> Result<[u8; N], DecodeError> {
         .map_err(|_| DecodeError::unknown("key", format_args!("{} bytes", bytes.len())))
 }
 
-fn text(bytes: &[u8]) -> Result<&str, DecodeError> {
-    std::str::from_utf8(bytes).map_err(|error| DecodeError::unknown("key", error))
+fn parse_name<T: Name>(bytes: &[u8]) -> Result<T, DecodeError> {
+    T::decode(std::str::from_utf8(bytes).map_err(|error| DecodeError::unknown("key", error))?)
 }
 
 /// The origin of an object in its key. The numbers are stored: see [`Family`].
@@ -161,7 +160,7 @@ macro_rules! table {
     (
         $(#[$doc:meta])* $table:ident in $family:ident: $key_type:ty => $row_type:ty;
         key $key:pat => $key_bytes:expr, $bytes:ident => $parsed:expr;
-        row $row:pat => $message:expr, ($decode_key:pat, $from:ident: $from_type:ty) => $decoded:expr;
+        row $message:ty;
     ) => {
         $(#[$doc])*
         pub struct $table;
@@ -179,12 +178,12 @@ macro_rules! table {
                 $parsed
             }
 
-            fn encode($row: &Self::Row) -> Vec<u8> {
-                $message.encode_to_vec()
+            fn encode(row: &Self::Row) -> Vec<u8> {
+                Row::<Self::Key, $message>::to_row(row).encode_to_vec()
             }
 
-            fn decode($decode_key: &Self::Key, bytes: &[u8]) -> Result<Self::Row, DecodeError> {
-                strictly("row", bytes, |$from: $from_type| $decoded)
+            fn decode(key: &Self::Key, bytes: &[u8]) -> Result<Self::Row, DecodeError> {
+                strictly("row", bytes, |message: $message| Row::from_row(key, message))
             }
         }
     };
@@ -201,56 +200,51 @@ table! {
     /// How far the state follows the log.
     AppliedTable in System: () => Applied;
     key () => APPLIED.to_vec(), _bytes => Ok(());
-    row applied => record::applied_message(applied), (_, message: pb::Applied) => record::applied(message);
+    row pb::Applied;
 }
 table! {
     CellTable in System: () => u128;
     key () => CELL.to_vec(), _bytes => Ok(());
-    row cell => pb::Cell { cell_id: id_bytes(*cell) }, (_, message: pb::Cell) => id(&message.cell_id, "cell id");
+    row pb::Cell;
 }
 table! {
     /// Without a row until the version is raised: replicas of the first release have none, and compare their states.
     VersionTable in System: () => Version;
     key () => VERSION.to_vec(), _bytes => Ok(());
-    row version => pb::Version { version: version.0 }, (_, message: pb::Version) => Ok(Version(message.version));
+    row pb::Version;
 }
 table! {
     /// Without a row until a voter or an operator records something, which takes version 3.
     SecurityTable in System: () => Security;
     key () => SECURITY.to_vec(), _bytes => Ok(());
-    row row => security::message(row), (_, message: pb::Security) => security::settings(message);
+    row pb::Security;
 }
 table! {
     /// Has a row once an operator has set the security settings.
     SecuritySetTable in System: () => ();
     key () => SECURITY_SET.to_vec(), _bytes => Ok(());
-    row () => pb::SecuritySet {}, (_, _message: pb::SecuritySet) => Ok(());
+    row pb::SecuritySet;
 }
 table! {
     /// The generations of [`ZoneRows`]. Writing one clears the location, which belongs to the previous generation.
     Zones in Zones: u32 => ZoneGen;
     key zone => zone.to_be_bytes().to_vec(), bytes => Ok(u32::from_be_bytes(whole(bytes)?));
-    row gen_id => pb::Zone { r#gen: id_bytes(gen_id.0), location: None },
-        (_, message: pb::Zone) => Ok(ZoneGen(id(&message.r#gen, "zone gen")?));
+    row pb::Zone;
 }
 table! {
     ZoneRows in Zones: u32 => ZoneRow;
     key zone => Zones::key(zone), bytes => Zones::parse_key(bytes);
-    row row => pb::Zone { r#gen: id_bytes(row.gen_id.0), location: row.location.clone() },
-        (_, message: pb::Zone) => Ok(ZoneRow {
-            gen_id: ZoneGen(id(&message.r#gen, "zone gen")?),
-            location: message.location,
-        });
+    row pb::Zone;
 }
 table! {
     Nodes in Nodes: NodeId => NodeRecord;
     key node => node.0.to_be_bytes().to_vec(), bytes => Ok(NodeId(u64::from_be_bytes(whole(bytes)?)));
-    row node => record::node_message(node), (key, message: pb::Node) => record::node(*key, message);
+    row pb::Node;
 }
 table! {
     Channels in Channels: ChannelId => ChannelRow;
     key channel => channel.0.to_be_bytes().to_vec(), bytes => Ok(ChannelId(u32::from_be_bytes(whole(bytes)?)));
-    row channel => record::channel_message(channel), (_, message: pb::Channel) => record::channel(message);
+    row pb::Channel;
 }
 table! {
     Epochs in Epochs: (ChannelId, Epoch) => EpochState;
@@ -259,35 +253,33 @@ table! {
             ChannelId(u32::from_be_bytes(number(bytes, 0)?)),
             Epoch(u64::from_be_bytes(number(bytes, 4)?)),
         ));
-    row epoch => record::epoch_message(epoch), (_, message: pb::EpochState) => record::epoch(message);
+    row pb::EpochState;
 }
 table! {
     Basins in Basins: BasinName => BasinRecord;
-    key name => name.as_bytes().to_vec(), bytes => basin_name(text(bytes)?);
-    row basin => record::basin_message(basin), (key, message: pb::Basin) => record::basin(key.clone(), message);
+    key name => name.as_bytes().to_vec(), bytes => parse_name(bytes);
+    row pb::Basin;
 }
 table! {
     BasinIds in BasinIds: BasinId => BasinName;
     key basin => basin.to_bytes().to_vec(), bytes => Ok(BasinId::from_bytes(whole(bytes)?));
-    row name => pb::BasinId { name: name.to_string() }, (_, message: pb::BasinId) => basin_name(&message.name);
+    row pb::BasinId;
 }
 table! {
     DeletingBasins in DeletingBasins: BasinId => DeletingBasin;
     key basin => basin.to_bytes().to_vec(), bytes => Ok(BasinId::from_bytes(whole(bytes)?));
-    row work => record::deleting_basin_message(work),
-        (_, message: pb::DeletingBasin) => record::deleting_basin(message);
+    row pb::DeletingBasin;
 }
 table! {
     StreamNames in StreamNames: (BasinId, StreamName) => StreamEntry;
     key (basin, name) => [&basin.to_bytes()[..], name.as_bytes()].concat(),
-        bytes => Ok((BasinId::from_bytes(number(bytes, 0)?), stream_name(text(&bytes[16..])?)?));
-    row entry => record::entry_message(entry),
-        ((_, name), message: pb::StreamName) => record::entry(name.clone(), message);
+        bytes => Ok((BasinId::from_bytes(number(bytes, 0)?), parse_name(&bytes[16..])?));
+    row pb::StreamName;
 }
 table! {
     Streams in Streams: StreamId => StreamRecord;
     key stream => stream.to_bytes().to_vec(), bytes => Ok(StreamId::from_bytes(whole(bytes)?));
-    row stream => record::stream_message(stream), (key, message: pb::Stream) => record::stream(*key, message);
+    row pb::Stream;
 }
 table! {
     ChannelStreamlets in ChannelStreamlets: (ChannelId, StreamId) => StreamletRow;
@@ -296,47 +288,40 @@ table! {
             ChannelId(u32::from_be_bytes(number(bytes, 0)?)),
             StreamId::from_bytes(number(bytes, 4)?),
         ));
-    row row => pb::ChannelStreamlet { streamlet: row.streamlet.0, frames: row.frames.clone() },
-        (_, message: pb::ChannelStreamlet) => Ok(StreamletRow {
-            streamlet: StreamletId(message.streamlet),
-            frames: message.frames,
-        });
+    row pb::ChannelStreamlet;
 }
 table! {
     DeletingStreams in DeletingStreams: (u64, StreamId) => ();
     key (log_index, stream) => [&log_index.to_be_bytes()[..], &stream.to_bytes()].concat(),
         bytes => Ok((u64::from_be_bytes(number(bytes, 0)?), StreamId::from_bytes(number(bytes, 8)?)));
-    row () => pb::DeletingStream {}, (_, _message: pb::DeletingStream) => Ok(());
+    row pb::DeletingStream;
 }
 table! {
     Segments in Segments: (StreamId, SeqNum) => ChainRow;
     key (stream, last) => [&stream.to_bytes()[..], &last.to_be_bytes()].concat(),
         bytes => Ok((StreamId::from_bytes(number(bytes, 0)?), u64::from_be_bytes(number(bytes, 16)?)));
-    row link => segments::chain_row_message(link),
-        ((_, last), message: pb::Segment) => segments::chain_row(message, last + 1);
+    row pb::Segment;
 }
 table! {
     SegmentObjects in SegmentObjects: SegmentObjectId => SegmentObjectRow;
     key object => object_key(object), bytes => object_at(bytes, 0);
-    row object => segments::object_row_message(object),
-        (_, message: pb::SegmentObject) => Ok(segments::object_row(message));
+    row pb::SegmentObject;
 }
 table! {
     DeadObjects in DeadObjects: (u64, SegmentObjectId) => ();
     key (log_index, object) => [&log_index.to_be_bytes()[..], &object_key(object)].concat(),
         bytes => Ok((u64::from_be_bytes(number(bytes, 0)?), object_at(bytes, 8)?));
-    row () => pb::DeadObject {}, (_, _message: pb::DeadObject) => Ok(());
+    row pb::DeadObject;
 }
 table! {
     TrimmedStreams in TrimmedStreams: StreamId => ();
     key stream => stream.to_bytes().to_vec(), bytes => Ok(StreamId::from_bytes(whole(bytes)?));
-    row () => pb::TrimmedStream {}, (_, _message: pb::TrimmedStream) => Ok(());
+    row pb::TrimmedStream;
 }
 table! {
     Manifests in Manifests: SegmentObjectId => ManifestNamesRow;
     key object => object_key(object), bytes => object_at(bytes, 0);
-    row index => segments::chain_index_message(index),
-        (_, message: pb::ChainIndex) => segments::chain_index(message);
+    row pb::ChainIndex;
 }
 
 /// The part of a key behind what all keys of its table begin with, where several share a family.
@@ -361,14 +346,13 @@ impl RootSecrets {
 table! {
     AccessTokens in System: SecretKey => AccessTokenRecord;
     key secret => [Self::PREFIX, secret].concat(), bytes => whole(behind(Self::PREFIX, bytes)?);
-    row token => tokens::token_message(token), (_, message: pb::AccessToken) => tokens::token(message);
+    row pb::AccessToken;
 }
 table! {
     /// The hash of the secret of the token with an id.
     AccessTokenIds in System: AccessTokenId => [u8; 32];
-    key id => [Self::PREFIX, id.as_bytes()].concat(), bytes => access_token_id(text(behind(Self::PREFIX, bytes)?)?);
-    row secret_hash => pb::AccessTokenId { secret_hash: secret_hash.to_vec() },
-        (_, message: pb::AccessTokenId) => tokens::secret_hash(&message.secret_hash);
+    key id => [Self::PREFIX, id.as_bytes()].concat(), bytes => parse_name(behind(Self::PREFIX, bytes)?);
+    row pb::AccessTokenId;
 }
 table! {
     /// Those that expire, by their time in milliseconds since the Unix epoch.
@@ -378,13 +362,13 @@ table! {
             let key = behind(Self::PREFIX, bytes)?;
             Ok((u64::from_be_bytes(number(key, 0)?), number(key, 8)?))
         };
-    row () => pb::ExpiringToken {}, (_, _message: pb::ExpiringToken) => Ok(());
+    row pb::ExpiringToken;
 }
 table! {
     /// Hashes of the secrets that root tokens had, revoked ones among them.
     RootSecrets in System: [u8; 32] => ();
     key secret_hash => [Self::PREFIX, secret_hash].concat(), bytes => whole(behind(Self::PREFIX, bytes)?);
-    row () => pb::RootSecret {}, (_, _message: pb::RootSecret) => Ok(());
+    row pb::RootSecret;
 }
 
 impl IssuedTokens {
@@ -419,35 +403,29 @@ table! {
             let key = behind(Self::PREFIX, bytes)?;
             let id_end = 1 + usize::from(number::<1>(key, 0)?[0]);
             let (issuer, secret) = (number(key, id_end)?, number(key, id_end + 16)?);
-            let id = access_token_id(text(&key[1..id_end])?)?;
+            let id = parse_name(&key[1..id_end])?;
             Ok((Issuer { id, key: issuer }, secret))
         };
-    row () => pb::IssuedToken {}, (_, _message: pb::IssuedToken) => Ok(());
+    row pb::IssuedToken;
 }
 table! {
     /// Without a row for an id that holds nothing.
     TokenHoldings in System: AccessTokenId => Holdings;
-    key id => [Self::PREFIX, id.as_bytes()].concat(), bytes => access_token_id(text(behind(Self::PREFIX, bytes)?)?);
-    row held => pb::Holdings { tokens: held.tokens, basins: held.basins },
-        (_, message: pb::Holdings) => Ok(Holdings { tokens: message.tokens, basins: message.basins });
+    key id => [Self::PREFIX, id.as_bytes()].concat(), bytes => parse_name(behind(Self::PREFIX, bytes)?);
+    row pb::Holdings;
 }
 table! {
     /// The ids whose holdings include a basin.
     BasinHolders in System: BasinId => Vec<AccessTokenId>;
     key basin => [Self::PREFIX, &basin.to_bytes()].concat(),
         bytes => Ok(BasinId::from_bytes(whole(behind(Self::PREFIX, bytes)?)?));
-    row ids => pb::BasinHolders { tokens: tokens::id_texts(ids) },
-        (_, message: pb::BasinHolders) => tokens::ids(&message.tokens);
+    row pb::BasinHolders;
 }
 table! {
     StreamCounts in System: BasinId => StreamCount;
     key basin => [Self::PREFIX, &basin.to_bytes()].concat(),
         bytes => Ok(BasinId::from_bytes(whole(behind(Self::PREFIX, bytes)?)?));
-    row count => pb::StreamCount { streams: count.streams, through: count.through.as_ref().map(ToString::to_string) },
-        (_, message: pb::StreamCount) => Ok(StreamCount {
-            streams: message.streams,
-            through: message.through.as_deref().map(stream_name).transpose()?,
-        });
+    row pb::StreamCount;
 }
 
 impl Usage {
@@ -483,10 +461,10 @@ table! {
             let minute = u32::from_be_bytes(number(key, name_len + 1)?);
             match name_len {
                 0 => Ok((None, minute)),
-                _ => Ok((Some(basin_name(text(&key[..name_len])?)?), minute)),
+                _ => Ok((Some(parse_name(&key[..name_len])?), minute)),
             }
         };
-    row row => usage::row_message(row), (_, message: pb::Usage) => usage::row(&message);
+    row pb::Usage;
 }
 table! {
     StoredUsage in System: Holder => Readings;
@@ -495,17 +473,17 @@ table! {
             Holder::Stream(stream) => [Self::PREFIX, &[Self::STREAM], &stream.to_bytes()].concat(),
         },
         bytes => match behind(Self::PREFIX, bytes)?.split_first() {
-            Some((&Self::BASIN, name)) => Ok(Holder::Basin(basin_name(text(name)?)?)),
+            Some((&Self::BASIN, name)) => Ok(Holder::Basin(parse_name(name)?)),
             Some((&Self::STREAM, stream)) => Ok(Holder::Stream(StreamId::from_bytes(whole(stream)?))),
             _ => Err(DecodeError::unknown("key", String::from_utf8_lossy(bytes))),
         };
-    row readings => usage::readings_message(readings), (_, message: pb::StoredUsage) => usage::readings(&message);
+    row pb::StoredUsage;
 }
 table! {
     UsageReports in System: NodeId => ReportsRow;
     key node => [USAGE_REPORTS, &node.0.to_be_bytes()].concat(),
         bytes => Ok(NodeId(u64::from_be_bytes(whole(behind(USAGE_REPORTS, bytes)?)?)));
-    row reports => usage::reports_message(reports), (_, message: pb::UsageReports) => usage::reports(message);
+    row pb::UsageReports;
 }
 
 /// What the keys of all rows of the [stream index](crate::record::index) begin with, except for its progress.
@@ -531,13 +509,13 @@ impl BasinBytes {
 table! {
     IndexProgressTable in System: () => IndexProgress;
     key () => STREAM_INDEX_PROGRESS.to_vec(), _bytes => Ok(());
-    row progress => index::progress_message(progress), (_, message: pb::StreamIndexProgress) => index::progress(message);
+    row pb::StreamIndexProgress;
 }
 table! {
     Summaries in System: StreamId => Summary;
     key stream => [Self::PREFIX, &stream.to_bytes()].concat(),
         bytes => Ok(StreamId::from_bytes(whole(behind(Self::PREFIX, bytes)?)?));
-    row summary => index::summary_message(summary), (key, message: pb::StreamSummary) => index::summary(*key, &message);
+    row pb::StreamSummary;
 }
 table! {
     /// Earliest first.
@@ -547,14 +525,14 @@ table! {
             let key = behind(Self::PREFIX, bytes)?;
             Ok(Due { at_ms: u64::from_be_bytes(number(key, 0)?), stream: StreamId::from_bytes(number(key, 8)?) })
         };
-    row () => pb::StreamIndexEntry {}, (_, _message: pb::StreamIndexEntry) => Ok(());
+    row pb::StreamIndexEntry;
 }
 table! {
     /// Streams whose stored bytes differ from their latest usage reading.
     UnnotedStreams in System: StreamId => ();
     key stream => [Self::PREFIX, &stream.to_bytes()].concat(),
         bytes => Ok(StreamId::from_bytes(whole(behind(Self::PREFIX, bytes)?)?));
-    row () => pb::StreamIndexEntry {}, (_, _message: pb::StreamIndexEntry) => Ok(());
+    row pb::StreamIndexEntry;
 }
 table! {
     /// Largest first, so that a reader can stop before those that are too small to be shortened.
@@ -565,12 +543,12 @@ table! {
             let frames_len = !u64::from_be_bytes(number(key, 0)?);
             Ok(TrimmedSegment { frames_len, stream: StreamId::from_bytes(number(key, 8)?) })
         };
-    row () => pb::StreamIndexEntry {}, (_, _message: pb::StreamIndexEntry) => Ok(());
+    row pb::StreamIndexEntry;
 }
 table! {
     /// Without a row for a basin that stores nothing.
     BasinBytes in System: BasinId => u64;
     key basin => [Self::PREFIX, &basin.to_bytes()].concat(),
         bytes => Ok(BasinId::from_bytes(whole(behind(Self::PREFIX, bytes)?)?));
-    row sum => pb::BasinBytes { stored_bytes: *sum }, (_, message: pb::BasinBytes) => Ok(message.stored_bytes);
+    row pb::BasinBytes;
 }

@@ -16,7 +16,7 @@ use prost::Message;
 use super::harness::{Model, create_basin, create_stream};
 use super::replicas::entries;
 use super::{moves, random};
-use crate::codec::command::encode;
+use crate::codec::Proto;
 use crate::codec::forward::{decode_answers, encode_propose};
 use crate::command::outcome::Undone;
 use crate::command::{Command, CreateStream, Probe, PurgeBasin, ReconfigureBasin, SetVersion};
@@ -122,7 +122,7 @@ fn every_release_knows_the_commands_of_the_first_version() {
         let mut seen = Seen::default();
         for command in &commands {
             let message = known.message("millrace.raft.v1.Command");
-            known.look(message, &encode(command).encode_to_vec(), &mut seen);
+            known.look(message, &command.to_proto().encode_to_vec(), &mut seen);
         }
         assert!(
             seen.unknown.is_empty(),

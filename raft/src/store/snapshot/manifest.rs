@@ -4,8 +4,7 @@ use std::path::Path;
 
 use prost::Message;
 
-use crate::codec::log::{log_position, log_position_message, members, members_message};
-use crate::codec::{DecodeError, strictly};
+use crate::codec::{DecodeError, Proto, from_proto, strictly};
 use crate::error::StoreError;
 use crate::pb;
 use crate::record::Applied;
@@ -39,9 +38,9 @@ pub struct Manifest {
 pub fn encode(manifest: &Manifest) -> Vec<u8> {
     pb::SnapshotManifest {
         format: manifest.version.0,
-        last_log_id: manifest.applied.last.map(log_position_message),
-        membership_log_id: manifest.applied.membership_at.map(log_position_message),
-        membership: Some(members_message(&manifest.applied.membership)),
+        last_log_id: manifest.applied.last.to_proto(),
+        membership_log_id: manifest.applied.membership_at.to_proto(),
+        membership: manifest.applied.membership.to_proto(),
         files: manifest
             .files
             .iter()
@@ -81,9 +80,9 @@ fn manifest_of(message: pb::SnapshotManifest, knows: Version) -> Result<Manifest
     Ok(Manifest {
         version,
         applied: Applied {
-            last: message.last_log_id.map(log_position),
-            membership_at: message.membership_log_id.map(log_position),
-            membership: members(message.membership.unwrap_or_default())?,
+            last: from_proto(message.last_log_id)?,
+            membership_at: from_proto(message.membership_log_id)?,
+            membership: from_proto(message.membership.unwrap_or_default())?,
         },
         files,
     })
