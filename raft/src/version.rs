@@ -3,6 +3,9 @@
 //! While a cluster is upgraded, programs of two releases run side by side. All of them keep to the version that the
 //! state names, whatever more they can. It is raised when every member can do more, and never lowered
 //! ([`crate::command::SetVersion`]).
+//!
+//! Other code asks for a [`Feature`], and only this module knows its number. What only clusters below version 3 need is in
+//! modules named `legacy`.
 
 use std::fmt;
 
@@ -12,9 +15,95 @@ pub struct Version(pub u32);
 /// The newest version that this program knows.
 pub const VERSION_MAX: Version = Version(3);
 
+macro_rules! features {
+    ($($(#[$doc:meta])* $name:ident since $version:literal,)*) => {
+        /// Behavior that a cluster may use only once all of its members support it.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub enum Feature { $($(#[$doc])* $name),* }
+
+        impl Feature {
+            /// The first cluster version with this feature.
+            pub const fn since(self) -> Version {
+                match self { $(Self::$name => Version($version)),* }
+            }
+        }
+    };
+}
+
+// A released version never gains a feature.
+features! {
+    /// Everything that the first release has.
+    Base since 1,
+
+    /// Tokens are stored, and every node checks them.
+    AccessTokens since 2,
+    /// Storage classes other than `standard` and `express`.
+    ClassNames since 2,
+    /// Changing delete-on-empty restarts its timer.
+    EmptyTimerReset since 2,
+    /// A basin can give its streams a cipher.
+    Encryption since 2,
+    /// In a basin's configuration, a field set to its default differs from an unset one.
+    ExplicitDefaults since 2,
+    /// Nodes that only serve clients.
+    Frontends since 2,
+    /// A standalone node writes chunks to a log, if its store can have one.
+    StandaloneLog since 2,
+    /// Streams can move between channels.
+    StreamMoves since 2,
+    /// Usage is recorded.
+    Usage since 2,
+
+    /// Replicas compute their checksums from snapshots, outside `apply`.
+    BackgroundChecksums since 3,
+    /// One entry can create and activate a stream, or deactivate or purge many.
+    BatchedLifecycle since 3,
+    /// The metadata log can be kept in the object store.
+    BucketMetadata since 3,
+    /// Every node understands a list of caches.
+    CacheNodes since 3,
+    /// Channels can close, retire and reopen.
+    ChannelRetirement since 3,
+    /// Heartbeats go to the cluster port instead of the forward port.
+    ClusterPortHeartbeats since 3,
+    /// Heartbeats say how full the disks of replica stores are.
+    DiskReports since 3,
+    /// Nodes declare their number of channels and their background tasks.
+    Duties since 3,
+    /// Streams can be copied from another server.
+    Imports since 3,
+    /// Heartbeats carry a digest of the node's limits.
+    LimitDigests since 3,
+    /// Every node answers requests for chunks.
+    PeerChunks since 3,
+    /// Tokens record their issuers, and tokens, basins and streams are counted.
+    Quotas since 3,
+    /// Read links can be created.
+    ReadLinks since 3,
+    /// The metadata holds the security settings.
+    RecordedSecurity since 3,
+    /// New log files are salted. Earlier releases cannot open them.
+    SaltedLogs since 3,
+    /// Streams move by offer, and `MoveStream` is refused.
+    SpeculativeMoves since 3,
+    /// Background tasks find their work in the stream index.
+    StreamIndex since 3,
+    /// A background task removes expired tokens.
+    TokenCleanup since 3,
+    /// Nodes that own channels without voting.
+    Workers since 3,
+    /// A replica store can be replaced by URL.
+    ZoneRelocation since 3,
+}
+
 impl Version {
     /// Of a state that names none.
     pub const FIRST: Self = Self(1);
+
+    /// Whether a cluster at this version may use the feature.
+    pub fn has(self, feature: Feature) -> bool {
+        self >= feature.since()
+    }
 
     /// This version, for a program that knows versions up to `knows`.
     pub fn known_up_to(self, knows: Self) -> Result<Self, TooNew> {

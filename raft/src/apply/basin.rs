@@ -11,7 +11,7 @@ use crate::record::{BasinRecord, DeletingBasin};
 use crate::refused::Refused;
 use crate::state::table::{BasinIds, Basins, DeletingBasins, ReadTable};
 use crate::state::txn::Txn;
-use crate::version::Version;
+use crate::version::Feature;
 
 /// Bytes of a location's name.
 const LOCATION_LEN_MAX: usize = 64;
@@ -153,9 +153,10 @@ fn must_be_valid(config: &BasinConfig) -> Outcome<()> {
 /// Whether a basin need not change to have the configuration that is asked for. Version 1 of the cluster took "not
 /// chosen" for "chosen as the default": whoever chose a default did not find it there.
 fn is_as_asked(txn: &Txn<'_>, is: &BasinConfig, asked: &BasinConfig) -> Outcome<bool> {
-    Ok(match txn.version()? {
-        Version::FIRST => effective(is) == effective(asked),
-        _ => is == asked,
+    Ok(if txn.version()?.has(Feature::ExplicitDefaults) {
+        is == asked
+    } else {
+        effective(is) == effective(asked)
     })
 }
 

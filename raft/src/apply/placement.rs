@@ -6,13 +6,14 @@ use millrace_api::id::{ChannelId, StreamletId};
 use super::Outcome;
 use super::{channel, segments};
 use crate::command::{
-    ActivateStream, Activation, DeactivateStream, MOVED_FRAMES_BYTES_MAX, MoveStream, OfferStream,
-    Outcome as Did, Response, StreamMoved,
+    ActivateStream, Activation, DeactivateStream, MOVED_FRAMES_BYTES_MAX, MoveStream, Outcome as Did,
+    Response, StreamMoved,
 };
 use crate::record::{ChannelRow, OpenStreamlet, StreamRecord, StreamletRow};
 use crate::refused::Refused;
 use crate::state::table::{ChannelStreamlets, ReadTable, Streams};
 use crate::state::txn::Txn;
+use crate::version::Feature;
 
 pub fn activate(txn: &mut Txn<'_>, c: &ActivateStream, index: u64) -> Outcome<Response> {
     let mut stream = txn.row::<Streams>(&c.stream)?.ok_or(Refused::StreamGone)?;
@@ -112,7 +113,7 @@ pub fn move_stream(txn: &mut Txn<'_>, c: &MoveStream, index: u64) -> Outcome<Res
         _ => return Err(Refused::StreamletNotOpen(c.streamlet).into()),
     };
     // The entry may have lost its frames on its way into the log: see `Meta::without_outdated_records`.
-    if txn.version()? >= OfferStream::SINCE {
+    if txn.version()?.has(Feature::SpeculativeMoves) {
         return Err(Refused::MoveOutdated.into());
     }
     let from = close(txn, &mut stream, open, &leaving(c))?;

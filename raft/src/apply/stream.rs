@@ -17,7 +17,7 @@ use crate::record::{BasinRecord, Deletion, Fencing, StreamEntry, StreamRecord};
 use crate::refused::Refused;
 use crate::state::table::{DeletingStreams, ReadTable, StreamNames, Streams};
 use crate::state::txn::Txn;
-use crate::version::Version;
+use crate::version::Feature;
 
 pub fn create(txn: &mut Txn<'_>, c: &CreateStream) -> Outcome<Response> {
     must_be_valid(&c.config)?;
@@ -109,7 +109,7 @@ fn existing(
         }
         CreateMode::Ensure => {
             let wanted = resolve(&c.config, c.class_name.clone(), basin);
-            let now_ms = (txn.version()? > Version::FIRST).then_some(c.now_ms);
+            let now_ms = txn.version()?.has(Feature::EmptyTimerReset).then_some(c.now_ms);
             replace_config(txn, stream, wanted, now_ms)
         }
         CreateMode::Auto => answer(Did::Noop, stream),

@@ -6,16 +6,17 @@ use millrace_api::bug::{Bug, planted};
 use millrace_api::name::BasinName;
 
 use super::Outcome;
-use crate::command::{FoldUsage, ForgetWorker, RecordUsage, Response};
+use crate::command::{FoldUsage, RecordUsage, Response};
 use crate::record::FRONTENDS_FROM;
 use crate::record::usage::{Holder, Reading, folded};
 use crate::state::table::{Nodes, ReadTable, StoredUsage, Streams, Usage, UsageReports};
 use crate::state::txn::Txn;
+use crate::version::Feature;
 
 pub fn record(txn: &mut Txn<'_>, c: &RecordUsage) -> Outcome<Response> {
     // A forgotten node's report may be a copy of one that was counted, and nothing would remove its row again.
     if c.node.0 >= FRONTENDS_FROM
-        && txn.version()? >= ForgetWorker::SINCE
+        && txn.version()?.has(Feature::Workers)
         && txn.row::<Nodes>(&c.node)?.is_none()
     {
         return Ok(Response::Done);

@@ -18,7 +18,7 @@ use crate::state::keys::Family;
 use crate::state::kv::Pair;
 use crate::state::txn::Changes;
 use crate::types::Entry;
-use crate::version::Version;
+use crate::version::{Feature, Version};
 
 pub const LOG: &str = "meta/log/";
 pub const STATES: &str = "meta/state/";
@@ -26,7 +26,7 @@ pub const PARTS: &str = "meta/parts/";
 pub const WAITING: &str = "meta/waiting";
 
 /// The cluster version that introduced these objects. None is written with a lower one.
-pub const SINCE: Version = Version(3);
+pub const SINCE: Version = Feature::BucketMetadata.since();
 
 /// Bytes before the message.
 pub const HEAD_LEN: usize = 24;

@@ -4,29 +4,34 @@ use millrace_api::config::{Cipher, Patch};
 use millrace_api::name::ClassName;
 
 use super::{Command, CreateBasin, CreateStream, IssueToken, ReconfigureBasin, ReconfigureStream};
-use crate::version::Version;
+use crate::version::{Feature, Version};
 
 impl CreateBasin {
     pub fn fields_need(&self) -> Version {
-        second_if(self.class_name.is_some() || self.config.stream_cipher.is_some())
+        let encrypts = self.config.stream_cipher.is_some();
+        needed_if(Feature::ClassNames, self.class_name.is_some())
+            .max(needed_if(Feature::Encryption, encrypts))
     }
 }
 
 impl ReconfigureBasin {
     pub fn fields_need(&self) -> Version {
-        second_if(self.class_name.is_some() || matches!(self.change.stream_cipher, Patch::Set(_)))
+        let encrypts = matches!(self.change.stream_cipher, Patch::Set(_));
+        needed_if(Feature::ClassNames, self.class_name.is_some())
+            .max(needed_if(Feature::Encryption, encrypts))
     }
 }
 
 impl CreateStream {
     pub fn fields_need(&self) -> Version {
-        second_if(self.class_name.is_some())
+        needed_if(Feature::ClassNames, self.class_name.is_some())
     }
 }
 
 impl ReconfigureStream {
     pub fn fields_need(&self) -> Version {
-        second_if(self.class_name.is_some() || self.now_ms.is_some())
+        needed_if(Feature::ClassNames, self.class_name.is_some())
+            .max(needed_if(Feature::EmptyTimerReset, self.now_ms.is_some()))
     }
 }
 
@@ -35,13 +40,13 @@ impl IssueToken {
         if self.token.issuers.is_empty() && self.quotas.is_empty() {
             Version::FIRST
         } else {
-            Version(3)
+            Feature::Quotas.since()
         }
     }
 }
 
-fn second_if(later: bool) -> Version {
-    if later { Version(2) } else { Version::FIRST }
+fn needed_if(feature: Feature, is_used: bool) -> Version {
+    if is_used { feature.since() } else { Version::FIRST }
 }
 
 impl Command {

@@ -33,7 +33,7 @@ use millrace_api::name::{BasinName, ClassName, StreamName};
 use millrace_api::position::{SeqNum, StreamPosition};
 
 use crate::record::{BasinRecord, Fencing, StreamRecord};
-use crate::version::Version;
+use crate::version::{Feature, Version};
 
 pub use self::chain::*;
 pub use self::churn::*;
@@ -60,7 +60,7 @@ pub const MARK_LIMIT_MAX: u32 = 1000;
 macro_rules! commands {
     ($(
         $(#[$attribute:meta])*
-        $name:ident since $since:literal $(and $fields_need:path)? => $reply:ty, $take:pat => $out:expr;
+        $name:ident in $feature:ident $(and $fields_need:path)? => $reply:ty, $take:pat => $out:expr;
     )*) => {
         /// One change of the metadata.
         #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,7 +77,7 @@ macro_rules! commands {
             pub fn needs(&self) -> Version {
                 match self {
                     $($(#[$attribute])* Command::$name(_command) => {
-                        Version($since)$(.max($fields_need(_command)))?
+                        Feature::$feature.since()$(.max($fields_need(_command)))?
                     })*
                 }
             }
@@ -107,7 +107,7 @@ macro_rules! commands {
             $(#[$attribute])*
             impl $name {
                 /// The version of the cluster from which on every member knows it.
-                pub const SINCE: Version = Version($since);
+                pub const SINCE: Version = Feature::$feature.since();
             }
 
             $(#[$attribute])*
@@ -147,82 +147,82 @@ impl Proposal for Command {
     }
 }
 
-// `since` is the version from which on every member of a cluster knows the command. Where a command got a field later,
+// `in` names the feature that the command belongs to. Where a command got a field later,
 // `and` names the function that says which version the fields of one need.
 commands! {
-    InitCell since 1 => (), Response::Done => ();
-    RegisterZone since 1 => (), Response::Done => ();
-    RegisterNode since 1 => NodeRegistered, Response::NodeRegistered(reply) => reply;
-    ExpireNode since 1 => NodeExpired, Response::NodeExpired(reply) => reply;
-    CreateChannel since 1 => (), Response::Done => ();
-    AssignChannel since 1 => Epoch, Response::Assigned(epoch) => epoch;
-    ReleaseChannels since 1 => ChannelsReleased, Response::ChannelsReleased(reply) => reply;
-    SealEpoch since 1 => EpochSealed, Response::EpochSealed(reply) => reply;
-    ActivateChannel since 1 => (), Response::Done => ();
-    CloseChannel since 3 => (), Response::Done => ();
-    RetireChannel since 3 => (), Response::Done => ();
-    ReopenChannel since 3 => (), Response::Done => ();
-    CreateBasin since 1 and CreateBasin::fields_need => BasinProvisioned, Response::Basin(reply) => reply;
-    ReconfigureBasin since 1 and ReconfigureBasin::fields_need => BasinProvisioned, Response::Basin(reply) => reply;
-    DeleteBasin since 1 => BasinProvisioned, Response::Basin(reply) => reply;
-    MarkBasinStreams since 1 => StreamsMarked, Response::StreamsMarked(reply) => reply;
-    PurgeBasin since 1 => (), Response::Done => ();
-    CreateStream since 1 and CreateStream::fields_need => StreamProvisioned, Response::Stream(reply) => *reply;
-    ReconfigureStream since 1 and ReconfigureStream::fields_need => StreamProvisioned, Response::Stream(reply) => *reply;
-    DeleteStream since 1 => StreamProvisioned, Response::Stream(reply) => *reply;
-    CloseStreamlet since 1 => (), Response::Done => ();
-    PurgeStream since 1 => (), Response::Done => ();
-    ActivateStream since 1 => Activation, Response::Activation(reply) => *reply;
-    DeactivateStream since 1 => (), Response::Done => ();
-    CompareState since 1 => StateChecksum, Response::StateChecksum(reply) => reply;
-    SumState since 3 => (), Response::Done => ();
-    CheckState since 1 => (), Response::Done => ();
-    CommitFlush since 1 => Flushed, Response::Flushed(reply) => reply;
-    DropSegments since 1 => SegmentsDropped, Response::SegmentsDropped(reply) => reply;
-    ExpireSegments since 1 => SegmentsDropped, Response::SegmentsDropped(reply) => reply;
-    ForgetObjects since 1 => (), Response::Done => ();
-    DeleteEmptyStream since 1 => StreamProvisioned, Response::Stream(reply) => *reply;
-    CommitMerge since 1 => Merged, Response::Merged(reply) => reply;
-    PackChain since 1 => ChainPacked, Response::ChainPacked(reply) => reply;
-    UnpackChain since 1 => ChainUnpacked, Response::ChainUnpacked(reply) => reply;
-    DropIndex since 1 => (), Response::Done => ();
+    InitCell in Base => (), Response::Done => ();
+    RegisterZone in Base => (), Response::Done => ();
+    RegisterNode in Base => NodeRegistered, Response::NodeRegistered(reply) => reply;
+    ExpireNode in Base => NodeExpired, Response::NodeExpired(reply) => reply;
+    CreateChannel in Base => (), Response::Done => ();
+    AssignChannel in Base => Epoch, Response::Assigned(epoch) => epoch;
+    ReleaseChannels in Base => ChannelsReleased, Response::ChannelsReleased(reply) => reply;
+    SealEpoch in Base => EpochSealed, Response::EpochSealed(reply) => reply;
+    ActivateChannel in Base => (), Response::Done => ();
+    CloseChannel in ChannelRetirement => (), Response::Done => ();
+    RetireChannel in ChannelRetirement => (), Response::Done => ();
+    ReopenChannel in ChannelRetirement => (), Response::Done => ();
+    CreateBasin in Base and CreateBasin::fields_need => BasinProvisioned, Response::Basin(reply) => reply;
+    ReconfigureBasin in Base and ReconfigureBasin::fields_need => BasinProvisioned, Response::Basin(reply) => reply;
+    DeleteBasin in Base => BasinProvisioned, Response::Basin(reply) => reply;
+    MarkBasinStreams in Base => StreamsMarked, Response::StreamsMarked(reply) => reply;
+    PurgeBasin in Base => (), Response::Done => ();
+    CreateStream in Base and CreateStream::fields_need => StreamProvisioned, Response::Stream(reply) => *reply;
+    ReconfigureStream in Base and ReconfigureStream::fields_need => StreamProvisioned, Response::Stream(reply) => *reply;
+    DeleteStream in Base => StreamProvisioned, Response::Stream(reply) => *reply;
+    CloseStreamlet in Base => (), Response::Done => ();
+    PurgeStream in Base => (), Response::Done => ();
+    ActivateStream in Base => Activation, Response::Activation(reply) => *reply;
+    DeactivateStream in Base => (), Response::Done => ();
+    CompareState in Base => StateChecksum, Response::StateChecksum(reply) => reply;
+    SumState in BackgroundChecksums => (), Response::Done => ();
+    CheckState in Base => (), Response::Done => ();
+    CommitFlush in Base => Flushed, Response::Flushed(reply) => reply;
+    DropSegments in Base => SegmentsDropped, Response::SegmentsDropped(reply) => reply;
+    ExpireSegments in Base => SegmentsDropped, Response::SegmentsDropped(reply) => reply;
+    ForgetObjects in Base => (), Response::Done => ();
+    DeleteEmptyStream in Base => StreamProvisioned, Response::Stream(reply) => *reply;
+    CommitMerge in Base => Merged, Response::Merged(reply) => reply;
+    PackChain in Base => ChainPacked, Response::ChainPacked(reply) => reply;
+    UnpackChain in Base => ChainUnpacked, Response::ChainUnpacked(reply) => reply;
+    DropIndex in Base => (), Response::Done => ();
     // Although members of the first version do not know it: nobody proposes it before all members are of a later release.
-    SetVersion since 1 => (), Response::Done => ();
-    IssueToken since 2 and IssueToken::fields_need => (), Response::Done => ();
-    RevokeToken since 2 => (), Response::Done => ();
-    InstallRootToken since 2 => (), Response::Done => ();
-    RecordUsage since 2 => (), Response::Done => ();
-    FoldUsage since 2 => (), Response::Done => ();
-    RegisterFrontend since 2 => NodeRegistered, Response::NodeRegistered(reply) => reply;
-    ForgetFrontend since 2 => (), Response::Done => ();
-    RegisterWorker since 3 => NodeRegistered, Response::NodeRegistered(reply) => reply;
-    ForgetWorker since 3 => (), Response::Done => ();
-    SetDuties since 3 => (), Response::Done => ();
-    RaiseSecurity since 3 => (), Response::Done => ();
-    SetSecurity since 3 => (), Response::Done => ();
-    MoveStream since 2 => StreamMoved, Response::StreamMoved(reply) => reply;
-    OfferStream since 3 => StreamletId, Response::StreamOffered(offer) => offer;
-    CompleteMove since 3 => MoveCompleted, Response::MoveCompleted(reply) => reply;
-    WithdrawOffer since 3 => OfferWithdrawn, Response::OfferWithdrawn(reply) => reply;
-    RevokeTokenTree since 3 => TokensRevoked, Response::TokensRevoked(reply) => reply;
-    ForgetExpiredTokens since 3 => (), Response::Done => ();
-    CreateBasinBy since 3 => BasinProvisioned, Response::Basin(reply) => reply;
-    CreateStreamWithin since 3 => StreamProvisioned, Response::Stream(reply) => *reply;
-    CreateActiveStream since 3 => StreamProvisioned, Response::Stream(reply) => *reply;
-    DeactivateStreams since 3 => (), Response::Done => ();
-    PurgeStreams since 3 => (), Response::Done => ();
-    CountStreams since 3 => (), Response::Done => ();
-    IndexStreams since 3 => (), Response::Done => ();
-    RebuildStreamIndex since 3 => (), Response::Done => ();
-    BeginImport since 3 => StreamProvisioned, Response::Stream(reply) => *reply;
-    SkipImport since 3 => StreamProvisioned, Response::Stream(reply) => *reply;
-    NoteImportVerified since 3 => StreamProvisioned, Response::Stream(reply) => *reply;
-    EndImport since 3 => StreamProvisioned, Response::Stream(reply) => *reply;
-    AbandonImport since 3 => StreamProvisioned, Response::Stream(reply) => *reply;
-    SetBasinImport since 3 => BasinProvisioned, Response::Basin(reply) => reply;
-    RelocateZone since 3 => (), Response::Done => ();
+    SetVersion in Base => (), Response::Done => ();
+    IssueToken in AccessTokens and IssueToken::fields_need => (), Response::Done => ();
+    RevokeToken in AccessTokens => (), Response::Done => ();
+    InstallRootToken in AccessTokens => (), Response::Done => ();
+    RecordUsage in Usage => (), Response::Done => ();
+    FoldUsage in Usage => (), Response::Done => ();
+    RegisterFrontend in Frontends => NodeRegistered, Response::NodeRegistered(reply) => reply;
+    ForgetFrontend in Frontends => (), Response::Done => ();
+    RegisterWorker in Workers => NodeRegistered, Response::NodeRegistered(reply) => reply;
+    ForgetWorker in Workers => (), Response::Done => ();
+    SetDuties in Duties => (), Response::Done => ();
+    RaiseSecurity in RecordedSecurity => (), Response::Done => ();
+    SetSecurity in RecordedSecurity => (), Response::Done => ();
+    MoveStream in StreamMoves => StreamMoved, Response::StreamMoved(reply) => reply;
+    OfferStream in SpeculativeMoves => StreamletId, Response::StreamOffered(offer) => offer;
+    CompleteMove in SpeculativeMoves => MoveCompleted, Response::MoveCompleted(reply) => reply;
+    WithdrawOffer in SpeculativeMoves => OfferWithdrawn, Response::OfferWithdrawn(reply) => reply;
+    RevokeTokenTree in Quotas => TokensRevoked, Response::TokensRevoked(reply) => reply;
+    ForgetExpiredTokens in TokenCleanup => (), Response::Done => ();
+    CreateBasinBy in Quotas => BasinProvisioned, Response::Basin(reply) => reply;
+    CreateStreamWithin in Quotas => StreamProvisioned, Response::Stream(reply) => *reply;
+    CreateActiveStream in BatchedLifecycle => StreamProvisioned, Response::Stream(reply) => *reply;
+    DeactivateStreams in BatchedLifecycle => (), Response::Done => ();
+    PurgeStreams in BatchedLifecycle => (), Response::Done => ();
+    CountStreams in Quotas => (), Response::Done => ();
+    IndexStreams in StreamIndex => (), Response::Done => ();
+    RebuildStreamIndex in StreamIndex => (), Response::Done => ();
+    BeginImport in Imports => StreamProvisioned, Response::Stream(reply) => *reply;
+    SkipImport in Imports => StreamProvisioned, Response::Stream(reply) => *reply;
+    NoteImportVerified in Imports => StreamProvisioned, Response::Stream(reply) => *reply;
+    EndImport in Imports => StreamProvisioned, Response::Stream(reply) => *reply;
+    AbandonImport in Imports => StreamProvisioned, Response::Stream(reply) => *reply;
+    SetBasinImport in Imports => BasinProvisioned, Response::Basin(reply) => reply;
+    RelocateZone in ZoneRelocation => (), Response::Done => ();
     #[cfg(any(test, feature = "probe"))]
-    Probe since 2 and Probe::fields_need => (), Response::Done => ();
+    Probe in Base and Probe::fields_need => (), Response::Done => ();
 }
 
 /// Gives the cell its id, once. The same id again changes nothing; another one is refused.

@@ -9,7 +9,8 @@ use crate::store::sums::Sum;
 
 impl Meta {
     /// Like [`Meta::compare_state`], but every replica sums a snapshot while it goes on applying entries. Needs
-    /// [`SumState::SINCE`]. Other replicas may still be summing when this returns: see [`Meta::state_sums`].
+    /// [`BackgroundChecksums`](crate::version::Feature::BackgroundChecksums).
+    /// Other replicas may still be summing when this returns: see [`Meta::state_sums`].
     ///
     /// # Errors
     ///

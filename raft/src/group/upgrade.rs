@@ -7,13 +7,13 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Meta;
 use crate::command::outcome::Undone;
-use crate::command::{Command, OfferStream, SetVersion};
+use crate::command::{Command, SetVersion};
 use crate::error::MetaError;
 use crate::identity::{Introduction, Member};
 use crate::network::Peer;
 use crate::record::is_transient;
 use crate::refused::Refused;
-use crate::version::{Release, TooNew, Version};
+use crate::version::{Feature, Release, TooNew, Version};
 
 /// How far an upgrade is.
 #[derive(Debug, Clone)]
@@ -206,7 +206,7 @@ impl Meta {
     /// there, because only the log can say whether an earlier copy applied. It is refused whatever it carries.
     pub(super) fn without_outdated_records(&self, mut command: Command) -> Result<Command, MetaError> {
         if let Command::MoveStream(c) = &mut command
-            && self.version()? >= OfferStream::SINCE
+            && self.version()?.has(Feature::SpeculativeMoves)
         {
             c.frames = Vec::new();
         }

@@ -10,12 +10,13 @@ use crate::offline::{Cursor, Draft};
 use crate::query::{Due, Holder, IndexVerdict, TrimmedSegment};
 use crate::state::table::{BasinBytes, DueStreams, Summaries, UnnotedStreams};
 use crate::state::txn::Txn;
+use crate::version::Feature;
 
 /// Active streams 1 and 2, each with segments of 10 records and 80 metered bytes that were flushed at 5,000 ms.
 fn indexed(segments: usize) -> Model {
     let mut model = Model::with_active(&[1, 2]);
     model.ok(SetVersion {
-        version: IndexStreams::SINCE,
+        version: Feature::StreamIndex.since(),
     });
     model.ok(IndexStreams { limit: 0 });
     for _ in 0..segments {

@@ -13,7 +13,7 @@ use crate::query::{Holder, IndexPhase, IndexVerdict, StreamRecord, View};
 use crate::state::keys::{Family, prefix_end};
 use crate::state::kv::Read;
 use crate::state::table::{STREAM_INDEX, Streams};
-use crate::version::Version;
+use crate::version::{Feature, Version};
 
 pub fn commands() -> BoxedStrategy<Command> {
     prop_oneof![
@@ -107,7 +107,7 @@ proptest! {
     ) {
         let mut model = Model::at(Version(earlier));
         let upgrade: Vec<Command> = vec![
-            SetVersion { version: IndexStreams::SINCE }.into(),
+            SetVersion { version: Feature::StreamIndex.since() }.into(),
             IndexStreams { limit: first_limit }.into(),
         ];
         for command in [world(), before, upgrade, after].concat() {

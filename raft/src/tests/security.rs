@@ -46,5 +46,9 @@ fn nodes_only_raise_the_settings_and_an_operator_replaces_them() {
     model.ok(SetSecurity(Security::default()));
     assert!(model.view().is_security_set().unwrap());
     assert_eq!(model.view().security().unwrap(), Some(Security::default()));
-    assert_eq!([RaiseSecurity::SINCE, SetSecurity::SINCE], [Version(3); 2]);
+    let commands: [Command; 2] = [
+        RaiseSecurity(Security::default()).into(),
+        SetSecurity(Security::default()).into(),
+    ];
+    assert_eq!(commands.map(|it| it.needs()), [Version(3); 2]);
 }

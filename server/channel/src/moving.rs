@@ -22,11 +22,11 @@ use std::time::Duration;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChannelId, Epoch, StreamId, StreamletId};
 use millrace_api::position::SeqNum;
-use millrace_raft::command::{MoveStream, OfferStream};
+use millrace_raft::command::MoveStream;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::refused::Refused;
-use millrace_raft::version::Version;
+use millrace_raft::version::{Feature, Version};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -150,7 +150,7 @@ impl ChannelTask {
         let why = match (self.state.streamlet(order.stream), self.refuses(&order, version)) {
             (None, _) => Refusal::NotHere { applied: 0 },
             (Some(_), Some(why)) => not_moved(&why),
-            (Some(streamlet), None) if version >= OfferStream::SINCE => {
+            (Some(streamlet), None) if version.has(Feature::SpeculativeMoves) => {
                 let streamlet = streamlet.id;
                 return self.depart(order, streamlet, now);
             }
@@ -182,11 +182,11 @@ impl ChannelTask {
             ))
         } else if to == self.id {
             Some("it is already on the target channel".into())
-        } else if version < MoveStream::SINCE {
+        } else if !version.has(Feature::StreamMoves) {
             Some(format!(
                 "moving streams requires cluster version {} (the cluster is at version {version}); run \
                  `millrace cluster upgrade` for the next steps",
-                MoveStream::SINCE
+                Feature::StreamMoves.since()
             ))
         } else if class(to) != class(self.id) {
             Some(format!("channel {to} has a different storage class"))

@@ -8,6 +8,7 @@ use millrace_api::id::StreamId;
 use millrace_raft::command::{BULK_STREAMS_MAX, Command, DeactivateStream, DeactivateStreams};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
+use millrace_raft::version::Feature;
 use tokio::time::Instant;
 
 use super::task::{ChannelTask, JobDone, RETRY_PAUSE};
@@ -115,7 +116,7 @@ impl ChannelTask {
 async fn deactivate_group(meta: &Meta, streams: Vec<DeactivateStream>) {
     if meta
         .version()
-        .is_ok_and(|version| version >= DeactivateStreams::SINCE)
+        .is_ok_and(|version| version.has(Feature::BatchedLifecycle))
     {
         decide(meta, DeactivateStreams { streams }.into()).await;
     } else {

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use millrace_api::id::NodeId;
 use millrace_raft::group::Meta;
-use millrace_raft::version::Version;
+use millrace_raft::version::Feature;
 use millrace_server_base::space::{Level, Space};
 use millrace_server_channel::peer::pb;
-
-const SINCE: Version = Version(3);
 
 /// This node's disk, for its heartbeat.
 pub fn told(node: NodeId, space: &Space, meta: &Meta) -> Option<pb::ZoneDisk> {
     let level = space.own_zone()?;
-    let may_send = meta.version().is_ok_and(|version| version >= SINCE);
+    let may_send = meta
+        .version()
+        .is_ok_and(|version| version.has(Feature::DiskReports));
     may_send.then_some(pb::ZoneDisk {
         node: node.0,
         free_bytes: level.free_bytes,

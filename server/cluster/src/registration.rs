@@ -19,6 +19,7 @@ use millrace_raft::error::MetaError;
 use millrace_raft::group::{GroupRuntime, Meta};
 use millrace_raft::query::Duties;
 use millrace_raft::refused::Refused;
+use millrace_raft::version::Feature;
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::config::Role;
 use millrace_server_base::env::Env;
@@ -208,7 +209,7 @@ impl Registrations {
     /// Records this node's duties. `false` if the cluster version does not allow that yet.
     async fn declare(&self, incarnation: Incarnation) -> Result<bool, MetaError> {
         let (meta, node, duties) = (&self.parts.meta, self.node, self.duties);
-        if meta.version()? < SetDuties::SINCE {
+        if !meta.version()?.has(Feature::Duties) {
             return Ok(false);
         }
         if meta

@@ -1,7 +1,8 @@
 //! No record is in an entry of the metadata log or in a row, if all streams were created at cluster version 3 (M1).
 
 use memchr::memmem::Finder;
-use millrace_raft::command::{Command, OfferStream};
+use millrace_raft::command::Command;
+use millrace_raft::version::Feature;
 
 use crate::findings::Findings;
 
@@ -29,7 +30,7 @@ impl Records {
     pub fn applied(&mut self, command: &Command) {
         match command {
             Command::CreateBasin(_) | Command::CreateBasinBy(_) => self.has_older_basins = true,
-            Command::SetVersion(c) if c.version >= OfferStream::SINCE => {
+            Command::SetVersion(c) if c.version.has(Feature::SpeculativeMoves) => {
                 self.is_in_force |= !self.has_older_basins;
             }
             _ => {}

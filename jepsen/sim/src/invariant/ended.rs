@@ -9,8 +9,7 @@ use millrace_api::config::RetentionPolicy;
 use millrace_api::name::BasinName;
 use millrace_raft::error::StoreError;
 use millrace_raft::query::{Holder, View};
-use millrace_raft::version::VERSION_MAX;
-use millrace_server_base::usage;
+use millrace_raft::version::{Feature, VERSION_MAX};
 
 use super::walk::{self, Walked};
 use crate::lifetimes::SHORT_SECS;
@@ -67,7 +66,7 @@ fn pending(view: &View<'_>) -> Result<Option<String>, StoreError> {
             return Ok(Some(format!("the expired token {} is still stored", token.id)));
         }
     }
-    if version < usage::SINCE {
+    if !version.has(Feature::Usage) {
         return Ok(None);
     }
     wrong_usage(view, &streams)

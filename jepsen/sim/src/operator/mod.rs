@@ -15,7 +15,7 @@ use millrace_raft::command::{CreateActiveStream, CreateMode, CreateStream, Probe
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::ChannelRecord;
-use millrace_raft::version::VERSION_MAX;
+use millrace_raft::version::{Feature, VERSION_MAX};
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_cluster::zones::express::ExpressZones;
 use millrace_server_cluster::zones::location::Location;
@@ -210,7 +210,7 @@ async fn discard_index(meta: &Meta) -> bool {
 }
 
 async fn create_unused(meta: &Meta, channels: &Channels, id: StreamId) -> anyhow::Result<()> {
-    anyhow::ensure!(meta.version()? >= CreateActiveStream::SINCE, "not finalized");
+    anyhow::ensure!(meta.version()?.has(Feature::BatchedLifecycle), "not finalized");
     let class = StorageClass::Express;
     let create = CreateStream {
         basin: BasinName::new(lifetimes::BASIN)?,

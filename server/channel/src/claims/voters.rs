@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
-use millrace_raft::command::RegisterWorker;
 use millrace_raft::group::Meta;
+use millrace_raft::version::Feature;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -107,10 +107,7 @@ impl VoterClaims {
         let meta = &self.shared.meta;
         let mut members = meta.members().into_iter();
         let votes = members.any(|member| member.voter && member.node == meta.node());
-        !votes
-            && !meta
-                .version()
-                .is_ok_and(|version| version < RegisterWorker::SINCE)
+        !votes && meta.version().ok().is_none_or(|it| it.has(Feature::Workers))
     }
 
     async fn majority_reaches(&self, index: u64) {

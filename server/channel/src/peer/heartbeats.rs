@@ -10,17 +10,13 @@ use axum::routing::any;
 use millrace_api::id::NodeId;
 use millrace_raft::group::Meta;
 use millrace_raft::network::Peer;
-use millrace_raft::version::Version;
+use millrace_raft::version::Feature;
 use millrace_server_base::rpc::incoming::Incoming;
 use millrace_server_base::rpc::messages::MESSAGE_MAX;
 use millrace_server_base::rpc::reply::{self, Refusal};
 use tonic::Status;
 
 use super::serve::Heartbeats;
-
-/// From this cluster version on, every node answers heartbeats on its cluster port. Before it, they go to the forward
-/// port.
-const SINCE: Version = Version(3);
 
 /// The route, which exists before the node can answer. Clones share it. It keeps nothing of the node alive.
 #[derive(Clone, Default)]
@@ -51,7 +47,7 @@ pub(super) fn cluster_port(meta: &Meta, node: NodeId) -> Result<Option<Peer>, St
     let version = meta
         .version()
         .map_err(|error| Status::internal(error.to_string()))?;
-    if version < SINCE {
+    if !version.has(Feature::ClusterPortHeartbeats) {
         return Ok(None);
     }
     let member = meta.members().into_iter().find(|member| member.node == node);

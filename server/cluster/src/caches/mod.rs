@@ -29,7 +29,7 @@ use millrace_raft::error::MetaError;
 use millrace_raft::group::{MemberSlot, Meta, Role};
 use millrace_raft::identity::{Caller, Member};
 use millrace_raft::query::FRONTENDS_FROM;
-use millrace_raft::version::Version;
+use millrace_raft::version::Feature;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
@@ -43,8 +43,6 @@ use millrace_server_segments::cache::zone::{KnownCache, KnownCaches};
 use self::table::Table;
 use crate::recover::EPOCHS_SKIPPED;
 
-/// From this cluster version on, every node understands a list of caches.
-const SINCE: Version = Version(3);
 /// Announcements in the time after which a silent cache is dropped.
 const ANNOUNCEMENTS_PER_TTL: u32 = 6;
 const REQUEST_LEN_MAX: usize = 16 * 1024;
@@ -99,7 +97,7 @@ impl Caches {
         term: u64,
     ) -> Result<(Vec<pb::CacheAddress>, bool), MetaError> {
         Ok(match meta.state().node(node)? {
-            Some(record) if meta.version()? >= SINCE => {
+            Some(record) if meta.version()?.has(Feature::CacheNodes) => {
                 self.table.lock().of_zone(&record.zone, term, Instant::now())
             }
             _ => (Vec::new(), false),
@@ -129,9 +127,10 @@ impl Caches {
             }));
         }
         let version = meta.version()?;
-        if version < SINCE {
+        if !version.has(Feature::CacheNodes) {
+            let since = Feature::CacheNodes.since();
             return Ok(Answer::Refused(format!(
-                "caches require cluster version {SINCE}, but the cluster is at version {version}; run `millrace \
+                "caches require cluster version {since}, but the cluster is at version {version}; run `millrace \
                  cluster upgrade` for the next steps"
             )));
         }

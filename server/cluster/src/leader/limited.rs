@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use millrace_raft::group::Meta;
-use millrace_raft::version::Version;
+use millrace_raft::version::Feature;
 use millrace_server_base::limits::Limits;
 use millrace_server_base::limits::meter::Demand;
 use millrace_server_base::rpc::messages::MESSAGE_MAX;
@@ -11,7 +11,9 @@ use millrace_server_channel::peer::pb;
 
 /// Of this node's limits, for its heartbeat, if the version of the cluster allows for it.
 pub fn digest(limits: &Limits, meta: &Meta) -> Option<u64> {
-    let may_send = meta.version().is_ok_and(|version| version >= Version(3));
+    let may_send = meta
+        .version()
+        .is_ok_and(|version| version.has(Feature::LimitDigests));
     may_send.then(|| limits.digest())
 }
 

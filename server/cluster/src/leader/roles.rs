@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::NodeId;
-use millrace_raft::command::{ForgetFrontend, ForgetWorker, SetDuties};
+use millrace_raft::command::{ForgetFrontend, ForgetWorker};
 use millrace_raft::error::MetaError;
 use millrace_raft::query::{ChannelRecord, NodeRecord, is_transient};
+use millrace_raft::version::Feature;
 use tokio::time::Instant;
 
 use super::{Control, Term, is_member};
@@ -20,7 +21,7 @@ impl Control {
     pub fn channels_floor(&self, nodes: &[NodeRecord]) -> usize {
         let version = self.shared.meta.version();
         // From version 3 on, a node declares its number right after it has registered.
-        let undeclared = if version.is_ok_and(|version| version >= SetDuties::SINCE) {
+        let undeclared = if version.is_ok_and(|version| version.has(Feature::Duties)) {
             0
         } else {
             self.shared.channels_per_node.max(1)

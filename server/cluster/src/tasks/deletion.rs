@@ -24,6 +24,7 @@ use millrace_raft::command::{
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::StreamRecord;
+use millrace_raft::version::Feature;
 use millrace_server_base::config::Task;
 use millrace_server_base::env::Env;
 use millrace_server_channel::peer::channels::Channels;
@@ -138,7 +139,7 @@ impl Deletion {
 
     /// Purges with a few entries the streams that are due, closed and short. Returns the others.
     async fn purge_together(&self, streams: Vec<StreamRecord>) -> Result<Vec<StreamRecord>, MetaError> {
-        if self.meta.version()? < PurgeStreams::SINCE {
+        if !self.meta.version()?.has(Feature::BatchedLifecycle) {
             return Ok(streams);
         }
         let (ready, mut left): (Vec<_>, Vec<_>) = streams

@@ -14,6 +14,7 @@ use millrace_raft::command::{INDEX_LIMIT_MAX, IndexStreams, RebuildStreamIndex};
 use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::group::{Meta, Role};
 use millrace_raft::query::{IndexCheck, IndexPhase, IndexVerdict, View};
+use millrace_raft::version::Feature;
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::metrics::{Counter, Registry};
 use millrace_server_base::space::Space;
@@ -106,7 +107,7 @@ impl Indexing {
     async fn round(&mut self) -> Result<(), MetaError> {
         // Followers keep track too, so that an election triggers no check.
         let is_check_due = self.has_period_ended(self.clock.earlier_ms());
-        if !self.leads() || self.meta.version()? < IndexStreams::SINCE {
+        if !self.leads() || !self.meta.version()?.has(Feature::StreamIndex) {
             return Ok(());
         }
         if is_check_due {

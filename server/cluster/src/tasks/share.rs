@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{BasinId, ChannelId, Incarnation, NodeId, StreamId};
 use millrace_api::segment::SegmentObjectId;
-use millrace_raft::command::SetDuties;
 use millrace_raft::error::StoreError;
 use millrace_raft::query::{NodeRecord, StateReader};
+use millrace_raft::version::Feature;
 use millrace_server_base::config::{Task, Tasks};
 
 /// One of several equal parts.
@@ -42,7 +42,7 @@ impl Crew {
         Ok(Self::new(
             state.nodes()?,
             owners.collect(),
-            state.version()? < SetDuties::SINCE,
+            !state.version()?.has(Feature::Duties),
         ))
     }
 

@@ -20,8 +20,8 @@ use millrace_raft::command::FoldUsage;
 use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::group::{Meta, Role};
 use millrace_raft::query::Holder;
+use millrace_raft::version::Feature;
 use millrace_server_base::metrics::Registry;
-use millrace_server_base::usage::SINCE;
 use millrace_server_base::usage::reports::Reports;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -126,7 +126,7 @@ impl StorageUsage {
     }
 
     async fn round(&mut self) -> Result<(), MetaError> {
-        if self.meta.metrics().role != Role::Leader || self.meta.version()? < SINCE {
+        if self.meta.metrics().role != Role::Leader || !self.meta.version()?.has(Feature::Usage) {
             return Ok(());
         }
         let Some(minute) = self.reports.settled_minute() else {

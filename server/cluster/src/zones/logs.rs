@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use millrace_raft::group::Meta;
-use millrace_raft::version::Version;
+use millrace_raft::version::Feature;
 use millrace_server_base::config::{FlushLimits, TrimGrace};
 use millrace_wal::LogSettings;
 
-/// From this version on log files are salted. Earlier releases cannot open such files.
-const SALTED_SINCE: Version = Version(3);
 /// Keeps very short settings from making a log begin new files all the time.
 const ERASE_WITHIN_MIN: Duration = Duration::from_secs(2);
 const VERSION_PAUSE: Duration = Duration::from_secs(1);
@@ -32,7 +30,10 @@ pub async fn follow_version(settings: LogSettings, meta: Meta) {
 
 fn salt_if_allowed(settings: &LogSettings, meta: &Meta) {
     // A node whose metadata cannot be read stops.
-    if meta.version().is_ok_and(|version| version >= SALTED_SINCE) {
+    if meta
+        .version()
+        .is_ok_and(|version| version.has(Feature::SaltedLogs))
+    {
         settings.salt_new_files();
     }
 }

@@ -11,7 +11,7 @@ use millrace_api::id::{ChannelId, Epoch, ZoneGen};
 use millrace_raft::command::{Command, RegisterZone, RelocateZone};
 use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::query::{EpochState, View};
-use millrace_raft::version::Version;
+use millrace_raft::version::{Feature, Version};
 use millrace_server_base::config::zone_numbers;
 use millrace_server_channel::claims::Claims;
 use millrace_server_channel::wals::Wals;
@@ -48,7 +48,7 @@ pub enum ReplaceError {
     #[error(
         "replacing a zone by URL requires cluster version {needed}, and the cluster is at version {version}. \
          Finalize the upgrade, or put the URL in express on every node, restart them and omit the URL here",
-        needed = RelocateZone::SINCE
+        needed = Feature::ZoneRelocation.since()
     )]
     TooOld { version: Version },
     #[error("cannot use {location}: {why}")]

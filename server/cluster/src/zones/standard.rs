@@ -19,7 +19,7 @@ use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::ZoneRecord;
 use millrace_raft::refused::Refused;
-use millrace_raft::version::Version;
+use millrace_raft::version::Feature;
 use millrace_server_base::config::STANDARD_ZONE;
 use millrace_server_base::env::Env;
 use millrace_server_base::patience::MayPass;
@@ -33,8 +33,6 @@ use super::redacted;
 
 /// Registered for a cell without a standard store. Random generations never have this number.
 pub(crate) const NO_STORE: ZoneGen = ZoneGen(0);
-/// From this version on a node that is alone has its chunks in a log, if its store can have one.
-const ALONE_SINCE: Version = Version(2);
 const OTHER_ENDS_WITHIN: Duration = Duration::from_secs(3);
 const SHARED_WITHIN: Duration = Duration::from_secs(120);
 /// Sharing copies the chunks of a local log, and gets the time for a slow transfer of this size.
@@ -133,7 +131,7 @@ pub async fn open(
 ) -> Result<Zone, StoreError> {
     let name = redacted(url);
     // An earlier release would not look for chunks where a node that is alone may put them.
-    let how = if !in_cluster && meta.version()? >= ALONE_SINCE {
+    let how = if !in_cluster && meta.version()?.has(Feature::StandaloneLog) {
         Use::Alone
     } else {
         Use::Together

@@ -24,10 +24,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use millrace_raft::command::{CloseChannel, MoveStream, ReopenChannel};
+use millrace_raft::command::{CloseChannel, ReopenChannel};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
-use millrace_raft::version::Version;
+use millrace_raft::version::{Feature, Version};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -95,10 +95,10 @@ impl Balancer {
             let (Ok(Some((term, view))), Ok(version)) = (view, self.meta.version()) else {
                 continue;
             };
-            if version < MoveStream::SINCE {
+            if !version.has(Feature::StreamMoves) {
                 continue;
             }
-            let (now, is_elastic) = (Instant::now(), version >= CloseChannel::SINCE);
+            let (now, is_elastic) = (Instant::now(), version.has(Feature::ChannelRetirement));
             if leading
                 .take_if(|it| (it.term, it.version) != (term, version))
                 .is_some()

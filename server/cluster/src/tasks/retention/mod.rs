@@ -25,6 +25,7 @@ use millrace_raft::command::{DeleteEmptyStream, ForgetExpiredTokens};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::{ChainLink, StreamRecord, TrimmedSegment};
+use millrace_raft::version::Feature;
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::config::Task;
 use millrace_server_channel::peer::channels::Channels;
@@ -240,7 +241,7 @@ impl Retention {
         let Some(now_ms) = self.clock.time_for_age(0) else {
             return Ok(());
         };
-        if self.meta.version()? < ForgetExpiredTokens::SINCE {
+        if !self.meta.version()?.has(Feature::TokenCleanup) {
             return Ok(());
         }
         for _ in 0..TOKEN_STEPS {

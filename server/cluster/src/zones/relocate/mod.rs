@@ -19,6 +19,7 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::{NodeId, ZoneGen};
 use millrace_raft::command::RelocateZone;
 use millrace_raft::query::is_transient;
+use millrace_raft::version::Feature;
 use millrace_server_base::config::{ExpressZone, STANDARD_ZONE, zone_numbers};
 use millrace_wal::marker::MARKER_KEY;
 use millrace_wal::{Marker, ZoneStore, preflight, read_marker};
@@ -101,7 +102,7 @@ impl ExpressZones {
         meta.linearize().await?;
         let looking = self.looking_at(zone)?.ok_or(ReplaceError::NoZone(zone))?;
         let version = meta.version()?;
-        if version < RelocateZone::SINCE {
+        if !version.has(Feature::ZoneRelocation) {
             return Err(ReplaceError::TooOld { version });
         }
         let registered = looking.registered.ok_or(ReplaceError::NotRegistered(zone))?;

@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use millrace_api::id::{ChannelId, Incarnation};
 use millrace_raft::command::{AssignChannel, CreateChannel, RegisterZone, SetVersion};
+use millrace_raft::version::Feature;
 use millrace_server_base::env::{Env, Stores};
 use millrace_server_channel::wals::Wals;
 use millrace_testkit::wait::eventually;
@@ -55,7 +56,7 @@ impl Scene {
 
     async fn new() -> (Self, ExpressZones) {
         let (scene, zones) = Self::at_version_1().await;
-        let version = RelocateZone::SINCE;
+        let version = Feature::ZoneRelocation.since();
         zones.shared.meta.propose(SetVersion { version }).await.unwrap();
         (scene, zones)
     }

@@ -12,7 +12,7 @@ use millrace_raft::error::StoreError;
 use millrace_raft::group::Meta;
 use millrace_raft::grpc::GrpcTransport;
 use millrace_raft::network::Peer;
-use millrace_raft::version::Version;
+use millrace_raft::version::Feature;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -22,8 +22,6 @@ use tonic::client::GrpcService;
 
 /// The metadata are asked this often at most.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// From this cluster version on, every node answers requests for chunks.
-const CHUNKS_SINCE: Version = Version(3);
 
 /// The nodes of an availability zone, as one of them sees them.
 #[async_trait]
@@ -248,7 +246,7 @@ impl CachePeers for ZonePeers {
 
     fn chunk_keepers(&self, class: StorageClass) -> Arc<[NodeId]> {
         let version = self.meta.load_full().and_then(|meta| meta.version().ok());
-        if version.is_none_or(|version| version < CHUNKS_SINCE) {
+        if version.is_none_or(|version| !version.has(Feature::PeerChunks)) {
             return Arc::default();
         }
         let is_standard = class == StorageClass::Standard;
