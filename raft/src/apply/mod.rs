@@ -11,7 +11,7 @@
 //! | `retire` | channels that close, retire and open again |
 //! | `basin`, `stream`, `purge` | names: creation, settings, deletion |
 //! | `import` | streams that are copied from another server |
-//! | `placement` | which channel a stream is open on: activation, deactivation, moves |
+//! | `placement` | which channel a stream is open on: activation and deactivation |
 //! | `churn` | several of the above in one entry |
 //! | `offers` | speculative moves |
 //! | `flush`, `merge`, `chain` | segments: new ones, compacted ones, those in manifests |
@@ -21,6 +21,7 @@
 //! | `quotas` | the counts behind limits on tokens, basins and streams |
 //! | `usage` | what was used, for bills |
 //! | `index` | the stream index, which it also updates after every other command |
+//! | `legacy` | moves and checksums below cluster version 3 |
 //!
 //! [`rewrite`] has no commands: it has the changes that a forced recovery makes outside the log.
 
@@ -32,6 +33,7 @@ mod churn;
 mod flush;
 mod import;
 mod index;
+mod legacy;
 mod marks;
 mod merge;
 mod objects;
@@ -50,11 +52,10 @@ mod usage;
 mod workers;
 
 pub(crate) use self::index::follow as update_index;
-use crate::command::{Command, Response, StateChecksum, TOKENS_PER_STEP};
+use crate::command::{Command, Response, TOKENS_PER_STEP};
 use crate::error::StoreError;
 use crate::record::{Applied, LogPosition, Members};
 use crate::refused::Refused;
-use crate::state::checksum::checksum;
 use crate::state::table::{AppliedTable, ReadTable};
 use crate::state::txn::Txn;
 
@@ -156,7 +157,7 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::CreateActiveStream(c) => churn::create_active(txn, c, index),
         Command::DeactivateStreams(c) => churn::deactivate(txn, c),
         Command::PurgeStreams(c) => churn::purge(txn, c, index),
-        Command::MoveStream(c) => placement::move_stream(txn, c, index),
+        Command::MoveStream(c) => legacy::move_stream(txn, c, index),
         Command::OfferStream(c) => offers::offer(txn, c, index),
         Command::CompleteMove(c) => offers::complete(txn, c, index),
         Command::WithdrawOffer(c) => offers::withdraw(txn, c, index),
@@ -169,10 +170,7 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::ExpireSegments(c) => segments::expire(txn, c, index),
         Command::ForgetObjects(c) => objects::forget(txn, c),
         Command::DeleteEmptyStream(c) => stream::delete_empty(txn, c, index),
-        Command::CompareState(_) => Ok(Response::StateChecksum(StateChecksum {
-            index,
-            checksum: checksum(txn)?,
-        })),
+        Command::CompareState(_) => legacy::compare_state(txn, index),
         // Changes nothing: `store::machine` compares the checksums.
         Command::SumState(_) | Command::CheckState(_) => Ok(Response::Done),
         Command::SetVersion(c) => cell::set_version(txn, c),

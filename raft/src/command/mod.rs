@@ -9,7 +9,7 @@ mod churn;
 mod fields;
 mod import;
 mod index;
-mod moves;
+mod legacy;
 mod offers;
 pub(crate) mod outcome;
 #[cfg(any(test, feature = "probe"))]
@@ -39,7 +39,7 @@ pub use self::chain::*;
 pub use self::churn::*;
 pub use self::import::*;
 pub use self::index::*;
-pub use self::moves::*;
+pub use self::legacy::*;
 pub use self::offers::*;
 #[cfg(any(test, feature = "probe"))]
 pub use self::probe::*;
@@ -506,11 +506,6 @@ pub struct DeactivateStream {
     /// 0 in entries of releases without this field: then the time since when the stream is empty does not change.
     pub now_ms: u64,
 }
-
-/// Every replica computes the checksum of its state at this entry, and remembers it for a while. Changes nothing. Every
-/// replica reads its whole state for this.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CompareState {}
 
 /// Like [`CompareState`], but every replica sums a snapshot of its state after this entry, and goes on applying entries.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -14,6 +14,9 @@ use millrace_api::position::{SeqNum, StreamPosition};
 
 use crate::record::Fencing;
 
+/// Most bytes of [`CompleteMove::writers`] and of [`MoveStream::frames`](super::MoveStream::frames).
+pub const MOVED_FRAMES_BYTES_MAX: usize = 1 << 20;
+
 /// Draws the ID of the streamlet that a stream gets on another channel. The ID is the index of the entry.
 ///
 /// Not idempotent: each copy draws a new ID and voids the previous offer. An offer that nobody uses is harmless.
@@ -61,7 +64,7 @@ pub struct CompleteMove {
     /// As in [`DeactivateStream`](super::DeactivateStream), for an owner that opens the stream without `writers`.
     pub forgotten: SeqNum,
     /// A frame with the table of the stream's writers as of `tail`, of at most
-    /// [`MOVED_FRAMES_BYTES_MAX`](super::MOVED_FRAMES_BYTES_MAX) bytes. The next owner finds it in
+    /// [`MOVED_FRAMES_BYTES_MAX`] bytes. The next owner finds it in
     /// [`ChannelStreamlet::frames`](crate::query::ChannelStreamlet::frames).
     pub writers: Vec<u8>,
 }

@@ -27,6 +27,7 @@ mod check;
 mod core;
 mod feeds;
 mod formation;
+mod legacy;
 mod linearizer;
 mod membership;
 mod metrics;
@@ -57,7 +58,7 @@ use self::standalone::Standalone;
 use crate::codec::command::encoded_len;
 use crate::command::outcome::Decided;
 use crate::command::outcome::Undone;
-use crate::command::{COMMAND_BYTES_MAX, CheckState, Command, CompareState, Proposal, StateChecksum};
+use crate::command::{COMMAND_BYTES_MAX, Command, Proposal};
 use crate::error::MetaError;
 use crate::identity::{Identity, PeerAddress};
 use crate::knowledge::Knowledge;
@@ -394,15 +395,6 @@ impl Meta {
             Engine::Consensus(consensus) => consensus.router.leadership(),
             Engine::Standalone(standalone) => standalone.leadership(),
         }
-    }
-
-    /// Has every replica compare its state with the leader's at one index, and answers the leader's checksum. A replica
-    /// with another checksum fails, with a message that names the index and both checksums. Every replica reads its
-    /// whole state for this, and applies nothing meanwhile.
-    pub async fn compare_state(&self) -> Result<StateChecksum, MetaError> {
-        let computed = self.propose(CompareState {}).await?;
-        self.propose(CheckState { computed }).await?;
-        Ok(computed)
     }
 
     /// For a group of one that no member will join. It needs no elections and no heartbeats, so their timer stops, which

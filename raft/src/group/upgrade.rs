@@ -13,7 +13,7 @@ use crate::identity::{Introduction, Member};
 use crate::network::Peer;
 use crate::record::is_transient;
 use crate::refused::Refused;
-use crate::version::{Feature, Release, TooNew, Version};
+use crate::version::{Release, TooNew, Version};
 
 /// How far an upgrade is.
 #[derive(Debug, Clone)]
@@ -200,17 +200,6 @@ impl Meta {
              finalize`. For a standalone node, restart it with --finalize-after 0s"
         );
         Err(refused(why))
-    }
-
-    /// Keeps the records of a move that began before the upgrade to version 3 out of the log. The command itself has to get
-    /// there, because only the log can say whether an earlier copy applied. It is refused whatever it carries.
-    pub(super) fn without_outdated_records(&self, mut command: Command) -> Result<Command, MetaError> {
-        if let Command::MoveStream(c) = &mut command
-            && self.version()?.has(Feature::SpeculativeMoves)
-        {
-            c.frames = Vec::new();
-        }
-        Ok(command)
     }
 
     /// Follows whether the group has gone on to a version that this member does not know. It takes no entries then until

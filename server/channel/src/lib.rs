@@ -34,6 +34,7 @@ pub mod gc;
 pub mod handle;
 pub mod index;
 pub mod lease;
+pub mod legacy;
 pub mod loads;
 pub mod log;
 pub mod losses;

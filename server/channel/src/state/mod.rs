@@ -40,9 +40,9 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use self::speculation::Undecided;
-use super::brought;
 use super::flush::{FlushStart, Unflushed};
 use super::gate::Backlog;
+use super::legacy::brought;
 use super::loads::Loads;
 use super::log::{ChunkLog, LogPosition};
 use super::message::{Append, Read, ReadReply, ReadView, Refusal};

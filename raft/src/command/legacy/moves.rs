@@ -5,9 +5,6 @@ use millrace_api::position::{SeqNum, StreamPosition};
 
 use crate::record::Fencing;
 
-/// Most bytes of [`MoveStream::frames`].
-pub const MOVED_FRAMES_BYTES_MAX: usize = 1 << 20;
-
 /// Closes the streamlet that a stream has on one channel and opens the next one on another, in one step.
 ///
 /// ```text
@@ -20,7 +17,7 @@ pub const MOVED_FRAMES_BYTES_MAX: usize = 1 << 20;
 /// keeps these rules; `jepsen/model` shows what goes wrong without each of them:
 ///
 /// - It asks when everything that it has numbered is durable, and when it knows that the
-///   [`CommitFlush`](super::CommitFlush) that ends at `tail` was taken. What follows `tail` is in `frames`.
+///   [`CommitFlush`](crate::command::CommitFlush) that ends at `tail` was taken. What follows `tail` is in `frames`.
 /// - From then on it answers nothing for the stream, and flushes nothing, until it knows the outcome.
 /// - While the outcome is unknown, it proposes the same command again, with the same content. An error that says that
 ///   nothing has happened ends this only for the first copy: after a later one, an earlier copy may still be taken.
@@ -37,7 +34,7 @@ pub const MOVED_FRAMES_BYTES_MAX: usize = 1 << 20;
 /// |---|---|
 /// | `StreamGone`, `StreamDeletionPending` | the stream was purged, or is to be deleted |
 /// | `StreamletNotOpen` | `streamlet` is not open on `from` |
-/// | `MoveOutdated` | the cluster is at version 3, where [`OfferStream`](super::OfferStream) begins a move |
+/// | `MoveOutdated` | the cluster is at version 3, where [`OfferStream`](crate::command::OfferStream) begins a move |
 /// | `EpochMoved`, `ChannelInactive` | one of the two epochs is over, or that of `from` is not activated |
 /// | `NotFlushed` | segments end before `tail` |
 /// | `Invalid` | segments end behind `tail`, or the rest of the state does not fit it |
@@ -63,11 +60,12 @@ pub struct MoveStream {
     pub fencing: Fencing,
     /// Earliest sequence number to keep.
     pub trim: SeqNum,
-    /// As in [`DeactivateStream`](super::DeactivateStream), as of `tail`: for an owner that opens the stream without
+    /// As in [`DeactivateStream`](crate::command::DeactivateStream), as of `tail`: for an owner that opens the stream without
     /// `frames`.
     pub forgotten: SeqNum,
     /// Frames as in a chunk: those of the records behind `tail`, which have no commands, and one with all that the sender
-    /// knows of the stream's writers. At most [`MOVED_FRAMES_BYTES_MAX`] bytes. The next owner finds them in
+    /// knows of the stream's writers. At most [`MOVED_FRAMES_BYTES_MAX`](crate::command::MOVED_FRAMES_BYTES_MAX) bytes.
+    /// The next owner finds them in
     /// [`ChannelStreamlet::frames`](crate::query::ChannelStreamlet::frames).
     pub frames: Vec<u8>,
 }
