@@ -28,14 +28,10 @@ use millrace_api::id::BasinId;
 use millrace_api::name::BasinName;
 use millrace_raft::group::Meta;
 use millrace_raft::query::Counts;
-use millrace_raft::version::Version;
 use parking_lot::Mutex;
 
 use self::counter::Counter;
 use self::shards::Shards;
-
-/// From this version of the cluster on, usage is kept.
-pub const SINCE: Version = Version(2);
 
 /// The counters of one basin, or of the account.
 struct Counters([AtomicU64; Counter::ALL.len()]);

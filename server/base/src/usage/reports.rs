@@ -12,11 +12,12 @@ use millrace_raft::command::RecordUsage;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::{Counts, Holder};
+use millrace_raft::version::Feature;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{SINCE, Usage};
+use super::Usage;
 use crate::clock::CellClock;
 use crate::env::Env;
 
@@ -129,7 +130,7 @@ impl Reports {
             return;
         }
         let counted: Vec<_> = self.usage.take().into_iter().collect();
-        if version.is_ok_and(|version| version < SINCE) {
+        if version.is_ok_and(|version| !version.has(Feature::Usage)) {
             return;
         }
         for counted in counted.chunks(BASINS_MAX) {
@@ -244,7 +245,13 @@ mod tests {
     }
 
     async fn finalize(reports: &Reports) {
-        reports.meta.propose(SetVersion { version: SINCE }).await.unwrap();
+        reports
+            .meta
+            .propose(SetVersion {
+                version: Feature::Usage.since(),
+            })
+            .await
+            .unwrap();
     }
 
     #[tokio::test]

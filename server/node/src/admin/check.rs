@@ -1,9 +1,9 @@
 //! The node's side of `millrace cluster check`.
 
-use millrace_raft::command::SumState;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::store::sums::Sum;
+use millrace_raft::version::Feature;
 
 use super::pb;
 
@@ -12,7 +12,7 @@ pub(super) async fn compare(
     meta: &Meta,
     request: pb::CompareStateRequest,
 ) -> Result<pb::CompareStateResponse, MetaError> {
-    let in_background = request.reads_sums && meta.state().version()? >= SumState::SINCE;
+    let in_background = request.reads_sums && meta.state().version()?.has(Feature::BackgroundChecksums);
     let computed = if in_background {
         meta.compare_snapshots().await?
     } else {

@@ -1,9 +1,10 @@
 //! An operator retires a channel, or reopens one.
 
 use millrace_api::id::ChannelId;
-use millrace_raft::command::{CloseChannel, ReopenChannel};
+use millrace_raft::command::ReopenChannel;
 use millrace_raft::group::Meta;
 use millrace_raft::query::ChannelRecord;
+use millrace_raft::version::Feature;
 use millrace_server_cluster::leader::balance::Change;
 use millrace_server_cluster::leader::supply::RetireError;
 use serde_json::json;
@@ -26,11 +27,11 @@ pub(super) async fn retire(
         return Ok(());
     };
     let version = meta.version().map_err(status)?;
-    if version < CloseChannel::SINCE {
+    if !version.has(Feature::ChannelRetirement) {
         return Err(Status::failed_precondition(format!(
             "retiring channels requires cluster version {} (the cluster is at version {version}); run \
              `millrace cluster upgrade` for the next steps",
-            CloseChannel::SINCE
+            Feature::ChannelRetirement.since()
         )));
     }
     let closed = async {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_raft::error::MetaError;
-use millrace_raft::version::Version;
+use millrace_raft::version::{Feature, Version};
 use millrace_server_base::patience::retry;
 use millrace_server_protocols::listener::Server;
 use millrace_server_service::auth::root::{self, RootTokenError};
@@ -18,8 +18,6 @@ use crate::config::{AuthConfig, MetadataMode, NodeConfig, RootToken};
 use crate::data_dir::DataDir;
 use crate::security::{self, Follower, Policy, SecurityError};
 
-/// From this version of the cluster on all nodes look at tokens.
-const TOKENS_SINCE: Version = Version(2);
 /// The nodes of a fresh cell take a moment to agree on their version.
 const VERSION_PATIENCE: Duration = Duration::from_secs(20);
 const VERSION_PAUSE: Duration = Duration::from_millis(200);
@@ -31,10 +29,11 @@ pub enum AccessError {
     #[error(transparent)]
     Security(#[from] SecurityError),
     #[error(
-        "auth = tokens requires cluster version {TOKENS_SINCE}, but the cluster is at version {0}: nodes \
+        "auth = tokens requires cluster version {since}, but the cluster is at version {0}: nodes \
          of the previous release do not check tokens. Start with auth = none until the upgrade is \
          finalized (run `millrace cluster upgrade finalize`; on a standalone node, start once with \
-         finalize-after = 1s)"
+         finalize-after = 1s)",
+        since = Feature::AccessTokens.since()
     )]
     Version(Version),
     #[error("metadata: {0}")]
@@ -142,13 +141,13 @@ pub async fn listen_for_owner(
 async fn settle_version(config: &NodeConfig, basis: &NodeContext) -> Result<(), AccessError> {
     let deadline = Instant::now() + VERSION_PATIENCE;
     loop {
-        if basis.meta.version()? >= TOKENS_SINCE {
+        if basis.meta.version()?.has(Feature::AccessTokens) {
             return Ok(());
         }
         // It may have been raised a moment ago.
         retry(|| basis.meta.linearize()).await?;
         let version = basis.meta.version()?;
-        if version >= TOKENS_SINCE {
+        if version.has(Feature::AccessTokens) {
             return Ok(());
         }
         let is_fresh = basis

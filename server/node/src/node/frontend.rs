@@ -10,9 +10,9 @@
 use std::time::Duration;
 
 use millrace_api::id::NodeId;
-use millrace_raft::command::{RegisterFrontend, RegisterWorker};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::{MemberSlot, Meta};
+use millrace_raft::version::Feature;
 use millrace_server_base::env::Env;
 use millrace_server_cluster::removal;
 use tokio::task::JoinSet;
@@ -148,9 +148,9 @@ async fn must_have_a_place(meta: &Meta, role: Role) -> Result<(), NodeError> {
     }
     let version = meta.version()?;
     let since = if role == Role::Worker {
-        RegisterWorker::SINCE
+        Feature::Workers.since()
     } else {
-        RegisterFrontend::SINCE
+        Feature::Frontends.since()
     };
     if version < since {
         return Err(NodeError::Frontend(format!(

@@ -24,16 +24,13 @@ use millrace_raft::command::RaiseSecurity;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::record::Security;
-use millrace_raft::version::Version;
+use millrace_raft::version::Feature;
 
 pub use self::follow::Follower;
 use millrace_server_base::env::Env;
 use millrace_server_base::patience::retry;
 
 use crate::config::{AuthConfig, ClusterConfig, NodeConfig};
-
-/// From this version of the cluster on, the settings are recorded.
-const RECORDED_SINCE: Version = RaiseSecurity::SINCE;
 
 #[derive(Debug, thiserror::Error)]
 pub enum SecurityError {
@@ -116,7 +113,7 @@ impl Policy {
     /// Adds `wanted` to the cluster's settings, if they lack some of it and this node may.
     async fn raise(&self, wanted: &Security) -> Result<(), MetaError> {
         let before = self.recorded()?.unwrap_or_default();
-        if before.covers(wanted) || self.meta.version()? < RECORDED_SINCE || !self.is_voter() {
+        if before.covers(wanted) || !self.meta.version()?.has(Feature::RecordedSecurity) || !self.is_voter() {
             return Ok(());
         }
         self.meta.propose(RaiseSecurity(wanted.clone())).await?;
@@ -139,7 +136,9 @@ impl Policy {
             Some(recorded) => recorded,
             None if !self.own.covers(&self.of_voters) => self.of_voters.clone(),
             // The voters would have recorded anything else.
-            None if self.meta.version()? >= RECORDED_SINCE && !self.is_voter() => Security::default(),
+            None if self.meta.version()?.has(Feature::RecordedSecurity) && !self.is_voter() => {
+                Security::default()
+            }
             None => return Ok(None),
         };
         Ok((cluster != self.own).then(|| {

@@ -10,10 +10,11 @@ use futures::future::join_all;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::record::Security;
+use millrace_raft::version::Feature;
 use millrace_server_base::env::Env;
 use tokio::time::sleep;
 
-use super::{RECORDED_SINCE, SecurityError, has_had_tokens};
+use super::{SecurityError, has_had_tokens};
 use crate::admin::args::Reach;
 use crate::admin::client::Client;
 use crate::config::ClusterConfig;
@@ -36,7 +37,7 @@ pub(super) async fn ask(
         .is_none();
     let may_lack_tokens = !known.tokens && has_had_tokens(meta)?;
     // Where nothing can be recorded, a member would otherwise lose at a restart what it adopted when it was new.
-    if !is_new && !may_lack_tokens && meta.version()? >= RECORDED_SINCE {
+    if !is_new && !may_lack_tokens && meta.version()?.has(Feature::RecordedSecurity) {
         return Ok(Security::default());
     }
     let answers = answers(cluster, meta, env).await?;

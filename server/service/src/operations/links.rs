@@ -1,13 +1,11 @@
 //! What read links need from the node: whether they are enabled, and the time.
 
 use millrace_api::error::ErrorCode;
-use millrace_raft::version::Version;
+use millrace_raft::version::Feature;
 use millrace_server_base::error::ServiceError;
 
 use super::quotas::needs_version_3;
 use super::{Frontend, read_error};
-
-const SINCE: Version = Version(3);
 
 impl Frontend {
     pub(crate) fn accepts_links(&self) -> Result<(), ServiceError> {
@@ -24,7 +22,12 @@ impl Frontend {
     /// A link must work on every node, and earlier releases would reject it.
     pub(crate) fn makes_links(&self) -> Result<(), ServiceError> {
         self.accepts_links()?;
-        if self.meta.version().map_err(|error| read_error(&error))? < SINCE {
+        if !self
+            .meta
+            .version()
+            .map_err(|error| read_error(&error))?
+            .has(Feature::ReadLinks)
+        {
             let why = needs_version_3("creating read links");
             return Err(ServiceError::new(ErrorCode::NotImplemented, why));
         }

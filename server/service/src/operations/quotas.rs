@@ -5,14 +5,11 @@ use millrace_api::name::{AccessTokenId, BasinName, StreamName};
 use millrace_raft::command::{CountStreams, ForgetExpiredTokens, Quota};
 use millrace_raft::error::MetaError;
 use millrace_raft::query::Issuer;
-use millrace_raft::version::Version;
+use millrace_raft::version::Feature;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::limits::StreamTurn;
 
 use super::{Frontend, change_error, read_error};
-
-/// From this version of the cluster on, the metadata have issuers and counts.
-const SINCE: Version = Version(3);
 
 /// Who holds the creation of a stream to its basin's limit.
 pub(super) enum StreamLimit {
@@ -28,11 +25,11 @@ impl Frontend {
     /// Whether the cluster is at the version that records issuers and counts.
     pub(super) async fn keeps_counts(&self) -> Result<bool, ServiceError> {
         let version = || self.meta.version().map_err(|error| read_error(&error));
-        if version()? < SINCE {
+        if !version()?.has(Feature::Quotas) {
             // It may have been raised a moment ago.
             self.linearize().await?;
         }
-        Ok(version()? >= SINCE)
+        Ok(version()?.has(Feature::Quotas))
     }
 
     pub(super) async fn stream_limit(
@@ -131,8 +128,9 @@ pub(super) fn too_early(what: &str) -> ServiceError {
 }
 
 pub(super) fn needs_version_3(what: &str) -> String {
+    let since = Feature::Quotas.since();
     format!(
-        "{what} needs version {SINCE} of the cluster: once every node runs a release that supports it, finalize \
+        "{what} needs version {since} of the cluster: once every node runs a release that supports it, finalize \
          the upgrade with `millrace cluster upgrade finalize`. For a standalone node, restart it with \
          --finalize-after 0s"
     )

@@ -15,7 +15,7 @@ use millrace_raft::command::{
 use millrace_raft::error::MetaError;
 use millrace_raft::query::StreamRecord;
 use millrace_raft::refused::Refused;
-use millrace_raft::version::Version;
+use millrace_raft::version::Feature;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::limits::LimitKey;
 use millrace_server_base::usage::counter::Counter;
@@ -180,7 +180,7 @@ impl Frontend {
     /// The channel on which a stream is activated as it is created. Without one, its first append activates it, and reports
     /// what is in the way.
     fn first_channel(&self, class: StorageClass, stream: StreamId) -> Option<ChannelId> {
-        if self.meta.version().ok()? < CreateActiveStream::SINCE {
+        if !self.meta.version().ok()?.has(Feature::BatchedLifecycle) {
             return None;
         }
         self.channels.choose(class, stream).ok()?
@@ -259,7 +259,7 @@ impl Frontend {
             .map_err(|error| ServiceError::invalid(error.to_string()))?;
         let now_ms = match change.delete_on_empty_min_age_secs {
             Patch::Keep => None,
-            Patch::Clear | Patch::Set(_) => self.now_ms_from(Version(2)).await?,
+            Patch::Clear | Patch::Set(_) => self.now_ms_from(Feature::EmptyTimerReset).await?,
         };
         let command = ReconfigureStream {
             basin: basin.clone(),
@@ -278,11 +278,11 @@ impl Frontend {
         Ok(config_of(reply.stream))
     }
 
-    /// The time for a field of a command that needs this version of the cluster; `None` below it.
-    async fn now_ms_from(&self, needs: Version) -> Result<Option<u64>, ServiceError> {
+    /// The time for a field of a command that needs this feature; `None` without it.
+    async fn now_ms_from(&self, feature: Feature) -> Result<Option<u64>, ServiceError> {
         let is_there = || {
             let version = self.meta.version().map_err(|error| read_error(&error))?;
-            Ok::<_, ServiceError>(version >= needs)
+            Ok::<_, ServiceError>(version.has(feature))
         };
         if !is_there()? {
             // It may have been raised a moment ago.

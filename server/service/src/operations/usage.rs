@@ -7,10 +7,11 @@ use millrace_api::json::{Interval, Label, Metric, Unit};
 use millrace_api::name::{BasinName, StreamName};
 use millrace_raft::error::StoreError;
 use millrace_raft::query::{BasinRecord, Holder};
+use millrace_raft::version::Feature;
 use millrace_server_base::error::ServiceError;
+use millrace_server_base::usage::OfBasin;
 use millrace_server_base::usage::counter::{ACCOUNT_OPERATIONS, BASIN_OPERATIONS, Counter};
 use millrace_server_base::usage::series::{Period, accumulations, stored};
-use millrace_server_base::usage::{OfBasin, SINCE};
 
 use super::{Frontend, read_error};
 
@@ -64,7 +65,9 @@ impl Frontend {
     /// Whether usage is kept. It is not while the cluster can go back to a release that knows nothing of it.
     pub fn keeps_usage(&self) -> Result<(), ServiceError> {
         match self.meta.version() {
-            Ok(version) if version < SINCE => Err(ServiceError::not_implemented("usage reporting")),
+            Ok(version) if !version.has(Feature::Usage) => {
+                Err(ServiceError::not_implemented("usage reporting"))
+            }
             Ok(_) => Ok(()),
             Err(error) => Err(read_error(&error)),
         }
