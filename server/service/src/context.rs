@@ -71,6 +71,14 @@ impl RequestContext {
         request.get().unwrap_or(Self::internal())
     }
 
+    /// For a session that has begun. It keeps only the key derived for its stream, so the client's can be erased.
+    pub(crate) fn without_key(&self) -> Self {
+        Self {
+            key: RequestKey::NONE,
+            ..self.clone()
+        }
+    }
+
     pub fn address(&self) -> Option<SocketAddr> {
         self.address
     }

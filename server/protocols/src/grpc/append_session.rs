@@ -40,15 +40,16 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Waits for the first message, opens or resumes the session, and answers with the acknowledgements.
 pub(super) async fn reply(
-    access: Access,
+    access: &Access,
     mut requests: Incoming<AppendSessionRequest>,
     create: AutoCreate,
 ) -> Result<Response, Status> {
-    let open = first(&access, &mut requests).await?;
+    let open = first(access, &mut requests).await?;
     let (basin, stream) = (names::basin(&open.basin)?, names::stream(&open.stream)?);
-    create.apply(&access, &basin, &stream, CreateFor::Append).await?;
+    create.apply(access, &basin, &stream, CreateFor::Append).await?;
     let resumed = open.writer.as_ref().map(writer).transpose()?;
     let (session, writer) = access.open_writer(&basin, &stream, resumed).await?;
+    let access = access.for_session();
     Ok(reply::stream(move |output| async move {
         let mut opened = BytesMut::new();
         put(self::opened(&writer), &mut opened);

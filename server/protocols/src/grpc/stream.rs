@@ -66,7 +66,7 @@ async fn append(mut request: Request) -> Reply {
 async fn append_session(mut request: Request) -> Reply {
     let (access, create) = begin(&mut request)?;
     let requests = Incoming::new(request, GRPC_APPEND_LEN_MAX)?;
-    let reply = append_session::reply(access.clone(), requests, create).await?;
+    let reply = append_session::reply(&access, requests, create).await?;
     Ok(revocable(&access, reply))
 }
 
@@ -95,7 +95,7 @@ async fn read_session(request: Request) -> Reply {
     let compression = compression::of(&request);
     let (access, basin, stream, request) = begin_read(request).await?;
     let session = access.read_session(&basin, &stream, request).await?;
-    let reply = read_session::reply(access.clone(), session, compression);
+    let reply = read_session::reply(access.for_session(), session, compression);
     Ok(revocable(&access, reply))
 }
 

@@ -83,7 +83,7 @@ async fn session(
     call.create_if_missing(basin, stream, CreateFor::Append, &parts.headers)
         .await?;
     let session = call.access.append_session(basin, stream).await?;
-    let (access, intake) = (call.access.clone(), Intake::new(budget, body));
+    let (access, intake) = (call.access.for_session(), Intake::new(budget, body));
     let body = written_by(|output| append_session::run(access, session, intake, output));
     let mut response = revocable(&call.access, reply::stream(media::S2S, body));
     if parts.version < Version::HTTP_2 {

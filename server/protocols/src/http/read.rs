@@ -75,7 +75,8 @@ async fn session(
     call.create_if_missing(basin, stream, CreateFor::Read, headers)
         .await?;
     let session = call.access.read_session(basin, stream, request).await?;
-    let body = written_by(|output| read_session::run(call.access.clone(), session, compression, output));
+    let body =
+        written_by(|output| read_session::run(call.access.for_session(), session, compression, output));
     Ok(revocable(&call.access, reply::stream(media::S2S, body)))
 }
 
@@ -117,7 +118,7 @@ async fn events(
         });
     }
     let events = sse::Events::new(format, seen);
-    let body = written_by(|output| sse::run(call.access.clone(), session, first, events, output));
+    let body = written_by(|output| sse::run(call.access.for_session(), session, first, events, output));
     Ok(revocable(&call.access, reply::stream(media::EVENT_STREAM, body)))
 }
 

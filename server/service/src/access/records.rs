@@ -33,6 +33,14 @@ impl Access {
         Ok(())
     }
 
+    /// A copy for the task of a session that has begun, which no longer needs the encryption key.
+    pub fn for_session(&self) -> Self {
+        Self {
+            ctx: self.ctx.without_key(),
+            ..self.clone()
+        }
+    }
+
     /// Authorizes an operation on records, and returns the stream's whole name. An importer also needs the right to create
     /// the stream.
     fn enter_records(

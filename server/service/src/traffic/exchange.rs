@@ -4,7 +4,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::Extensions;
 use millrace_api::access::Operation;
 use millrace_api::config::StorageClass;
 use millrace_api::error::ErrorCode;
@@ -71,11 +70,6 @@ impl Exchange {
                 read_bytes: 0,
             }),
         })))
-    }
-
-    /// The one that the listener has put into the extensions of a request.
-    pub fn of(request: &Extensions) -> Self {
-        request.get::<Self>().cloned().unwrap_or_default()
     }
 
     /// `None` if this counts nothing.

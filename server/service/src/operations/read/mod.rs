@@ -140,7 +140,7 @@ impl ReadSession {
             },
             memory: None,
             frontend,
-            ctx: ctx.clone(),
+            ctx: ctx.without_key(),
             names: (basin.clone(), stream.clone()),
             resolved,
             seek: Seek::SeqNum(0),

@@ -123,7 +123,7 @@ impl Frontend {
             shared: Arc::new(Shared {
                 key: ctx.key.for_stream(resolved.stream, resolved.cipher)?,
                 frontend: self.clone(),
-                ctx: ctx.clone(),
+                ctx: ctx.without_key(),
                 basin: basin.clone(),
                 name: stream.clone(),
                 stream: resolved.stream,
