@@ -284,11 +284,15 @@ async fn a_server_that_leaves_in_the_middle_fails_the_run() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_null_sink_serves_every_workload() {
     for load in ["append", "tail --readers 2", "catch-up --preload 2MiB", "mixed"] {
-        let report = measure(&format!("{load} --null-sink --streams 2")).await;
+        // On a busy machine, nothing may be done within a short round.
+        let report = eventually(load, async || {
+            let report = measure(&format!("{load} --null-sink --streams 2")).await;
+            (round(&report).total_mib_s() > 0.0).then_some(report)
+        })
+        .await;
         let round = round(&report);
         let json = serde_json::to_value(round).expect("JSON");
         assert_eq!(json["limited_by"], "client", "{load}");
-        assert!(round.total_mib_s() > 0.0, "{load}");
         if load.starts_with("tail") {
             assert_eq!(round.verified.chains, 4);
         }
