@@ -2,34 +2,32 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use http::{HeaderMap, HeaderValue};
 use millrace_api::config::{BasinConfig, Cipher};
 use millrace_api::error::ErrorCode;
 use millrace_api::name::StreamName;
 use millrace_api::proto;
 use millrace_server_base::error::ServiceError;
-use millrace_server_service::operations::Writer;
+use millrace_server_service::access::{Access, Entrance};
+use millrace_server_service::auth::Auth;
 use millrace_server_service::operations::types::CreateBasin;
+use millrace_server_service::operations::{Rendering, Writer};
 
 use crate::cell::{Cell, batch, decode, from_start, internal, stream};
 
-fn key(byte: u8) -> RequestKey {
-    let mut headers = HeaderMap::new();
-    let text = STANDARD.encode([byte; 32]);
-    headers.insert("s2-encryption-key", HeaderValue::from_str(&text).unwrap());
-    RequestKey::of(&headers).unwrap()
+/// A request to the node with a key of this byte.
+async fn with_key(cell: &Cell, node: usize, byte: u8) -> Access {
+    let request = http::Request::builder().header("s2-encryption-key", STANDARD.encode([byte; 32]));
+    let (head, ()) = request.body(()).unwrap().into_parts();
+    let entrance = Entrance::new(cell.node(node).clone(), Auth::Open);
+    let mut access = entrance.authenticate(&head, None).await.unwrap();
+    access.read_key(&head.headers).unwrap();
+    access
 }
 
-async fn read(
-    cell: &Cell,
-    node: usize,
-    name: &StreamName,
-    key: &RequestKey,
-) -> Result<Vec<String>, ServiceError> {
-    let read = cell
-        .node(node)
-        .read_for(None, key, &cell.basin, name, from_start())
-        .await?;
+async fn read(cell: &Cell, node: usize, name: &StreamName, key: u8) -> Result<Vec<String>, ServiceError> {
+    let access = with_key(cell, node, key).await;
+    let mut memory = access.read_memory(Rendering::Protobuf);
+    let read = access.read(&cell.basin, name, from_start(), &mut memory).await?;
     let records = decode(read.parts);
     let text = |record: proto::SequencedRecord| String::from_utf8(record.body.to_vec()).unwrap();
     Ok(records.into_iter().map(text).collect())
@@ -43,11 +41,8 @@ async fn send(
     writer: Writer,
     numbers: std::ops::RangeInclusive<u64>,
 ) -> Vec<u64> {
-    let key = key(1);
-    let resumed = cell
-        .node(node)
-        .resume_writer(internal(), &cell.basin, name, writer, &key);
-    let session = resumed.await.unwrap();
+    let access = with_key(cell, node, 1).await;
+    let (session, _) = access.open_writer(&cell.basin, name, Some(writer)).await.unwrap();
     let mut starts = Vec::new();
     for number in numbers {
         let batch = batch(&format!("input {number}"));
@@ -75,36 +70,31 @@ async fn every_node_encrypts_for_every_owner_and_what_is_sent_again_is_applied_o
         let ensured = cell.node(0).ensure_basin(internal(), cell.basin.clone(), request);
         ensured.await.unwrap();
         cell.create(1, &name).await;
-        let (mut expected, right) = (Vec::new(), key(1));
+        let mut expected = Vec::new();
         for node in 0..3 {
-            let appended =
-                cell.node(node)
-                    .append_for(None, &right, &cell.basin, &name, batch(&format!("by {node}")));
+            let access = with_key(&cell, node, 1).await;
+            let appended = access.append(&cell.basin, &name, batch(&format!("by {node}")));
             assert_eq!(appended.await.unwrap().start.seq_num, node as u64);
             expected.push(format!("by {node}"));
         }
 
         // Encrypted anew it is other bytes, under a number that the owner knows.
-        let opened = cell
-            .node(0)
-            .open_writer(internal(), &cell.basin, &name, &right)
-            .await;
+        let access = with_key(&cell, 0, 1).await;
+        let opened = access.open_writer(&cell.basin, &name, None).await;
         let writer = opened.unwrap().1;
         assert_eq!(send(&cell, 0, &name, writer, 1..=3).await, [3, 4, 5]);
         assert_eq!(send(&cell, 1, &name, writer, 2..=4).await, [4, 5, 6]);
         assert_eq!(send(&cell, 2, &name, writer, 1..=5).await, [3, 4, 5, 6, 7]);
         expected.extend((1..=5).map(|number| format!("input {number}")));
 
-        let session = cell
-            .node(2)
-            .append_session(internal(), &cell.basin, &name, &right)
-            .await;
+        let access = with_key(&cell, 2, 1).await;
+        let session = access.append_session(&cell.basin, &name).await;
         let ack = session.unwrap().submit(batch("own numbers")).await.unwrap();
         assert_eq!(ack.wait().await.unwrap().start.seq_num, 8);
         expected.push("own numbers".into());
         for node in 0..3 {
-            assert_eq!(read(&cell, node, &name, &right).await.unwrap(), expected);
-            let refused = read(&cell, node, &name, &key(2)).await.unwrap_err();
+            assert_eq!(read(&cell, node, &name, 1).await.unwrap(), expected);
+            let refused = read(&cell, node, &name, 2).await.unwrap_err();
             let code = ErrorCode::DecryptionFailed;
             assert!(
                 matches!(&refused, ServiceError::Code { code: is, .. } if *is == code),

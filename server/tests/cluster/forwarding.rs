@@ -140,7 +140,7 @@ async fn a_link_keeps_its_connection_while_many_small_appends_wait() {
             cell.basin.clone(),
             name.clone(),
         );
-        appends.spawn(async move { node.append(&basin, &name, batch("x")).await });
+        appends.spawn(async move { node.append(internal(), &basin, &name, batch("x")).await });
         if count % 100 == 0 {
             // Otherwise the appends share large frames.
             tokio::time::sleep(Duration::from_millis(5)).await;

@@ -95,7 +95,7 @@ async fn resending_session() -> (Cell, Placed, AppendSession, Vec<PendingAck>) {
     .await;
     let placed = Placed::new(&cell).await;
     let node = cell.node(placed.target_owner);
-    let session = node.append_session(&cell.basin, &placed.name);
+    let session = node.append_session(internal(), &cell.basin, &placed.name);
     let session = session.await.unwrap();
     cell.move_stream(&placed.name, placed.target).await;
     // The old owner refuses each of them, which frees its room.

@@ -102,7 +102,7 @@ async fn a_session_writes_on_the_new_owner_while_the_old_one_owes_an_acknowledge
     let stage = Stage::new().await;
     let Stage { cell, name, .. } = &stage;
     let node = cell.node(stage.through);
-    let session = node.append_session(&cell.basin, name);
+    let session = node.append_session(internal(), &cell.basin, name);
     let session = session.await.unwrap();
     let (old_chunks, new_chunks) = (stage.stall_chunks(stage.a), stage.stall_chunks(stage.b));
     let segments = stage.stall_segments();
@@ -158,7 +158,8 @@ async fn an_append_survives_the_stop_of_either_owner_before_the_decision() {
         reached(&segments).await;
         let node = stage.cell.node(stage.through).clone();
         let (basin, name) = (stage.cell.basin.clone(), stage.name.clone());
-        let append = tokio::spawn(async move { node.append(&basin, &name, batch("second")).await });
+        let append =
+            tokio::spawn(async move { node.append(internal(), &basin, &name, batch("second")).await });
         pass(&new_chunks).await;
         stage
             .cell

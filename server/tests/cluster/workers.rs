@@ -503,10 +503,10 @@ async fn a_worker_that_is_stopped_before_it_is_ready_gives_its_channel_back_and_
     // After its registration, the worker waits for a deletion that no node carries out.
     let audit = BasinName::new("never-purged").unwrap();
     cell.node(0)
-        .ensure_basin(audit.clone(), CreateBasin::default())
+        .ensure_basin(internal(), audit.clone(), CreateBasin::default())
         .await
         .unwrap();
-    cell.node(0).delete_basin(&audit).await.unwrap();
+    cell.node(0).delete_basin(internal(), &audit).await.unwrap();
     let machine = machine(&cell);
     let settings = Settings {
         audit: Some(audit),

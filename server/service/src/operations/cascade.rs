@@ -221,11 +221,14 @@ mod tests {
         try_join_all(children).await.unwrap();
 
         let (frontend, last) = (frontend(&meta), token(CHILDREN, Vec::new()).id);
-        let refused = frontend.revoke_token_tree(top.id.clone(), |token| token.id != last);
+        let refused = frontend.tops(&top.id, |token| token.id != last);
         let why = refused.await.unwrap_err().to_string();
         assert!(why.contains("outside this access token's scope"), "{why}");
         assert_eq!(
-            frontend.revoke_token_tree(top.id, |_| true).await.unwrap(),
+            frontend
+                .revoke_token_tree(RequestContext::internal(), top.id)
+                .await
+                .unwrap(),
             CHILDREN + 1
         );
     }
