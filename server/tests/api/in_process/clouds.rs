@@ -45,7 +45,12 @@ async fn life_on(cloud: Cloud, further: &str) {
         assert_eq!(node.read_all(&name).await, expected, "{cloud:?}, life {life}");
         node.stop().await;
     }
-    let node = Running::start(dir.path(), on_it).await;
+    // An upload that a stop or the deletion interrupts leaves an object that only a sweep removes.
+    let sweeping = |settings: &mut Settings| {
+        on_it(settings);
+        settings.sweep_interval = Some(std::time::Duration::from_secs(1));
+    };
+    let node = Running::start(dir.path(), sweeping).await;
     node.delete(&name).await;
     eventually("a deleted stream leaves nothing", async || below("segments") == 0).await;
     node.stop().await;

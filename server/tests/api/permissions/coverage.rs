@@ -35,8 +35,9 @@ fn paths_in(source: &Path, paths: &mut BTreeSet<String>) {
             .split("\"/")
             .skip(1)
             .filter_map(|rest| rest.split('"').next());
-        let is_route =
-            |path: &&str| !path.starts_with('{') && !path.ends_with(['.', '/']) && !path.is_empty();
+        let is_route = |path: &&str| {
+            !path.starts_with('{') && !path.contains('.') && !path.ends_with('/') && !path.is_empty()
+        };
         paths.extend(literals.filter(is_route).map(|path| format!("/{path}")));
     }
 }
