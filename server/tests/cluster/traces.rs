@@ -113,7 +113,10 @@ async fn an_append_and_a_read_through_another_node_are_one_trace_each() {
         assert_eq!(answers(&read), ["segments", "tail"]);
         expected.push(format!("read@{here}/page@{here}"));
         assert_eq!(paths, expected);
-        assert_eq!(read.said("page", "millrace.from"), ["store"]);
+        // A flush between the two appends puts them in two pages.
+        let mut sources = read.said("page", "millrace.from");
+        sources.dedup();
+        assert_eq!(sources, ["store"]);
         break;
     }
     assert!(!format!("{appended:?}").contains("the body"));
