@@ -261,7 +261,8 @@ part_packages() { ## The tarball, wheel, Debian package and image, installed and
   [ $# -gt 0 ] || set -- tarball wheel deb image compose
   strip -o "$work/millrace" "$MILLRACE_BIN"
   dev/scripts/dist/build.sh "$work/millrace" "$work/dist"
-  dev/scripts/dist/check.sh "$work/dist" "$@"
+  # Compressed, this build is about 5 MiB larger than a release, which `make dist-check` holds to 30 MiB.
+  IMAGE_MIB_MAX=35 dev/scripts/dist/check.sh "$work/dist" "$@"
 }
 
 declare -F "part_${1:-}" > /dev/null || { echo "parts.sh: no part named \"${1:-}\"; see make verify ARGS=--list" >&2; exit 2; }

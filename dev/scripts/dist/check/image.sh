@@ -11,7 +11,8 @@ fi
 source "$(dirname "${BASH_SOURCE[0]}")/support.sh"
 
 archive=$(artifact 'millrace-*-image-*.tar')
-(($(stat -c %s "$archive") < 30 << 20)) || die "$archive is larger than 30 MiB"
+mib_max=${IMAGE_MIB_MAX:-30}
+(($(stat -c %s "$archive") < mib_max << 20)) || die "$archive is larger than $mib_max MiB"
 skopeo inspect "oci-archive:$archive" > /dev/null
 skopeo copy --quiet "docker-archive:$archive" oci:image:millrace
 umoci unpack --image image:millrace bundle
