@@ -100,3 +100,22 @@ impl RequestContext {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_a_token_each_address_has_its_own_share_of_memory() {
+        let client = |address: &str| {
+            RequestContext::new(
+                address.parse().unwrap(),
+                ConnectionUser::default(),
+                Exchange::default(),
+            )
+            .client()
+        };
+        assert_eq!(client("192.0.2.1:1"), client("192.0.2.1:2"));
+        assert_ne!(client("192.0.2.1:1"), client("192.0.2.2:1"));
+    }
+}

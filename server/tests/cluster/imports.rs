@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use millrace_server_node::config::Settings;
+use millrace_server_service::access::Entrance;
+use millrace_server_service::auth::Auth;
+use millrace_server_service::operations::types::ReadEvent;
 use millrace_testkit::http_client;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::cell::{Cell, eventually, internal, stream};
+use crate::cell::{Cell, batch_with, eventually, from_start, internal, stream};
 
 const START: u64 = 1 << 40;
 
@@ -103,5 +106,45 @@ async fn an_import_stays_closed_across_a_move_and_a_takeover_and_ends_at_its_tai
     }
     let ack = cell.append(other, &name, "open").await.expect("it is open");
     assert_eq!(ack.start.seq_num, START + 6);
+    cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_importers_sessions_follow_the_stream_to_other_channels() {
+    let cell = Cell::start().await;
+    cell.finalize().await;
+    let name = stream("s");
+    let begin = json!({"origin": "source", "start": {"seq_num": 0, "timestamp": 0}});
+    let (_, begun) = ask(&cell, 0, None, (Method::PUT, "import"), begin).await;
+    let id = begun["import"]["id"].as_str().unwrap().parse().unwrap();
+    let (request, ()) = http::Request::new(()).into_parts();
+    let entrance = Entrance::new(cell.node(0).clone(), Auth::Open);
+    let importer = entrance
+        .authenticate(&request, None)
+        .await
+        .unwrap()
+        .importing(Some(id));
+    let writer = importer.append_session(&cell.basin, &name).await.unwrap();
+    let mut reader = importer
+        .read_session(&cell.basin, &name, from_start())
+        .await
+        .unwrap();
+
+    for (seq_num, channel) in (0..).zip(cell.meta(0).state().channels().unwrap()) {
+        let batch = batch_with(|input| {
+            input.match_seq_num = Some(seq_num);
+            input.records[0].timestamp = Some(5);
+        });
+        let ack = writer.submit(batch).await.unwrap().wait().await.unwrap();
+        assert_eq!(ack.start.seq_num, seq_num);
+        let read = loop {
+            if let ReadEvent::Batch(read) = reader.next().await.unwrap().unwrap() {
+                break read;
+            }
+        };
+        assert_eq!(read.last_seq_num, seq_num);
+        cell.move_stream(&name, channel.channel).await;
+    }
+    drop((writer, reader, importer, entrance));
     cell.stop_all().await;
 }

@@ -253,6 +253,11 @@ async fn a_frontend_neither_shortens_the_audit_log_nor_creates_another() {
         ..settings
     };
     assert_eq!(through_frontend(&cell, stray).await, 401);
+    let shorter = |settings: Settings| Settings {
+        audit_retention: Some(Duration::from_secs(3600)),
+        ..settings
+    };
+    assert_eq!(through_frontend(&cell, shorter).await, 401);
     let ask = |path: &str| {
         let request = http_client::new().get(format!("http://{}/v1/{path}", cell.http(0)));
         request.header("s2-basin", AUDIT).bearer_auth(ROOT).send()

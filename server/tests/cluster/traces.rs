@@ -3,13 +3,15 @@
 use bytesize::ByteSize;
 use millrace_client::{Batch, Client, ReadOptions};
 use millrace_server_node::config::Settings;
+use millrace_server_service::access::Entrance;
+use millrace_server_service::auth::Auth;
 use millrace_testkit::collector::{Collector, Trace};
 use opentelemetry::Context;
 use opentelemetry::trace::{
     FutureExt, SpanContext, SpanId, TraceContextExt, TraceFlags, TraceId, TraceState,
 };
 
-use crate::cell::{Cell, eventually, free_ports, stream};
+use crate::cell::{Cell, Running, batch, env, eventually, free_ports, stream};
 
 /// The client's own span.
 const CALLER: u64 = 0xca11;
@@ -145,4 +147,30 @@ async fn clients_do_not_notice_a_collector_that_is_not_there() {
     }
     assert_eq!(cell.counted("millrace_trace_spans_exported_total").await, 0);
     cell.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_first_input_of_a_session_joins_the_callers_trace() {
+    let collector = Collector::start();
+    let node = Running::in_memory(env(), |settings| {
+        *settings = traced(settings.clone(), &collector.url());
+    })
+    .await;
+    let name = stream("s");
+    node.create(&name).await.unwrap();
+    for id in [1u128, 2] {
+        let request =
+            http::Request::builder().header("traceparent", format!("00-{id:032x}-{CALLER:016x}-01"));
+        let (request, ()) = request.body(()).unwrap().into_parts();
+        let entrance = Entrance::new(node.frontend.clone(), Auth::Open);
+        let access = entrance.authenticate(&request, None).await.unwrap();
+        let session = access.append_session(&node.basin, &name).await.unwrap();
+        for _ in 0..3 {
+            session.submit(batch("x")).await.unwrap().wait().await.unwrap();
+        }
+    }
+    // Spans are exported in order, so the first trace is complete when the second arrives.
+    collected(&collector, 2, |_| true).await;
+    assert_eq!(collector.trace(1).said("append", "millrace.stream"), ["s"]);
+    node.stop().await;
 }

@@ -1,8 +1,10 @@
-//! A node whose release the cluster has left behind.
+//! What changes for a node when the cluster version is raised.
 
 use millrace_api::id::NodeId;
 use millrace_raft::command::SetVersion;
 use millrace_raft::version::{Release, VERSION_MAX, Version};
+use millrace_server_base::config::{FlushLimits, TrimGrace};
+use millrace_server_cluster::zones::logs;
 use millrace_server_node::config::{FinalizeAfter, Settings};
 
 use crate::cell::{Cell, eventually, stream};
@@ -52,5 +54,16 @@ async fn a_node_that_does_not_know_the_version_gives_its_channels_away_until_it_
     for name in &names {
         assert_eq!(cell.bodies(OLD, name).await, ["before", "without it"]);
     }
+    cell.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn logs_are_not_salted_while_a_rollback_to_version_2_is_possible() {
+    let cell = Cell::start_at_version_2(|settings| settings).await;
+    let grace = TrimGrace::NONE;
+    let is_salted = || logs::settings(&FlushLimits::default(), &grace, cell.meta(0)).is_salted();
+    assert!(!is_salted());
+    cell.finalize().await;
+    assert!(is_salted());
     cell.stop_all().await;
 }

@@ -4,6 +4,7 @@ use millrace_api::grpc::append_session_request::Message as SessionRequest;
 use millrace_api::grpc::append_session_response::Message as SessionReply;
 use millrace_api::grpc::error_detail::Reason;
 use millrace_api::grpc::{AppendSessionInput, OpenAppendSession, Writer};
+use millrace_testkit::wait::eventually;
 use prost::Message;
 use tonic::Code;
 
@@ -144,4 +145,18 @@ async fn a_client_that_does_not_read_its_acks_is_held_back_and_loses_nothing() {
         assert_eq!(ack.number, number);
     }
     assert_eq!(api.tail(&stream).await.unwrap().seq_num, window);
+}
+
+#[tokio::test]
+async fn a_resumed_session_counts_against_the_limits() {
+    let (node, _file) = crate::http::limits::node("[streams.'*']\nsessions = 1");
+    let mut api = Api::on(node.addr).await;
+    let stream = api.stream().await;
+    let writer = api.append_session(&stream, None).await.unwrap().writer;
+    let _resumed = eventually("the first session has ended", async || {
+        api.append_session(&stream, Some(writer.clone())).await
+    })
+    .await;
+    let second = api.append_session(&stream, None).await.map(drop);
+    expect_code(second, Code::ResourceExhausted, "rate_limited");
 }

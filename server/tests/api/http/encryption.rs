@@ -1,4 +1,4 @@
-//! Malformed values of `s2-encryption-key`.
+//! Malformed and missing values of `s2-encryption-key`.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -63,4 +63,14 @@ async fn a_plain_stream_takes_any_key_that_a_header_may_hold() {
         }
     }
     assert_eq!(api.bodies(&format!("{path}?seq_num=0")).await, ["clear"; 6]);
+}
+
+#[tokio::test]
+async fn commands_need_no_key_even_when_they_create_the_stream() {
+    let api = Api::with_config(json!({"stream_cipher": "aegis-256", "create_stream_on_append": true})).await;
+    let fence = json!({"records": [{"headers": [["", "fence"]], "body": "mine"}]});
+    let append = api.request(Method::POST, "/streams/new/records").json(&fence);
+    Reply::of(append.header("s2-stream-config", "{}"))
+        .await
+        .expect(200);
 }

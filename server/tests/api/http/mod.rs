@@ -15,7 +15,7 @@ mod frames;
 mod imports;
 mod issuers;
 mod lagging;
-mod limits;
+pub mod limits;
 mod links;
 mod locations;
 mod memory;

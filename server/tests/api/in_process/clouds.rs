@@ -45,7 +45,7 @@ async fn life_on(cloud: Cloud, further: &str) {
         assert_eq!(node.read_all(&name).await, expected, "{cloud:?}, life {life}");
         node.stop().await;
     }
-    // An upload that a stop or the deletion interrupts leaves an object that only a sweep removes.
+    // A flush that a stop interrupts leaves an object that only a sweep removes.
     let sweeping = |settings: &mut Settings| {
         on_it(settings);
         settings.sweep_interval = Some(std::time::Duration::from_secs(1));

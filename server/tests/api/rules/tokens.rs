@@ -257,6 +257,9 @@ async fn a_token_with_an_automatic_prefix_learns_nothing_of_the_rest_of_the_basi
                     .map(|it| it.replace(&format!("{:?}", other.stream), "")),
             );
         }
+        let mut with_config = tenant.on("new");
+        with_config.options.stream_config = Some(json!({"storage_class": "standard"}));
+        messages.extend(with_config.refuses_records("stream_not_found").await);
         let long = tenant.on(&"n".repeat(510));
         messages.push(long.refuses(CreateStream(json!({})), "bad_path").await);
 
