@@ -292,6 +292,8 @@ impl Invariants {
     pub fn begin_anew(&mut self) {
         let before = std::mem::take(self);
         self.epochs = before.epochs.after_recovery();
+        // The survivor may bring along a deletion of its own that it has not purged yet.
+        self.deletions = before.deletions;
         self.replicas.comparisons = before.replicas.comparisons;
         self.zones.any_written = before.zones.any_written;
     }
