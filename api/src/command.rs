@@ -12,6 +12,7 @@ use crate::proto;
 
 const FENCE: &[u8] = b"fence";
 const TRIM: &[u8] = b"trim";
+pub(crate) const CLOSE: &[u8] = b"close";
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Command {
@@ -99,6 +100,42 @@ impl Command {
             }],
             body,
         }
+    }
+}
+
+/// The command that ends a stream for good. It must be the last record of its batch.
+pub fn close_record() -> proto::AppendRecord {
+    proto::AppendRecord {
+        headers: vec![proto::Header {
+            name: Bytes::new(),
+            value: Bytes::from_static(CLOSE),
+        }],
+        ..Default::default()
+    }
+}
+
+/// Any command that a stream can hold. [`Command`] is part of the client's stable API and cannot gain a variant.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StoredCommand {
+    Fence(FencingToken),
+    Trim(SeqNum),
+    Close,
+}
+
+impl StoredCommand {
+    /// `None` for a data record. Only valid commands are ever stored.
+    pub fn of(record: &proto::SequencedRecord) -> Option<Self> {
+        let operation = match &record.headers[..] {
+            [header] if header.name.is_empty() => &header.value,
+            _ => return None,
+        };
+        if operation == CLOSE {
+            return Some(Self::Close);
+        }
+        Some(match Command::parse(operation, &record.body).ok()? {
+            Command::Fence(token) => Self::Fence(token),
+            Command::Trim(point) => Self::Trim(point),
+        })
     }
 }
 

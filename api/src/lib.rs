@@ -23,6 +23,7 @@ pub mod batch;
 pub mod bug;
 pub mod command;
 pub mod config;
+pub mod durable;
 pub mod encrypted;
 pub mod error;
 pub mod grpc;

@@ -13,7 +13,7 @@ use std::fmt;
 pub struct Version(pub u32);
 
 /// The newest version that this program knows.
-pub const VERSION_MAX: Version = Version(3);
+pub const VERSION_MAX: Version = Version(4);
 
 macro_rules! features {
     ($($(#[$doc:meta])* $name:ident since $version:literal,)*) => {
@@ -94,6 +94,9 @@ features! {
     Workers since 3,
     /// A replica store can be replaced by URL.
     ZoneRelocation since 3,
+
+    /// Streams can be closed, expire and fork, and have idempotent producers.
+    DurableStreams since 4,
 }
 
 impl Version {

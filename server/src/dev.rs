@@ -85,6 +85,9 @@ struct BrowserArgs {
     tls_self: bool,
 }
 
+/// With it, the examples of the Durable Streams protocol work unchanged.
+const DEFAULT_BASIN: &str = "durable-streams";
+
 impl BrowserArgs {
     /// The same for `millrace server`.
     fn for_server(&self) -> Vec<String> {
@@ -106,6 +109,7 @@ impl From<DevArgs> for Settings {
             memory: args.memory,
             http_addr: args.http_addr,
             init_file: args.init_file,
+            default_basin: Some(DEFAULT_BASIN.into()),
             basin_domain: args.browsers.basin_domain,
             cors_origins: args.browsers.cors_origins,
             console: Some(!args.browsers.no_console),
@@ -149,6 +153,7 @@ fn run_cluster(args: DevArgs) -> anyhow::Result<()> {
     let data_dir = args.data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into());
     let http_addr = args.http_addr.unwrap_or(HTTP_ADDR_DEFAULT);
     let mut further = args.browsers.for_server();
+    further.push(format!("--default-basin={DEFAULT_BASIN}"));
     let limit = MemoryLimit::of(args.memory, cgroup::memory_limit());
     further.push(memory::argument_for_each(limit, args.nodes)?);
     let runtime = tokio::runtime::Builder::new_current_thread()

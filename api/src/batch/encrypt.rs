@@ -27,11 +27,12 @@ impl AppendBatch {
         assert_eq!(self.form, Form::Clear, "a batch is encrypted once");
         let room = self.len() * (PREFIX_LEN_MAX + cipher.overhead());
         let mut out = BytesMut::with_capacity(self.input.len() + room);
-        let mut commands = self.commands.iter().map(|(index, _)| *index).peekable();
+
         for (index, record) in self.records.iter().enumerate() {
-            match commands.next_if_eq(&index) {
-                Some(_) => message::encode(1, &self.record(index), &mut out),
-                None => self.put_encrypted(index, record, cipher, &mut encrypt, &mut out),
+            if self.is_command(index) {
+                message::encode(1, &self.record(index), &mut out);
+            } else {
+                self.put_encrypted(index, record, cipher, &mut encrypt, &mut out);
             }
         }
         let mut conditions = Prefix::new();
@@ -45,7 +46,11 @@ impl AppendBatch {
         }
         out.put_slice(conditions.as_slice());
         out.put_slice(self.fencing_token.as_ref().map_or(b"", |token| token.as_bytes()));
-        Self::decode_as(Form::Encrypted, out.freeze()).expect("it is a valid batch in clear")
+        let encrypted = match self.conditions() {
+            Some(conditions) => Self::decode_durable(Form::Encrypted, out.freeze(), conditions.clone()),
+            None => Self::decode_as(Form::Encrypted, out.freeze()),
+        };
+        encrypted.expect("it is a valid batch in clear")
     }
 
     fn put_encrypted(

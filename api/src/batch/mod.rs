@@ -14,8 +14,9 @@ mod parser;
 use bytes::{BufMut, Bytes};
 use prost::Message;
 
-use self::parser::{Parsed, Parser};
+use self::parser::{Limits, Parsed, Parser};
 use crate::command::{Command, InvalidCommand};
+use crate::durable::Conditions;
 use crate::error::ErrorCode;
 use crate::limits::AES_GCM_SEQ_NUM_MAX;
 use crate::name::FencingToken;
@@ -77,7 +78,7 @@ pub enum Form {
 }
 
 /// A valid append: 1 to 1000 records, at most 1 MiB metered, every command well-formed. It keeps its input buffer
-/// alive.
+/// alive. An append of the Durable Streams protocol may be larger, and then has several [parts](Self::parts).
 #[derive(Debug, Clone)]
 pub struct AppendBatch {
     input: Bytes,
@@ -89,8 +90,28 @@ pub struct AppendBatch {
     match_seq_num: Option<u64>,
     fencing_token: Option<FencingToken>,
     /// The index of the last record that is encrypted with AES-256-GCM.
-    last_with_gcm: Option<u16>,
+    last_with_gcm: Option<u32>,
     by_importer: bool,
+    /// The last record is a `close` command, which is not among `commands`.
+    closes: bool,
+    durable: Option<Box<Durable>>,
+}
+
+/// What only an append of the Durable Streams protocol has.
+#[derive(Debug, Clone)]
+struct Durable {
+    conditions: Conditions,
+    /// All parts but the last.
+    full_parts: Vec<Part>,
+}
+
+/// Adjacent records of a batch that are within S2's limits on a batch, and so fit one frame.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Part {
+    pub records: std::ops::Range<usize>,
+    pub metered_bytes: usize,
+    /// As [`AppendBatch::encoded_len_max`].
+    pub encoded_len_max: usize,
 }
 
 /// Where a record's parts are in the input. The header fields are adjacent and canonical.
@@ -115,14 +136,46 @@ impl AppendBatch {
 
     /// The same for an input whose records are written in this form.
     pub fn decode_as(form: Form, input: Bytes) -> Result<Self, AppendError> {
-        match Parser::parse(&input, form)? {
-            Parsed::Canonical(batch) => batch.finish(input),
+        match Parser::parse(&input, form, Limits::S2)? {
+            Parsed::Canonical(batch) => batch.finish(input, None),
             Parsed::Rewrite => {
                 let decoded =
                     proto::AppendInput::decode(input).map_err(|e| AppendError::BadProto(e.to_string()))?;
                 Self::encode(form, &decoded)
             }
         }
+    }
+
+    /// The same for an append of the Durable Streams protocol, whose input a node has encoded.
+    pub fn decode_durable(form: Form, input: Bytes, conditions: Conditions) -> Result<Self, AppendError> {
+        match Parser::parse(&input, form, Limits::DURABLE)? {
+            Parsed::Canonical(batch) => batch.finish(input, Some(conditions)),
+            Parsed::Rewrite => Err(WireError("headers are not canonical").into()),
+        }
+    }
+
+    /// Set for an append of the Durable Streams protocol. They are not part of its [input](Self::input).
+    pub fn conditions(&self) -> Option<&Conditions> {
+        self.durable.as_ref().map(|durable| &durable.conditions)
+    }
+
+    /// All records in order, in at least one part.
+    pub fn parts(&self) -> impl Iterator<Item = Part> + '_ {
+        let full = self
+            .durable
+            .as_ref()
+            .map_or(&[][..], |durable| &durable.full_parts);
+        let mut last = Part {
+            records: 0..self.len(),
+            metered_bytes: self.metered_bytes(),
+            encoded_len_max: self.encoded_len_max(),
+        };
+        for part in full {
+            last.records.start = part.records.end;
+            last.metered_bytes -= part.metered_bytes;
+            last.encoded_len_max -= part.encoded_len_max;
+        }
+        full.iter().cloned().chain([last])
     }
 
     /// The same checks for an input that is decoded already.
@@ -132,8 +185,8 @@ impl AppendBatch {
 
     fn encode(form: Form, input: &proto::AppendInput) -> Result<Self, AppendError> {
         let input = Bytes::from(input.encode_to_vec());
-        match Parser::parse(&input, form)? {
-            Parsed::Canonical(batch) => batch.finish(input),
+        match Parser::parse(&input, form, Limits::S2)? {
+            Parsed::Canonical(batch) => batch.finish(input, None),
             Parsed::Rewrite => unreachable!("the generated encoder is canonical"),
         }
     }
@@ -159,7 +212,7 @@ impl AppendBatch {
         &self.input
     }
 
-    /// Number of records, 1 to 1000.
+    /// Number of records, at least 1.
     pub fn len(&self) -> usize {
         self.records.len()
     }
@@ -169,7 +222,7 @@ impl AppendBatch {
         self.records.is_empty()
     }
 
-    /// Sum over all records, as they are in clear; at most 1 MiB.
+    /// Sum over all records, as they are in clear.
     pub fn metered_bytes(&self) -> usize {
         self.metered_bytes as usize
     }
@@ -184,14 +237,37 @@ impl AppendBatch {
         self.fencing_token.as_ref()
     }
 
-    /// The commands among the records, each with its record's index, in order.
+    /// The fences and trims among the records, each with its record's index, in order.
     pub fn commands(&self) -> &[(usize, Command)] {
         &self.commands
     }
 
     /// Whether every record is a command.
     pub fn has_only_commands(&self) -> bool {
-        self.commands.len() == self.records.len()
+        self.commands.len() + usize::from(self.closes) == self.records.len()
+    }
+
+    pub fn has_commands(&self) -> bool {
+        self.closes || !self.commands.is_empty()
+    }
+
+    /// Whether its last record is a `close` command.
+    pub fn closes(&self) -> bool {
+        self.closes
+    }
+
+    pub fn is_command(&self, index: usize) -> bool {
+        (self.closes && index + 1 == self.len())
+            || self.commands.binary_search_by_key(&index, |(at, _)| *at).is_ok()
+    }
+
+    pub(crate) fn body(&self, index: usize) -> &[u8] {
+        &self.input[self.records[index].body()]
+    }
+
+    /// The timestamp that the client gave record `index`.
+    pub fn timestamp(&self, index: usize) -> Option<u64> {
+        self.records[index].timestamp
     }
 
     /// Whether its cipher allows for the sequence numbers from `first` on. AES-256-GCM has nonces of 96 bits: random

@@ -4,14 +4,37 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::{AppendBatch, AppendError, Form, RecordSpan, TAIL_FIELD_LEN_MAX};
-use crate::command::Command;
+use super::{AppendBatch, AppendError, Durable, Form, Part, RecordSpan, TAIL_FIELD_LEN_MAX};
+use crate::command::{CLOSE, Command};
 use crate::config::Cipher;
+use crate::durable::{BODY_BYTES_MAX, Conditions, MESSAGES_MAX};
 use crate::encrypted::EncryptedBody;
 use crate::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, S2S_BODY_DECOMPRESSED_MAX};
 use crate::name::FencingToken;
 use crate::wire::{self, Reader, RecordFields, RecordKind, WireError};
 
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    records: usize,
+    metered_bytes: usize,
+}
+
+impl Limits {
+    pub const S2: Self = Self {
+        records: BATCH_RECORDS_MAX,
+        metered_bytes: BATCH_METERED_BYTES_MAX,
+    };
+    /// Enough for the largest body and a `close` command.
+    pub const DURABLE: Self = Self {
+        records: MESSAGES_MAX + 1,
+        metered_bytes: 2 * BODY_BYTES_MAX,
+    };
+}
+
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a box would cost every append an allocation"
+)]
 pub(super) enum Parsed {
     Canonical(Parser),
     /// Valid, but its headers are not canonical and cannot be copied.
@@ -22,6 +45,10 @@ pub(super) enum Parsed {
 /// takes precedence.
 pub(super) struct Parser {
     form: Form,
+    limits: Limits,
+    full_parts: Vec<Part>,
+    last_part: Part,
+    closes: bool,
     records: Vec<RecordSpan>,
     record_count: usize,
     commands: Vec<(usize, Command)>,
@@ -35,7 +62,7 @@ pub(super) struct Parser {
 }
 
 impl Parser {
-    pub(super) fn parse(input: &[u8], form: Form) -> Result<Parsed, AppendError> {
+    pub(super) fn parse(input: &[u8], form: Form, limits: Limits) -> Result<Parsed, AppendError> {
         if u32::try_from(input.len()).is_err() {
             return Err(AppendError::BadProto(
                 "AppendInput must be smaller than 4 GiB".into(),
@@ -43,6 +70,10 @@ impl Parser {
         }
         let mut parser = Self {
             form,
+            limits,
+            full_parts: Vec::new(),
+            last_part: Part::default(),
+            closes: false,
             records: Vec::new(),
             record_count: 0,
             commands: Vec::new(),
@@ -89,8 +120,19 @@ impl Parser {
             return Ok(());
         }
         self.canonical &= record.headers_canonical;
-        self.encoded_len_max += span.field_len_max();
+        let encoded_len_max = span.field_len_max();
+        self.encoded_len_max += encoded_len_max;
         self.records.push(span);
+        let part = &mut self.last_part;
+        if part.records.len() == BATCH_RECORDS_MAX
+            || (index > 0 && part.metered_bytes + metered_bytes > BATCH_METERED_BYTES_MAX)
+        {
+            self.full_parts.push(std::mem::take(part));
+            part.records.start = index;
+        }
+        part.records.end = index + 1;
+        part.metered_bytes += metered_bytes;
+        part.encoded_len_max += encoded_len_max;
         Ok(())
     }
 
@@ -118,14 +160,23 @@ impl Parser {
         record: &RecordFields,
         span: &RecordSpan,
     ) -> Result<(), AppendError> {
-        if index >= BATCH_RECORDS_MAX {
+        let Limits {
+            records,
+            metered_bytes,
+        } = self.limits;
+        if self.closes {
+            return Err(AppendError::Invalid(
+                "a close command must be the last record of its batch".into(),
+            ));
+        }
+        if index >= records {
             return Err(AppendError::Invalid(format!(
-                "a batch must have at most {BATCH_RECORDS_MAX} records"
+                "a batch must have at most {records} records"
             )));
         }
-        if self.metered_bytes > BATCH_METERED_BYTES_MAX {
+        if self.metered_bytes > metered_bytes {
             return Err(AppendError::Invalid(format!(
-                "a batch must have at most {BATCH_METERED_BYTES_MAX} metered bytes"
+                "a batch must have at most {metered_bytes} metered bytes"
             )));
         }
         // Only reached by a record that consists of headers of a byte or two. An encrypted one was judged in clear, which
@@ -140,6 +191,15 @@ impl Parser {
         }
         if record.has_empty_name {
             let command = match record.header_count {
+                1 if input[record.first_header.value.clone()] == *CLOSE => {
+                    if !record.body.is_empty() {
+                        return Err(AppendError::Invalid(
+                            "the body of a close command must be empty".into(),
+                        ));
+                    }
+                    self.closes = true;
+                    return Ok(());
+                }
                 1 => Command::parse(
                     &input[record.first_header.value.clone()],
                     &input[record.body.clone()],
@@ -168,7 +228,11 @@ impl Parser {
     }
 
     /// The batch in `input`, which must be the bytes that were parsed.
-    pub(super) fn finish(self, input: Bytes) -> Result<AppendBatch, AppendError> {
+    pub(super) fn finish(
+        self,
+        input: Bytes,
+        conditions: Option<Conditions>,
+    ) -> Result<AppendBatch, AppendError> {
         let fencing_token = match self.fencing_token {
             None => None,
             Some(range) => {
@@ -176,7 +240,7 @@ impl Parser {
                 Some(FencingToken::new(text).map_err(|error| AppendError::Invalid(error.to_string()))?)
             }
         };
-        let narrow = |bytes: usize| u32::try_from(bytes).expect("a valid batch has some 2 MiB at most");
+        let narrow = |bytes: usize| u32::try_from(bytes).expect("a valid batch has a few MiB at most");
         Ok(AppendBatch {
             input,
             form: self.form,
@@ -186,10 +250,15 @@ impl Parser {
             encoded_len_max: narrow(self.encoded_len_max),
             match_seq_num: self.match_seq_num,
             fencing_token,
-            last_with_gcm: self
-                .last_with_gcm
-                .map(|index| u16::try_from(index).expect("a batch has at most 1000 records")),
+            last_with_gcm: self.last_with_gcm.map(narrow),
             by_importer: false,
+            closes: self.closes,
+            durable: conditions.map(|conditions| {
+                Box::new(Durable {
+                    conditions,
+                    full_parts: self.full_parts,
+                })
+            }),
         })
     }
 }

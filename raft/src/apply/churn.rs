@@ -57,7 +57,10 @@ pub fn purge(txn: &mut Txn<'_>, c: &PurgeStreams, index: u64) -> Outcome<Respons
 }
 
 /// Applies one part of a command. A refused part changes nothing, and does not refuse the command.
-fn unless_refused(txn: &mut Txn<'_>, part: impl FnOnce(&mut Txn<'_>) -> Outcome<Response>) -> Outcome<()> {
+pub fn unless_refused(
+    txn: &mut Txn<'_>,
+    part: impl FnOnce(&mut Txn<'_>) -> Outcome<Response>,
+) -> Outcome<()> {
     let mut nested = Txn::new(&*txn);
     match part(&mut nested) {
         Ok(_) => {

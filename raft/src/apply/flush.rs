@@ -15,7 +15,7 @@ use crate::command::{
 use crate::record::segment::SegmentRow;
 use crate::record::{ChannelRow, OpenStreamlet, StreamRecord, StreamletRow};
 use crate::refused::Refused;
-use crate::state::table::{ChannelStreamlets, Channels, Epochs, ReadTable, Streams};
+use crate::state::table::{ChannelStreamlets, Channels, Epochs, ReadTable, StreamProducers, Streams};
 use crate::state::txn::Txn;
 
 pub fn commit(txn: &mut Txn<'_>, c: &CommitFlush, index: u64) -> Outcome<Response> {
@@ -126,6 +126,11 @@ fn take(
     stream.fencing = stream.fencing.merge(flushed.fencing.clone());
     stream.trim = stream.trim.max(flushed.trim);
     stream.forgotten = stream.forgotten.max(flushed.forgotten);
+    if let Some(changes) = &flushed.producers {
+        let mut producers = txn.row::<StreamProducers>(&stream.id)?.unwrap_or_default();
+        producers.merge(changes);
+        txn.write::<StreamProducers>(&stream.id, &producers);
+    }
     txn.write::<Streams>(&stream.id, &stream);
     Ok(segments::note_trimmed(txn, &stream)?)
 }
@@ -170,7 +175,12 @@ fn must_continue(stream: &StreamRecord, flushed: &FlushedStream) -> Outcome<()> 
     }
     let fits = flushed.trim <= tail.seq_num
         && flushed.forgotten <= tail.seq_num
-        && flushed.fencing.seq_num.is_none_or(|seq| seq < tail.seq_num);
+        && flushed.fencing.is_before(tail.seq_num)
+        && flushed
+            .producers
+            .iter()
+            .flat_map(|it| &it.entries)
+            .all(|it| it.end <= tail.seq_num);
     if fits {
         Ok(())
     } else {

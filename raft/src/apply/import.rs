@@ -74,7 +74,7 @@ fn resume(c: &BeginImport, found: StreamRecord) -> Outcome<Response> {
     }
 }
 
-fn while_importing(storage_class: StorageClass) -> ResolvedStreamConfig {
+pub fn while_importing(storage_class: StorageClass) -> ResolvedStreamConfig {
     ResolvedStreamConfig {
         storage_class,
         retention: RetentionPolicy::Infinite,
@@ -149,6 +149,7 @@ pub fn end(txn: &mut Txn<'_>, c: &EndImport) -> Outcome<Response> {
         record.fencing = Fencing {
             token: c.fencing_token.clone(),
             seq_num: Some(last),
+            ..record.fencing
         };
     }
     record.config = c.config.resolve(&StreamConfig::default());
@@ -159,6 +160,7 @@ pub fn end(txn: &mut Txn<'_>, c: &EndImport) -> Outcome<Response> {
     if let Some(import) = &mut record.import {
         import.ended_at = Some(record.tail.seq_num);
     }
+    record.deadline_ms = record.deadline_after(c.now_ms);
     txn.write::<Streams>(&record.id, &record);
     answer(Did::Updated, record)
 }
@@ -204,7 +206,7 @@ pub fn set_basin(txn: &mut Txn<'_>, c: &SetBasinImport) -> Outcome<Response> {
 }
 
 /// The stream, if it is not being deleted.
-fn live(txn: &Txn<'_>, id: StreamId) -> Outcome<StreamRecord> {
+pub fn live(txn: &Txn<'_>, id: StreamId) -> Outcome<StreamRecord> {
     let record = txn.row::<Streams>(&id)?.ok_or(Refused::StreamGone)?;
     match record.deletion {
         None => Ok(record),
@@ -226,7 +228,7 @@ fn must_be_importing(record: &StreamRecord) -> Outcome<()> {
     }
 }
 
-fn must_be_dormant(record: &StreamRecord) -> Outcome<()> {
+pub fn must_be_dormant(record: &StreamRecord) -> Outcome<()> {
     match record.open {
         None => Ok(()),
         Some(_) => Err(Refused::NotFlushed.into()),

@@ -11,6 +11,7 @@
 //! | `retire` | channels that close, retire and open again |
 //! | `basin`, `stream`, `purge` | names: creation, settings, deletion |
 //! | `import` | streams that are copied from another server |
+//! | `durable` | the Durable Streams protocol: creation, forks, expiry |
 //! | `placement` | which channel a stream is open on: activation and deactivation |
 //! | `churn` | several of the above in one entry |
 //! | `offers` | speculative moves |
@@ -30,6 +31,7 @@ mod cell;
 mod chain;
 mod channel;
 mod churn;
+mod durable;
 mod flush;
 mod import;
 mod index;
@@ -189,6 +191,10 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::EndImport(c) => import::end(txn, c),
         Command::AbandonImport(c) => import::abandon(txn, c, index),
         Command::SetBasinImport(c) => import::set_basin(txn, c),
+        Command::CreateDurableStream(c) => durable::create(txn, c, index),
+        Command::FinishFork(c) => durable::finish_fork(txn, c),
+        Command::RenewStream(c) => durable::renew(txn, c),
+        Command::ExpireStream(c) => durable::expire(txn, c, index),
         Command::InstallRootToken(c) => tokens::install_root(txn, c),
         Command::RecordUsage(c) => usage::record(txn, c),
         Command::FoldUsage(c) => usage::fold(txn, c),

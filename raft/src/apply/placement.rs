@@ -121,7 +121,7 @@ fn must_be_flushed(c: &DeactivateStream, stream: &StreamRecord) -> Outcome<()> {
     let fits = c.tail == stream.tail
         && c.trim <= c.tail.seq_num
         && c.forgotten <= c.tail.seq_num
-        && c.fencing.seq_num.is_none_or(|seq| seq < c.tail.seq_num);
+        && c.fencing.is_before(c.tail.seq_num);
     if fits {
         Ok(())
     } else {

@@ -13,8 +13,8 @@ use crate::record::usage::Holder;
 use crate::record::{Deletion, OpenStreamlet, StreamRecord};
 use crate::refused::Refused;
 use crate::state::table::{
-    BasinIds, Basins, ChannelStreamlets, Channels, DeletingBasins, DeletingStreams, ReadTable, StoredUsage,
-    StreamNames, Streams, Table,
+    BasinIds, Basins, ChannelStreamlets, Channels, DeletingBasins, DeletingStreams, ReadTable,
+    ReplacedStreams, StoredUsage, StreamNames, StreamProducers, Streams, Table,
 };
 use crate::state::txn::Txn;
 
@@ -67,7 +67,11 @@ pub fn basin(txn: &mut Txn<'_>, c: &PurgeBasin) -> Outcome<Response> {
     if txn.row::<DeletingBasins>(&c.basin)?.is_none() {
         return Err(Refused::NotDeleting.into());
     }
-    if !txn.rows::<StreamNames>(&c.basin.to_bytes(), None, 1)?.is_empty() {
+    if !txn.rows::<StreamNames>(&c.basin.to_bytes(), None, 1)?.is_empty()
+        || !txn
+            .rows::<ReplacedStreams>(&ReplacedStreams::prefix(c.basin), None, 1)?
+            .is_empty()
+    {
         return Err(Refused::BasinNotEmpty(name).into());
     }
     txn.remove::<Basins>(&name);
@@ -112,8 +116,27 @@ pub fn stream(txn: &mut Txn<'_>, c: &PurgeStream) -> Outcome<Response> {
     if first_end(txn, stream.id)?.is_some() {
         return Err(Refused::SegmentsLeft.into());
     }
-    txn.remove::<StreamNames>(&(stream.basin, stream.name.clone()));
-    txn.remove::<Streams>(&stream.id);
+    let name = (stream.basin, stream.name.clone());
+    if stream.forks > 0 {
+        // The deletion of its last fork queues it again.
+        let kept = StreamRecord {
+            open: None,
+            last_closed: stream.open.map_or(stream.last_closed, |open| open.streamlet),
+            ..stream.clone()
+        };
+        txn.write::<Streams>(&stream.id, &kept);
+    } else {
+        txn.remove::<Streams>(&stream.id);
+        if txn
+            .row::<StreamNames>(&name)?
+            .is_some_and(|entry| entry.id == stream.id)
+        {
+            txn.remove::<StreamNames>(&name);
+        } else {
+            txn.remove::<ReplacedStreams>(&(stream.basin, stream.id));
+        }
+    }
+    txn.remove::<StreamProducers>(&stream.id);
     txn.remove::<DeletingStreams>(&(deletion.log_index, stream.id));
     txn.remove::<StoredUsage>(&Holder::Stream(stream.id));
     if let Some(open) = stream.open {

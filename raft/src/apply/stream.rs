@@ -7,7 +7,7 @@ use millrace_api::name::{ClassName, StreamName};
 
 use super::Outcome;
 use super::basin::name_after;
-use super::{basin, channel, quotas, segments};
+use super::{basin, channel, durable, quotas, segments};
 use crate::command::{
     CreateMode, CreateStream, DeleteEmptyStream, DeleteStream, Outcome as Did, ReconfigureStream, Response,
     StreamProvisioned,
@@ -88,6 +88,10 @@ pub fn blank(c: &CreateStream, basin: &BasinRecord) -> StreamRecord {
         segments: Some(0),
         unpacked_through: 0,
         import: None,
+        durable: None,
+        deadline_ms: None,
+        fork_of: None,
+        forks: 0,
     }
 }
 
@@ -224,6 +228,7 @@ pub fn mark(txn: &mut Txn<'_>, mut stream: StreamRecord, now_ms: u64, index: u64
         log_index: index,
         channel_epoch,
     });
+    durable::release_sources(txn, &mut stream)?;
     write(txn, &stream);
     txn.write::<DeletingStreams>(&(index, stream.id), &());
     quotas::stream_changed(txn, &stream, -1)?;

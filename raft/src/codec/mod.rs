@@ -17,6 +17,7 @@ mod macros;
 pub mod command;
 mod config;
 mod convert;
+mod durable;
 pub mod forward;
 pub mod log;
 mod record;

@@ -25,7 +25,7 @@ keyed_rows! {
 
     StreamRecord = pb::Stream {
         basin, name, config, class_name, cipher, created_at_ms, request_key, tail, fencing, trim, forgotten,
-        open, last_closed, deletion, empty_since_ms, segments, unpacked_through, import,
+        open, last_closed, deletion, empty_since_ms, segments, unpacked_through, import, durable, deadline_ms, fork_of, forks,
     } with id = |key: &StreamId| *key;
 
     Summary = pb::StreamSummary {
@@ -61,6 +61,7 @@ tuples! {
     () = pb::DeletingStream {};
     () = pb::ExpiringToken {};
     () = pb::IssuedToken {};
+    () = pb::ReplacedStream {};
     () = pb::RootSecret {};
     () = pb::SecuritySet {};
     () = pb::StreamIndexEntry {};

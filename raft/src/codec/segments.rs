@@ -161,6 +161,7 @@ impl Proto<pb::commit_flush::Stream> for FlushedStream {
             fencing: self.fencing.to_proto(),
             trim: self.trim,
             forgotten: self.forgotten,
+            producers: self.producers.to_proto(),
             run,
         }
     }
@@ -190,6 +191,7 @@ impl Proto<pb::commit_flush::Stream> for FlushedStream {
             fencing: from_proto(m.fencing)?,
             trim: m.trim,
             forgotten: m.forgotten,
+            producers: from_proto(m.producers)?,
         })
     }
 }

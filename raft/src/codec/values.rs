@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use millrace_api::durable::ContentType;
 use millrace_api::id::*;
 use millrace_api::name::{AccessTokenId, BasinName, ClassName, FencingToken, StreamName};
 use millrace_api::position::StreamPosition;
@@ -24,7 +25,7 @@ newtypes! {
 
 messages! {
     Duties = pb::Duties { channels, skipped_tasks };
-    Fencing = pb::Fencing { token, seq_num };
+    Fencing = pb::Fencing { token, seq_num, closed_at };
     Owner = pb::Owner { node, incarnation };
     Security = pb::Security { tokens, metrics, audit };
     Slot = pb::Slot { epoch, slot };
@@ -119,6 +120,7 @@ names! {
     AccessTokenId, "access token id";
     BasinName, "basin name";
     ClassName, "storage class name";
+    ContentType, "content type";
     FencingToken, "fencing token";
     StreamName, "stream name";
 }

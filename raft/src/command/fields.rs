@@ -3,7 +3,10 @@
 use millrace_api::config::{Cipher, Patch};
 use millrace_api::name::ClassName;
 
-use super::{Command, CreateBasin, CreateStream, IssueToken, ReconfigureBasin, ReconfigureStream};
+use super::{
+    Command, CommitFlush, CompleteMove, CreateBasin, CreateStream, DeactivateStream, DeactivateStreams,
+    IssueToken, ReconfigureBasin, ReconfigureStream,
+};
 use crate::version::{Feature, Version};
 
 impl CreateBasin {
@@ -42,6 +45,38 @@ impl IssueToken {
         } else {
             Feature::Quotas.since()
         }
+    }
+}
+
+impl CommitFlush {
+    pub fn fields_need(&self) -> Version {
+        needed_if(
+            Feature::DurableStreams,
+            self.streams
+                .iter()
+                .any(|it| it.fencing.closed_at.is_some() || it.producers.is_some()),
+        )
+    }
+}
+
+impl DeactivateStream {
+    pub fn fields_need(&self) -> Version {
+        needed_if(Feature::DurableStreams, self.fencing.closed_at.is_some())
+    }
+}
+
+impl DeactivateStreams {
+    pub fn fields_need(&self) -> Version {
+        needed_if(
+            Feature::DurableStreams,
+            self.streams.iter().any(|it| it.fencing.closed_at.is_some()),
+        )
+    }
+}
+
+impl CompleteMove {
+    pub fn fields_need(&self) -> Version {
+        needed_if(Feature::DurableStreams, self.fencing.closed_at.is_some())
     }
 }
 

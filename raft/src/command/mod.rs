@@ -6,6 +6,7 @@
 mod chain;
 pub(crate) mod change;
 mod churn;
+mod durable;
 mod fields;
 mod import;
 mod index;
@@ -37,6 +38,7 @@ use crate::version::{Feature, Version};
 
 pub use self::chain::*;
 pub use self::churn::*;
+pub use self::durable::*;
 pub use self::import::*;
 pub use self::index::*;
 pub use self::legacy::*;
@@ -167,11 +169,11 @@ commands! {
     CloseStreamlet in Base => (), Response::Done => ();
     PurgeStream in Base => (), Response::Done => ();
     ActivateStream in Base => Activation, Response::Activation(reply) => *reply;
-    DeactivateStream in Base => (), Response::Done => ();
+    DeactivateStream in Base and DeactivateStream::fields_need => (), Response::Done => ();
     CompareState in Base => StateChecksum, Response::StateChecksum(reply) => reply;
     SumState in BackgroundChecksums => (), Response::Done => ();
     CheckState in Base => (), Response::Done => ();
-    CommitFlush in Base => Flushed, Response::Flushed(reply) => reply;
+    CommitFlush in Base and CommitFlush::fields_need => Flushed, Response::Flushed(reply) => reply;
     DropSegments in Base => SegmentsDropped, Response::SegmentsDropped(reply) => reply;
     ExpireSegments in Base => SegmentsDropped, Response::SegmentsDropped(reply) => reply;
     ForgetObjects in Base => (), Response::Done => ();
@@ -196,14 +198,14 @@ commands! {
     SetSecurity in RecordedSecurity => (), Response::Done => ();
     MoveStream in StreamMoves => StreamMoved, Response::StreamMoved(reply) => reply;
     OfferStream in SpeculativeMoves => StreamletId, Response::StreamOffered(offer) => offer;
-    CompleteMove in SpeculativeMoves => MoveCompleted, Response::MoveCompleted(reply) => reply;
+    CompleteMove in SpeculativeMoves and CompleteMove::fields_need => MoveCompleted, Response::MoveCompleted(reply) => reply;
     WithdrawOffer in SpeculativeMoves => OfferWithdrawn, Response::OfferWithdrawn(reply) => reply;
     RevokeTokenTree in Quotas => TokensRevoked, Response::TokensRevoked(reply) => reply;
     ForgetExpiredTokens in TokenCleanup => (), Response::Done => ();
     CreateBasinBy in Quotas => BasinProvisioned, Response::Basin(reply) => reply;
     CreateStreamWithin in Quotas => StreamProvisioned, Response::Stream(reply) => *reply;
     CreateActiveStream in BatchedLifecycle => StreamProvisioned, Response::Stream(reply) => *reply;
-    DeactivateStreams in BatchedLifecycle => (), Response::Done => ();
+    DeactivateStreams in BatchedLifecycle and DeactivateStreams::fields_need => (), Response::Done => ();
     PurgeStreams in BatchedLifecycle => (), Response::Done => ();
     CountStreams in Quotas => (), Response::Done => ();
     IndexStreams in StreamIndex => (), Response::Done => ();
@@ -214,6 +216,10 @@ commands! {
     EndImport in Imports => StreamProvisioned, Response::Stream(reply) => *reply;
     AbandonImport in Imports => StreamProvisioned, Response::Stream(reply) => *reply;
     SetBasinImport in Imports => BasinProvisioned, Response::Basin(reply) => reply;
+    CreateDurableStream in DurableStreams => StreamProvisioned, Response::Stream(reply) => *reply;
+    FinishFork in DurableStreams => StreamProvisioned, Response::Stream(reply) => *reply;
+    RenewStream in DurableStreams => StreamProvisioned, Response::Stream(reply) => *reply;
+    ExpireStream in DurableStreams => StreamProvisioned, Response::Stream(reply) => *reply;
     RelocateZone in ZoneRelocation => (), Response::Done => ();
     #[cfg(any(test, feature = "probe"))]
     Probe in Base and Probe::fields_need => (), Response::Done => ();

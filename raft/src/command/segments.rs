@@ -4,7 +4,7 @@ use millrace_api::id::{ChannelId, Epoch, FlushSeq, StreamId, StreamletId};
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::segment::{RunPlace, SegmentObjectId};
 
-use crate::record::{Fencing, Slot};
+use crate::record::{Fencing, Producers, Slot};
 
 /// Most entries of [`CommitFlush::streams`] and of [`CommitMerge::runs`], and most sources of all these runs together.
 pub const FLUSH_STREAMS_MAX: usize = 65_536;
@@ -63,6 +63,8 @@ pub struct FlushedStream {
     pub trim: SeqNum,
     /// As in [`super::DeactivateStream`]; at most the tail.
     pub forgotten: SeqNum,
+    /// Changes to merge into the stream's table.
+    pub producers: Option<Box<Producers>>,
 }
 
 impl FlushedStream {

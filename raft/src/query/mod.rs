@@ -40,9 +40,10 @@ pub use crate::record::segment::{
 };
 pub use crate::record::usage::{Counts, Holder, Reading, Readings, Span, UsageRow};
 pub use crate::record::{
-    AccessTokenRecord, BasinRecord, ChannelPhase, ChannelRecord, ChannelStreamlet, Deletion, Duties,
-    EpochState, FRONTENDS_FROM, Fencing, Issuer, NodeRecord, Offer, OpenStreamlet, Owner, Seal, Slot,
-    StreamEntry, StreamRecord, ZoneRecord, ZoneRow, heir, is_transient,
+    AccessTokenRecord, BasinRecord, ChannelPhase, ChannelRecord, ChannelStreamlet, Deletion, DurableSettings,
+    Duties, EpochState, FRONTENDS_FROM, Fencing, ForkRequest, Issuer, NodeRecord, Offer, OpenStreamlet,
+    Owner, PRODUCERS_MAX, ProducerEntry, Producers, Seal, Slot, StreamEntry, StreamRecord, ZoneRecord,
+    ZoneRow, heir, is_transient, ttl_slack_ms,
 };
 
 /// One page of a listing, in byte order of the names.
@@ -89,6 +90,11 @@ impl<'a> View<'a> {
     /// `None` before the cell was initialised.
     pub fn cell_id(&self) -> Result<Option<u128>, StoreError> {
         self.state.row::<CellTable>(&())
+    }
+
+    /// See [`ChannelStreamlet::producers`].
+    pub fn producers(&self, stream: StreamId) -> Result<Option<Producers>, StoreError> {
+        self.state.row::<StreamProducers>(&stream)
     }
 
     /// The version of the cluster: what may be proposed, sent and stored.
@@ -280,7 +286,7 @@ impl<'a> View<'a> {
             open == Some((channel, row.streamlet))
         };
         match stream.filter(is_open) {
-            Some(stream) => Ok(channel_streamlet(row, stream)),
+            Some(stream) => Ok(channel_streamlet(row, stream, self.producers(id)?)),
             None => Err(StoreError::corrupt(
                 "channel_streamlets",
                 format_args!(
@@ -419,8 +425,14 @@ fn channel_record(
     }
 }
 
-fn channel_streamlet(row: StreamletRow, stream: StreamRecord) -> ChannelStreamlet {
+fn channel_streamlet(
+    row: StreamletRow,
+    stream: StreamRecord,
+    producers: Option<Producers>,
+) -> ChannelStreamlet {
     ChannelStreamlet {
+        producers: producers.map(Box::new),
+        has_first_append: stream.has_first_append(),
         importing: stream.is_importing(),
         stream: stream.id,
         basin: stream.basin,
@@ -519,6 +531,7 @@ impl StateReader {
 
 at_one_moment! {
     applied_index() -> u64;
+    producers(stream: StreamId) -> Option<Producers>;
     zones() -> Vec<ZoneRecord>;
     nodes() -> Vec<NodeRecord>;
     basin_by_id(id: BasinId) -> Option<BasinRecord>;

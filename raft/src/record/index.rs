@@ -65,7 +65,7 @@ pub struct Summary {
     /// The bytes in the latest usage reading; 0 without one.
     pub noted_bytes: u64,
     pub first: Option<FirstLink>,
-    /// When retention or delete-on-empty next has work.
+    /// When retention, delete-on-empty or expiry next has work.
     pub due_ms: Option<u64>,
 }
 

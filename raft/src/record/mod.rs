@@ -1,8 +1,10 @@
 //! The records of the state, in the types of the rest of the program.
 
+mod durable;
 mod import;
 pub mod index;
 mod phase;
+mod producers;
 mod quota;
 mod security;
 pub mod segment;
@@ -12,6 +14,7 @@ pub mod usage;
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
+use millrace_api::command::StoredCommand;
 use millrace_api::config::{BasinConfig, Cipher, ResolvedStreamConfig, StorageClass};
 use millrace_api::id::{
     BasinId, ChannelId, ChunkSeq, Epoch, FlushSeq, Incarnation, NodeId, StreamId, StreamletId, ZoneGen,
@@ -21,8 +24,10 @@ use millrace_api::position::{SeqNum, StreamPosition};
 
 use crate::identity::DirectoryId;
 
+pub use self::durable::{DurableSettings, ForkRequest, ttl_slack_ms};
 pub use self::import::Import;
 pub use self::phase::{ChannelPhase, heir};
+pub use self::producers::{PRODUCERS_MAX, ProducerEntry, Producers};
 pub use self::quota::{Holdings, StreamCount};
 pub use self::security::Security;
 pub use self::token::{AccessTokenRecord, Issuer, SecretKey, secret_key};
@@ -260,17 +265,39 @@ pub struct StreamEntry {
     pub cipher: Option<Cipher>,
 }
 
-/// The fencing token in force, and the record that set it; `None` if none was ever set.
+/// What commands have decided about who may append.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Fencing {
     pub token: FencingToken,
+    /// The record that set the token; `None` if none was ever set.
     pub seq_num: Option<SeqNum>,
+    /// The `close` command, even if it has been trimmed. Only trims can follow it.
+    pub closed_at: Option<SeqNum>,
 }
 
 impl Fencing {
-    /// The one that was set later in the stream.
+    /// The token that was set later in the stream. A closed stream stays closed.
     pub fn merge(self, other: Fencing) -> Fencing {
-        if other.seq_num > self.seq_num { other } else { self }
+        let closed_at = self.closed_at.or(other.closed_at);
+        let later = if other.seq_num > self.seq_num { other } else { self };
+        Fencing { closed_at, ..later }
+    }
+
+    /// Applies the command at `seq_num` to this and to the trim point. Order and repeats do not matter.
+    pub fn apply(&mut self, trim: &mut SeqNum, seq_num: SeqNum, command: &StoredCommand) {
+        match command {
+            StoredCommand::Fence(token) if Some(seq_num) > self.seq_num => {
+                (self.token, self.seq_num) = (token.clone(), Some(seq_num));
+            }
+            StoredCommand::Fence(_) => {}
+            StoredCommand::Trim(point) => *trim = (*point).min(seq_num + 1).max(*trim),
+            StoredCommand::Close => self.closed_at = Some(seq_num),
+        }
+    }
+
+    /// Whether its commands are all before `tail`.
+    pub fn is_before(&self, tail: SeqNum) -> bool {
+        self.seq_num.max(self.closed_at) < Some(tail)
     }
 }
 
@@ -357,6 +384,14 @@ pub struct StreamRecord {
     pub unpacked_through: SeqNum,
     /// Set if an import created the stream, also after that has ended.
     pub import: Option<Box<Import>>,
+    /// Set if the Durable Streams protocol created the stream.
+    pub durable: Option<Box<DurableSettings>>,
+    /// When it expires, by the cell's clock.
+    pub deadline_ms: Option<u64>,
+    /// The stream that counts this one among its `forks`.
+    pub fork_of: Option<StreamId>,
+    /// While it has any, a deleted stream keeps its row and its name.
+    pub forks: u64,
 }
 
 /// An open streamlet of a channel, with all that the owner of the channel must know about it.
@@ -384,4 +419,8 @@ pub struct ChannelStreamlet {
     pub deleting: bool,
     /// It changes only while the stream is dormant.
     pub importing: bool,
+    /// See [`DurableSettings::has_first_append`].
+    pub has_first_append: bool,
+    /// As of the last flush that was completed for the stream. The channel's chunks have all later changes.
+    pub producers: Option<Box<Producers>>,
 }

@@ -39,7 +39,11 @@ pub fn summary(stream: &StreamRecord, bytes: u64, noted_bytes: u64, first: Optio
         bytes,
         noted_bytes,
         first,
-        due_ms: expiry_ms.into_iter().chain(deleted_at(stream)).min(),
+        due_ms: expiry_ms
+            .into_iter()
+            .chain(deleted_at(stream))
+            .chain(stream.expires_at_ms())
+            .min(),
     }
 }
 

@@ -428,6 +428,35 @@ table! {
     row pb::StreamCount;
 }
 
+impl StreamProducers {
+    pub const PREFIX: &[u8] = b"producers/";
+}
+impl ReplacedStreams {
+    pub const PREFIX: &[u8] = b"replaced_stream/";
+
+    pub fn prefix(basin: BasinId) -> Vec<u8> {
+        [Self::PREFIX, &basin.to_bytes()].concat()
+    }
+}
+
+table! {
+    /// Not in the stream's row, which every request and most commands read.
+    StreamProducers in System: StreamId => Producers;
+    key stream => [Self::PREFIX, &stream.to_bytes()].concat(),
+        bytes => Ok(StreamId::from_bytes(whole(behind(Self::PREFIX, bytes)?)?));
+    row pb::Producers;
+}
+table! {
+    /// Deleting streams whose names other streams have taken.
+    ReplacedStreams in System: (BasinId, StreamId) => ();
+    key (basin, stream) => [Self::PREFIX, &basin.to_bytes(), &stream.to_bytes()].concat(),
+        bytes => {
+            let ids: [u8; 32] = whole(behind(Self::PREFIX, bytes)?)?;
+            Ok((BasinId::from_bytes(whole(&ids[..16])?), StreamId::from_bytes(whole(&ids[16..])?)))
+        };
+    row pb::ReplacedStream;
+}
+
 impl Usage {
     pub const PREFIX: &[u8] = b"usage/";
 

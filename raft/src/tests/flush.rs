@@ -346,6 +346,7 @@ fn a_deleting_stream_takes_its_segments() {
 #[test]
 fn an_old_token_does_not_come_back_with_a_late_flush() {
     let token = |token: &str, seq| Fencing {
+        closed_at: None,
         token: FencingToken::new(token).unwrap(),
         seq_num: Some(seq),
     };

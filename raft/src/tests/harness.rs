@@ -105,6 +105,7 @@ impl Model {
             let stream = self.view().stream_by_id(StreamId(*id)).unwrap().unwrap();
             let first = stream.tail.seq_num;
             FlushedStream {
+                producers: None,
                 stream: stream.id,
                 streamlet: stream.open.expect("an active stream").streamlet,
                 records: FlushedRecords::Run(FlushedRun {

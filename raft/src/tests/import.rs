@@ -159,6 +159,7 @@ fn the_token_set_at_the_end_yields_to_the_next_fence() {
     assert_eq!(model.by_id(1).fencing.token, token("held"));
     let mut flush = model.flush_of(&[(1, 1)]);
     flush.streams[0].fencing = Fencing {
+        closed_at: None,
         token: token("next"),
         seq_num: Some(START),
     };

@@ -42,6 +42,7 @@ pub fn flushed() -> (Model, MoveStream) {
         to_epoch: Epoch(1),
         tail: stream.tail,
         fencing: Fencing {
+            closed_at: None,
             token: FencingToken::new("x").unwrap(),
             seq_num: Some(4),
         },

@@ -16,6 +16,7 @@ fn activate() -> ActivateStream {
 
 fn fencing(token: &str, seq_num: u64) -> Fencing {
     Fencing {
+        closed_at: None,
         token: FencingToken::new(token).unwrap(),
         seq_num: Some(seq_num),
     }

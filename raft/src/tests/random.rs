@@ -216,7 +216,7 @@ fn placing() -> BoxedStrategy<Command> {
                 stream, streamlet, channel, epoch,
                 tail: StreamPosition::new(tail, tail),
                 flushed: tail,
-                fencing: Fencing { token: FencingToken::new("t").unwrap(), seq_num },
+                fencing: Fencing { closed_at: None, token: FencingToken::new("t").unwrap(), seq_num },
                 trim,
                 forgotten: tail,
                 now_ms: tail,

@@ -31,6 +31,7 @@ pub fn moving() -> BoxedStrategy<Command> {
                     to_epoch,
                     tail: StreamPosition::new(tail, tail),
                     fencing: Fencing {
+                        closed_at: None,
                         token: FencingToken::new("t").unwrap(),
                         seq_num,
                     },

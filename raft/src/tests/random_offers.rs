@@ -41,6 +41,7 @@ pub fn commands() -> BoxedStrategy<Command> {
                 from_epoch,
                 tail: StreamPosition::new(tail, tail),
                 fencing: Fencing {
+                    closed_at: None,
                     token: FencingToken::new("t").unwrap(),
                     seq_num,
                 },

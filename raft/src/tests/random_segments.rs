@@ -50,7 +50,7 @@ prop_compose! {
         stream in 1u128..9, streamlet in 1u64..80, tail in 0u64..9, trim in 0u64..12, run in any::<bool>(),
         part in 0u32..2, token in proptest::option::of(0u64..9), first in 0u64..9, index_len in 0u32..5,
     ) -> FlushedStream {
-        FlushedStream {
+        FlushedStream { producers: None,
             stream: StreamId(stream),
             streamlet: StreamletId(streamlet),
             records: if run {
@@ -70,7 +70,7 @@ prop_compose! {
             } else {
                 FlushedRecords::None { tail: StreamPosition::new(tail, tail) }
             },
-            fencing: Fencing { token: FencingToken::new("t").unwrap(), seq_num: token },
+            fencing: Fencing { closed_at: None, token: FencingToken::new("t").unwrap(), seq_num: token },
             trim,
             forgotten: trim,
         }

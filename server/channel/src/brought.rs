@@ -37,7 +37,7 @@ impl Brought {
             frames = frames.split_off(frame.bytes.len());
             match frame.header.kind {
                 FrameKind::Records => brought.records.push(frame),
-                FrameKind::Cut => {}
+                FrameKind::Cut | FrameKind::Stamp => {}
                 FrameKind::Open => {
                     brought.writers = Writers::of_table(&WriterTable::parse(frame.body())?, now);
                 }

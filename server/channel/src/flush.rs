@@ -25,7 +25,7 @@ use bytes::BytesMut;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChunkSeq, FlushSeq, StreamId, StreamletId};
 use millrace_api::position::{SeqNum, StreamPosition};
-use millrace_raft::query::Fencing;
+use millrace_raft::query::{Fencing, Producers};
 use millrace_server_base::config::FlushLimits;
 use millrace_wal::Frame;
 use rustc_hash::FxHashMap;
@@ -103,6 +103,8 @@ pub struct StreamSnapshot {
     pub trim: SeqNum,
     /// As [`Writers::forgotten`](super::writers::Writers::forgotten).
     pub forgotten: SeqNum,
+    /// At least the changes since the last flush.
+    pub producers: Option<Box<Producers>>,
 }
 
 /// A flush that is about to be carried out.

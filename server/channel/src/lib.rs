@@ -43,6 +43,7 @@ pub mod move_trace;
 pub mod moving;
 pub mod peer;
 mod pipeline;
+mod producers;
 mod recent;
 pub mod recovery;
 pub mod redirect;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use millrace_api::batch::AppendBatch;
+use millrace_api::durable::Declined;
 use millrace_api::id::{ChannelId, StreamId, StreamletId};
 use millrace_api::name::FencingToken;
 use millrace_api::position::{SeqNum, StreamPosition};
@@ -246,9 +247,21 @@ pub struct ReadView {
     pub trim: SeqNum,
     /// Records below will be gone for everybody: see [`trims`](super::trims). Never below `trim`.
     pub trim_point: SeqNum,
+    /// The sequence number of the `close` command.
+    pub closed_at: Option<SeqNum>,
 }
 
 impl ReadView {
+    /// The end of the stream's data: closing does not move it.
+    pub fn end(&self) -> SeqNum {
+        self.closed_at.unwrap_or(self.tail.seq_num)
+    }
+
+    /// Whether there is nothing to read yet, and more may come.
+    pub fn may_wait_at(&self, seek: Seek) -> bool {
+        self.closed_at.is_none() && self.is_at_tail(seek)
+    }
+
     /// Whether there is nothing at or behind the place sought.
     pub fn is_at_tail(&self, seek: Seek) -> bool {
         let is_empty = self.trim >= self.tail.seq_num;
@@ -302,6 +315,8 @@ pub enum Refusal {
     FencingTokenMismatch { actual: FencingToken },
     #[error("sequence number mismatch: the next sequence number is {next}")]
     SeqNumMismatch { next: SeqNum },
+    #[error("{}", .0.reason)]
+    Declined(Declined),
     #[error("{0}")]
     Invalid(String),
     #[error("an earlier input of the session was rejected")]
@@ -345,6 +360,7 @@ impl Refusal {
             | Self::NotFound
             | Self::FencingTokenMismatch { .. }
             | Self::SeqNumMismatch { .. }
+            | Self::Declined(_)
             | Self::Invalid(_)
             | Self::SessionEnded
             | Self::WriterUnknown
@@ -361,7 +377,7 @@ impl Refusal {
     pub fn is_condition(&self) -> bool {
         matches!(
             self,
-            Self::FencingTokenMismatch { .. } | Self::SeqNumMismatch { .. }
+            Self::FencingTokenMismatch { .. } | Self::SeqNumMismatch { .. } | Self::Declined(_)
         )
     }
 

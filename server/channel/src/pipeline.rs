@@ -159,7 +159,7 @@ impl Pipeline {
         self.open.is_urgent = true;
     }
 
-    fn close_if_full(&mut self, chunk_bytes: usize) {
+    pub fn close_if_full(&mut self, chunk_bytes: usize) {
         if self.open.frames.encoded_len() >= chunk_bytes as u64 {
             self.closed.push_back(self.open.close());
         }

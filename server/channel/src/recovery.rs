@@ -26,7 +26,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use millrace_api::bug::{Bug, planted};
-use millrace_api::command::Command;
+use millrace_api::command::StoredCommand;
 use millrace_api::id::{
     ChannelId, ChunkSeq, Epoch, Incarnation, NodeId, Nonce, StreamId, StreamletId, WriterId, ZoneGen,
 };
@@ -35,7 +35,7 @@ use millrace_api::proto;
 use millrace_raft::command::{ActivateChannel, AssignChannel, SealEpoch};
 use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::group::Meta;
-use millrace_raft::query::{ChannelRecord, ChannelStreamlet, Fencing, Slot};
+use millrace_raft::query::{ChannelRecord, ChannelStreamlet, Producers, Slot};
 use millrace_raft::refused::Refused;
 use millrace_server_base::env::Env;
 use millrace_server_base::traces::{Traced, WORK};
@@ -217,7 +217,9 @@ async fn replay(
     let commands = std::mem::take(&mut fold.commands);
     fold.apply_commands(read_commands(wal, commands).await?);
     let tables = fold.writer_tables();
-    fold.apply_tables(read_tables(wal, tables).await?);
+    fold.apply_tables(read_tables(wal, tables, WriterTable::parse).await?);
+    let stamps = std::mem::take(&mut fold.stamps).into_values().collect();
+    fold.apply_stamps(read_tables(wal, stamps, |body| Producers::decode(&body)).await?);
     Ok((fold, recovered.next_slot))
 }
 
@@ -375,6 +377,8 @@ type TableFrame = CommandFrame;
 struct Fold {
     streams: BTreeMap<StreamId, Folded>,
     commands: Vec<CommandFrame>,
+    /// The last stamp of each stream and producer.
+    stamps: BTreeMap<(StreamId, u64, u64), TableFrame>,
     /// The first contradiction found. It ends the recovery.
     broken: Option<RecoveryError>,
     /// Total size of the frames that are in no segment.
@@ -435,6 +439,7 @@ impl Fold {
         Self {
             streams: streams.collect(),
             commands: Vec::new(),
+            stamps: BTreeMap::new(),
             broken,
             bytes: 0,
             now,
@@ -467,6 +472,13 @@ impl Fold {
         let counts = header.streamlet == folded.start.id
             || (planted(Bug::VoidFramesReplayed) && header.flags.contains(FrameFlags::SPECULATIVE));
         if !counts || folded.deleting || header.kind == FrameKind::Cut {
+            return Ok(());
+        }
+        if header.kind == FrameKind::Stamp {
+            self.stamps.insert(
+                (header.stream, header.writer.0, header.number),
+                (chunk, footer.clone(), index),
+            );
             return Ok(());
         }
         let tail = folded.start.tail;
@@ -526,23 +538,19 @@ impl Fold {
         Ok(())
     }
 
-    /// Applies fences and trims. The commands of a stream are in its order.
-    fn apply_commands(&mut self, commands: Vec<(StreamId, SeqNum, Command)>) {
+    /// Applies fences, trims and closes. The commands of a stream are in its order.
+    fn apply_commands(&mut self, commands: Vec<(StreamId, SeqNum, StoredCommand)>) {
         for (stream, seq_num, command) in commands {
             let Some(folded) = self.streams.get_mut(&stream) else {
                 continue;
             };
             match command {
-                Command::Fence(_) if planted(Bug::TokenForgotten) => {}
-                Command::Trim(_) if planted(Bug::TrimForgotten) => {}
-                Command::Fence(token) => {
-                    let set = Fencing {
-                        token,
-                        seq_num: Some(seq_num),
-                    };
-                    folded.start.fencing = std::mem::take(&mut folded.start.fencing).merge(set);
-                }
-                Command::Trim(point) => folded.start.trim = folded.start.trim.max(point.min(seq_num + 1)),
+                StoredCommand::Fence(_) if planted(Bug::TokenForgotten) => {}
+                StoredCommand::Trim(_) if planted(Bug::TrimForgotten) => {}
+                _ => folded
+                    .start
+                    .fencing
+                    .apply(&mut folded.start.trim, seq_num, &command),
             }
         }
     }
@@ -563,6 +571,14 @@ impl Fold {
             folded.writers = Writers::of_table(&table, now);
             for (writer, number, done) in std::mem::take(&mut folded.since) {
                 folded.writers.recovered(writer, number, done, now);
+            }
+        }
+    }
+
+    fn apply_stamps(&mut self, stamps: Vec<(StreamId, Producers)>) {
+        for (stream, stamp) in stamps {
+            if let Some(folded) = self.streams.get_mut(&stream) {
+                folded.start.producers.get_or_insert_default().durable(&stamp);
             }
         }
     }
@@ -595,11 +611,12 @@ impl Fold {
     }
 }
 
-/// Reads the given tables. Those of one chunk stand close together, so that one read fetches them.
-async fn read_tables(
+/// Reads the given writer tables or stamps, with one read for each chunk.
+async fn read_tables<T, E: std::fmt::Display>(
     wal: &Wal,
     frames: Vec<TableFrame>,
-) -> Result<Vec<(StreamId, WriterTable)>, RecoveryError> {
+    parse: fn(bytes::Bytes) -> Result<T, E>,
+) -> Result<Vec<(StreamId, T)>, RecoveryError> {
     let mut by_chunk: BTreeMap<ChunkId, (Arc<Footer>, BTreeSet<usize>)> = BTreeMap::new();
     for (chunk, footer, index) in frames {
         let (_, indexes) = by_chunk.entry(chunk).or_insert((footer, BTreeSet::new()));
@@ -615,11 +632,10 @@ async fn read_tables(
         wanted
             .map(|(_, frame)| {
                 let stream = frame.header.stream;
-                let table =
-                    WriterTable::parse(frame.body()).map_err(|error| RecoveryError::Inconsistent {
-                        stream,
-                        what: format!("in chunk {}: {error}", chunk.key()),
-                    })?;
+                let table = parse(frame.body()).map_err(|error| RecoveryError::Inconsistent {
+                    stream,
+                    what: format!("in chunk {}: {error}", chunk.key()),
+                })?;
                 Ok((stream, table))
             })
             .collect::<Result<Vec<_>, RecoveryError>>()
@@ -645,7 +661,7 @@ async fn read_frames(
 async fn read_commands(
     wal: &Wal,
     frames: Vec<CommandFrame>,
-) -> Result<Vec<(StreamId, SeqNum, Command)>, RecoveryError> {
+) -> Result<Vec<(StreamId, SeqNum, StoredCommand)>, RecoveryError> {
     let reads = frames.into_iter().map(|(chunk, footer, index)| async move {
         let frames = read_frames(wal, chunk, &footer.entries[index..=index]).await?;
         let mut commands = Vec::new();
@@ -670,18 +686,13 @@ async fn read_commands(
 }
 
 /// The command records of a frame, with their sequence numbers.
-pub fn commands_in(frame: &Frame) -> Result<Vec<(SeqNum, Command)>, prost::DecodeError> {
+pub fn commands_in(frame: &Frame) -> Result<Vec<(SeqNum, StoredCommand)>, prost::DecodeError> {
     let mut commands = Vec::new();
     if !frame.header.flags.has_commands() {
         return Ok(commands);
     }
     for record in proto::ReadBatch::decode(frame.body())?.records {
-        let headers = record
-            .headers
-            .iter()
-            .map(|header| (&header.name[..], &header.value[..]));
-        // Only valid commands are ever stored.
-        if let Ok(Some(command)) = Command::of(headers, &record.body) {
+        if let Some(command) = StoredCommand::of(&record) {
             commands.push((record.seq_num, command));
         }
     }
@@ -692,6 +703,7 @@ pub fn commands_in(frame: &Frame) -> Result<Vec<(SeqNum, Command)>, prost::Decod
 mod tests {
     use millrace_api::config::{ResolvedStreamConfig, StorageClass};
     use millrace_api::id::{BasinId, FlushSeq, Nonce, StreamletId};
+    use millrace_raft::query::Fencing;
     use millrace_wal::fault::{Fault, FaultStore, Faults, Rule};
     use millrace_wal::{ChunkKind, ChunkMeta, FrameHeader, MemoryStore, WalOptions, Zone, ZoneStore};
 
@@ -725,6 +737,8 @@ mod tests {
     fn a_stream_that_is_being_deleted_may_lack_records() {
         let (stream, streamlet) = (StreamId(1), StreamletId(7));
         let open = |deleting| ChannelStreamlet {
+            has_first_append: false,
+            producers: None,
             stream,
             basin: BasinId(1),
             streamlet,
@@ -791,6 +805,8 @@ mod tests {
     fn only_the_opened_streamlet_is_replayed_from_where_segments_end() {
         let (void, opened) = (StreamletId(8), StreamletId(9));
         let open = ChannelStreamlet {
+            has_first_append: false,
+            producers: None,
             stream: STREAM,
             basin: BasinId(1),
             streamlet: opened,

@@ -5,9 +5,10 @@
 //! numbered together and leave memory about together.
 
 use bytes::{BufMut, BytesMut};
-use millrace_api::batch::AppendBatch;
+use millrace_api::batch::{AppendBatch, Part};
 use millrace_api::id::{StreamId, StreamletId, WriterId};
-use millrace_api::position::Timestamp;
+use millrace_api::position::{StreamPosition, Timestamp};
+use millrace_raft::query::Producers;
 use millrace_wal::{FRAME_HEADER_LEN, Frame, FrameFlags, FrameHeader, FrameKind, FrameWriter};
 use prost::Message;
 
@@ -28,6 +29,8 @@ impl FrameBuffer {
 
     /// Encodes the batch at the streamlet's assigned position, with timestamps as its configuration says. This is the
     /// only time that the records are copied. The streamlet does not change.
+    ///
+    /// Returns the last frame, which names the writer, and any frames before it.
     pub fn encode(
         &mut self,
         stream: StreamId,
@@ -35,20 +38,46 @@ impl FrameBuffer {
         batch: &AppendBatch,
         writer: Option<&WriterInput>,
         now_ms: u64,
+    ) -> (Vec<Frame>, Frame) {
+        let (mut earlier, mut start) = (Vec::new(), streamlet.assigned());
+        for part in batch.parts() {
+            let is_last = part.records.end == batch.len();
+            let frame = self.encode_part(
+                (stream, streamlet),
+                (batch, part),
+                start,
+                writer.filter(|_| is_last),
+                now_ms,
+            );
+            if is_last {
+                return (earlier, frame);
+            }
+            start = StreamPosition::new(frame.header.end_seq(), frame.header.last_timestamp);
+            earlier.push(frame);
+        }
+        unreachable!("the parts of a batch reach its end")
+    }
+
+    fn encode_part(
+        &mut self,
+        (stream, streamlet): (StreamId, &Streamlet),
+        (batch, part): (&AppendBatch, Part),
+        start: StreamPosition,
+        writer: Option<&WriterInput>,
+        now_ms: u64,
     ) -> Frame {
-        let mut out = FrameWriter::begin(&mut self.0, batch.encoded_len_max());
-        let start = streamlet.assigned();
+        let mut out = FrameWriter::begin(&mut self.0, part.encoded_len_max);
         let mut first_timestamp: Option<Timestamp> = None;
         let mut last_timestamp = start.timestamp;
-        for (index, asked) in batch.timestamps().enumerate() {
-            last_timestamp = streamlet.timestamp(asked, last_timestamp, now_ms);
+        for (index, seq_num) in part.records.clone().zip(start.seq_num..) {
+            last_timestamp = streamlet.timestamp(batch.timestamp(index), last_timestamp, now_ms);
             first_timestamp.get_or_insert(last_timestamp);
-            batch.encode_record(index, start.seq_num + index as u64, last_timestamp, out.body());
+            batch.encode_record(index, seq_num, last_timestamp, out.body());
         }
-        let mut flags = if batch.commands().is_empty() {
-            FrameFlags::NONE
-        } else {
+        let mut flags = if batch.has_commands() && part.records.clone().any(|index| batch.is_command(index)) {
             FrameFlags::HAS_COMMANDS
+        } else {
+            FrameFlags::NONE
         };
         if streamlet.is_undecided {
             flags = flags.with(FrameFlags::SPECULATIVE);
@@ -59,14 +88,32 @@ impl FrameBuffer {
             stream,
             streamlet: streamlet.id,
             first_seq: start.seq_num,
-            record_count: u32::try_from(batch.len()).expect("a batch has at most 1000 records"),
-            metered_bytes: batch.metered_bytes() as u64,
+            record_count: u32::try_from(part.records.len()).expect("a part has at most 1000 records"),
+            metered_bytes: part.metered_bytes as u64,
             first_timestamp: first_timestamp.unwrap_or(last_timestamp),
             last_timestamp,
             writer: writer.map_or(WriterId(0), |input| input.writer),
             number: writer.map_or(0, |input| input.number),
             body_len: 0,
             body_crc: 0,
+        })
+    }
+
+    /// Encodes the [stamp](crate::producers) of the append whose last frame is `last`.
+    pub fn encode_stamp(&mut self, last: &FrameHeader, stamp: &Producers) -> Frame {
+        let (body, key) = (stamp.encode(), stamp.entries.first().map_or(0, |entry| entry.key));
+        let mut out = FrameWriter::begin(&mut self.0, body.len());
+        out.body().put_slice(&body);
+        out.finish(FrameHeader {
+            kind: FrameKind::Stamp,
+            flags: FrameFlags::NONE,
+            first_seq: last.end_seq(),
+            record_count: 0,
+            metered_bytes: 0,
+            first_timestamp: last.last_timestamp,
+            writer: WriterId((key >> 64) as u64),
+            number: key as u64,
+            ..*last
         })
     }
 

@@ -17,11 +17,12 @@ use millrace_api::batch::AppendBatch;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::command::Command;
 use millrace_api::config::{ResolvedStreamConfig, StorageClass, TimestampingMode};
+use millrace_api::durable::{Declined, Reason};
 use millrace_api::id::{BasinId, ChunkSeq, StreamId, StreamletId};
 use millrace_api::limits::AES_GCM_SEQ_NUM_MAX;
 use millrace_api::position::{SeqNum, StreamPosition, Timestamp};
 use millrace_api::read::Seek;
-use millrace_raft::query::{ChannelStreamlet, Fencing};
+use millrace_raft::query::{ChannelStreamlet, Fencing, Producers};
 use millrace_server_base::config::TrimGrace;
 use millrace_wal::Frame;
 use rustc_hash::FxHashMap;
@@ -32,6 +33,7 @@ use super::index::SlotIndex;
 use super::loads::Load;
 use super::log::LogPosition;
 use super::message::{Read, ReadView, Refusal, Source};
+use super::producers::ProducerState;
 use super::recent::shrink;
 use super::speculation::cut::Cut;
 use super::trims::{Spare, Trims};
@@ -87,6 +89,10 @@ pub struct Streamlet {
     pub opened_at: u64,
     /// Only the importer appends. An import ends while its stream is dormant, so this never changes.
     importing: bool,
+    /// Its creation includes an append, which no other may overtake.
+    has_first_append: bool,
+    /// `None` until an append names a producer or a `Stream-Seq`.
+    producers: Option<Box<ProducerState>>,
 }
 
 /// Every open streamlet. They are boxed because a table has room for up to twice its entries, and for both tables while
@@ -107,6 +113,8 @@ pub struct StreamletStart {
     /// Nothing is known of writers that were opened below.
     pub forgotten: SeqNum,
     pub importing: bool,
+    pub has_first_append: bool,
+    pub producers: Option<Box<ProducerState>>,
 }
 
 impl StreamletStart {
@@ -122,16 +130,19 @@ impl StreamletStart {
             trim: open.trim,
             forgotten: open.forgotten,
             importing: open.importing,
+            has_first_append: open.has_first_append,
+            producers: open.producers.as_deref().map(ProducerState::flushed),
         }
     }
 }
 
-/// The state of a stream after the commands of one batch.
+/// The state of a stream after one batch with commands or a stamp.
 pub struct Commanded {
     trim: SeqNum,
     /// Where the batch begins if it trims records of its own, and the trim point otherwise.
     spared_from: SeqNum,
     fencing: Fencing,
+    pub stamp: Option<Producers>,
 }
 
 impl Streamlet {
@@ -189,6 +200,8 @@ impl Streamlet {
             is_undecided: false,
             opened_at: start.id.0,
             importing: start.importing,
+            has_first_append: start.has_first_append,
+            producers: start.producers,
         }
     }
 
@@ -215,6 +228,7 @@ impl Streamlet {
             tail: self.durable,
             trim: self.trims.seen_by(begun, now, grace),
             trim_point: self.trims.point(),
+            closed_at: self.fencing_durable.closed_at,
         }
     }
 
@@ -237,6 +251,15 @@ impl Streamlet {
         // An importing stream has no readers to whom a trim owes a grace period.
         let is_open = !self.closing && !self.is_undecided;
         self.is_durable() && flushed && is_open && (self.importing || self.trims.settle(now, grace))
+    }
+
+    /// Whether the append that completes its creation has not come yet.
+    pub fn awaits_first_append(&self) -> bool {
+        self.has_first_append && self.assigned.seq_num == 0
+    }
+
+    fn assigned_producers(&self) -> Option<Box<Producers>> {
+        self.producers.as_ref().map(|it| Box::new(it.assigned().clone()))
     }
 
     pub fn is_importing(&self) -> bool {
@@ -279,6 +302,7 @@ impl Streamlet {
             stream,
             streamlet: self.id,
             first_seq: self.flushed.seq_num,
+            producers: self.producers.as_mut().and_then(|it| it.take_unflushed()),
             tail: self.durable,
             fencing: self.fencing_durable.clone(),
             trim: self.trims.point(),
@@ -297,6 +321,7 @@ impl Streamlet {
             return None;
         }
         let snapshot = StreamSnapshot {
+            producers: self.assigned_producers(),
             tail: self.assigned,
             fencing: self.fencing.clone(),
             trim: self.trim_assigned,
@@ -343,6 +368,9 @@ impl Streamlet {
                 self.durable.seq_num
             },
             importing: self.importing,
+            has_first_append: self.has_first_append,
+            // Flushes have taken them along with the records.
+            producers: None,
         }
     }
 
@@ -374,6 +402,7 @@ impl Streamlet {
         Cut {
             tail: self.assigned,
             fencing: fencing.clone(),
+            producers: self.assigned_producers(),
             trim,
             spare,
             forgotten: self.writers.end().min(self.assigned.seq_num),
@@ -408,7 +437,37 @@ impl Streamlet {
         {
             return Ok(Some(again));
         }
-        self.judge_batch(batch).map(|()| None)
+        self.judge_batch(batch)?;
+        self.judge_closed_and_producers(batch, now)
+            .map_err(Refusal::Declined)?;
+        Ok(None)
+    }
+
+    fn judge_closed_and_producers(&mut self, batch: &AppendBatch, now: Instant) -> Result<(), Declined> {
+        let (closed_at, tail) = (self.fencing.closed_at, self.assigned.seq_num);
+        let declined = |reason: Reason, end: SeqNum| Declined {
+            reason,
+            end: closed_at.unwrap_or(end),
+            is_closed: closed_at.is_some(),
+        };
+        let conditions = batch.conditions().filter(|it| it.are_remembered());
+        if let Some(request) = conditions.and_then(|it| it.producer)
+            && let Some(known) = self.producers.as_ref().and_then(|it| it.stored(&request))
+        {
+            return Err(declined(Reason::Duplicate(known.last_seq), known.end));
+        }
+        let trims = batch
+            .commands()
+            .iter()
+            .filter(|(_, it)| matches!(it, Command::Trim(_)));
+        if closed_at.is_some() && trims.count() < batch.len() {
+            return Err(declined(Reason::Closed, tail));
+        }
+        let Some(conditions) = conditions else {
+            return Ok(());
+        };
+        let judged = self.producers.get_or_insert_default().judge(conditions, now);
+        judged.map_err(|reason| declined(reason, tail))
     }
 
     /// Judges the batch against the assigned state, the fencing token first.
@@ -418,6 +477,10 @@ impl Streamlet {
         }
         if self.importing || batch.is_by_importer() {
             self.judge_import(batch)?;
+        }
+        let is_first = batch.conditions().is_some_and(|it| it.is_first);
+        if self.awaits_first_append() && !is_first {
+            return Err(Refusal::NotFound);
         }
         let token = &self.fencing.token;
         if batch.fencing_token().is_some_and(|asked| asked != token) {
@@ -430,12 +493,18 @@ impl Streamlet {
         } else {
             self.assigned.seq_num
         };
-        if batch.match_seq_num().is_some_and(|expected| expected != judged) {
+        if batch
+            .match_seq_num()
+            .or(is_first.then_some(0))
+            .is_some_and(|expected| expected != judged)
+        {
             return Err(Refusal::SeqNumMismatch {
                 next: self.assigned.seq_num,
             });
         }
-        let required = self.config.timestamping_mode == TimestampingMode::ClientRequire;
+        // The Durable Streams protocol has no timestamps.
+        let required =
+            self.config.timestamping_mode == TimestampingMode::ClientRequire && batch.conditions().is_none();
         if required && batch.timestamps().any(|timestamp| timestamp.is_none()) {
             return Err(Refusal::Invalid(
                 "the stream requires a timestamp on every record".into(),
@@ -475,7 +544,8 @@ impl Streamlet {
                 Err(Refusal::NotHere { applied: 0 })
             };
         }
-        if batch.match_seq_num().is_none() {
+        // The tail of a fork is checked when it is finished.
+        if batch.match_seq_num().is_none() && batch.conditions().is_none() {
             return invalid("an importer's append must set match_seq_num");
         }
         Ok(())
@@ -518,8 +588,14 @@ impl Streamlet {
         self.assigned = end;
         self.unacknowledged += batch.metered_bytes() as u64;
         self.last_slot = Some(slot);
-        (!batch.commands().is_empty()).then(|| {
+        if batch.closes() {
+            self.fencing.closed_at = Some(end.seq_num - 1);
+        }
+        let conditions = batch.conditions().filter(|it| it.are_remembered());
+        let stamp = conditions.map(|it| self.producers.get_or_insert_default().sequenced(it, end.seq_num));
+        (batch.has_commands() || stamp.is_some()).then(|| {
             Box::new(Commanded {
+                stamp,
                 trim: self.trim_assigned,
                 spared_from: spared_from(batch, first, self.trim_assigned),
                 fencing: self.fencing.clone(),
@@ -556,6 +632,7 @@ impl Streamlet {
                 self.fencing = Fencing {
                     token: token.clone(),
                     seq_num: Some(seq_num),
+                    ..self.fencing
                 };
             }
             Command::Trim(point) => {
@@ -592,6 +669,9 @@ impl Streamlet {
             let (trim, spared_from) = (commanded.trim, commanded.spared_from);
             self.trims.trim(trim, spared_from, now, grace.readers);
             self.fencing_durable = commanded.fencing;
+            if let Some(stamp) = &commanded.stamp {
+                self.producers.get_or_insert_default().durable(stamp);
+            }
         }
         if self.recent.len() == self.recent.capacity() {
             // Most streams have one frame at a time, or two.

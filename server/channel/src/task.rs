@@ -711,9 +711,14 @@ impl ChannelTask {
         ))
     }
 
-    /// An import skips or ends only while its stream is dormant. Takes the next step towards that.
+    /// An import skips or ends only while its stream is dormant, and only then is an unfinished creation replaced. Takes
+    /// the next step towards that.
     fn rest_if_importing(&mut self, stream: StreamId, now: Instant) {
-        let Some(streamlet) = self.state.streamlet(stream).filter(|it| it.is_importing()) else {
+        let Some(streamlet) = self
+            .state
+            .streamlet(stream)
+            .filter(|it| it.is_importing() || it.awaits_first_append())
+        else {
             return;
         };
         if streamlet.flushed() == streamlet.assigned() {

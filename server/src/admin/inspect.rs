@@ -299,6 +299,7 @@ fn frame_at(bytes: &Bytes, offset: u64, header: &FrameHeader) -> Part {
             FrameKind::Records => "records",
             FrameKind::Open => "open",
             FrameKind::Cut => "cut",
+            FrameKind::Stamp => "stamp",
         },
         object: None,
         offset,

@@ -2,7 +2,7 @@
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
-//! | 0 | 1 | kind: 1 records, 2 open, 3 cut |
+//! | 0 | 1 | kind: 1 records, 2 open, 3 cut, 4 stamp |
 //! | 1 | 1 | zero |
 //! | 2 | 2 | flags: bit 0 has commands, bit 1 speculative |
 //! | 4 | 4 | record count |
@@ -41,6 +41,9 @@ pub enum FrameKind {
     Open = 2,
     /// Says where the speculative frames after it continue the stream, without records. From cluster version 3 on.
     Cut = 3,
+    /// What the append before it changed in the stream's table of producers, without records. The writer ID and the
+    /// number hold the producer's key. From cluster version 4 on.
+    Stamp = 4,
 }
 
 /// Facts about a frame's body that readers want without decoding it.
@@ -162,6 +165,7 @@ impl FrameHeader {
             1 => FrameKind::Records,
             2 => FrameKind::Open,
             3 => FrameKind::Cut,
+            4 => FrameKind::Stamp,
             value => return Err(FormatError::UnknownKind { what: "frame", value }),
         };
         if bytes[1] != 0 {

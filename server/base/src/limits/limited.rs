@@ -54,8 +54,13 @@ impl Charge {
     /// The append has ended like this.
     pub fn settle<T>(self, outcome: &Result<T, ServiceError>) {
         if outcome.as_ref().is_err_and(|error| !error.may_have_happened()) {
-            self.limited.0.rejected.store(true, Relaxed);
+            self.rejected();
         }
+    }
+
+    /// The append is certainly not applied.
+    pub fn rejected(self) {
+        self.limited.0.rejected.store(true, Relaxed);
     }
 }
 
@@ -97,6 +102,26 @@ impl Limited {
     pub fn append(&self, batch: &AppendBatch) -> Result<Charge, ServiceError> {
         self.check_storage(batch)?;
         self.charge(batch).map_err(|exceeded| self.too_much(exceeded))
+    }
+
+    /// Waits until the limits allow for the batch. Refuses it if that is not before `patience` is over.
+    pub async fn append_within(
+        &self,
+        batch: &AppendBatch,
+        patience: Duration,
+    ) -> Result<Charge, ServiceError> {
+        self.check_storage(batch)?;
+        let deadline = Instant::now() + patience;
+        loop {
+            let exceeded = match self.charge(batch) {
+                Ok(charge) => return Ok(charge),
+                Err(exceeded) => exceeded,
+            };
+            if Instant::now() + exceeded.after > deadline {
+                return Err(self.too_much(exceeded));
+            }
+            tokio::time::sleep(exceeded.after).await;
+        }
     }
 
     /// Refuses a read before it begins, if too much was read before. Takes nothing: the read may wait, or find nothing.
@@ -182,20 +207,9 @@ impl Limited {
 }
 
 impl LimitedSession {
-    /// Waits until the limits allow for the batch. Refuses it if that is not before `patience` is over.
+    /// See [`Limited::append_within`].
     pub async fn append(&self, batch: &AppendBatch, patience: Duration) -> Result<Charge, ServiceError> {
-        self.0.check_storage(batch)?;
-        let deadline = Instant::now() + patience;
-        loop {
-            let exceeded = match self.0.charge(batch) {
-                Ok(charge) => return Ok(charge),
-                Err(exceeded) => exceeded,
-            };
-            if Instant::now() + exceeded.after > deadline {
-                return Err(self.0.too_much(exceeded));
-            }
-            tokio::time::sleep(exceeded.after).await;
-        }
+        self.0.append_within(batch, patience).await
     }
 
     /// Waits until more may be read. Cancel safe.

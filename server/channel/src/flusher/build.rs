@@ -6,7 +6,6 @@ use std::collections::HashMap;
 use std::ops::Range;
 
 use millrace_api::bug::{Bug, planted};
-use millrace_api::command::Command;
 use millrace_api::id::StreamId;
 use millrace_api::position::SeqNum;
 use millrace_api::segment::SegmentObjectId;
@@ -106,6 +105,12 @@ fn flushed(records: &StreamRecords, part: u32, run: &Run) -> FlushedStream {
         fencing,
         trim,
         forgotten: cut.forgotten.min(place.end_seq),
+        // Until the last run is committed, the checkpoint stays and a takeover finds the stamps.
+        producers: cut
+            .producers
+            .as_ref()
+            .filter(|_| place.end_seq == cut.tail.seq_num)
+            .cloned(),
     }
 }
 
@@ -117,13 +122,7 @@ fn commanded(frames: &[Frame], records: Range<SeqNum>) -> (Fencing, SeqNum) {
         .filter(|frame| records.contains(&frame.header.first_seq))
     {
         for (seq_num, command) in commands_in(frame).expect("a durable frame holds a valid batch") {
-            match command {
-                Command::Fence(token) => {
-                    let seq_num = Some(seq_num);
-                    fencing = Fencing { token, seq_num };
-                }
-                Command::Trim(point) => trim = point.min(seq_num + 1).max(trim),
-            }
+            fencing.apply(&mut trim, seq_num, &command);
         }
     }
     (fencing, trim)

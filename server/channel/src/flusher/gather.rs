@@ -29,6 +29,8 @@ const READS_IN_TURN: u32 = 3;
 /// Streams that one commit names. More take several commits. Fewer would make shorter entries, but also objects so small
 /// that compaction joins them, in entries that are longer still.
 const SHARE_STREAMS_MAX: usize = 16_384;
+/// A commit also ends once its tables of producers have this many bytes.
+const SHARE_PRODUCER_BYTES: usize = 1 << 20;
 
 /// The records of one stream that a portion has.
 pub struct StreamRecords {
@@ -60,8 +62,14 @@ impl Records {
         let mut frames = self.frames.into_iter();
         let mut first = true;
         std::iter::from_fn(move || {
-            let share = cuts.by_ref().take(SHARE_STREAMS_MAX);
-            let share: Vec<_> = share.map(|cut| of_stream(cut, &mut frames)).collect();
+            let (mut share, mut producer_bytes) = (Vec::new(), 0);
+            while share.len() < SHARE_STREAMS_MAX
+                && producer_bytes < SHARE_PRODUCER_BYTES
+                && let Some(cut) = cuts.next()
+            {
+                producer_bytes += cut.producers.as_ref().map_or(0, |it| it.encoded_len_max());
+                share.push(of_stream(cut, &mut frames));
+            }
             let wanted = !share.is_empty() || first;
             first = false;
             wanted.then_some(share)
@@ -264,6 +272,7 @@ mod tests {
 
     fn cut(stream: u128, first_seq: SeqNum, tail: SeqNum) -> StreamSnapshot {
         StreamSnapshot {
+            producers: None,
             stream: StreamId(stream),
             streamlet: STREAMLET,
             first_seq,

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millrace_api::batch::{AppendBatch, Form};
+use millrace_api::durable::{Conditions, Declined, Producer, Reason};
 use millrace_api::id::{ChannelId, ChunkSeq, Epoch, StreamId, StreamletId, WriterId};
 use millrace_api::name::FencingToken;
 use millrace_api::position::StreamPosition;
 use millrace_api::read::Seek;
-use millrace_raft::query::Fencing;
+use millrace_raft::query::{Fencing, Producers};
 use millrace_server_base::rpc::messages::Malformed;
 use millrace_server_base::traces::{Span, Trace, Tracer};
 use millrace_wal::Frame;
@@ -37,6 +38,7 @@ pub fn append(batch: &AppendBatch, source: &Source) -> pb::Append {
         }),
         encrypted: batch.form() == Form::Encrypted,
         by_importer: batch.is_by_importer(),
+        conditions: batch.conditions().map(conditions),
     }
 }
 
@@ -46,8 +48,13 @@ pub fn batch(append: &pb::Append) -> Result<AppendBatch, Malformed> {
     } else {
         Form::Clear
     };
-    let batch =
-        AppendBatch::decode_as(form, append.input.clone()).map_err(|_| Malformed("invalid append"))?;
+    let batch = match &append.conditions {
+        Some(conditions) => {
+            AppendBatch::decode_durable(form, append.input.clone(), from_conditions(conditions))
+        }
+        None => AppendBatch::decode_as(form, append.input.clone()),
+    };
+    let batch = batch.map_err(|_| Malformed("invalid append"))?;
     Ok(batch.with_importer(append.by_importer))
 }
 
@@ -138,6 +145,8 @@ pub fn cut(cut: Cut) -> pb::Cut {
         tail: Some(position(cut.tail)),
         fencing_token: cut.fencing.token.to_string(),
         fenced_at: cut.fencing.seq_num,
+        closed_at: cut.fencing.closed_at,
+        producers: cut.producers.map(|table| table.encode().into()),
         trim: cut.trim,
         spare: cut.spare.map(|spare| pb::Spare {
             from: spare.from,
@@ -154,7 +163,13 @@ pub fn from_cut(cut: pb::Cut) -> Result<Cut, Malformed> {
         fencing: Fencing {
             token: FencingToken::new(cut.fencing_token).map_err(|_| Malformed("invalid fencing token"))?,
             seq_num: cut.fenced_at,
+            closed_at: cut.closed_at,
         },
+        producers: cut
+            .producers
+            .map(|table| Producers::decode(&table).map(Box::new))
+            .transpose()
+            .map_err(|_| Malformed("invalid table of producers"))?,
         trim: cut.trim,
         spare: cut.spare.map(|spare| Spare {
             from: spare.from,
@@ -259,6 +274,7 @@ fn from_view(view: ReadView) -> pb::View {
     pb::View {
         tail: Some(position(view.tail)),
         trim: view.trim,
+        closed_at: view.closed_at,
         trim_point: (view.trim_point != view.trim).then_some(view.trim_point),
     }
 }
@@ -268,6 +284,7 @@ fn view(view: Option<pb::View>) -> Result<ReadView, Malformed> {
     Ok(ReadView {
         tail: from_position(view.tail)?,
         trim: view.trim,
+        closed_at: view.closed_at,
         trim_point: view.trim_point.unwrap_or(view.trim).max(view.trim),
     })
 }
@@ -294,6 +311,7 @@ pub fn refusal_reply(refused: Refusal, applied: u64) -> Reply {
         Refusal::NotFound => Kind::NotFound(true),
         Refusal::FencingTokenMismatch { actual } => Kind::FencingTokenMismatch(actual.to_string()),
         Refusal::SeqNumMismatch { next } => Kind::SeqNumMismatch(next),
+        Refusal::Declined(answer) => Kind::Declined(declined(answer)),
         Refusal::Invalid(why) => Kind::Invalid(why),
         Refusal::SessionEnded => Kind::SessionEnded(true),
         Refusal::WriterUnknown => Kind::WriterUnknown(true),
@@ -322,6 +340,7 @@ pub fn from_refusal(refused: pb::Refusal) -> Result<Refusal, Malformed> {
                 actual: FencingToken::new(actual).map_err(|_| Malformed("invalid fencing token"))?,
             },
             Kind::SeqNumMismatch(next) => Refusal::SeqNumMismatch { next },
+            Kind::Declined(answer) => Refusal::Declined(from_declined(answer)?),
             Kind::Invalid(why) => Refusal::Invalid(why),
             Kind::SessionEnded(_) => Refusal::SessionEnded,
             Kind::WriterUnknown(_) => Refusal::WriterUnknown,
@@ -334,4 +353,70 @@ pub fn from_refusal(refused: pb::Refusal) -> Result<Refusal, Malformed> {
             Kind::Full(false) => Refusal::DiskFull,
         },
     )
+}
+
+fn conditions(conditions: &Conditions) -> pb::Conditions {
+    pb::Conditions {
+        producer: conditions.producer.map(|it| pb::conditions::Producer {
+            key_high: (it.key >> 64) as u64,
+            key_low: it.key as u64,
+            epoch: it.epoch,
+            seq: it.seq,
+        }),
+        stream_seq: conditions.stream_seq.clone(),
+        is_first: conditions.is_first,
+    }
+}
+
+fn from_conditions(conditions: &pb::Conditions) -> Conditions {
+    Conditions {
+        producer: conditions.producer.map(|it| Producer {
+            key: u128::from(it.key_high) << 64 | u128::from(it.key_low),
+            epoch: it.epoch,
+            seq: it.seq,
+        }),
+        stream_seq: conditions.stream_seq.clone(),
+        is_first: conditions.is_first,
+    }
+}
+
+fn declined(answer: Declined) -> pb::Declined {
+    use pb::declined::Reason as Kind;
+    let reason = match answer.reason {
+        Reason::Closed => Kind::Closed(true),
+        Reason::Duplicate(number) => Kind::Duplicate(number),
+        Reason::StaleEpoch(number) => Kind::StaleEpoch(number),
+        Reason::EpochNotAtZero => Kind::EpochNotAtZero(true),
+        Reason::Gap(number) => Kind::Gap(number),
+        Reason::AwaitsEarlier => Kind::AwaitsEarlier(true),
+        Reason::Forgotten => Kind::Forgotten(true),
+        Reason::StreamSeq => Kind::StreamSeq(true),
+    };
+    pb::Declined {
+        reason: Some(reason),
+        end: answer.end,
+        is_closed: answer.is_closed,
+    }
+}
+
+fn from_declined(answer: pb::Declined) -> Result<Declined, Malformed> {
+    use pb::declined::Reason as Kind;
+    let reason = match answer
+        .reason
+        .ok_or(Malformed("unknown reason, possibly from a newer release"))?
+    {
+        Kind::Closed(_) => Reason::Closed,
+        Kind::Duplicate(number) => Reason::Duplicate(number),
+        Kind::StaleEpoch(number) => Reason::StaleEpoch(number),
+        Kind::EpochNotAtZero(_) => Reason::EpochNotAtZero,
+        Kind::Gap(number) => Reason::Gap(number),
+        Kind::AwaitsEarlier(_) => Reason::AwaitsEarlier,
+        Kind::Forgotten(_) => Reason::Forgotten,
+        Kind::StreamSeq(_) => Reason::StreamSeq,
+    };
+    Ok(Declined {
+        reason,
+        end: answer.end,
+        is_closed: answer.is_closed,
+    })
 }

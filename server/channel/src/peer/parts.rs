@@ -69,6 +69,7 @@ pub fn request_parts(mut request: pb::LinkRequest) -> Vec<Bytes> {
         writer: append.writer.take(),
         encrypted: append.encrypted,
         by_importer: append.by_importer,
+        conditions: append.conditions.take(),
     };
     request.request = None;
     let append_len = append.encoded_len() + field_len(APPEND_INPUT, input.len());
@@ -161,6 +162,7 @@ mod tests {
             known_at: 6,
             trace: numbered.then_some(trace),
             request: Some(link_request::Request::Append(pb::Append {
+                conditions: None,
                 input,
                 writer: numbered.then_some(writer),
                 encrypted: numbered,
@@ -178,6 +180,7 @@ mod tests {
             id: 300,
             reply: Some(Reply::Frames(pb::Frames {
                 view: Some(pb::View {
+                    closed_at: None,
                     tail,
                     trim: 3,
                     trim_point: None,

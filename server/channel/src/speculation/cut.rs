@@ -2,7 +2,7 @@
 
 use millrace_api::id::{StreamId, StreamletId};
 use millrace_api::position::{SeqNum, StreamPosition};
-use millrace_raft::query::Fencing;
+use millrace_raft::query::{Fencing, Producers};
 use tokio::sync::oneshot;
 
 use crate::message::Refusal;
@@ -20,6 +20,7 @@ pub struct Cut {
     pub forgotten: SeqNum,
     /// A frame with the table of writers.
     pub writers: Vec<u8>,
+    pub producers: Option<Box<Producers>>,
 }
 
 /// A request to the channel that a stream is offered to.

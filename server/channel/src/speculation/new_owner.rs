@@ -18,6 +18,7 @@ use super::departures::CUT_MAX;
 use crate::brought::Brought;
 use crate::cut_mark::CutMark;
 use crate::message::{Refusal, Request};
+use crate::producers::ProducerState;
 use crate::streamlet::StreamletStart;
 use crate::task::{ChannelTask, Ended, JobDone};
 
@@ -101,6 +102,8 @@ impl ChannelTask {
             trim: cut.trim,
             forgotten: cut.forgotten,
             importing: record.is_importing(),
+            has_first_append: record.has_first_append(),
+            producers: cut.producers.as_deref().map(ProducerState::flushed),
         };
         let mark = CutMark {
             streamlet: open.streamlet,

@@ -298,12 +298,15 @@ impl ChannelState {
         }
         let slot = self.pipeline.open_slot();
         let start = streamlet.assigned();
-        let frame = self
+        let (earlier, frame) = self
             .buffer
             .encode(stream, streamlet, &batch, source.writer(), now_ms);
         let end = StreamPosition::new(frame.header.end_seq(), frame.header.last_timestamp);
         let commanded = streamlet.sequenced(&batch, end, slot);
-        let start = StreamPosition::new(start.seq_num, frame.header.first_timestamp);
+        let start = StreamPosition::new(
+            start.seq_num,
+            earlier.first().unwrap_or(&frame).header.first_timestamp,
+        );
         if let Some(input) = source.writer() {
             let done = Sequenced {
                 start,
@@ -324,13 +327,24 @@ impl ChannelState {
         if planted(Bug::ShownBeforeDurable) {
             self.show_early(stream, &frame, end, now);
         }
-        let note = Note {
+        let stamp = commanded.as_ref().and_then(|it| it.stamp.as_ref());
+        let stamp = stamp.map(|stamp| self.buffer.encode_stamp(&frame.header, stamp));
+        let frames = earlier
+            .into_iter()
+            .map(|frame| (frame, None))
+            .chain([(frame, commanded)]);
+        let notes = frames.map(|(frame, commanded)| Note {
             stream,
             frame,
             commanded,
             is_new: true,
-        };
-        self.pipeline.push([note], self.limits.chunk_bytes, now);
+        });
+        // One chunk takes all frames of an append, so that a takeover finds all or none.
+        self.pipeline.push(notes, usize::MAX, now);
+        if let Some(stamp) = stamp {
+            self.pipeline.push_alone(stamp, usize::MAX, now);
+        }
+        self.pipeline.close_if_full(self.limits.chunk_bytes);
     }
 
     /// What [`Bug::ShownBeforeDurable`] does: readers that wait for the frame get it when it is numbered.
@@ -534,7 +548,7 @@ impl ChannelState {
             return;
         }
         let view = streamlet.view(read.begun, now, self.limits.trims);
-        if read.wait && view.is_at_tail(read.seek) {
+        if read.wait && view.may_wait_at(read.seek) {
             // Reads whose requester went away make room before the list grows.
             if streamlet.waiting.len() == streamlet.waiting.capacity() {
                 streamlet.waiting.retain(|waiting| !waiting.reply.is_closed());
@@ -562,7 +576,7 @@ impl ChannelState {
                 continue;
             }
             let view = streamlet.view(read.begun, now, self.limits.trims);
-            if view.is_at_tail(read.seek) {
+            if view.may_wait_at(read.seek) {
                 streamlet.waiting.push(read);
                 continue;
             }

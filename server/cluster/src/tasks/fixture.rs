@@ -184,6 +184,7 @@ impl Fixture {
             let mut place = object.runs[0].place;
             place.offset += number * len;
             flushed.push(FlushedStream {
+                producers: None,
                 stream: *stream,
                 streamlet,
                 records: FlushedRecords::Run(FlushedRun { part: 0, place }),
@@ -323,6 +324,7 @@ impl Fixture {
         let object = builder.finish();
         self.store.upload(&id.to_string(), &object.payload).await.unwrap();
         let mut flushed = FlushedStream {
+            producers: None,
             stream: STREAM,
             streamlet: self.streamlet,
             records: FlushedRecords::Run(FlushedRun {

@@ -13,6 +13,7 @@ use millrace_raft::group::Thresholds;
 use millrace_server_base::space::SpaceOptions;
 use millrace_server_base::text_file;
 use millrace_server_cluster::backup::Schedule;
+use millrace_server_protocols::http::DurableOptions;
 use millrace_wal::segment::CHAIN_ENTRIES_MAX;
 use serde::Deserialize;
 
@@ -21,6 +22,7 @@ mod backup;
 mod cache;
 mod cluster;
 mod cors;
+mod durable;
 mod express;
 mod given;
 mod memory;
@@ -180,6 +182,23 @@ pub struct Settings {
           default_missing_value = "true", hide_possible_values = true, help_heading = "Network",
           hide_short_help = true)]
     pub read_links: Option<bool>,
+
+    /// Basin for Durable Streams requests that name none
+    ///
+    /// Without it, their URLs need the prefix /b/BASIN or a host under --basin-domain. The first PUT creates this basin, if
+    /// its token may.
+    #[arg(long, value_name = "BASIN", env = "MILLRACE_DEFAULT_BASIN", help_heading = "Network",
+          hide_short_help = true)]
+    pub default_basin: Option<String>,
+
+    /// How long a Durable Streams long poll waits for records [default: 30s]
+    ///
+    /// Keep it below the idle timeout of any proxy in front of the node. From 100ms to 10m.
+    #[arg(long, value_name = "DURATION", env = "MILLRACE_LONG_POLL_TIMEOUT",
+          value_parser = humantime::parse_duration, help_heading = "Network", hide_short_help = true)]
+    #[serde(default, with = "humantime_serde::option")]
+    pub long_poll_timeout: Option<Duration>,
+
 
     /// Maximum number of concurrent client connections [default: 10000]
     ///
@@ -609,6 +628,11 @@ pub struct Settings {
     #[serde(default, with = "humantime_serde::option")]
     pub append_timeout: Option<Duration>,
 
+    /// The most data that a Durable Streams fork may copy from its source [default: 256MiB]
+    #[arg(long, value_name = "SIZE", env = "MILLRACE_FORK_BYTES", help_heading = "Write path",
+          hide_short_help = true)]
+    pub fork_bytes: Option<ByteSize>,
+
     /// Amount of unflushed data at which a channel flushes its records from chunks to segments
     /// [default: 32MiB]
     ///
@@ -882,6 +906,7 @@ pub struct NodeConfig {
     pub cors: Cors,
     pub console: bool,
     pub read_links: Option<bool>,
+    pub durable: DurableOptions,
     pub init_file: Option<PathBuf>,
     pub connections: ConnectionLimits,
     pub channels: u32,
@@ -939,6 +964,7 @@ impl NodeConfig {
     pub fn resolve_within(settings: Settings, cgroup: Option<u64>) -> Result<Self, ConfigError> {
         const MIB: u64 = 1024 * 1024;
         let (given, limit) = (settings.names(), MemoryLimit::of(settings.memory, cgroup));
+        let durable = durable::resolve(&settings)?;
         let settings = cache::narrowed(settings, limit);
         let metadata = metadata::resolve(&settings)?;
         let cluster = cluster::resolve(&settings)?;
@@ -1008,6 +1034,7 @@ impl NodeConfig {
             basin_domain: settings.basin_domain,
             console: settings.console.unwrap_or(false),
             read_links: settings.read_links,
+            durable,
             location: LocationName::new(settings.location.as_deref().unwrap_or(LOCATION_DEFAULT))
                 .map_err(|error| ConfigError::Invalid(format!("invalid location: {error}")))?,
             tls: match (settings.tls_cert, settings.tls_key, settings.tls_self) {

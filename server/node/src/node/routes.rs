@@ -65,6 +65,7 @@ impl Components<'_> {
             entrance,
             context.config.basin_domain.as_deref(),
             context.certificates.clients.is_some(),
+            context.config.durable.clone(),
         );
         web::router(routes, frontend.clone(), options).merge(grpc)
     }

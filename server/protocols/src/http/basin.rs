@@ -17,8 +17,7 @@ impl FromRequestParts<App> for Basin {
 
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Self, Failure> {
         let from_header = headers::text(&parts.headers, &headers::BASIN)?;
-        let domain = app.basin_domain.as_deref();
-        let label = domain.and_then(|domain| label(&host(&parts.uri, &parts.headers)?, domain));
+        let label = in_host(parts, app);
         let name = match (from_header, label.as_deref()) {
             (Some(header), Some(label)) if header != label => {
                 return Err(Failure::bad_header(
@@ -32,6 +31,12 @@ impl FromRequestParts<App> for Basin {
             .map(Self)
             .map_err(|error| Failure::bad_header(format!("invalid s2-basin header: {error}")))
     }
+}
+
+/// The basin that the host name specifies.
+pub(super) fn in_host(parts: &Parts, app: &App) -> Option<String> {
+    let domain = app.basin_domain.as_deref()?;
+    label(&host(&parts.uri, &parts.headers)?, domain)
 }
 
 /// The host that the request was sent to, without port, in lower case.

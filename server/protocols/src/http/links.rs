@@ -70,7 +70,7 @@ pub(super) async fn create(
 }
 
 /// The scheme and host by which the client reached this node. Only that client sees the result.
-fn origin(parts: &Parts, has_tls: bool) -> Option<String> {
+pub(super) fn origin(parts: &Parts, has_tls: bool) -> Option<String> {
     let host = match parts.uri.authority() {
         Some(host) => host.clone(),
         None => Authority::try_from(parts.headers.get(header::HOST)?.as_bytes()).ok()?,

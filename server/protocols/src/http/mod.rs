@@ -1,6 +1,7 @@
 //! The S2 v1 API over HTTP: translates requests into calls of the service, and its answers back.
 //!
-//! `/v1/…` is as in S2. Handlers take a [`Call`] first: it refuses whoever shows no valid token, where one is needed.
+//! [`durable`] serves the Durable Streams protocol.
+//! The rest of `/v1/…` is as in S2. Handlers take a [`Call`] first: it refuses whoever shows no valid token, where one is needed.
 //! It gives them the memory for a body only after [`Call::authorize`].
 //!
 //! Every refusal carries the API's error body, also that of a malformed request.
@@ -17,6 +18,7 @@ mod append_session;
 mod basin;
 mod basins;
 mod call;
+pub(crate) mod durable;
 mod frames;
 mod headers;
 mod imports;
@@ -39,6 +41,7 @@ use millrace_api::access::Operation;
 use millrace_server_service::access::Entrance;
 
 use self::call::Call;
+pub use self::durable::DurableOptions;
 pub(crate) use self::routes::classify;
 
 /// The state that every handler gets.
@@ -47,6 +50,7 @@ struct App {
     entrance: Entrance,
     basin_domain: Option<Arc<str>>,
     has_tls: bool,
+    durable: Arc<DurableOptions>,
     /// That of the handler's route.
     operation: Option<Operation>,
 }
@@ -55,11 +59,17 @@ struct App {
 ///
 /// With the `basin_domain` `b.example.com`, requests to the host `{basin}.b.example.com` need no `s2-basin` header.
 /// `has_tls` decides the scheme of read links.
-pub fn router(entrance: Entrance, basin_domain: Option<&str>, has_tls: bool) -> Router {
+pub fn router(
+    entrance: Entrance,
+    basin_domain: Option<&str>,
+    has_tls: bool,
+    durable: DurableOptions,
+) -> Router {
     routes::router(&App {
         entrance,
         basin_domain: basin_domain.map(|domain| domain.to_ascii_lowercase().into()),
         has_tls,
+        durable: Arc::new(durable),
         operation: None,
     })
 }

@@ -105,6 +105,10 @@ async fn events(
         Err(failure) if failure.is_importing() => return Ok(failure.into_event()),
         Err(failure) => return Err(failure),
     };
+    // An EventSource cannot send a token, and S2's SDKs always do.
+    if session.is_at_closed_end() && !headers.contains_key(header::AUTHORIZATION) {
+        return Ok(nothing_left());
+    }
     session.reserve_in(call.access.read_memory(Rendering::Json));
     let mut first = None;
     if seen.is_some() && !request.limits.is_unlimited() {

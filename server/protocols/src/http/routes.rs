@@ -2,11 +2,11 @@
 
 use axum::Router;
 use axum::http::{Method, Request};
-use axum::routing::{MethodRouter, delete, get, patch, post, put};
+use axum::routing::{MethodRouter, delete, get, head, patch, post, put};
 use millrace_api::access::Operation::{self, *};
 use millrace_server_service::traffic::{Action, Protocol};
 
-use super::{App, access_tokens, append, basins, imports, links, locations, metrics, read, streams};
+use super::{App, access_tokens, append, basins, durable, imports, links, locations, metrics, read, streams};
 use crate::web::media::{self, ContentType};
 
 const RECORDS: &str = "/v1/streams/{stream}/records";
@@ -17,7 +17,7 @@ const RECORDS: &str = "/v1/streams/{stream}/records";
 /// Every path is written in full: `Router::nest` would build and parse a new URI for each request.
 #[rustfmt::skip]
 fn table() -> Vec<(&'static str, MethodRouter<App>, Option<Operation>)> {
-    vec![
+    let mut routes = vec![
         ("/v1/basins",                          get(basins::list),               Some(ListBasins)),
         ("/v1/basins",                          post(basins::create),            Some(CreateBasin)),
         ("/v1/basins/{basin}",                  get(basins::config),             Some(GetBasinConfig)),
@@ -53,7 +53,17 @@ fn table() -> Vec<(&'static str, MethodRouter<App>, Option<Operation>)> {
         ("/v1/locations",                       get(locations::list),            Some(ListLocations)),
         ("/v1/locations/default",               get(locations::default),         Some(GetDefaultLocation)),
         ("/v1/locations/default",               put(locations::set_default),     Some(SetDefaultLocation)),
-    ]
+    ];
+    for path in ["/v1/stream/{*name}", "/b/{basin}/v1/stream/{*name}"] {
+        routes.extend([
+            (path, put(durable::serve),    Some(CreateStream)),
+            (path, post(durable::serve),   Some(Append)),
+            (path, get(durable::serve),    Some(Read)),
+            (path, head(durable::serve),   Some(CheckTail)),
+            (path, delete(durable::serve), Some(DeleteStream)),
+        ]);
+    }
+    routes
 }
 
 pub(super) fn router(app: &App) -> Router {
@@ -73,6 +83,17 @@ pub(super) fn router(app: &App) -> Router {
 /// The labels of an append or a read. The listener needs them before routing, to count sessions, and what a starting node
 /// refuses. `unary` is the protocol of a request that is not a session.
 pub(crate) fn classify<B>(request: &Request<B>, unary: Protocol) -> Option<(Action, Protocol)> {
+    if durable::is_route(request.uri().path()) {
+        let is_sse = request
+            .uri()
+            .query()
+            .is_some_and(|query| query.split('&').any(|pair| pair == "live=sse"));
+        return match *request.method() {
+            Method::POST => Some((Action::Unary(Append), unary)),
+            Method::GET => Some((Action::ReadSession, if is_sse { Protocol::Sse } else { unary })),
+            _ => None,
+        };
+    }
     let (prefix, rest) = RECORDS.split_once('{')?;
     let (_, suffix) = rest.split_once('}')?;
     let stream = request.uri().path().strip_prefix(prefix)?.strip_suffix(suffix)?;

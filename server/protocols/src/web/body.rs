@@ -3,10 +3,11 @@
 use std::io::Read;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use bytes::Bytes;
 use http_body::Body as _;
 use millrace_api::batch::AppendBatch;
+use millrace_api::durable::{BODY_BYTES_MAX, MESSAGES_MAX};
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{self, BadJson, Format};
 use millrace_api::limits::{HTTP_BODY_MAX, HTTP_JSON_APPEND_MAX};
@@ -28,6 +29,8 @@ pub(crate) enum Kind {
     Json,
     /// Records in JSON.
     JsonAppend,
+    /// Content for the Durable Streams protocol.
+    Durable,
 }
 
 impl Kind {
@@ -35,6 +38,7 @@ impl Kind {
         match self {
             Self::Protobuf | Self::Json => HTTP_BODY_MAX,
             Self::JsonAppend => HTTP_JSON_APPEND_MAX,
+            Self::Durable => BODY_BYTES_MAX,
         }
     }
 
@@ -43,15 +47,31 @@ impl Kind {
         let code = match self {
             Self::Protobuf => ErrorCode::BadProto,
             Self::Json | Self::JsonAppend => ErrorCode::BadJson,
+            Self::Durable => {
+                return Failure::new(ErrorCode::Invalid, message).with_status(StatusCode::BAD_REQUEST);
+            }
         };
         Failure::new(code, message)
     }
 
     fn too_large(self) -> Failure {
-        self.malformed(format!(
+        let failure = self.malformed(format!(
             "the request body exceeds the limit of {} bytes",
             self.bytes_max()
-        ))
+        ));
+        match self {
+            Self::Durable => failure.with_status(StatusCode::PAYLOAD_TOO_LARGE),
+            _ => failure,
+        }
+    }
+
+    /// The most memory that the records of a body of this length take, beside its bytes.
+    fn overhead(self, len: usize) -> usize {
+        const MESSAGE_OVERHEAD_BYTES: usize = 40;
+        match self {
+            Self::Durable => (len / 2).min(MESSAGES_MAX) * MESSAGE_OVERHEAD_BYTES,
+            _ => 0,
+        }
     }
 
     fn unreceived(self, why: Unreceived) -> Failure {
@@ -82,12 +102,16 @@ pub(crate) async fn receive(
         return Err(kind.too_large());
     }
     let len_max = hint.upper().map_or(max, |len| len.min(max as u64) as usize);
-    let expansion = if coding == Coding::Identity { 0 } else { max };
+    let expansion = if coding == Coding::Identity {
+        kind.overhead(len_max)
+    } else {
+        max.max(kind.overhead(max))
+    };
     let mut intake = Intake::new(budget, body);
     let received = collect(&mut intake, kind, len_max, expansion).await?;
     let bytes = coding.decode(received, kind)?;
     let mut lease = intake.take_lease();
-    lease.shrink(bytes.len());
+    lease.shrink(bytes.len() + kind.overhead(bytes.len()));
     Ok(Received { bytes, lease })
 }
 

@@ -1,7 +1,8 @@
 //! Compression of replies that are sent whole.
 //!
 //! Sessions bypass it. They compress their own frames and must not wait for a compressor, which also takes about as
-//! much memory as all that HTTP/2 keeps for a session. Server-sent events are not compressed.
+//! much memory as all that HTTP/2 keeps for a session. Server-sent events are not compressed, and neither is the Durable
+//! Streams protocol, whose responses have no size limit.
 //!
 //! A reply is compressed at once, so that a client that does not read it holds its bytes and no compressor.
 
@@ -23,6 +24,7 @@ use tower_http::compression::{Compression, CompressionBody, ResponseFuture};
 
 use super::failure::Failure;
 use super::media::{self, ContentType};
+use crate::http::durable;
 
 /// Shorter replies are not compressed.
 const COMPRESS_ABOVE: u16 = 1024;
@@ -58,7 +60,9 @@ where
     }
 
     fn call(&mut self, request: Request) -> Self::Future {
-        if media::content_type(request.headers()) == ContentType::S2s {
+        if media::content_type(request.headers()) == ContentType::S2s
+            || durable::is_route(request.uri().path())
+        {
             return Either::Left(self.0.call(request));
         }
         // It borrows the service, because a second copy would be cloned for every request.

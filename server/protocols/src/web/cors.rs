@@ -5,6 +5,7 @@ use millrace_server_base::config::Cors;
 use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, Any, CorsLayer};
 
 use super::headers;
+use crate::http::durable;
 
 /// Response headers that such scripts may read.
 const EXPOSED_HEADERS: [HeaderName; 3] = [
@@ -18,7 +19,7 @@ pub(super) fn layer(cors: Cors) -> Option<CorsLayer> {
     let layer = CorsLayer::new()
         .allow_methods(AllowMethods::mirror_request())
         .allow_headers(AllowHeaders::mirror_request())
-        .expose_headers(EXPOSED_HEADERS);
+        .expose_headers([&EXPOSED_HEADERS[..], &durable::EXPOSED_HEADERS].concat());
     match cors {
         Cors::Off => None,
         Cors::AnyOrigin => Some(layer.allow_origin(Any)),

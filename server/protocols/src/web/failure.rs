@@ -39,6 +39,17 @@ impl Failure {
         Self::new(ErrorCode::BadQuery, message)
     }
 
+    pub fn with_status(self, status: StatusCode) -> Self {
+        Self {
+            status: Some(status),
+            ..self
+        }
+    }
+
+    pub fn code(&self) -> Option<ErrorCode> {
+        self.error.code()
+    }
+
     pub fn is_importing(&self) -> bool {
         self.error.is_importing()
     }

@@ -10,6 +10,7 @@
 mod account;
 mod ahead;
 mod connection;
+mod durable;
 mod entrance;
 mod import;
 mod links;

@@ -57,7 +57,7 @@ impl Access {
     }
 
     /// The same for a session, which counts against the caller's limits until the result is dropped.
-    fn enter_session(
+    pub(super) fn enter_session(
         &self,
         operation: Operation,
         basin: &BasinName,
@@ -72,7 +72,7 @@ impl Access {
     }
 
     /// What limits the caller there; the stream's name is whole.
-    fn limited(&self, basin: &BasinName, stream: &StreamName) -> Option<Limited> {
+    pub(super) fn limited(&self, basin: &BasinName, stream: &StreamName) -> Option<Limited> {
         self.frontend.limits.on(self.ctx.caller.lineage(), basin, stream)
     }
 
@@ -92,7 +92,16 @@ impl Access {
         };
         let stream = self.enter_records(operation, basin, stream)?;
         let lookup = Lookup::new(&self.ctx, basin, &stream, intent).needing_key(needs_key);
-        let found = self.frontend.find_or_create(lookup, config).await;
+        let found = self
+            .frontend
+            .find_or_create(
+                Lookup {
+                    renews: false,
+                    ..lookup
+                },
+                config,
+            )
+            .await;
         found.map(drop).map_err(|error| self.redact_error(error))
     }
 
@@ -103,7 +112,7 @@ impl Access {
         batch: AppendBatch,
     ) -> Result<AppendAck, ServiceError> {
         let stream = self.enter_records(Operation::Append, basin, stream)?;
-        if !batch.commands().is_empty() {
+        if batch.has_commands() {
             let commands = self.ctx.caller.commands(basin, &stream);
             self.frontend
                 .audit

@@ -384,6 +384,9 @@ impl Commands {
         if self == Self::ALL {
             return None;
         }
+        if batch.closes() && !self.fence {
+            return Some(Operation::Fence);
+        }
         batch.commands().iter().find_map(|(_, command)| match command {
             Command::Fence(_) if !self.fence => Some(Operation::Fence),
             Command::Trim(_) if !self.trim => Some(Operation::Trim),

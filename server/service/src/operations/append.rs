@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use millrace_api::batch::AppendBatch;
+use millrace_api::durable::require_json;
 use millrace_api::error::ErrorCode;
 use millrace_api::name::{BasinName, StreamName};
+use millrace_raft::version::Feature;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::traces::Span;
 use millrace_server_channel::admission::{Admission, Holder};
@@ -15,6 +17,7 @@ use millrace_server_channel::message::{Refusal, Source};
 use tokio::time::{Instant, timeout};
 
 use super::Frontend;
+use super::quotas::needs_feature;
 use super::resolve::{Intent, Lookup, Resolved};
 use crate::context::RequestContext;
 
@@ -43,11 +46,11 @@ impl Frontend {
         span: Option<&Span>,
         batch: AppendBatch,
     ) -> Result<AppendAck, ServiceError> {
-        let (ctx, names) = (lookup.ctx, (lookup.basin, lookup.stream));
+        let ctx = lookup.ctx;
+        self.require_known_commands(&batch).await?;
         let received = Instant::now();
         let input = batch.input().clone();
         let mut batch = Some(batch);
-        let admission = &self.admission;
         let mut asking = self.asking(lookup);
         loop {
             let resolved = asking.owner().await?;
@@ -56,28 +59,67 @@ impl Frontend {
                 Some(batch) => batch,
                 None => AppendBatch::decode(input.clone()).expect("it was decoded before"),
             };
+            if resolved.record.is_json()
+                && let Err(invalid) = require_json(&batch)
+            {
+                // The name may belong to a stream of another type by now.
+                if asking.confirm().await? {
+                    continue;
+                }
+                return Err(ServiceError::invalid(invalid.to_string()));
+            }
             let batch = self.encrypted(batch, &resolved, lookup)?;
-            let room = span.map(|span| span.part("room"));
-            let entry = self.audit.begin_append(ctx, &batch, names).await;
-            let holder = Holder {
-                client: Some(ctx.client().family()),
-                ..resolved.holder()
-            };
-            let permit = admission.permit(holder, &batch).await?;
-            let place = resolved.channel.place().await;
-            ctx.caller.check()?;
-            drop(room);
-            let trace = span.map(Span::below);
-            let reply = place.append(resolved.stream, batch, Source::Unary, permit, trace);
-            match settled(entry.watch(reply), admission.timeout).await? {
+            match self
+                .send_once(lookup, &resolved, span, batch, Source::Unary)
+                .await?
+            {
                 Ok(ack) => return Ok(ack),
                 Err(refused) => asking.refused(refused).await?,
             }
         }
     }
 
+    /// Waits for memory, hands the batch to the channel, and waits for its answer.
+    pub(super) async fn send_once(
+        &self,
+        lookup: Lookup<'_>,
+        resolved: &Resolved,
+        span: Option<&Span>,
+        batch: AppendBatch,
+        source: Source,
+    ) -> Result<Result<AppendAck, Refusal>, ServiceError> {
+        let ctx = lookup.ctx;
+        let room = span.map(|span| span.part("room"));
+        let entry = self
+            .audit
+            .begin_append(ctx, &batch, (lookup.basin, lookup.stream))
+            .await;
+        let holder = Holder {
+            client: Some(ctx.client().family()),
+            ..resolved.holder()
+        };
+        let permit = self.admission.permit(holder, &batch).await?;
+        let place = resolved.channel.place().await;
+        ctx.caller.check()?;
+        drop(room);
+        let trace = span.map(Span::below);
+        let reply = place.append(resolved.stream, batch, source, permit, trace);
+        settled(entry.watch(reply), self.admission.timeout).await
+    }
+
+    /// An owner of an earlier release would skip `close` in a takeover, and so reopen the stream.
+    pub(super) async fn require_known_commands(&self, batch: &AppendBatch) -> Result<(), ServiceError> {
+        if !batch.closes() || self.has_feature(Feature::DurableStreams).await? {
+            return Ok(());
+        }
+        Err(ServiceError::invalid(needs_feature(
+            "the close command",
+            Feature::DurableStreams,
+        )))
+    }
+
     /// The batch as the stream stores it. Every attempt encrypts anew: the name may belong to another stream by then.
-    fn encrypted(
+    pub(super) fn encrypted(
         &self,
         batch: AppendBatch,
         resolved: &Resolved,

@@ -44,7 +44,7 @@ pub struct ImportOf<'a> {
 
 impl ImportOf<'_> {
     /// What the audit log says about a step.
-    fn subject(self, import: &'static str, seq_num: Option<SeqNum>) -> Subject {
+    pub(super) fn subject(self, import: &'static str, seq_num: Option<SeqNum>) -> Subject {
         Subject::stream(self.basin, self.stream).with(Detail::Import { import, seq_num })
     }
 }
@@ -287,7 +287,7 @@ impl Frontend {
     }
 
     /// Has the stream's owner flush and deactivate it, and proposes the command, until `is_done` holds for its answer.
-    async fn step_when_dormant<P>(
+    pub(super) async fn step_when_dormant<P>(
         &self,
         ctx: &RequestContext,
         import: ImportOf<'_>,

@@ -17,6 +17,8 @@ mod basins;
 mod cascade;
 mod convert;
 mod cut;
+pub mod durable;
+mod expiry;
 pub(crate) mod fan_out;
 mod import;
 mod links;
@@ -43,6 +45,7 @@ use millrace_raft::command::Proposal;
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::refused::Refused;
+use millrace_raft::version::Feature;
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::config::AppendLimits;
 use millrace_server_base::env::Env;
@@ -103,6 +106,8 @@ pub struct Frontend {
     /// Shared reads at the tails of streams.
     followed: TailFanOut,
     admission: Admission,
+    deadline_locks: expiry::DeadlineLocks,
+    idle_writers: durable::IdleWriters,
 }
 
 impl Deref for Frontend {
@@ -116,6 +121,8 @@ impl Deref for Frontend {
 impl Frontend {
     pub fn new(parts: ServiceParts) -> Self {
         Self {
+            deadline_locks: Default::default(),
+            idle_writers: Default::default(),
             followed: TailFanOut::new(parts.lifecycle.clone()),
             admission: Admission::new(parts.appends.bytes_in_flight, parts.appends.timeout),
             parts,
@@ -182,6 +189,17 @@ impl Frontend {
         C: IntoIterator<Item = (Operation, Subject)> + 'static,
     {
         self.audit.propose(ctx, &self.meta, command, changed).await
+    }
+
+    /// Whether the cluster's version has the feature.
+    async fn has_feature(&self, feature: Feature) -> Result<bool, ServiceError> {
+        let version = || self.meta.version().map_err(|error| read_error(&error));
+        if version()?.has(feature) {
+            return Ok(true);
+        }
+        // It may have been raised a moment ago.
+        self.linearize().await?;
+        Ok(version()?.has(feature))
     }
 
     /// Refuses new requests while the node stops.
@@ -251,7 +269,7 @@ fn refusal_error(refusal: Refusal) -> ServiceError {
         Refusal::NoLease => ErrorCode::Unavailable,
         Refusal::Deleting => ErrorCode::StreamDeletionPending,
         Refusal::NotFound => ErrorCode::StreamNotFound,
-        Refusal::Invalid(_) => ErrorCode::Invalid,
+        Refusal::Invalid(_) | Refusal::Declined(_) => ErrorCode::Invalid,
         Refusal::Unknown => ErrorCode::Other,
     };
     ServiceError::new(code, message)

@@ -118,16 +118,22 @@ impl Asking<'_> {
         }
     }
 
+    /// Brings this node's metadata up to date. Returns `false` if that was done before.
+    pub async fn confirm(&mut self) -> Result<bool, ServiceError> {
+        if self.confirmed {
+            return Ok(false);
+        }
+        self.frontend.linearize().await?;
+        self.confirmed = true;
+        Ok(true)
+    }
+
     /// Handles a refusal. Returns `Ok` when it is time to ask again.
     pub async fn refused(&mut self, refused: Refusal) -> Result<(), ServiceError> {
         match refused {
             refused if refused.is_elsewhere() => self.search.again(self.frontend, refused).await,
             // The name may belong to another stream by now, without this node knowing it.
-            Refusal::NotFound | Refusal::Deleting if !self.confirmed => {
-                self.frontend.linearize().await?;
-                self.confirmed = true;
-                Ok(())
-            }
+            Refusal::NotFound | Refusal::Deleting if !self.confirmed => self.confirm().await.map(drop),
             refused => Err(refusal_error(refused)),
         }
     }

@@ -24,12 +24,7 @@ pub(super) enum StreamLimit {
 impl Frontend {
     /// Whether the cluster is at the version that records issuers and counts.
     pub(super) async fn keeps_counts(&self) -> Result<bool, ServiceError> {
-        let version = || self.meta.version().map_err(|error| read_error(&error));
-        if !version()?.has(Feature::Quotas) {
-            // It may have been raised a moment ago.
-            self.linearize().await?;
-        }
-        Ok(version()?.has(Feature::Quotas))
+        self.has_feature(Feature::Quotas).await
     }
 
     pub(super) async fn stream_limit(
@@ -128,7 +123,11 @@ pub(super) fn too_early(what: &str) -> ServiceError {
 }
 
 pub(super) fn needs_version_3(what: &str) -> String {
-    let since = Feature::Quotas.since();
+    needs_feature(what, Feature::Quotas)
+}
+
+pub(super) fn needs_feature(what: &str, feature: Feature) -> String {
+    let since = feature.since();
     format!(
         "{what} needs version {since} of the cluster: once every node runs a release that supports it, finalize \
          the upgrade with `millrace cluster upgrade finalize`. For a standalone node, restart it with \

@@ -29,6 +29,8 @@ use crate::context::RequestContext;
 pub enum Intent {
     Append,
     Read,
+    /// Never creates it.
+    Existing,
 }
 
 /// A request's search for a stream by its name.
@@ -40,6 +42,8 @@ pub(crate) struct Lookup<'a> {
     pub intent: Intent,
     /// Whether an encrypted stream requires the request's key. Commands and tails are not encrypted.
     pub needs_key: bool,
+    /// Whether the request counts as a use that extends the stream's TTL.
+    pub renews: bool,
 }
 
 impl<'a> Lookup<'a> {
@@ -55,6 +59,20 @@ impl<'a> Lookup<'a> {
             stream,
             intent,
             needs_key: true,
+            renews: true,
+        }
+    }
+
+    pub fn existing(ctx: &'a RequestContext, basin: &'a BasinName, stream: &'a StreamName) -> Self {
+        Self::new(ctx, basin, stream, Intent::Existing)
+    }
+
+    /// For a request that neither reads nor appends records.
+    pub fn without_records(self) -> Self {
+        Self {
+            needs_key: false,
+            renews: false,
+            ..self
         }
     }
 
@@ -70,6 +88,7 @@ impl<'a> Lookup<'a> {
         match self.intent {
             Intent::Append => basin.create_stream_on_append,
             Intent::Read => basin.create_stream_on_read,
+            Intent::Existing => false,
         }
     }
 
@@ -91,6 +110,7 @@ pub(super) struct Resolved {
     pub channel: ChannelHandle,
     /// Set if the stream is dormant: then the metadata alone know its state.
     pub dormant: Option<Dormant>,
+    pub record: Arc<StreamRecord>,
 }
 
 impl Resolved {
@@ -109,6 +129,7 @@ impl Resolved {
 pub(super) struct Dormant {
     pub tail: StreamPosition,
     pub trim: SeqNum,
+    pub closed_at: Option<SeqNum>,
 }
 
 impl Dormant {
@@ -117,6 +138,7 @@ impl Dormant {
             tail: self.tail,
             trim: self.trim,
             trim_point: self.trim,
+            closed_at: self.closed_at,
         }
     }
 
@@ -139,7 +161,7 @@ impl Frontend {
     /// Finds the stream and its channel.
     pub(super) async fn resolve(&self, lookup: Lookup<'_>) -> Result<Resolved, ServiceError> {
         let record = self.find_or_create(lookup, Named::default()).await?;
-        self.placed(&record)
+        self.placed(record)
     }
 
     /// Finds the stream, or creates it with `config` if the basin allows that. Concurrent first requests get the same
@@ -153,6 +175,7 @@ impl Frontend {
         if let Ok(Some(record)) = self.look_up(lookup.basin, lookup.stream)
             && record.deletion.is_none()
             && lookup.may_use(&record)
+            && self.deadline_step(&record, lookup.into()).is_none()
         {
             lookup.check_key(record.cipher)?;
             return Ok(record);
@@ -200,10 +223,9 @@ impl Frontend {
             }
         };
         lookup.check_key(record.cipher)?;
-        if record.deletion.is_some() {
-            return Err(self.deleting(&record).await);
-        }
-        Ok(record)
+        self.check_deadline(record, lookup.into())
+            .await
+            .map_err(|error| unsent(error, lookup))
     }
 
     /// The stream with this name in this node's metadata. Fails if its basin is missing.
@@ -228,7 +250,7 @@ impl Frontend {
     }
 
     /// Adds the channel that serves the stream.
-    fn placed(&self, record: &StreamRecord) -> Result<Resolved, ServiceError> {
+    fn placed(&self, record: Arc<StreamRecord>) -> Result<Resolved, ServiceError> {
         let channel = match &record.open {
             Some(open) => self.channels.get(open.channel),
             None => self.channels.pick(record.config.storage_class, record.id),
@@ -243,6 +265,7 @@ impl Frontend {
         let dormant = record.open.is_none().then_some(Dormant {
             tail: record.tail,
             trim: record.trim,
+            closed_at: record.fencing.closed_at,
         });
         Ok(Resolved {
             stream: record.id,
@@ -250,6 +273,7 @@ impl Frontend {
             cipher: record.cipher,
             channel,
             dormant,
+            record,
         })
     }
 }

@@ -179,7 +179,7 @@ impl Frontend {
 
     /// The channel on which a stream is activated as it is created. Without one, its first append activates it, and reports
     /// what is in the way.
-    fn first_channel(&self, class: StorageClass, stream: StreamId) -> Option<ChannelId> {
+    pub(super) fn first_channel(&self, class: StorageClass, stream: StreamId) -> Option<ChannelId> {
         if !self.meta.version().ok()?.has(Feature::BatchedLifecycle) {
             return None;
         }
@@ -280,15 +280,7 @@ impl Frontend {
 
     /// The time for a field of a command that needs this feature; `None` without it.
     async fn now_ms_from(&self, feature: Feature) -> Result<Option<u64>, ServiceError> {
-        let is_there = || {
-            let version = self.meta.version().map_err(|error| read_error(&error))?;
-            Ok::<_, ServiceError>(version.has(feature))
-        };
-        if !is_there()? {
-            // It may have been raised a moment ago.
-            self.linearize().await?;
-        }
-        Ok(is_there()?.then(|| self.clock.later_ms()))
+        Ok(self.has_feature(feature).await?.then(|| self.clock.later_ms()))
     }
 
     /// Marks the stream as deleting. Nothing of it is read or appended after this has returned. Background tasks free

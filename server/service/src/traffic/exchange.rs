@@ -142,7 +142,7 @@ impl Exchange {
 
     /// The metered bytes of an acknowledged unary append.
     pub(crate) fn appended(&self, bytes: usize) {
-        self.update(|state| state.appended_bytes = bytes as u64);
+        self.update(|state| state.appended_bytes += bytes as u64);
     }
 
     /// The metered bytes of a unary read.

@@ -21,6 +21,8 @@ fn forgetful() -> Channel {
         disk: Allowance::default(),
     });
     let start = StreamletStart {
+        has_first_append: false,
+        producers: None,
         id: StreamletId(4),
         basin: BasinId(2),
         config: ResolvedStreamConfig::default(),

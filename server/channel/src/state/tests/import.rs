@@ -20,6 +20,8 @@ fn opened(importing: bool) -> Channel {
     });
     let tail = StreamPosition::new(START, 7);
     let start = StreamletStart {
+        has_first_append: false,
+        producers: None,
         id: StreamletId(3),
         basin: BasinId(2),
         config: ResolvedStreamConfig::default(),

@@ -99,6 +99,8 @@ impl Channel {
 
     fn open_at(&mut self, config: ResolvedStreamConfig, tail: StreamPosition) {
         let start = StreamletStart {
+            has_first_append: false,
+            producers: None,
             id: StreamletId(3),
             basin: BasinId(2),
             config,

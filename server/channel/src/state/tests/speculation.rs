@@ -202,6 +202,8 @@ impl Channel {
 
 fn start_at(id: StreamletId, tail: StreamPosition) -> StreamletStart {
     StreamletStart {
+        has_first_append: false,
+        producers: None,
         id,
         basin: BasinId(2),
         config: ResolvedStreamConfig::default(),

@@ -161,6 +161,7 @@ async fn flush_two_basins(cell: &Fixture, first_seq: u64, slot: u64) -> SegmentO
             channel: CHANNEL,
         };
         streams.push(FlushedStream {
+            producers: None,
             stream: run.stream,
             streamlet: meta.propose(activate).await.unwrap().streamlet,
             records: FlushedRecords::Run(FlushedRun {

@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use millrace_api::command::Command;
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::segment::{RunPlace, SegmentObjectId, SegmentOrigin};
 use millrace_raft::apply::rewrite::StreamChange;
 use millrace_raft::error::StoreError;
-use millrace_raft::query::{ChainLink, Fencing, ManifestRecord, StateReader, StreamRecord};
+use millrace_raft::query::{ChainLink, ManifestRecord, StateReader, StreamRecord};
 use millrace_wal::FrameHeader;
 use millrace_wal::segment::Manifest;
 
@@ -267,16 +266,7 @@ fn is_superseded(batch: &Batch, first_late: SeqNum, runs: &[FoundRun]) -> bool {
 
 fn obey(change: &mut StreamChange, commands: &Commands) {
     for (seq_num, command) in commands {
-        match command {
-            Command::Fence(token) => {
-                let set = Fencing {
-                    token: token.clone(),
-                    seq_num: Some(*seq_num),
-                };
-                change.fencing = std::mem::take(&mut change.fencing).merge(set);
-            }
-            Command::Trim(point) => change.trim = change.trim.max((*point).min(seq_num + 1)),
-        }
+        change.fencing.apply(&mut change.trim, *seq_num, command);
     }
 }
 

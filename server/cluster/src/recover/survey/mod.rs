@@ -5,7 +5,7 @@ mod objects;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use millrace_api::command::Command;
+use millrace_api::command::StoredCommand;
 use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, Epoch, FlushSeq, StreamId};
 use millrace_api::position::SeqNum;
@@ -28,7 +28,7 @@ use super::{Loss, RecoverError, Setup};
 
 pub const CLASSES: [StorageClass; 2] = [StorageClass::Standard, StorageClass::Express];
 
-pub type Commands = Vec<(SeqNum, Command)>;
+pub type Commands = Vec<(SeqNum, StoredCommand)>;
 
 #[derive(Default)]
 pub struct Survey {

@@ -1,4 +1,5 @@
-//! Retention: drops records that are trimmed or too old, and deletes streams that have been empty for long enough.
+//! Retention: drops records that are trimmed or too old, and deletes streams that have expired or been empty for long
+//! enough.
 //!
 //! - A segment goes when its youngest record was appended longer ago than the retention in force allows. In a compacted
 //!   segment the trim point moves to the last age mark that is old enough; the bytes below wait for the rest, or until
@@ -21,7 +22,7 @@ use millrace_api::bug::{Bug, planted};
 use millrace_api::config::RetentionPolicy;
 use millrace_api::id::{NodeId, StreamId};
 use millrace_api::position::SeqNum;
-use millrace_raft::command::{DeleteEmptyStream, ForgetExpiredTokens};
+use millrace_raft::command::{DeleteEmptyStream, ExpireStream, ForgetExpiredTokens};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::{ChainLink, StreamRecord, TrimmedSegment};
@@ -287,6 +288,17 @@ impl Retention {
     }
 
     async fn look_at(&self, stream: &StreamRecord, large: &Semaphore) -> Result<(), MetaError> {
+        if let Some(at_ms) = stream.expires_at_ms()
+            && let Some(now_ms) = self.clock.time_for_age(stream.ttl_ms().unwrap_or(0))
+            && at_ms <= now_ms
+        {
+            let command = ExpireStream {
+                stream: stream.id,
+                now_ms,
+            };
+            tolerate_refusal(self.meta.propose(command).await)?;
+            return self.tell_owner(stream.id).await;
+        }
         if let RetentionPolicy::Age(age_secs) = stream.config.retention {
             let age_ms = if planted(Bug::RetainedTooShort) {
                 0

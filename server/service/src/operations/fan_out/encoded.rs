@@ -108,6 +108,7 @@ mod tests {
     use super::*;
 
     const VIEW: ReadView = ReadView {
+        closed_at: None,
         tail: StreamPosition::new(13, 1012),
         trim: 0,
         trim_point: 0,

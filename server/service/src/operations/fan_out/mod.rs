@@ -178,6 +178,7 @@ mod tests {
 
     fn at_tail() -> Result<ReadReply, Refusal> {
         let view = ReadView {
+            closed_at: None,
             tail: StreamPosition::new(7, 1),
             trim: 0,
             trim_point: 0,

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::{Phase, ReadSession, Setbacks, Source, storage};
 use crate::operations::owner::{OWNER_TIMEOUT, Search, is_unowned};
 use crate::operations::refusal_error;
-use crate::operations::resolve::{Intent, Lookup};
+use crate::operations::resolve::Lookup;
 use crate::operations::stored::Unread;
 use crate::operations::types::{ReadEvent, RecordBatch};
 
@@ -68,6 +68,9 @@ impl ReadSession {
     }
 
     async fn advance(&mut self) -> Turn {
+        if let Some(renewal) = &self.renewal {
+            renewal.confirm().await?;
+        }
         if !self.remaining.is_exhausted() && !self.reserve() {
             // Boxed, since it is rare.
             return Ok(Box::pin(self.wait_for_memory_or_speak()).await);
@@ -123,7 +126,11 @@ impl ReadSession {
         self.look_at(reply.view());
         match reply {
             ReadReply::AtTail { view } if self.phase.follows() => {
-                self.phase = Phase::Following;
+                self.phase = if view.closed_at.is_some() {
+                    Phase::Ended
+                } else {
+                    Phase::Following
+                };
                 // It may wait for long, and is empty.
                 self.frames.shrink_to_fit();
                 return Some(self.at_tail(view));
@@ -185,7 +192,7 @@ impl ReadSession {
         let search = self.search.get_or_insert_with(|| Search::new(OWNER_TIMEOUT));
         search.again(&self.frontend, refused).await?;
         let (basin, stream) = &self.names;
-        let lookup = Lookup::new(&self.ctx, basin, stream, Intent::Read).needing_key(false);
+        let lookup = Lookup::new(&self.ctx, basin, stream, self.intent).needing_key(false);
         match self.frontend.resolve_settled(lookup).await {
             Ok(resolved) if resolved.stream == self.resolved.stream => self.resolved = resolved,
             Ok(_) => return Err(refusal_error(Refusal::NotFound)),

@@ -21,6 +21,7 @@ impl ReadSession {
     pub fn is_at_tail(&self) -> bool {
         self.extent == Extent::Endless
             && self.key.is_none()
+            && self.renewal.is_none()
             && self.read_limits().is_none()
             && self.phase == Phase::Following
             && self.frames.is_empty()

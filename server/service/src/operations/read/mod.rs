@@ -18,7 +18,8 @@ use millrace_api::error::ErrorCode;
 use millrace_api::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 use millrace_api::name::{BasinName, StreamName};
 use millrace_api::position::{SeqNum, StreamPosition};
-use millrace_api::read::{ReadRequest, ReadStart, Seek};
+use millrace_api::read::{ReadLimits, ReadRequest, ReadStart, Seek};
+use millrace_raft::query::StreamRecord;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::limits::LimitedSession;
 use millrace_server_base::traces::{Span, Trace};
@@ -33,8 +34,10 @@ use self::alive::Confirming;
 pub use self::memory::{ReadMemory, Rendering};
 use self::state::{Extent, Phase, Source, Timers};
 use super::Frontend;
+use super::Intent;
 use super::cut::encrypted::next_decrypted_batch;
 use super::cut::{FirstRecord, Remaining, next_batch};
+use super::expiry::Renewal;
 use super::fan_out::Asked;
 use super::owner::Search;
 use super::resolve::{Dormant, Lookup, Resolved};
@@ -60,6 +63,8 @@ pub struct ReadSession {
     frontend: Arc<Frontend>,
     ctx: RequestContext,
     names: (BasinName, StreamName),
+    intent: Intent,
+    renewal: Option<Renewal>,
     resolved: Resolved,
     /// Set if the stream is encrypted.
     key: Option<Box<StreamKey>>,
@@ -122,7 +127,11 @@ impl ReadSession {
     fn new(
         frontend: Arc<Frontend>,
         Lookup {
-            ctx, basin, stream, ..
+            ctx,
+            basin,
+            stream,
+            intent,
+            ..
         }: Lookup<'_>,
         resolved: Resolved,
         request: &ReadRequest,
@@ -139,6 +148,8 @@ impl ReadSession {
                 limited: None,
             },
             memory: None,
+            intent,
+            renewal: frontend.renewal(basin, &resolved.record),
             frontend,
             ctx: ctx.without_key(),
             names: (basin.clone(), stream.clone()),
@@ -176,6 +187,32 @@ impl ReadSession {
         self
     }
 
+    /// The stream's row when the session found it.
+    pub(super) fn record(&self) -> &Arc<StreamRecord> {
+        &self.resolved.record
+    }
+
+    /// The stream as of the answer that the latest event came from.
+    pub(super) fn view(&self) -> ReadView {
+        self.view.expect("the session has started")
+    }
+
+    /// Ends the session after this many records.
+    pub(super) fn limit_to(&mut self, count: u64) {
+        self.remaining = Remaining::new(&ReadLimits {
+            count: usize::try_from(count).ok(),
+            ..ReadLimits::default()
+        });
+    }
+
+    /// Whether the stream is closed and has nothing more for the session.
+    pub fn is_at_closed_end(&self) -> bool {
+        self.frames.is_empty()
+            && self
+                .view
+                .is_some_and(|view| view.closed_at.is_some() && view.is_at_tail(self.seek))
+    }
+
     /// Set while what it reads is limited, which a reload of the limits file may change.
     fn read_limits(&self) -> Option<&LimitedSession> {
         self.meter
@@ -198,7 +235,9 @@ impl ReadSession {
             Seek::Timestamp(timestamp) => (timestamp > tail.timestamp, tail.seq_num == 0),
         };
         let clamped = beyond && request.clamp;
-        if (beyond && !clamped) || ((at_tail || clamped) && !self.phase.follows()) {
+        // An empty read is no error in the Durable Streams protocol.
+        let may_be_empty = self.phase.follows() || self.intent == Intent::Existing;
+        if (beyond && !clamped) || ((at_tail || clamped) && !may_be_empty) {
             return Err(Failed::Service(ServiceError::ReadPastTail { tail }));
         }
         self.seek = if clamped || at_tail {
@@ -239,7 +278,9 @@ impl ReadSession {
 
     /// Set when the stream stands in metadata and segments alone, and there is nobody to wait for.
     fn idle(&self) -> Option<Dormant> {
-        self.resolved.dormant.filter(|_| !self.phase.follows())
+        self.resolved
+            .dormant
+            .filter(|it| !self.phase.follows() || it.closed_at.is_some())
     }
 
     async fn ask(&mut self, seek: Seek, wait: bool) -> Asked {

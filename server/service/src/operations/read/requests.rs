@@ -12,6 +12,7 @@ use millrace_server_base::limits::Limited;
 use millrace_server_base::traces::Span;
 use millrace_server_base::usage::OfBasin;
 use millrace_server_base::usage::counter::Counter;
+use tokio::time::{Instant, timeout_at};
 
 use super::memory::start_again;
 use super::{Extent, Failed, ReadMemory, ReadSession};
@@ -69,8 +70,17 @@ impl Frontend {
         stream: &StreamName,
         request: ReadRequest,
     ) -> Result<ReadSession, ServiceError> {
-        let lookup = Lookup::new(ctx, basin, stream, Intent::Read);
-        let span = self.trace("read", ctx.trace_parent, (basin, stream));
+        self.open_session(Lookup::new(ctx, basin, stream, Intent::Read), request)
+            .await
+    }
+
+    pub(in crate::operations) async fn open_session(
+        self: &Arc<Self>,
+        lookup: Lookup<'_>,
+        request: ReadRequest,
+    ) -> Result<ReadSession, ServiceError> {
+        let ctx = lookup.ctx;
+        let span = self.trace("read", ctx.trace_parent, (lookup.basin, lookup.stream));
         match self.start_reading(lookup, span.as_deref(), request).await {
             Ok(mut session) => {
                 (session.until_first, session.meter.tally) = (span, Tally::new(ctx.exchange.clone()));
@@ -92,7 +102,7 @@ impl Frontend {
         basin: &BasinName,
         stream: &StreamName,
     ) -> Result<StreamPosition, ServiceError> {
-        let lookup = Lookup::new(ctx, basin, stream, Intent::Read).needing_key(false);
+        let lookup = Lookup::new(ctx, basin, stream, Intent::Read).without_records();
         let (_resolved, tail) = self.owner_and_tail(lookup).await?;
         self.usage.basin_did(basin, Counter::CheckTail);
         Ok(tail)
@@ -134,6 +144,7 @@ impl Frontend {
             may_fetch: !memory.counts_fetches(),
         };
         let mut drained = pin!(self.drained());
+        let wait_until = request.wait.map(|wait| Instant::now() + wait);
         let mut all = RecordBatch::default();
         loop {
             let event = tokio::select! {
@@ -157,6 +168,10 @@ impl Frontend {
                 }
                 ReadEvent::Heartbeat { .. } | ReadEvent::KeepAlive { .. } => {}
             }
+        }
+        if let Some(until) = wait_until.filter(|_| all.count == 0 && session.is_at_closed_end()) {
+            // A client that polls and does not know `close` would otherwise spin.
+            let _ = timeout_at(until, drained).await;
         }
         let tail = session.view.map(|view| view.tail);
         all.tail = tail.filter(|tail| all.count == 0 || all.end_seq() == tail.seq_num);

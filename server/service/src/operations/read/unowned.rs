@@ -30,6 +30,7 @@ impl ReadSession {
             tail: flushed,
             trim,
             trim_point: record.trim.max(trim),
+            closed_at: record.fencing.closed_at,
         };
         self.look_at(view);
         let stored =

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use millrace_api::batch::{AppendBatch, Form};
 use millrace_api::bug::{Bug, planted};
 use millrace_api::config::StorageClass;
+use millrace_api::durable::require_json;
 use millrace_api::id::{StreamId, WriterId};
 use millrace_api::name::{BasinName, StreamName};
 use tokio::sync::{Mutex, MutexGuard};
@@ -33,6 +34,7 @@ use millrace_server_channel::message::{AppendAck, Refusal, SessionGate};
 use millrace_server_channel::writers::WriterInput;
 
 use self::under_way::{Failure, Input, Numbering, UnderWay};
+use super::expiry::Renewal;
 use super::owner::{OWNER_TIMEOUT, Search, is_unowned};
 use super::resolve::{Intent, Lookup, Resolved};
 use super::{Frontend, refusal_error};
@@ -97,7 +99,7 @@ impl Frontend {
         self.session(lookup, resolved, Numbering::Callers { resumed: true })
     }
 
-    async fn new_writer(&self, lookup: Lookup<'_>) -> Result<(Resolved, Writer), ServiceError> {
+    pub(super) async fn new_writer(&self, lookup: Lookup<'_>) -> Result<(Resolved, Writer), ServiceError> {
         let (resolved, tail) = self.owner_and_tail(lookup).await?;
         let writer = Writer {
             // 0 stands for none.
@@ -120,6 +122,8 @@ impl Frontend {
             has_traced: AtomicBool::new(false),
             commands: ctx.caller.commands(basin, stream),
             limited: None,
+            is_json: resolved.record.is_json(),
+            renewal: self.renewal(basin, &resolved.record),
             shared: Arc::new(Shared {
                 key: ctx.key.for_stream(resolved.stream, resolved.cipher)?,
                 frontend: self.clone(),
@@ -155,6 +159,8 @@ pub struct AppendSession {
     commands: Commands,
     /// Set if the node has a limits file.
     limited: Option<LimitedSession>,
+    is_json: bool,
+    renewal: Option<Renewal>,
 }
 
 /// An append on its way. Dropping it does not undo the append.
@@ -259,11 +265,18 @@ impl AppendSession {
             let shared = &self.shared;
             let (ctx, audit) = (&shared.ctx, &shared.frontend.audit);
             audit.allow(ctx, self.commands, &batch, (&shared.basin, &shared.name))?;
+            shared.frontend.require_known_commands(&batch).await?;
+            if self.is_json {
+                require_json(&batch).map_err(|error| ServiceError::invalid(error.to_string()))?;
+            }
             let charge = match self.limited.as_ref().filter(|limited| limited.is_limited()) {
                 // In memory of its own: few sessions have limits.
                 Some(limited) => Some(Box::pin(self.wait_for_limits(limited, &batch)).await?),
                 None => None,
             };
+            if let Some(renewal) = &self.renewal {
+                renewal.confirm().await?;
+            }
             let submitted = Submitted {
                 received: Instant::now(),
                 class: shared.class,

@@ -1,0 +1,97 @@
+//! Offsets: a position, and a tag that keeps readers from resuming into a recreated stream.
+//!
+//! ```text
+//!  0000000000000042_0123456789012000
+//!  └ next record ─┘  └── tag ───┘
+//! ```
+//!
+//! The last three digits are ignored, because the protocol's Yjs server adds one there and means the same position.
+
+use std::fmt;
+
+use crate::id::StreamId;
+use crate::position::SeqNum;
+
+const TAG_MAX: u64 = 999_999_999_999;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Offset {
+    pub seq_num: SeqNum,
+    /// 0 fits any stream.
+    pub tag: u64,
+}
+
+impl Offset {
+    pub fn parse(text: &str) -> Option<Self> {
+        let (seq_num, rest) = text.split_once('_')?;
+        let number = |field: &str| {
+            field
+                .parse()
+                .ok()
+                .filter(|number: &u64| format!("{number:016}") == field)
+        };
+        Some(Self {
+            seq_num: number(seq_num)?,
+            tag: number(rest)? / 1000,
+        })
+    }
+}
+
+impl fmt::Display for Offset {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016}_{:013}000", self.seq_num, self.tag)
+    }
+}
+
+/// The tags of a stream's offsets.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Tags {
+    /// One for each stream that a fork descends from, the oldest first.
+    pub inherited: Vec<InheritedTag>,
+    pub own: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct InheritedTag {
+    /// The last position with this tag.
+    pub through: SeqNum,
+    pub tag: u64,
+}
+
+impl Tags {
+    /// Clients store offsets, so this must never change. The low bits of an ID are random.
+    pub fn of(stream: StreamId) -> Self {
+        Self {
+            inherited: Vec::new(),
+            own: 1 + (stream.0 % u128::from(TAG_MAX)) as u64,
+        }
+    }
+
+    /// What a fork inherits that shares the records before `through`.
+    pub fn inherited_through(&self, through: SeqNum) -> Vec<InheritedTag> {
+        let earlier = self.inherited.iter().map(|it| InheritedTag {
+            through: it.through.min(through),
+            ..*it
+        });
+        earlier
+            .chain([InheritedTag {
+                through,
+                tag: self.own,
+            }])
+            .collect()
+    }
+
+    pub fn offset(&self, seq_num: SeqNum) -> Offset {
+        let tag = match self.inherited.iter().find(|it| seq_num <= it.through) {
+            _ if seq_num == 0 => 0,
+            Some(inherited) => inherited.tag,
+            None => self.own,
+        };
+        Offset { seq_num, tag }
+    }
+
+    /// Whether the offset is one of this stream's.
+    pub fn accepts(&self, offset: Offset) -> bool {
+        offset.tag == 0 || offset == self.offset(offset.seq_num)
+    }
+}

@@ -1,0 +1,58 @@
+//! Commands of the Durable Streams protocol. Each answers with the stream's row.
+
+use millrace_api::config::{Cipher, StreamConfig};
+use millrace_api::durable::InheritedTag;
+use millrace_api::id::{ChannelId, StreamId};
+use millrace_api::position::SeqNum;
+
+use super::CreateStream;
+use crate::record::DurableSettings;
+
+/// Most streams that a fork can descend from. One deletion may have to release them all.
+pub const FORK_DEPTH_MAX: usize = 1000;
+
+/// Creates a stream, or changes nothing and answers with the stream that has the name. A deleted stream gives up its name
+/// if it has no forks and no node can still answer for it.
+///
+/// A fork is created as an import, which [`FinishFork`] ends.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CreateDurableStream {
+    /// Its mode is ignored.
+    pub create: CreateStream,
+    pub settings: DurableSettings,
+    /// The basin's limit on streams, as in [`CreateStreamWithin`](super::CreateStreamWithin).
+    pub most: Option<u64>,
+    /// Activates the stream there, if that channel takes streams.
+    pub channel: Option<ChannelId>,
+    /// A stream that is deleted first, if it is [unfinished](crate::record::StreamRecord::is_unfinished).
+    pub replaces: Option<StreamId>,
+    /// The first record of a fork.
+    pub start: SeqNum,
+    pub cipher: Option<Cipher>,
+}
+
+/// Opens a fork and counts it on its source. Refused unless the fork is dormant with this tail and the source is not deleted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FinishFork {
+    pub stream: StreamId,
+    pub source: StreamId,
+    pub tail: SeqNum,
+    pub inherited: Vec<InheritedTag>,
+    /// Every `None` takes the server's default, not the basin's.
+    pub config: StreamConfig,
+    pub now_ms: u64,
+}
+
+/// Moves a stream's deadline for a use at `now_ms`, unless the stream is deleted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RenewStream {
+    pub stream: StreamId,
+    pub now_ms: u64,
+}
+
+/// Marks a stream as deleting if it has [expired](crate::record::StreamRecord::expires_at_ms) at `now_ms`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ExpireStream {
+    pub stream: StreamId,
+    pub now_ms: u64,
+}

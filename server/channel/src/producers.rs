@@ -1,0 +1,131 @@
+//! Judges appends by a stream's idempotent producers and its last `Stream-Seq`.
+//!
+//! An append that changes them is followed, in the same chunk, by a *stamp*: a frame with that change. A flush takes the
+//! durable changes into the metadata together with the stream's last records. A takeover merges the stamps since the
+//! checkpoint into what the metadata has.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use millrace_api::durable::{Conditions, Producer, Reason};
+use millrace_api::position::SeqNum;
+use millrace_raft::query::{PRODUCERS_MAX, ProducerEntry, Producers};
+use tokio::time::Instant;
+
+/// How long a producer that may have been forgotten waits for requests that it has overtaken.
+const ADOPTION_WAIT: Duration = Duration::from_secs(1);
+/// After this, the request with the lowest number is assumed to be given up.
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Clone, Default)]
+pub struct ProducerState {
+    /// As of the last record that was numbered.
+    assigned: Producers,
+    /// Durable changes that no flush has taken.
+    unflushed: Option<Box<Producers>>,
+    /// Unknown producers by key and epoch: the lowest number that each has sent, and since when it waits.
+    waiting: BTreeMap<(u128, u64), (u64, Instant)>,
+}
+
+impl ProducerState {
+    /// From a table that is in the metadata, or will be before the stream is served.
+    pub fn flushed(table: &Producers) -> Box<Self> {
+        Box::new(Self {
+            assigned: table.clone(),
+            ..Self::default()
+        })
+    }
+
+    pub fn assigned(&self) -> &Producers {
+        &self.assigned
+    }
+
+    /// The producer's entry, if this request of it is stored.
+    pub fn stored(&self, request: &Producer) -> Option<&ProducerEntry> {
+        let known = self.assigned.get(request.key)?;
+        (known.epoch == request.epoch && (known.first_seq..=known.last_seq).contains(&request.seq))
+            .then_some(known)
+    }
+
+    /// Judges an append that is not [stored](Self::stored).
+    pub fn judge(&mut self, conditions: &Conditions, now: Instant) -> Result<(), Reason> {
+        if let Some(request) = &conditions.producer {
+            self.judge_producer(request, now)?;
+        }
+        let stream_seq = conditions.stream_seq.as_deref();
+        if stream_seq.is_some() && stream_seq <= self.assigned.stream_seq.as_deref() {
+            return Err(Reason::StreamSeq);
+        }
+        Ok(())
+    }
+
+    fn judge_producer(&mut self, request: &Producer, now: Instant) -> Result<(), Reason> {
+        match self.assigned.get(request.key) {
+            None if request.seq == 0 => Ok(()),
+            None if self.assigned.forgotten.is_none() => Err(Reason::Gap(0)),
+            None => self.adopt(request, now),
+            Some(known) if request.epoch < known.epoch => Err(Reason::StaleEpoch(known.epoch)),
+            Some(known) if request.epoch > known.epoch && request.seq == 0 => Ok(()),
+            Some(known) if request.epoch > known.epoch => Err(Reason::EpochNotAtZero),
+            Some(known) if request.seq == known.last_seq + 1 => Ok(()),
+            Some(known) if request.seq < known.first_seq => Err(Reason::Forgotten),
+            Some(known) => Err(Reason::Gap(known.last_seq + 1)),
+        }
+    }
+
+    /// Accepts the lowest number that an unknown producer has sent within [`ADOPTION_WAIT`].
+    fn adopt(&mut self, request: &Producer, now: Instant) -> Result<(), Reason> {
+        self.waiting
+            .retain(|_, (_, since)| now < *since + ADOPTION_TIMEOUT);
+        let key = (request.key, request.epoch);
+        if self.waiting.len() < PRODUCERS_MAX || self.waiting.contains_key(&key) {
+            let (lowest, since) = self.waiting.entry(key).or_insert((request.seq, now));
+            *lowest = request.seq.min(*lowest);
+            if *lowest == request.seq && now >= *since + ADOPTION_WAIT {
+                return Ok(());
+            }
+        }
+        Err(Reason::AwaitsEarlier)
+    }
+
+    /// An append was numbered up to `end`. Returns its stamp, which replaces all earlier stamps of the same producer.
+    pub fn sequenced(&mut self, conditions: &Conditions, end: SeqNum) -> Producers {
+        let entry = conditions.producer.map(|request| {
+            self.waiting.remove(&(request.key, request.epoch));
+            let known = self
+                .assigned
+                .get(request.key)
+                .filter(|known| known.epoch == request.epoch);
+            ProducerEntry {
+                key: request.key,
+                epoch: request.epoch,
+                first_seq: known.map_or(request.seq, |known| known.first_seq),
+                last_seq: request.seq,
+                end,
+            }
+        });
+        let stream_seq = conditions
+            .stream_seq
+            .as_deref()
+            .or(self.assigned.stream_seq.as_deref());
+        let mut stamp = Producers {
+            entries: entry.into_iter().collect(),
+            forgotten: None,
+            stream_seq: stream_seq.map(Vec::from),
+        };
+        self.assigned.merge(&stamp);
+        stamp.forgotten = self.assigned.forgotten;
+        stamp
+    }
+
+    /// The stamp is in a durable chunk, of this owner or an earlier one.
+    pub fn durable(&mut self, stamp: &Producers) {
+        self.assigned.merge(stamp);
+        self.unflushed.get_or_insert_default().merge(stamp);
+    }
+
+    /// For a flush of all durable records.
+    pub fn take_unflushed(&mut self) -> Option<Box<Producers>> {
+        self.unflushed.take()
+    }
+}

@@ -1,0 +1,265 @@
+//! `GET`: catch-up reads and long polls.
+
+use axum::body::Body;
+use axum::extract::Query;
+use axum::http::{StatusCode, header};
+use axum::response::Response;
+use bytes::Bytes;
+use millrace_api::durable::Offset;
+use millrace_api::error::ErrorCode;
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::rpc::output::{Broken, Output, written_by};
+use millrace_server_service::access::Access;
+use millrace_server_service::operations::Rendering;
+use millrace_server_service::operations::durable::{DurableError, Page, Reader, Start};
+use millrace_server_service::traffic::Code;
+use serde::Deserialize;
+use tokio::task::yield_now;
+use tokio::time::{Instant, timeout_at};
+
+use super::headers::{self, set};
+use super::{StreamRequest, sse};
+use crate::revocable::revocable;
+use crate::web::failure::Failure;
+use crate::web::reply;
+
+#[derive(Deserialize)]
+struct ReadQuery {
+    offset: Option<String>,
+    live: Option<Live>,
+    cursor: Option<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Live {
+    LongPoll,
+    Sse,
+}
+
+pub(super) async fn respond(request: &StreamRequest) -> Result<Response, Failure> {
+    let StreamRequest {
+        call,
+        parts,
+        basin,
+        stream,
+        ..
+    } = request;
+    // Such a script would control pages of this origin, whatever its own sandbox.
+    if parts.headers.contains_key("service-worker") {
+        return Err(Failure::bad_header(
+            "a stream cannot be registered as a service worker",
+        ));
+    }
+    let Query(query) = Query::<ReadQuery>::try_from_uri(&parts.uri)
+        .map_err(|error| Failure::bad_query(error.body_text()))?;
+    let start = match query.offset.as_deref() {
+        None if query.live.is_some() => {
+            return Err(Failure::bad_query(
+                "a live read needs an offset; use -1 for the start or now for the end",
+            ));
+        }
+        None | Some("-1") => Start::First,
+        Some("now") => Start::Now,
+        Some(text) => Start::At(Offset::parse(text).ok_or_else(|| {
+            Failure::bad_query("offset must be -1, now, or an offset that the stream returned")
+        })?),
+    };
+    let mut reader = call
+        .access
+        .durable_read(basin, stream, start, query.live.is_some())
+        .await?;
+    // In an event, a line break takes six bytes.
+    let rendering = if query.live == Some(Live::Sse) {
+        Rendering::Json
+    } else {
+        Rendering::Protobuf
+    };
+    reader.reserve_in(call.access.read_memory(rendering));
+    let cursor = || {
+        call.access
+            .cursor_after(query.cursor.as_ref().and_then(|sent| sent.parse().ok()))
+    };
+    match query.live {
+        None => catch_up(request, reader, start).await,
+        Some(Live::Sse) => sse::respond(&call.access, reader, cursor()).await,
+        Some(Live::LongPoll) => {
+            let mut response = long_poll(request, reader, start).await?;
+            set(&mut response, headers::CURSOR, cursor());
+            Ok(response)
+        }
+    }
+}
+
+/// Goes to the end in one response: the npm client would take a first page for the whole stream.
+async fn catch_up(request: &StreamRequest, mut reader: Reader, start: Start) -> Result<Response, Failure> {
+    let access = &request.call.access;
+    let mut response = head(request, &reader, start, &reader.whole(), "no-cache");
+    if response.status() == StatusCode::NOT_MODIFIED {
+        return Ok(response);
+    }
+    // Before the headers, so that a wrong key or a failing store gets a status.
+    let mut content = Content::of(&reader);
+    let (first, is_last) = next_chunk(access, &mut reader, &mut content).await?;
+    if is_last {
+        *response.body_mut() = Body::from(first);
+        return Ok(response);
+    }
+    let session = access.for_session();
+    *response.body_mut() = written_by(|output| async move {
+        send(&output, first).await?;
+        loop {
+            let next = next_chunk(&session, &mut reader, &mut content).await;
+            let (chunk, is_last) = next
+                .inspect_err(|failure| note_failure(&session, failure))
+                .map_err(|_| Broken)?;
+            send(&output, chunk).await?;
+            if is_last {
+                return Ok::<(), Broken>(());
+            }
+        }
+    });
+    Ok(revocable(access, response))
+}
+
+/// Also returns whether it is the last one.
+async fn next_chunk(
+    access: &Access,
+    reader: &mut Reader,
+    content: &mut Content,
+) -> Result<(Bytes, bool), Failure> {
+    loop {
+        let page = next_page(access, reader).await?;
+        if page.is_up_to_date || has_content(&page) {
+            return Ok((
+                reader.until_sent(content.render(&page, page.is_up_to_date)),
+                page.is_up_to_date,
+            ));
+        }
+    }
+}
+
+async fn long_poll(request: &StreamRequest, mut reader: Reader, start: Start) -> Result<Response, Failure> {
+    let access = &request.call.access;
+    let deadline = Instant::now() + request.app.durable.long_poll_timeout;
+    let (mut next, mut is_up_to_date, mut is_closed) =
+        (reader.start, reader.start == reader.state.end, false);
+    while !is_closed && let Ok(page) = timeout_at(deadline, next_page(access, &mut reader)).await {
+        let page = page?;
+        if has_content(&page) {
+            let caching = match start {
+                Start::At(Offset { tag: 1.., .. }) if access.has_token() => "private, max-age=60",
+                Start::At(Offset { tag: 1.., .. }) => "public, max-age=60",
+                _ => "no-cache",
+            };
+            let mut response = head(request, &reader, start, &page, caching);
+            if response.status() == StatusCode::OK {
+                *response.body_mut() =
+                    Body::from(reader.until_sent(Content::of(&reader).render(&page, true)));
+            }
+            return Ok(response);
+        }
+        // The reader was up to date during the request, unless it has moved since.
+        is_up_to_date = page.is_up_to_date || (is_up_to_date && page.next == next);
+        (next, is_closed) = (page.next, page.is_closed);
+    }
+    let mut response = reply::empty(StatusCode::NO_CONTENT);
+    headers::set_position(&mut response, reader.state.offset(next), is_closed);
+    if is_up_to_date {
+        set(&mut response, headers::UP_TO_DATE, true);
+    }
+    Ok(response)
+}
+
+/// The status and headers of a response that ends with `page`.
+fn head(request: &StreamRequest, reader: &Reader, start: Start, page: &Page, caching: &str) -> Response {
+    let mut response = reply::empty(StatusCode::OK);
+    set(
+        &mut response,
+        header::CONTENT_TYPE,
+        &reader.state.settings().content_type,
+    );
+    headers::set_position(&mut response, reader.state.offset(page.next), page.is_closed);
+    if page.is_up_to_date {
+        set(&mut response, headers::UP_TO_DATE, true);
+    }
+    if start == Start::Now {
+        return response;
+    }
+    let etag = reader.etag(page);
+    let lists = request.parts.headers.get_all(header::IF_NONE_MATCH).iter();
+    let mut known = lists
+        .filter_map(|list| list.to_str().ok())
+        .flat_map(|list| list.split(','));
+    // A proxy that compresses makes the tag weak.
+    if known.any(|tag| tag.trim().trim_start_matches("W/") == etag) {
+        *response.status_mut() = StatusCode::NOT_MODIFIED;
+    }
+    set(&mut response, header::ETAG, etag);
+    if !reader.state.is_encrypted() {
+        set(&mut response, header::CACHE_CONTROL, caching);
+    }
+    response
+}
+
+/// Fails when the node stops or the caller's token ends. Cancel safe.
+pub(super) async fn next_page(access: &Access, reader: &mut Reader) -> Result<Page, Failure> {
+    let page = tokio::select! {
+        biased;
+        why = access.ended() => return Err(why.into()),
+        page = reader.next_page() => page,
+    };
+    page.map_err(|error| match error {
+        _ if error.code() == Some(ErrorCode::StreamDeletionPending) => {
+            ServiceError::new(ErrorCode::StreamNotFound, "the stream was deleted or has expired").into()
+        }
+        DurableError::Service(error) => access.redact_error(error).into(),
+        error => error.into(),
+    })
+}
+
+/// Returns when the connection has taken the chunk, so that a slow client holds one page at a time.
+pub(super) async fn send(output: &Output, chunk: Bytes) -> Result<(), Broken> {
+    output.send(chunk).await?;
+    yield_now().await;
+    Ok(())
+}
+
+/// Counts an error that comes after the status was sent.
+pub(super) fn note_failure(access: &Access, failure: &Failure) {
+    access.session_failed(Code::Api(failure.code().unwrap_or(ErrorCode::Other)));
+}
+
+pub(super) fn has_content(page: &Page) -> bool {
+    page.bodies().any(|body| !body.is_empty())
+}
+
+/// Joins the bodies of records, into one array if they are JSON.
+pub(super) struct Content {
+    is_json: bool,
+    has_begun: bool,
+}
+
+impl Content {
+    pub fn of(reader: &Reader) -> Self {
+        Self {
+            is_json: reader.state.settings().content_type.is_json(),
+            has_begun: false,
+        }
+    }
+
+    pub fn render(&mut self, page: &Page, is_last: bool) -> Vec<u8> {
+        let mut out = Vec::with_capacity(page.bodies().map(|body| body.len() + 1).sum::<usize>() + 2);
+        for body in page.bodies() {
+            if self.is_json {
+                out.push(if self.has_begun { b',' } else { b'[' });
+            }
+            out.extend_from_slice(body);
+            self.has_begun = true;
+        }
+        if self.is_json && is_last {
+            out.extend_from_slice(if self.has_begun { b"]" } else { b"[]" });
+        }
+        out
+    }
+}

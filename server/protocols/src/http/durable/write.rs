@@ -1,0 +1,130 @@
+//! `PUT` and `POST`.
+
+use axum::body::Body;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use millrace_api::durable::{Producer, Reason};
+use millrace_api::error::ErrorCode;
+use millrace_server_service::operations::durable::{Appended, Post, Put};
+use millrace_server_service::operations::types::CreateBasin;
+
+use super::StreamRequest;
+use super::headers::{self, EXPECTED_SEQ, PRODUCER_EPOCH, PRODUCER_SEQ, RECEIVED_SEQ, set};
+use crate::http::links::origin;
+use crate::intake::BodyBudget;
+use crate::web::body::{self, Kind, Received};
+use crate::web::failure::Failure;
+use crate::web::reply;
+
+pub(super) async fn create(
+    request: &StreamRequest,
+    budget: &BodyBudget,
+    body: Body,
+) -> Result<Response, Failure> {
+    let StreamRequest {
+        call,
+        app,
+        parts,
+        basin,
+        stream,
+    } = request;
+    let Received { bytes, lease: _lease } =
+        body::receive(budget, &parts.headers, body, Kind::Durable).await?;
+    let put = Put {
+        body: bytes,
+        content_type: headers::content_type(&parts.headers)?,
+        expiry: headers::expiry(&parts.headers)?,
+        closes: headers::closes(&parts.headers)?,
+        fork: headers::fork(&parts.headers, basin, app.durable.fork_bytes)?,
+    };
+    let mut created = call.access.durable_create(basin, stream, put.clone()).await;
+    let lacks_basin = created
+        .as_ref()
+        .is_err_and(|error| error.code() == Some(ErrorCode::BasinNotFound));
+    if lacks_basin && app.durable.default_basin.as_ref() == Some(basin) {
+        // The protocol's clients know nothing of basins.
+        match call
+            .access
+            .create_basin(basin.clone(), CreateBasin::default())
+            .await
+        {
+            Err(error) if error.code() == Some(ErrorCode::PermissionDenied) => {}
+            Err(error) if error.code() != Some(ErrorCode::ResourceAlreadyExists) => return Err(error.into()),
+            _ => created = call.access.durable_create(basin, stream, put).await,
+        }
+    }
+    let (state, is_new) = created?;
+    if !is_new {
+        return Ok(headers::describe(StatusCode::OK, &state));
+    }
+    let mut response = headers::describe(StatusCode::CREATED, &state);
+    set(
+        &mut response,
+        header::LOCATION,
+        origin(parts, app.has_tls).unwrap_or_default() + parts.uri.path(),
+    );
+    Ok(response)
+}
+
+pub(super) async fn append(
+    request: &StreamRequest,
+    budget: &BodyBudget,
+    body: Body,
+) -> Result<Response, Failure> {
+    let map = &request.parts.headers;
+    let Received { bytes, lease: _lease } = body::receive(budget, map, body, Kind::Durable).await?;
+    let has_body = !bytes.is_empty();
+    let post = Post {
+        body: bytes,
+        content_type: if has_body {
+            headers::content_type(map)?
+        } else {
+            None
+        },
+        closes: headers::closes(map)?,
+        conditions: headers::conditions(map)?,
+    };
+    let producer = post.conditions.producer;
+    let Appended { state, declined } = request
+        .call
+        .access
+        .durable_append(&request.basin, &request.stream, post)
+        .await?;
+    let refusal = |reason: Reason, status: StatusCode| {
+        Failure::new(ErrorCode::Invalid, reason.to_string())
+            .with_status(status)
+            .into_response()
+    };
+    let mut response = match declined {
+        None if has_body && producer.is_some() => reply::empty(StatusCode::OK),
+        None | Some(Reason::Duplicate(_)) => reply::empty(StatusCode::NO_CONTENT),
+        Some(Reason::Closed) if !has_body && producer.is_none() => reply::empty(StatusCode::NO_CONTENT),
+        Some(reason @ Reason::StaleEpoch(_)) => refusal(reason, StatusCode::FORBIDDEN),
+        Some(reason @ Reason::EpochNotAtZero) => refusal(reason, StatusCode::BAD_REQUEST),
+        Some(reason) => refusal(reason, StatusCode::CONFLICT),
+    };
+    headers::set_position(&mut response, state.offset(state.end), state.is_closed);
+    if let Some(producer) = producer {
+        set_producer_headers(&mut response, producer, declined);
+    }
+    Ok(response)
+}
+
+fn set_producer_headers(
+    response: &mut Response,
+    Producer { epoch, seq, .. }: Producer,
+    declined: Option<Reason>,
+) {
+    let headers = match declined {
+        None => [(PRODUCER_EPOCH, epoch), (PRODUCER_SEQ, seq)],
+        Some(Reason::Duplicate(highest)) => [(PRODUCER_EPOCH, epoch), (PRODUCER_SEQ, highest)],
+        Some(Reason::StaleEpoch(current)) => return set(response, PRODUCER_EPOCH, current),
+        Some(Reason::EpochNotAtZero) => return,
+        Some(Reason::Gap(expected)) => [(EXPECTED_SEQ, expected), (RECEIVED_SEQ, seq)],
+        // Equal numbers make the npm client give up. After any other 409 it retries without a pause.
+        Some(_) => [(EXPECTED_SEQ, seq), (RECEIVED_SEQ, seq)],
+    };
+    for (name, number) in headers {
+        set(response, name, number);
+    }
+}

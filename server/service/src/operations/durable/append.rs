@@ -1,0 +1,280 @@
+//! Appends. The protocol's clients cope badly with errors: a producer stops for good after one 429 or 5xx, and other
+//! writers retry blindly. So the frontend waits and resends for them wherever that cannot store a record twice.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use millrace_api::batch::AppendBatch;
+use millrace_api::durable::{Conditions, ContentType, Reason, parse_body};
+use millrace_api::error::ErrorCode;
+use millrace_api::id::StreamId;
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::limits::Limited;
+use millrace_server_base::rpc::messages::MESSAGE_MAX;
+use millrace_server_base::traces::Span;
+use millrace_server_channel::message::{Refusal, SessionGate, Source};
+use millrace_server_channel::writers::WriterInput;
+use tokio::time::{Instant, sleep};
+
+use super::{DurableError, StreamState};
+use crate::operations::owner::Asking;
+use crate::operations::streams::stream_not_found;
+use crate::operations::{Frontend, Lookup, refusal_error};
+
+/// How long an append is delayed by rate limits, and how long it is resent. Node's `fetch` gives up after five minutes.
+const PATIENCE: Duration = Duration::from_secs(120);
+const RESEND_PAUSE: Duration = Duration::from_millis(100);
+/// What fits a message between nodes. It also holds on a single node, so that no client depends on more.
+const INPUT_BYTES_MAX: usize = MESSAGE_MAX - 4096;
+
+pub struct Post {
+    pub body: Bytes,
+    pub content_type: Option<ContentType>,
+    pub closes: bool,
+    pub conditions: Conditions,
+}
+
+pub struct Appended {
+    /// Right after the append.
+    pub state: StreamState,
+    /// Set if this request stored nothing.
+    pub declined: Option<Reason>,
+}
+
+/// The stream that an append may go to.
+#[derive(Clone, Copy)]
+pub(super) enum Target<'a> {
+    Any,
+    OfType(&'a ContentType),
+    Only(StreamId),
+}
+
+impl Frontend {
+    pub(crate) async fn durable_append(
+        &self,
+        lookup: Lookup<'_>,
+        post: Post,
+        limited: Option<&Limited>,
+    ) -> Result<Appended, DurableError> {
+        let bad = |why: &str| DurableError::BadRequest(why.into());
+        let Post {
+            body,
+            content_type,
+            closes,
+            conditions,
+        } = post;
+        let has_body = !body.is_empty();
+        let content_type = content_type.filter(|_| has_body);
+        let batch = match &content_type {
+            None if has_body => return Err(bad("a request with a body needs a Content-Type")),
+            None if !closes => return Err(bad("the request has no body, and no Stream-Closed: true")),
+            None => parse_body(&body, &ContentType::default(), closes, conditions),
+            Some(content_type) => parse_body(&body, content_type, closes, conditions),
+        };
+        drop(body);
+        let target = content_type.as_ref().map_or(Target::Any, Target::OfType);
+        let invalid = match batch {
+            Ok(Some(batch)) if !has_body || !batch.has_only_commands() => {
+                return self.send_durable(lookup, target, batch, limited).await;
+            }
+            Ok(_) => bad("an empty JSON array has no message to append"),
+            Err(invalid) => invalid.into(),
+        };
+        self.refuse_by_state(lookup, target).await?.ok_or(invalid)
+    }
+
+    /// What outranks an invalid body, in this order: the stream is missing, is closed, or has another type.
+    async fn refuse_by_state(
+        &self,
+        lookup: Lookup<'_>,
+        target: Target<'_>,
+    ) -> Result<Option<Appended>, DurableError> {
+        // Boxed, since it is rare.
+        let state = Box::pin(self.inspect(lookup)).await?.finished()?;
+        if state.is_closed {
+            return Ok(Some(Appended {
+                state,
+                declined: Some(Reason::Closed),
+            }));
+        }
+        let actual = &state.settings().content_type;
+        match target {
+            Target::OfType(sent) if !sent.matches(actual) => Err(DurableError::Conflict(format!(
+                "Content-Type is {sent}, but the stream's type is {actual}"
+            ))),
+            _ => Ok(None),
+        }
+    }
+
+    /// Appends a batch within the caller's limits.
+    pub(super) async fn send_durable(
+        &self,
+        lookup: Lookup<'_>,
+        target: Target<'_>,
+        batch: AppendBatch,
+        limited: Option<&Limited>,
+    ) -> Result<Appended, DurableError> {
+        let ctx = lookup.ctx;
+        let has_producer = batch.conditions().is_some_and(|it| it.producer.is_some());
+        let charge = match limited {
+            // A fork has no client that could retry one of its appends.
+            Some(limited) if has_producer || ctx.import.is_some() => Some(tokio::select! {
+                charge = limited.append_within(&batch, PATIENCE) => charge?.sent(),
+                () = self.drained() => return Err(ServiceError::draining().into()),
+            }),
+            Some(limited) => Some(limited.append(&batch)?.sent()),
+            None => None,
+        };
+        let mut delivery = Delivery {
+            frontend: self,
+            lookup: lookup.needing_key(!batch.has_only_commands()),
+            span: self.trace("append", ctx.trace_parent, (lookup.basin, lookup.stream)),
+            received: Instant::now(),
+            target,
+            batch,
+            has_producer,
+            writer: None,
+            is_in_doubt: false,
+        };
+        let result = delivery.run().await;
+        if result.as_ref().is_ok_and(|it| it.declined.is_none()) {
+            ctx.exchange.appended(delivery.batch.metered_bytes());
+        } else if let Some(charge) = charge.filter(|_| !delivery.is_in_doubt) {
+            charge.rejected();
+        }
+        if let Some(span) = delivery.span {
+            span.answered(match &result {
+                Err(DurableError::Service(error)) => Some(error),
+                _ => None,
+            });
+        }
+        result
+    }
+}
+
+/// One append, over all its attempts.
+struct Delivery<'a> {
+    frontend: &'a Frontend,
+    lookup: Lookup<'a>,
+    span: Option<Box<Span>>,
+    received: Instant,
+    target: Target<'a>,
+    batch: AppendBatch,
+    has_producer: bool,
+    /// Set only while the append is in doubt.
+    writer: Option<WriterInput>,
+    /// An attempt may have been stored.
+    is_in_doubt: bool,
+}
+
+impl Delivery<'_> {
+    async fn run(&mut self) -> Result<Appended, DurableError> {
+        let mut asking = self.frontend.asking(self.lookup);
+        loop {
+            let error = match self.attempt(&mut asking).await {
+                Ok(Some(appended)) => return Ok(appended),
+                Ok(None) => continue,
+                Err(error) if error.is_missing() => return Err(error),
+                Err(DurableError::Service(error)) => error,
+                Err(error) => return Err(error),
+            };
+            let is_temporary = error.code().is_some_and(ErrorCode::retryable) && !error.is_importing();
+            let may_resend = self.has_producer || self.writer.is_some();
+            if is_temporary && may_resend && !self.frontend.draining() && self.received.elapsed() < PATIENCE {
+                sleep(RESEND_PAUSE).await;
+                asking = self.frontend.asking(self.lookup);
+            } else if self.is_in_doubt
+                && !error.may_have_happened()
+                && !matches!(error, ServiceError::SeqNumMismatch { .. })
+            {
+                let why = format!("the append may or may not be stored: {error}");
+                return Err(ServiceError::new(ErrorCode::Other, why).into());
+            } else {
+                return Err(error.into());
+            }
+        }
+    }
+
+    /// `None` if the next attempt can be made at once.
+    async fn attempt(&mut self, asking: &mut Asking<'_>) -> Result<Option<Appended>, DurableError> {
+        let (frontend, lookup) = (self.frontend, self.lookup);
+        let resolved = asking.owner().await?;
+        let stream = resolved.stream;
+        match self.target {
+            Target::Only(meant) if meant != stream => return Err(stream_not_found(lookup.stream).into()),
+            Target::OfType(sent) if !sent.matches(&resolved.record.durable_settings().content_type) => {
+                return frontend.refuse_by_state(lookup, self.target).await;
+            }
+            _ => {}
+        }
+        let mut writer = self.writer;
+        if frontend.in_cluster && !self.has_producer && writer.is_none() {
+            writer = frontend.idle_writers.take(stream);
+            if writer.is_none() {
+                let (_, new) = Box::pin(frontend.new_writer(lookup)).await?;
+                if new.stream != stream {
+                    return Ok(None);
+                }
+                writer = Some(WriterInput {
+                    writer: new.id,
+                    opened_at: new.opened_at,
+                    number: 1,
+                    acked_through: 0,
+                });
+            }
+        }
+        lookup
+            .ctx
+            .exchange
+            .appending(frontend.class_of(&resolved), self.received);
+        let batch = frontend.encrypted(self.batch.clone(), &resolved, lookup)?;
+        if batch.input().len() > INPUT_BYTES_MAX {
+            return Err(DurableError::TooLarge(format!(
+                "once encrypted, the messages exceed the limit of {INPUT_BYTES_MAX} bytes; send fewer in one request"
+            )));
+        }
+        let source = writer.map_or(Source::Unary, |input| {
+            Source::Writer(SessionGate::default(), input)
+        });
+        let answer = frontend
+            .send_once(lookup, &resolved, self.span.as_deref(), batch, source)
+            .await;
+        let answer = answer.and_then(|answer| match answer {
+            Err(refused) if refused.may_have_happened() => Err(refusal_error(refused)),
+            answer => Ok(answer),
+        });
+        if answer.as_ref().is_err_and(ServiceError::may_have_happened) {
+            (self.is_in_doubt, self.target, self.writer) = (true, Target::Only(stream), writer);
+        }
+        let answer = answer?;
+        if let Some(mut next) = writer.filter(|_| !self.is_in_doubt) {
+            if answer.is_ok() {
+                (next.acked_through, next.number) = (next.number, next.number + 1);
+            }
+            frontend.idle_writers.put(stream, next);
+        }
+        let closes = self.batch.closes();
+        let (end, is_closed, declined) = match answer {
+            Ok(ack) => (ack.end.seq_num - u64::from(closes), closes, None),
+            Err(Refusal::Declined(it)) if it.reason == Reason::AwaitsEarlier => {
+                return Err(ServiceError::new(ErrorCode::HotServer, it.reason.to_string()).into());
+            }
+            Err(Refusal::Declined(it)) => (it.end, it.is_closed, Some(it.reason)),
+            Err(Refusal::WriterUnknown) if !self.is_in_doubt => {
+                frontend.idle_writers.clear(stream);
+                asking.refused(Refusal::NotHere { applied: 0 }).await?;
+                return Ok(None);
+            }
+            Err(refused) => {
+                asking.refused(refused).await?;
+                return Ok(None);
+            }
+        };
+        let state = StreamState {
+            record: resolved.record,
+            end,
+            is_closed,
+        };
+        Ok(Some(Appended { state, declined }))
+    }
+}

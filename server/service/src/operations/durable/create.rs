@@ -1,0 +1,287 @@
+//! Creation. A stream that is created with records is whole or absent: it counts as missing until they are stored.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use millrace_api::batch::AppendBatch;
+use millrace_api::config::{Cipher, RetentionPolicy, StreamConfig};
+use millrace_api::durable::{Conditions, ContentType, Expiry, Tags, parse_body};
+use millrace_api::error::ErrorCode;
+use millrace_api::id::StreamId;
+use millrace_raft::command::{CreateDurableStream, CreateMode, CreateStream, Outcome};
+use millrace_raft::query::{DurableSettings, StreamRecord};
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::limits::{Limited, LimitedSession};
+use tokio::time::{Instant, sleep};
+
+use super::append::Target;
+use super::{DELETED_WITH_FORKS, DurableError, Fork, StreamState};
+use crate::audit::Subject;
+use crate::operations::expiry::Use;
+use crate::operations::owner::OWNER_TIMEOUT;
+use crate::operations::quotas::StreamLimit;
+use crate::operations::{Frontend, Lookup};
+
+/// Time for another request to finish its creation, before a different one replaces it.
+const REPLACE_AFTER: Duration = Duration::from_secs(1);
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+
+#[derive(Clone)]
+pub struct Put {
+    pub body: Bytes,
+    /// A fork inherits these two unless they are set.
+    pub content_type: Option<ContentType>,
+    pub expiry: Option<Expiry>,
+    pub closes: bool,
+    pub fork: Option<Fork>,
+}
+
+impl Put {
+    /// The first setting in which an existing stream differs from the request.
+    fn difference(&self, settings: &DurableSettings) -> Option<&'static str> {
+        let is_fork = self.fork.is_some();
+        let content_type = self
+            .content_type
+            .clone()
+            .or_else(|| (!is_fork).then(ContentType::default));
+        if self.fork.as_ref().map(Fork::request) != settings.fork {
+            Some("fork source or offset")
+        } else if content_type.is_some_and(|it| !it.matches(&settings.content_type)) {
+            Some("Content-Type")
+        } else if self.expiry != settings.expiry && (self.expiry.is_some() || !is_fork) {
+            Some("Stream-TTL or Stream-Expires-At")
+        } else {
+            None
+        }
+    }
+}
+
+/// One request to create a stream.
+pub(crate) struct Creation<'a> {
+    pub frontend: &'a Arc<Frontend>,
+    pub lookup: Lookup<'a>,
+    pub put: Put,
+    pub limited: Option<Limited>,
+    pub source_limits: Option<LimitedSession>,
+}
+
+/// What holds the name.
+enum Holder {
+    /// Nothing, or a deleted stream whose owner knows that.
+    Nothing,
+    Stream(StreamState),
+    /// An unfinished fork, or something that changed while it was looked at.
+    Changing,
+}
+
+impl Creation<'_> {
+    /// Returns the stream, and whether this request created it.
+    pub async fn run(mut self) -> Result<(StreamState, bool), DurableError> {
+        let (began, mut pause) = (Instant::now(), PAUSE_MIN);
+        let mut source = None;
+        while began.elapsed() < OWNER_TIMEOUT {
+            let created = match self.holder().await? {
+                Holder::Stream(state) if !state.is_unfinished() => return self.compare(state),
+                Holder::Stream(StreamState { record, .. }) => {
+                    if self.put.difference(&record.durable_settings()).is_none()
+                        && let Some(batch) = self.first_append()?
+                    {
+                        self.finish(record.id, batch).await?
+                    } else if began.elapsed() >= REPLACE_AFTER {
+                        // The owner deactivates it if it is still empty.
+                        self.frontend.refresh(&record).await?;
+                        self.create(Some(record.id), &mut source).await?
+                    } else {
+                        None
+                    }
+                }
+                Holder::Nothing => self.create(None, &mut source).await?,
+                Holder::Changing => None,
+            };
+            if let Some(state) = created {
+                return Ok((state, true));
+            }
+            sleep(pause).await;
+            pause = (2 * pause).min(PAUSE_MAX);
+        }
+        let why = "another request is still creating or deleting a stream with this name; retry";
+        Err(ServiceError::new(ErrorCode::Unavailable, why).into())
+    }
+
+    async fn holder(&self) -> Result<Holder, DurableError> {
+        let frontend = self.frontend;
+        frontend.admit()?;
+        frontend.linearize().await?;
+        self.lookup.ctx.caller.check()?;
+        let Some(found) = frontend.look_up(self.lookup.basin, self.lookup.stream)? else {
+            return Ok(Holder::Nothing);
+        };
+        if found.deletion.is_some() {
+            frontend.refresh(&found).await?;
+            return match found.forks {
+                0 => Ok(Holder::Nothing),
+                _ => Err(DurableError::Conflict(DELETED_WITH_FORKS.into())),
+            };
+        }
+        let holder = if found.is_forking() {
+            let checked = frontend.check_deadline(found, Use::Inspection).await;
+            checked.map(|_| Holder::Changing).map_err(DurableError::from)
+        } else {
+            frontend.inspect(self.lookup).await.map(Holder::Stream)
+        };
+        holder.or_else(|error| {
+            if error.is_missing() {
+                Ok(Holder::Changing)
+            } else {
+                Err(error)
+            }
+        })
+    }
+
+    fn compare(&self, state: StreamState) -> Result<(StreamState, bool), DurableError> {
+        let closedness = (state.is_closed != self.put.closes).then_some("Stream-Closed");
+        match self.put.difference(&state.settings()).or(closedness) {
+            Some(what) => Err(DurableError::Conflict(format!(
+                "the stream already exists with a different {what}"
+            ))),
+            None => Ok((state, false)),
+        }
+    }
+
+    /// `None` if another stream has the name.
+    async fn create(
+        &mut self,
+        replaces: Option<StreamId>,
+        source: &mut Option<super::Reader>,
+    ) -> Result<Option<StreamState>, DurableError> {
+        if let Some(fork) = self.put.fork.clone() {
+            let source = match source {
+                Some(source) => source,
+                None => source.insert(self.open_source(&fork).await?),
+            };
+            return Box::pin(self.fork(&fork, source, replaces)).await;
+        }
+        let batch = self.first_append()?;
+        let mut command = self.command(replaces).await?;
+        command.settings.has_first_append = batch.is_some();
+        if batch.as_ref().is_some_and(|batch| !batch.has_only_commands()) {
+            self.check_key(None)?;
+        }
+        match (self.propose(command).await?, batch) {
+            (None, _) => Ok(None),
+            (Some(record), Some(batch)) => self.finish(record.id, batch).await,
+            (Some(record), None) => Ok(Some(StreamState {
+                record: Arc::new(record),
+                end: 0,
+                is_closed: false,
+            })),
+        }
+    }
+
+    fn first_append(&self) -> Result<Option<AppendBatch>, DurableError> {
+        let conditions = Conditions {
+            is_first: true,
+            ..Conditions::default()
+        };
+        let content_type = self.put.content_type.clone().unwrap_or_default();
+        Ok(parse_body(
+            &self.put.body,
+            &content_type,
+            self.put.closes,
+            conditions,
+        )?)
+    }
+
+    /// `None` if another request has finished or replaced the stream.
+    async fn finish(
+        &self,
+        stream: StreamId,
+        batch: AppendBatch,
+    ) -> Result<Option<StreamState>, DurableError> {
+        match self
+            .frontend
+            .send_durable(self.lookup, Target::Only(stream), batch, self.limited.as_ref())
+            .await
+        {
+            Ok(appended) => Ok(Some(appended.state)),
+            Err(DurableError::Service(ServiceError::SeqNumMismatch { .. })) => Ok(None),
+            Err(error) if error.is_missing() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Refuses a request that could not append to the new stream, before that exists.
+    pub(super) fn check_key(&self, inherited: Option<Cipher>) -> Result<(), ServiceError> {
+        let of_basin = self.frontend.basin(self.lookup.basin)?.config.stream_cipher;
+        self.lookup.ctx.key.check(inherited.or(of_basin))
+    }
+
+    /// The command for an empty stream.
+    pub(super) async fn command(
+        &self,
+        replaces: Option<StreamId>,
+    ) -> Result<CreateDurableStream, ServiceError> {
+        let (frontend, Lookup { basin, stream, .. }) = (self.frontend, self.lookup);
+        frontend.require_room_for(basin, stream)?;
+        let limit = match frontend.limits.streams_max(basin) {
+            Some(most) => frontend.stream_limit(basin, stream, most).await?,
+            None => StreamLimit::None,
+        };
+        let defaults = frontend.basin(basin)?.config.default_stream_config;
+        let config = StreamConfig {
+            retention: defaults.retention.or(Some(RetentionPolicy::Infinite)),
+            delete_on_empty_min_age_secs: Some(0),
+            ..StreamConfig::default()
+        };
+        let now_ms = frontend.clock.later_ms();
+        let id = StreamId::new(now_ms, frontend.env.random_u128());
+        Ok(CreateDurableStream {
+            channel: frontend.first_channel(config.resolve(&defaults).storage_class, id),
+            create: CreateStream {
+                basin: basin.clone(),
+                name: stream.clone(),
+                id,
+                config,
+                class_name: None,
+                mode: CreateMode::CreateOnly { request_key: None },
+                now_ms,
+            },
+            settings: DurableSettings {
+                content_type: self.put.content_type.clone().unwrap_or_default(),
+                expiry: self.put.expiry,
+                tags: Tags::of(id),
+                fork: None,
+                has_first_append: false,
+            },
+            most: match limit {
+                StreamLimit::Group(most) => Some(most),
+                // Nodes count by themselves only below the version that has this protocol.
+                StreamLimit::None | StreamLimit::Node(_) => None,
+            },
+            replaces,
+            start: 0,
+            cipher: None,
+        })
+    }
+
+    /// `None` if another stream has the name.
+    pub(super) async fn propose(
+        &self,
+        command: CreateDurableStream,
+    ) -> Result<Option<StreamRecord>, ServiceError> {
+        let Lookup {
+            ctx, basin, stream, ..
+        } = self.lookup;
+        let subject = Subject::stream(basin, stream);
+        let reply = self
+            .frontend
+            .propose(ctx, command, |reply| subject.provisioned(reply.outcome))
+            .await;
+        if reply.as_ref().is_ok_and(|reply| reply.outcome == Outcome::Noop) {
+            return Ok(None);
+        }
+        Ok(Some(self.frontend.created(basin, stream, reply).await?.stream))
+    }
+}

@@ -1,0 +1,206 @@
+//! Reads: a session that yields pages without gaps. Where S2's readers would skip trimmed records, it fails.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use millrace_api::durable::Offset;
+use millrace_api::error::ErrorCode;
+use millrace_api::position::{SeqNum, Timestamp};
+use millrace_api::proto::{ReadBatch, SequencedRecord};
+use millrace_api::read::{ReadLimits, ReadRequest, ReadStart};
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::limits::LimitedSession;
+use prost::Message;
+use sha2::{Digest, Sha256};
+
+use super::{DurableError, StreamState};
+use crate::operations::types::ReadEvent;
+use crate::operations::{Frontend, Lookup, ReadMemory, ReadSession, read_error};
+
+pub(super) const TRIMMED: DurableError = DurableError::Gone("the records at this offset have been trimmed");
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Start {
+    /// The first record that is not trimmed.
+    First,
+    Now,
+    At(Offset),
+}
+
+pub struct Reader {
+    /// When the read began.
+    pub state: StreamState,
+    pub start: SeqNum,
+    next: SeqNum,
+    /// Where a read that is not live ends.
+    stop: Option<SeqNum>,
+    tail_timestamp: Timestamp,
+    cell: Option<u128>,
+    session: Box<ReadSession>,
+}
+
+pub struct Page {
+    /// Including fences and trims.
+    pub(super) records: Vec<SequencedRecord>,
+    pub next: SeqNum,
+    pub is_up_to_date: bool,
+    /// Nothing will ever follow.
+    pub is_closed: bool,
+    /// Of its last record.
+    timestamp: Timestamp,
+}
+
+impl Page {
+    pub fn bodies(&self) -> impl Iterator<Item = &Bytes> {
+        self.records
+            .iter()
+            .filter(|record| is_data(record))
+            .map(|record| &record.body)
+    }
+}
+
+pub(super) fn is_data(record: &SequencedRecord) -> bool {
+    record
+        .headers
+        .first()
+        .is_none_or(|header| !header.name.is_empty())
+}
+
+impl Frontend {
+    pub(crate) async fn durable_read(
+        self: &Arc<Self>,
+        lookup: Lookup<'_>,
+        start: Start,
+        live: bool,
+        limited: Option<LimitedSession>,
+    ) -> Result<Reader, DurableError> {
+        let request = ReadRequest {
+            start: ReadStart::SeqNum(match start {
+                Start::First => 0,
+                Start::Now => SeqNum::MAX,
+                Start::At(offset) => offset.seq_num,
+            }),
+            clamp: true,
+            // A session with a limit does not follow, and so does not activate a dormant stream.
+            limits: ReadLimits {
+                count: (!live).then_some(usize::MAX),
+                ..ReadLimits::default()
+            },
+            wait: None,
+        };
+        let session = Box::new(self.open_session(lookup, request).await?.within(limited));
+        let view = session.view();
+        let state = StreamState::new(session.record().clone(), view).finished()?;
+        let first = view.trim.min(state.end);
+        let start = match start {
+            Start::First => first,
+            Start::Now => state.end,
+            Start::At(offset) if !state.settings().tags.accepts(offset) => {
+                return Err(DurableError::Gone(
+                    "the offset belongs to another stream, such as a deleted one with this name",
+                ));
+            }
+            Start::At(offset) if offset.seq_num > state.end => {
+                return Err(DurableError::BadRequest(
+                    "the offset is beyond the end of the stream".into(),
+                ));
+            }
+            Start::At(offset) if offset.seq_num < first => return Err(TRIMMED),
+            Start::At(offset) => offset.seq_num,
+        };
+        let mut reader = Reader {
+            start,
+            next: start,
+            stop: None,
+            tail_timestamp: view.tail.timestamp,
+            cell: self
+                .meta
+                .state()
+                .cell_id()
+                .map_err(|error| read_error(&error.into()))?,
+            session,
+            state,
+        };
+        if !live {
+            reader.stop_at(reader.state.end);
+        }
+        Ok(reader)
+    }
+}
+
+impl Reader {
+    /// Call it before the first page.
+    pub(super) fn stop_at(&mut self, stop: SeqNum) {
+        self.stop = Some(stop);
+        self.session.limit_to(stop - self.start);
+    }
+
+    /// From now on each page has a reservation, which [`until_sent`](Self::until_sent) moves to its encoded form.
+    pub fn reserve_in(&mut self, memory: ReadMemory) {
+        self.session.reserve_in(memory);
+    }
+
+    pub fn until_sent(&mut self, mut encoded: Vec<u8>) -> Bytes {
+        encoded.shrink_to_fit();
+        let mut bytes = Bytes::from(encoded);
+        self.session.until_sent(std::slice::from_mut(&mut bytes));
+        bytes
+    }
+
+    /// The next records, or an empty page at the end and every few seconds while none come. Cancel safe.
+    pub async fn next_page(&mut self) -> Result<Page, DurableError> {
+        let mut decoded = ReadBatch::default();
+        let mut is_confirmed = true;
+        if self.stop.or(self.session.view().closed_at) != Some(self.next) {
+            match self.session.next().await.transpose()? {
+                Some(ReadEvent::Batch(batch)) => {
+                    for part in batch.parts {
+                        decoded
+                            .merge(part)
+                            .map_err(|error| ServiceError::new(ErrorCode::Storage, error.to_string()))?;
+                    }
+                }
+                Some(ReadEvent::KeepAlive { .. }) => is_confirmed = false,
+                Some(ReadEvent::Heartbeat { .. }) | None => {}
+            }
+        }
+        let (mut records, view) = (decoded.records, self.session.view());
+        let end = self.stop.unwrap_or(view.end());
+        records.retain(|record| record.seq_num < end);
+        if is_confirmed && records.first().map_or(end, |first| first.seq_num) > self.next {
+            return Err(TRIMMED);
+        }
+        self.next += records.len() as u64;
+        Ok(Page {
+            next: self.next,
+            is_up_to_date: is_confirmed && self.next >= end,
+            is_closed: view.closed_at == Some(self.next),
+            timestamp: records.last().map_or(0, |last| last.timestamp),
+            records,
+        })
+    }
+
+    /// Describes everything from the start to where the stream ended when the read began, without the records.
+    pub fn whole(&self) -> Page {
+        Page {
+            records: Vec::new(),
+            next: self.state.end,
+            is_up_to_date: true,
+            is_closed: self.state.is_closed,
+            timestamp: self.tail_timestamp,
+        }
+    }
+
+    /// Identifies a response from the start through `page`. A restore or a lossy recovery reuses sequence numbers, but in
+    /// another cell or with other timestamps.
+    pub fn etag(&self, page: &Page) -> String {
+        let flags = u64::from(page.is_up_to_date) | u64::from(page.is_closed) << 1;
+        let mut hash = Sha256::new();
+        hash.update(self.cell.unwrap_or(0).to_be_bytes());
+        hash.update(self.state.record.id.to_bytes());
+        for number in [self.start, page.next, page.timestamp, flags] {
+            hash.update(number.to_be_bytes());
+        }
+        format!("\"{:.32x}\"", hash.finalize())
+    }
+}
