@@ -359,6 +359,44 @@ bugs! {
     RecoveryDropsSpeculative => "recovery-drops-speculative",
     /// A forced recovery prefers a later owner's records to those of a tentative flush.
     RecoveryTrustsTentative => "recovery-trusts-tentative",
+    /// All frames of one append are in one chunk.
+    PostInTwoChunks => "post-in-two-chunks",
+    /// No append overtakes the one that completes a creation.
+    FirstAppendOvertaken => "first-append-overtaken",
+    /// A creation counts as abandoned only while its stream is dormant, when the metadata have the true tail.
+    UnflushedCreationRemoved => "unflushed-creation-removed",
+    /// A producer's retry is answered only when the original is durable.
+    DuplicateBeforeDurable => "duplicate-before-durable",
+    /// A cut has the stream's producers.
+    CutWithoutProducers => "cut-without-producers",
+    /// A takeover replays the changes of producers.
+    StampsNotReplayed => "stamps-not-replayed",
+    /// A flush has no producer's request whose records it lacks.
+    ProducersAhead => "producers-ahead",
+    /// A flush has every producer's request whose records it has.
+    ProducersBehind => "producers-behind",
+    /// A refused append does not change its producer.
+    RefusalAdvancesProducer => "refusal-advances-producer",
+    /// A closed stream stays closed when it moves.
+    CutWithoutClose => "cut-without-close",
+    /// A takeover replays `close`.
+    CloseNotReplayed => "close-not-replayed",
+    /// A closed stream stays closed when it becomes dormant.
+    CloseLostAtRest => "close-lost-at-rest",
+    /// A stream stays closed when its `close` record is trimmed.
+    CloseTrimmed => "close-trimmed",
+    /// A reader gets the tail and the closedness of the same moment.
+    ClosedBeforeTail => "closed-before-tail",
+    /// A use that extends a TTL is committed before it is answered.
+    RenewalUncommitted => "renewal-uncommitted",
+    /// An expired stream is reported missing only after its deletion is committed.
+    ExpiryUncommitted => "expiry-uncommitted",
+    /// A deleted stream's name is reused only when no owner can answer for that stream.
+    NameReusedEarly => "name-reused-early",
+    /// A purge leaves a name that another stream has taken.
+    PurgeTakesName => "purge-takes-name",
+    /// A fork fails if a trim overtakes its copy.
+    ForkSkipsTrimmed => "fork-skips-trimmed",
 }
 
 /// Whether the rule is broken in this process. Never, without the feature `bugs`.

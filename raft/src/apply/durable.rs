@@ -1,5 +1,6 @@
 //! Creation, forks and expiry in the Durable Streams protocol.
 
+use millrace_api::bug::{Bug, planted};
 use millrace_api::config::StreamConfig;
 use millrace_api::id::StreamId;
 
@@ -24,7 +25,10 @@ pub fn create(txn: &mut Txn<'_>, c: &CreateDurableStream, index: u64) -> Outcome
         if c.replaces == Some(found.id) && found.deletion.is_none() && found.is_unfinished() {
             found = stream::mark(txn, found, now_ms, index)?;
         }
-        if found.deletion.is_none() || found.forks > 0 || purge::answering(txn, &found)?.is_some() {
+        if found.deletion.is_none()
+            || found.forks > 0
+            || (purge::answering(txn, &found)?.is_some() && !planted(Bug::NameReusedEarly))
+        {
             return answer(Did::Noop, found);
         }
         txn.write::<ReplacedStreams>(&(basin.id, found.id), &());

@@ -180,7 +180,7 @@ fn must_continue(stream: &StreamRecord, flushed: &FlushedStream) -> Outcome<()> 
             .producers
             .iter()
             .flat_map(|it| &it.entries)
-            .all(|it| it.end <= tail.seq_num);
+            .all(|it| it.end <= tail.seq_num || planted(Bug::ProducersAhead));
     if fits {
         Ok(())
     } else {

@@ -90,6 +90,9 @@ pub(super) fn close(
     let row = must_be_owner(txn, c)?;
     must_be_flushed(c, stream)?;
     stream.fencing = std::mem::take(&mut stream.fencing).merge(c.fencing.clone());
+    if planted(Bug::CloseLostAtRest) {
+        stream.fencing.closed_at = None;
+    }
     stream.trim = stream.trim.max(c.trim);
     stream.forgotten = stream.forgotten.max(c.forgotten);
     stream.open = None;

@@ -1,5 +1,6 @@
 //! Deletion of marked streams and basins, in bounded steps.
 
+use millrace_api::bug::{Bug, planted};
 use millrace_api::id::Epoch;
 
 use super::Outcome;
@@ -133,6 +134,9 @@ pub fn stream(txn: &mut Txn<'_>, c: &PurgeStream) -> Outcome<Response> {
         {
             txn.remove::<StreamNames>(&name);
         } else {
+            if planted(Bug::PurgeTakesName) {
+                txn.remove::<StreamNames>(&name);
+            }
             txn.remove::<ReplacedStreams>(&(stream.basin, stream.id));
         }
     }

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use millrace_api::bug::{Bug, planted};
 use millrace_api::durable::{ContentType, Expiry, Tags};
 use millrace_api::name::StreamName;
 use millrace_api::position::SeqNum;
@@ -92,6 +93,10 @@ impl StreamRecord {
         let abandoned = self
             .is_unfinished()
             .then(|| self.created_at_ms.saturating_add(ABANDONED_AFTER_MS));
+        if planted(Bug::UnflushedCreationRemoved) && self.has_first_append() && self.tail.seq_num == 0 {
+            // Sooner than usual, because few flushes are that late.
+            return Some(self.created_at_ms + 500);
+        }
         self.deadline_ms.into_iter().chain(abandoned).min()
     }
 }

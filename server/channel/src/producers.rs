@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use millrace_api::bug::{Bug, planted};
 use millrace_api::durable::{Conditions, Producer, Reason};
 use millrace_api::position::SeqNum;
 use millrace_raft::query::{PRODUCERS_MAX, ProducerEntry, Producers};
@@ -126,6 +127,6 @@ impl ProducerState {
 
     /// For a flush of all durable records.
     pub fn take_unflushed(&mut self) -> Option<Box<Producers>> {
-        self.unflushed.take()
+        self.unflushed.take().filter(|_| !planted(Bug::ProducersBehind))
     }
 }

@@ -547,6 +547,7 @@ impl Fold {
             match command {
                 StoredCommand::Fence(_) if planted(Bug::TokenForgotten) => {}
                 StoredCommand::Trim(_) if planted(Bug::TrimForgotten) => {}
+                StoredCommand::Close if planted(Bug::CloseNotReplayed) => {}
                 _ => folded
                     .start
                     .fencing
@@ -577,7 +578,9 @@ impl Fold {
 
     fn apply_stamps(&mut self, stamps: Vec<(StreamId, Producers)>) {
         for (stream, stamp) in stamps {
-            if let Some(folded) = self.streams.get_mut(&stream) {
+            if let Some(folded) = self.streams.get_mut(&stream)
+                && !planted(Bug::StampsNotReplayed)
+            {
                 folded.start.producers.get_or_insert_default().durable(&stamp);
             }
         }

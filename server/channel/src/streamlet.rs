@@ -173,7 +173,16 @@ impl Streamlet {
         }
     }
 
-    fn with(start: StreamletStart, trims: Trims, index: SlotIndex, writers: Writers, now: Instant) -> Self {
+    fn with(
+        mut start: StreamletStart,
+        trims: Trims,
+        index: SlotIndex,
+        writers: Writers,
+        now: Instant,
+    ) -> Self {
+        if planted(Bug::CloseTrimmed) {
+            start.fencing.closed_at.take_if(|at| *at < start.trim);
+        }
         Self {
             id: start.id,
             basin: start.basin,
@@ -228,7 +237,11 @@ impl Streamlet {
             tail: self.durable,
             trim: self.trims.seen_by(begun, now, grace),
             trim_point: self.trims.point(),
-            closed_at: self.fencing_durable.closed_at,
+            closed_at: if planted(Bug::ClosedBeforeTail) {
+                self.fencing.closed_at.min(Some(self.durable.seq_num))
+            } else {
+                self.fencing_durable.closed_at
+            },
         }
     }
 
@@ -302,7 +315,11 @@ impl Streamlet {
             stream,
             streamlet: self.id,
             first_seq: self.flushed.seq_num,
-            producers: self.producers.as_mut().and_then(|it| it.take_unflushed()),
+            producers: if planted(Bug::ProducersAhead) {
+                self.assigned_producers()
+            } else {
+                self.producers.as_mut().and_then(|it| it.take_unflushed())
+            },
             tail: self.durable,
             fencing: self.fencing_durable.clone(),
             trim: self.trims.point(),
@@ -401,8 +418,13 @@ impl Streamlet {
         };
         Cut {
             tail: self.assigned,
-            fencing: fencing.clone(),
-            producers: self.assigned_producers(),
+            fencing: Fencing {
+                closed_at: fencing.closed_at.filter(|_| !planted(Bug::CutWithoutClose)),
+                ..fencing.clone()
+            },
+            producers: self
+                .assigned_producers()
+                .filter(|_| !planted(Bug::CutWithoutProducers)),
             trim,
             spare,
             forgotten: self.writers.end().min(self.assigned.seq_num),
@@ -467,6 +489,9 @@ impl Streamlet {
             return Ok(());
         };
         let judged = self.producers.get_or_insert_default().judge(conditions, now);
+        if judged == Err(Reason::StreamSeq) && planted(Bug::RefusalAdvancesProducer) {
+            self.producers.get_or_insert_default().sequenced(conditions, tail);
+        }
         judged.map_err(|reason| declined(reason, tail))
     }
 
@@ -479,7 +504,7 @@ impl Streamlet {
             self.judge_import(batch)?;
         }
         let is_first = batch.conditions().is_some_and(|it| it.is_first);
-        if self.awaits_first_append() && !is_first {
+        if self.awaits_first_append() && !is_first && !planted(Bug::FirstAppendOvertaken) {
             return Err(Refusal::NotFound);
         }
         let token = &self.fencing.token;

@@ -177,6 +177,25 @@ pub(super) fn place(bug: Bug) -> Setup {
         | Bug::RecoveryEpochsReused
         | Bug::RecoveryEpochsUnread
         | Bug::RecoveryFlushesUnread => ("many", Drawn("none")),
+        Bug::PostInTwoChunks
+        | Bug::FirstAppendOvertaken
+        | Bug::UnflushedCreationRemoved
+        | Bug::DuplicateBeforeDurable
+        | Bug::CutWithoutProducers
+        | Bug::StampsNotReplayed
+        | Bug::ProducersAhead
+        | Bug::ProducersBehind
+        | Bug::RefusalAdvancesProducer
+        | Bug::CutWithoutClose
+        | Bug::CloseNotReplayed
+        | Bug::CloseLostAtRest
+        | Bug::CloseTrimmed
+        | Bug::ClosedBeforeTail
+        | Bug::RenewalUncommitted
+        | Bug::ExpiryUncommitted
+        | Bug::NameReusedEarly
+        | Bug::PurgeTakesName
+        | Bug::ForkSkipsTrimmed => ("plain", Drawn("crash")),
         Bug::SealIsStale
         | Bug::SealInOneZone
         | Bug::AdoptNothing

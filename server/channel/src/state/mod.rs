@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::config::ResolvedStreamConfig;
+use millrace_api::durable::Reason;
 use millrace_api::id::{ChunkSeq, Epoch, StreamId, StreamletId};
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::read::Seek;
@@ -255,7 +256,8 @@ impl ChannelState {
                 source.end();
                 let judged_slot = streamlet
                     .last_slot()
-                    .filter(|_| !streamlet.is_durable() && !planted(Bug::RefusalBeforeDurable));
+                    .filter(|_| !streamlet.is_durable() && !planted(Bug::RefusalBeforeDurable))
+.filter(|_| !(planted(Bug::DuplicateBeforeDurable) && matches!(&refusal, Refusal::Declined(it) if matches!(it.reason, Reason::Duplicate(_)))));
                 let answer = HeldAnswer::Refusal(refusal);
                 go_on(&mut span, ACKNOWLEDGEMENT, now);
                 return self.answer_with(stream, judged_slot, Held::new(reply, answer, permit, span));
@@ -296,12 +298,13 @@ impl ChannelState {
             self.pipeline.push_alone(mark, usize::MAX, now);
             self.pipeline.hurry();
         }
-        let slot = self.pipeline.open_slot();
         let start = streamlet.assigned();
         let (earlier, frame) = self
             .buffer
             .encode(stream, streamlet, &batch, source.writer(), now_ms);
         let end = StreamPosition::new(frame.header.end_seq(), frame.header.last_timestamp);
+        let is_split = !earlier.is_empty() && planted(Bug::PostInTwoChunks);
+        let slot = ChunkSeq(self.pipeline.open_slot().0 + u64::from(is_split));
         let commanded = streamlet.sequenced(&batch, end, slot);
         let start = StreamPosition::new(
             start.seq_num,
@@ -333,12 +336,15 @@ impl ChannelState {
             .into_iter()
             .map(|frame| (frame, None))
             .chain([(frame, commanded)]);
-        let notes = frames.map(|(frame, commanded)| Note {
+        let mut notes = frames.map(|(frame, commanded)| Note {
             stream,
             frame,
             commanded,
             is_new: true,
         });
+        if is_split {
+            self.pipeline.push(notes.next(), 0, now);
+        }
         // One chunk takes all frames of an append, so that a takeover finds all or none.
         self.pipeline.push(notes, usize::MAX, now);
         if let Some(stamp) = stamp {

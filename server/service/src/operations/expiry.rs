@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use millrace_api::bug::{Bug, planted};
 use millrace_api::error::ErrorCode;
 use millrace_api::id::StreamId;
 use millrace_api::name::{BasinName, StreamName};
@@ -107,6 +108,10 @@ impl Frontend {
             let latest = latest.ok_or_else(|| stream_not_found(&seen.name))?;
             match self.deadline_step(&latest, used) {
                 None => return Ok(latest),
+                Some(Step::Renew(_)) if planted(Bug::RenewalUncommitted) => return Ok(latest),
+                Some(Step::Expire(_)) if planted(Bug::ExpiryUncommitted) => {
+                    return Err(stream_not_found(&seen.name));
+                }
                 Some(Step::Renew(command)) => {
                     return Ok(self
                         .meta

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millrace_api::batch::AppendBatch;
+use millrace_api::bug::{Bug, planted};
 use millrace_api::config::{Cipher, RetentionPolicy, StreamConfig};
 use millrace_api::durable::{Conditions, ContentType, Expiry, Tags, parse_body};
 use millrace_api::error::ErrorCode;
@@ -119,7 +120,9 @@ impl Creation<'_> {
             return Ok(Holder::Nothing);
         };
         if found.deletion.is_some() {
-            frontend.refresh(&found).await?;
+            if !planted(Bug::NameReusedEarly) {
+                frontend.refresh(&found).await?;
+            }
             return match found.forks {
                 0 => Ok(Holder::Nothing),
                 _ => Err(DurableError::Conflict(DELETED_WITH_FORKS.into())),

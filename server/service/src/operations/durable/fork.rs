@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use millrace_api::access::Operation;
 use millrace_api::batch::{AppendBatch, Form};
+use millrace_api::bug::{Bug, planted};
 use millrace_api::durable::{Conditions, Offset, parse_body};
 use millrace_api::error::ErrorCode;
 use millrace_api::id::StreamId;
@@ -218,7 +219,10 @@ impl Creation<'_> {
             encoded: Vec::new(),
         };
         while !prefix.is_complete() {
-            let page = source.next_page().await?;
+            let page = match source.next_page().await {
+                Err(DurableError::Gone(_)) if planted(Bug::ForkSkipsTrimmed) => break,
+                page => page?,
+            };
             page.records.into_iter().for_each(|record| prefix.push(record));
             fork.check_size(prefix.metered_bytes)?;
             if page.is_up_to_date && !prefix.is_complete() {
