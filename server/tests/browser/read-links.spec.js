@@ -30,7 +30,7 @@ async function follow(page, { api, nodes, url }) {
     await expect.poll(state).toMatchObject({ bodies: sent, ended: false });
   }
   await appendAndExpect();
-  return { tokenId: id, state, appendAndExpect };
+  return { basin, link: url + path, tokenId: id, state, appendAndExpect };
 }
 
 test("an EventSource continues on another node with no gap or duplicate", async ({ page, cluster }) => {
@@ -49,6 +49,19 @@ test("an EventSource outlasts a restart of every node @slow", async ({ page, clu
   await expect.poll(async () => (await state()).errors.slice(before).join()).toMatch(/hot_server|unavailable/);
   await Promise.all([starting, cluster.heal()]);
   await appendAndExpect();
+});
+
+test("an EventSource stops at the end of a closed stream", async ({ page, cluster, api }) => {
+  const { basin, link, state } = await follow(page, cluster);
+  await api.append(basin, STREAM, ["last", { headers: [["", "close"]] }]);
+  await expect.poll(state).toMatchObject({ bodies: expect.arrayContaining(["last"]), ended: true });
+
+  // A reader that gets no record has no event ID, and would repeat the same request for ever.
+  await api.append(basin, STREAM, [{ headers: [["", "trim"]], body: "\0\0\0\0\0\0\0\x08" }]);
+  for (const start of ["seq_num=0", "timestamp=0", "tail_offset=0", "seq_num=99&clamp=true"]) {
+    const request = () => fetch(`${link}&${start}`, { headers: { accept: "text/event-stream" } });
+    await expect.poll(async () => (await request()).status, start).toBe(204);
+  }
 });
 
 test("revoking the token ends an EventSource for good", async ({ page, cluster, api }) => {

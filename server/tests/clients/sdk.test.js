@@ -217,6 +217,25 @@ for (const forceTransport of ["s2s", "fetch"]) {
       });
     });
 
+    test("sessions end with a closed stream", async () => {
+      const stream = open("closed");
+      const toEnd = async (session) => (await within(10, all(session))).map(({ seqNum }) => seqNum);
+      const read = async (input) => toEnd(await stream.readSession(input));
+      await stream.append(batch(["a"]));
+      const follower = await stream.readSession(fromStart);
+      const followed = toEnd(follower);
+      await within(10, follower.caughtUp());
+      const close = AppendRecord.string({ body: "", headers: [["", "close"]] });
+      await stream.append(AppendInput.create([record("b"), close]));
+      assert.deepEqual(await followed, [0, 1, 2]);
+      assert.deepEqual(await read(fromStart), [0, 1, 2]);
+      assert.deepEqual(await read({ ...fromStart, ignoreCommandRecords: true }), [0, 1]);
+      assert.deepEqual(await read({ start: { from: { tailOffset: 0 } } }), []);
+      await assert.rejects(stream.append(batch(["c"])), refusedWith("invalid"));
+      await stream.append(AppendInput.create([AppendRecord.trim(3)]));
+      assert.deepEqual(await read(fromStart), [3]);
+    });
+
     test("a mebibyte of Cyrillic", async () => {
       const stream = open("cyrillic");
       const text = "Щ".repeat((MIB - 8) / 2);

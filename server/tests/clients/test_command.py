@@ -75,6 +75,16 @@ class CommandTest(unittest.TestCase):
         self.assertIn("s2://", self.s2("ls", self.basin))
         self.s2("delete-stream", stream)
 
+    def test_following_ends_with_a_closed_stream(self) -> None:
+        stream = f"s2://{self.basin}/s"
+        self.s2("create-basin", self.basin, "--create-stream-on-append")
+        self.s2("append", stream, "--format", "json", says='{"body": "one"}\n{"headers": [["", "close"]]}\n')
+        self.assertIn("one\n", self.s2("read", stream, "-s", "0"))
+        self.assertNotIn("one\n", self.s2("tail", stream, "-n", "0", "--follow"))
+        self.assertIn("closed", self.s2("append", stream, says="two\n", fails=True))
+        self.s2("trim", stream, "2")
+        self.assertNotIn("one\n", self.s2("read", stream, "-s", "0"))
+
     def test_tokens(self) -> None:
         name = self.basin
         self.s2("create-basin", name)

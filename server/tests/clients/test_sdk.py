@@ -4,6 +4,7 @@ import asyncio
 import os
 import unittest
 import uuid
+from collections.abc import AsyncIterable
 
 from s2_sdk import (
     S2,
@@ -13,6 +14,7 @@ from s2_sdk import (
     Endpoints,
     EnsureStatus,
     FencingTokenMismatchError,
+    ReadBatch,
     ReadLimit,
     ReadUnwrittenError,
     Record,
@@ -41,6 +43,12 @@ async def bodies(session, count: int) -> list[str]:
         while len(read) < count:
             read += [record.body.decode() for record in (await anext(session)).records]
     return read
+
+
+async def to_end(session: AsyncIterable[ReadBatch]) -> list[int]:
+    """The sequence numbers of a session that has to end by itself."""
+    async with asyncio.timeout(10):
+        return [record.seq_num async for read in session for record in read.records]
 
 
 class SdkTest(unittest.IsolatedAsyncioTestCase):
@@ -126,6 +134,27 @@ class SdkTest(unittest.IsolatedAsyncioTestCase):
             last.records.append(CommandRecord.trim(3))
             await self.stream.append(last)
             self.assertEqual(await bodies(session, 2), ["b", "c"])
+
+    async def test_sessions_end_with_a_closed_stream(self) -> None:
+        async def read(start: SeqNum | TailOffset, *, skip_commands: bool = False) -> list[int]:
+            async with self.stream.read_session(start=start, ignore_command_records=skip_commands) as session:
+                return await to_end(session)
+
+        await self.stream.append(batch("a"))
+        async with self.stream.read_session(start=SeqNum(0)) as follower:
+            self.assertEqual(await bodies(follower, 1), ["a"])
+            last = batch("b")
+            last.records.append(Record(body=b"", headers=[(b"", b"close")]))
+            await self.stream.append(last)
+            self.assertEqual(await to_end(follower), [1, 2])
+        self.assertEqual(await read(SeqNum(0)), [0, 1, 2])
+        self.assertEqual(await read(SeqNum(0), skip_commands=True), [0, 1])
+        self.assertEqual(await read(TailOffset(0)), [])
+        with self.assertRaises(S2ServerError) as late:
+            await self.stream.append(batch("c"))
+        self.assertEqual(late.exception.code, "invalid")
+        await self.stream.append(AppendInput(records=[CommandRecord.trim(3)]))
+        self.assertEqual(await read(SeqNum(0)), [3])
 
     async def test_a_mebibyte_of_cyrillic(self) -> None:
         text = "Щ" * ((MIB - 8) // 2)
