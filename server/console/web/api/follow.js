@@ -31,7 +31,7 @@ async function checkSameStream(ref, { last, createdAt }, signal) {
 }
 
 /**
- * Reads one session until it fails, advancing the cursor.
+ * Reads one session until it fails or reaches the end of a closed stream, advancing the cursor.
  * @param {StreamRef} ref
  * @param {Cursor} cursor
  * @param {AbortSignal} stop
@@ -46,7 +46,9 @@ async function session(ref, cursor, stop, deliver) {
     await checkSameStream(ref, cursor, signal);
     const headers = { ...recordHeaders(ref), accept: "text/event-stream" };
     const call = { headers, query: { seq_num: cursor.next }, signal, needs: "read" };
-    const reader = (await send(`streams/${segment(ref.stream)}/records`, call)).body?.getReader();
+    const response = await send(`streams/${segment(ref.stream)}/records`, call);
+    if (response.status === 204) return;
+    const reader = response.body?.getReader();
     const decoder = new TextDecoder();
     const parser = new EventParser();
     for (;;) {
@@ -56,6 +58,7 @@ async function session(ref, cursor, stop, deliver) {
       watchdog = watch();
       for (const { type, data } of parser.push(decoder.decode(chunk.value, { stream: true }))) {
         if (type === "error") throw errorFrom(500, data);
+        if (data === "[DONE]") return;
         if (type !== "batch" && type !== "ping") continue;
         const batch = parseBatch(data, cursor.next);
         const last = batch.records.at(-1);
@@ -70,8 +73,8 @@ async function session(ref, cursor, stop, deliver) {
 }
 
 /**
- * Delivers every record from the cursor on exactly once, reconnecting as needed. Resolves when the signal aborts, and
- * rejects on a permanent error.
+ * Delivers every record from the cursor on exactly once, reconnecting as needed. Resolves when the signal aborts or
+ * at the end of a closed stream, and rejects on a permanent error.
  * @param {StreamRef} ref
  * @param {Cursor} cursor
  * @param {AbortSignal} signal
@@ -81,7 +84,7 @@ export async function follow(ref, cursor, signal, on) {
   let failures = 0;
   while (!signal.aborted) {
     try {
-      await session(ref, cursor, signal, (batch) => {
+      return await session(ref, cursor, signal, (batch) => {
         failures = 0;
         on.batch(batch);
       });

@@ -32,11 +32,16 @@ export function shortText(base64, limit) {
   return h("bdi", {}, text ?? h("span", { class: "invisible" }, toHex(bytes)), more);
 }
 
+/** The name of a command record, and null for any other. @param {StreamRecord["headers"]} headers */
+export function commandName(headers) {
+  const [header] = headers;
+  return headers.length === 1 && header?.[0] === "" ? atob(header[1]) : null;
+}
+
 /** Describes a command record, and returns null for any other. @param {StreamRecord} record @returns {Child} */
 export function commandPreview({ headers, body }) {
-  const [header] = headers;
-  if (headers.length !== 1 || header?.[0] !== "") return null;
-  const name = atob(header[1]);
+  const name = commandName(headers);
+  if (name === "close") return [badge("close", "info"), "End of the stream"];
   if (name === "fence")
     return [
       badge("fence", "info"),

@@ -56,7 +56,7 @@ export function followControl(toggle) {
       if (remark.textContent !== note) fill(remark, note);
       if (status.textContent === state) return;
       fill(status, state && badge([h("span", { class: "dot" }), state], TONES[state]));
-      const label = { "": "Follow", Stopped: "Follow", Paused: "Resume" }[state] ?? "Pause";
+      const label = { "": "Follow", Stopped: "Follow", Closed: "Follow", Paused: "Resume" }[state] ?? "Pause";
       if (action.textContent !== label) fill(action, icon(label === "Pause" ? "pause" : "play"), label);
     },
   };

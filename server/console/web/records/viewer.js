@@ -11,6 +11,7 @@ import { empty, facts, muted } from "../ui/blocks.js";
 import { button, enable, segmented } from "../ui/controls.js";
 import { fill, h } from "../ui/dom.js";
 import { failure } from "../ui/notice.js";
+import { commandName } from "./content.js";
 import { followControl, positionForm } from "./controls.js";
 import { keyBar } from "./key.js";
 import { RecordList } from "./list.js";
@@ -120,6 +121,7 @@ export class RecordViewer {
       this.#list.show(records, !query.has("seq") && !query.has("time"));
       this.#updatePager();
       if (query.get("follow") === "1") void this.#follow();
+      else if (records.some(({ headers }) => commandName(headers) === "close")) this.#showClosed();
     } catch (error) {
       if (signal.aborted) return;
       fill(this.#list.placeholder);
@@ -213,11 +215,20 @@ export class RecordViewer {
         this.#list.extend(fresh);
         this.#updatePager();
       });
+      if (signal.aborted) return;
+      this.#mode = "page";
+      this.#showClosed();
+      this.#list.complete();
+      this.#updatePager();
     } catch (error) {
       this.#live.show("Stopped");
       this.#list.complete();
       this.#fail(error);
     }
+  }
+
+  #showClosed() {
+    this.#live.show("Closed", "This stream has ended.");
   }
 
   #pause() {

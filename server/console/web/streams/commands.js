@@ -9,7 +9,7 @@ import { field, input } from "../ui/controls.js";
 import { formDialog } from "../ui/dialog.js";
 import { h } from "../ui/dom.js";
 
-/** @param {StreamRef} ref @param {"trim" | "fence"} name @param {Uint8Array | string} body */
+/** @param {StreamRef} ref @param {"trim" | "fence" | "close"} name @param {Uint8Array | string} body */
 async function command(ref, name, body) {
   const config = await streamConfig(ref).catch(nullIfDenied);
   // Where a timestamp is required, 0 is raised to the last one and so leaves the writers' clock alone.
@@ -17,7 +17,7 @@ async function command(ref, name, body) {
   return append(
     ref,
     { records: [{ headers: [["", toBase64(name)]], body: toBase64(body), timestamp }] },
-    `append, ${name}`,
+    `append, ${name === "close" ? "fence" : name}`,
   );
 }
 
@@ -61,5 +61,25 @@ export function fenceDialog(ref, done) {
       " with any other fencing token will fail. Appends without one still succeed.",
     ),
     field("New fencing token", fence, "Up to 36 bytes. Leave it empty to clear the token."),
+  );
+}
+
+/** @param {StreamRef} ref @param {(message: string) => void} done */
+export function closeDialog(ref, done) {
+  formDialog(
+    "Close this stream?",
+    {
+      action: "Close stream",
+      danger: true,
+      submit: () => command(ref, "close", ""),
+      done: () => done("Stream closed."),
+    },
+    h(
+      "p",
+      {},
+      "Appends to ",
+      named(ref.stream),
+      " will fail, and its readers will stop at the end. It cannot be reopened.",
+    ),
   );
 }

@@ -13,7 +13,7 @@ import { h } from "../ui/dom.js";
 import { toast } from "../ui/toast.js";
 import { streamUsage } from "../usage/pages.js";
 import { appendDialog } from "./append.js";
-import { fenceDialog, trimDialog } from "./commands.js";
+import { closeDialog, fenceDialog, trimDialog } from "./commands.js";
 import { readLinkDialog } from "./read-link.js";
 
 /** @param {StreamRef} ref */
@@ -62,6 +62,7 @@ export function streamPage(ref, tab, view) {
     button("Read link", () => readLinkDialog(ref), { icon: "link", label: "Create read link" }),
     button("Fence", () => fenceDialog(ref, done)),
     button("Trim", () => trimDialog(ref, done)),
+    button("Close", () => closeDialog(ref, done)),
     button("Append", () => appendDialog(ref, done), { kind: "primary", icon: "plus" }),
   ];
   const element = page({ ...head, actions }, bar, viewer.summary, viewer.element);

@@ -41,6 +41,31 @@ test("a pause ends the session, and resuming marks what was trimmed meanwhile", 
   await expect(page.locator(".gap")).toHaveText("Records before 5 were trimmed or have expired");
 });
 
+for (const auth of [true, false]) {
+  test(`closing a stream ends the live tail (auth: ${auth})`, async ({ ui, page, cluster, standalone }) => {
+    const cell = auth ? cluster : await standalone({ auth });
+    const basin = await cell.api.createBasin();
+    await cell.api.createStream(basin, "s");
+    const route = streamRoute(basin, "s");
+    await ui.open(cell, `${route}?follow=1`, auth ? cell.rootToken : null);
+    await expect(ui.live).toHaveText("Live");
+    await ui.submit("Close");
+    await expect(ui.live).toHaveText("Closed");
+    await expect(ui.rows).toContainText(["End of the stream"]);
+
+    await ui.go(route);
+    await page.reload();
+    await expect(ui.live).toHaveText("Closed");
+
+    await ui.submit("Trim", { "Delete records before sequence number": "1" });
+    await expect(ui.seqs).toHaveText(["1"]);
+    await ui.button("Follow").click();
+    await expect(ui.live).toHaveText("Closed");
+    await ui.submit("Close");
+    await expect(ui.alert).toContainText("closed");
+  });
+}
+
 test("a silent connection is replaced", async ({ ui, page, cluster, stream }) => {
   await page.clock.install();
   await stream.append(["0"]);
