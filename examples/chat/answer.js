@@ -5,7 +5,7 @@ const MAX_ANSWER_CHARS = 100_000;
 const MAX_ANSWER_MS = 600_000;
 
 /**
- * Writes the generator's text, then `end` or `error`. Rejects if the stream cannot be written.
+ * Writes the generator's text, then closes the stream. Rejects if the stream cannot be written.
  * @param {import("./writer.js").Writer} writer
  * @param {TextGenerator} generate
  * @param {string} question
@@ -45,5 +45,5 @@ export async function writeAnswer(writer, generate, question) {
   clearTimeout(timer);
   stop.abort();
   await appends;
-  await writer.append({ type: failed ? "error" : "end" });
+  await writer.close(failed ? [{ type: "error" }] : []);
 }

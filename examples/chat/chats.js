@@ -1,13 +1,14 @@
+import { randomUUID } from "node:crypto";
 import { writeAnswer } from "./answer.js";
 import { HttpError } from "./http-error.js";
-import { Writer } from "./writer.js";
+import { closeAbandoned, Writer } from "./writer.js";
 
 const MAX_OPEN_ANSWERS = 100;
 
-/** Each chat is one stream, which holds its questions and answers. */
+/** A chat is a stream of questions. Each answer has a stream of its own, which is closed when the answer ends. */
 export class Chats {
-  /** @type {Set<string>} */
-  #answering = new Set();
+  /** @type {Map<string, string>} For each chat, the ID of the answer that is being written. */
+  #answering = new Map();
 
   /**
    * @param {import("./cluster.js").Cluster} cluster
@@ -21,31 +22,57 @@ export class Chats {
   }
 
   /**
-   * @param {string} stream
+   * Returns a link to a chat's questions, or to one of its answers.
+   * @param {string} chat
+   * @param {string} [answer]
    * @returns {Promise<import("./public/follow.js").Link>}
    */
-  async link(stream) {
-    return { tail: await this.cluster.open(stream), urls: await this.cluster.readLink(stream, this.linkSeconds) };
+  async link(chat, answer) {
+    const stream = answer ? `${chat}/${answer}` : chat;
+    const tail = await this.cluster.open(stream);
+    if (answer && this.#answering.get(chat) !== answer) await closeAbandoned(this.cluster, stream);
+    return { tail, urls: await this.cluster.readLink(stream, this.linkSeconds) };
   }
 
   /**
    * Returns once the question is stored. The answer is written in the background, whether or not anyone reads it.
+   * @param {string} chat
+   * @param {string} question
+   */
+  async ask(chat, question) {
+    if (this.#answering.has(chat)) throw new HttpError(409, "Wait for the current answer to finish.");
+    if (this.#answering.size >= MAX_OPEN_ANSWERS) throw new HttpError(503, "The server is busy. Try again shortly.");
+    const answer = randomUUID();
+    this.#answering.set(chat, answer);
+    try {
+      const questions = await this.#writer(chat);
+      const previous = await this.cluster.lastRecord(chat);
+      if (previous) await closeAbandoned(this.cluster, `${chat}/${JSON.parse(previous.body).answer}`);
+      await questions.append({ type: "question", text: question, answer });
+      this.#answer(`${chat}/${answer}`, question)
+        .catch((error) => console.error(`Failed to close an answer: ${error}`))
+        .finally(() => this.#answering.delete(chat));
+    } catch (error) {
+      this.#answering.delete(chat);
+      throw error;
+    }
+  }
+
+  /**
    * @param {string} stream
    * @param {string} question
    */
-  async ask(stream, question) {
-    if (this.#answering.has(stream)) throw new HttpError(409, "Wait for the current answer to finish.");
-    if (this.#answering.size >= MAX_OPEN_ANSWERS) throw new HttpError(503, "The server is busy. Try again shortly.");
-    this.#answering.add(stream);
+  async #answer(stream, question) {
     try {
-      const writer = new Writer(this.cluster, stream, await this.cluster.open(stream));
-      await writer.append({ type: "question", text: question });
-      writeAnswer(writer, this.generate, question)
-        .catch((error) => console.error(`Failed to write an answer: ${error}`))
-        .finally(() => this.#answering.delete(stream));
+      await writeAnswer(await this.#writer(stream), this.generate, question);
     } catch (error) {
-      this.#answering.delete(stream);
-      throw error;
+      console.error(`Failed to write an answer: ${error}`);
+      await closeAbandoned(this.cluster, stream);
     }
+  }
+
+  /** @param {string} stream */
+  async #writer(stream) {
+    return new Writer(this.cluster, stream, await this.cluster.open(stream));
   }
 }

@@ -84,6 +84,20 @@ export class Cluster {
   }
 
   /**
+   * Returns undefined if the stream is missing or empty.
+   * @param {string} stream
+   */
+  async lastRecord(stream) {
+    const input = { start: { from: { tailOffset: 1 } } };
+    try {
+      return (await this.retry(({ basin }, options) => basin.stream(stream).read(input, options))).records.at(-1);
+    } catch (error) {
+      if (error instanceof S2Error && [404, 416].includes(error.status)) return undefined;
+      throw error;
+    }
+  }
+
+  /**
    * Creates a read link and returns its URL on each endpoint. S2's SDK has no method for this Millrace route.
    * @param {string} stream
    * @param {number} seconds

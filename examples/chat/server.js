@@ -46,13 +46,14 @@ async function route(chats, request) {
     return { status: 200, type: file.type, body: await readFile(new URL(`public/${file.name}`, import.meta.url)) };
   }
 
-  const [, stream, action] = /^\/(chats\/[0-9a-f-]{36})\/(link|questions)$/.exec(path) ?? [];
-  if (!stream || request.method !== "POST") throw new HttpError(404, "No such page or chat.");
+  const [, chat, action, answer] =
+    /^\/(chats\/[0-9a-f-]{36})\/(questions|link|([0-9a-f-]{36})\/link)$/.exec(path) ?? [];
+  if (!chat || request.method !== "POST") throw new HttpError(404, "No such page or chat.");
   // Other sites cannot send this type without a CORS preflight, which this server refuses.
   if (request.headers["content-type"]?.split(";")[0] !== "application/json") throw new HttpError(415, "Send JSON.");
   // In a real application, check here that the chat belongs to the signed-in user.
-  if (action === "link") return reply(200, await chats.link(stream));
-  await chats.ask(stream, await readQuestion(request));
+  if (action !== "questions") return reply(200, await chats.link(chat, answer));
+  await chats.ask(chat, await readQuestion(request));
   return reply(202, {});
 }
 

@@ -1,53 +1,62 @@
-/** @typedef {{ type: "question" | "text", text: string } | { type: "end" | "error" }} Message */
+/** @typedef {{ type: "question", text: string, answer: string }} Question */
+/** @typedef {Question | { type: "text", text: string } | { type: "error" | "interrupted" }} Message */
 /** @typedef {{ urls: string[], tail: number }} Link */
 
 /** Nodes send a heartbeat at least every 15 seconds. A machine that loses power does not close its connections. */
 const SILENCE_MS = 35_000;
 
+/** Selects the node. All streams share it, so that a new answer does not start on a node that has failed. */
+let failures = 0;
+
 /**
- * Reads until the connection fails, falls silent, or the link expires.
+ * Reads until the stream ends, the connection fails or falls silent, or the link expires.
  * @param {string} url
  * @param {(records: { seq_num: number, body: string }[]) => void} onRecords Heartbeats have no records.
- * @returns {Promise<void>}
+ * @returns {Promise<boolean>} Whether the stream is closed.
  */
 function read(url, onRecords) {
   return new Promise((resolve) => {
     const source = new EventSource(url);
-    let timer = setTimeout(close, SILENCE_MS);
-    function close() {
+    let timer = setTimeout(stop, SILENCE_MS);
+    function stop(closed = false) {
       clearTimeout(timer);
       // Left open, the EventSource would reconnect, but only to the same node and with the same link.
       source.close();
-      resolve();
+      resolve(closed);
     }
-    source.addEventListener("error", close);
+    source.addEventListener("error", () => stop());
     for (const type of ["batch", "ping"]) {
       source.addEventListener(type, (event) => {
         clearTimeout(timer);
-        timer = setTimeout(close, SILENCE_MS);
-        onRecords(JSON.parse(event.data).records ?? []);
+        timer = setTimeout(stop, SILENCE_MS);
+        /** @type {{ seq_num: number, body: string, headers?: string[][] }[]} */
+        const records = JSON.parse(event.data).records ?? [];
+        const end = records.findIndex(({ headers }) => headers?.[0]?.[0] === "" && headers[0][1] === "close");
+        onRecords(end < 0 ? records : records.slice(0, end));
+        if (end >= 0) stop(true);
       });
     }
   });
 }
 
 /**
- * Delivers a chat's messages in order, each once, for as long as the page is open.
- * @param {object} chat
- * @param {() => Promise<Link>} chat.getLink
- * @param {(messages: Message[]) => void} chat.onMessages
- * @param {(connected: boolean, text: string) => void} chat.onStatus
+ * Delivers a stream's messages in order, each once, and returns when it is closed.
+ * @param {object} stream
+ * @param {() => Promise<Link>} stream.getLink
+ * @param {(messages: Message[]) => void} stream.onMessages
+ * @param {(connected: boolean, text: string) => void} stream.onStatus
  */
 export async function follow({ getLink, onMessages, onStatus }) {
   let next = 0;
   let delay = 100;
-  for (let attempt = 0; ; attempt++) {
+  for (;;) {
     try {
       const { urls, tail } = await getLink();
       // The chat expired while this tab was open, and its stream is a new one.
       if (tail < next) next = 0;
+      const attempt = failures;
       const url = `${urls[attempt % urls.length]}&seq_num=${next}`;
-      await read(url, (records) => {
+      const closed = await read(url, (records) => {
         delay = 100;
         onStatus(true, `Connected to ${new URL(url).host}`);
         const last = records.at(-1);
@@ -55,6 +64,8 @@ export async function follow({ getLink, onMessages, onStatus }) {
         next = last.seq_num + 1;
         onMessages(records.map((record) => JSON.parse(record.body)));
       });
+      if (closed) return;
+      if (failures === attempt) failures++;
       onStatus(false, "Reconnecting…");
     } catch (error) {
       onStatus(false, /** @type {Error} */ (error).message);

@@ -9,11 +9,11 @@ const problem = find("#problem");
 const form = /** @type {HTMLFormElement} */ (find("form"));
 const input = /** @type {HTMLTextAreaElement} */ (find("textarea"));
 
-// The chat's ID in the address is the page's only state. Everything else comes from the stream.
+// The chat's ID in the address is the page's only state. Everything else comes from the streams.
 const chat = new URLSearchParams(location.search).get("chat") || crypto.randomUUID();
 history.replaceState(null, "", `?chat=${encodeURIComponent(chat)}`);
 
-/** @param {"link" | "questions"} action */
+/** @param {string} action */
 async function post(action, body = {}) {
   const response = await fetch(`/chats/${encodeURIComponent(chat)}/${action}`, {
     method: "POST",
@@ -28,48 +28,52 @@ async function post(action, body = {}) {
 }
 
 /** @param {"question" | "answer" | "failure"} className */
-function add(className, textContent = "") {
-  return log.appendChild(Object.assign(document.createElement("p"), { className, textContent }));
+function paragraph(className, textContent = "") {
+  return Object.assign(document.createElement("p"), { className, textContent });
 }
 
-/** @type {HTMLElement | undefined} The unfinished answer. */
-let answer;
+/**
+ * Shows a stream's messages until it is closed.
+ * @param {string} linkAction
+ * @param {(message: import("./follow.js").Message) => void} show
+ */
+function showStream(linkAction, show) {
+  return follow({
+    getLink: () => post(linkAction),
+    onMessages(messages) {
+      const atBottom = main.scrollHeight - main.scrollTop - main.clientHeight < 60;
+      messages.forEach(show);
+      if (atBottom) main.scrollTop = main.scrollHeight;
+    },
+    onStatus(connected, text) {
+      status.classList.toggle("connected", connected);
+      // Screen readers announce every assignment.
+      if (status.textContent !== text) status.textContent = text;
+    },
+  });
+}
+
+const FAILURES = {
+  error: "This answer could not be completed. Try asking again.",
+  interrupted: "This answer was interrupted.",
+};
+
 /** @type {string | undefined} A question whose request has not succeeded. It may be stored all the same. */
 let unconfirmed;
 
-function openAnswer() {
-  answer ??= Object.assign(add("answer"), { ariaBusy: "true" });
-  return answer;
-}
-
-/** @param {string} [failure] */
-function closeAnswer(failure) {
-  if (!answer) return;
+/** @param {import("./follow.js").Question} question */
+async function showTurn(question) {
+  if (question.text === unconfirmed && input.value === unconfirmed) input.value = "";
+  const answer = paragraph("answer");
+  answer.ariaBusy = "true";
+  log.append(paragraph("question", question.text), answer);
+  await showStream(`${question.answer}/link`, (message) => {
+    if ("text" in message) answer.append(message.text);
+    else answer.after(paragraph("failure", FAILURES[message.type]));
+    answer.normalize();
+  });
   answer.ariaBusy = "false";
-  answer = undefined;
   problem.textContent = "";
-  if (failure) add("failure", failure);
-}
-
-/** @param {import("./follow.js").Message} message */
-function show(message) {
-  switch (message.type) {
-    case "question":
-      closeAnswer("This answer was interrupted.");
-      if (message.text === unconfirmed && input.value === unconfirmed) input.value = "";
-      add("question", message.text);
-      openAnswer();
-      break;
-    case "text":
-      openAnswer().append(message.text);
-      openAnswer().normalize();
-      break;
-    case "end":
-      closeAnswer();
-      break;
-    case "error":
-      closeAnswer("This answer could not be completed. Try asking again.");
-  }
 }
 
 form.addEventListener("submit", async (event) => {
@@ -97,16 +101,6 @@ input.addEventListener("keydown", (event) => {
 });
 
 input.focus();
-follow({
-  getLink: () => post("link"),
-  onMessages(messages) {
-    const atBottom = main.scrollHeight - main.scrollTop - main.clientHeight < 60;
-    messages.forEach(show);
-    if (atBottom) main.scrollTop = main.scrollHeight;
-  },
-  onStatus(connected, text) {
-    status.classList.toggle("connected", connected);
-    // Screen readers announce every assignment.
-    if (status.textContent !== text) status.textContent = text;
-  },
+showStream("link", (message) => {
+  if (message.type === "question") showTurn(message);
 });

@@ -59,7 +59,7 @@ export const test = base.extend({
     const model = createServer({ noDelay: true }).listen(0, "127.0.0.1");
     await once(model, "listening");
     const basin = uniqueName("chat");
-    const ops = ["create-basin", "create-stream", "check-tail", "append", "read"];
+    const ops = ["create-basin", "create-stream", "check-tail", "append", "fence", "read"];
     const { token } = await api.issueToken({ basins: { exact: basin }, streams: { prefix: "chats/" }, ops });
     const defaults = {
       PORT: (await freeAddress()).split(":")[1],

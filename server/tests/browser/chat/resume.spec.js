@@ -62,21 +62,29 @@ test("appends of unknown outcome are stored exactly once", async ({ chat, page, 
       await expect.poll(() => proxy.lose).toBeNull();
       await answer.expectOn(page);
     }
-    await answer.finishOn(page);
+    // Once this text is shown, the next append is the one that closes the stream.
+    await expectProgress(page, answer);
+    proxy.lose = "response";
+    answer.socket.end();
+    await expect.poll(() => proxy.lose).toBeNull();
+    const second = await chat.ask();
+    await second.finishOn(page);
+    await expect(page.locator(".answer[aria-busy=false], .failure")).toHaveText([answer.text, second.text]);
+    expect(chat.backend.log).not.toContain("Failed");
   } finally {
     proxy.stop();
   }
 });
 
-test("a writer does not take another writer's record for its own @slow", async ({ chat, api }) => {
+test("a writer does not take another writer's record for its own @slow", async ({ chat, api, page }) => {
   await chat.open();
   const answer = await chat.ask();
-  await api.append(chat.basin, chat.stream(), [JSON.stringify({ type: "text", text: "same" })]);
+  const { streams } = await api.request("GET", `/v1/streams?prefix=${chat.stream()}/`, { basin: chat.basin });
+  await api.append(chat.basin, streams[0].name, [JSON.stringify({ type: "text", text: "same" })]);
   answer.say("same");
   answer.socket.end();
   await expect.poll(() => chat.backend.log).toMatch(/Failed to write an answer.*mismatch/);
-  const { tail } = await api.request("GET", `${streamPath(chat.stream())}/records/tail`, { basin: chat.basin });
-  expect(tail.seq_num).toBe(3);
+  await expect(page.locator(".answer[aria-busy=false], .failure")).toHaveText([answer.text, /interrupted/]);
 });
 
 test("an expired link is renewed", async ({ chat, page }) => {
@@ -95,18 +103,23 @@ test("the page leaves a connection that has fallen silent @slow", async ({ chat,
   await page.clock.install();
   await chat.open();
   const answer = await chat.ask();
-  await Promise.all([page.waitForRequest(/link=.*seq_num=2$/), page.clock.fastForward(36_000)]);
+  await Promise.all([page.waitForRequest(/link=.*seq_num=1$/), page.clock.fastForward(36_000)]);
   await answer.finishOn(page);
 });
 
-test("a chat continues after its backend is killed mid-answer @slow", async ({ chat, page }) => {
+test("an answer whose backend was killed is closed at the next question or reload @slow", async ({ chat, page }) => {
   await chat.open();
-  const first = await chat.ask();
-  await chat.backend.kill();
-  await chat.backend.start();
-  const second = await chat.ask();
-  await second.finishOn(page);
-  await expect(page.locator(".answer, .failure")).toHaveText([first.text, /interrupted/, second.text]);
+  const shown = [];
+  const ended = page.locator(".answer[aria-busy=false], .failure");
+  for (let round = 0; round < 2; round++) {
+    const answer = await chat.ask();
+    await expect(ended).toHaveText(shown);
+    await chat.backend.kill();
+    await chat.backend.start();
+    shown.push(answer.text, /interrupted/);
+  }
+  await page.reload();
+  await expect(ended).toHaveText(shown);
 });
 
 test("an open page continues after its stream is deleted @slow", async ({ chat, page, standalone }) => {
