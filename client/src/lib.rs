@@ -42,6 +42,7 @@ mod builder;
 mod call;
 mod class;
 mod client;
+mod close;
 mod credentials;
 mod edge;
 mod endpoints;

@@ -1,7 +1,7 @@
 //! Records to append.
 
 use bytes::Bytes;
-use millrace_api::command::Command;
+use millrace_api::command::{Command, close_record};
 use millrace_api::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 use millrace_api::name::FencingToken;
 use millrace_api::position::{SeqNum, Timestamp};
@@ -49,6 +49,10 @@ impl Record {
 
     pub(crate) fn command(command: &Command) -> Self {
         Self(command.to_record())
+    }
+
+    pub(crate) fn close() -> Self {
+        Self(close_record())
     }
 }
 
@@ -113,6 +117,20 @@ impl Batch {
         self
     }
 
+    /// Adds a `close` command, so that these records are stored and the stream is [closed](crate::Stream::close) in one
+    /// step. The command takes the last record's timestamp. Appending the batch to a closed stream fails with `invalid`.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the batch has no room for another record of 15 metered bytes.
+    pub fn close_stream(mut self) -> Result<Self, Error> {
+        let mut close = Record::close();
+        close.0.timestamp = self.input.records.last().and_then(|last| last.timestamp);
+        let closing = Self::new(self.input.records.into_iter().map(Record).chain([close]))?;
+        self.input.records = closing.input.records;
+        self.metered_bytes = closing.metered_bytes;
+        Ok(self)
+    }
+
     /// Number of records, 1 to 1000.
     pub fn records(&self) -> usize {
         self.input.records.len()
@@ -158,6 +176,7 @@ mod tests {
         assert!(Batch::new::<Record>([]).is_err());
         assert!(Batch::new(vec!["x"; 1000]).is_ok());
         assert!(Batch::new(vec!["x"; 1001]).is_err());
+        assert!(Batch::new(vec!["x"; 1000]).unwrap().close_stream().is_err());
         assert!(Batch::new(std::iter::repeat("x")).is_err());
         assert!(Batch::new([vec![0; BATCH_METERED_BYTES_MAX - 8]]).is_ok());
         assert!(Batch::new([vec![0; BATCH_METERED_BYTES_MAX - 7]]).is_err());

@@ -263,6 +263,10 @@ impl Stream {
         } else {
             Safety::Once
         };
+        self.append_as(safety, batch).await
+    }
+
+    pub(crate) async fn append_as(&self, safety: Safety, batch: Batch) -> Result<AppendAck, Error> {
         let records = batch.records();
         let message = AppendRequest {
             basin: self.route.basin.to_string(),

@@ -1,6 +1,7 @@
 //! Batches of records that were read.
 
 use bytes::Bytes;
+use millrace_api::command::StoredCommand;
 use millrace_api::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::proto;
@@ -23,6 +24,7 @@ pub struct ReadBatch {
     tail: Option<StreamPosition>,
     metered_bytes: usize,
     end: Option<SeqNum>,
+    closed_at: Option<SeqNum>,
 }
 
 impl ReadBatch {
@@ -55,7 +57,15 @@ impl ReadBatch {
             )));
         }
         let batch = proto::ReadBatch::decode(encoded).map_err(|error| Error::corrupt(error.to_string()))?;
+        // Only trims can follow a close.
+        let closed_at = batch
+            .records
+            .iter()
+            .rev()
+            .map_while(|record| Some((StoredCommand::of(record)?, record.seq_num)))
+            .find_map(|(command, seq_num)| (command == StoredCommand::Close).then_some(seq_num));
         Ok(Self {
+            closed_at,
             end: batch.records.last().map(|record| record.seq_num + 1),
             records: batch.records,
             tail: batch.tail.map(StreamPosition::from),
@@ -103,6 +113,12 @@ impl ReadBatch {
     /// One past the last record, including any [skipped](crate::ReadOptions::skip_commands) one.
     pub fn end_seq_num(&self) -> Option<SeqNum> {
         self.end
+    }
+
+    /// The sequence number of the `close` command, if the batch has it or [skipped](crate::ReadOptions::skip_commands)
+    /// it. [`Command::of`](crate::Command::of) does not know that command, and fails on it.
+    pub fn closed_at(&self) -> Option<SeqNum> {
+        self.closed_at
     }
 
     /// Whether there was nothing behind it when it was sent.

@@ -13,7 +13,7 @@ pub use self::session::ReadSession;
 
 /// Where a read starts and where it ends.
 ///
-/// Without a limit a read session follows the stream for ever. With one, it ends at the limit, or when
+/// Without a limit a read session follows the stream until it is closed. With one, it ends at the limit, or when
 /// [`wait`](Self::wait) has passed without a record; without a wait, at the tail. If such a read starts at the
 /// tail, it fails with [`Error::PastTail`](crate::Error::PastTail).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,7 +78,7 @@ impl ReadOptions {
         self
     }
 
-    /// Leaves out command records: fences and trims.
+    /// Leaves out command records: fences, trims and the close.
     ///
     /// They still count toward [`count`](Self::count) and [`bytes`](Self::bytes), so a single read can be empty although
     /// more records follow. Continue at [`ReadBatch::end_seq_num`].

@@ -51,6 +51,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(3 * HEARTBEAT_MAX.as_secs());
 /// as the policy's [`patience`](crate::RetryPolicy::patience), and then with `None`. Whether it may have happened
 /// is no question here: reading changes nothing.
 ///
+/// It also ends with `None` at the tail of a [closed](Stream::close) stream, even if the `close` command was trimmed.
+/// Without a limit or a wait, that is its only normal end.
+///
 /// # Bounds
 ///
 /// Nothing is read ahead but what flow control lets the server send: the stream window, and the batch in hand. A
@@ -342,7 +345,7 @@ impl Reader {
         if batch.end_seq_num().is_some() || batch.tail().is_some() {
             reached.caught_up = batch.is_caught_up();
         }
-        !batch.is_empty() || (reached.caught_up && !was_caught_up)
+        !batch.is_empty() || batch.closed_at().is_some() || (reached.caught_up && !was_caught_up)
     }
 
     /// One message of the call, which is opened first if there is none. After an error there is none.

@@ -2,6 +2,7 @@
 
 mod account;
 mod calls;
+mod close;
 mod disconnects;
 mod little_memory;
 mod many;

@@ -91,6 +91,26 @@ async fn commands_are_recognized_and_count_against_limits_when_ignored() {
 }
 
 #[tokio::test]
+async fn sessions_that_retry_indefinitely_end_with_a_closed_stream() {
+    let stream = stream().await;
+    let open = async |seq_num| {
+        let retries = ReadSessionConfig::new().with_retry_policy(ReadSessionRetryPolicy::Indefinite);
+        let session = stream.read_session(from_seq(seq_num), retries).await.unwrap();
+        session.map(|batch| Vec::from_iter(batch.unwrap().records.iter().map(|it| it.seq_num)))
+    };
+    append(&stream, &["a"]).await;
+    let mut follower = open(0).await;
+    assert_eq!(soon(follower.next()).await.unwrap(), [0]);
+    let close = record("").with_headers([Header::new("", "close")]).unwrap();
+    stream.append(batch([close])).await.unwrap();
+    assert_eq!(soon(follower.concat()).await, [1]);
+    assert_eq!(soon(open(0).await.concat()).await, [0, 1]);
+    assert_eq!(soon(open(2).await.next()).await, None);
+    stream.append(batch([CommandRecord::trim(2)])).await.unwrap();
+    assert_eq!(soon(open(0).await.concat()).await, [2]);
+}
+
+#[tokio::test]
 async fn a_session_knows_when_it_has_caught_up() {
     for stored in [&[][..], &["a", "b"]] {
         let stream = stream().await;
