@@ -229,7 +229,7 @@ impl Parser {
 
     /// The batch in `input`, which must be the bytes that were parsed.
     pub(super) fn finish(
-        self,
+        mut self,
         input: Bytes,
         conditions: Option<Conditions>,
     ) -> Result<AppendBatch, AppendError> {
@@ -240,6 +240,9 @@ impl Parser {
                 Some(FencingToken::new(text).map_err(|error| AppendError::Invalid(error.to_string()))?)
             }
         };
+        if conditions.is_some() {
+            self.records.shrink_to_fit();
+        }
         let narrow = |bytes: usize| u32::try_from(bytes).expect("a valid batch has a few MiB at most");
         Ok(AppendBatch {
             input,

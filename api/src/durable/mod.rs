@@ -3,8 +3,11 @@
 mod body;
 mod content_type;
 mod offset;
+#[cfg(test)]
+mod tests;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 pub use self::body::{BODY_BYTES_MAX, InvalidBody, MESSAGES_MAX, parse_body, require_json};
 pub use self::content_type::ContentType;
@@ -14,7 +17,8 @@ use crate::position::SeqNum;
 pub const STREAM_SEQ_LEN_MAX: usize = 256;
 
 /// When a stream is deleted automatically.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Expiry {
     /// After this many seconds without a read or an append.
     TtlSecs(u64),

@@ -9,6 +9,8 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::id::StreamId;
 use crate::position::SeqNum;
 
@@ -44,14 +46,14 @@ impl fmt::Display for Offset {
 }
 
 /// The tags of a stream's offsets.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tags {
     /// One for each stream that a fork descends from, the oldest first.
     pub inherited: Vec<InheritedTag>,
     pub own: u64,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InheritedTag {
     /// The last position with this tag.
     pub through: SeqNum,
@@ -65,6 +67,12 @@ impl Tags {
             inherited: Vec::new(),
             own: 1 + (stream.0 % u128::from(TAG_MAX)) as u64,
         }
+    }
+
+    /// Whether every tag has 1 to 12 digits and is not 0.
+    pub fn are_valid(&self) -> bool {
+        let mut tags = self.inherited.iter().map(|it| it.tag).chain([self.own]);
+        tags.all(|tag| (1..=TAG_MAX).contains(&tag))
     }
 
     /// What a fork inherits that shares the records before `through`.

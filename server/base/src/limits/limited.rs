@@ -54,13 +54,13 @@ impl Charge {
     /// The append has ended like this.
     pub fn settle<T>(self, outcome: &Result<T, ServiceError>) {
         if outcome.as_ref().is_err_and(|error| !error.may_have_happened()) {
-            self.rejected();
+            self.limited.0.rejected.store(true, Relaxed);
         }
     }
 
     /// The append is certainly not applied.
-    pub fn rejected(self) {
-        self.limited.0.rejected.store(true, Relaxed);
+    pub fn refund(mut self) {
+        self.sent = false;
     }
 }
 
@@ -120,7 +120,11 @@ impl Limited {
             if Instant::now() + exceeded.after > deadline {
                 return Err(self.too_much(exceeded));
             }
-            tokio::time::sleep(exceeded.after).await;
+            // A request that overtook this one of a producer gives its charge back, and waits only briefly for this one.
+            let recheck = batch
+                .conditions()
+                .map_or(Duration::MAX, |_| Duration::from_millis(500));
+            tokio::time::sleep(exceeded.after.min(recheck)).await;
         }
     }
 

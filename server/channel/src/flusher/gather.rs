@@ -439,4 +439,30 @@ mod tests {
         readable(&wals, id).await;
         assert!(read(&wals, id).await.is_some());
     }
+
+    #[test]
+    fn full_tables_of_producers_are_spread_over_commits() {
+        use millrace_raft::query::{PRODUCERS_MAX, ProducerEntry, Producers};
+        let entry = ProducerEntry {
+            key: u128::MAX,
+            epoch: 1 << 52,
+            first_seq: 1 << 52,
+            last_seq: 1 << 52,
+            end: 1 << 63,
+        };
+        let full = Producers {
+            entries: vec![entry; PRODUCERS_MAX],
+            ..Producers::default()
+        };
+        let cuts = (0..200).map(|stream| StreamSnapshot {
+            producers: Some(Box::new(full.clone())),
+            ..cut(stream, 2, 2)
+        });
+        let sizes: Vec<_> = records(cuts.collect(), Vec::new())
+            .shares()
+            .map(|share| share.len())
+            .collect();
+        assert_eq!(sizes.iter().sum::<usize>(), 200);
+        assert!(sizes.iter().max().unwrap() * full.encode().len() < 2 * SHARE_PRODUCER_BYTES);
+    }
 }

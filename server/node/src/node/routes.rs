@@ -66,6 +66,7 @@ impl Components<'_> {
             context.config.basin_domain.as_deref(),
             context.certificates.clients.is_some(),
             context.config.durable.clone(),
+            options.cors.clone(),
         );
         web::router(routes, frontend.clone(), options).merge(grpc)
     }

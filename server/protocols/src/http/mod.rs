@@ -38,6 +38,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use millrace_api::access::Operation;
+use millrace_server_base::config::Cors;
 use millrace_server_service::access::Entrance;
 
 use self::call::Call;
@@ -51,6 +52,7 @@ struct App {
     basin_domain: Option<Arc<str>>,
     has_tls: bool,
     durable: Arc<DurableOptions>,
+    cors: Arc<Cors>,
     /// That of the handler's route.
     operation: Option<Operation>,
 }
@@ -64,12 +66,14 @@ pub fn router(
     basin_domain: Option<&str>,
     has_tls: bool,
     durable: DurableOptions,
+    cors: Cors,
 ) -> Router {
     routes::router(&App {
         entrance,
         basin_domain: basin_domain.map(|domain| domain.to_ascii_lowercase().into()),
         has_tls,
         durable: Arc::new(durable),
+        cors: Arc::new(cors),
         operation: None,
     })
 }

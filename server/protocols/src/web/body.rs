@@ -65,11 +65,11 @@ impl Kind {
         }
     }
 
-    /// The most memory that the records of a body of this length take, beside its bytes.
-    fn overhead(self, len: usize) -> usize {
+    /// The most memory that so many JSON messages take as records, beside their bytes.
+    fn overhead(self, messages: impl FnOnce() -> usize) -> usize {
         const MESSAGE_OVERHEAD_BYTES: usize = 40;
         match self {
-            Self::Durable => (len / 2).min(MESSAGES_MAX) * MESSAGE_OVERHEAD_BYTES,
+            Self::Durable => messages().min(MESSAGES_MAX) * MESSAGE_OVERHEAD_BYTES,
             _ => 0,
         }
     }
@@ -103,15 +103,15 @@ pub(crate) async fn receive(
     }
     let len_max = hint.upper().map_or(max, |len| len.min(max as u64) as usize);
     let expansion = if coding == Coding::Identity {
-        kind.overhead(len_max)
+        kind.overhead(|| len_max / 2)
     } else {
-        max.max(kind.overhead(max))
+        max.max(kind.overhead(|| max / 2))
     };
     let mut intake = Intake::new(budget, body);
     let received = collect(&mut intake, kind, len_max, expansion).await?;
     let bytes = coding.decode(received, kind)?;
     let mut lease = intake.take_lease();
-    lease.shrink(bytes.len() + kind.overhead(bytes.len()));
+    lease.shrink(bytes.len() + kind.overhead(|| 1 + bytes.iter().filter(|byte| **byte == b',').count()));
     Ok(Received { bytes, lease })
 }
 

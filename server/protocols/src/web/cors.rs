@@ -1,5 +1,6 @@
 //! The origins whose scripts browsers allow to call the API.
 
+use axum::http::request::Parts;
 use axum::http::{HeaderName, header};
 use millrace_server_base::config::Cors;
 use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, Any, CorsLayer};
@@ -29,5 +30,30 @@ pub(super) fn layer(cors: Cors) -> Option<CorsLayer> {
                 .allow_credentials(true),
         ),
         Cors::Origins(origins) => Some(layer.allow_origin(origins).allow_credentials(true)),
+    }
+}
+
+/// Whether the request comes from a page whose origin is neither allowed nor the node's own. Browsers send a `POST` of
+/// plain text without asking first.
+pub(crate) fn is_from_foreign_page(cors: &Cors, request: &Parts) -> bool {
+    let Some(origin) = request.headers.get(header::ORIGIN) else {
+        return false;
+    };
+    let host = request
+        .headers
+        .get(header::HOST)
+        .and_then(|host| host.to_str().ok());
+    let host = request.uri.authority().map(|it| it.as_str()).or(host);
+    let named = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
+    // A proxy may have changed the host.
+    let is_own = named.is_some_and(|(_, named)| Some(named) == host)
+        || request
+            .headers
+            .get("sec-fetch-site")
+            .is_some_and(|site| site == "same-origin");
+    match cors {
+        Cors::AnyOrigin | Cors::Mirror => false,
+        Cors::Origins(allowed) if allowed.contains(origin) => false,
+        Cors::Origins(_) | Cors::Off => !is_own,
     }
 }

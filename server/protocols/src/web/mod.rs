@@ -7,7 +7,7 @@
 pub(crate) mod body;
 mod cache;
 mod compress;
-mod cors;
+pub(crate) mod cors;
 pub(crate) mod failure;
 pub(crate) mod headers;
 mod hosts;

@@ -10,6 +10,7 @@ mod basins;
 mod connections;
 mod crowding;
 mod dormant;
+mod durable;
 mod encryption;
 mod frames;
 mod imports;

@@ -49,6 +49,8 @@ async fn endpoints(url: &str) -> BTreeSet<String> {
         &Path::new(env!("CARGO_MANIFEST_DIR")).join("protocols/src"),
         &mut paths,
     );
+    // `http::durable` has the table of the Durable Streams protocol.
+    paths.retain(|path| !path.ends_with("/v1/stream/{*name}"));
     let mut endpoints: BTreeSet<_> = rpcs().iter().map(|path| format!("POST {path}")).collect();
     let client = http_client::new();
     for path in paths {

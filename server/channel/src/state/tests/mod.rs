@@ -2,6 +2,7 @@
 
 mod brought;
 mod distant_chunks;
+mod durable;
 mod flush;
 mod import;
 mod partial_flush;

@@ -1,15 +1,16 @@
 //! Appends. The protocol's clients cope badly with errors: a producer stops for good after one 429 or 5xx, and other
 //! writers retry blindly. So the frontend waits and resends for them wherever that cannot store a record twice.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use millrace_api::batch::AppendBatch;
+use millrace_api::batch::{AppendBatch, Form};
 use millrace_api::durable::{Conditions, ContentType, Reason, parse_body};
 use millrace_api::error::ErrorCode;
 use millrace_api::id::StreamId;
 use millrace_server_base::error::ServiceError;
-use millrace_server_base::limits::Limited;
+use millrace_server_base::limits::{Charge, Limited};
 use millrace_server_base::rpc::messages::MESSAGE_MAX;
 use millrace_server_base::traces::Span;
 use millrace_server_channel::message::{Refusal, SessionGate, Source};
@@ -51,7 +52,7 @@ pub(super) enum Target<'a> {
 
 impl Frontend {
     pub(crate) async fn durable_append(
-        &self,
+        self: &Arc<Self>,
         lookup: Lookup<'_>,
         post: Post,
         limited: Option<&Limited>,
@@ -108,39 +109,33 @@ impl Frontend {
 
     /// Appends a batch within the caller's limits.
     pub(super) async fn send_durable(
-        &self,
+        self: &Arc<Self>,
         lookup: Lookup<'_>,
         target: Target<'_>,
         batch: AppendBatch,
         limited: Option<&Limited>,
     ) -> Result<Appended, DurableError> {
         let ctx = lookup.ctx;
-        let has_producer = batch.conditions().is_some_and(|it| it.producer.is_some());
-        let charge = match limited {
-            // A fork has no client that could retry one of its appends.
-            Some(limited) if has_producer || ctx.import.is_some() => Some(tokio::select! {
-                charge = limited.append_within(&batch, PATIENCE) => charge?.sent(),
-                () = self.drained() => return Err(ServiceError::draining().into()),
-            }),
-            Some(limited) => Some(limited.append(&batch)?.sent()),
-            None => None,
-        };
+        let metered_bytes = batch.metered_bytes();
         let mut delivery = Delivery {
             frontend: self,
             lookup: lookup.needing_key(!batch.has_only_commands()),
             span: self.trace("append", ctx.trace_parent, (lookup.basin, lookup.stream)),
             received: Instant::now(),
             target,
-            batch,
-            has_producer,
+            input: batch.input().clone(),
+            conditions: batch.conditions().cloned().unwrap_or_default(),
+            batch: Some(batch),
+            limited,
+            charge: None,
             writer: None,
             is_in_doubt: false,
         };
         let result = delivery.run().await;
         if result.as_ref().is_ok_and(|it| it.declined.is_none()) {
-            ctx.exchange.appended(delivery.batch.metered_bytes());
-        } else if let Some(charge) = charge.filter(|_| !delivery.is_in_doubt) {
-            charge.rejected();
+            ctx.exchange.appended(metered_bytes);
+        } else {
+            delivery.refund();
         }
         if let Some(span) = delivery.span {
             span.answered(match &result {
@@ -154,20 +149,30 @@ impl Frontend {
 
 /// One append, over all its attempts.
 struct Delivery<'a> {
-    frontend: &'a Frontend,
+    frontend: &'a Arc<Frontend>,
     lookup: Lookup<'a>,
     span: Option<Box<Span>>,
     received: Instant,
     target: Target<'a>,
-    batch: AppendBatch,
-    has_producer: bool,
+    /// For the first attempt. Later ones decode `input`, which takes less memory meanwhile.
+    batch: Option<AppendBatch>,
+    input: Bytes,
+    conditions: Conditions,
+    limited: Option<&'a Limited>,
+    charge: Option<Charge>,
     /// Set only while the append is in doubt.
     writer: Option<WriterInput>,
     /// An attempt may have been stored.
     is_in_doubt: bool,
 }
 
-impl Delivery<'_> {
+impl<'a> Delivery<'a> {
+    fn refund(&mut self) {
+        if let Some(charge) = self.charge.take_if(|_| !self.is_in_doubt) {
+            charge.refund();
+        }
+    }
+
     async fn run(&mut self) -> Result<Appended, DurableError> {
         let mut asking = self.frontend.asking(self.lookup);
         loop {
@@ -178,8 +183,11 @@ impl Delivery<'_> {
                 Err(DurableError::Service(error)) => error,
                 Err(error) => return Err(error),
             };
-            let is_temporary = error.code().is_some_and(ErrorCode::retryable) && !error.is_importing();
-            let may_resend = self.has_producer || self.writer.is_some();
+            let is_temporary = error
+                .code()
+                .is_some_and(|code| code.retryable() && code != ErrorCode::RateLimited)
+                && !error.is_importing();
+            let may_resend = self.conditions.producer.is_some() || self.writer.is_some();
             if is_temporary && may_resend && !self.frontend.draining() && self.received.elapsed() < PATIENCE {
                 sleep(RESEND_PAUSE).await;
                 asking = self.frontend.asking(self.lookup);
@@ -196,7 +204,7 @@ impl Delivery<'_> {
     }
 
     /// `None` if the next attempt can be made at once.
-    async fn attempt(&mut self, asking: &mut Asking<'_>) -> Result<Option<Appended>, DurableError> {
+    async fn attempt(&mut self, asking: &mut Asking<'a>) -> Result<Option<Appended>, DurableError> {
         let (frontend, lookup) = (self.frontend, self.lookup);
         let resolved = asking.owner().await?;
         let stream = resolved.stream;
@@ -207,8 +215,29 @@ impl Delivery<'_> {
             }
             _ => {}
         }
+        let batch = self.batch.take().unwrap_or_else(|| {
+            let decoded =
+                AppendBatch::decode_durable(Form::Clear, self.input.clone(), self.conditions.clone());
+            decoded.expect("it was decoded before")
+        });
+        let closes = batch.closes();
+        if let Some(limited) = self.limited.filter(|_| self.charge.is_none()) {
+            // A fork has no client that could retry one of its appends.
+            let charge = if self.conditions.producer.is_some() || lookup.ctx.import.is_some() {
+                let _renewal = frontend.renewal(lookup.basin, &resolved.record);
+                tokio::select! {
+                    charge = limited.append_within(&batch, PATIENCE) => charge,
+                    () = frontend.drained() => Err(ServiceError::draining()),
+                }
+            } else {
+                limited.append(&batch)
+            };
+            self.charge = Some(charge?.sent());
+            // The wait must not use up the time for finding an owner.
+            *asking = frontend.asking(lookup);
+        }
         let mut writer = self.writer;
-        if frontend.in_cluster && !self.has_producer && writer.is_none() {
+        if frontend.in_cluster && self.conditions.producer.is_none() && writer.is_none() {
             writer = frontend.idle_writers.take(stream);
             if writer.is_none() {
                 let (_, new) = Box::pin(frontend.new_writer(lookup)).await?;
@@ -227,7 +256,7 @@ impl Delivery<'_> {
             .ctx
             .exchange
             .appending(frontend.class_of(&resolved), self.received);
-        let batch = frontend.encrypted(self.batch.clone(), &resolved, lookup)?;
+        let batch = frontend.encrypted(batch, &resolved, lookup)?;
         if batch.input().len() > INPUT_BYTES_MAX {
             return Err(DurableError::TooLarge(format!(
                 "once encrypted, the messages exceed the limit of {INPUT_BYTES_MAX} bytes; send fewer in one request"
@@ -253,10 +282,11 @@ impl Delivery<'_> {
             }
             frontend.idle_writers.put(stream, next);
         }
-        let closes = self.batch.closes();
         let (end, is_closed, declined) = match answer {
             Ok(ack) => (ack.end.seq_num - u64::from(closes), closes, None),
             Err(Refusal::Declined(it)) if it.reason == Reason::AwaitsEarlier => {
+                // The earlier requests may be waiting for this rate.
+                self.refund();
                 return Err(ServiceError::new(ErrorCode::HotServer, it.reason.to_string()).into());
             }
             Err(Refusal::Declined(it)) => (it.end, it.is_closed, Some(it.reason)),

@@ -47,7 +47,10 @@ impl Put {
             .content_type
             .clone()
             .or_else(|| (!is_fork).then(ContentType::default));
-        if self.fork.as_ref().map(Fork::request) != settings.fork {
+        let offset = self.fork.as_ref().and_then(|fork| fork.offset);
+        if self.fork.as_ref().map(Fork::request) != settings.fork
+            || offset.is_some_and(|it| !settings.tags.accepts(it))
+        {
             Some("fork source or offset")
         } else if content_type.is_some_and(|it| !it.matches(&settings.content_type)) {
             Some("Content-Type")

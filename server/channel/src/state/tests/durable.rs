@@ -1,0 +1,144 @@
+//! Closing, producers, and appends of several frames.
+
+use millrace_api::durable::{Conditions, ContentType, Producer, Reason, parse_body};
+use millrace_raft::query::PRODUCERS_MAX;
+
+use super::*;
+
+impl Channel {
+    fn post(&mut self, body: &str, closes: bool, conditions: Conditions) -> AppendReply {
+        let batch = parse_body(
+            &body.to_owned().into(),
+            &ContentType::default(),
+            closes,
+            conditions,
+        );
+        self.append_batch(batch.unwrap().unwrap(), Source::Unary)
+    }
+
+    fn make_durable(&mut self) {
+        while self.state.write_deadline().is_some() {
+            let slot = self.write();
+            self.durable(slot);
+        }
+    }
+
+    fn outcome(&mut self, conditions: Conditions) -> Result<(), Reason> {
+        let mut answer = self.post("x", false, conditions);
+        self.make_durable();
+        answer.try_recv().unwrap().map(drop).map_err(reason)
+    }
+}
+
+fn by(key: u128, epoch: u64, seq: u64) -> Conditions {
+    Conditions {
+        producer: Some(Producer { key, epoch, seq }),
+        ..Conditions::default()
+    }
+}
+
+fn reason(refusal: Refusal) -> Reason {
+    match refusal {
+        Refusal::Declined(declined) => declined.reason,
+        other => panic!("{other}"),
+    }
+}
+
+#[test]
+fn one_chunk_takes_all_frames_and_the_stamp_and_a_duplicate_waits_for_it() {
+    let mut channel = Channel::new();
+    let original = channel.post(&"x".repeat(3_000_000), false, by(1, 0, 0));
+    let mut duplicate = channel.post("x", false, by(1, 0, 0));
+    assert_eq!(channel.state.next_chunk(channel.now).unwrap().frame_count(), 4);
+    assert!(waits(&mut duplicate));
+    channel.durable(ChunkSeq(0));
+    assert_eq!(ack(original).end.seq_num, 3);
+    assert_eq!(reason(refusal(duplicate)), Reason::Duplicate(0));
+}
+
+#[test]
+fn a_refused_request_does_not_change_its_producer() {
+    let mut channel = Channel::new();
+    let with = |stream_seq: &'static str, conditions| Conditions {
+        stream_seq: Some(stream_seq.into()),
+        ..conditions
+    };
+    assert_eq!(channel.outcome(by(1, 5, 1)), Err(Reason::Gap(0)));
+    assert_eq!(channel.outcome(with("b", by(1, 5, 0))), Ok(()));
+    assert_eq!(channel.outcome(by(1, 4, 1)), Err(Reason::StaleEpoch(5)));
+    assert_eq!(channel.outcome(by(1, 6, 1)), Err(Reason::EpochNotAtZero));
+    assert_eq!(channel.outcome(with("z", by(1, 5, 2))), Err(Reason::Gap(1)));
+    assert_eq!(channel.outcome(with("b", by(1, 6, 0))), Err(Reason::StreamSeq));
+    assert_eq!(channel.outcome(with("c", by(1, 5, 1))), Ok(()));
+}
+
+#[test]
+fn a_forgotten_producer_is_adopted_at_its_lowest_waiting_number() {
+    let mut channel = Channel::new();
+    for key in 1..=PRODUCERS_MAX as u128 + 1 {
+        channel.outcome(by(key, 0, 0)).unwrap();
+    }
+    assert_eq!(channel.outcome(by(2, 0, 0)), Err(Reason::Duplicate(0)));
+    for seq in [3, 2] {
+        assert_eq!(channel.outcome(by(1, 0, seq)), Err(Reason::AwaitsEarlier));
+    }
+    channel.now += Duration::from_secs(5);
+    assert_eq!(channel.outcome(by(1, 0, 3)), Err(Reason::AwaitsEarlier));
+    for seq in [2, 3] {
+        assert_eq!(channel.outcome(by(1, 0, seq)), Ok(()));
+    }
+    assert_eq!(channel.outcome(by(1, 0, 1)), Err(Reason::Forgotten));
+}
+
+#[test]
+fn a_flush_has_the_durable_state_and_a_cut_the_assigned_one() {
+    let mut channel = Channel::new();
+    channel.outcome(by(1, 0, 0)).unwrap();
+    let _closing = channel.post("x", true, by(1, 0, 1));
+    let flushed = channel.begin_flush().streams.remove(0);
+    assert_eq!(
+        (
+            flushed.producers.unwrap().entries[0].last_seq,
+            flushed.fencing.closed_at
+        ),
+        (0, None)
+    );
+    let cut = channel.state.cut(STREAM, channel.now).unwrap();
+    assert_eq!(
+        (cut.producers.unwrap().entries[0].last_seq, cut.fencing.closed_at),
+        (1, Some(2))
+    );
+}
+
+#[test]
+fn a_closed_stream_lets_no_reader_wait_and_takes_only_trims() {
+    let mut channel = Channel::new();
+    let _closing = channel.post("x", true, Conditions::default());
+    let (mut late, mut reader) = (channel.append(one("late")), channel.read(Seek::SeqNum(2), true));
+    assert!(waits(&mut late) && waits(&mut reader), "the close is not durable");
+    channel.make_durable();
+    assert_eq!(reason(refusal(late)), Reason::Closed);
+    assert_eq!(reader.try_recv().unwrap().unwrap().view().closed_at, Some(1));
+    assert_eq!(
+        reason(refusal(channel.append(input(vec![command("fence", b"f")])))),
+        Reason::Closed
+    );
+    let probe = channel.append(proto::AppendInput {
+        fencing_token: Some("f".into()),
+        ..one("x")
+    });
+    assert!(matches!(refusal(probe), Refusal::FencingTokenMismatch { .. }));
+    let trim = channel.append(input(vec![command("trim", &9u64.to_be_bytes())]));
+    channel.make_durable();
+    assert_eq!(ack(trim).end.seq_num, 3);
+    assert_eq!(
+        channel
+            .read(Seek::SeqNum(0), true)
+            .try_recv()
+            .unwrap()
+            .unwrap()
+            .view()
+            .end(),
+        1
+    );
+}
