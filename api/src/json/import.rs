@@ -7,7 +7,7 @@ use std::str::FromStr;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::StreamConfig;
+use super::{StreamConfig, StreamExport};
 use crate::config::Cipher;
 use crate::id::StreamId;
 use crate::name::{FencingToken, StreamName};
@@ -64,6 +64,9 @@ impl<'de> Deserialize<'de> for ImportId {
 pub struct ImportSupport {
     /// `false` until the cluster's upgrade is finalized.
     pub imports_enabled: bool,
+    /// Whether the cell has `close`, exports and [`EndImportRequest::durable`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub durable_streams_enabled: bool,
 }
 
 /// The reply to `GET` and `PUT /basins/{basin}/import`, and the body of the `PUT`.
@@ -85,6 +88,9 @@ pub struct BeginImportRequest {
     /// `None` is not encrypted, whatever the basin's cipher is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cipher: Option<Cipher>,
+    /// Accepts only records that are one JSON value each. Required to end the import with the type `application/json`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub json: bool,
     /// Only its storage class applies during the import.
     #[serde(default)]
     pub config: StreamConfig,
@@ -111,6 +117,9 @@ pub struct EndImportRequest {
     pub tail: StreamPosition,
     /// The source's token; empty if it has none.
     pub fencing_token: FencingToken,
+    /// The source's export, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub durable: Option<StreamExport>,
     /// Omitted fields take the server's defaults, not the basin's.
     #[serde(default)]
     pub config: StreamConfig,
@@ -137,6 +146,9 @@ pub struct ImportInfo {
     pub verified: SeqNum,
     /// The tail at which the import ended; `None` while it is under way.
     pub ended_at: Option<SeqNum>,
+    /// See [`BeginImportRequest::json`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub json: bool,
 }
 
 /// A page of `GET /imports`, in order of names.

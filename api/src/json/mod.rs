@@ -8,6 +8,7 @@ mod append;
 mod config;
 mod encoding;
 mod error;
+mod export;
 mod halves;
 mod import;
 mod name;
@@ -31,6 +32,7 @@ pub use config::{
 };
 pub use encoding::Format;
 pub use error::{ConditionFailed, ErrorBody, TailResponse};
+pub use export::{ExportedFork, StreamExport, StreamSeq};
 pub use import::{
     BasinImport, BeginImportRequest, EndImportRequest, IMPORT_HEADER, IMPORT_ORIGIN_LEN_MAX, ImportId,
     ImportInfo, ImportSupport, InvalidImportId, ListImportsResponse, SkipImportRequest, StreamImport,

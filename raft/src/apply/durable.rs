@@ -5,9 +5,10 @@ use millrace_api::config::StreamConfig;
 use millrace_api::id::StreamId;
 
 use super::stream::{self, answer};
-use super::{Outcome, basin, churn, import, placement, purge, quotas};
+use super::{Outcome, basin, churn, import, placement, purge, quotas, rewrite};
 use crate::command::{
-    ActivateStream, CreateDurableStream, ExpireStream, FinishFork, Outcome as Did, RenewStream, Response,
+    ActivateStream, CreateDurableStream, ExpireStream, FinishFork, ForgetProducers, Outcome as Did,
+    RenewStream, Response,
 };
 use crate::record::{Import, StreamRecord};
 use crate::refused::Refused;
@@ -32,6 +33,8 @@ pub fn create(txn: &mut Txn<'_>, c: &CreateDurableStream, index: u64) -> Outcome
             return answer(Did::Noop, found);
         }
         txn.write::<ReplacedStreams>(&(basin.id, found.id), &());
+        // Replicas forget a cached name only when its stream's row is written.
+        txn.write::<Streams>(&found.id, &found);
     }
     if basin.reserves_for_import(None) {
         return Err(Refused::Importing.into());
@@ -46,6 +49,7 @@ pub fn create(txn: &mut Txn<'_>, c: &CreateDurableStream, index: u64) -> Outcome
             origin: format!("fork {id}"),
             verified: 0,
             ended_at: None,
+            json: false,
         }));
     }
     record.deadline_ms = record.deadline_after(now_ms);
@@ -78,12 +82,16 @@ pub fn finish_fork(txn: &mut Txn<'_>, c: &FinishFork) -> Outcome<Response> {
     if source.is_importing() {
         return Err(Refused::Importing.into());
     }
-    source.forks += 1;
-    txn.write::<Streams>(&source.id, &source);
+    // S2's clients expect the name of a deleted stream to become free.
+    if source.durable.is_some() {
+        source.forks += 1;
+        txn.write::<Streams>(&source.id, &source);
+        fork.fork_of = Some(source.id);
+    }
     if let Some(settings) = &mut fork.durable {
         settings.tags.inherited.clone_from(&c.inherited);
     }
-    (fork.import, fork.fork_of) = (None, Some(source.id));
+    fork.import = None;
     fork.config = c.config.resolve(&StreamConfig::default());
     fork.deadline_ms = fork.deadline_after(c.now_ms);
     txn.write::<Streams>(&fork.id, &fork);
@@ -123,6 +131,12 @@ pub fn expire(txn: &mut Txn<'_>, c: &ExpireStream, index: u64) -> Outcome<Respon
         return answer(Did::Noop, record);
     }
     answer(Did::Updated, stream::mark(txn, record, c.now_ms, index)?)
+}
+
+pub fn forget_producers(txn: &mut Txn<'_>, c: &ForgetProducers) -> Outcome<Response> {
+    let record = import::live(txn, c.stream)?;
+    rewrite::forget_producers(txn, c.stream, c.through, None)?;
+    answer(Did::Updated, record)
 }
 
 fn row(txn: &Txn<'_>, stream: StreamId) -> Outcome<StreamRecord> {

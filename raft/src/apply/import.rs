@@ -7,15 +7,16 @@ use millrace_api::bug::{Bug, planted};
 use millrace_api::config::{
     ResolvedStreamConfig, RetentionPolicy, StorageClass, StreamConfig, TimestampingMode,
 };
+use millrace_api::durable::STREAM_SEQ_LEN_MAX;
 use millrace_api::id::StreamId;
 use millrace_api::json::IMPORT_ORIGIN_LEN_MAX;
 use millrace_api::position::{SeqNum, StreamPosition};
 
 use super::stream::{answer, must_be_valid};
-use super::{Outcome, basin, quotas, segments, stream};
+use super::{Outcome, basin, quotas, rewrite, segments, stream};
 use crate::command::{
-    AbandonImport, BasinProvisioned, BeginImport, DropSegments, EndImport, IMPORT_START_MAX,
-    NoteImportVerified, Outcome as Did, Response, SetBasinImport, SkipImport,
+    AbandonImport, BasinProvisioned, BeginImport, DropSegments, EndImport, FORK_DEPTH_MAX, IMPORT_START_MAX,
+    ImportedState, NoteImportVerified, Outcome as Did, Response, SetBasinImport, SkipImport,
 };
 use crate::record::{Fencing, Import, StreamRecord};
 use crate::refused::Refused;
@@ -41,6 +42,7 @@ pub fn begin(txn: &mut Txn<'_>, c: &BeginImport) -> Outcome<Response> {
         origin: c.origin.clone(),
         verified: 0,
         ended_at: None,
+        json: c.json,
     };
     let record = StreamRecord {
         config: while_importing(class),
@@ -134,6 +136,9 @@ pub fn end(txn: &mut Txn<'_>, c: &EndImport) -> Outcome<Response> {
         };
     }
     must_be_importing(&record)?;
+    if record.is_forking() {
+        return invalid("the stream is an unfinished fork, not an import".into());
+    }
     if !planted(Bug::ImportEndedActive) {
         must_be_dormant(&record)?;
     }
@@ -160,9 +165,44 @@ pub fn end(txn: &mut Txn<'_>, c: &EndImport) -> Outcome<Response> {
     if let Some(import) = &mut record.import {
         import.ended_at = Some(record.tail.seq_num);
     }
+    if let Some(state) = &c.durable {
+        must_fit(&record, state)?;
+        record.durable = Some(Box::new(state.settings.clone()));
+        record.fencing.closed_at = state.closed_at;
+        rewrite::forget_producers(txn, record.id, record.tail.seq_num, state.stream_seq.clone())?;
+    }
     record.deadline_ms = record.deadline_after(c.now_ms);
     txn.write::<Streams>(&record.id, &record);
     answer(Did::Updated, record)
+}
+
+fn must_fit(record: &StreamRecord, state: &ImportedState) -> Outcome<()> {
+    if state.settings.content_type.is_json() && !record.import.as_ref().is_some_and(|it| it.json) {
+        return invalid("the type application/json requires an import that was begun with json set".into());
+    }
+    let is_closing_right = match record.fencing.closed_at {
+        Some(at) => state.closed_at == Some(at),
+        None => state.closed_at < Some(record.trim),
+    };
+    if !is_closing_right {
+        return invalid(
+            "closed_at must name the stream's close command or, if it had none, a trimmed record".into(),
+        );
+    }
+    let tags = &state.settings.tags;
+    if !tags.are_valid() || tags.inherited.len() > FORK_DEPTH_MAX {
+        return invalid(format!(
+            "tags must be above 0 and have at most 12 digits, and at most {FORK_DEPTH_MAX} can be inherited"
+        ));
+    }
+    if state
+        .stream_seq
+        .as_ref()
+        .is_some_and(|it| it.len() > STREAM_SEQ_LEN_MAX)
+    {
+        return invalid(format!("stream_seq must be at most {STREAM_SEQ_LEN_MAX} bytes"));
+    }
+    Ok(())
 }
 
 /// A stream without readable records may not have seen the one that gave the tail its timestamp.

@@ -1,5 +1,5 @@
-//! The changes that a forced recovery makes to rows outside the log. They keep the invariants that commands keep, and
-//! write nothing that cluster version 1 does not know.
+//! The changes that a forced recovery or a restore makes to rows outside the log. They keep the invariants that commands
+//! keep, and must write nothing that the cell's version does not know.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,8 @@ use crate::error::StoreError;
 use crate::record::segment::{ChainRow, SegmentObjectRow, SegmentRow};
 use crate::record::{ChannelPhase, ChannelRow, Fencing, NodeRecord, Slot, StreamRecord};
 use crate::state::table::{
-    AppliedTable, ChannelStreamlets, Channels, Epochs, Nodes, ReadTable, SegmentObjects, Segments, Streams,
+    AppliedTable, ChannelStreamlets, Channels, Epochs, Nodes, ReadTable, SegmentObjects, Segments,
+    StreamProducers, Streams,
 };
 use crate::state::txn::Txn;
 
@@ -132,6 +133,29 @@ fn write_dormant(txn: &mut Txn<'_>, mut stream: StreamRecord, now_ms: u64) -> Re
 fn stream(txn: &Txn<'_>, id: StreamId) -> Result<StreamRecord, StoreError> {
     let missing = || StoreError::corrupt("streams", format_args!("stream {id} is missing"));
     txn.row::<Streams>(&id)?.ok_or_else(missing)
+}
+
+/// Empties a stream's table of producers, which may disagree with its records up to `tail`, and raises its `Stream-Seq`.
+/// Needs cluster version 4.
+pub fn forget_producers(
+    txn: &mut Txn<'_>,
+    stream: StreamId,
+    tail: SeqNum,
+    stream_seq: Option<Vec<u8>>,
+) -> Result<(), StoreError> {
+    let mut producers = txn.row::<StreamProducers>(&stream)?.unwrap_or_default();
+    producers.forget_through(tail);
+    producers.stream_seq = producers.stream_seq.max(stream_seq);
+    txn.write::<StreamProducers>(&stream, &producers);
+    Ok(())
+}
+
+/// Gives a stream its whole TTL again, because its latest uses are unknown.
+pub fn restart_ttl(txn: &mut Txn<'_>, id: StreamId, now_ms: u64) -> Result<(), StoreError> {
+    let mut stream = stream(txn, id)?;
+    stream.deadline_ms = stream.deadline_ms.max(stream.deadline_after(now_ms));
+    txn.write::<Streams>(&id, &stream);
+    Ok(())
 }
 
 /// Creates or rewrites a channel so that it is open, has no owner and no history, and continues after `end`.

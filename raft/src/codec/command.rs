@@ -57,6 +57,7 @@ newtypes! {
 // Parts of commands.
 
 messages! {
+    ImportedState = pb::ImportedState { settings, closed_at, stream_seq };
     Quota = pb::Quota { token, most };
     ReleasedChannel = pb::release_channels::Channel { channel, epoch, sealed_end };
 }

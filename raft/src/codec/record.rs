@@ -40,7 +40,7 @@ messages! {
     EpochState = pb::EpochState { owner, gens, activated, adopted, seal };
     FirstLink = pb::stream_summary::FirstLink { last, appended_before_ms, mostly_trimmed_len };
     Holdings = pb::Holdings { tokens, basins };
-    Import = pb::Import { origin, verified, ended_at };
+    Import = pb::Import { origin, verified, ended_at, json };
     IndexProgress = pb::StreamIndexProgress { build, phase };
     Offer = pb::Offer { streamlet, from_epoch, to, to_epoch };
     OpenStreamlet = pb::OpenStreamlet { channel, streamlet, start, offer };

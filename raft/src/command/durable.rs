@@ -56,3 +56,10 @@ pub struct ExpireStream {
     pub stream: StreamId,
     pub now_ms: u64,
 }
+
+/// Forgets the producers of a stream that has lost its records from `through` on. No node may be serving the stream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ForgetProducers {
+    pub stream: StreamId,
+    pub through: SeqNum,
+}

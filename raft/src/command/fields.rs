@@ -4,8 +4,8 @@ use millrace_api::config::{Cipher, Patch};
 use millrace_api::name::ClassName;
 
 use super::{
-    Command, CommitFlush, CompleteMove, CreateBasin, CreateStream, DeactivateStream, DeactivateStreams,
-    IssueToken, ReconfigureBasin, ReconfigureStream,
+    BeginImport, Command, CommitFlush, CompleteMove, CreateBasin, CreateStream, DeactivateStream,
+    DeactivateStreams, EndImport, IssueToken, ReconfigureBasin, ReconfigureStream,
 };
 use crate::version::{Feature, Version};
 
@@ -77,6 +77,18 @@ impl DeactivateStreams {
 impl CompleteMove {
     pub fn fields_need(&self) -> Version {
         needed_if(Feature::DurableStreams, self.fencing.closed_at.is_some())
+    }
+}
+
+impl BeginImport {
+    pub fn fields_need(&self) -> Version {
+        needed_if(Feature::DurableStreams, self.json)
+    }
+}
+
+impl EndImport {
+    pub fn fields_need(&self) -> Version {
+        needed_if(Feature::DurableStreams, self.durable.is_some())
     }
 }
 

@@ -6,6 +6,7 @@ use millrace_api::name::{BasinName, ClassName, FencingToken};
 use millrace_api::position::{SeqNum, StreamPosition};
 
 use super::CreateStream;
+use crate::record::DurableSettings;
 
 /// The highest sequence number at which an import may begin or continue, so that the stream has room for records.
 pub const IMPORT_START_MAX: SeqNum = 1 << 63;
@@ -21,6 +22,8 @@ pub struct BeginImport {
     pub cipher: Option<Cipher>,
     /// The basin's limit on streams, as in [`CreateStreamWithin`](super::CreateStreamWithin).
     pub most: Option<u64>,
+    /// See [`Import::json`](crate::record::Import::json).
+    pub json: bool,
 }
 
 /// Trims a dormant importing stream up to `to`, and moves its tail there if that is further.
@@ -52,6 +55,15 @@ pub struct EndImport {
     pub config: StreamConfig,
     pub class_name: Option<ClassName>,
     pub now_ms: u64,
+    pub durable: Option<Box<ImportedState>>,
+}
+
+/// The source's state in the Durable Streams protocol. Its producers are not imported, and count as forgotten.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ImportedState {
+    pub settings: DurableSettings,
+    pub closed_at: Option<SeqNum>,
+    pub stream_seq: Option<Vec<u8>>,
 }
 
 /// Marks a stream as deleting, unless its import has ended.

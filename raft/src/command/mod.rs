@@ -210,16 +210,17 @@ commands! {
     CountStreams in Quotas => (), Response::Done => ();
     IndexStreams in StreamIndex => (), Response::Done => ();
     RebuildStreamIndex in StreamIndex => (), Response::Done => ();
-    BeginImport in Imports => StreamProvisioned, Response::Stream(reply) => *reply;
+    BeginImport in Imports and BeginImport::fields_need => StreamProvisioned, Response::Stream(reply) => *reply;
     SkipImport in Imports => StreamProvisioned, Response::Stream(reply) => *reply;
     NoteImportVerified in Imports => StreamProvisioned, Response::Stream(reply) => *reply;
-    EndImport in Imports => StreamProvisioned, Response::Stream(reply) => *reply;
+    EndImport in Imports and EndImport::fields_need => StreamProvisioned, Response::Stream(reply) => *reply;
     AbandonImport in Imports => StreamProvisioned, Response::Stream(reply) => *reply;
     SetBasinImport in Imports => BasinProvisioned, Response::Basin(reply) => reply;
     CreateDurableStream in DurableStreams => StreamProvisioned, Response::Stream(reply) => *reply;
     FinishFork in DurableStreams => StreamProvisioned, Response::Stream(reply) => *reply;
     RenewStream in DurableStreams => StreamProvisioned, Response::Stream(reply) => *reply;
     ExpireStream in DurableStreams => StreamProvisioned, Response::Stream(reply) => *reply;
+    ForgetProducers in DurableStreams => StreamProvisioned, Response::Stream(reply) => *reply;
     RelocateZone in ZoneRelocation => (), Response::Done => ();
     #[cfg(any(test, feature = "probe"))]
     Probe in Base and Probe::fields_need => (), Response::Done => ();

@@ -54,6 +54,7 @@ impl StreamRecord {
 
     pub fn is_json(&self) -> bool {
         self.durable.as_ref().is_some_and(|it| it.content_type.is_json())
+            || (self.is_importing() && self.import.as_ref().is_some_and(|it| it.json))
     }
 
     pub fn has_first_append(&self) -> bool {

@@ -15,6 +15,8 @@ pub struct Import {
     pub verified: SeqNum,
     /// The tail at which the import ended; `None` while it is under way.
     pub ended_at: Option<SeqNum>,
+    /// Every record that the importer appends must be one JSON value.
+    pub json: bool,
 }
 
 impl StreamRecord {

@@ -1,6 +1,7 @@
 //! Imports of streams, and the generator of their random commands.
 
 use millrace_api::config::{BasinConfig, Cipher, RetentionPolicy, StreamConfig};
+use millrace_api::durable::{ContentType, Expiry, Tags};
 use millrace_api::id::{BasinId, StreamId};
 use millrace_api::name::{ClassName, FencingToken};
 use millrace_api::position::StreamPosition;
@@ -10,7 +11,7 @@ use super::harness::*;
 use super::random::basin;
 use crate::command::*;
 use crate::query::View;
-use crate::record::{Fencing, StreamRecord};
+use crate::record::{DurableSettings, Fencing, Producers, StreamRecord};
 use crate::refused::Refused;
 use crate::version::Version;
 
@@ -24,6 +25,7 @@ fn begin(name: &str, id: u128, start: u64) -> BeginImport {
         start: StreamPosition::new(start, 7),
         cipher: None,
         most: None,
+        json: false,
     }
 }
 
@@ -43,7 +45,24 @@ fn end(tail: StreamPosition) -> EndImport {
         config: StreamConfig::default(),
         class_name: None,
         now_ms: 9000,
+        durable: None,
     }
+}
+
+/// A JSON stream with a TTL of 100 seconds.
+fn imported(closed_at: Option<u64>) -> Box<ImportedState> {
+    let settings = DurableSettings {
+        content_type: ContentType::new("application/json").unwrap(),
+        expiry: Some(Expiry::TtlSecs(100)),
+        tags: Tags::of(StreamId(77)),
+        fork: None,
+        has_first_append: false,
+    };
+    Box::new(ImportedState {
+        settings,
+        closed_at,
+        stream_seq: Some(b"7".into()),
+    })
 }
 
 fn set_basin(importing: bool, revision: u64) -> SetBasinImport {
@@ -168,6 +187,79 @@ fn the_token_set_at_the_end_yields_to_the_next_fence() {
 }
 
 #[test]
+fn the_end_sets_the_state_of_the_source_if_it_fits_the_records() {
+    let mut model = Model::with_channel();
+    let begin_json = BeginImport {
+        json: true,
+        ..begin("s", 1, START)
+    };
+    assert_eq!(Command::from(begin_json.clone()).needs(), Version(4));
+    let begun = model.ok(begin_json).stream;
+    assert!(begun.is_json());
+    let good = EndImport {
+        durable: Some(imported(Some(START - 1))),
+        ..end(begun.tail)
+    };
+    assert_eq!(Command::from(good.clone()).needs(), Version(4));
+    assert_eq!(Command::from(end(begun.tail)).needs(), Version(3));
+    let mistakes: [fn(&mut ImportedState); 5] = [
+        |it| it.closed_at = Some(START),
+        |it| it.settings.tags.own = 0,
+        |it| it.settings.tags.own = 10u64.pow(12),
+        |it| it.settings.tags.inherited = it.settings.tags.inherited_through(0).repeat(FORK_DEPTH_MAX + 1),
+        |it| it.stream_seq = Some(vec![1; 257]),
+    ];
+    for mistake in mistakes {
+        let mut bad = good.clone();
+        mistake(bad.durable.as_mut().unwrap());
+        assert_eq!(model.code(bad), "invalid");
+    }
+    let stream = model.ok(begin("unchecked", 2, START)).stream.id;
+    assert_eq!(
+        model.code(EndImport {
+            stream,
+            ..good.clone()
+        }),
+        "invalid"
+    );
+
+    let ended = model.ok(good).stream;
+    assert_eq!(ended.durable.as_deref(), Some(&imported(None).settings));
+    assert_eq!(
+        (ended.fencing.closed_at, ended.deadline_ms),
+        (Some(START - 1), Some(119_000))
+    );
+    let producers = Producers {
+        entries: Vec::new(),
+        forgotten: Some(START),
+        stream_seq: Some(b"7".into()),
+    };
+    assert_eq!(model.view().producers(ID).unwrap(), Some(producers));
+}
+
+#[test]
+fn the_end_neither_moves_nor_undoes_a_copied_close() {
+    let mut model = Model::with_channel();
+    model.ok(BeginImport {
+        json: true,
+        ..begin("s", 1, START)
+    });
+    activate(&mut model);
+    let mut flush = model.flush_of(&[(1, 1)]);
+    flush.streams[0].fencing.closed_at = Some(START);
+    model.ok(flush);
+    model.deactivate(1, START, 5500);
+    let tail = model.by_id(1).tail;
+    let closed = |at| EndImport {
+        durable: Some(imported(at)),
+        ..end(tail)
+    };
+    assert_eq!(model.code(closed(None)), "invalid");
+    assert_eq!(model.code(closed(Some(START - 1))), "invalid");
+    model.ok(closed(Some(START)));
+}
+
+#[test]
 fn retention_and_delete_on_empty_begin_with_the_end() {
     let config = StreamConfig {
         retention: Some(RetentionPolicy::Age(1)),
@@ -288,6 +380,7 @@ pub fn commands() -> BoxedStrategy<Command> {
             command.create.basin = basin(0);
             command.cipher = flags[0].then_some(Cipher::Aes256Gcm);
             command.most = (flags[0] && flags[1]).then_some(5);
+            command.json = flags[1];
             command.into()
         }),
         1 => (id(), position()).prop_map(|(stream, to)| SkipImport { stream, to, now_ms: 5 }.into()),
@@ -297,6 +390,10 @@ pub fn commands() -> BoxedStrategy<Command> {
             let class_name = class.map(|class| ClassName::new(class).unwrap());
             EndImport { stream, fencing_token, class_name, ..end(tail) }.into()
         }),
+        1 => (id(), position(), proptest::option::of(0u64..3)).prop_map(|(stream, tail, closed_at)| {
+            EndImport { stream, durable: Some(imported(closed_at)), ..end(tail) }.into()
+        }),
+        1 => id().prop_map(|stream| ForgetProducers { stream, through: 0 }.into()),
         1 => id().prop_map(|stream| AbandonImport { stream, now_ms: 5 }.into()),
         1 => (any::<bool>(), 0u64..2).prop_map(|(importing, revision)| {
             SetBasinImport { name: basin(0), ..set_basin(importing, revision) }.into()

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use millrace_api::json::{ImportId, ImportSupport};
+use millrace_api::json::{ImportId, ImportSupport, StreamExport};
 use millrace_api::name::{BasinName, FencingToken, StreamName};
 use millrace_api::position::SeqNum;
 use parking_lot::Mutex;
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::Console;
 use crate::args::{CopyArgs, Mode};
 use crate::decide::Origin;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, Side};
 use crate::keys::Keys;
 use crate::progress::Progress;
 use crate::remote::{Endpoint, Shared};
@@ -32,6 +32,9 @@ pub struct Copier {
     pub target: Shared,
     /// Whether streams are imported. Otherwise they are created and appended to through S2's API.
     pub imports: bool,
+    /// Whether each side has the Durable Streams protocol, and with it `close` and exports.
+    pub source_has_durable: bool,
+    pub target_has_durable: bool,
     pub selection: Selection,
     pub keys: Keys,
     pub console: Console,
@@ -54,6 +57,8 @@ pub struct Known {
     pub verified: SeqNum,
     /// The source's fencing token at `verified`, once the cut-over has asked for it.
     pub token: Option<FencingToken>,
+    /// Fetched with the token, if the source has exports.
+    pub export: Option<Box<StreamExport>>,
 }
 
 impl Copier {
@@ -82,6 +87,8 @@ impl Copier {
             source,
             target,
             imports: false,
+            source_has_durable: false,
+            target_has_durable: false,
             selection: Selection {
                 basins: args.basins.clone(),
                 excluded: args.exclude.clone(),
@@ -95,27 +102,48 @@ impl Copier {
             in_use: Mutex::default(),
             args,
         };
-        copier.imports = !copier.args.renumber && copier.target_imports().await?;
+        let support = copier.support(&copier.target).await?;
+        copier.imports = !copier.args.renumber && copier.target_imports(support)?;
+        copier.target_has_durable = support.is_some_and(|it| it.durable_streams_enabled);
+        if mode != Mode::Abandon {
+            let support = copier.support(&copier.source).await?;
+            copier.source_has_durable = support.is_some_and(|it| it.durable_streams_enabled);
+        }
         Ok(copier)
     }
 
-    async fn target_imports(&self) -> anyhow::Result<bool> {
-        let target = &self.target;
-        let ask = || target.call::<ImportSupport>(target.account(Method::GET, "import"));
+    /// `None` if the endpoint has only S2's API.
+    async fn support(&self, endpoint: &Endpoint) -> Result<Option<ImportSupport>> {
+        let ask = || endpoint.call::<ImportSupport>(endpoint.account(Method::GET, "import"));
         match self.retry(ask).await {
-            Ok(support) if support.imports_enabled => Ok(true),
-            Ok(_) => bail!(
+            Err(error) if matches!(error.status(), Some(404 | 405 | 501)) => Ok(None),
+            // Millrace refuses this route to nobody, but a gateway may refuse every path that it does not know.
+            Err(error) if endpoint.side == Side::Source && matches!(error.status(), Some(400 | 403)) => {
+                Ok(None)
+            }
+            support => support.map(Some),
+        }
+    }
+
+    fn target_imports(&self, support: Option<ImportSupport>) -> anyhow::Result<bool> {
+        match support {
+            Some(support) if support.imports_enabled => Ok(true),
+            Some(_) => bail!(
                 "the target cannot import streams until its upgrade is finalized; see `millrace cluster upgrade`"
             ),
-            Err(error) if matches!(error.status(), Some(404 | 405 | 501)) => {
+            None => {
                 self.progress.note(
                     "the target cannot import streams, so ordinary appends are used; keep clients away from it \
                      until --finish has succeeded",
                 );
                 Ok(false)
             }
-            Err(error) => Err(error.into()),
         }
+    }
+
+    /// Whether imports keep the state of the Durable Streams protocol.
+    pub fn keeps_durable(&self) -> bool {
+        self.imports && self.source_has_durable && self.target_has_durable
     }
 
     /// Repeats `attempt` after temporary errors, until the run has made no progress for `--retry-for`.

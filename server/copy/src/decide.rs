@@ -143,6 +143,7 @@ mod tests {
                 origin: origin.text(),
                 verified: 3,
                 ended_at,
+                json: false,
             }),
             cipher: None,
             deleting: false,

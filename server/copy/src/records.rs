@@ -4,19 +4,25 @@ use std::hash::Hasher;
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
-use millrace_api::command::Command;
+use millrace_api::command::{Command, StoredCommand};
 use millrace_api::position::SeqNum;
 use millrace_api::proto::{AppendInput, AppendRecord, SequencedRecord};
 use millrace_api::s2s::{FrameTooLong, put_message};
 use twox_hash::XxHash3_64;
 
-/// How many records at the front of a batch are consecutive and before `end`.
+/// How many records at the front of a batch are consecutive and before `end`. A `close` command ends them, as it must
+/// end an append.
 pub fn consecutive(records: &[SequencedRecord], end: SeqNum) -> usize {
     let first = records.first().map_or(0, |record| record.seq_num);
     let numbered = records.iter().zip(first..end);
-    numbered
+    let count = numbered
         .take_while(|(record, number)| record.seq_num == *number)
-        .count()
+        .count();
+    let is_close = |record| StoredCommand::of(record) == Some(StoredCommand::Close);
+    records[..count]
+        .iter()
+        .position(is_close)
+        .map_or(count, |at| at + 1)
 }
 
 /// The point to which this record trims its stream, if it is a trim command.
@@ -161,7 +167,9 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_cut_at_a_gap_or_at_the_end() {
+    fn a_batch_is_cut_at_a_gap_at_the_end_or_after_a_close() {
+        let closed = [trim(3, 0), record(4, ("", "close"), ""), trim(5, 0)];
+        assert_eq!((consecutive(&closed, 9), consecutive(&closed, 4)), (2, 1));
         assert_eq!(consecutive(&numbered(&[3, 4, 6]), 9), 2);
         assert_eq!(consecutive(&numbered(&[3, 4, 5]), 4), 1);
         assert_eq!(consecutive(&numbered(&[3, 4, 5]), 2), 0);

@@ -9,7 +9,7 @@ use millrace_wal::zone::documented::{Cloud, DocumentedStore, Weather};
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
 
-use crate::support::{self, Node, Ran, Scratch, Server, files, millrace};
+use crate::support::{self, Chat, Node, Ran, Scratch, Server, files, millrace};
 
 const BASINS: [&str; 2] = ["wanted-basin", "private-basin"];
 
@@ -52,6 +52,7 @@ async fn backups_are_listed_verified_repaired_restored_by_time_and_basin_and_pru
     for basin in BASINS {
         append(&server, basin, "first").await?;
     }
+    let chat = Chat::write(&server.api().in_basin(BASINS[0])).await;
     let first = succeed(&create).await;
     let object = files(&dir.join("backups/objects")).remove(0);
     append(&server, BASINS[0], "second").await?;
@@ -99,6 +100,7 @@ async fn backups_are_listed_verified_repaired_restored_by_time_and_basin_and_pru
     let server = restored.start().await?;
     let bodies = server.api().in_basin(BASINS[0]).bodies("s").await?;
     assert_eq!(bodies, ["first of wanted-basin"]);
+    chat.assert_kept(&server.api().in_basin(BASINS[0])).await;
     server.stop().await?;
 
     let prune = ["backup", "prune", "--from", &target, "--keep", "0s"];
@@ -308,6 +310,9 @@ async fn a_deleted_stream_comes_back_and_the_rest_of_its_basin_stays_as_it_is() 
     let (api, basin) = (server.api().in_basin(BASINS[0]), BASINS[0]);
     api.write("deleted").await?;
     api.append("sibling", "before").await?;
+    let chats = server.api();
+    chats.create_basin().await?;
+    let chat = Chat::write(&chats).await;
     let target = format!("file://{}/backups", scratch.path().display());
     succeed(&[
         "backup",
@@ -368,6 +373,12 @@ async fn a_deleted_stream_comes_back_and_the_rest_of_its_basin_stays_as_it_is() 
             changed
         );
     }
+
+    for (name, path) in [("branch", "test-basin/branch"), ("chat", "test-basin/chat")] {
+        answer(chats.json_stream(Method::DELETE, name)).await?;
+        succeed(&restore(path)).await;
+    }
+    chat.assert_kept(&chats).await;
     Ok(())
 }
 

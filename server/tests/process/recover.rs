@@ -6,7 +6,7 @@ use millrace_testkit::wait::eventually;
 use serde_json::json;
 use tokio::process::Command;
 
-use crate::support::{Api, Cluster, FOUNDERS, Node, Ran, Writer, files, millrace, program, run};
+use crate::support::{Api, Chat, Cluster, FOUNDERS, Node, Ran, Writer, files, millrace, program, run};
 
 const FENCED: &str = "was removed by `millrace recover`";
 
@@ -83,6 +83,7 @@ async fn nothing_acknowledged_is_lost_and_the_killed_majority_refuses_to_start()
         writers.push(Writer::start(&stream, [cluster.api(number % 2 + 1)]));
     }
     join_all(writers.iter().map(|writer| writer.progress(50))).await;
+    let chat = Chat::write(&cluster.api(3)).await;
     for id in [1, 2] {
         cluster.process(id).signal(Signal::KILL).unwrap();
     }
@@ -145,6 +146,7 @@ async fn nothing_acknowledged_is_lost_and_the_killed_majority_refuses_to_start()
         assert_has(&cluster.api(3), &format!("s{number}"), &[]).await;
         acked.assert_held_by(&cluster.api(3)).await;
     }
+    chat.assert_kept(&cluster.api(3)).await;
     cluster.operate(&[3], &["storage", "verify"]).await.assert_ok();
 }
 

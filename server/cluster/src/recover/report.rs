@@ -101,6 +101,14 @@ pub enum Loss {
     Deleted {
         stream: StreamLabel,
     },
+    /// An entry that the survivor lacks may have finished this fork.
+    UnfinishedFork {
+        stream: StreamLabel,
+    },
+    /// The stream has a `close` command, which the survivor's cluster version cannot keep.
+    Reopened {
+        stream: StreamLabel,
+    },
     /// Records of a stream that was created after the survivor's last entry. Only the metadata had its name.
     UnknownStream {
         id: StreamId,
@@ -136,6 +144,8 @@ impl Loss {
             Self::Skipped { .. } => "skipped",
             Self::Unreadable { .. } => "unreadable",
             Self::Deleted { .. } => "deleted",
+            Self::UnfinishedFork { .. } => "unfinished_fork",
+            Self::Reopened { .. } => "reopened",
             Self::UnknownStream { .. } => "unknown_stream",
             Self::Chunks { .. } => "chunks",
             Self::Damaged { .. } => "damaged",
@@ -148,6 +158,8 @@ impl Loss {
             | Self::Cut { stream, .. }
             | Self::Skipped { stream, .. }
             | Self::Deleted { stream }
+            | Self::UnfinishedFork { stream }
+            | Self::Reopened { stream }
             | Self::Unreadable { stream, .. } => Some(stream),
             Self::StillWriting
             | Self::Listening { .. }
@@ -216,6 +228,14 @@ impl fmt::Display for Loss {
             Self::Deleted { stream } => write!(
                 f,
                 "{stream} has recent records, and is deleted by a request that the others may never have applied"
+            ),
+            Self::UnfinishedFork { stream } => write!(
+                f,
+                "{stream} is an unfinished fork and will be deleted, although the others may have finished it"
+            ),
+            Self::Reopened { stream } => write!(
+                f,
+                "{stream} was closed after an upgrade that this node has missed, and is open again"
             ),
             Self::UnknownStream { id } => {
                 write!(

@@ -86,6 +86,12 @@ pub async fn apply(
         draft.edit(|txn| rewrite::change_stream(txn, change, now_ms))?;
     }
     while draft.edit(|txn| rewrite::close_streams(txn, now_ms))? {}
+    for stale in plan.stale_producers {
+        draft.edit(|txn| rewrite::forget_producers(txn, stale.stream, stale.tail, stale.stream_seq))?;
+    }
+    for stream in plan.with_ttl {
+        draft.edit(|txn| rewrite::restart_ttl(txn, stream, now_ms))?;
+    }
     draft.edit(|txn| {
         for (channel, end) in &plan.channels {
             rewrite::restart_channel(txn, *channel, end)?;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::join_all;
 use millrace_api::config::{BasinConfig, StorageClass, StreamConfig};
+use millrace_api::durable::{ContentType, Expiry, Tags};
 use millrace_api::id::{
     BasinId, ChannelId, ChunkSeq, Epoch, FlushSeq, Incarnation, NodeId, StreamId, StreamletId, ZoneGen,
 };
@@ -13,7 +14,9 @@ use millrace_api::name::{BasinName, StreamName};
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 use millrace_raft::command::*;
 use millrace_raft::group::{Meta, MetaOptions};
-use millrace_raft::query::{ChannelRecord, Fencing, Slot};
+use millrace_raft::query::{
+    ChannelRecord, DurableSettings, Fencing, ForkRequest, ProducerEntry, Producers, Slot,
+};
 use millrace_raft::version::VERSION_MAX;
 use millrace_server_channel::claims::Claims;
 use millrace_wal::marker::MARKER_KEY;
@@ -34,6 +37,29 @@ pub const NODE: NodeId = NodeId(1);
 const CELL: u128 = 7;
 const GEN: ZoneGen = ZoneGen(9);
 const LIFE: Incarnation = Incarnation(1);
+
+/// One producer, whose append with this `Stream-Seq` ends at `end`.
+pub fn produced(end: u64, stream_seq: &str) -> Producers {
+    Producers {
+        entries: vec![ProducerEntry {
+            key: 1,
+            epoch: 0,
+            first_seq: 0,
+            last_seq: end,
+            end,
+        }],
+        forgotten: None,
+        stream_seq: Some(stream_seq.into()),
+    }
+}
+
+pub fn forgotten(through: u64, stream_seq: Option<&str>) -> Producers {
+    Producers {
+        entries: Vec::new(),
+        forgotten: Some(through),
+        stream_seq: stream_seq.map(Vec::from),
+    }
+}
 
 pub struct Fixture {
     pub cell: Cell,
@@ -142,6 +168,38 @@ impl Fixture {
             created.unwrap();
         }
         ids.map(StreamId).collect()
+    }
+
+    /// An empty stream of the Durable Streams protocol. With a `source`, it is an unfinished fork.
+    pub async fn create_durable(&self, id: u128, name: &str, expiry: Expiry, source: Option<&str>) {
+        let command = CreateDurableStream {
+            create: CreateStream {
+                basin: BasinName::new("basin-one").unwrap(),
+                name: StreamName::new(name).unwrap(),
+                id: StreamId(id),
+                config: StreamConfig::default(),
+                class_name: None,
+                mode: CreateMode::Ensure,
+                now_ms: 1,
+            },
+            settings: DurableSettings {
+                content_type: ContentType::default(),
+                expiry: Some(expiry),
+                tags: Tags::of(StreamId(id)),
+                fork: source.map(|source| ForkRequest {
+                    source: StreamName::new(source).unwrap(),
+                    offset: None,
+                    sub_offset: 0,
+                }),
+                has_first_append: false,
+            },
+            most: None,
+            channel: None,
+            replaces: None,
+            start: 0,
+            cipher: None,
+        };
+        self.cell.meta.propose(command).await.unwrap();
     }
 
     /// Creates dormant streams that sort before [`STREAM`], so that a scan finds it only on a later page.

@@ -2,8 +2,8 @@
 
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{
-    self, ConditionFailed, CreateStreamRequest, IMPORT_HEADER, ImportId, StreamConfig, StreamImport,
-    TailResponse,
+    self, ConditionFailed, CreateStreamRequest, IMPORT_HEADER, ImportId, StreamConfig, StreamExport,
+    StreamImport, TailResponse,
 };
 use millrace_api::name::{BasinName, FencingToken, StreamName};
 use millrace_api::position::{SeqNum, StreamPosition};
@@ -34,6 +34,8 @@ pub struct StreamApi {
     pub is_auto_created: bool,
     /// Shows the stream renumbered: its record `offset` appears as number 0.
     pub offset: u64,
+    /// Hides a `close` command and all that follows it, for a target that would refuse the command.
+    pub ends_before_close: bool,
 }
 
 impl StreamApi {
@@ -46,6 +48,7 @@ impl StreamApi {
             import: None,
             is_auto_created: false,
             offset: 0,
+            ends_before_close: false,
         }
     }
 
@@ -92,19 +95,43 @@ impl StreamApi {
     pub async fn tail(&self) -> Result<StreamPosition> {
         let request = self.records_request(Method::GET, "/tail").await?;
         let TailResponse { tail } = self.endpoint.call(request).await?;
-        Ok(StreamPosition::new(
-            tail.seq_num.saturating_sub(self.offset),
-            tail.timestamp,
-        ))
+        let seq_num = tail.seq_num.saturating_sub(self.offset);
+        Ok(match self.hidden_from().await?.filter(|end| *end < seq_num) {
+            None => StreamPosition::new(seq_num, tail.timestamp),
+            Some(0) => StreamPosition::new(0, tail.timestamp),
+            Some(end) => {
+                let last = self.read(end - 1, 1).await?;
+                StreamPosition::new(end, last.first().map_or(tail.timestamp, |last| last.timestamp))
+            }
+        })
+    }
+
+    /// Fails as for a deleted stream while its creation or fork is unfinished. Asking for `Stream-Seq` takes a flush.
+    pub async fn export(&self, with_stream_seq: bool) -> Result<StreamExport> {
+        let suffix = format!("/export?stream_seq={with_stream_seq}");
+        self.endpoint.call(self.request(Method::GET, &suffix)).await
+    }
+
+    /// Ask after the request whose answer it limits, so that a concurrent close is not missed.
+    async fn hidden_from(&self) -> Result<Option<SeqNum>> {
+        if !self.ends_before_close {
+            return Ok(None);
+        }
+        let closed_at = self.export(false).await?.closed_at;
+        Ok(closed_at.map(|at| at.saturating_sub(self.offset)))
     }
 
     /// One batch of the first records that can be read at or after `from`. Empty if there are none.
     pub async fn read(&self, from: SeqNum, count: u64) -> Result<Vec<SequencedRecord>> {
         let request = self.read_request(from, count).await?.header(ACCEPT, PROTOBUF);
-        match self.endpoint.fetch(request).await {
-            Err(error) if error.status() == Some(TailResponse::UNREADABLE_STATUS) => Ok(Vec::new()),
-            message => self.decode_batch(message?),
+        let mut batch = match self.endpoint.fetch(request).await {
+            Err(error) if error.status() == Some(TailResponse::UNREADABLE_STATUS) => return Ok(Vec::new()),
+            message => self.decode_batch(message?)?,
+        };
+        if let Some(end) = self.hidden_from().await? {
+            batch.retain(|record| record.seq_num < end);
         }
+        Ok(batch)
     }
 
     /// The position of the first readable record, or else `tail`, which must have been checked before this call.
@@ -125,6 +152,8 @@ impl StreamApi {
         let probe = AppendInput {
             records: vec![AppendRecord {
                 timestamp: Some(0),
+                // A JSON stream checks the body before the conditions.
+                body: "null".into(),
                 ..AppendRecord::default()
             }],
             match_seq_num: Some(u64::MAX),

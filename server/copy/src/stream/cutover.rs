@@ -1,6 +1,7 @@
 //! The two steps of the cut-over that follow the copy.
 
-use millrace_api::json::{EndImportRequest, StreamImport};
+use millrace_api::durable::ContentType;
+use millrace_api::json::{EndImportRequest, StreamExport, StreamImport};
 use millrace_api::name::FencingToken;
 use millrace_api::position::StreamPosition;
 use reqwest::Method;
@@ -16,7 +17,8 @@ pub fn still_written(what: &str) -> Error {
     ))
 }
 
-/// Checks that the source has not moved, and fetches its fencing token, so that nothing is left to fail in `open`.
+/// Checks that the source has not moved, and fetches its fencing token and export, so that nothing is left to fail in
+/// `open`.
 pub async fn confirm(stream: &mut Stream<'_>, listed: Option<&StreamImport>) -> Result<Visited> {
     if let Found::Open { tail } = decide::find(stream.origin, listed) {
         return import::already_open(tail, stream.source.tail().await?);
@@ -31,6 +33,10 @@ pub async fn confirm(stream: &mut Stream<'_>, listed: Option<&StreamImport>) -> 
             stream.source.fencing_token().await?
         };
         known.token = Some(token);
+        if stream.copier.source_has_durable {
+            let export = stream.source.export(stream.copier.keeps_durable()).await?;
+            known.export = Some(Box::new(export));
+        }
         stream.remember(known);
     }
     Ok(Visited::Pending { behind: 0 })
@@ -63,12 +69,17 @@ pub async fn open(stream: &mut Stream<'_>) -> Result<Visited> {
     let config = stream.source.config().await?;
     let (known, tail) = unmoved(stream).await?;
     let fencing_token = known.token.ok_or_else(|| still_written("it was created"))?;
+    let mut durable = known.export.map(|export| *export);
+    if let Some(export) = durable.take_if(|_| !stream.copier.keeps_durable()) {
+        warn_of_lost_state(stream, &export);
+    }
     if imports {
         import::drop_expired(stream, tail, false).await?;
         stream.ensure_same_origin().await?;
         let request = EndImportRequest {
             tail,
             fencing_token,
+            durable,
             config,
         };
         stream
@@ -87,4 +98,27 @@ pub async fn open(stream: &mut Stream<'_>) -> Result<Visited> {
         ));
     }
     Ok(Visited::Open)
+}
+
+fn warn_of_lost_state(stream: &Stream<'_>, export: &StreamExport) {
+    let source = &stream.source;
+    let is_left_out = |closed_at| source.ends_before_close || closed_at < source.offset;
+    let lost = [
+        export
+            .closed_at
+            .is_some_and(is_left_out)
+            .then_some("is not closed"),
+        (export.content_type != ContentType::default()).then_some("has no content type"),
+        export.expiry.map(|_| "never expires"),
+    ];
+    let lost: Vec<_> = lost.into_iter().flatten().collect();
+    if !lost.is_empty() {
+        stream.copier.progress.note(&format!(
+            "warning: {}/{}: unlike the source, the copy {}; keeping that takes a Millrace target at cluster \
+             version 4, without --renumber",
+            stream.basin.name,
+            stream.name,
+            lost.join(" and ")
+        ));
+    }
 }

@@ -106,6 +106,22 @@ pub async fn attach(stream: &mut Stream<'_>) -> Result<Attached> {
         discard(stream, id).await?;
         found = Found::Nothing;
     }
+    if let Found::Importing { id, .. } = found
+        && stream.known().is_none()
+        && state
+            .iter()
+            .flat_map(|state| &state.import)
+            .any(|import| !import.json)
+        && needs_json_check(stream).await?
+    {
+        if !stream.copier.args.recopy {
+            return Err(Error::Permanent(
+                "its copy was begun before an upgrade and cannot get the JSON type; pass --recopy to replace it".to_owned(),
+            ));
+        }
+        discard(stream, id).await?;
+        found = Found::Nothing;
+    }
     // The source has no records before `start`, so they need no verification.
     let mut start = 0;
     if found == Found::Nothing {
@@ -137,6 +153,11 @@ pub async fn attach(stream: &mut Stream<'_>) -> Result<Attached> {
     }
 }
 
+/// Whether the copy gets the JSON type, which the target allows only if it has checked every record.
+async fn needs_json_check(stream: &Stream<'_>) -> Result<bool> {
+    Ok(stream.copier.keeps_durable() && stream.source.export(false).await?.content_type.is_json())
+}
+
 /// Deletes an unfinished copy, so that the stream is copied again. Its basin stays held.
 pub async fn discard(stream: &Stream<'_>, id: ImportId) -> Result<()> {
     stream.ensure_same_origin().await?;
@@ -155,6 +176,7 @@ async fn begin(stream: &Stream<'_>) -> Result<(StreamImport, SeqNum)> {
         origin: stream.origin.text(),
         start: stream.source.start(tail).await?,
         cipher: stream.cipher,
+        json: needs_json_check(stream).await?,
         config,
     };
     stream.ensure_same_origin().await?;

@@ -82,6 +82,7 @@ async fn take_step(copier: &Copier, job: &Job, step: Step) -> Result<Visited> {
     };
     let mut stream = Stream::new(copier, &job.basin, info);
     let listed = job.pair.target.as_ref();
+    stream.ensure_created().await?;
     match step {
         Step::Check => {
             let tail = stream.source.tail().await?;
@@ -189,6 +190,7 @@ impl<'a> Stream<'a> {
         let mut source = StreamApi::new(&copier.source, &basin.name, &info.name);
         let mut target = StreamApi::new(&copier.target, &basin.name, &info.name);
         source.is_auto_created = basin.config.create_stream_on_read;
+        source.ends_before_close = copier.source_has_durable && !copier.target_has_durable;
         if info.cipher.is_some() {
             source.key = copier.keys.get(&basin.name, &info.name).cloned();
             target.key.clone_from(&source.key);
@@ -228,7 +230,16 @@ impl<'a> Stream<'a> {
             offset: self.source.offset,
             verified,
             token: None,
+            export: None,
         });
+    }
+
+    /// The source lists unfinished creations and forks. For them this fails as for a deleted stream.
+    async fn ensure_created(&self) -> Result<()> {
+        if self.copier.source_has_durable && self.known().is_none_or(|known| known.origin != self.origin) {
+            self.source.export(false).await?;
+        }
+        Ok(())
     }
 
     /// The stream that has this name at the source now.

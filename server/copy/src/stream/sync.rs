@@ -35,6 +35,9 @@ pub async fn run(listed_stream: Stream<'_>, listed: Option<&StreamImport>, step:
     // The listing may be minutes old.
     let copier = listed_stream.copier;
     let mut stream = Stream::new(copier, listed_stream.basin, &listed_stream.current().await?);
+    if stream.origin != listed_stream.origin {
+        stream.ensure_created().await?;
+    }
     let attached = if copier.imports {
         import::attach(&mut stream).await?
     } else {

@@ -4,6 +4,7 @@ use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use millrace_api::json;
+use serde::Deserialize;
 
 use super::Call;
 use super::basin::Basin;
@@ -15,11 +16,23 @@ use crate::web::failure::Failure;
 use crate::web::reply;
 
 pub(super) async fn support(call: Call) -> Result<Response, Failure> {
-    let imports_enabled = call.access.imports_enabled().await?;
-    Ok(reply::json(
-        StatusCode::OK,
-        &json::ImportSupport { imports_enabled },
-    ))
+    Ok(reply::json(StatusCode::OK, &call.access.import_support().await?))
+}
+
+#[derive(Deserialize)]
+pub(super) struct ExportQuery {
+    #[serde(default)]
+    stream_seq: bool,
+}
+
+pub(super) async fn export(
+    call: Call,
+    Basin(basin): Basin,
+    StreamPath(stream): StreamPath,
+    Parsed(query): Parsed<ExportQuery>,
+) -> Result<Response, Failure> {
+    let export = call.access.export(&basin, &stream, query.stream_seq).await?;
+    Ok(reply::json(StatusCode::OK, &export))
 }
 
 pub(super) async fn of_basin(call: Call, BasinPath(basin): BasinPath) -> Result<Response, Failure> {

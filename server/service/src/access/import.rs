@@ -4,15 +4,16 @@ use millrace_api::access::Operation;
 use millrace_api::error::ErrorCode;
 use millrace_api::id::StreamId;
 use millrace_api::json::{
-    BasinImport, BeginImportRequest, EndImportRequest, IMPORT_HEADER, ImportId, StreamImport,
+    BasinImport, BeginImportRequest, EndImportRequest, IMPORT_HEADER, ImportId, ImportSupport, StreamExport,
+    StreamImport,
 };
 use millrace_api::name::{BasinName, StreamName};
 use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_server_base::error::ServiceError;
 
 use super::Access;
-use crate::operations::ImportOf;
 use crate::operations::types::{ListRequest, Page, Provisioned};
+use crate::operations::{ImportOf, Lookup};
 
 impl Access {
     /// The same caller, whose request names this import, or none.
@@ -45,8 +46,20 @@ impl Access {
         Ok(StreamImport { name, ..stream })
     }
 
-    pub async fn imports_enabled(&self) -> Result<bool, ServiceError> {
-        self.frontend.imports_enabled().await
+    pub async fn import_support(&self) -> Result<ImportSupport, ServiceError> {
+        self.frontend.import_support().await
+    }
+
+    pub async fn export(
+        &self,
+        basin: &BasinName,
+        name: &StreamName,
+        with_stream_seq: bool,
+    ) -> Result<StreamExport, ServiceError> {
+        let whole = self.enter(Operation::Read, basin, name)?;
+        let lookup = Lookup::existing(&self.ctx, basin, &whole);
+        let export = self.frontend.export(lookup, with_stream_seq).await;
+        export.map_err(|error| self.redact_error(error))
     }
 
     pub async fn basin_import(&self, name: &BasinName) -> Result<BasinImport, ServiceError> {
@@ -155,10 +168,14 @@ impl Access {
         &self,
         basin: &BasinName,
         name: StreamName,
-        request: EndImportRequest,
+        mut request: EndImportRequest,
     ) -> Result<StreamImport, ServiceError> {
         let (ref stream, id) = self.enter_import(basin, &name)?;
-        if !request.fencing_token.is_empty() {
+        if let Some(fork) = request.durable.as_mut().and_then(|it| it.fork.as_mut()) {
+            fork.source = self.ctx.caller.whole(&fork.source)?;
+        }
+        let closes = request.durable.as_ref().is_some_and(|it| it.closed_at.is_some());
+        if closes || !request.fencing_token.is_empty() {
             self.may(Operation::Fence, Some(basin), Some(stream), None)?;
         }
         let step = self

@@ -8,7 +8,7 @@ use millrace_api::config::{Cipher, Named, StreamConfig};
 use millrace_api::error::ErrorCode;
 use millrace_api::id::StreamId;
 use millrace_api::json::{
-    BasinImport, BeginImportRequest, EndImportRequest, ImportId, ImportInfo, StreamImport,
+    BasinImport, BeginImportRequest, EndImportRequest, ImportId, ImportInfo, ImportSupport, StreamImport,
 };
 use millrace_api::name::{BasinName, ClassName, StreamName};
 use millrace_api::position::{SeqNum, StreamPosition};
@@ -19,6 +19,7 @@ use millrace_raft::command::{
 use millrace_raft::error::MetaError;
 use millrace_raft::query::{BasinRecord, StreamRecord};
 use millrace_raft::refused::Refused;
+use millrace_raft::version::Feature;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::usage::counter::Counter;
 use millrace_server_channel::message::Refusal;
@@ -26,6 +27,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::basins::page_limit;
 use super::convert::outcome;
+use super::export::imported_state;
 use super::owner::{OWNER_TIMEOUT, Search};
 use super::quotas::{StreamLimit, needs_version_3};
 use super::streams::stream_not_found;
@@ -54,6 +56,13 @@ impl Frontend {
     pub async fn imports_enabled(&self) -> Result<bool, ServiceError> {
         self.admit()?;
         self.keeps_counts().await
+    }
+
+    pub async fn import_support(&self) -> Result<ImportSupport, ServiceError> {
+        Ok(ImportSupport {
+            imports_enabled: self.imports_enabled().await?,
+            durable_streams_enabled: self.has_feature(Feature::DurableStreams).await?,
+        })
     }
 
     async fn require_imports(&self) -> Result<(), ServiceError> {
@@ -162,6 +171,9 @@ impl Frontend {
     ) -> Result<Provisioned<StreamImport>, ServiceError> {
         self.require_imports().await?;
         let (config, class_name) = valid(request.config.into())?;
+        if request.json {
+            self.require_durable_streams().await?;
+        }
         self.require_room_for(basin, name)?;
         let limit = match self.limits.streams_max(basin) {
             Some(most) => self.stream_limit(basin, name, most).await?,
@@ -181,6 +193,7 @@ impl Frontend {
             origin: request.origin,
             start: request.start,
             cipher: request.cipher,
+            json: request.json,
             most: match limit {
                 StreamLimit::Group(most) => Some(most),
                 // Nodes count by themselves only below the version that has imports.
@@ -241,10 +254,14 @@ impl Frontend {
         request: EndImportRequest,
     ) -> Result<StreamImport, ServiceError> {
         let (config, class_name) = valid(request.config.into())?;
+        if request.durable.is_some() {
+            self.require_durable_streams().await?;
+        }
         let command = EndImport {
             stream: import.id,
             tail: request.tail,
             fencing_token: request.fencing_token,
+            durable: request.durable.map(imported_state),
             config,
             class_name,
             now_ms: self.clock.later_ms(),
@@ -379,13 +396,16 @@ fn basin_import(basin: &BasinRecord) -> BasinImport {
 }
 
 fn stream_import(stream: &StreamRecord) -> StreamImport {
+    // An unfinished fork is in the importing state, but is no importer's to continue or abandon.
+    let import = stream.import.as_ref().filter(|_| !stream.is_forking());
     StreamImport {
         name: stream.name.clone(),
-        import: stream.import.as_ref().map(|import| ImportInfo {
+        import: import.map(|import| ImportInfo {
             id: ImportId(stream.id),
             origin: import.origin.clone(),
             verified: import.verified,
             ended_at: import.ended_at,
+            json: import.json,
         }),
         cipher: stream.cipher,
         deleting: stream.deletion.is_some(),

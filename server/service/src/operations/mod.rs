@@ -19,6 +19,7 @@ mod convert;
 mod cut;
 pub mod durable;
 mod expiry;
+mod export;
 pub(crate) mod fan_out;
 mod import;
 mod links;

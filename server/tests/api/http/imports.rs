@@ -329,3 +329,31 @@ async fn another_cipher_than_the_basins_takes_the_right_to_reconfigure_the_basin
     let owner = user(&operator, &["create-stream", "reconfigure-basin"], json!({})).await;
     begin(&owner, "t", 0, None).await.expect(201);
 }
+
+#[tokio::test]
+async fn an_import_that_becomes_a_json_stream_takes_only_json_and_closing_it_takes_the_right_to_fence() {
+    let node = audited();
+    let operator = operator_of(&node).await;
+    let api = user(&operator, &["create-stream", "append"], json!({})).await;
+    let body = json!({"origin": "source", "start": at(7, 5), "json": true});
+    let importer = Importer::of(&api, api.put("/streams/s/import", body).await.expect(201));
+    importer.append(7, "{").await.expect_error(422, "invalid");
+    importer.append(7, "{}").await.expect(200);
+    let export = json!({
+        "content_type": "application/json", "expiry": {"ttl_secs": 600}, "closed_at": null, "stream_seq": "YQ==",
+        "tags": {"inherited": [{"through": 2, "tag": 3}], "own": 4},
+        "fork": {"source": "t", "offset": 2, "sub_offset": 1},
+    });
+    let end = json!({"tail": at(8, LATER), "fencing_token": "", "durable": export});
+    let mut closing = end.clone();
+    closing["durable"]["closed_at"] = 6.into();
+    importer
+        .post("import/end", closing)
+        .await
+        .expect_error(403, "permission_denied");
+    importer.post("import/end", end).await.expect(200);
+    assert_eq!(
+        operator.get("/streams/s/export?stream_seq=true").await.json(),
+        export
+    );
+}

@@ -154,6 +154,7 @@ pub fn rows() -> Vec<Row> {
         reads("create a read link", Stream, call(Call::CreateLink), &[Op::Read], stream),
 
         reads("ask whether imports work", Stream, get("/v1/import"), &[], account),
+        reads("export a stream", Stream, get("/v1/streams/{stream}/export"), &[Op::Read], stream),
         reads("list imports", Stream, get("/v1/imports"), &[Op::ListStreams], basin),
         reads("get a basin's import", Stream, get("/v1/basins/{basin}/import"), &[Op::GetBasinConfig], basin),
         changes("begin a basin's import", Stream,

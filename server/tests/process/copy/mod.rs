@@ -9,7 +9,8 @@ use millrace_testkit::wait::eventually;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use self::support::{BASIN, KEY, Nodes, data, fence, succeeded, trim, with_header};
+use self::support::{BASIN, KEY, Nodes, close, data, fence, succeeded, trim, with_header};
+use crate::support::Chat;
 
 #[tokio::test]
 async fn clients_see_the_same_streams_after_the_cut_over() {
@@ -63,6 +64,43 @@ async fn clients_see_the_same_streams_after_the_cut_over() {
     let basin = format!("basins/{BASIN}");
     assert_eq!(source.get(&basin).await, target.get(&basin).await);
     target.append("missing", &[data("created on append")]).await;
+}
+
+#[tokio::test]
+async fn closing_types_expiry_offsets_and_stream_seq_are_copied() {
+    let nodes = Nodes::start().await;
+    let (source, target) = (&nodes.source, &nodes.target);
+    let chat = Chat::write(&source.server.api().in_basin(BASIN)).await;
+    source.append("emptied", &[data("a")]).await;
+    source
+        .append("trimmed", &[fence("owner"), data("a"), close()])
+        .await;
+    source.append("trimmed", &[trim(1)]).await;
+    nodes.copy(&[]).await;
+    source.append("emptied", &[close()]).await;
+    source.append("emptied", &[trim(u64::MAX)]).await;
+    source.append("trimmed", &[trim(2)]).await;
+    source.append("late", &[data("a")]).await;
+    let late = source
+        .server
+        .api()
+        .in_basin(BASIN)
+        .json_stream(Method::POST, "late");
+    let late = late
+        .header("stream-seq", "unflushed")
+        .header("stream-closed", "true");
+    assert_eq!(late.send().await.unwrap().status(), 204);
+
+    nodes.copy(&["--finish"]).await;
+    for stream in ["emptied", "trimmed", "late"] {
+        nodes.assert_same(stream).await;
+        let path = format!("streams/{stream}/export?stream_seq=true");
+        let export = target.get(&path).await;
+        assert_eq!(export, source.get(&path).await);
+        assert!(export["closed_at"].is_u64(), "{export}");
+        assert_eq!(export["stream_seq"].is_string(), stream == "late");
+    }
+    chat.assert_kept(&target.server.api().in_basin(BASIN)).await;
 }
 
 #[tokio::test]

@@ -17,12 +17,16 @@ use prost::Message;
 use serde_json::json;
 use tokio::net::TcpSocket;
 
-use super::support::{Api, BASIN, Nodes, data, failed, fence, spawn, succeeded, trim};
+use super::support::{Api, BASIN, Nodes, close, data, ended, failed, fence, spawn, succeeded, trim};
 
 #[derive(Clone, Copy)]
 enum Quirk {
     /// Has only S2's routes.
     NoImports,
+    /// Says that it has imports, but not the Durable Streams protocol.
+    Version3,
+    /// Answers as if the creation of the stream `unfinished` were under way.
+    Creating,
     /// Has lost records 1 and 2, and ends every read session before its first batch.
     Gap,
     /// Deletes the stream `expiring` when the cut-over asks for its configuration, after it was listed.
@@ -73,6 +77,8 @@ async fn answer(
     let has_gap = matches!(quirk, Quirk::Gap) && path.contains("/records?");
     match quirk {
         Quirk::NoImports if path.contains("/import") => return (404, Bytes::new()),
+        Quirk::Version3 if path == "/v1/import" => return (200, r#"{"imports_enabled": true}"#.into()),
+        Quirk::Creating => url = url.replace("/unfinished/export", "/missing/export"),
         Quirk::Gap if has_gap && head.headers.contains_key("content-type") => return (200, Bytes::new()),
         // The count would include the lost records.
         Quirk::Gap if has_gap => url.truncate(url.find("&count=").unwrap()),
@@ -123,6 +129,33 @@ async fn a_target_without_imports_keeps_numbers_only_from_zero() {
     assert_eq!(finished["records"], 2);
     nodes.assert_same("orders").await;
     assert!(target.import("orders").await.is_null());
+}
+
+#[tokio::test]
+async fn a_target_without_close_gets_the_records_before_it_and_no_unfinished_stream() {
+    for quirk in [Quirk::NoImports, Quirk::Version3] {
+        let nodes = Nodes::start().await;
+        let (source, target) = (&nodes.source, &nodes.target);
+        source.append("ended", &[json!({"timestamp": 1}), close()]).await;
+        source.append("ended", &[trim(0)]).await;
+        source.append("empty", &[close()]).await;
+        source.append("emptied", &[data("a")]).await;
+        source.ok(Method::PUT, "streams/unfinished", json!({})).await;
+        let (from, to) = (proxy(source, Quirk::Creating), proxy(target, quirk));
+        succeeded(spawn(&from, &to, &[])).await;
+        source.append("emptied", &[close()]).await;
+        source.append("emptied", &[trim(2)]).await;
+        let (success, _, said) = ended(spawn(&from, &to, &["--finish"])).await;
+        assert!(
+            success && said.matches("the copy is not closed").count() == 3,
+            "{said}"
+        );
+        assert_eq!(target.streams().await, ["emptied", "empty", "ended"]);
+        assert_eq!(target.records("ended").await, source.records("ended").await[..1]);
+        for stream in target.streams().await {
+            target.append(&stream, &[data("b")]).await;
+        }
+    }
 }
 
 #[tokio::test]

@@ -211,7 +211,7 @@ pub fn command(from: &str, to: &str, args: &[&str]) -> Command {
 }
 
 /// Whether it succeeded, its standard output and its standard error.
-async fn ended(child: Child) -> (bool, String, String) {
+pub async fn ended(child: Child) -> (bool, String, String) {
     let output = tokio::time::timeout(PATIENCE, child.wait_with_output()).await;
     let output = output.expect("the copy ends").unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -247,6 +247,10 @@ pub fn with_header(name: &[u8], value: &[u8], body: &[u8]) -> Value {
 
 pub fn fence(token: &str) -> Value {
     with_header(b"", b"fence", token.as_bytes())
+}
+
+pub fn close() -> Value {
+    with_header(b"", b"close", b"")
 }
 
 pub fn trim(point: u64) -> Value {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use super::*;
+use crate::support::Chat;
 
 /// A node that flushes nothing while a test runs.
 pub fn patient(dir: &Path) -> Node {
@@ -181,6 +182,36 @@ async fn a_repair_ends_a_stream_before_its_first_lost_record_and_keeps_the_other
             ["record-b0", "record-b1", "record-b2"]
         );
         stop(server, true).await?;
+        node.storage(&["verify"]).await.assert_ok();
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_repair_forgets_producers_and_the_stream_seq_of_lost_appends() -> Result<()> {
+    for metadata in ["--metadata=disk", "--metadata=store"] {
+        let scratch = Scratch::new("log-producers")?;
+        let node = patient(scratch.path()).with([metadata]);
+        let server = node.start().await?;
+        server.api().create_basin().await?;
+        let chat = Chat::write(&server.api()).await;
+        for stream_seq in ["x", "y"] {
+            let append = server
+                .api()
+                .json_stream(reqwest::Method::POST, "chat")
+                .header("stream-seq", stream_seq);
+            append
+                .body(format!("\"record-{stream_seq}\""))
+                .send()
+                .await?
+                .error_for_status()?;
+        }
+        server.kill().await?;
+        damage(&store_dir(&node), "record-x")?;
+        node.storage(&["repair", "--accept-data-loss"]).await.assert_ok();
+        let server = node.start().await?;
+        chat.assert_kept(&server.api()).await;
+        server.stop().await?;
         node.storage(&["verify"]).await.assert_ok();
     }
     Ok(())

@@ -44,6 +44,16 @@ impl Api {
         self.token.iter().fold(request, RequestBuilder::bearer_auth)
     }
 
+    /// A request of the Durable Streams protocol about a JSON stream.
+    pub fn json_stream(&self, method: Method, name: &str) -> RequestBuilder {
+        let url = format!("{}/b/{}/v1/stream/{name}", self.url, self.basin);
+        let request = self
+            .client
+            .request(method, url)
+            .header("content-type", "application/json");
+        self.token.iter().fold(request, RequestBuilder::bearer_auth)
+    }
+
     /// The status and body of a path such as `/health`, or `None` without a response.
     pub async fn get(&self, path: &str) -> Option<(u16, String)> {
         let response = self.client.get(format!("{}{path}", self.url)).send().await.ok()?;

@@ -2,6 +2,7 @@
 //! it is dropped, so a test that fails leaves none behind.
 
 mod api;
+mod chat;
 mod cluster;
 mod command;
 mod node;
@@ -13,6 +14,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 
 pub use self::api::{Api, BASIN};
+pub use self::chat::Chat;
 pub use self::cluster::{Cluster, FOUNDERS};
 pub use self::command::{Ran, millrace, millrace_after, program, run};
 pub use self::node::{Node, Server};

@@ -10,6 +10,7 @@ use futures::stream::FuturesUnordered;
 use millrace_raft::query::View;
 use millrace_raft::state::keys::{Family, key_after};
 use millrace_raft::state::kv::Read;
+use millrace_raft::state::table::{Streams, Table};
 use millrace_raft::version::Version;
 use millrace_wal::{Payload, StoreError, preflight};
 use parking_lot::Mutex;
@@ -183,16 +184,15 @@ impl Draft {
                 from = key_after(last);
                 rows += page.len() as u64;
                 for (key, value) in page {
+                    streams += u64::from(family == Family::Streams && !is_deleted(&key, &value));
                     parts.add(cutter.push(key, value)).await?;
                 }
             }
             parts.add(cutter.finish()).await?;
-            // Each queue of deletions comes after its family.
+            // The queue of deletions comes after its family.
             match family {
                 Family::Basins => basins = rows,
                 Family::DeletingBasins => basins = basins.saturating_sub(rows),
-                Family::Streams => streams = rows,
-                Family::DeletingStreams => streams = streams.saturating_sub(rows),
                 _ => {}
             }
         }
@@ -361,4 +361,10 @@ impl<'a> Parts<'a> {
         while self.uploads.try_next().await?.is_some() {}
         Ok(())
     }
+}
+
+/// Reads a stream's row, because the queue of deletions lacks those that are kept for their forks.
+fn is_deleted(key: &[u8], row: &[u8]) -> bool {
+    let stream = Streams::parse_key(key).and_then(|id| Streams::decode(&id, row));
+    stream.is_ok_and(|stream| stream.deletion.is_some())
 }

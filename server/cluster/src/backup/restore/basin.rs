@@ -8,7 +8,9 @@ use std::path::Path;
 
 use bytes::Bytes;
 use millrace_api::bug::{Bug, planted};
+use millrace_api::durable::Expiry;
 use millrace_api::id::StreamId;
+use millrace_api::json::Rfc3339;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_api::segment::{SegmentObjectId, SegmentRow};
 use millrace_raft::command::PackChain;
@@ -19,7 +21,7 @@ use millrace_raft::record::Security;
 use millrace_raft::record::segment::{ChainRow, SegmentObjectRow};
 use millrace_raft::state::table::{
     AppliedTable, BasinIds, Basins, Channels, ReadTable, SecurityTable, SegmentObjects, Segments,
-    StreamCounts, StreamNames, Streams, Table, TrimmedStreams, VersionTable,
+    StreamCounts, StreamNames, StreamProducers, Streams, Table, TrimmedStreams, VersionTable,
 };
 use millrace_raft::state::txn::Txn;
 use millrace_server_segments::manifest;
@@ -39,6 +41,7 @@ pub async fn select(
     name: &BasinName,
     only: Option<&StreamName>,
     scratch: Option<&Path>,
+    now_ms: u64,
 ) -> Result<Rows, RestoreError> {
     let basin = all
         .rows
@@ -49,10 +52,9 @@ pub async fn select(
     add_basin(&all.rows, &rows, &basin)?;
     if let Some(only) = only {
         let entry = all.rows.row::<StreamNames>(&(basin.id, only.clone()))?;
-        return match entry {
-            Some(entry) if add_unless_deleted(all, &rows, &entry).await? => Ok(rows),
-            _ => Err(RestoreError::NoStream(only.clone())),
-        };
+        let entry = entry.ok_or_else(|| RestoreError::NoStream(only.clone()))?;
+        add(all, &rows, &entry, alone(stream_of(all, &entry)?, now_ms)?).await?;
+        return Ok(rows);
     }
     let mut after: Option<Vec<u8>> = None;
     loop {
@@ -64,21 +66,52 @@ pub async fn select(
         };
         after = Some(StreamNames::key(last));
         for (_, entry) in page {
-            add_unless_deleted(all, &rows, &entry).await?;
+            let stream = stream_of(all, &entry)?;
+            // Forks are in the basin of their source, which keeps its row and name for them.
+            if stream.deletion.is_none() || stream.forks > 0 {
+                add(all, &rows, &entry, stream).await?;
+            }
         }
         tokio::task::yield_now().await;
     }
 }
 
-async fn add_unless_deleted(all: &Contents, rows: &Rows, entry: &StreamEntry) -> Result<bool, RestoreError> {
+fn stream_of(all: &Contents, entry: &StreamEntry) -> Result<StreamRecord, StoreError> {
     let stream = all.rows.row::<Streams>(&entry.id)?;
-    let stream = stream.ok_or_else(|| corrupt(format!("stream {} has a name but no row", entry.id)))?;
-    if stream.deletion.is_some() {
-        return Ok(false);
+    stream.ok_or_else(|| corrupt(format!("stream {} has a name but no row", entry.id)))
+}
+
+/// The row of a stream that is restored without its source and forks.
+fn alone(stream: StreamRecord, now_ms: u64) -> Result<StreamRecord, RestoreError> {
+    let is_unfinished = stream.is_forking() || (stream.has_first_append() && stream.tail.seq_num == 0);
+    if stream.deletion.is_some() || is_unfinished {
+        return Err(RestoreError::NoStream(stream.name));
     }
-    let segments = add_chain(all, rows, stream.id).await?;
-    add_stream(&all.rows, rows, entry, stream, segments)?;
-    Ok(true)
+    if let Some(Expiry::AtMs(at_ms)) = stream.durable_settings().expiry
+        && at_ms <= now_ms
+    {
+        return Err(RestoreError::Expired(Rfc3339(at_ms)));
+    }
+    Ok(StreamRecord {
+        fork_of: None,
+        forks: 0,
+        deadline_ms: None,
+        ..stream
+    })
+}
+
+/// A deleted stream is added as its purge leaves it.
+async fn add(
+    all: &Contents,
+    rows: &Rows,
+    entry: &StreamEntry,
+    stream: StreamRecord,
+) -> Result<(), RestoreError> {
+    let segments = match stream.deletion {
+        None => add_chain(all, rows, stream.id).await?,
+        Some(_) => 0,
+    };
+    Ok(add_stream(&all.rows, rows, entry, stream, segments)?)
 }
 
 fn add_basin(all: &Rows, rows: &Rows, basin: &BasinRecord) -> Result<(), StoreError> {
@@ -115,7 +148,10 @@ fn add_stream(
     stream.segments = Some(segments);
     txn.write::<Streams>(&stream.id, &stream);
     txn.write::<StreamNames>(&(stream.basin, stream.name.clone()), entry);
-    copy_row::<TrimmedStreams>(all, &mut txn, &stream.id)?;
+    if stream.deletion.is_none() {
+        copy_row::<TrimmedStreams>(all, &mut txn, &stream.id)?;
+        copy_row::<StreamProducers>(all, &mut txn, &stream.id)?;
+    }
     rows.commit(txn.into_changes())
 }
 

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use millrace_api::json::Rfc3339;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_api::segment::SegmentObjectId;
 use millrace_raft::error::{MetaError, StoreError as StateError};
@@ -25,8 +26,10 @@ pub enum RestoreError {
         "the backup has no basin {0}, or it was being deleted. Check the name, or choose another backup with --at"
     )]
     NoBasin(BasinName),
-    #[error("the backup has no stream {:?} in that basin, or it was being deleted. Check the name, or choose an earlier backup with --at", .0.as_str())]
+    #[error("the backup has no stream {:?} in that basin, or it was being created or deleted. Check the name, or choose an earlier backup with --at", .0.as_str())]
     NoStream(StreamName),
+    #[error("the stream cannot be restored: its Stream-Expires-At ({0}) has passed")]
+    Expired(Rfc3339),
     #[error("the backup has a metadata row that this release cannot restore: {0}")]
     UnknownRow(String),
     #[error("cannot restore with these settings: {0}")]

@@ -10,6 +10,7 @@
 mod basin;
 mod copy;
 mod detach;
+mod durable;
 mod error;
 mod expired;
 mod gaps;
@@ -52,7 +53,7 @@ pub struct Request<'a> {
 pub struct Scope<'a> {
     /// Only this basin, without tokens and usage.
     pub basin: Option<&'a BasinName>,
-    /// Only this stream of the basin.
+    /// Only this stream of the basin, to be copied from there. It does not expire meanwhile.
     pub stream: Option<&'a StreamName>,
     /// Leaves out the objects that are damaged or missing.
     pub skips_damaged: bool,
@@ -111,7 +112,14 @@ impl<'a> Plan<'a> {
             },
         };
         if let Some(name) = request.scope.basin {
-            contents.rows = basin::select(&contents, name, request.scope.stream, request.scratch).await?;
+            contents.rows = basin::select(
+                &contents,
+                name,
+                request.scope.stream,
+                request.scratch,
+                env.now_ms(),
+            )
+            .await?;
         }
         let first = Mutex::new(None);
         let report = |event: VerifyEvent| {
@@ -158,6 +166,8 @@ impl<'a> Plan<'a> {
         let objects = objects - skipped.len() as u64;
         let gaps = gaps::find(&self.contents, &skipped).await?;
         detach::attach(&self.contents.rows, &stores)?;
+        // After the objects, which may take longer to copy than a TTL.
+        durable::restart(&self.contents.rows, self.env.now_ms()).await?;
         let expired_streams = expired::count(&self.contents.rows.reader(), self.env.now_ms()).await?;
         Ok(Filled {
             gaps,

@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use millrace_api::config::{BasinConfig, StorageClass, StreamConfig};
+use millrace_api::durable::Expiry;
 use millrace_api::id::{BasinId, ChunkSeq, Epoch, NodeId, StreamId};
 use millrace_api::name::StreamName;
 use millrace_api::segment::{SegmentObjectId, SegmentOrigin};
 use millrace_raft::command::{
-    ActivateStream, CommitFlush, CreateBasin, CreateMode, CreateStream, FlushedObject, FlushedRecords,
-    FlushedRun, FlushedStream,
+    ActivateStream, CommitFlush, CreateBasin, CreateMode, CreateStream, DeleteStream, FinishFork,
+    FlushedObject, FlushedRecords, FlushedRun, FlushedStream, PurgeStream,
 };
 use millrace_raft::query::{ChannelPhase, Fencing, Slot};
 use millrace_wal::segment::{Manifest as ChainIndex, SegmentFooter};
@@ -19,7 +20,7 @@ use tokio::sync::mpsc;
 use super::*;
 use crate::backup::archive::tests::Target;
 use crate::backup::verify::verify;
-use crate::tasks::fixture::{CHANNEL, Fixture, STREAM, batch};
+use crate::tasks::fixture::{CHANNEL, Fixture, STREAM, batch, forgotten, produced};
 use crate::tasks::verify::verify_segments;
 
 const OTHER: StreamId = StreamId(0xdef);
@@ -268,6 +269,7 @@ async fn a_restored_cell_has_every_segment_and_nothing_of_the_old_nodes() {
     expected.last_closed = expected.open.take().unwrap().streamlet;
     expected.forgotten = expected.tail.seq_num;
     assert_eq!(new.stream_by_id(STREAM).unwrap(), Some(expected));
+    assert_eq!(new.producers(STREAM).unwrap(), None);
 }
 
 #[tokio::test]
@@ -496,4 +498,102 @@ async fn everything_but_a_damaged_object_is_restored_and_its_records_are_named()
         found,
         expected.map(|(gaps, objects)| (gaps.to_owned(), objects)).into()
     );
+}
+
+const FORK: StreamId = StreamId(12);
+
+/// [`STREAM`] is closed and has a producer. Stream 10 is purged and 11 is deleting; both are kept for [`FORK`], which
+/// descends from them. Stream 13 is deleting, and has lost its name to 14.
+async fn durable_case() -> Case {
+    let mut case = Case::new().await;
+    let (cell, meta, ttl) = (&case.cell, &case.cell.cell.meta, Expiry::TtlSecs(100));
+    cell.finalize().await;
+    cell.flush_changed(1, 6, |flushed, _| {
+        flushed.fencing.closed_at = Some(8);
+        flushed.producers = Some(produced(9, "b").into());
+    })
+    .await;
+    cell.create_durable(10, "root", ttl, None).await;
+    for (id, name, source) in [(11, "middle", "root"), (12, "fork", "middle")] {
+        cell.create_durable(id, name, ttl, Some(source)).await;
+        let finish = FinishFork {
+            stream: StreamId(id),
+            source: StreamId(id - 1),
+            tail: 0,
+            inherited: Vec::new(),
+            config: StreamConfig::default(),
+            now_ms: 1,
+        };
+        meta.propose(finish).await.unwrap();
+    }
+    cell.create_durable(13, "dated", ttl, None).await;
+    for name in ["root", "middle", "dated"] {
+        let delete = DeleteStream {
+            basin: BasinName::new("basin-one").unwrap(),
+            name: StreamName::new(name).unwrap(),
+            id: None,
+            now_ms: 1,
+        };
+        meta.propose(delete).await.unwrap();
+    }
+    meta.propose(PurgeStream { stream: StreamId(10) }).await.unwrap();
+    cell.create_durable(14, "dated", Expiry::AtMs(5), None).await;
+    cell.create_durable(15, "unfinished", ttl, Some("fork")).await;
+    let before = case.manifest.streams;
+    case.manifest = back_up(cell, &case.target).await;
+    assert_eq!(case.manifest.streams, before + 3);
+    case
+}
+
+#[tokio::test]
+async fn closing_and_fork_counts_stay_while_producers_are_forgotten_and_ttls_restart() {
+    for basin in [None, Some("basin-one")] {
+        let (case, began_ms) = (durable_case().await, Env::system().now_ms());
+        let filled = case.restore(&case.on_store(), basin).await.unwrap();
+        verified(&filled).await;
+        let state = filled.rows.reader();
+        let row = |id| state.stream_by_id(StreamId(id)).unwrap();
+        assert_eq!(row(STREAM.0).unwrap().fencing.closed_at, Some(8));
+        assert_eq!(
+            [STREAM, FORK, StreamId(1), StreamId(10)].map(|id| state.producers(id).unwrap()),
+            [
+                Some(forgotten(9, Some("b"))),
+                Some(forgotten(0, None)),
+                None,
+                None
+            ]
+        );
+        let family = [10, 11, 12].map(|id| row(id).unwrap());
+        assert!(family[2].deadline_ms > Some(began_ms + 100_000));
+        assert_eq!(
+            family.map(|it| (it.fork_of, it.forks)),
+            [(None, 1), (Some(StreamId(10)), 1), (Some(StreamId(11)), 0)]
+        );
+        assert_eq!(row(13).is_some(), basin.is_none());
+        assert_eq!(row(14).unwrap().deadline_ms, Some(5));
+    }
+}
+
+#[tokio::test]
+async fn one_stream_comes_without_its_source_unless_it_is_deleted_unfinished_or_expired() {
+    let (case, basin) = (durable_case().await, BasinName::new("basin-one").unwrap());
+    let restore = async |name: &str| {
+        let name = StreamName::new(name).unwrap();
+        let scope = Scope {
+            basin: Some(&basin),
+            stream: Some(&name),
+            ..Scope::default()
+        };
+        case.restore_in(&case.on_store(), scope).await
+    };
+    for name in ["root", "unfinished"] {
+        assert!(
+            matches!(restore(name).await, Err(RestoreError::NoStream(_))),
+            "{name}"
+        );
+    }
+    assert!(matches!(restore("dated").await, Err(RestoreError::Expired(_))));
+    let filled = restore("fork").await.unwrap();
+    let fork = filled.rows.reader().stream_by_id(FORK).unwrap().unwrap();
+    assert_eq!((fork.fork_of, fork.deadline_ms), (None, None));
 }

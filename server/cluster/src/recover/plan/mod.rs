@@ -27,6 +27,11 @@ pub struct Plan {
     /// To be written into segments.
     pub batches: Vec<Batch>,
     pub fillers: Vec<Filler>,
+    pub stale_producers: Vec<StaleProducers>,
+    /// The streams whose TTL restarts.
+    pub with_ttl: Vec<StreamId>,
+    /// Streams may have lost records of which the stores show nothing.
+    has_unseen_losses: bool,
     pub channels: BTreeMap<ChannelId, ChannelEnd>,
     /// Objects with records that no stream gets.
     pub unrecovered: BTreeSet<Stored>,
@@ -35,6 +40,14 @@ pub struct Plan {
     pub is_behind: bool,
     pub records: u64,
     pub losses: Vec<Loss>,
+}
+
+/// A stream whose table of producers may disagree with its records.
+pub struct StaleProducers {
+    pub stream: StreamId,
+    pub tail: SeqNum,
+    /// The highest that is known of the appends that the stream keeps.
+    pub stream_seq: Option<Vec<u8>>,
 }
 
 /// Records between a stream's manifests and its new beginning. They are below the trim point, so a segment without an
@@ -79,6 +92,7 @@ impl Plan {
             plan.losses.push(Loss::Zones);
         }
         plan.losses.append(&mut survey.losses);
+        plan.has_unseen_losses = !plan.losses.is_empty();
         let mut deleting = state.deleting_basins()?;
         deleting.retain(|it| !survivor.committed_deletions.contains(&it.basin.id));
         let mut after = None;
@@ -100,6 +114,12 @@ impl Plan {
                 }
                 if record.deletion.is_some() {
                     continue;
+                }
+                plan.with_ttl.extend(record.ttl_ms().map(|_| record.id));
+                if record.is_forking() {
+                    let stream = stream::label(&state, record)?;
+                    plan.losses.push(Loss::UnfinishedFork { stream });
+                    plan.keep_from(&found, 0);
                 }
                 speculation::settle(survivor, record, &mut found);
                 let chain = stream::Chain::read(&state, stores.segments(), &survey.objects, record).await?;

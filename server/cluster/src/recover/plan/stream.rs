@@ -8,10 +8,11 @@ use millrace_api::segment::{RunPlace, SegmentObjectId, SegmentOrigin};
 use millrace_raft::apply::rewrite::StreamChange;
 use millrace_raft::error::StoreError;
 use millrace_raft::query::{ChainLink, ManifestRecord, StateReader, StreamRecord};
+use millrace_raft::version::Feature;
 use millrace_wal::FrameHeader;
 use millrace_wal::segment::Manifest;
 
-use super::{Filler, PAGE, Plan};
+use super::{Filler, PAGE, Plan, StaleProducers};
 use crate::recover::rewrite::EPOCHS_SKIPPED;
 use crate::recover::stores::{Content, Copies};
 use crate::recover::survey::{Batch, Commands, Found, FoundRun, Source};
@@ -99,6 +100,11 @@ impl Plan {
         mut found: Found,
         is_uncertain: bool,
     ) -> Result<(), StoreError> {
+        let has_stamps = found.batches.iter().any(|batch| batch.stamp.is_some());
+        let may_have_changed = self.has_unseen_losses
+            || record.open.is_some()
+            || !found.batches.is_empty()
+            || !found.runs.is_empty();
         let batches = newest(found.batches);
         let first_late = batches.iter().find(|batch| batch.may_be_late);
         let first_late = first_late.map_or(SeqNum::MAX, |batch| batch.header.first_seq);
@@ -151,7 +157,17 @@ impl Plan {
             };
             self.keep_from(&late, tail);
         }
+        let mut stream_seq = None;
         for (at, batch) in (first_batch..).zip(found.batches) {
+            // A run may hold the same records.
+            let is_kept = !batch.may_be_late && !batch.is_in_doubt && batch.header.end_seq() <= tail;
+            if let Some(stamp) = batch
+                .stamp
+                .as_ref()
+                .filter(|_| is_kept || is_chosen.contains(&at))
+            {
+                stream_seq = stream_seq.max(stamp.stream_seq.clone());
+            }
             // An earlier release may have flushed its records without its commands.
             if is_chosen.contains(&at) || batch.header.end_seq() <= record.tail.seq_num {
                 obey(&mut change, &batch.commands);
@@ -162,6 +178,20 @@ impl Plan {
         }
 
         let label = || label(state, record);
+        if !state.version()?.has(Feature::DurableStreams) {
+            // The survivor may have missed the end of an upgrade.
+            if change.fencing.closed_at.take().is_some() {
+                self.losses.push(Loss::Reopened { stream: label()? });
+            }
+        } else if may_have_changed
+            && (has_stamps || record.durable.is_some() || state.producers(record.id)?.is_some())
+        {
+            self.stale_producers.push(StaleProducers {
+                stream: record.id,
+                tail,
+                stream_seq,
+            });
+        }
         if let Some(found) = reached {
             let stream = label()?;
             self.losses.push(Loss::Cut { stream, tail, found });
@@ -225,7 +255,13 @@ fn newest(mut batches: Vec<Batch>) -> Vec<Batch> {
             && content(&same.header) == content(&batch.header)
         {
             let is_in_doubt = same.is_in_doubt && batch.is_in_doubt;
-            *same = Batch { is_in_doubt, ..batch };
+            // Frames that a move has brought are written again without their stamps.
+            let stamp = batch.stamp.or(same.stamp.take());
+            *same = Batch {
+                is_in_doubt,
+                stamp,
+                ..batch
+            };
             continue;
         }
         while let Some(last) = kept.last_entry()

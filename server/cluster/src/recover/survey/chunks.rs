@@ -9,6 +9,7 @@ use millrace_api::config::StorageClass;
 use millrace_api::id::{ChannelId, ChunkSeq, Epoch, StreamletId};
 use millrace_api::position::SeqNum;
 use millrace_raft::offline::Survivor;
+use millrace_raft::query::Producers;
 use millrace_server_channel::cut_mark::CutMark;
 use millrace_wal::format::decode_chunk;
 use millrace_wal::{ChunkId, ChunkKind, DecodedChunk, Frame, FrameHeader, FrameKind, StoreError};
@@ -25,6 +26,8 @@ const READS: usize = 16;
 pub struct Batch {
     pub header: FrameHeader,
     pub commands: Commands,
+    /// Set on the last frame of an append that named a producer or a `Stream-Seq`.
+    pub stamp: Option<Box<Producers>>,
     pub source: Source,
     /// Its chunk repeats one of an earlier epoch.
     pub is_adopted: bool,
@@ -239,12 +242,25 @@ impl Survey {
 }
 
 fn batches(class: StorageClass, chunk: &DecodedChunk) -> Result<Vec<Batch>, RecoverError> {
-    let mut batches = Vec::new();
+    let mut batches: Vec<Batch> = Vec::new();
     for (index, frame) in chunk.frames.iter().enumerate() {
+        let header = &frame.header;
+        let is_stamped =
+            |it: &&mut Batch| (it.header.stream, it.header.end_seq()) == (header.stream, header.first_seq);
+        if header.kind == FrameKind::Stamp
+            && let Some(batch) = batches.iter_mut().rfind(is_stamped)
+        {
+            let stamp = Producers::decode(&frame.body()).map_err(|error| {
+                let key = chunk.meta().id.key();
+                RecoverError::Unusable(format!("chunk {key} has an invalid stamp: {error}"))
+            })?;
+            batch.stamp = Some(Box::new(stamp));
+        }
         if frame.header.kind == FrameKind::Records {
             batches.push(Batch {
                 header: frame.header.clone(),
                 commands: commands(frame)?,
+                stamp: None,
                 source: Source::Chunk(class, chunk.meta().id, index),
                 is_adopted: chunk.meta().kind != ChunkKind::Chunk,
                 is_in_doubt: false,

@@ -172,6 +172,7 @@ impl Survey {
                     let batch = Batch {
                         header: frame.header.clone(),
                         commands: commands(&frame)?,
+                        stamp: None,
                         source: Source::Metadata(Box::new(frame)),
                         is_adopted: false,
                         is_in_doubt: false,

@@ -1,5 +1,6 @@
 //! A survivor with one channel and one stream, and stores that hold more than it knows.
 
+mod durable;
 mod speculation;
 
 use std::net::SocketAddr;

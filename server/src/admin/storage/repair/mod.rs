@@ -1,8 +1,9 @@
 //! `millrace storage repair`: lets a standalone node start again whose log or unflushed chunks are damaged or missing.
 //!
-//! It changes the store only, and may be repeated after an interruption. Chunks are replaced from the last to the first,
+//! It may be repeated after an interruption. Chunks are replaced from the last to the first,
 //! and the log is set aside after that, so that a node refuses the store until the work is done.
 
+mod durable;
 mod plan;
 mod report;
 mod swap;
@@ -70,7 +71,7 @@ async fn repair(node: &Stopped, data_dir: &Path, is_accepted: bool, env: &Env) -
         .iter()
         .flat_map(|salvage| salvage.faults().to_vec())
         .collect();
-    let (mut report, changes) = look(&survey, log_faults).await?;
+    let (mut report, changes, affected) = look(&survey, log_faults).await?;
     if !report.damaged || !is_accepted {
         return Ok(report);
     }
@@ -86,6 +87,8 @@ async fn repair(node: &Stopped, data_dir: &Path, is_accepted: bool, env: &Env) -
             node.meta.linearize().await?;
         }
     }
+    durable::forget_producers(&node.meta, &affected).await?;
+    durable::restart_ttls(&node.meta, env.now_ms()).await?;
     let aside = data_dir.join(format!("damaged-chunks-{}", env.now_ms()));
     for (id, change) in changes.iter().rev() {
         keep_original(&survey, *id, &aside).await?;
@@ -101,18 +104,18 @@ async fn repair(node: &Stopped, data_dir: &Path, is_accepted: bool, env: &Env) -
     Ok(report)
 }
 
-/// What is lost, and the changes with which the node starts.
+/// What is lost, the changes with which the node starts, and the streams that may lose records.
 async fn look(
     survey: &Survey<'_>,
     log_faults: Vec<String>,
-) -> anyhow::Result<(Report, Vec<(ChunkId, Change)>)> {
+) -> anyhow::Result<(Report, Vec<(ChunkId, Change)>, Vec<(StreamId, Remainder)>)> {
     let log_is_damaged = !log_faults.is_empty();
     let mut report = Report {
         damaged: log_is_damaged,
         log_faults,
         ..Report::default()
     };
-    let mut changes = Vec::new();
+    let (mut changes, mut affected) = (Vec::new(), Vec::new());
     for (channel, open) in survey.channels().await? {
         let plan = Plan::of(survey, &channel, &open).await?;
         if !plan.is_damaged && !log_is_damaged {
@@ -125,6 +128,7 @@ async fn look(
         if end_is_unknown || !plan.changes.is_empty() {
             for (stream, remainder) in plan.streams {
                 report.streams.push(stream_loss(survey.meta, stream, remainder)?);
+                affected.push((stream, remainder));
             }
         }
         for (id, change) in &plan.changes {
@@ -138,7 +142,7 @@ async fn look(
     report
         .streams
         .sort_by(|a, b| (&a.basin, &a.stream).cmp(&(&b.basin, &b.stream)));
-    Ok((report, changes))
+    Ok((report, changes, affected))
 }
 
 fn stream_loss(meta: &Meta, stream: StreamId, remainder: Remainder) -> anyhow::Result<StreamLoss> {

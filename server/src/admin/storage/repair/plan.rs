@@ -35,6 +35,8 @@ pub struct Remainder {
     pub next: SeqNum,
     /// The highest tail that a surviving frame shows.
     pub seen: SeqNum,
+    /// Whether a surviving frame shows that it has producers or a `Stream-Seq`.
+    pub has_stamps: bool,
 }
 
 impl Plan {
@@ -48,7 +50,14 @@ impl Plan {
         let mut plan = Self::default();
         for (stream, open) in &served {
             let next = open.flushed.seq_num;
-            plan.streams.insert(*stream, Remainder { next, seen: next });
+            plan.streams.insert(
+                *stream,
+                Remainder {
+                    next,
+                    seen: next,
+                    has_stamps: false,
+                },
+            );
         }
         for slots in survey.slots(channel, open).await? {
             for slot in slots {
@@ -84,6 +93,7 @@ impl Plan {
     fn keeps(&mut self, header: &FrameHeader, flushed: SeqNum) -> bool {
         let stream = self.streams.get_mut(&header.stream).expect("it is open");
         stream.seen = stream.seen.max(header.end_seq());
+        stream.has_stamps |= header.kind == FrameKind::Stamp;
         if header.kind == FrameKind::Records && header.end_seq() > flushed && header.first_seq == stream.next
         {
             stream.next = header.end_seq();

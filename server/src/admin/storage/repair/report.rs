@@ -69,7 +69,7 @@ impl Report {
             };
             let rows: Vec<_> = self.streams.iter().map(row).collect();
             text += &format!(
-                "\n{}\nEach of these streams loses any records from NEXT SEQ NUM on, including fence and trim commands. New \
+                "\n{}\nEach of these streams loses any records from NEXT SEQ NUM on, including fence, trim and close commands. New \
                  appends reuse their sequence numbers, so tell the writers and readers. Other streams lose nothing.\n",
                 table(&["BASIN", "STREAM", "NEXT SEQ NUM", "RECORDS LOST"], &rows, &[2])
             );

@@ -1,0 +1,41 @@
+//! Adjusts the state of the Durable Streams protocol. A cell below version 4 has no stream that this changes.
+
+use futures::future::try_join_all;
+use millrace_api::id::StreamId;
+use millrace_raft::command::{ForgetProducers, RenewStream};
+use millrace_raft::group::Meta;
+
+use super::plan::Remainder;
+
+/// Streams that are changed at a time.
+const PAGE: usize = 256;
+
+/// A producer whose appends are lost would otherwise be told of a gap that it cannot fill.
+pub async fn forget_producers(meta: &Meta, affected: &[(StreamId, Remainder)]) -> anyhow::Result<()> {
+    let state = meta.state();
+    for page in affected.chunks(PAGE) {
+        let mut proposals = Vec::new();
+        for &(stream, remainder) in page {
+            let is_durable = state.stream_by_id(stream)?.is_some_and(|it| it.durable.is_some());
+            if is_durable || remainder.has_stamps || state.producers(stream)?.is_some() {
+                let through = remainder.next;
+                proposals.push(meta.propose(ForgetProducers { stream, through }));
+            }
+        }
+        try_join_all(proposals).await?;
+    }
+    Ok(())
+}
+
+/// Nobody could use the streams while the node refused to start.
+pub async fn restart_ttls(meta: &Meta, now_ms: u64) -> anyhow::Result<()> {
+    let mut after = None;
+    loop {
+        let page = meta.state().streams_after(after, PAGE)?;
+        let Some(last) = page.last() else { return Ok(()) };
+        after = Some(last.id);
+        let with_ttl: Vec<_> = page.iter().filter_map(|it| it.ttl_ms().map(|_| it.id)).collect();
+        let renew = |stream| meta.propose(RenewStream { stream, now_ms });
+        try_join_all(with_ttl.into_iter().map(renew)).await?;
+    }
+}
