@@ -32,4 +32,6 @@ jobs:
         with:
           path: ~/.cache/millrace/rocksdb-*-dev
           key: rocksdb-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'dev/scripts/rocksdb.sh') }}
+      # The Durable Streams tests run in a network namespace.
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: bash .ci/run

@@ -2,7 +2,7 @@
 # What the machine must have besides Rust. Installs what is missing on Debian and its relatives. Elsewhere, or without
 # permission to install, it says what is missing and fails.
 #
-#   dev/scripts/deps.sh [build|s3|openssl|make|lint|browser|python|wrk|redis|faults|fuse|chart|dist-PART|check-PART]…      default: build
+#   dev/scripts/deps.sh [build|s3|openssl|make|lint|browser|python|wrk|redis|netns|faults|fuse|chart|dist-PART|check-PART]…      default: build
 #
 #   build   a C++ compiler and libclang with its headers: RocksDB is C++, its Rust bindings are generated
 #   s3      Python with venv, and curl: the S3 server that tests start (dev/scripts/s3-server.sh)
@@ -10,6 +10,7 @@
 #   lint    Python with venv, git and ShellCheck: dev/scripts/lint.sh
 #   browser Chromium and a font: dev/scripts/browser.sh
 #   wrk, redis   the load generator, strace and Redis: dev/bench
+#   netns   iproute2 and curl: the Durable Streams tests of dev/scripts/clients.sh
 #   faults  iproute2 and libfaketime: partitions and clock faults of live clusters
 #   fuse    pyfuse3 and iproute2: server/tests/power
 #   chart   runc, socat and iproute2: dev/scripts/chart.sh
@@ -100,6 +101,7 @@ want() {
     browser) has chromium || { missing+=(chromium); packages+=(chromium fonts-dejavu-core); } ;;
     wrk) need wrk strace python3 ;;
     redis) need redis-server ;;
+    netns) need ip:iproute2 curl ;;
     faults) need ip:iproute2 faketime ;;
     fuse)
       need ip:iproute2

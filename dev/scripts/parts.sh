@@ -4,7 +4,7 @@
 #   dev/scripts/parts.sh PART [ARGUMENTS]      the same as: make PART ARGS="ARGUMENTS"
 #
 #   PROGRAM   test this `millrace` instead of building one, in the parts that start it as a process
-#   ROUNDS    kills of `crash`, `bucket` and `stores`; rounds of `jepsen` and `upgrade`; random cuts of `power`
+#   ROUNDS    kills of `crash`, `bucket`, `stores` and `durable-*`; rounds of `jepsen` and `upgrade`; random cuts of `power`
 #   SEEDS     A..B for `sim`, instead of the saved runs
 #   RELEASE   the commit that `upgrade` starts from; default: each one in dev/releases
 #   ROLLS     how often `upgrade` switches all nodes back and forth
@@ -27,6 +27,7 @@ sim=$CARGO_TARGET_DIR/checks/millrace-sim
 skip() { echo "$*"; exit 77; }
 no_arguments() { [ $# -eq 0 ] || { echo "parts.sh: this part takes no arguments (got $*)" >&2; exit 2; }; }
 need_root() { [ "$EUID" -eq 0 ] || skip "needs root"; }
+need_namespace() { unshare -rn true || skip "needs permission to create a network namespace (unshare -rn)"; }
 
 # These two build the programs of a profile, and set MILLRACE_BIN to the server to test.
 use_dev() {
@@ -88,6 +89,13 @@ part_clients() { ## [ci] S2's Python and TypeScript SDKs, and the examples in th
   no_arguments "$@"
   use_dev --example quickstart --example first_records
   dev/scripts/clients.sh "$MILLRACE_BIN"
+}
+
+part_durable-streams() { ## [ci] The Durable Streams conformance suite and real clients; arguments go to Vitest
+  # CI must fail rather than skip the suite.
+  [ "${CI:-}" = true ] || need_namespace
+  use_dev
+  dev/scripts/clients.sh "$MILLRACE_BIN" durable "$@"
 }
 
 part_browser() { ## [ci] The console, read links and the chat example in Chromium; arguments go to Playwright
@@ -185,7 +193,7 @@ part_bucket() { ## Kills and takeovers of a node with --metadata store, on an S3
 }
 
 part_stores() { ## Store conformance, kills and backups on MinIO, SeaweedFS, Azurite, Moto and s3rver; an argument selects one
-  unshare -rn true || skip "needs permission to create a network namespace (unshare -rn)"
+  need_namespace
   use_checks
   dev/scripts/stores.sh "$@"
 }
@@ -212,6 +220,12 @@ part_cli() { ## S2's command line and SDKs, against `millrace server` and `millr
   export S2
   dev/scripts/clients.sh "$MILLRACE_BIN"
   dev/scripts/clients.sh "$MILLRACE_BIN" lite
+}
+
+part_durable-kills() { ## The same as durable-streams, with ten kills per response and no retry of timed tests
+  need_namespace
+  use_checks
+  ROUNDS=${ROUNDS:-10} TIMING_RETRIES=0 dev/scripts/clients.sh "$MILLRACE_BIN" durable "$@"
 }
 
 part_copy() { ## `millrace copy` from `s2 lite` under writes and kills

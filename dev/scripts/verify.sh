@@ -24,12 +24,12 @@ fingerprint() {
 }
 
 # report PART SECONDS RESULT
-report() { printf '%-13s %3d:%02d  %s\n' "$1" $(($2 / 60)) $(($2 % 60)) "$3"; }
+report() { printf '%-15s %3d:%02d  %s\n' "$1" $(($2 / 60)) $(($2 % 60)) "$3"; }
 
 parts=()
 for word in "$@"; do
   case $word in
-    --list) describe | while read -r name text; do printf '%-13s %s\n' "$name" "$text"; done; exit ;;
+    --list) describe | while read -r name text; do printf '%-15s %s\n' "$name" "$text"; done; exit ;;
     -h | --help) sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//p}' "$0"; exit ;;
     ci) mapfile -t -O ${#parts[@]} parts < <(describe | awk '$2 == "[ci]" { print $1 }') ;;
     *)
@@ -62,7 +62,7 @@ for part in "${parts[@]}"; do
     printf '\n== %s\n' "$part"
     dev/scripts/parts.sh "$part" 2>&1 | tee "$log" || status=$?
   else
-    [ ! -t 1 ] || printf '%-13s running\r' "$part"
+    [ ! -t 1 ] || printf '%-15s running\r' "$part"
     dev/scripts/parts.sh "$part" > "$log" 2>&1 || status=$?
   fi
   seconds=$((SECONDS - start))

@@ -33,7 +33,7 @@ export class Cell {
 
   /**
    * Starts three nodes, configured like those of `millrace dev --nodes 3`.
-   * @param {CellOptions} [options]
+   * @param {CellOptions & { frontend?: boolean }} [options] A frontend comes last in `nodes`.
    */
   async startCluster(options) {
     const addresses = [await freeAddress(), await freeAddress(), await freeAddress()];
@@ -48,6 +48,9 @@ export class Cell {
     for (const [index, address] of addresses.entries()) {
       const own = [`--node-id=${index + 1}`, `--zone=zone-${index + 1}`, `--cluster-addr=${address}`];
       await this.#add([...shared, ...own], options);
+    }
+    if (options?.frontend) {
+      await this.#add([...shared, "--role=frontend", `--cluster-addr=${await freeAddress()}`], options);
     }
     await this.balancer.start();
     await this.heal();
