@@ -7,6 +7,8 @@ use axum::response::Response;
 use bytes::Bytes;
 use millrace_api::durable::Offset;
 use millrace_api::error::ErrorCode;
+use millrace_api::limits::BATCH_METERED_BYTES_MAX;
+use millrace_api::record::metered_bytes;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::rpc::output::{Broken, Output, written_by};
 use millrace_server_service::access::Access;
@@ -45,11 +47,16 @@ pub(super) async fn respond(request: &StreamRequest) -> Result<Response, Failure
         stream,
         ..
     } = request;
-    // Such a script would control pages of this origin, whatever its own sandbox.
-    if parts.headers.contains_key("service-worker") {
-        return Err(Failure::bad_header(
-            "a stream cannot be registered as a service worker",
-        ));
+    // The sandbox of a response does not apply where another page loads it as a script.
+    let destination = parts
+        .headers
+        .get("sec-fetch-dest")
+        .map_or(&[][..], |value| value.as_bytes());
+    if destination == b"script"
+        || destination.ends_with(b"worker")
+        || parts.headers.contains_key("service-worker")
+    {
+        return Err(Failure::bad_header("a stream cannot be loaded as a script"));
     }
     let Query(query) = Query::<ReadQuery>::try_from_uri(&parts.uri)
         .map_err(|error| Failure::bad_query(error.body_text()))?;
@@ -146,6 +153,16 @@ async fn long_poll(request: &StreamRequest, mut reader: Reader, start: Start) ->
         (reader.start, reader.start == reader.state.end, false);
     while !is_closed && let Ok(page) = timeout_at(deadline, next_page(access, &mut reader)).await {
         let page = page?;
+        if is_binary(&reader) && may_end_within_append(&page) {
+            // The headers need an end, and only the tail is known to lie between two appends.
+            let offset = Start::At(reader.state.offset(reader.start));
+            drop((page, reader));
+            let mut reader = access
+                .durable_read(&request.basin, &request.stream, offset, false)
+                .await?;
+            reader.reserve_in(access.read_memory(Rendering::Protobuf));
+            return catch_up(request, reader, start).await;
+        }
         if has_content(&page) {
             let caching = match start {
                 Start::At(Offset { tag: 1.., .. }) if access.has_token() => "private, max-age=60",
@@ -228,6 +245,17 @@ pub(super) async fn send(output: &Output, chunk: Bytes) -> Result<(), Broken> {
 /// Counts an error that comes after the status was sent.
 pub(super) fn note_failure(access: &Access, failure: &Failure) {
     access.session_failed(Code::Api(failure.code().unwrap_or(ErrorCode::Other)));
+}
+
+pub(super) fn is_binary(reader: &Reader) -> bool {
+    let content_type = &reader.state.settings().content_type;
+    !content_type.is_text() && !content_type.is_json()
+}
+
+/// A large binary body is stored as records of the largest size and a rest. Yjs cannot decode them separately.
+pub(super) fn may_end_within_append(page: &Page) -> bool {
+    let is_full = |body: &Bytes| metered_bytes(0, 0, body.len()) == BATCH_METERED_BYTES_MAX;
+    !page.is_up_to_date && page.bodies().last().is_some_and(is_full)
 }
 
 pub(super) fn has_content(page: &Page) -> bool {

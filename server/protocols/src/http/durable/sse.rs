@@ -1,4 +1,5 @@
-//! Live reads as server-sent events: each page is a `data` event and a `control` event, sent together.
+//! Live reads as server-sent events: each page is a `data` event and a `control` event, sent together. The pages of
+//! one large binary append share these events.
 //!
 //! The protocol has no event for errors. The response ends, and the client gets a status when it reconnects.
 
@@ -9,6 +10,7 @@ use axum::response::Response;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use millrace_api::durable::BODY_BYTES_MAX;
 use millrace_api::position::SeqNum;
 use millrace_server_base::rpc::output::{Broken, Output, written_by};
 use millrace_server_service::access::Access;
@@ -17,7 +19,7 @@ use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
 use super::headers::{self, set};
-use super::read::{Content, has_content, next_page, note_failure, send};
+use super::read::{Content, has_content, is_binary, may_end_within_append, next_page, note_failure, send};
 use crate::revocable::revocable;
 use crate::web::failure::Failure;
 use crate::web::{media, reply};
@@ -41,14 +43,45 @@ struct Events {
     reader: Reader,
     cursor: u64,
     is_base64: bool,
-    /// The position in the last control event, and whether that was up to date.
+    /// The position after the last page, and whether that was up to date.
     told: Option<(SeqNum, bool)>,
     is_closed: bool,
+    unfinished: Option<BinaryEvent>,
+}
+
+/// A `data` event with a line of base64 for each page. Clients discard it if the response ends after such a line.
+#[derive(Default)]
+struct BinaryEvent {
+    len: usize,
+    /// Up to two bytes that wait for the next line, since only the last one may be padded.
+    rest: Vec<u8>,
+}
+
+impl BinaryEvent {
+    /// Returns the event if the next page continues it.
+    fn write(mut self, out: &mut Vec<u8>, page: &Page) -> Option<Self> {
+        if self.len == 0 {
+            out.extend_from_slice(b"event: data\n");
+        }
+        let mut bytes = std::mem::take(&mut self.rest);
+        for body in page.bodies() {
+            bytes.extend_from_slice(body);
+            self.len += body.len();
+        }
+        let is_waiting = !has_content(page) && !page.is_up_to_date && !page.is_closed;
+        let continues = is_waiting || (may_end_within_append(page) && self.len < BODY_BYTES_MAX);
+        if continues {
+            self.rest = bytes.split_off(bytes.len() / 3 * 3);
+        }
+        out.extend_from_slice(b"data:");
+        out.extend_from_slice(BASE64_STANDARD.encode(bytes).as_bytes());
+        out.extend_from_slice(if continues { b"\n" } else { b"\n\n" });
+        continues.then_some(self)
+    }
 }
 
 pub(super) async fn respond(access: &Access, reader: Reader, cursor: u64) -> Result<Response, Failure> {
-    let content_type = &reader.state.settings().content_type;
-    let is_base64 = !content_type.is_text() && !content_type.is_json();
+    let is_base64 = is_binary(&reader);
     let caching = if reader.state.is_encrypted() {
         "no-cache, no-store"
     } else {
@@ -60,6 +93,7 @@ pub(super) async fn respond(access: &Access, reader: Reader, cursor: u64) -> Res
         is_base64,
         told: None,
         is_closed: false,
+        unfinished: None,
     };
     let first = events.next(access).await?;
     let body = written_by(|output| events.run(access.for_session(), first, output));
@@ -75,9 +109,14 @@ impl Events {
     async fn run(mut self, access: Access, first: Bytes, output: Output) -> Result<(), Broken> {
         let deadline = Instant::now() + RESPONSE_LIFETIME;
         send(&output, first).await?;
-        while !self.is_closed
-            && let Ok(next) = timeout_at(deadline, self.next(&access)).await
-        {
+        while !self.is_closed {
+            let next = if self.unfinished.is_some() {
+                self.next(&access).await
+            } else if let Ok(next) = timeout_at(deadline, self.next(&access)).await {
+                next
+            } else {
+                break;
+            };
             match next {
                 Ok(chunk) => send(&output, chunk).await?,
                 Err(failure) => {
@@ -94,22 +133,24 @@ impl Events {
         let is_known = self
             .told
             .is_some_and(|told| told >= (page.next, page.is_up_to_date));
-        if is_known && !page.is_closed {
+        if is_known && !page.is_closed && self.unfinished.is_none() {
             // A comment keeps proxies from closing the connection.
             return Ok(Bytes::from_static(b":\n\n"));
         }
         (self.told, self.is_closed) = (Some((page.next, page.is_up_to_date)), page.is_closed);
-        Ok(self.reader.until_sent(self.encode(&page)))
+        let encoded = self.encode(&page);
+        Ok(self.reader.until_sent(encoded))
     }
 
-    fn encode(&self, page: &Page) -> Vec<u8> {
+    fn encode(&mut self, page: &Page) -> Vec<u8> {
         let mut out = Vec::new();
-        if has_content(page) {
-            let mut payload = Content::of(&self.reader).render(page, true);
-            if self.is_base64 {
-                payload = BASE64_STANDARD.encode(payload).into_bytes();
+        if self.unfinished.is_some() || (self.is_base64 && has_content(page)) {
+            self.unfinished = self.unfinished.take().unwrap_or_default().write(&mut out, page);
+            if self.unfinished.is_some() {
+                return out;
             }
-            write_event(&mut out, "data", &payload);
+        } else if has_content(page) {
+            write_event(&mut out, "data", &Content::of(&self.reader).render(page, true));
         }
         let control = Control {
             stream_next_offset: self.reader.state.offset(page.next).to_string(),

@@ -1,20 +1,38 @@
 //! `PUT` and `POST`.
 
-use axum::body::Body;
-use axum::http::{StatusCode, header};
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody};
+use axum::http::{StatusCode, Version, header};
 use axum::response::{IntoResponse, Response};
-use millrace_api::durable::{Producer, Reason};
+use millrace_api::durable::{BODY_BYTES_MAX, InvalidBody, Producer, Reason};
 use millrace_api::error::ErrorCode;
-use millrace_server_service::operations::durable::{Appended, Post, Put};
+use millrace_server_service::operations::durable::{Appended, DurableError, Post, Put};
 use millrace_server_service::operations::types::CreateBasin;
+use tokio::time::timeout;
 
 use super::StreamRequest;
 use super::headers::{self, EXPECTED_SEQ, PRODUCER_EPOCH, PRODUCER_SEQ, RECEIVED_SEQ, set};
 use crate::http::links::origin;
-use crate::intake::BodyBudget;
+use crate::intake::{BodyBudget, Intake};
 use crate::web::body::{self, Kind, Received};
 use crate::web::failure::Failure;
-use crate::web::reply;
+use crate::web::{cors, reply};
+
+/// An oversized body up to this length is read to its end, unless it pauses for longer than this.
+const DISCARD_BYTES_MAX: u64 = 16 << 20;
+const DISCARD_PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// On HTTP/2 an early answer resets the request, and curl and httpx then report the reset instead of the 413.
+async fn receive(request: &StreamRequest, budget: &BodyBudget, body: Body) -> Result<Received, Failure> {
+    let discarded = BODY_BYTES_MAX as u64 + 1..=DISCARD_BYTES_MAX;
+    if request.parts.version == Version::HTTP_2 && discarded.contains(&body.size_hint().lower()) {
+        let mut intake = Intake::new(budget, body);
+        while let Ok(Ok(Some(_))) = timeout(DISCARD_PAUSE_MAX, intake.chunk(true)).await {}
+        return Err(DurableError::from(InvalidBody::TooLarge).into());
+    }
+    body::receive(budget, &request.parts.headers, body, Kind::Durable).await
+}
 
 pub(super) async fn create(
     request: &StreamRequest,
@@ -28,8 +46,7 @@ pub(super) async fn create(
         basin,
         stream,
     } = request;
-    let Received { bytes, lease: _lease } =
-        body::receive(budget, &parts.headers, body, Kind::Durable).await?;
+    let Received { bytes, lease: _lease } = receive(request, budget, body).await?;
     let put = Put {
         body: bytes,
         content_type: headers::content_type(&parts.headers)?,
@@ -72,7 +89,13 @@ pub(super) async fn append(
     body: Body,
 ) -> Result<Response, Failure> {
     let map = &request.parts.headers;
-    let Received { bytes, lease: _lease } = body::receive(budget, map, body, Kind::Durable).await?;
+    if !request.call.access.has_token() && cors::is_from_foreign_page(&request.app.cors, &request.parts) {
+        return Err(Failure::new(
+            ErrorCode::PermissionDenied,
+            "pages of this origin may not append; list it in cors-origins",
+        ));
+    }
+    let Received { bytes, lease: _lease } = receive(request, budget, body).await?;
     let has_body = !bytes.is_empty();
     let post = Post {
         body: bytes,
