@@ -29,10 +29,13 @@ pub fn commands() -> BoxedStrategy<Command> {
             (command.most, command.channel) = (most, ChannelId(channel));
             command.into()
         }),
-        ids().prop_map(|ids| DeactivateStreams {
-            streams: ids.into_iter().map(stale_deactivation).collect()
-        }
-        .into()),
+        (ids(), super::random_durable::closed_at()).prop_map(|(ids, closed_at)| {
+            let mut streams: Vec<_> = ids.into_iter().map(stale_deactivation).collect();
+            if let Some(last) = streams.last_mut() {
+                last.fencing.closed_at = closed_at;
+            }
+            DeactivateStreams { streams }.into()
+        }),
         (ids(), 0u64..10_000).prop_map(|(streams, now_ms)| PurgeStreams { streams, now_ms }.into()),
     ]
     .boxed()
@@ -42,7 +45,10 @@ pub fn steer(view: View<'_>, command: &mut Command) {
     if let Command::DeactivateStreams(c) = command {
         for one in &mut c.streams {
             if let Some(stream) = view.stream_by_id(one.stream).unwrap() {
-                *one = deactivation(view, &stream);
+                *one = DeactivateStream {
+                    fencing: one.fencing.clone(),
+                    ..deactivation(view, &stream)
+                };
             }
         }
     }
@@ -188,12 +194,16 @@ proptest! {
         let db = Arc::new(StateDb::in_memory().unwrap());
         let (state, mut model) = (StateReader::new(db.clone()), Model::default());
         // So that a name changes hands in every run.
-        let recreation: [Command; 5] = [
+        let recreation: [Command; 9] = [
             create_basin(BasinConfig::default()).into(),
             create_stream("s4", 100).into(),
             delete_stream("s4").into(),
             PurgeStream { stream: StreamId(100) }.into(),
             create_stream("s4", 101).into(),
+            SetVersion { version: crate::version::VERSION_MAX }.into(),
+            delete_stream("s4").into(),
+            super::durable::create("s4", 102).into(),
+            PurgeStream { stream: StreamId(101) }.into(),
         ];
         for command in commands.into_iter().chain(recreation) {
             let command = random::steer(&mut model, command);

@@ -107,6 +107,7 @@ fn valid_forms(sample: Sample) -> Vec<Sample> {
             sample.without(&["index"]),
             sample.without(&["offset", "frames_len", "index_len", "marks"]),
         ],
+        "DurableSettings" => vec![sample.with("content_type", text("Text/plain; charset=utf-8"))],
         "Usage" => [1, 60, 1440]
             .map(|minutes| sample.with("minutes", Value::U32(minutes)))
             .into(),
@@ -256,6 +257,8 @@ fn check_tables(codecs: &mut Codecs) {
     table::<Streams>(codecs, "Stream", stream);
     table::<ChannelStreamlets>(codecs, "ChannelStreamlet", (channel, stream));
     table::<DeletingStreams>(codecs, "DeletingStream", (number, stream));
+    table::<ReplacedStreams>(codecs, "ReplacedStream", (basin, stream));
+    table::<StreamProducers>(codecs, "Producers", stream);
     table::<Segments>(codecs, "Segment", (stream, number));
     table::<TrimmedStreams>(codecs, "TrimmedStream", stream);
     for origin in [SegmentOrigin::Flush, SegmentOrigin::Merge, SegmentOrigin::Index] {

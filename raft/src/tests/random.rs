@@ -9,7 +9,7 @@ use millrace_api::position::StreamPosition;
 use proptest::prelude::*;
 
 use super::harness::*;
-use super::{random_moves, random_offers, random_segments, random_tokens, random_usage};
+use super::{random_durable, random_moves, random_offers, random_segments, random_tokens, random_usage};
 use crate::command::*;
 use crate::query::View;
 use crate::record::*;
@@ -83,7 +83,7 @@ fn stream_change() -> impl Strategy<Value = StreamReconfiguration> {
     })
 }
 
-fn cipher() -> impl Strategy<Value = Option<Cipher>> {
+pub fn cipher() -> impl Strategy<Value = Option<Cipher>> {
     proptest::option::of(prop_oneof![Just(Cipher::Aegis256), Just(Cipher::Aes256Gcm)])
 }
 
@@ -211,12 +211,12 @@ fn placing() -> BoxedStrategy<Command> {
         3 => place.clone().prop_map(|(stream, channel, epoch, streamlet)| {
             CloseStreamlet { stream, streamlet, channel, epoch }.into()
         }),
-        6 => (place, 0u64..9, 0u64..9, proptest::option::of(0u64..9)).prop_map(
-            |((stream, channel, epoch, streamlet), tail, trim, seq_num)| DeactivateStream {
+        6 => (place, 0u64..9, 0u64..9, proptest::option::of(0u64..9), random_durable::closed_at()).prop_map(
+            |((stream, channel, epoch, streamlet), tail, trim, seq_num, closed_at)| DeactivateStream {
                 stream, streamlet, channel, epoch,
                 tail: StreamPosition::new(tail, tail),
                 flushed: tail,
-                fencing: Fencing { closed_at: None, token: FencingToken::new("t").unwrap(), seq_num },
+                fencing: Fencing { closed_at, token: FencingToken::new("t").unwrap(), seq_num },
                 trim,
                 forgotten: tail,
                 now_ms: tail,
@@ -232,7 +232,8 @@ pub fn command() -> BoxedStrategy<Command> {
         10 => naming(), 8 => owning(), 8 => placing(), 3 => random_moves::moving(), 12 => random_segments::flushing(),
         1 => random_tokens::tokens(), 2 => random_usage::usage(), 2 => super::random_quotas::quotas(),
         1 => super::security::commands(), 3 => super::import::commands(), 2 => super::retire::commands(),
-        5 => random_offers::commands(), 2 => super::churn::commands(), 2 => super::random_index::commands()
+        5 => random_offers::commands(), 2 => super::churn::commands(), 2 => super::random_index::commands(),
+        4 => random_durable::commands()
     ]
     .boxed()
 }
@@ -330,6 +331,16 @@ fn leave_out_later(version: Version, command: &mut Command) {
         }
         Command::CreateStream(c) => c.class_name = None,
         Command::ReconfigureStream(c) => (c.class_name, c.now_ms) = (None, None),
+        Command::DeactivateStream(c) => c.fencing.closed_at = None,
+        Command::CommitFlush(c) => {
+            for flushed in &mut c.streams {
+                (flushed.fencing.closed_at, flushed.producers) = (None, None);
+            }
+        }
+        Command::CreateDurableStream(_)
+        | Command::FinishFork(_)
+        | Command::RenewStream(_)
+        | Command::ExpireStream(_) => *command = CompareState {}.into(),
         Command::IssueToken(_) | Command::RevokeToken(_) | Command::InstallRootToken(_) => {
             *command = CompareState {}.into();
         }
@@ -365,6 +376,7 @@ fn leave_out_later(version: Version, command: &mut Command) {
         | Command::NoteImportVerified(_)
         | Command::EndImport(_)
         | Command::AbandonImport(_)
+        | Command::ForgetProducers(_)
         | Command::SetBasinImport(_) => *command = CompareState {}.into(),
         other => panic!("{other} gets into the log all the same"),
     }
@@ -384,6 +396,7 @@ pub fn steer(model: &mut Model, mut command: Command) -> Command {
     let view = View::new(&model.state);
     leave_out_later(view.version().unwrap(), &mut command);
     super::import::steer(view, &mut command);
+    random_durable::steer(view, &mut command);
     random_offers::steer(view, &mut command);
     super::churn::steer(view, &mut command);
     let open = |stream| view.stream_by_id(stream).unwrap().and_then(|stream| stream.open);
@@ -397,6 +410,7 @@ pub fn steer(model: &mut Model, mut command: Command) -> Command {
                 (c.flushed, c.forgotten) = (c.tail.seq_num, c.tail.seq_num);
                 c.trim = c.trim.min(c.tail.seq_num);
                 c.fencing.seq_num = c.fencing.seq_num.filter(|seq| *seq < c.tail.seq_num);
+                c.fencing.closed_at.take_if(|seq| *seq >= c.tail.seq_num);
             }
         }
         Command::CloseStreamlet(c) if c.streamlet.0 % 4 > 0 => {
@@ -445,11 +459,22 @@ pub fn all_behind<T: Table>(state: &dyn Read, prefix: &[u8]) -> Rows<T> {
 }
 
 /// Checks the state by itself.
-fn check(model: &Model) -> Seen {
+pub fn check(model: &Model) -> Seen {
     let state: &dyn Read = &model.state;
     let streams: BTreeMap<StreamId, StreamRecord> = all::<Streams>(state).into_iter().collect();
     let names = all::<StreamNames>(state);
-    assert_eq!(names.len(), streams.len(), "every stream has one name");
+    let mut listed = Vec::from_iter(names.iter().map(|(_, entry)| entry.id));
+    for ((basin, id), ()) in all_behind::<ReplacedStreams>(state, ReplacedStreams::PREFIX) {
+        let stream = &streams[&id];
+        assert!(stream.basin == basin && stream.deletion.is_some() && stream.forks == 0);
+        assert!(state.row::<BasinIds>(&basin).unwrap().is_some());
+        listed.push(id);
+    }
+    listed.sort();
+    assert!(
+        listed.iter().eq(streams.keys()),
+        "every stream has one name, or was replaced"
+    );
     for ((basin, name), entry) in names {
         let stream = &streams[&entry.id];
         assert_eq!(
@@ -509,7 +534,14 @@ fn check(model: &Model) -> Seen {
         .into_iter()
         .map(|(key, ())| key)
         .collect();
-    assert_eq!(queued, marked, "every deleting stream is queued, and no other");
+    assert!(queued.is_subset(&marked), "only deleting streams are queued");
+    for (_, id) in marked.difference(&queued) {
+        let stream = &streams[id];
+        assert!(
+            stream.forks > 0 && stream.open.is_none() && stream.segments == Some(0),
+            "a deleting stream is queued, unless it only waits for its forks"
+        );
+    }
 
     let channels = View::new(state).channels().unwrap();
     for channel in &channels {
@@ -537,6 +569,7 @@ fn check(model: &Model) -> Seen {
         .into_iter()
         .map(|channel| (channel.channel, channel))
         .collect();
+    random_durable::check(state, &streams);
     random_tokens::check(state);
     super::random_quotas::check(state);
     random_usage::check(state, &streams);
@@ -610,26 +643,32 @@ fn check_step(before: &Seen, after: &Seen) {
     }
 }
 
+/// Checks every step, and returns the last state.
+pub fn run_checked(model: &mut Model, commands: Vec<Command>) -> Seen {
+    let mut before = check(model);
+    for command in commands {
+        let command = steer(model, command);
+        let answer = model.run(command.clone());
+        let after = check(model);
+        check_step(&before, &after);
+        random_durable::check_step(&command, &before, &after);
+        super::retire::check(&after);
+        if let Ok(answer) = answer {
+            random_moves::check_step(&command, &before, &after);
+            random_offers::check_step(&command, &answer, &before, &after);
+            random_moves::check_copy(model, &command, &answer);
+        }
+        before = after;
+    }
+    before
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
     fn no_sequence_of_commands_breaks_an_invariant(commands in commands(120)) {
-        let mut model = Model::default();
-        let mut before = check(&model);
-        for command in commands {
-            let command = steer(&mut model, command);
-            let answer = model.run(command.clone());
-            let after = check(&model);
-            check_step(&before, &after);
-            super::retire::check(&after);
-            if let Ok(answer) = answer {
-                random_moves::check_step(&command, &before, &after);
-                random_offers::check_step(&command, &answer, &before, &after);
-                random_moves::check_copy(&mut model, &command, &answer);
-            }
-            before = after;
-        }
+        run_checked(&mut Model::default(), commands);
     }
 }
 
@@ -641,7 +680,7 @@ fn random_commands_reach_deep_states() {
     let mut runner = TestRunner::deterministic();
     let mut accepted: BTreeMap<&'static str, u32> = BTreeMap::new();
     let (mut flushed, mut dropped, mut replaced, mut packed, mut unpacked) = (0, 0, 0, 0, 0);
-    for _ in 0..130 {
+    for _ in 0..160 {
         let mut model = Model::default();
         for command in commands(120).new_tree(&mut runner).unwrap().current() {
             let name = command.name();
@@ -659,7 +698,7 @@ fn random_commands_reach_deep_states() {
             }
         }
     }
-    assert_eq!(accepted.len(), 67, "every command was tried: {accepted:?}");
+    assert_eq!(accepted.len(), 72, "every command was tried: {accepted:?}");
     assert!(
         accepted.values().all(|count| *count > 0),
         "every command was accepted: {accepted:?}"

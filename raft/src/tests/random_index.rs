@@ -8,12 +8,13 @@ use proptest::prelude::*;
 
 use super::harness::Model;
 use super::random::{all, command, steer, world};
+use super::random_durable::is_overdue;
 use crate::command::*;
 use crate::query::{Holder, IndexPhase, IndexVerdict, StreamRecord, View};
 use crate::state::keys::{Family, prefix_end};
 use crate::state::kv::Read;
 use crate::state::table::{STREAM_INDEX, Streams};
-use crate::version::{Feature, Version};
+use crate::version::{Feature, VERSION_MAX, Version};
 
 pub fn commands() -> BoxedStrategy<Command> {
     prop_oneof![
@@ -23,7 +24,7 @@ pub fn commands() -> BoxedStrategy<Command> {
     .boxed()
 }
 
-/// Whether a walk finds work for retention or delete-on-empty.
+/// Whether a walk finds work for retention, delete-on-empty or expiry.
 fn has_work(view: View<'_>, stream: &StreamRecord, now_ms: u64) -> bool {
     let horizon_ms = match stream.config.retention {
         RetentionPolicy::Age(secs) => now_ms.checked_sub(secs * 1000),
@@ -35,7 +36,9 @@ fn has_work(view: View<'_>, stream: &StreamRecord, now_ms: u64) -> bool {
     let was_empty = stream
         .empty_since_ms
         .is_some_and(|since| since + min_age_ms <= now_ms);
-    old_part.is_some_and(|end| end > stream.trim) || (min_age_ms > 0 && was_empty && stream.open.is_none())
+    old_part.is_some_and(|end| end > stream.trim)
+        || (min_age_ms > 0 && was_empty && stream.open.is_none())
+        || is_overdue(stream, now_ms)
 }
 
 /// Checks the part of the index that is built.
@@ -100,7 +103,7 @@ proptest! {
 
     #[test]
     fn the_index_equals_a_walk_across_an_upgrade_and_a_partial_migration(
-        earlier in 1u32..4,
+        earlier in 1..=VERSION_MAX.0,
         before in proptest::collection::vec(command(), 0..40),
         first_limit in 0u32..3,
         after in proptest::collection::vec(command(), 0..100),

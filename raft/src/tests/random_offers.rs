@@ -6,6 +6,7 @@ use millrace_api::position::StreamPosition;
 use proptest::prelude::*;
 
 use super::random::Seen;
+use super::random_durable::closed_at;
 use crate::command::*;
 use crate::query::View;
 use crate::record::{Fencing, Offer};
@@ -30,9 +31,15 @@ pub fn commands() -> BoxedStrategy<Command> {
         },
     );
     let writers = proptest::collection::vec(any::<u8>(), 0..4);
-    let left = (0u64..9, 0u64..9, proptest::option::of(0u64..9), writers);
+    let left = (
+        0u64..9,
+        0u64..9,
+        proptest::option::of(0u64..9),
+        closed_at(),
+        writers,
+    );
     let complete = (stream(), streamlet(), streamlet(), side(), left).prop_map(
-        |(stream, streamlet, offer, (from, from_epoch), (tail, trim, seq_num, writers))| {
+        |(stream, streamlet, offer, (from, from_epoch), (tail, trim, seq_num, closed_at, writers))| {
             Command::from(CompleteMove {
                 stream,
                 streamlet,
@@ -41,7 +48,7 @@ pub fn commands() -> BoxedStrategy<Command> {
                 from_epoch,
                 tail: StreamPosition::new(tail, tail),
                 fencing: Fencing {
-                    closed_at: None,
+                    closed_at,
                     token: FencingToken::new("t").unwrap(),
                     seq_num,
                 },
@@ -103,6 +110,7 @@ pub fn steer(view: View<'_>, command: &mut Command) {
             }
             c.trim = c.trim.min(c.tail.seq_num);
             c.fencing.seq_num = c.fencing.seq_num.filter(|seq| *seq < c.tail.seq_num);
+            c.fencing.closed_at.take_if(|seq| *seq >= c.tail.seq_num);
         }
         Command::WithdrawOffer(c) => {
             let Some((stream, _, offer)) = offered else { return };
@@ -167,6 +175,10 @@ fn check_completion(c: &CompleteMove, before: &Seen, after: &Seen) {
     assert_eq!((open.channel, open.offer), (offer.to, None));
     assert_eq!((open.streamlet, offer.streamlet), (c.offer, c.offer));
     assert_eq!((open.start, was.tail, is.tail), (c.tail, c.tail, c.tail));
+    assert_eq!(
+        is.fencing.closed_at,
+        was.fencing.closed_at.or(c.fencing.closed_at)
+    );
     let writers = Some(&c.writers).filter(|writers| !writers.is_empty());
     assert_eq!(after.frames.get(&c.stream), writers);
 }

@@ -10,6 +10,7 @@ use proptest::prelude::*;
 
 use super::harness::Written;
 use super::random::all;
+use super::random_durable::{closed_at, producers};
 use crate::command::*;
 use crate::query::{ChainLink, PackedSegment, SegmentRow, View};
 use crate::record::segment::{ChainRow, IndexRow};
@@ -49,8 +50,9 @@ prop_compose! {
     fn flushed_stream()(
         stream in 1u128..9, streamlet in 1u64..80, tail in 0u64..9, trim in 0u64..12, run in any::<bool>(),
         part in 0u32..2, token in proptest::option::of(0u64..9), first in 0u64..9, index_len in 0u32..5,
+        closed_at in closed_at(), producers in producers(),
     ) -> FlushedStream {
-        FlushedStream { producers: None,
+        FlushedStream {
             stream: StreamId(stream),
             streamlet: StreamletId(streamlet),
             records: if run {
@@ -70,9 +72,10 @@ prop_compose! {
             } else {
                 FlushedRecords::None { tail: StreamPosition::new(tail, tail) }
             },
-            fencing: Fencing { closed_at: None, token: FencingToken::new("t").unwrap(), seq_num: token },
+            fencing: Fencing { closed_at, token: FencingToken::new("t").unwrap(), seq_num: token },
             trim,
             forgotten: trim,
+            producers,
         }
     }
 }
@@ -288,6 +291,8 @@ fn steer_flush(view: View<'_>, c: &mut CommitFlush) {
         flushed.trim = flushed.trim.min(tail.seq_num);
         flushed.forgotten = flushed.trim;
         flushed.fencing.seq_num = flushed.fencing.seq_num.filter(|seq| *seq < tail.seq_num);
+        flushed.fencing.closed_at.take_if(|seq| *seq >= tail.seq_num);
+        flushed.producers.take_if(|it| it.entries[0].end > tail.seq_num);
         tails.insert(stream.id, tail);
     }
     let len = offset.max(1);

@@ -111,16 +111,18 @@ fn a_directory_and_its_snapshots_shut_out_releases_that_do_not_know_their_versio
 
 /// Finds fields that commands got later, where nobody has said so.
 #[test]
-fn every_release_knows_the_commands_of_the_first_version() {
+fn every_release_knows_the_commands_of_its_version() {
     let drawn = proptest::collection::vec(random::command(), COMMANDS);
     let drawn = drawn.new_tree(&mut TestRunner::deterministic()).unwrap();
     let mut commands = drawn.current();
-    commands
-        .retain(|command| command.needs() == Version::FIRST && !matches!(command, Command::SetVersion(_)));
+    commands.retain(|command| !matches!(command, Command::SetVersion(_)));
     for release in releases::all() {
         let known = Known::read(&[release.path("proto")]);
         let mut seen = Seen::default();
-        for command in &commands {
+        for command in commands
+            .iter()
+            .filter(|it| it.needs() <= Version(release.version))
+        {
             let message = known.message("millrace.raft.v1.Command");
             known.look(message, &command.to_proto().encode_to_vec(), &mut seen);
         }

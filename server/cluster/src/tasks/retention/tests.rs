@@ -2,9 +2,13 @@
 
 use millrace_api::access::{Expiry, Scope};
 use millrace_api::config::StreamConfig;
-use millrace_api::name::AccessTokenId;
-use millrace_raft::command::{DeactivateStream, FlushedRecords, IssueToken, SetVersion};
-use millrace_raft::query::AccessTokenRecord;
+use millrace_api::durable;
+use millrace_api::name::{AccessTokenId, BasinName, StreamName};
+use millrace_raft::command::{
+    CreateDurableStream, CreateMode, CreateStream, DeactivateStream, FlushedRecords, IssueToken, RenewStream,
+    SetVersion,
+};
+use millrace_raft::query::{AccessTokenRecord, DurableSettings};
 use millrace_raft::version::Version;
 use millrace_server_base::env::Env;
 use millrace_wal::ReadRange;
@@ -89,6 +93,49 @@ async fn one_round_serves_all_that_is_due_with_or_without_the_index() {
                 .iter()
                 .all(|stream| record(&fixture, *stream).deletion.is_some())
         );
+    }
+}
+
+#[tokio::test]
+async fn a_round_deletes_expired_streams_with_or_without_the_index() {
+    use durable::Expiry::{AtMs, TtlSecs};
+    for is_indexed in [false, true] {
+        let fixture = Fixture::new().await;
+        fixture.finalize().await;
+        let (meta, now_ms) = (&fixture.cell.meta, Env::system().now_ms());
+        let rules = [TtlSecs(3600), TtlSecs(3600), AtMs(2), AtMs(2 * now_ms)];
+        let ids = [1, 2, 3, 4].map(StreamId);
+        for (id, expiry) in ids.into_iter().zip(rules) {
+            let create = CreateDurableStream {
+                create: CreateStream {
+                    basin: BasinName::new("basin-one").unwrap(),
+                    name: StreamName::new(id.to_string()).unwrap(),
+                    id,
+                    config: StreamConfig::default(),
+                    class_name: None,
+                    mode: CreateMode::Ensure,
+                    now_ms: 1,
+                },
+                settings: DurableSettings {
+                    expiry: Some(expiry),
+                    ..record(&fixture, STREAM).durable_settings().into_owned()
+                },
+                most: None,
+                channel: None,
+                replaces: None,
+                start: 0,
+                cipher: None,
+            };
+            meta.propose(create).await.unwrap();
+        }
+        if is_indexed {
+            fixture.index().await;
+        }
+        let stream = ids[1];
+        meta.propose(RenewStream { stream, now_ms }).await.unwrap();
+        retention(&fixture).round().await.unwrap();
+        let deleted = ids.map(|id| record(&fixture, id).deletion.is_some());
+        assert_eq!(deleted, [true, false, true, false]);
     }
 }
 
