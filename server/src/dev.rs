@@ -8,7 +8,8 @@ use clap::Args;
 use millrace_server::output;
 use millrace_server_base::cgroup;
 use millrace_server_node::config::{
-    DATA_DIR_DEFAULT, HTTP_ADDR_DEFAULT, MemoryLimit, Settings, TlsConfig, parse_addr, parse_memory,
+    DATA_DIR_DEFAULT, FinalizeAfter, HTTP_ADDR_DEFAULT, MemoryLimit, Settings, TlsConfig, parse_addr,
+    parse_memory,
 };
 
 use crate::serve::{self, Mode};
@@ -43,6 +44,10 @@ pub struct DevArgs {
     /// Memory for all nodes together; 0 for no limit [default: the cgroup's limit, if any]
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     memory: Option<ByteSize>,
+
+    /// Time after the start at which an upgrade of the data is finalized, or `never` [default: 72h]
+    #[arg(long, value_name = "DURATION", conflicts_with = "nodes")]
+    finalize_after: Option<FinalizeAfter>,
 
     #[command(flatten)]
     browsers: BrowserArgs,
@@ -108,6 +113,7 @@ impl From<DevArgs> for Settings {
             store: args.store,
             memory: args.memory,
             http_addr: args.http_addr,
+            finalize_after: args.finalize_after,
             init_file: args.init_file,
             default_basin: Some(DEFAULT_BASIN.into()),
             basin_domain: args.browsers.basin_domain,

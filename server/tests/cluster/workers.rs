@@ -36,7 +36,7 @@ async fn start_worker(cell: &Cell) -> Running {
     machine(cell).start().await.expect("the worker starts")
 }
 
-/// A cell at version 3 whose voters want no channels and run these tasks.
+/// A finalized cell whose voters want no channels and run these tasks.
 async fn cell_of_free_voters(tasks: &'static str) -> Cell {
     let cell = Cell::start_with(move |settings| Settings {
         channels: Some(0),

@@ -18,7 +18,7 @@ const NAMES: [&str; 5] = ["a b%20/", "größe ", "日本/", "log/", "🦀"];
 const WEEK: u64 = 7 * 24 * 3600;
 const DECADE: u64 = 10 * 365 * 24 * 3600;
 /// A busy machine may take longer than clients wait by default, for another owner of a channel above all.
-const PATIENCE: Duration = Duration::from_secs(60);
+pub const PATIENCE: Duration = Duration::from_secs(60);
 /// An hour of 2023, in milliseconds.
 const EARLIER: u64 = 1_700_000_000_000;
 

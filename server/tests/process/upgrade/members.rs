@@ -10,6 +10,7 @@ use millrace_testkit::releases::{self, Release};
 use millrace_testkit::wait::eventually;
 
 use crate::upgrade::backup::millrace;
+use crate::upgrade::durable::assert_finalizes;
 use crate::upgrade::keep::{CLUSTER, MEMBERS, ZONES};
 use crate::upgrade::life::Life;
 use crate::upgrade::opened::{Kept, Running, unpack, verify};
@@ -187,8 +188,7 @@ async fn a_cluster_of_an_earlier_release_goes_on_when_its_upgrade_is_finalised()
     for release in releases::all().iter().filter(|it| it.version < VERSION_MAX.0) {
         // What they send after finalizing is not for the earlier release.
         let members = Members::open(release, Tap::default()).await;
-        let meta = &members.running[1].meta;
-        assert_eq!(meta.finalize().await.unwrap(), VERSION_MAX);
+        assert_finalizes(&members.running[1]).await;
         let life = Life::new(members.urls(), "flushed");
         life.go_on(3, Duration::ZERO).await.expect("appends go on");
         let compared = members.running[2].meta.compare_state().await;

@@ -1,6 +1,7 @@
 //! What earlier releases have stored and know, held against this one: docs/internals/contributing.md has how they are kept.
 
 mod backup;
+mod durable;
 mod keep;
 mod life;
 mod members;

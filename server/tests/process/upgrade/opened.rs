@@ -18,6 +18,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use crate::support::{millrace, run};
+use crate::upgrade::durable::assert_finalizes;
 use crate::upgrade::life::Life;
 use crate::upgrade::restore::assert_restores;
 use crate::upgrade::secrets;
@@ -177,13 +178,21 @@ pub async fn assert_usable(node: &Running, release: &Release) {
         secrets::assert_present(node).await;
     }
     Life::append_to_kept([node.url.as_str()]).await;
+    assert_eq!(
+        node.meta.version().unwrap().0,
+        release.version,
+        "it can still be rolled back"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_earlier_releases_open_whole() {
     for release in releases::all() {
         let (dir, kept) = unpack(&release, "node");
-        let besides = async |node: &Running| assert_usable(node, &release).await;
+        let besides = async |node: &Running| {
+            assert_usable(node, &release).await;
+            assert_finalizes(node).await;
+        };
         assert_opens(node_in(dir.path()), &kept, besides).await;
     }
 }
@@ -197,7 +206,10 @@ async fn stores_with_the_metadata_of_earlier_releases_open_whole() {
             store: Some(format!("file://{}", dir.path().join("store").display())),
             ..Settings::default()
         };
-        let besides = async |node: &Running| assert_usable(node, &release).await;
+        let besides = async |node: &Running| {
+            assert_usable(node, &release).await;
+            assert_finalizes(node).await;
+        };
         assert_opens(settings, &kept, besides).await;
     }
 }

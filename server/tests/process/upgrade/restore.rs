@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use millrace_raft::version::{VERSION_MAX, Version};
+use millrace_raft::version::{Feature, Version};
 use millrace_server_cluster::backup::archive::Archive;
 use millrace_server_node::config::{MetadataMode, NodeConfig, Settings};
 use millrace_server_node::node::Node;
@@ -26,7 +26,10 @@ pub async fn assert_restores(dir: &Path, kept: &Kept, besides: impl AsyncFn(&Run
     let manifest = archive.choose(None).await.unwrap();
     for (metadata, version) in [
         (MetadataMode::Disk, manifest.version),
-        (MetadataMode::Store, VERSION_MAX),
+        (
+            MetadataMode::Store,
+            manifest.version.max(Feature::BucketMetadata.since()),
+        ),
     ] {
         let settings = Settings {
             metadata: Some(metadata),

@@ -1,0 +1,86 @@
+//! The Durable Streams protocol on a stream that an earlier release wrote.
+
+use std::fmt::Write;
+
+use millrace_client::{AppendSessionOptions, Batch, Client, Record};
+use millrace_raft::version::{Feature, VERSION_MAX};
+use millrace_testkit::http_client;
+use reqwest::Method;
+
+use crate::upgrade::life::PATIENCE;
+use crate::upgrade::opened::Running;
+
+const BASIN: &str = "flushed-1";
+/// It has 200 records, and requires timestamps.
+const STREAM: &str = "log/3";
+
+/// Finalizes the upgrade through this node, and checks what version 4 adds before and after.
+pub async fn assert_finalizes(node: &Running) {
+    if !node.meta.version().unwrap().has(Feature::DurableStreams) {
+        assert_refused(node).await;
+    }
+    assert_eq!(node.meta.finalize().await.unwrap(), VERSION_MAX);
+
+    let mut kept = String::new();
+    for number in 0..200 {
+        write!(kept, "record {number} of {STREAM}").unwrap();
+    }
+    assert_eq!(read(node, STREAM).await, (kept.clone(), false));
+    let http = http_client::new();
+    let close = http.post(url(node, STREAM)).header("stream-closed", "true");
+    assert_eq!(close.send().await.unwrap().status(), 204);
+    let fork = http
+        .put(url(node, "fork"))
+        .header("stream-forked-from", format!("/v1/stream/{STREAM}"));
+    assert_eq!(fork.send().await.unwrap().status(), 201);
+    for (stream, status) in [(STREAM, 409), ("fork", 204)] {
+        let append = http
+            .post(url(node, stream))
+            .header("content-type", "application/octet-stream");
+        assert_eq!(append.body("!").send().await.unwrap().status(), status);
+    }
+    assert_eq!(read(node, "fork").await, (format!("{kept}!"), false));
+    assert_eq!(read(node, STREAM).await, (kept, true));
+}
+
+async fn assert_refused(node: &Running) {
+    let mut reasons = Vec::new();
+    for method in [Method::GET, Method::PUT, Method::POST, Method::DELETE] {
+        let request = http_client::new().request(method, url(node, STREAM));
+        let response = request.header("stream-closed", "true").send().await.unwrap();
+        assert_eq!(response.status(), 501);
+        reasons.push(response.text().await.unwrap());
+    }
+    let builder = Client::builder().endpoints([&node.url]).request_timeout(PATIENCE);
+    let stream = builder
+        .build()
+        .unwrap()
+        .basin(BASIN)
+        .unwrap()
+        .stream(STREAM)
+        .unwrap();
+    let close = || Batch::new([Record::new("").header("", "close")]).unwrap();
+    reasons.push(stream.append(close()).await.unwrap_err().to_string());
+    let session = stream.append_session(AppendSessionOptions::default()).unwrap();
+    let ticket = session.submit(close()).await.unwrap();
+    reasons.push(ticket.await.unwrap_err().to_string());
+    for why in reasons {
+        assert!(
+            why.contains("needs version 4") && why.contains("finalize"),
+            "{why}"
+        );
+    }
+}
+
+fn url(node: &Running, stream: &str) -> String {
+    format!("{}/b/{BASIN}/v1/stream/{stream}", node.url)
+}
+
+/// The stream's bytes, and whether it is closed.
+async fn read(node: &Running, stream: &str) -> (String, bool) {
+    let response = http_client::get(url(node, stream)).await.unwrap();
+    assert_eq!(response.status(), 200);
+    assert_eq!(response.headers()["content-type"], "application/octet-stream");
+    let is_closed = response.headers().contains_key("stream-closed");
+    (response.text().await.unwrap(), is_closed)
+}
