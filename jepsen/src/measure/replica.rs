@@ -4,21 +4,27 @@
 //! those of the rows in a backup. The time of `apply` alone, which one thread spends, comes from the follower's metrics.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use millrace_client::{Basin, Batch, Error, ListOptions, StreamConfig};
+use h2::client::SendRequest;
+use millrace_client::{Basin, Batch, ListOptions, StreamConfig};
 use tokio::time::{Instant, sleep};
 
 use super::{Row, backup, basin, start};
 use crate::live::admin::{ask, leader, sound};
 use crate::live::cluster::{Cluster, Plan};
-use crate::live::edge;
+use crate::live::{BASIN, edge};
 
+const RECORD: &[u8] = &[b'x'; 256];
 const CALLS_IN_FLIGHT: usize = 128;
 /// How often each stream is flushed after its first append.
 const FLUSHES: usize = 4;
+/// One stream in this many gets a full table of producers, which takes 1,024 requests.
+const FULL_TABLE_EVERY: usize = 50;
 const IDLE: Duration = Duration::from_secs(5);
 const WITHIN: Duration = Duration::from_secs(120);
 /// Streams stay active, and nothing else writes to the metadata.
@@ -35,10 +41,12 @@ struct Meter {
     /// Processor seconds per second.
     idle: f64,
     bytes: u64,
+    /// Rounds of calls so far.
+    round: u64,
 }
 
 /// Creates so many streams, then appends a record to each and waits for the flushes, repeatedly, then deletes them.
-/// Each row is the cost of one stream.
+/// From cluster version 4, it then measures flushes of streams with producers. Each row is the cost of one stream.
 ///
 /// # Errors
 /// The cluster or a call failed.
@@ -58,6 +66,7 @@ pub async fn replica(plan: Plan, streams: usize) -> anyhow::Result<Vec<Row>> {
         bytes: metadata_bytes(&cluster).await?,
         cluster,
         follower,
+        round: 0,
     };
     let mut rows = Vec::new();
     for (name, call, rounds) in [
@@ -72,40 +81,115 @@ pub async fn replica(plan: Plan, streams: usize) -> anyhow::Result<Vec<Row>> {
         ));
     }
     rows.extend(meter.commands().await?);
+    if meter.metric(leads, "millrace_cluster_version").await? >= 4.0 {
+        rows.extend(meter.with_producers(&basin, leads, streams).await?);
+    }
     meter.cluster.kill_all().await;
     Ok(rows)
 }
 
 #[derive(Clone, Copy)]
-enum Call {
+enum Call<'a> {
     Create,
     Append,
+    /// One append by each of this many producers, or one without a producer.
+    Post(&'a Connection, usize),
     Delete,
 }
 
-impl Call {
-    async fn make(self, basin: &Basin, number: usize) -> Result<(), Error> {
+impl Call<'_> {
+    async fn make(self, basin: &Basin, number: usize, round: u64) -> anyhow::Result<()> {
         let stream = basin.stream(format!("measured/{number:011}"))?;
         match self {
-            Self::Create => stream.create(StreamConfig::default()).await.map(drop),
-            Self::Append => stream.append(Batch::new([vec![b'x'; 256]])?).await.map(drop),
-            Self::Delete => stream.delete().await,
+            Self::Create => stream.create(StreamConfig::default()).await.map(drop)?,
+            Self::Append => stream.append(Batch::new([RECORD.to_vec()])?).await.map(drop)?,
+            Self::Post(connection, 0) => connection.post(stream.name(), None).await?,
+            Self::Post(connection, producers) => {
+                for id in 0..producers {
+                    connection.post(stream.name(), Some((id, round))).await?;
+                }
+            }
+            Self::Delete => stream.delete().await?,
         }
+        Ok(())
+    }
+}
+
+/// For appends of the Durable Streams protocol.
+struct Connection {
+    node: SocketAddr,
+    sender: SendRequest<Bytes>,
+}
+
+impl Connection {
+    async fn open(node: SocketAddr) -> anyhow::Result<Self> {
+        let (sender, connection) = h2::client::handshake(edge::connect(node).await?).await?;
+        tokio::spawn(connection);
+        Ok(Self { node, sender })
+    }
+
+    /// `producer` is an ID and a new epoch.
+    async fn post(&self, stream: &str, producer: Option<(usize, u64)>) -> anyhow::Result<()> {
+        let mut request = http::Request::post(format!("http://{}/b/{BASIN}/v1/stream/{stream}", self.node))
+            .header("content-type", "application/octet-stream")
+            .header("content-length", RECORD.len());
+        if let Some((id, epoch)) = producer {
+            request = request
+                .header("producer-id", id)
+                .header("producer-epoch", epoch)
+                .header("producer-seq", 0);
+        }
+        let mut sender = self.sender.clone().ready().await?;
+        let (response, mut body) = sender.send_request(request.body(())?, false)?;
+        body.send_data(Bytes::from_static(RECORD), true)?;
+        let status = response.await?.status();
+        let stored = if producer.is_some() { 200 } else { 204 };
+        ensure!(status == stored, "an append to {stream} got status {status}");
+        Ok(())
     }
 }
 
 impl Meter {
+    /// Flushes of one record, in streams that remember none, one or the most producers.
+    async fn with_producers(
+        &mut self,
+        basin: &Basin,
+        node: usize,
+        streams: usize,
+    ) -> anyhow::Result<Vec<Row>> {
+        self.measure(basin, Call::Create, streams, 1).await?;
+        let connection = Connection::open(self.cluster.http(node)).await?;
+        let mut rows = Vec::new();
+        for (name, producers, streams) in [
+            ("flush without producers", 0, streams),
+            ("flush with 1 producer", 1, streams),
+            (
+                "flush with 1,024 producers",
+                1024,
+                streams.div_ceil(FULL_TABLE_EVERY),
+            ),
+        ] {
+            self.measure(basin, Call::Post(&connection, producers), streams, 1)
+                .await?;
+            let one = Call::Post(&connection, producers.min(1));
+            rows.push(Row::new(name, &self.measure(basin, one, streams, FLUSHES).await?));
+        }
+        Ok(rows)
+    }
+
     async fn measure(
         &mut self,
         basin: &Basin,
-        call: Call,
+        call: Call<'_>,
         streams: usize,
         rounds: usize,
     ) -> anyhow::Result<[(&'static str, f64); 3]> {
         let (began, before) = (Instant::now(), self.cluster.cpu_seconds_of(self.follower)?);
         let applying = self.apply_seconds().await?;
         for _ in 0..rounds {
-            let calls = stream::iter(0..streams).map(|number| call.make(basin, number));
+            self.round += 1;
+            let round = self.round;
+            let calls = stream::iter(0..streams).map(|number| call.make(basin, number, round));
             calls
                 .buffer_unordered(CALLS_IN_FLIGHT)
                 .try_collect::<()>()
