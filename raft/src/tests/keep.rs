@@ -12,6 +12,7 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 
+use super::durable::{begin_fork, create, finish};
 use super::harness::*;
 use super::kept::Kept;
 use super::random;
@@ -21,7 +22,7 @@ use crate::command::*;
 use crate::identity::DirectoryId;
 use crate::record::{LogPosition, MemberNode, Members, StreamRecord};
 use crate::types::{Entry, EntryOutcome};
-use crate::version::{VERSION_MAX, Version};
+use crate::version::{Feature, VERSION_MAX, Version};
 
 /// Entries of the log at least, and at most: it ends when it has everything.
 const ENTRIES: Range<usize> = 5000..20_000;
@@ -101,6 +102,20 @@ fn world_at(version: Version) -> Vec<Command> {
         if let Command::CreateBasin(c) = command {
             c.config.stream_cipher = (version > Version::FIRST).then_some(Cipher::Aes256Gcm);
         }
+    }
+    // Random commands seldom finish a fork.
+    if version.has(Feature::DurableStreams) {
+        for mut c in [create("source", 20), begin_fork("fork", 21)] {
+            (c.create.basin, c.start) = (random::basin(0), 1);
+            world.push(c.into());
+        }
+        world.push(finish(21, 20, 1).into());
+        world.extend([(20, 0), (21, 1)].map(|(id, through)| {
+            Command::from(ForgetProducers {
+                stream: StreamId(id),
+                through,
+            })
+        }));
     }
     [vec![SetVersion { version }.into()], world].concat()
 }
