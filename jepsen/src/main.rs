@@ -470,7 +470,9 @@ impl Live {
                 further: self.further,
             },
             workloads: if self.workload.is_empty() {
-                all().to_vec()
+                // An earlier release may lack that protocol.
+                let suits = |it: &Workload| *it != Workload::Durable || self.also.is_none();
+                all().iter().copied().filter(suits).collect()
             } else {
                 self.workload
             },

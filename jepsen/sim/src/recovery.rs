@@ -52,7 +52,7 @@ pub fn draw(seed: u64) -> bool {
 pub fn suits(workload: Workload) -> bool {
     !matches!(
         workload,
-        Workload::Recreate | Workload::Retention | Workload::Trims
+        Workload::Recreate | Workload::Retention | Workload::Trims | Workload::Durable
     )
 }
 

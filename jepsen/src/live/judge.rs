@@ -120,10 +120,14 @@ pub fn judge(track: &Track, reads: &[FinalRead], path: &Path) -> anyhow::Result<
         let records: Vec<String> = known.record_hashes.iter().map(u64::to_string).collect();
         std::fs::write(at(".records"), records.join("\n"))?;
         std::fs::write(at(".findings"), found.join("\n"))?;
+        if !track.requests.is_empty() {
+            let lines: Vec<&str> = track.requests.iter().map(|(_, line)| line.as_str()).collect();
+            std::fs::write(at(".requests"), lines.join("\n"))?;
+        }
     }
     Ok(Judgement {
         stream: track.stream.clone(),
-        operations: track.recorder.len(),
+        operations: track.operations(),
         findings: found,
     })
 }

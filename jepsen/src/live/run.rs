@@ -366,6 +366,9 @@ pub(super) fn outcomes(tracks: &[Track]) -> BTreeMap<&'static str, u64> {
             *outcomes.entry(name).or_default() += 1;
         }
     }
+    for (name, _) in tracks.iter().flat_map(|track| &track.requests) {
+        *outcomes.entry(*name).or_default() += 1;
+    }
     outcomes
 }
 

@@ -54,6 +54,18 @@ impl Way {
             ..self
         }
     }
+
+    pub(crate) async fn connect(&self) -> io::Result<Connection> {
+        (self.connect)().await
+    }
+
+    /// A header line, or nothing.
+    pub(crate) fn authorization(&self) -> String {
+        let line = self
+            .access_token
+            .map(|token| format!("authorization: Bearer {token}\r\n"));
+        line.unwrap_or_default()
+    }
 }
 
 /// A session that follows a stream.
@@ -69,15 +81,12 @@ impl Session {
     /// # Errors
     /// A connection that cannot be made, or that breaks.
     pub async fn open(way: &Way, basin: &str, stream: &str, from: SeqNum) -> io::Result<Result<Self, u16>> {
-        let mut connection = (way.connect)().await?;
-        let authorization = way
-            .access_token
-            .map(|token| format!("authorization: Bearer {token}\r\n"));
+        let mut connection = way.connect().await?;
         // The end of the connection is that of the answer: nothing is around the frames.
         let request = format!(
             "GET /v1/streams/{stream}/records?seq_num={from} HTTP/1.0\r\nhost: node\r\ns2-basin: {basin}\r\n\
              {}content-type: s2s/proto\r\n\r\n",
-            authorization.unwrap_or_default()
+            way.authorization()
         );
         connection.write_all(request.as_bytes()).await?;
         let mut answer = BytesMut::new();

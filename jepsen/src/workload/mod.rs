@@ -5,6 +5,7 @@
 
 pub mod actor;
 pub mod bulk;
+mod durable;
 pub mod fenced;
 pub mod followers;
 pub mod lagging;
@@ -68,6 +69,8 @@ pub enum Workload {
     Retention,
     /// One busy stream beside two dozen that get a small record now and then.
     Skewed,
+    /// The Durable Streams protocol with producers, closing, expiry and forks, beside S2's API.
+    Durable,
     /// Large batches and records, with more checks. Only for a standalone node that is killed.
     #[value(skip)]
     Bulk,
@@ -111,6 +114,8 @@ pub struct Track {
     pub may_vanish: bool,
     /// What the workload itself found to be wrong.
     pub findings: Findings,
+    /// The outcome and a description of each request that the workload has judged itself.
+    pub requests: Vec<(&'static str, String)>,
 }
 
 /// Things that are wrong, for people.
@@ -158,6 +163,7 @@ impl Workload {
             Self::Watched => watched::run(setting).await,
             Self::Retention => retention::run(setting).await,
             Self::Skewed => skewed::run(setting).await,
+            Self::Durable => Ok(durable::run(setting).await),
             Self::Bulk => Box::pin(bulk::run(setting)).await,
         }
     }
@@ -239,7 +245,13 @@ impl Track {
             deleted: false,
             may_vanish: false,
             findings,
+            requests: Vec::new(),
         }
+    }
+
+    /// How many operations have begun.
+    pub fn operations(&self) -> u64 {
+        self.recorder.len() + self.requests.len() as u64
     }
 
     /// The first sequence number that must be there.

@@ -50,7 +50,7 @@ async fn clients_see_one_stream_while_a_node_is_killed_and_one_is_paused() {
             channels: 1,
             further: Vec::new(),
         },
-        workloads: vec![Workload::Plain],
+        workloads: vec![Workload::Plain, Workload::Durable],
         nemeses: vec![Nemesis::KillOwner, Nemesis::PauseLeader],
         until: Until::Rounds(2),
         rounds_per_cluster: 2,

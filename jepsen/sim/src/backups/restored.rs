@@ -14,7 +14,7 @@ use millrace_api::name::BasinName;
 use millrace_client::{Batch, Command, Error, FencingToken, ReadOptions, SequencedRecord, Stream};
 use millrace_jepsen::history::record_hash;
 use millrace_raft::group::Meta;
-use millrace_raft::version::VERSION_MAX;
+use millrace_raft::version::Feature;
 use millrace_server_base::env::Env;
 use millrace_server_cluster::backup::archive::Archive;
 use millrace_server_cluster::backup::format::Manifest;
@@ -233,7 +233,7 @@ pub async fn must_verify(archive: &Archive, manifest: &Manifest) -> anyhow::Resu
 /// Waits until the restored node has built its stream index, and compares that with its streams.
 async fn must_be_indexed(meta: &Meta) -> anyhow::Result<()> {
     let deadline = Instant::now() + SERVES_WITHIN;
-    while meta.version()? >= VERSION_MAX && !meta.state().is_indexed()? {
+    while meta.version()?.has(Feature::StreamIndex) && !meta.state().is_indexed()? {
         ensure!(
             Instant::now() < deadline,
             "the stream index is not built after {SERVES_WITHIN:?}"

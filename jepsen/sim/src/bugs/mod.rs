@@ -306,9 +306,9 @@ fn real_time() -> Duration {
 }
 
 /// As findings begin that are about one.
-const INVARIANTS: [&str; 26] = [
+const INVARIANTS: [&str; 27] = [
     "A1:", "A2:", "A3:", "A4:", "B1:", "B2:", "D1:", "I1:", "I2:", "I4:", "I5:", "I6:", "I7:", "I8:", "P1:",
-    "P3:", "E1:", "C1:", "F1:", "M1:", "R1:", "S1:", "S2:", "W1:", "W2:", "upgrade:",
+    "P3:", "E1:", "C1:", "F1:", "L1:", "M1:", "R1:", "S1:", "S2:", "W1:", "W2:", "upgrade:",
 ];
 
 /// Who would have found it: the part of the simulator that says so.

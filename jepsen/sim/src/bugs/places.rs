@@ -177,25 +177,21 @@ pub(super) fn place(bug: Bug) -> Setup {
         | Bug::RecoveryEpochsReused
         | Bug::RecoveryEpochsUnread
         | Bug::RecoveryFlushesUnread => ("many", Drawn("none")),
-        Bug::PostInTwoChunks
-        | Bug::FirstAppendOvertaken
+        Bug::FirstAppendOvertaken
         | Bug::UnflushedCreationRemoved
-        | Bug::DuplicateBeforeDurable
-        | Bug::CutWithoutProducers
-        | Bug::StampsNotReplayed
+        | Bug::RefusalAdvancesProducer
         | Bug::ProducersAhead
         | Bug::ProducersBehind
-        | Bug::RefusalAdvancesProducer
-        | Bug::CutWithoutClose
-        | Bug::CloseNotReplayed
         | Bug::CloseLostAtRest
-        | Bug::CloseTrimmed
-        | Bug::ClosedBeforeTail
         | Bug::RenewalUncommitted
-        | Bug::ExpiryUncommitted
-        | Bug::NameReusedEarly
-        | Bug::PurgeTakesName
-        | Bug::ForkSkipsTrimmed => ("plain", Drawn("crash")),
+        | Bug::PurgeTakesName => ("durable", Drawn("none")),
+        Bug::PostInTwoChunks
+        | Bug::DuplicateBeforeDurable
+        | Bug::ClosedBeforeTail
+        | Bug::ForkSkipsTrimmed => ("durable", Drawn("store-slow")),
+        Bug::StampsNotReplayed | Bug::CloseNotReplayed | Bug::CloseTrimmed => ("durable", Drawn("crash")),
+        Bug::CutWithoutProducers | Bug::CutWithoutClose => ("durable", Series("calm")),
+        Bug::ExpiryUncommitted | Bug::NameReusedEarly => ("durable", Series("far-behind")),
         Bug::SealIsStale
         | Bug::SealInOneZone
         | Bug::AdoptNothing

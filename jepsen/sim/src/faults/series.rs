@@ -87,6 +87,7 @@ impl Series {
             Workload::Recreate => &[FarBehind],
             Workload::Retention => &[Behind],
             Workload::Resting => &[Absence],
+            Workload::Durable => &[Loss, Loss, Behind, FarBehind, Absence],
             _ => &[Loss],
         };
         let (kind, any, fits) = (rng.random_range(0..10), rng.random::<u32>(), rng.random::<u32>());

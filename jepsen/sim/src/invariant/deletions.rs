@@ -23,7 +23,8 @@ impl Deletions {
     pub fn check(&mut self, node: u64, now_ms: u64, stream: &StreamRecord) -> anyhow::Result<()> {
         self.known.entry((node, stream.id)).or_insert(now_ms);
         // The time of those that go by themselves is of no single clock.
-        let goes_by_itself = stream.config.delete_on_empty_min_age_secs > 0;
+        let goes_by_itself =
+            stream.config.delete_on_empty_min_age_secs > 0 || stream.expires_at_ms().is_some();
         let Some(deletion) = stream.deletion.filter(|_| !goes_by_itself) else {
             return Ok(());
         };

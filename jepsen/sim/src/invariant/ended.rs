@@ -9,7 +9,7 @@ use millrace_api::config::RetentionPolicy;
 use millrace_api::name::BasinName;
 use millrace_raft::error::StoreError;
 use millrace_raft::query::{Holder, View};
-use millrace_raft::version::{Feature, VERSION_MAX};
+use millrace_raft::version::Feature;
 
 use super::walk::{self, Walked};
 use crate::lifetimes::SHORT_SECS;
@@ -56,7 +56,7 @@ fn pending(view: &View<'_>) -> Result<Option<String>, StoreError> {
     if let Some(left) = streams.iter().find_map(outlives) {
         return Ok(Some(left));
     }
-    if version >= VERSION_MAX {
+    if version.has(Feature::StreamIndex) {
         if !view.is_indexed()? {
             return Ok(Some("the stream index is not built".into()));
         }
@@ -78,6 +78,7 @@ fn outlives(stream: &Walked) -> Option<String> {
     let expires = matches!(record.config.retention, RetentionPolicy::Age(secs) if is_short(secs));
     let goes_when_empty = is_short(record.config.delete_on_empty_min_age_secs);
     let what = match (record.open.is_some(), record.trim == record.tail.seq_num) {
+        _ if record.expires_at_ms().is_some() => "has outlived its TTL, or its creation is abandoned",
         // The metadata do not know all of its records yet.
         (true, _) if expires || goes_when_empty => "has a short life and is not dormant",
         (false, false) if expires => "has records that have outlived its retention",

@@ -11,6 +11,7 @@ mod durable;
 mod ended;
 mod epochs;
 pub mod index;
+mod lives;
 mod lookups;
 mod names;
 pub mod objects;
@@ -109,6 +110,7 @@ impl Invariants {
                     self.lookups.learn(&view)?;
                     self.names.check(&view)?;
                     segments::check(&view)?;
+                    lives::check(&view)?;
                     self.rows.check(&view)?;
                     workers::check_owners(&view)?;
                     workers::check_voters(&meta.metrics().voters)?;

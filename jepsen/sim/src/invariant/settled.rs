@@ -78,6 +78,12 @@ impl Settling {
             return Ok(Some(format!("the dead object {} is not deleted", dead.object)));
         }
         for stream in view.streams_after(None, ROWS_MAX)? {
+            if stream.deletion.is_some() && (stream.forks == 0 || !view.chain(stream.id, 0, 1)?.is_empty()) {
+                return Ok(Some(format!(
+                    "the deleted stream {} is not queued for its purge",
+                    stream.name
+                )));
+            }
             if self.lacks_a_manifest(view, &stream)? {
                 return Ok(Some(format!(
                     "the segments of stream {} are not packed",

@@ -57,7 +57,7 @@ impl Walked {
         format!("{} ({})", self.record.name, self.record.id)
     }
 
-    /// Whether retention or delete-on-empty would have something to do at this time.
+    /// Whether retention, delete-on-empty or expiry would have something to do at this time.
     pub fn is_due(&self, now_ms: u64) -> bool {
         let stream = &self.record;
         let before = |secs: u64| now_ms.checked_sub(secs.checked_mul(1000)?);
@@ -72,6 +72,8 @@ impl Walked {
             .empty_since_ms
             .zip(before(min_age))
             .is_some_and(|(since_ms, horizon_ms)| since_ms <= horizon_ms);
-        expires || (min_age > 0 && stream.open.is_none() && is_empty_for_long)
+        expires
+            || stream.expires_at_ms().is_some_and(|at_ms| at_ms <= now_ms)
+            || (min_age > 0 && stream.open.is_none() && is_empty_for_long)
     }
 }

@@ -36,6 +36,7 @@ pub struct Builds {
     /// The newest that was seen.
     progress: Option<IndexProgress>,
     is_built: bool,
+    is_finalized: bool,
     looked: Duration,
     acted: Duration,
     /// When the other faults were over.
@@ -56,6 +57,7 @@ impl Builds {
             rng,
             progress: None,
             is_built: false,
+            is_finalized: false,
             looked: Duration::ZERO,
             acted: Duration::ZERO,
             calm_since: None,
@@ -64,7 +66,7 @@ impl Builds {
 
     /// Whether the run may go on to its end.
     pub fn is_over(&self) -> bool {
-        !self.upgrades || self.is_built
+        !self.upgrades || (self.is_built && self.is_finalized)
     }
 
     /// Does what is due. `is_calm`: the other faults are over.
@@ -103,6 +105,7 @@ impl Builds {
     fn has_advanced(&mut self, members: &[SimNode], world: &World) -> bool {
         let metas = members.iter().filter_map(SimNode::meta);
         let newest = metas.max_by_key(|meta| meta.applied_index());
+        self.is_finalized |= newest.as_ref().and_then(|meta| meta.version().ok()) == Some(VERSION_MAX);
         // The invariants report metadata that cannot be read.
         let Some(Ok(Some(progress))) = newest.map(|meta| meta.state().index_progress()) else {
             return false;

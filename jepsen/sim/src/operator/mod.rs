@@ -11,11 +11,14 @@ use anyhow::Context;
 use millrace_api::config::{StorageClass, StreamConfig};
 use millrace_api::id::{NodeId, StreamId};
 use millrace_api::name::{BasinName, StreamName};
-use millrace_raft::command::{CreateActiveStream, CreateMode, CreateStream, Probe, RebuildStreamIndex};
+use millrace_raft::command::{
+    CreateActiveStream, CreateMode, CreateStream, Probe, RebuildStreamIndex, RenewStream,
+};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::ChannelRecord;
-use millrace_raft::version::{Feature, VERSION_MAX};
+use millrace_raft::refused::Refused;
+use millrace_raft::version::{Feature, VERSION_MAX, Version};
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_cluster::zones::express::ExpressZones;
 use millrace_server_cluster::zones::location::Location;
@@ -237,14 +240,25 @@ async fn create_unused(meta: &Meta, channels: &Channels, id: StreamId) -> anyhow
 
 /// The command is taken when the upgrade is finalised, and refused before.
 async fn probe(meta: &Meta, world: &World) -> bool {
-    let probe = world
+    let earlier = world
         .releases
         .as_ref()
-        .map_or(Probe { later: false }, Releases::probe);
-    let needs = probe.fields_need();
-    let is_finalised = || meta.version().is_ok_and(|version| version >= needs);
+        .map_or(Version::FIRST, Releases::earlier_version);
+    let is_finalised = || meta.version().is_ok_and(|version| version > earlier);
     let was_finalised = is_finalised();
-    let probed = meta.propose(probe).await;
+    let probed = if earlier < Version(3) {
+        meta.propose(Probe {
+            later: earlier > Version::FIRST,
+        })
+        .await
+    } else {
+        let (stream, now_ms) = (StreamId(1), 0);
+        match meta.propose(RenewStream { stream, now_ms }).await {
+            // Only `apply` says that.
+            Err(MetaError::Refused(Refused::StreamGone)) => Ok(()),
+            other => other.map(drop),
+        }
+    };
     let wrong = match &probed {
         Ok(()) if !is_finalised() => Some("was taken before the upgrade was finalised".to_owned()),
         Err(MetaError::Refused(why)) if was_finalised => Some(format!("was refused afterwards: {why}")),

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use millrace_raft::command::Probe;
 use millrace_raft::version::Version;
 use prost_reflect::prost::Message;
 use prost_reflect::{DynamicMessage, ReflectMessage, Value};
@@ -12,7 +11,11 @@ use crate::known::Known;
 
 /// The directories in `dev/releases/`, with the newest cluster version that each release knows. A release of the current
 /// version is left out: there is no upgrade from it to finalize.
-pub const RELEASES: [(&str, Version); 2] = [("030deb2", Version::FIRST), ("1a52e65", Version(2))];
+pub const RELEASES: [(&str, Version); 3] = [
+    ("030deb2", Version::FIRST),
+    ("1a52e65", Version(2)),
+    ("2f63f1d", Version(3)),
+];
 /// The command that finalises an upgrade.
 pub const SET_VERSION: &str = "Command.33";
 
@@ -38,7 +41,7 @@ const ROWS: [(&str, &str); 16] = [
 ];
 
 /// The rows of the family `system`, by the start of their keys. A release knows those whose message it has.
-const SYSTEM_ROWS: [(&[u8], &str); 10] = [
+const SYSTEM_ROWS: [(&[u8], &str); 20] = [
     (b"applied", "Applied"),
     (b"cell", "Cell"),
     (b"version", "Version"),
@@ -49,6 +52,16 @@ const SYSTEM_ROWS: [(&[u8], &str); 10] = [
     (b"usage/", "Usage"),
     (b"usage_stored/", "StoredUsage"),
     (b"usage_reports/", "UsageReports"),
+    (b"security_set", "SecuritySet"),
+    (b"security", "Security"),
+    (b"issued_token/", "IssuedToken"),
+    (b"holdings/", "Holdings"),
+    (b"basin_holders/", "BasinHolders"),
+    (b"stream_count/", "StreamCount"),
+    (b"stream_index_progress", "StreamIndexProgress"),
+    (b"stream_index/s", "StreamSummary"),
+    (b"stream_index/b", "BasinBytes"),
+    (b"stream_index/", "StreamIndexEntry"),
 ];
 
 pub struct Earlier {
@@ -64,20 +77,13 @@ impl Earlier {
         Self { name, version, known }
     }
 
-    /// A test command of the next version.
-    pub fn probe(&self) -> Probe {
-        Probe {
-            later: self.version > Version::FIRST,
-        }
-    }
-
     /// What it finds in a message, and what it does not. A message that cannot be read is left as it is.
     pub fn read_message(&self, name: &str, bytes: &[u8]) -> (Vec<u8>, BTreeSet<String>) {
         let mut unknown = BTreeSet::new();
         let descriptor = self.known.message(&format!("{PACKAGE}{name}"));
         let left = match DynamicMessage::decode(descriptor, bytes) {
             Ok(mut message) => {
-                lose(&mut message, self.probe().later, &mut unknown);
+                lose(&mut message, self.version > Version::FIRST, &mut unknown);
                 message.encode_to_vec()
             }
             Err(_) => bytes.to_vec(),

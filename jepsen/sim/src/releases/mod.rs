@@ -11,7 +11,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use millrace_raft::command::Probe;
 use millrace_raft::knowledge::Knowledge;
 use millrace_raft::state::table::{Table, VERSION, VersionTable};
 use millrace_raft::version::{Release, TooNew, VERSION_MAX, Version};
@@ -96,12 +95,12 @@ pub fn draw(seed: u64) -> bool {
 impl Releases {
     /// Of a cluster that is being upgraded: at least one node has the earlier release.
     pub fn new(seed: u64, nodes: u64, findings: Findings) -> Self {
-        Self::of(RELEASES[seed as usize % RELEASES.len()], seed, nodes, findings)
+        Self::of(RELEASES[seed as usize % 2], seed, nodes, findings)
     }
 
-    /// Of a cluster whose nodes all begin with the release of version 2.
-    pub fn of_version_2(seed: u64, nodes: u64, findings: Findings) -> Self {
-        Self::of(RELEASES[1], seed, nodes, findings)
+    /// Of a cluster whose nodes all begin with the release of this cluster version.
+    pub fn of_version(version: usize, seed: u64, nodes: u64, findings: Findings) -> Self {
+        Self::of(RELEASES[version - 1], seed, nodes, findings)
     }
 
     fn of(earlier: (&'static str, Version), seed: u64, nodes: u64, findings: Findings) -> Self {
@@ -154,9 +153,9 @@ impl Releases {
         }
     }
 
-    /// A command that the earlier release does not know.
-    pub fn probe(&self) -> Probe {
-        self.earlier.probe()
+    /// The newest cluster version that the earlier release knows.
+    pub fn earlier_version(&self) -> Version {
+        self.earlier.version
     }
 
     /// Begins a process of what the machine has installed, and answers its surroundings.

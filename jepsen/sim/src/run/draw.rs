@@ -32,6 +32,8 @@ const RELOCATION_SEED: u64 = 0x5245_4c4f_4341;
 const ELASTIC_SEED: u64 = 0x4f46_4645_5253;
 /// Mixed into the seed for the choice of a run under pressure, and of a port that is cut.
 const PROGRESS_SEED: u64 = 0x5052_4f47_5245;
+/// Mixed into the seed for the choice of the workload `durable`.
+const DURABLE_SEED: u64 = 0x4455_5241_424c;
 
 /// The releases that the nodes of a run have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,6 +71,17 @@ impl Run {
         let standalone = Standalone::draw(self.seed, self.wants_standalone()?);
         let is_cluster = standalone.is_none();
         let must_recover = self.recover == Some(true);
+        ensure!(
+            self.cluster_version != Some(3),
+            "--cluster-version must be 2 or 4; only an upgrade begins at version 3"
+        );
+        // Drawn apart, so that other seeds keep their runs.
+        let draws_durable = draws_faults
+            && self.series.is_none()
+            && !must_recover
+            && self.cluster_version != Some(2)
+            && SmallRng::seed_from_u64(self.seed ^ DURABLE_SEED).random_ratio(1, 6);
+        let chosen = self.workload.or(draws_durable.then_some(Workload::Durable));
         // One ordinary run in three has an operator at work. Most of those have the workload that resends the most.
         let mut of_handovers = SmallRng::seed_from_u64(self.seed ^ HANDOVER_SEED);
         let hands_over =
@@ -78,7 +91,10 @@ impl Run {
         // an elastic cell.
         let mut of_elastic = SmallRng::seed_from_u64(self.seed ^ ELASTIC_SEED);
         let (is_half, is_third): (bool, bool) = (of_elastic.random(), of_elastic.random_ratio(1, 3));
-        let may_be_older = !must_recover && !self.lacks_a_store() && self.elastic != Some(true);
+        let may_be_older = !must_recover
+            && !self.lacks_a_store()
+            && self.elastic != Some(true)
+            && chosen != Some(Workload::Durable);
         let stays_at_2 = self
             .cluster_version
             .map_or(hands_over && is_half && may_be_older, |version| version == 2);
@@ -88,7 +104,7 @@ impl Run {
         let series = series.or(is_elastic.then(|| Series::draw_elastic(&mut of_elastic)));
         // One in four of the remaining runs is under pressure, unless it is to be of another kind.
         let mut of_progress = SmallRng::seed_from_u64(self.seed ^ PROGRESS_SEED);
-        let is_open = may_draw_series && !must_recover && self.workload.is_none() && self.is_ordinary();
+        let is_open = may_draw_series && !must_recover && chosen.is_none() && self.is_ordinary();
         let series = series.or((of_progress.random_ratio(1, 4) && is_open).then_some(Series::Pressure));
         let is_pressed = series == Some(Series::Pressure);
         // Nothing else goes wrong then, unless it is asked for.
@@ -96,7 +112,7 @@ impl Run {
         let draws_faults = draws_faults && !is_calm;
         let mixed = (hands_over && of_handovers.random_ratio(2, 3)).then_some(Workload::Mixed);
         let suited = series.and_then(|series| draw_workload_for(series, &mut of_elastic));
-        let workload = self.workload.or(mixed).or(suited);
+        let workload = chosen.or(mixed).or(suited);
         let workload = workload.unwrap_or_else(|| draw_workload(rng));
         let workload = match self.workload {
             None if must_recover && !recovery::suits(workload) => Workload::Many,

@@ -178,7 +178,10 @@ impl Run {
             findings: findings.clone(),
             releases: match versions {
                 Versions::Newest => None,
-                Versions::Second => Some(Releases::of_version_2(self.seed, self.nodes, findings.clone())),
+                Versions::Second => Some(Releases::of_version(2, self.seed, self.nodes, findings.clone())),
+                Versions::Upgraded if self.workload.is_none() && self.seed.is_multiple_of(4) => {
+                    Some(Releases::of_version(3, self.seed, self.nodes, findings.clone()))
+                }
                 Versions::Upgraded => Some(Releases::new(self.seed, self.nodes, findings.clone())),
             },
             balancer: Balancer::default(),
@@ -402,7 +405,7 @@ impl Run {
             }
         }
         let mut seen = seen.take();
-        let operations: u64 = seen.tracks.iter().map(|(track, _)| track.recorder.len()).sum();
+        let operations: u64 = seen.tracks.iter().map(|(track, _)| track.operations()).sum();
         if operations == 0 {
             findings.add("clients did nothing".into());
         }

@@ -48,6 +48,7 @@ impl Fault {
                 Workload::Followers,
                 Workload::Trims,
                 Workload::Recreate,
+                Workload::Durable,
             ],
             Self::Suspend | Self::Overlap => &[
                 Workload::Watched,
