@@ -31,7 +31,9 @@ pub struct CreateDurableStream {
     pub cipher: Option<Cipher>,
 }
 
-/// Opens a fork and counts it on its source. Refused unless the fork is dormant with this tail and the source is not deleted.
+/// Opens a fork and counts it on a source of this protocol.
+///
+/// Refused unless the fork is dormant with this tail and the source is not deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FinishFork {
     pub stream: StreamId,

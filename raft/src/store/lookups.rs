@@ -1,7 +1,7 @@
 //! Decoded rows that requests need all the time: streams by name, and the list of channels.
 //!
-//! A commit forgets exactly what it changed, after the write and before its entries count as applied. Only a purge frees
-//! a name, and that removes the stream's row, so watching the `streams` family is enough. A row that was read while a
+//! A commit forgets exactly what it changed, after the write and before its entries count as applied. Whatever frees
+//! a name writes or removes the stream's row, so watching the `streams` family is enough. A row that was read while a
 //! commit happened is not kept, because it may be the old one.
 
 use std::collections::{BTreeMap, HashMap};

@@ -16,7 +16,9 @@ use tokio::time::Instant;
 /// How long a producer that may have been forgotten waits for requests that it has overtaken.
 const ADOPTION_WAIT: Duration = Duration::from_secs(1);
 /// After this, the request with the lowest number is assumed to be given up.
-const ADOPTION_TIMEOUT: Duration = Duration::from_secs(5);
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// The npm client has this many requests in flight, so a lower number may be of a new producer. That waits longer.
+const IN_FLIGHT: u64 = 5;
 
 #[derive(Debug, Clone, Default)]
 pub struct ProducerState {
@@ -53,8 +55,9 @@ impl ProducerState {
         if let Some(request) = &conditions.producer {
             self.judge_producer(request, now)?;
         }
-        let stream_seq = conditions.stream_seq.as_deref();
-        if stream_seq.is_some() && stream_seq <= self.assigned.stream_seq.as_deref() {
+        // An empty one is never accepted. Frontends rely on that to ask whether a request is stored.
+        let last = self.assigned.stream_seq.as_deref().unwrap_or_default();
+        if conditions.stream_seq.as_deref().is_some_and(|next| next <= last) {
             return Err(Reason::StreamSeq);
         }
         Ok(())
@@ -82,7 +85,12 @@ impl ProducerState {
         if self.waiting.len() < PRODUCERS_MAX || self.waiting.contains_key(&key) {
             let (lowest, since) = self.waiting.entry(key).or_insert((request.seq, now));
             *lowest = request.seq.min(*lowest);
-            if *lowest == request.seq && now >= *since + ADOPTION_WAIT {
+            let wait = if request.seq < IN_FLIGHT {
+                ADOPTION_TIMEOUT / 2
+            } else {
+                ADOPTION_WAIT
+            };
+            if *lowest == request.seq && now >= *since + wait {
                 return Ok(());
             }
         }

@@ -100,9 +100,11 @@ impl FrameBuffer {
     }
 
     /// Encodes the [stamp](crate::producers) of the append whose last frame is `last`.
-    pub fn encode_stamp(&mut self, last: &FrameHeader, stamp: &Producers) -> Frame {
+    pub fn encode_stamp(last: &FrameHeader, stamp: &Producers) -> Frame {
         let (body, key) = (stamp.encode(), stamp.entries.first().map_or(0, |entry| entry.key));
-        let mut out = FrameWriter::begin(&mut self.0, body.len());
+        // Not in the shared buffer, where cached records would keep it in memory uncounted.
+        let mut buffer = BytesMut::new();
+        let mut out = FrameWriter::begin(&mut buffer, body.len());
         out.body().put_slice(&body);
         out.finish(FrameHeader {
             kind: FrameKind::Stamp,

@@ -29,7 +29,8 @@ impl Shared {
                 *named.stored.lock().insert(ReadOff::now(stored))
             }
         };
-        if stored.value < most.0 {
+        // A stream takes one `close`, and its readers wait without it.
+        if stored.value < most.0 || (batch.closes() && batch.len() == 1) {
             return Ok(());
         }
         let remedy = match lone_trim(batch) {

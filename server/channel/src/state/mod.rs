@@ -331,7 +331,7 @@ impl ChannelState {
             self.show_early(stream, &frame, end, now);
         }
         let stamp = commanded.as_ref().and_then(|it| it.stamp.as_ref());
-        let stamp = stamp.map(|stamp| self.buffer.encode_stamp(&frame.header, stamp));
+        let stamp = stamp.map(|stamp| FrameBuffer::encode_stamp(&frame.header, stamp));
         let frames = earlier
             .into_iter()
             .map(|frame| (frame, None))

@@ -110,6 +110,14 @@ async fn a_recreated_stream_refuses_old_offsets_and_etags_and_only_put_creates()
         .expect(200);
     send(&api, "POST s", &[JSON], "1").await.expect(404);
     get(&api, "s").await.expect(404);
+    send(
+        &api,
+        "PUT s",
+        &[("stream-expires-at", "2020-01-01T00:00:00Z")],
+        "x",
+    )
+    .await
+    .expect(400);
     send(&api, "PUT s", &[JSON], "[1,").await.expect(400);
     api.get("/streams/s").await.expect(404);
     send(&api, "PUT s", &[JSON], "1").await.expect(201);
@@ -363,4 +371,29 @@ async fn a_fork_does_not_hold_the_name_of_a_stream_that_s2_created() {
         api.put("/streams/s", json!({})).await.status == 201
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_stream_over_its_quota_still_recognizes_a_retry_and_can_be_closed() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "[streams.'*']\nstorage = '1KiB'").unwrap();
+    let node = TestNode::start(|settings| {
+        settings.limits = Some(file.path().to_owned());
+        settings.flush_interval = Some(Duration::from_millis(50));
+        settings.housekeeping_interval = Some(Duration::from_millis(100));
+    });
+    let api = Api::on(&node).await;
+    send(&api, "PUT s", &[JSON], "").await.expect(201);
+    let end = offset(
+        send(&api, "POST s", &producer("0"), &"1".repeat(2000))
+            .await
+            .expect(200),
+    );
+    eventually("it is full", async || {
+        send(&api, "POST s", &producer("9"), "2").await.status == 507
+    })
+    .await;
+    send(&api, "POST s", &producer("1"), "2").await.expect(507);
+    send(&api, "POST s", &producer("0"), "1").await.expect(204);
+    assert_eq!(offset(send(&api, "POST s", &[CLOSE], "").await.expect(204)), end);
 }

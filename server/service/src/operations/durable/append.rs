@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millrace_api::batch::{AppendBatch, Form};
-use millrace_api::durable::{Conditions, ContentType, Reason, parse_body};
+use millrace_api::durable::{Conditions, ContentType, Producer, Reason, parse_body};
 use millrace_api::error::ErrorCode;
 use millrace_api::id::StreamId;
 use millrace_server_base::error::ServiceError;
@@ -64,7 +64,7 @@ impl Frontend {
             closes,
             conditions,
         } = post;
-        let has_body = !body.is_empty();
+        let (has_body, producer) = (!body.is_empty(), conditions.producer);
         let content_type = content_type.filter(|_| has_body);
         let batch = match &content_type {
             None if has_body => return Err(bad("a request with a body needs a Content-Type")),
@@ -76,12 +76,45 @@ impl Frontend {
         let target = content_type.as_ref().map_or(Target::Any, Target::OfType);
         let invalid = match batch {
             Ok(Some(batch)) if !has_body || !batch.has_only_commands() => {
-                return self.send_durable(lookup, target, batch, limited).await;
+                return match self.send_durable(lookup, target, batch, limited).await {
+                    Err(full)
+                        if has_body
+                            && producer.is_some()
+                            && full.code() == Some(ErrorCode::QuotaExhausted) =>
+                    {
+                        Box::pin(self.find_stored(lookup, producer)).await?.ok_or(full)
+                    }
+                    result => result,
+                };
             }
             Ok(_) => bad("an empty JSON array has no message to append"),
             Err(invalid) => invalid.into(),
         };
         self.refuse_by_state(lookup, target).await?.ok_or(invalid)
+    }
+
+    /// The answer to a producer's request if it is already stored. An append with an empty `Stream-Seq` finds that out, since
+    /// it is never accepted.
+    async fn find_stored(
+        self: &Arc<Self>,
+        lookup: Lookup<'_>,
+        producer: Option<Producer>,
+    ) -> Result<Option<Appended>, DurableError> {
+        let conditions = Conditions {
+            producer,
+            stream_seq: Some(Bytes::new()),
+            is_first: false,
+        };
+        let probe = parse_body(
+            &Bytes::from_static(b"0"),
+            &ContentType::default(),
+            false,
+            conditions,
+        )?;
+        let answer = self
+            .send_durable(lookup, Target::Any, probe.expect("it has a body"), None)
+            .await?;
+        Ok(matches!(answer.declined, Some(Reason::Duplicate(_))).then_some(answer))
     }
 
     /// What outranks an invalid body, in this order: the stream is missing, is closed, or has another type.

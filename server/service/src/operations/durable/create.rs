@@ -171,6 +171,13 @@ impl Creation<'_> {
         }
         let batch = self.first_append()?;
         let mut command = self.command(replaces).await?;
+        if batch.is_some()
+            && matches!(self.put.expiry, Some(Expiry::AtMs(at_ms)) if at_ms <= command.create.now_ms)
+        {
+            return Err(DurableError::BadRequest(
+                "Stream-Expires-At has passed, so the stream cannot be written or closed".into(),
+            ));
+        }
         command.settings.has_first_append = batch.is_some();
         if batch.as_ref().is_some_and(|batch| !batch.has_only_commands()) {
             self.check_key(None)?;

@@ -183,7 +183,7 @@ impl Creation<'_> {
                 now_ms: frontend.clock.later_ms(),
             };
             let import = ImportOf { basin, stream, id };
-            let noted = (Operation::ReconfigureStream, import.subject("fork", Some(tail)));
+            let noted = (Operation::CreateStream, import.subject("fork", Some(tail)));
             frontend
                 .step_when_dormant(&ctx, import, command.clone(), noted, |it| !it.is_importing())
                 .await?;
@@ -301,7 +301,7 @@ impl Prefix {
     }
 }
 
-/// Frees the name if the request fails or its client leaves. Should that fail too, the fork's deadline does it.
+/// Frees the name if the request fails or is cancelled. Should that fail too, the fork's deadline does it.
 struct Unfinished<'a> {
     frontend: &'a Arc<Frontend>,
     stream: Option<StreamId>,
