@@ -185,13 +185,13 @@ pub(super) fn place(bug: Bug) -> Setup {
         | Bug::CloseLostAtRest
         | Bug::RenewalUncommitted
         | Bug::PurgeTakesName => ("durable", Drawn("none")),
-        Bug::PostInTwoChunks
-        | Bug::DuplicateBeforeDurable
-        | Bug::ClosedBeforeTail
-        | Bug::ForkSkipsTrimmed => ("durable", Drawn("store-slow")),
+        Bug::PostInTwoChunks | Bug::DuplicateBeforeDurable | Bug::ClosedBeforeTail => {
+            ("durable", Drawn("store-slow"))
+        }
         Bug::StampsNotReplayed | Bug::CloseNotReplayed | Bug::CloseTrimmed => ("durable", Drawn("crash")),
         Bug::CutWithoutProducers | Bug::CutWithoutClose => ("durable", Series("calm")),
-        Bug::ExpiryUncommitted | Bug::NameReusedEarly => ("durable", Series("far-behind")),
+        Bug::ExpiryUncommitted => ("durable", Drawn("lag")),
+        Bug::NameReusedEarly | Bug::ForkSkipsTrimmed => ("durable", Series("behind")),
         Bug::SealIsStale
         | Bug::SealInOneZone
         | Bug::AdoptNothing

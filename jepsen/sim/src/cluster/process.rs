@@ -189,6 +189,8 @@ impl Process {
             flush_interval: Some(self.shape.flush_interval),
             reader_grace: Some(Duration::from_secs(1)),
             housekeeping_interval: Some(Duration::from_secs(1)),
+            // A long poll outlives its client, and extends a TTL until it ends.
+            long_poll_timeout: Some(Duration::from_secs(1)),
             deletion_grace: Some(Duration::from_millis(100)),
             append_timeout: Some(Duration::from_secs(10)),
             lease_ttl: self.shape.lease_ttl.or(in_haste.lease_ttl),

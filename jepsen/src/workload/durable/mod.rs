@@ -7,6 +7,7 @@ mod check;
 mod model;
 mod wire;
 
+use std::ops::Range;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -21,13 +22,15 @@ use self::model::{Answer, Body, FORK, Post, Producer, Request, SOURCE};
 use self::wire::Target;
 use super::{Setting, Track};
 
-const PAIRS_AT_A_TIME: u64 = 4;
+/// Each lane uses one pair at a time. The further lanes stage races that random requests seldom hit.
+const RANDOM_LANES: u64 = 4;
+const LANES: u64 = RANDOM_LANES + 4;
 const CLIENTS: usize = 3;
 /// A pair is left at so many requests, or so many of unknown outcome. Each of these multiplies the orders to check.
 const REQUESTS_MAX: usize = 300;
 const UNKNOWN_MAX: usize = 5;
 const PATIENCE: Duration = Duration::from_secs(5);
-const LONG_POLL_PATIENCE: Duration = Duration::from_millis(400);
+const SHORT_PATIENCE: Duration = Duration::from_millis(400);
 const LAST_READ_WITHIN: Duration = Duration::from_secs(40);
 /// A node's idea of the cell's time lags by the transit time of heartbeats.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(300);
@@ -51,7 +54,7 @@ const MIX: [(Action, u32); 10] = [
     (Action::Produce, 20),
     (Action::Post, 5),
     (Action::PostLarge, 1),
-    (Action::Close, 1),
+    (Action::Close, 2),
     (Action::Put, 2),
     (Action::Fork, 3),
     (Action::Delete, 1),
@@ -82,9 +85,19 @@ struct Shared {
 
 pub(super) async fn run(setting: Setting) -> Vec<Track> {
     let (setting, start) = (&setting, Instant::now());
-    let lanes = (0..PAIRS_AT_A_TIME).map(async |lane| {
+    let lanes = (0..LANES).map(async |lane| {
         let (mut rng, mut pairs) = (setting.rng(lane), Vec::<Pair<'_>>::new());
         while !setting.is_over() {
+            if lane >= RANDOM_LANES {
+                let mut pair = Pair::new(setting, &format!("{lane}-{}", pairs.len()), start, &mut rng);
+                if lane == RANDOM_LANES {
+                    pair.trim_during_fork(&mut rng).await;
+                } else {
+                    pair.use_at_deadline(&mut rng).await;
+                }
+                pairs.push(pair);
+                continue;
+            }
             let at = rng.random_range(pairs.len().saturating_sub(3)..=pairs.len());
             if at == pairs.len() {
                 pairs.push(Pair::new(setting, &format!("{lane}-{at}"), start, &mut rng));
@@ -132,11 +145,13 @@ impl<'a> Pair<'a> {
                 .0;
             let (name, request) = self.shared.lock().draw(action, client, &mut rng);
             let patience = match request {
-                Request::LongPoll(_) => LONG_POLL_PATIENCE,
-                // Leaves a creation unfinished.
+                Request::LongPoll(_) => SHORT_PATIENCE,
+                // The client's next requests then race with the creation.
                 Request::Put(..) if rng.random_ratio(1, 10) => {
                     Duration::from_millis(rng.random_range(1..100))
                 }
+                Request::Put(_, Some(_)) => 3 * PATIENCE,
+                _ if request.is_read() && rng.random() => SHORT_PATIENCE,
                 _ => PATIENCE,
             };
             let produced = match &request {
@@ -145,12 +160,85 @@ impl<'a> Pair<'a> {
             };
             // A retry may race with its original.
             let copies = 1 + usize::from(produced.is_some() && rng.random_ratio(1, 6));
-            let nodes = (0..copies).map(|_| rng.random_range(0..self.setting.ways.len()));
-            let mut answers = join_all(nodes.map(|node| self.send(node, name, &request, patience))).await;
+            let nodes: [usize; 3] = std::array::from_fn(|_| rng.random_range(0..self.setting.ways.len()));
+            let sending = join_all(nodes[..copies].iter().map(async |&node| {
+                let answer = self.send(node, name, &request, patience).await;
+                if matches!(answer, Answer::Duplicate(..)) {
+                    self.send(node, name, &Request::Head, SHORT_PATIENCE).await;
+                }
+                answer
+            }));
+            let (mut answers, ()) = tokio::join!(sending, self.race(nodes[2], name, &request, &mut rng));
             if produced.is_some() {
                 self.shared.lock().produced[name][client] = produced.zip(answers.pop());
             }
             self.setting.rest(&mut rng).await;
+        }
+    }
+
+    /// Looks for a half-done append, trims what a fork is copying, or takes a name that is being freed.
+    async fn race(&self, node: usize, name: usize, request: &Request, rng: &mut SmallRng) {
+        let (name, rival, times, pause_ms) = match request {
+            Request::Post(Post { body, .. }) if body.closes || body.messages.len() > 1_000 => {
+                (name, Request::Head, 3, 10)
+            }
+            Request::Put(_, Some(at)) if rng.random() => (SOURCE, Request::S2Trim(*at), 1, 200),
+            Request::Delete if name == SOURCE && rng.random() => {
+                (name, Request::Put(Body::default(), None), 2, 100)
+            }
+            _ => return,
+        };
+        for _ in 0..times {
+            sleep(Duration::from_millis(rng.random_range(0..pause_ms))).await;
+            self.send(node, name, &rival, PATIENCE).await;
+        }
+    }
+
+    /// A renewal and an expiry must not both win.
+    async fn use_at_deadline(&mut self, rng: &mut SmallRng) {
+        self.target.ttl = Some(Duration::from_secs(1));
+        let requests = [
+            (0..1, Request::Put(Body::default(), None)),
+            // The server's deadline is a second later than the TTL requires.
+            (1_960..2_010, Request::Get(None)),
+            (1_980..2_020, Request::Head),
+            (1_990..2_030, Request::Head),
+            (2_000..2_050, Request::Head),
+            (2_200..2_300, Request::Head),
+        ];
+        join_all(requests.map(|(after_ms, request)| self.send_later(after_ms, SOURCE, request, rng))).await;
+    }
+
+    /// The copy takes two pages, and under faults longer than a trim spares its readers.
+    async fn trim_during_fork(&mut self, rng: &mut SmallRng) {
+        self.target.ttl = None;
+        let body = Body {
+            messages: 10..1_020,
+            closes: false,
+        };
+        let end = body.messages.len();
+        self.send_later(0..1, SOURCE, Request::Put(body, None), rng).await;
+        let fork = self.send_later(0..1, FORK, Request::Put(Body::default(), Some(end)), rng);
+        tokio::join!(
+            fork,
+            self.send_later(500..2_500, SOURCE, Request::S2Trim(end), rng)
+        );
+    }
+
+    fn send_later<'s>(
+        &'s self,
+        after_ms: Range<u64>,
+        name: usize,
+        request: Request,
+        rng: &mut SmallRng,
+    ) -> impl Future<Output = Answer> + use<'s, 'a> {
+        let (ms, node) = (
+            rng.random_range(after_ms),
+            rng.random_range(0..self.setting.ways.len()),
+        );
+        async move {
+            sleep(Duration::from_millis(ms)).await;
+            self.send(node, name, &request, 3 * PATIENCE).await
         }
     }
 
