@@ -1,8 +1,9 @@
 //! Values of the Durable Streams protocol.
 
 use millrace_api::durable::{Expiry, InheritedTag, Tags};
+use prost::Message;
 
-use super::{DecodeError, Proto, from_proto};
+use super::{DecodeError, Proto, from_proto, strictly};
 use crate::pb::{self, durable_settings};
 use crate::record::{DurableSettings, ForkRequest, ProducerEntry, Producers};
 
@@ -25,4 +26,20 @@ oneof! {
 required! {
     DurableSettings = pb::DurableSettings, "stream settings";
     Tags = durable_settings::Tags, "tags";
+}
+
+impl Producers {
+    /// The form that chunks and messages between nodes have.
+    pub fn encode(&self) -> Vec<u8> {
+        Proto::<pb::Producers>::to_proto(self).encode_to_vec()
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        strictly::<pb::Producers, _>("producers", bytes, from_proto)
+    }
+
+    /// At least the length of [`encode`](Self::encode).
+    pub fn encoded_len_max(&self) -> usize {
+        16 + 64 * self.entries.len() + self.stream_seq.as_ref().map_or(0, Vec::len)
+    }
 }

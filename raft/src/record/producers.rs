@@ -4,10 +4,6 @@
 //! with repeats, so a replay may meet changes that the metadata already has.
 
 use millrace_api::position::SeqNum;
-use prost::Message;
-
-use crate::codec::{DecodeError, Proto, from_proto, strictly};
-use crate::pb;
 
 /// Producers that a stream remembers.
 pub const PRODUCERS_MAX: usize = 1024;
@@ -67,19 +63,5 @@ impl Producers {
             self.forgotten = Some(end);
             self.entries.retain(|entry| entry.end > end);
         }
-    }
-
-    /// The form that chunks and messages between nodes have.
-    pub fn encode(&self) -> Vec<u8> {
-        Proto::<pb::Producers>::to_proto(self).encode_to_vec()
-    }
-
-    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        strictly::<pb::Producers, _>("producers", bytes, from_proto)
-    }
-
-    /// At least the length of [`encode`](Self::encode).
-    pub fn encoded_len_max(&self) -> usize {
-        16 + 64 * self.entries.len() + self.stream_seq.as_ref().map_or(0, Vec::len)
     }
 }

@@ -50,7 +50,7 @@ pub fn batch(append: &pb::Append) -> Result<AppendBatch, Malformed> {
     };
     let batch = match &append.conditions {
         Some(conditions) => {
-            AppendBatch::decode_durable(form, append.input.clone(), from_conditions(conditions))
+            AppendBatch::decode_durable(form, append.input.clone(), from_conditions(conditions)?)
         }
         None => AppendBatch::decode_as(form, append.input.clone()),
     };
@@ -358,8 +358,7 @@ pub fn from_refusal(refused: pb::Refusal) -> Result<Refusal, Malformed> {
 fn conditions(conditions: &Conditions) -> pb::Conditions {
     pb::Conditions {
         producer: conditions.producer.map(|it| pb::conditions::Producer {
-            key_high: (it.key >> 64) as u64,
-            key_low: it.key as u64,
+            key: it.key.to_be_bytes().to_vec().into(),
             epoch: it.epoch,
             seq: it.seq,
         }),
@@ -368,16 +367,22 @@ fn conditions(conditions: &Conditions) -> pb::Conditions {
     }
 }
 
-fn from_conditions(conditions: &pb::Conditions) -> Conditions {
-    Conditions {
-        producer: conditions.producer.map(|it| Producer {
-            key: u128::from(it.key_high) << 64 | u128::from(it.key_low),
+fn from_conditions(conditions: &pb::Conditions) -> Result<Conditions, Malformed> {
+    let producer = conditions.producer.as_ref().map(|it| {
+        let key = it.key[..]
+            .try_into()
+            .map_err(|_| Malformed("producer key must be 16 bytes"))?;
+        Ok(Producer {
+            key: u128::from_be_bytes(key),
             epoch: it.epoch,
             seq: it.seq,
-        }),
+        })
+    });
+    Ok(Conditions {
+        producer: producer.transpose()?,
         stream_seq: conditions.stream_seq.clone(),
         is_first: conditions.is_first,
-    }
+    })
 }
 
 fn declined(answer: Declined) -> pb::Declined {

@@ -7,6 +7,7 @@ use millrace_api::id::{ChannelId, StreamId, StreamletId, WriterId};
 use millrace_api::position::StreamPosition;
 use millrace_api::proto::AppendInput;
 use millrace_api::read::Seek;
+use millrace_raft::query::Producers;
 use millrace_server_base::rpc::framing::HEAD_LEN;
 use millrace_server_base::rpc::messages::Malformed;
 use millrace_server_base::traces::Made;
@@ -27,6 +28,11 @@ const RULES: Rules = Rules {
     package: "millrace.peer.v1",
     valid_forms,
     never_empty: &[
+        "Declined.awaits_earlier",
+        "Declined.closed",
+        "Declined.epoch_not_at_zero",
+        "Declined.forgotten",
+        "Declined.stream_seq",
         "Extent.epoch",
         "Refusal.deleting",
         "Refusal.no_lease",
@@ -53,6 +59,13 @@ fn valid_forms(sample: Sample) -> Vec<Sample> {
                 ..AppendInput::default()
             };
             vec![sample.with("input", Value::Bytes(input.encode_to_vec().into()))]
+        }
+        "Cut" => {
+            let table = Producers {
+                forgotten: Some(7),
+                ..Producers::default()
+            };
+            vec![sample.with("producers", Value::Bytes(table.encode().into()))]
         }
         "Frames" => vec![sample.with("frames", Value::List(vec![frame(1), frame(2)]))],
         "View" => vec![sample.clone(), sample.without(&["trim_point"])],

@@ -148,11 +148,8 @@ impl Frontend {
 
 /// The last time at which a use needs no renewal.
 fn renewal_due_ms(deadline_ms: u64, ttl_ms: u64, used: Use) -> u64 {
-    let lead_ms = if used == Use::SessionTimer {
-        ttl_slack_ms(ttl_ms) / 4
-    } else {
-        0
-    };
+    // This node's idea of the cell's time lags by the transit of a heartbeat.
+    let lead_ms = ttl_slack_ms(ttl_ms) / if used == Use::SessionTimer { 2 } else { 3 };
     deadline_ms.saturating_sub(ttl_ms).saturating_sub(lead_ms)
 }
 
