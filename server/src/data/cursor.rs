@@ -108,11 +108,16 @@ impl Cursor<'_> {
     async fn attempt(&mut self) -> Result<Option<Vec<SequencedRecord>>> {
         let stream = self.source.stream;
         if let Some(end) = self.end {
-            return self
+            let reader = self
                 .range
-                .get_or_insert_with(|| Reader::new(&stream.api, self.next..end))
-                .next_batch()
-                .await;
+                .get_or_insert_with(|| Reader::new(&stream.api, self.next..end));
+            let had_session = reader.has_session();
+            let batch = reader.next_batch().await?;
+            // A session stays with its stream, but each new request looks up the name again.
+            if self.next < end && !(had_session && reader.has_session()) {
+                self.source.check_identity().await?;
+            }
+            return Ok(batch);
         }
         let session = match &mut self.live {
             Some(session) => session,

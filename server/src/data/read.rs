@@ -1,6 +1,7 @@
 //! `millrace read`: prints a range of records, or follows a stream.
 
 use std::io::{self, IsTerminal};
+use std::ops::Range;
 
 use clap::Args;
 use millrace_api::command::StoredCommand;
@@ -98,20 +99,19 @@ async fn read(args: &ReadArgs) -> Result<()> {
         .locate(args.until.unwrap_or(Position::SeqNum(tail)))
         .await?
         .min(tail);
-    let (start, skip) = match (args.from, args.last) {
+    let start = match (args.from, args.last) {
         (Some(Position::SeqNum(from)), _) if from > tail => {
             return Err(Exit::Conflict.because(format!(
                 "--from {from} is beyond the end of the stream, whose next record will be {tail}"
             )));
         }
-        (Some(from), _) => (stream.locate(from).await?, 0),
+        (Some(from), _) => stream.locate(from).await?,
         (None, Some(last)) => find_last(&source, args, last, end).await?,
-        (None, None) => (0, 0),
+        (None, None) => 0,
     };
-    let expected = matches!(args.from, Some(Position::SeqNum(_))).then_some(start);
+    let expected = (args.last.is_some() || matches!(args.from, Some(Position::SeqNum(_)))).then_some(start);
     let mut printer = Printer {
         args,
-        skip,
         printed: 0,
         expected,
         progress: Progress::new(),
@@ -127,24 +127,32 @@ async fn read(args: &ReadArgs) -> Result<()> {
     Ok(())
 }
 
-/// Where to start, and how many records to skip there, to get the last `count` before `end`. Commands take sequence numbers
-/// too, so this has to look.
-async fn find_last(source: &Source<'_>, args: &ReadArgs, count: u64, end: SeqNum) -> Result<(SeqNum, u64)> {
-    let (mut start, mut found, mut step) = (end, 0, count);
-    while found < count && start > 0 {
-        let mut cursor = source.cursor(start.saturating_sub(step), Some(start));
+/// The first of the last `count` records before `end`. Commands take sequence numbers too, so this has to look.
+async fn find_last(source: &Source<'_>, args: &ReadArgs, count: u64, end: SeqNum) -> Result<SeqNum> {
+    let (mut first, mut missing, mut window) = (end, count, end.saturating_sub(count)..end);
+    while missing > 0 && !window.is_empty() {
+        let mut runs: Vec<Range<SeqNum>> = Vec::new();
+        let mut cursor = source.cursor(window.start, Some(window.end));
         while let Some(records) = cursor.next().await? {
-            found += records.iter().filter(|record| args.wants(record)).count() as u64;
+            for record in records.iter().filter(|record| args.wants(record)) {
+                match runs.last_mut() {
+                    Some(run) if run.end == record.seq_num => run.end += 1,
+                    _ => runs.push(record.seq_num..record.seq_num + 1),
+                }
+            }
         }
-        start = start.saturating_sub(step);
-        step = step.saturating_mul(2);
+        while let Some(run) = runs.pop().filter(|_| missing > 0) {
+            first = run.start.max(run.end.saturating_sub(missing));
+            missing -= run.end - first;
+        }
+        let doubled = (window.end - window.start).saturating_mul(2);
+        window = window.start.saturating_sub(doubled)..window.start;
     }
-    Ok((start, found.saturating_sub(count)))
+    Ok(first)
 }
 
 struct Printer<'a> {
     args: &'a ReadArgs,
-    skip: u64,
     printed: u64,
     /// The next sequence number, unless any first record will do.
     expected: Option<SeqNum>,
@@ -158,10 +166,6 @@ impl Printer<'_> {
             self.warn_of_gap(record.seq_num);
             self.expected = Some(record.seq_num + 1);
             if !args.wants(record) || args.count == Some(self.printed) {
-                continue;
-            }
-            if self.skip > 0 {
-                self.skip -= 1;
                 continue;
             }
             if args.json {

@@ -3,11 +3,19 @@
 use std::fs::File;
 use std::io::{PipeWriter, Write};
 
+use axum::body::{Body, to_bytes};
+use http::{Request, Response, StatusCode};
+use hyper::body::Incoming;
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use millrace_jepsen::live::process::Process;
+use millrace_testkit::http_client;
 use millrace_testkit::wait::{PATIENCE, eventually};
 use reqwest::Method;
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use tokio::net::TcpListener;
 use tokio::process::Command;
 use tokio::time::timeout;
 
@@ -76,6 +84,67 @@ impl Shell {
         self.ok(&format!("until grep -qx {line} {name}; do sleep 0.02; done"))
             .await;
     }
+
+    /// Runs the program through a proxy, which runs `script` before the request that `when` first selects. With a
+    /// `status`, that request is not forwarded, and gets an empty response.
+    async fn run_with_race(
+        &self,
+        args: &str,
+        mut when: impl FnMut(&Request<Incoming>) -> bool,
+        script: &str,
+        status: Option<StatusCode>,
+    ) -> Ran {
+        #[allow(clippy::disallowed_methods, reason = "the network of the test, on loopback")]
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let command = format!("$M {args} --url http://{}", listener.local_addr().unwrap());
+        let mut has_raced = false;
+        let (requests, mut received) = tokio::sync::mpsc::unbounded_channel();
+        let service = service_fn(move |request| {
+            let (reply, response) = tokio::sync::oneshot::channel::<Response<Body>>();
+            requests.send((request, reply)).unwrap();
+            response
+        });
+        let forward = async {
+            let client = http_client::builder().http2_prior_knowledge().build().unwrap();
+            while let Some((request, reply)) = received.recv().await {
+                if when(&request) && !std::mem::replace(&mut has_raced, true) {
+                    self.ok(script).await;
+                    if let Some(status) = status {
+                        _ = reply.send(Response::builder().status(status).body(Body::empty()).unwrap());
+                        continue;
+                    }
+                }
+                let (head, body) = request.into_parts();
+                let url = format!("{}{}", self.url, head.uri.path_and_query().unwrap());
+                let body = to_bytes(Body::new(body), usize::MAX).await.unwrap();
+                let sent = client.request(head.method, url).headers(head.headers).body(body);
+                _ = reply.send(Response::from(sent.send().await.unwrap()).map(Body::new));
+            }
+        };
+        let accept = async {
+            loop {
+                let socket = TokioIo::new(listener.accept().await.unwrap().0);
+                tokio::spawn(
+                    http2::Builder::new(TokioExecutor::new()).serve_connection(socket, service.clone()),
+                );
+            }
+        };
+        tokio::select! {
+            ran = self.run(&command) => ran,
+            () = forward => unreachable!(),
+            _ = accept => unreachable!(),
+        }
+    }
+}
+
+const RECREATE: &str = "$M delete $S; until $M create $S; do sleep 0.1; done; seq 3 | $M append $S";
+const QUICK_DELETION: [&str; 2] = ["--deletion-grace=1ms", "--housekeeping-interval=100ms"];
+
+fn is_session(request: &Request<Incoming>) -> bool {
+    request
+        .headers()
+        .get("content-type")
+        .is_some_and(|it| it == "s2s/proto")
 }
 
 #[tokio::test]
@@ -244,8 +313,7 @@ async fn records_in_doubt_are_reported_and_not_sent_again() {
 
 #[tokio::test]
 async fn neither_a_follower_nor_a_writer_resumes_in_a_recreated_stream() {
-    let (shell, node, server) =
-        Shell::start(&["--deletion-grace=1ms", "--housekeeping-interval=100ms"]).await;
+    let (shell, node, server) = Shell::start(&QUICK_DELETION).await;
     shell.ok("$M create $S").await;
     let (mut writer, mut input) = shell.spawn("result", "append $S");
     writeln!(input, "old").unwrap();
@@ -254,9 +322,7 @@ async fn neither_a_follower_nor_a_writer_resumes_in_a_recreated_stream() {
     follower.signal(Signal::STOP).unwrap();
     server.stop().await.unwrap();
     let _server = node.start().await.unwrap();
-    shell
-        .ok("$M delete $S; until $M create $S; do sleep 0.1; done; seq 3 | $M append $S; $M close $S")
-        .await;
+    shell.ok(&format!("{RECREATE}; $M close $S")).await;
     writeln!(input, "late").unwrap();
     assert_eq!(
         writer.exit().await.unwrap().code(),
@@ -267,6 +333,47 @@ async fn neither_a_follower_nor_a_writer_resumes_in_a_recreated_stream() {
     follower.signal(Signal::CONT).unwrap();
     assert_eq!(follower.exit().await.unwrap().code(), Some(3));
     assert_eq!(shell.ok("cat out").await, "old\n");
+}
+
+#[tokio::test]
+async fn a_read_does_not_continue_in_a_recreated_stream_after_its_session_ends() {
+    let (shell, _, _server) = Shell::start(&QUICK_DELETION).await;
+    shell.ok("echo old | $M append $S").await;
+    let ran = shell
+        .run_with_race("read $S", is_session, RECREATE, Some(StatusCode::OK))
+        .await;
+    assert_eq!((ran.code, ran.stdout.as_str()), (Some(3), ""));
+}
+
+#[tokio::test]
+async fn a_delete_in_doubt_is_not_sent_again() {
+    let (shell, _, _server) = Shell::start(&QUICK_DELETION).await;
+    shell.ok("$M create $S").await;
+    let is_delete = |request: &Request<Incoming>| request.method() == Method::DELETE;
+    let ran = shell
+        .run_with_race("delete $S", is_delete, RECREATE, Some(StatusCode::BAD_GATEWAY))
+        .await;
+    ran.assert_fails("502");
+    assert_eq!(shell.ok("$M read $S --raw").await, "123");
+}
+
+#[tokio::test]
+async fn a_trim_during_a_read_of_the_last_records_drops_only_what_it_trims() {
+    let (shell, _, _server) = Shell::start(&[]).await;
+    // The two commands at the end make the search take two sessions, and look further back than it needs to.
+    shell
+        .ok("seq 0 9 | $M append $S; $M trim $S --before 0; $M trim $S --before 0")
+        .await;
+    let mut sessions = 0;
+    let is_third = |request: &Request<Incoming>| {
+        sessions += u32::from(is_session(request));
+        sessions == 3
+    };
+    let ran = shell
+        .run_with_race("read $S --raw --last 3", is_third, "$M trim $S --before 8", None)
+        .await;
+    assert_eq!(ran.stdout, "89");
+    assert!(ran.assert_ok().says("7 to 7 were trimmed"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -125,6 +125,11 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Whether the session that delivered the last batch is still open.
+    pub fn has_session(&self) -> bool {
+        self.session.is_some()
+    }
+
     /// The next consecutive records, at least one. There may be a gap before them.
     pub async fn next_batch(&mut self) -> Result<Option<Vec<SequencedRecord>>> {
         if self.rest.is_empty() {
