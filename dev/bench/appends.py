@@ -15,7 +15,7 @@ from servers import Server, running
 from synced import waits_for_sync
 
 PIPELINED = [s2.Millrace(), s2.MillraceCluster(), s2.S2Lite(), Nats(), Redis()]
-UNARY = [posts.Millrace(), posts.Electric(), posts.S2Lite()]
+UNARY = [posts.Millrace(), posts.MillraceDurable(), posts.Electric(), posts.S2Lite()]
 
 
 def measure(server: Server, load: Load, parent: Path) -> Row:

@@ -17,7 +17,7 @@ from servers import Instance, running
 # A node that applies no more metadata entries than this in more than a housekeeping-interval has recorded all usage.
 QUIET_SECONDS = 70
 QUIET_ENTRIES = 3
-TAILS_CHECKED = 1000
+STREAMS_READ = 1000
 
 
 def add_options(parser: ArgumentParser) -> None:
@@ -75,13 +75,13 @@ def measure_idle(node: Instance, options: Namespace) -> Row:
 
 
 def verify(server: Millrace, port: int, streams: int) -> None:
-    """Counts the streams, and checks a sample of their tails."""
+    """Counts the streams, and reads a sample of them back."""
     client, listed, after = Client(port, S2_HEADERS), 0, ""
     while page := client.ok("GET", f"/v1/streams?limit=1000&start_after={after}").body["streams"]:
         listed, after = listed + len(page), page[-1]["name"]
     if listed != streams:
         raise RuntimeError(f"{server.name}: {listed:,} streams exist after {streams:,} were acknowledged")
-    server.check_tails(port, ((stream, 1) for stream in range(0, streams, max(1, streams // TAILS_CHECKED))))
+    server.read_back(port, ((stream, 1) for stream in range(0, streams, max(1, streams // STREAMS_READ))))
 
 
 def run(options: Namespace) -> list[Table]:

@@ -1,9 +1,11 @@
 """What every server is given to do, and what is measured."""
 
+import os
 from dataclasses import dataclass
 
 # `millrace bench` counts a record as its body and 8 bytes, so this is its record of 256.
 BODY_BYTES = 248
+BODY = os.urandom(BODY_BYTES)
 
 
 @dataclass(frozen=True)

@@ -1,9 +1,9 @@
-"""Servers that get one JSON record per POST: Millrace, `s2 lite` and Electric's Durable Streams server."""
+"""Servers that get one JSON record per POST, in S2's protocol or in Durable Streams."""
 
 import json
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import s2
@@ -13,7 +13,8 @@ from load import Answers, Load
 from programs import built
 from servers import Server
 
-RECORD = json.dumps({"body": os.urandom(100).hex()}, separators=(",", ":"))
+BODY = os.urandom(100).hex()
+RECORD = json.dumps({"body": BODY}, separators=(",", ":"))
 JSON = {"content-type": "application/json"}
 BASIN = "bench-posts"
 S2_HEADERS = JSON | {"authorization": "Bearer any", "s2-basin": BASIN}
@@ -28,8 +29,8 @@ class PostServer(Server):
         """Makes the streams ready for their first append."""
         raise NotImplementedError
 
-    def records(self, client: Client, stream: int) -> float:
-        """The number of records in a stream, according to its tail."""
+    def read(self, client: Client, stream: int) -> Iterator[str]:
+        """The bodies of all records in a stream."""
         raise NotImplementedError
 
     def prepare(self, port: int, load: Load) -> None:
@@ -49,16 +50,17 @@ class PostServer(Server):
 
     def verify(self, port: int, load: Load, answers: Answers) -> None:
         each, more = divmod(load.streams + answers.appends, load.streams)
-        self.check_tails(port, ((stream, each + (stream < more)) for stream in range(load.streams)))
+        self.read_back(port, ((stream, each + (stream < more)) for stream in range(load.streams)))
 
-    def check_tails(self, port: int, acknowledged: Iterable[tuple[int, int]]) -> None:
+    def read_back(self, port: int, acknowledged: Iterable[tuple[int, int]]) -> None:
         """Takes pairs of a stream and the number of appends to it that were acknowledged."""
         client = Client(port, self.append.headers)
         for stream, appends in acknowledged:
-            records = self.records(client, stream)
-            if records != appends:
+            bodies = list(self.read(client, stream))
+            if bodies != [BODY] * appends:
                 raise RuntimeError(
-                    f"{self.name}: stream {stream} has {records:.12g} records after {appends} acknowledged appends"
+                    f"{self.name}: stream {stream} has {len(bodies)} records, of which {bodies.count(BODY)} are "
+                    f"intact, after {appends} acknowledged appends"
                 )
 
 
@@ -68,8 +70,27 @@ class S2Posts(PostServer):
     def create(self, port: int, load: Load) -> None:
         s2.create_basin(port, BASIN)
 
-    def records(self, client: Client, stream: int) -> float:
-        return int(client.ok("GET", self.append.path.format(stream) + "/tail").body["tail"]["seq_num"])
+    def read(self, client: Client, stream: int) -> Iterator[str]:
+        path, at = self.append.path.format(stream), 0
+        tail = client.ok("GET", f"{path}/tail").body["tail"]["seq_num"]
+        while at < tail and (records := client.ok("GET", f"{path}?seq_num={at}").body["records"]):
+            yield from (record["body"] for record in records)
+            at = records[-1]["seq_num"] + 1
+
+
+class DurablePosts(PostServer):
+    def create(self, port: int, load: Load) -> None:
+        create = wrk.Request("PUT", self.append.path, JSON)
+        wrk.send(port, create, connections=load.in_flight, streams=load.streams, count=load.streams)
+
+    def read(self, client: Client, stream: int) -> Iterator[str]:
+        offset = "-1"
+        while True:
+            page = client.ok("GET", f"{self.append.path.format(stream)}?offset={offset}")
+            yield from (record["body"] for record in page.body)
+            if page.headers["stream-up-to-date"] == "true":
+                return
+            offset = page.headers["stream-next-offset"]
 
 
 class Millrace(S2Posts, s2.Millrace):
@@ -80,7 +101,19 @@ class S2Lite(S2Posts, s2.S2Lite):
     pass
 
 
-class Electric(PostServer):
+class MillraceDurable(DurablePosts, s2.Millrace):
+    append = wrk.Request("POST", f"/b/{BASIN}/v1/stream/s-{{}}", JSON, RECORD)
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.name = "millrace-ds"
+
+    def create(self, port: int, load: Load) -> None:
+        s2.create_basin(port, BASIN)
+        super().create(port, load)
+
+
+class Electric(DurablePosts):
     name = "electric"
     durability = "wal"
     append = wrk.Request("POST", "/s-{}", JSON, RECORD)
@@ -96,12 +129,3 @@ class Electric(PostServer):
     def command(self, directory: Path, port: int) -> list[str]:
         address = ["--host", "127.0.0.1", "--port", str(port)]
         return [self.program(), *address, "--data-dir", str(directory / "data"), "--durability", self.durability]
-
-    def create(self, port: int, load: Load) -> None:
-        create = wrk.Request("PUT", self.append.path, JSON)
-        wrk.send(port, create, connections=load.in_flight, streams=load.streams, count=load.streams)
-
-    def records(self, client: Client, stream: int) -> float:
-        """An offset ends with the number of bytes before it. Each record is stored with a comma."""
-        headers = client.ok("HEAD", self.append.path.format(stream)).headers
-        return int(headers["stream-next-offset"].rpartition("_")[2]) / (len(RECORD) + 1)

@@ -86,6 +86,10 @@ class Process:
     def peak_mib(self) -> float:
         return sum(map(peak_mib, self.pids()))
 
+    def heap_mib(self) -> float:
+        """Resident memory that is not backed by files, such as the program's."""
+        return sum(_status_mib(pid, "RssAnon:") for pid in self.pids())
+
     def reset_peak(self) -> None:
         for pid in self.pids():
             with suppress(FileNotFoundError, ProcessLookupError):
@@ -94,8 +98,12 @@ class Process:
 
 def peak_mib(pid: int) -> float:
     """The peak resident memory of one process; 0 once it has ended."""
+    return _status_mib(pid, "VmHWM:")
+
+
+def _status_mib(pid: int, field: str) -> float:
     lines = _proc(pid, "status").splitlines()
-    return sum(int(line.split()[1]) for line in lines if line.startswith("VmHWM:")) / 1024
+    return sum(int(line.split()[1]) for line in lines if line.startswith(field)) / 1024
 
 
 def _stat(pid: int) -> list[str]:

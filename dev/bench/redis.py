@@ -1,20 +1,23 @@
 """Redis: a key with a stream for each stream, appended to with XADD."""
 
-import os
 import re
+import socket
 from pathlib import Path
 
-from load import BODY_BYTES, Answers, Load
+from load import BODY, Answers, Load
 from programs import find
 from servers import Server
-from wire import Connection, drive
+from wire import Connection, ask, drive
 
 ADDED = re.compile(rb"\$\d+\r\n\d+-\d+\r\n")
 
 
-def append(stream: int) -> bytes:
-    words = [b"XADD", b"stream-%03d" % stream, b"*", b"d", os.urandom(BODY_BYTES)]
+def command(*words: bytes) -> bytes:
     return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
+
+
+def append(stream: int) -> bytes:
+    return command(b"XADD", b"stream-%03d" % stream, b"*", b"d", BODY)
 
 
 class Redis(Server):
@@ -35,3 +38,9 @@ class Redis(Server):
         count = min(self.connections, load.streams)
         shares = [range(load.streams)[first::count] for first in range(count)]
         return drive([Connection(port, {stream: append(stream) for stream in share}, ADDED) for share in shares], load)
+
+    def verify(self, port: int, load: Load, answers: Answers) -> None:
+        with socket.create_connection(("127.0.0.1", port)) as server:
+            reads = (command(b"XRANGE", b"stream-%03d" % stream, b"-", b"+") for stream in range(load.streams))
+            read = sum(ask(server, each + command(b"PING"), b"+PONG\r\n").count(BODY) for each in reads)
+        self.compare_counts(read, answers)

@@ -10,15 +10,19 @@ import appends
 import churn
 import copy_kills
 import copy_rate
+import followers
 import measure
+import page
 import store_requests
 import versus
 from options import add_common
 from report import publish
 
 BENCHMARKS = [
+    page.BENCHMARK,
     *versus.BENCHMARKS,
     *appends.BENCHMARKS,
+    followers.BENCHMARK,
     churn.BENCHMARK,
     store_requests.BENCHMARK,
     *measure.BENCHMARKS,

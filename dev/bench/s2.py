@@ -26,9 +26,16 @@ def create_basin(port: int, name: str, **config: Any) -> None:
 
 
 class S2Server(Server):
+    # Each load has a basin of its own.
+    loads = 0
+
+    def names(self, load: Load) -> list[str]:
+        return [f"--basin=bench-load-{self.loads}", "--stream-prefix=s-", f"--streams={load.streams}"]
+
     def drive(self, port: int, load: Load) -> Answers:
+        self.loads += 1
         pace = f"--in-flight={load.in_flight}" if load.rate is None else f"--rate={load.rate}"
-        size = [f"--streams={load.streams}", "--batch-records=1", f"--record-bytes={BODY_BYTES + 8}"]
+        size = [*self.names(load), "--batch-records=1", f"--record-bytes={BODY_BYTES + 8}"]
         measured = bench(port, "append", pace, *size, f"--warm-up={load.warm_up}s", f"--duration={load.duration}s")
         return Answers(
             records_s=measured["append"]["records_s"],
@@ -37,6 +44,10 @@ class S2Server(Server):
             appends=measured["verified"]["records_written"],
             client_cores=measured["client"]["cores"],
         )
+
+    def verify(self, port: int, load: Load, answers: Answers) -> None:
+        read = bench(port, "catch-up", "--existing", *self.names(load))["verified"]["records_read"]
+        self.compare_counts(read, answers)
 
 
 class Millrace(S2Server):

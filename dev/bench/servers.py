@@ -43,7 +43,12 @@ class Server:
         raise NotImplementedError
 
     def verify(self, port: int, load: Load, answers: Answers) -> None:
-        """Fails unless the streams hold what was acknowledged, where `drive` does not check that. Not measured."""
+        """Reads every record back, and fails unless they are those that were acknowledged. Not measured."""
+        raise NotImplementedError
+
+    def compare_counts(self, read: int, answers: Answers) -> None:
+        if read != answers.appends:
+            raise RuntimeError(f"{self.name}: {read:,} intact records after {answers.appends:,} acknowledged appends")
 
     def version(self) -> str:
         text = output(self.program(), "--version")

@@ -9,11 +9,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import wrk
 from load import Load
-from posts import Millrace
+from posts import BODY, Millrace
 
 
 class Handler(BaseHTTPRequestHandler):
-    """Counts appends per stream, and serves the counts as tails."""
+    """Counts appends per stream, and serves as many records."""
 
     protocol_version = "HTTP/1.1"
     wbufsize = -1
@@ -27,7 +27,9 @@ class Handler(BaseHTTPRequestHandler):
         self.respond(503 if self.stream() == self.server.refused else 200, {})
 
     def do_GET(self) -> None:
-        self.respond(200, {"tail": {"seq_num": self.server.tails[self.stream()]}})
+        tail = self.server.tails[self.stream()]
+        records = [{"seq_num": number, "body": self.server.body} for number in range(tail)]
+        self.respond(200, {"tail": {"seq_num": tail}, "records": records})
 
     def stream(self) -> int:
         return int(self.path.split("/")[3].removeprefix("s-"))
@@ -49,6 +51,7 @@ class Posts(unittest.TestCase):
     def setUp(self) -> None:
         self.mock = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         self.mock.lock, self.mock.tails, self.mock.refused = threading.Lock(), Counter(), None
+        self.mock.body = BODY
         self.port = self.mock.server_port
         threading.Thread(target=self.mock.serve_forever).start()
         self.addCleanup(self.mock.server_close)
@@ -65,7 +68,7 @@ class Posts(unittest.TestCase):
         with self.assertRaisesRegex(RuntimeError, "status: 1$"):
             wrk.send(self.port, Millrace.append, connections=4, streams=20, count=20)
 
-    def test_a_lost_or_doubled_record_is_found(self) -> None:
+    def test_a_lost_doubled_or_changed_record_is_found(self) -> None:
         server, load = Millrace(), Load("", warm_up=0.1, duration=0.1, streams=7, in_flight=4)
         server.prepare(self.port, load)
         answers = server.drive(self.port, load)
@@ -73,8 +76,11 @@ class Posts(unittest.TestCase):
         right = self.mock.tails[5]
         for wrong in [right - 1, right + 1]:
             self.mock.tails[5] = wrong
-            with self.assertRaisesRegex(RuntimeError, f"stream 5 has {wrong} records after {right} acknowledged"):
+            with self.assertRaisesRegex(RuntimeError, f"stream 5 has {wrong} records, .* after {right} acknowledged"):
                 server.verify(self.port, load, answers)
+        self.mock.tails[5], self.mock.body = right, BODY[1:]
+        with self.assertRaisesRegex(RuntimeError, "of which 0 are intact"):
+            server.verify(self.port, load, answers)
 
 
 if __name__ == "__main__":

@@ -5,6 +5,7 @@ import shutil
 import socket
 import tempfile
 import unittest
+from dataclasses import replace
 from pathlib import Path
 
 import nats
@@ -60,7 +61,11 @@ class LateRedis(redis.Redis):
 class OnRedis(unittest.TestCase):
     def test_a_rate_is_kept_and_all_is_acknowledged(self) -> None:
         with tempfile.TemporaryDirectory() as directory, running(redis.Redis(), Path(directory)) as instance:
-            answers = redis.Redis().drive(instance.port, Load("", warm_up=0.1, duration=0.4, streams=7, rate=500))
+            server, load = redis.Redis(), Load("", warm_up=0.1, duration=0.4, streams=7, rate=500)
+            answers = server.drive(instance.port, load)
+            server.verify(instance.port, load, answers)
+            with self.assertRaisesRegex(RuntimeError, "intact records after"):
+                server.verify(instance.port, load, replace(answers, appends=answers.appends + 1))
         self.assertAlmostEqual(answers.appends, 250, delta=1)
 
     def test_a_server_that_answers_first_is_found_out(self) -> None:

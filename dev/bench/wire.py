@@ -135,6 +135,18 @@ def _run(connections: list[Connection], readable: select.epoll, load: Load) -> T
                 tally.sent += len(done)
 
 
+def ask(server: socket.socket, request: bytes, end: bytes) -> bytearray:
+    """Sends the request, and receives until the response ends with `end`."""
+    server.settimeout(PATIENCE_SECONDS)
+    server.sendall(request)
+    response = bytearray()
+    while not response.endswith(end):
+        if not (arrived := server.recv(1 << 20)):
+            raise RuntimeError(f"the server closed the connection after {response[-300:]!r}")
+        response += arrived
+    return response
+
+
 def _unread(connections: list[Connection]) -> bytes:
     """What came that is no acknowledgement."""
     return next((connection.received[:300] for connection in connections if connection.received), b"")
