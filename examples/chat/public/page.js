@@ -32,6 +32,19 @@ function paragraph(className, textContent = "") {
   return Object.assign(document.createElement("p"), { className, textContent });
 }
 
+let isScrollDue = false;
+
+/** Call before adding text. It measures once per frame: a layout for every message would freeze a slow machine. */
+function stayAtBottom() {
+  if (isScrollDue) return;
+  isScrollDue = true;
+  const atBottom = main.scrollHeight - main.scrollTop - main.clientHeight < 60;
+  requestAnimationFrame(() => {
+    isScrollDue = false;
+    if (atBottom) main.scrollTop = main.scrollHeight;
+  });
+}
+
 /**
  * Shows a stream's messages until it is closed.
  * @param {string} linkAction
@@ -41,9 +54,8 @@ function showStream(linkAction, show) {
   return follow({
     getLink: () => post(linkAction),
     onMessages(messages) {
-      const atBottom = main.scrollHeight - main.scrollTop - main.clientHeight < 60;
+      stayAtBottom();
       messages.forEach(show);
-      if (atBottom) main.scrollTop = main.scrollHeight;
     },
     onStatus(connected, text) {
       status.classList.toggle("connected", connected);
