@@ -9,6 +9,7 @@ import s2
 from load import Load
 from nats import Nats
 from options import Benchmark, add_number, add_servers, at_least
+from processes import stolen_seconds
 from redis import Redis
 from report import Row, Table, in_turns, progress
 from servers import Server, running
@@ -23,9 +24,9 @@ def measure(server: Server, load: Load, parent: Path) -> Row:
         # Electric's server briefly holds its whole preallocated log in memory while it starts.
         instance.reset_peak()
         server.prepare(instance.port, load)
-        before = instance.cpu_seconds()
+        before, stolen_before = instance.cpu_seconds(), stolen_seconds()
         answers = server.drive(instance.port, load)
-        cpu = instance.cpu_seconds() - before
+        cpu, stolen = instance.cpu_seconds() - before, stolen_seconds() - stolen_before
         peak = instance.peak_mib()
         server.verify(instance.port, load, answers)
     return {
@@ -36,6 +37,7 @@ def measure(server: Server, load: Load, parent: Path) -> Row:
         "peak MiB": peak,
         "server cores": cpu / (load.warm_up + load.duration),
         "client cores": answers.client_cores,
+        "stolen cores": stolen / (load.warm_up + load.duration),
     }
 
 

@@ -122,10 +122,9 @@ class Followers:
         self.states[connection.fileno()] = (connection, 0, b"")
         self.readable.register(connection, select.EPOLLIN)
 
-    def receive(self, seconds: float) -> bool:
-        """Whether anything arrived within this time."""
-        ready = self.readable.poll(seconds, 256)
-        for descriptor, _ in ready:
+    def receive(self, seconds: float) -> None:
+        """Takes what has arrived, or waits at most this long for something."""
+        for descriptor, _ in self.readable.poll(seconds, 256):
             connection, last, rest = self.states[descriptor]
             if not (arrived := connection.recv(65536)):
                 raise RuntimeError(f"{self.server.name} closed a follower's connection after {rest!r}")
@@ -137,7 +136,6 @@ class Followers:
             if numbers and (request := self.server.follow_request(self.port, last)):
                 connection.send(request)
             self.states[descriptor] = (connection, last, rest[1 - NUMBER_BYTES :])
-        return bool(ready)
 
     def wait_for(self, number: int) -> None:
         deadline = time.monotonic() + PATIENCE_SECONDS

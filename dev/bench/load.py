@@ -1,7 +1,8 @@
 """What every server is given to do, and what is measured."""
 
 import os
-from dataclasses import dataclass
+from collections import Counter
+from dataclasses import dataclass, field
 
 # `millrace bench` counts a record as its body and 8 bytes, so this is its record of 256.
 BODY_BYTES = 248
@@ -30,3 +31,5 @@ class Answers:
     ack_p99_ms: float
     appends: int
     client_cores: float
+    # The appends to each stream, if the client counts them.
+    by_stream: Counter[int] = field(default_factory=Counter)

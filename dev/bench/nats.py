@@ -67,7 +67,7 @@ class Nats(Server):
 
     def verify(self, port: int, load: Load, answers: Answers) -> None:
         """Pulls each stream through a consumer. A status message without a body follows the last record."""
-        read, consumer = 0, {"name": "all", "ack_policy": "none"}
+        consumer = {"name": "all", "ack_policy": "none"}
         with socket.create_connection(("127.0.0.1", port)) as server:
             server.sendall(hello(b"read"))
             for stream in range(load.streams):
@@ -75,8 +75,7 @@ class Nats(Server):
                 ask(server, publish(b"$JS.API.CONSUMER.CREATE.S%d.all" % stream, b"read", settings), b"}\r\n")
                 pull = b'{"batch":%d,"no_wait":true}' % (answers.appends + 1)
                 request = publish(b"$JS.API.CONSUMER.MSG.NEXT.S%d.all" % stream, b"read", pull)
-                read += ask(server, request, b"\r\n\r\n\r\n").count(BODY)
-        self.compare_counts(read, answers)
+                self.compare_counts(ask(server, request, b"\r\n\r\n\r\n").count(BODY), answers.by_stream[stream])
 
 
 def hello(inbox: bytes) -> bytes:

@@ -90,6 +90,8 @@ class DurablePosts(PostServer):
             yield from (record["body"] for record in page.body)
             if page.headers["stream-up-to-date"] == "true":
                 return
+            if offset == page.headers["stream-next-offset"]:
+                raise RuntimeError(f"{self.name}: stream {stream} neither ends nor continues at offset {offset}")
             offset = page.headers["stream-next-offset"]
 
 

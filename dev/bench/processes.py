@@ -87,13 +87,18 @@ class Process:
         return sum(map(peak_mib, self.pids()))
 
     def heap_mib(self) -> float:
-        """Resident memory that is not backed by files, such as the program's."""
+        """Anonymous resident memory, which excludes the pages of the program's file."""
         return sum(_status_mib(pid, "RssAnon:") for pid in self.pids())
 
     def reset_peak(self) -> None:
         for pid in self.pids():
             with suppress(FileNotFoundError, ProcessLookupError):
                 Path(f"/proc/{pid}/clear_refs").write_text("5")
+
+
+def stolen_seconds() -> float:
+    """How long the cores of this virtual machine have waited for their host so far."""
+    return int(Path("/proc/stat").read_text().split()[8]) / TICKS
 
 
 def peak_mib(pid: int) -> float:

@@ -41,6 +41,6 @@ class Redis(Server):
 
     def verify(self, port: int, load: Load, answers: Answers) -> None:
         with socket.create_connection(("127.0.0.1", port)) as server:
-            reads = (command(b"XRANGE", b"stream-%03d" % stream, b"-", b"+") for stream in range(load.streams))
-            read = sum(ask(server, each + command(b"PING"), b"+PONG\r\n").count(BODY) for each in reads)
-        self.compare_counts(read, answers)
+            for stream in range(load.streams):
+                request = command(b"XRANGE", b"stream-%03d" % stream, b"-", b"+") + command(b"PING")
+                self.compare_counts(ask(server, request, b"+PONG\r\n").count(BODY), answers.by_stream[stream])

@@ -47,7 +47,7 @@ class S2Server(Server):
 
     def verify(self, port: int, load: Load, answers: Answers) -> None:
         read = bench(port, "catch-up", "--existing", *self.names(load))["verified"]["records_read"]
-        self.compare_counts(read, answers)
+        self.compare_counts(read, answers.appends)
 
 
 class Millrace(S2Server):

@@ -46,9 +46,9 @@ class Server:
         """Reads every record back, and fails unless they are those that were acknowledged. Not measured."""
         raise NotImplementedError
 
-    def compare_counts(self, read: int, answers: Answers) -> None:
-        if read != answers.appends:
-            raise RuntimeError(f"{self.name}: {read:,} intact records after {answers.appends:,} acknowledged appends")
+    def compare_counts(self, read: int, acknowledged: int) -> None:
+        if read != acknowledged:
+            raise RuntimeError(f"{self.name}: {read:,} intact records after {acknowledged:,} acknowledged appends")
 
     def version(self) -> str:
         text = output(self.program(), "--version")

@@ -5,10 +5,12 @@ import shutil
 import socket
 import tempfile
 import unittest
-from dataclasses import replace
+from contextlib import ExitStack
 from pathlib import Path
 
+import followers
 import nats
+import page
 import redis
 from load import Load
 from report import Table, in_turns
@@ -51,6 +53,31 @@ class Reports(unittest.TestCase):
         lines = ["| server | rate  | ms   |", "| ------ | ----- | ---- |", "| a      | 2,000 | 0.50 |"]
         self.assertEqual(table.markdown().splitlines(), [*lines, "| b      | 12.3  | 7    |"])
 
+    def test_only_the_named_block_of_the_page_is_replaced(self) -> None:
+        text = "<!-- a -->\n%s<!-- /a -->\nkept\n<!-- b -->\nkept\n<!-- /b -->\n"
+        self.assertEqual(page.replace_block(text % "old\n", "a", r"new \1"), text % "\nnew \\1\n\n")
+        with self.assertRaisesRegex(RuntimeError, "no block"):
+            page.replace_block(text, "c", "")
+
+
+class Following(unittest.TestCase):
+    def follow(self, *numbers: int) -> None:
+        """The records come byte by byte."""
+        with socket.create_server(("127.0.0.1", 0)) as listener, ExitStack() as cleanup:
+            following = followers.Followers(followers.Electric(), listener.getsockname()[1], cleanup)
+            following.add()
+            server = cleanup.enter_context(listener.accept()[0])
+            for byte in "".join(map(followers.body, numbers)).encode():
+                server.sendall(bytes([byte]))
+                following.receive(10)
+            self.assertEqual(tuple(number for number, _ in following.arrivals), numbers)
+
+    def test_a_lost_doubled_or_late_record_is_found(self) -> None:
+        self.follow(1, 2, 3)
+        for wrong in [(1, 3), (1, 1), (2, 1)]:
+            with self.assertRaisesRegex(RuntimeError, "instead of"):
+                self.follow(*wrong)
+
 
 class LateRedis(redis.Redis):
     def command(self, directory: Path, port: int) -> list[str]:
@@ -64,8 +91,10 @@ class OnRedis(unittest.TestCase):
             server, load = redis.Redis(), Load("", warm_up=0.1, duration=0.4, streams=7, rate=500)
             answers = server.drive(instance.port, load)
             server.verify(instance.port, load, answers)
+            # The total stays right.
+            answers.by_stream.update({3: 1, 4: -1})
             with self.assertRaisesRegex(RuntimeError, "intact records after"):
-                server.verify(instance.port, load, replace(answers, appends=answers.appends + 1))
+                server.verify(instance.port, load, answers)
         self.assertAlmostEqual(answers.appends, 250, delta=1)
 
     def test_a_server_that_answers_first_is_found_out(self) -> None:

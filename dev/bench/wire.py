@@ -7,7 +7,7 @@ import re
 import select
 import socket
 import time
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
@@ -37,8 +37,10 @@ class Connection:
         self.under_way: defaultdict[int, deque[float]] = defaultdict(deque)
         self.asked: deque[int] = deque()
         self.received = b""
+        self.sent: Counter[int] = Counter()
 
     def send(self, streams: Sequence[int], due: float) -> None:
+        self.sent.update(streams)
         for stream in streams:
             self.under_way[stream].append(due)
         if not self.acknowledged.groups:
@@ -89,6 +91,7 @@ def drive(connections: list[Connection], load: Load) -> Answers:
         ack_p99_ms=1000 * latencies[len(latencies) * 99 // 100],
         appends=tally.acknowledged,
         client_cores=cpu / (time.perf_counter() - tally.start),
+        by_stream=sum((connection.sent for connection in connections), Counter()),
     )
 
 
