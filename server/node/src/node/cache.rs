@@ -67,7 +67,7 @@ impl Cache {
         lifecycle.register(&mut registry);
         env.process.register(&mut registry);
         let render = move |exposition: web::Exposition| metrics::render(&registry, exposition);
-        http.switch_to(web::of_cache(lifecycle.clone(), Arc::new(render)));
+        http.switch_to(web::of_cache(lifecycle.clone(), Arc::new(render)), None);
         tracing::info!(%id, cache_bytes = config.cache_bytes, "cache started; looking for the leader");
         let watching = conditions::cache::watch(state.clone(), lifecycle.clone(), certificates, env);
         let stop = CancellationToken::new();

@@ -354,7 +354,7 @@ impl Node {
         tasks.spawn(node.watch_conditions(control, policy).run());
         let routes = node.routes(&membership, auth, registry);
         let socket = access::listen_for_owner(&context, data_dir.as_ref(), routes.owner).await;
-        http.switch_to(routes.public);
+        http.switch_to(routes.public, Some(routes.shortcut));
 
         // Background work.
         tasks.spawn(collector.run(stop.tasks.clone()));

@@ -25,6 +25,7 @@ use crate::telemetry::metrics;
 pub(super) struct Routes {
     /// For the HTTP port.
     pub public: Router,
+    pub shortcut: http::Shortcut,
     /// For the socket in the data directory. Requires no token, and includes a standalone node's admin service.
     pub owner: Router,
 }
@@ -42,7 +43,7 @@ impl Components<'_> {
             metrics: Arc::new(move |exposition| metrics::render(&registry, exposition)),
             overview: overview::provider(source, config.backup.clone(), self.context.env.clone()),
         };
-        let mut owner = self.api(HttpOptions {
+        let (mut owner, _) = self.api(HttpOptions {
             auth: Auth::Open,
             metrics_need_token: false,
             local_domains: None,
@@ -55,20 +56,25 @@ impl Components<'_> {
             owner = owner.route_service(&format!("/{SERVICE_NAME}/{{*rpc}}"), AdminServer::from_arc(admin));
         }
         let console = millrace_server_console::router(config.console);
-        let public = self.api(options).merge(console);
-        Routes { public, owner }
+        let (public, shortcut) = self.api(options);
+        Routes {
+            public: public.merge(console),
+            shortcut,
+            owner,
+        }
     }
 
-    fn api(&self, options: HttpOptions) -> Router {
+    fn api(&self, options: HttpOptions) -> (Router, http::Shortcut) {
         let (context, frontend) = (self.context, &self.frontend);
         let grpc = grpc::router(frontend.clone(), options.auth.clone());
         let entrance = Entrance::new(frontend.clone(), options.auth.clone());
-        let routes = http::router(
+        let (routes, shortcut) = http::router(
             entrance,
             context.config.basin_domain.as_deref(),
             context.certificates.clients.is_some(),
             context.config.durable.clone(),
             options.cors.clone(),
+            options.local_domains.clone(),
         );
         let openapi = async || {
             (
@@ -77,7 +83,10 @@ impl Components<'_> {
             )
         };
         let routes = routes.route("/openapi.yaml", get(openapi));
-        web::router(routes, frontend.clone(), options).merge(grpc)
+        (
+            web::router(routes, frontend.clone(), options).merge(grpc),
+            shortcut,
+        )
     }
 
     /// A standalone node gets its overview from its own admin service, which is returned too.

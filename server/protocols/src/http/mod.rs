@@ -30,6 +30,7 @@ mod query;
 mod read;
 mod read_session;
 mod routes;
+mod shortcut;
 mod sse;
 mod stream_path;
 mod streams;
@@ -44,6 +45,7 @@ use millrace_server_service::access::Entrance;
 use self::call::Call;
 pub use self::durable::DurableOptions;
 pub(crate) use self::routes::classify;
+pub use self::shortcut::Shortcut;
 
 /// The state that every handler gets.
 #[derive(Clone)]
@@ -57,7 +59,8 @@ struct App {
     operation: Option<Operation>,
 }
 
-/// The routes under `/v1`, to be passed to [`web::router`](super::web::router).
+/// The routes under `/v1`, to be passed to [`web::router`](super::web::router), and the shortcut that appends
+/// take past both. It needs the same `local_domains` as the router.
 ///
 /// With the `basin_domain` `b.example.com`, requests to the host `{basin}.b.example.com` need no `s2-basin` header.
 /// `has_tls` decides the scheme of read links.
@@ -67,13 +70,15 @@ pub fn router(
     has_tls: bool,
     durable: DurableOptions,
     cors: Cors,
-) -> Router {
-    routes::router(&App {
+    local_domains: Option<Arc<[String]>>,
+) -> (Router, Shortcut) {
+    let app = Arc::new(App {
         entrance,
         basin_domain: basin_domain.map(|domain| domain.to_ascii_lowercase().into()),
         has_tls,
         durable: Arc::new(durable),
         cors: Arc::new(cors),
-        operation: None,
-    })
+        operation: Some(Operation::Append),
+    });
+    (routes::router(&app), Shortcut { app, local_domains })
 }

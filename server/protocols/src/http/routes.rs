@@ -81,6 +81,14 @@ pub(super) fn router(app: &App) -> Router {
         })
 }
 
+/// The escaped name in a path of the form [`RECORDS`].
+pub(super) fn stream_of_records(path: &str) -> Option<&str> {
+    let (prefix, rest) = RECORDS.split_once('{')?;
+    let (_, suffix) = rest.split_once('}')?;
+    let stream = path.strip_prefix(prefix)?.strip_suffix(suffix)?;
+    (!stream.contains('/')).then_some(stream)
+}
+
 /// The labels of an append or a read. The listener needs them before routing, to count sessions, and what a starting node
 /// refuses. `unary` is the protocol of a request that is not a session.
 pub(crate) fn classify<B>(request: &Request<B>, unary: Protocol) -> Option<(Action, Protocol)> {
@@ -95,12 +103,7 @@ pub(crate) fn classify<B>(request: &Request<B>, unary: Protocol) -> Option<(Acti
             _ => None,
         };
     }
-    let (prefix, rest) = RECORDS.split_once('{')?;
-    let (_, suffix) = rest.split_once('}')?;
-    let stream = request.uri().path().strip_prefix(prefix)?.strip_suffix(suffix)?;
-    if stream.contains('/') {
-        return None;
-    }
+    stream_of_records(request.uri().path())?;
     Some(match *request.method() {
         Method::POST => match media::content_type(request.headers()) {
             ContentType::S2s => (Action::AppendSession, Protocol::S2s),

@@ -20,7 +20,6 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use millrace_relay::rare;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tower::Service;
 
 use super::head_timer::HeadTimer;
 use super::peer::{Busy, Peer};
@@ -172,10 +171,9 @@ fn answer(
             read: read.clone(),
         })
     });
-    // A router is always ready.
-    let handler = routes.current().clone().call(request);
+    let handler = routes.call(request);
     Box::pin(async move {
-        let mut response = handler.await?;
+        let mut response = handler.await;
         observe::response(busy.exchange(), &response);
         if !response.status().is_success() && !read.load(Ordering::Relaxed) {
             response.headers_mut().insert(header::CONNECTION, CLOSE);

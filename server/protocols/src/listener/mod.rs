@@ -48,6 +48,7 @@ use self::peer::Peer;
 use self::places::Places;
 use self::routes::Routes;
 use self::stall::Impatient;
+use crate::http::Shortcut;
 
 /// Time for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -119,9 +120,10 @@ impl Server {
         Ok(server)
     }
 
-    /// Serves all further requests with `router`, also on open connections. Panics if it is called twice.
-    pub fn switch_to(&self, router: Router) {
-        self.routes.replace(router);
+    /// Serves all further requests with `router`, also on open connections, except those that `shortcut` takes. Panics if it
+    /// is called twice.
+    pub fn switch_to(&self, router: Router, shortcut: Option<Shortcut>) {
+        self.routes.replace(router, shortcut);
     }
 
     /// Adds the metrics of its connections.
@@ -256,7 +258,8 @@ impl Connection {
         let io = match &self.tls {
             None => Box::new(io) as BoxedIo,
             Some(tls) => {
-                let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.acceptor().accept(io));
+                // Boxed, like HTTP/2 below, so that the task of every other connection keeps no room for it.
+                let handshake = Box::pin(tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.acceptor().accept(io)));
                 let stream = tokio::select! {
                     done = handshake => done??,
                     () = peer.closing.cancelled() => return Ok(()),
@@ -281,7 +284,8 @@ impl Connection {
                     in_flight: Some(self.in_flight),
                     streams: self.streams.map(|streams| streams.of(client)),
                 };
-                http2::serve(io, self.routes, peer.clone(), self.idle_timeout, allowance).await?;
+                let serving = http2::serve(io, self.routes, peer.clone(), self.idle_timeout, allowance);
+                Box::pin(serving).await?;
             }
             sniff::Sniffed::Closed => {}
         }

@@ -1,13 +1,21 @@
 //! The router of a port. It can be replaced once, also for the connections that are open.
 
+use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 
 use axum::Router;
+use axum::extract::Request;
+use axum::response::Response;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use tower::Service;
+
+use crate::http::Shortcut;
 
 #[derive(Clone)]
 pub(super) struct Routes {
     first: Router,
-    second: Arc<OnceLock<Router>>,
+    second: Arc<OnceLock<(Router, Option<Shortcut>)>>,
 }
 
 impl Routes {
@@ -16,11 +24,21 @@ impl Routes {
         Self { first, second }
     }
 
-    pub(super) fn replace(&self, second: Router) {
-        assert!(self.second.set(second).is_ok(), "the router is replaced once");
+    pub(super) fn replace(&self, second: Router, shortcut: Option<Shortcut>) {
+        let is_first = self.second.set((second, shortcut)).is_ok();
+        assert!(is_first, "the router is replaced once");
     }
 
-    pub(super) fn current(&self) -> &Router {
-        self.second.get().unwrap_or(&self.first)
+    /// Boxed, so that the task of a long session keeps no room for its handler.
+    pub(super) fn call(&self, mut request: Request) -> BoxFuture<'static, Response> {
+        let (router, shortcut) = match self.second.get() {
+            Some((router, shortcut)) => (router, shortcut.as_ref()),
+            None => (&self.first, None),
+        };
+        shortcut.and_then(|it| it.take(&mut request)).unwrap_or_else(|| {
+            // A router is always ready.
+            let routed = router.clone().call(request);
+            Box::pin(routed.map(|Ok(response): Result<_, Infallible>| response))
+        })
     }
 }

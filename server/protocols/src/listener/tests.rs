@@ -282,7 +282,9 @@ async fn a_new_router_serves_open_connections_and_sees_their_address() {
         let addr = RequestContext::of(request.extensions()).address();
         addr.expect("an address").ip().to_string()
     };
-    served.server.switch_to(Router::new().route("/peer", get(peer)));
+    served
+        .server
+        .switch_to(Router::new().route("/peer", get(peer)), None);
     for client in [&h1, &h2] {
         let response = client.get(served.url("/peer")).send().await.unwrap();
         assert_eq!(response.text().await.unwrap(), "127.0.0.1");

@@ -17,14 +17,18 @@ pub(super) async fn refuse_foreign(
     State((domains, auth)): State<(Arc<[String]>, Auth)>,
     request: Request,
 ) -> Result<Request, Failure> {
-    let header = request.headers().get(HOST).map(|host| host.as_bytes());
-    let named = request.uri().authority().map(|it| it.as_str().as_bytes());
-    if named.or(header).is_none_or(|host| is_local(host, &domains)) || auth.requires_tokens() {
+    if is_for_local_host(&request, &domains) || auth.requires_tokens() {
         return Ok(request);
     }
     let why = "this node has no authentication and does not answer under this host name; use localhost or an IP \
                address (a proxy can send that as Host), list https://NAME in cors-origins, or set auth = tokens";
     Err(ServiceError::new(ErrorCode::PermissionDenied, why).into())
+}
+
+pub(crate) fn is_for_local_host(request: &Request, domains: &[String]) -> bool {
+    let header = request.headers().get(HOST).map(|host| host.as_bytes());
+    let named = request.uri().authority().map(|it| it.as_str().as_bytes());
+    named.or(header).is_none_or(|host| is_local(host, domains))
 }
 
 /// Whether it is an IP address, a name without a dot, which no web site has, one of the domains, or a name below one.

@@ -10,7 +10,7 @@ mod compress;
 pub(crate) mod cors;
 pub(crate) mod failure;
 pub(crate) mod headers;
-mod hosts;
+pub(crate) mod hosts;
 pub(crate) mod media;
 mod operate;
 pub(crate) mod reply;

@@ -417,4 +417,52 @@ async fn a_node_that_relies_on_cors_answers_only_under_its_own_names() {
         let request = Api::at(node.addr).client.get(format!("{}{path}", node.url()));
         Reply::of(request.header("host", host)).await.expect(status);
     }
+    let api = Api::on(&node).await;
+    let records = api.stream().await;
+    let durable = format!("{}/b/{}/v1/stream/s", node.url(), api.basin);
+    for request in [api.request(Method::POST, &records), api.client.post(durable)] {
+        let request = request.json(&json!({"records": [{"body": "a"}]}));
+        let reply = Reply::of(request.header("host", "rebound.example")).await;
+        reply.expect_error(403, "permission_denied");
+    }
+}
+
+/// An append with an `Origin` goes through the router, and one without takes the shortcut.
+#[tokio::test]
+async fn appends_get_the_same_response_with_and_without_an_origin() {
+    let api = Api::new().await;
+    api.post("/streams", json!({"stream": "a/ü"})).await.expect(201);
+    let durable = format!("/b/{}/v1/stream/", api.basin);
+    for (path, status) in [
+        ("/v1/streams/a%2F%C3%BC/records", 412),
+        ("/v1/streams/a%2F%C3%BC/records?x=1", 412),
+        ("/v1/streams/a/%C3%BC/records", 404),
+        ("/v1/streams/missing/records", 404),
+        ("/v1/streams/%FF/records", 400),
+        (&format!("{durable}missing"), 404),
+        (&format!("{durable}%FF"), 400),
+        (&durable, 404),
+    ] {
+        let request = || {
+            let request = api.client.post(format!("http://{}{path}", shared_addr()));
+            let batch = json!({"records": [{"body": "a"}], "match_seq_num": 7});
+            request.header("s2-basin", &api.basin).json(&batch)
+        };
+        let plain = Reply::of(request()).await.expect(status);
+        let routed = Reply::of(request().header("origin", "https://app.example")).await;
+        assert_eq!(routed.header("access-control-allow-origin"), Some("*"), "{path}");
+        assert_eq!(
+            (plain.status, &plain.body),
+            (routed.status, &routed.body),
+            "{path}"
+        );
+        for (name, value) in &routed.headers {
+            let name = name.as_str();
+            if !name.starts_with("access-control-")
+                && !["date", "vary", "connection", "keep-alive"].contains(&name)
+            {
+                assert_eq!(plain.headers.get(name), Some(value), "{path}: {name}");
+            }
+        }
+    }
 }

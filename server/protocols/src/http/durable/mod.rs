@@ -46,6 +46,11 @@ pub(crate) fn is_route(path: &str) -> bool {
     split_path(path).is_some()
 }
 
+/// Whether the router would find a route for the path: it matches no empty part.
+pub(super) fn names_a_stream(path: &str) -> bool {
+    split_path(path).is_some_and(|(basin, name)| basin != Some("") && !name.is_empty())
+}
+
 /// The basin, if the path has one, and the escaped name of the stream.
 fn split_path(path: &str) -> Option<(Option<&str>, &str)> {
     let (basin, rest) = match path.strip_prefix("/b/") {

@@ -152,13 +152,7 @@ async fn accept<T: AsyncRead + AsyncWrite + Unpin>(
                         continue;
                     };
                     let request = bodies.open(request);
-                    millrace_relay::spawn(response::answer(
-                        routes.current(),
-                        peer,
-                        request,
-                        respond,
-                        counted,
-                    ));
+                    millrace_relay::spawn(response::answer(routes, peer, request, respond, counted));
                 }
                 Poll::Ready(None) => return Poll::Ready(Ok(())),
                 Poll::Pending if window.adjust(connection, bodies, meter.total()) => {}

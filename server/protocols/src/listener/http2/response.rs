@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::SystemTime;
 
-use axum::Router;
 use axum::body::Body;
 use bytes::Buf;
 use h2::server::SendResponse;
@@ -15,18 +14,18 @@ use http::{HeaderValue, Method, Request, Response, header};
 use http_body::Body as _;
 use millrace_server_base::memory::Lease;
 use millrace_server_service::traffic::{Code, Exchange};
-use tower::Service;
 
 use super::backlog::{Backlog, Outgoing};
 use crate::listener::joined::Joined;
 use crate::listener::observe;
 use crate::listener::peer::{Busy, Peer};
+use crate::listener::routes::Routes;
 use crate::web::media::{self, ContentType};
 
 /// The task of a request. It ends, and so cancels the handler, when the client resets the stream, goes away, or
 /// stops taking the response.
 pub(super) fn answer(
-    router: &Router,
+    routes: &Routes,
     peer: &Arc<Peer>,
     mut request: Request<Body>,
     mut respond: SendResponse<Outgoing>,
@@ -34,12 +33,11 @@ pub(super) fn answer(
 ) -> impl Future<Output = ()> + Send + use<> {
     let busy = peer.begin(&mut request);
     let if_stalled = reason_if_stalled(&request);
-    // A router is always ready. Boxed, so that the task of a long session keeps no room for it.
-    let mut handler = Box::pin(router.clone().call(request));
+    let mut handler = routes.call(request);
     async move {
         let exchange = busy.exchange();
         let started = poll_fn(move |cx| match handler.as_mut().poll(cx) {
-            Poll::Ready(Ok(response)) => {
+            Poll::Ready(response) => {
                 observe::response(exchange, &response);
                 Poll::Ready(send_head(response, &mut respond))
             }

@@ -1,0 +1,58 @@
+//! Takes plain appends to their handlers without the router and its layers, which cost as much as the handler does.
+//!
+//! It takes a request only if the layers have nothing to decide: it has no `Origin`, so CORS does not apply, and its
+//! host name is allowed. The responses are too short for compression.
+
+use std::sync::Arc;
+
+use axum::extract::{FromRequestParts, Request, State};
+use axum::http::{Method, header};
+use axum::response::{IntoResponse, Response};
+use futures::future::BoxFuture;
+use millrace_api::name::StreamName;
+use percent_encoding::percent_decode_str;
+
+use super::basin::Basin;
+use super::stream_path::StreamPath;
+use super::{App, Call, append, durable, routes};
+use crate::web::media::{self, ContentType};
+use crate::web::{hosts, reply};
+
+pub struct Shortcut {
+    /// With the operation `Append`.
+    pub(super) app: Arc<App>,
+    /// See [`HttpOptions::local_domains`](crate::web::HttpOptions::local_domains).
+    pub(super) local_domains: Option<Arc<[String]>>,
+}
+
+impl Shortcut {
+    /// Starts the request's handler and takes the request, or leaves it as it is for the router.
+    pub(crate) fn take(&self, request: &mut Request) -> Option<BoxFuture<'static, Response>> {
+        let is_foreign = |domains| !hosts::is_for_local_host(request, domains);
+        if request.method() != Method::POST
+            || request.headers().contains_key(header::ORIGIN)
+            || self.local_domains.as_deref().is_some_and(is_foreign)
+        {
+            return None;
+        }
+        let path = request.uri().path();
+        if durable::names_a_stream(path) {
+            let app = State(App::clone(&self.app));
+            return Some(Box::pin(durable::serve(app, std::mem::take(request))));
+        }
+        if media::content_type(request.headers()) == ContentType::S2s {
+            return None;
+        }
+        let name = percent_decode_str(routes::stream_of_records(path)?);
+        let stream = StreamName::new(name.decode_utf8().ok()?).ok()?;
+        let (app, (mut parts, body)) = (self.app.clone(), std::mem::take(request).into_parts());
+        Some(Box::pin(async move {
+            let appended = async {
+                let call = Call::from_request_parts(&mut parts, &app).await?;
+                let basin = Basin::from_request_parts(&mut parts, &app).await?;
+                append::records(call, basin, StreamPath(stream), Request::from_parts(parts, body)).await
+            };
+            reply::uncached(appended.await.unwrap_or_else(IntoResponse::into_response))
+        }))
+    }
+}
