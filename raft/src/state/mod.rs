@@ -8,6 +8,7 @@
 pub mod checksum;
 pub mod keys;
 pub mod kv;
+pub(crate) mod memo;
 pub mod memory;
 pub(crate) mod summary;
 pub mod table;

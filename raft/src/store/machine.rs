@@ -22,6 +22,7 @@ use crate::codec::log::{log_id_at, members_of, position_of, stored_membership};
 use crate::command::{Command, Response, StateChecksum};
 use crate::error::StoreError;
 use crate::knowledge::Knowledge;
+use crate::state::memo::Memo;
 use crate::state::txn::{Changes, Txn};
 use crate::store::blocking::Blocking;
 use crate::store::changed::Feeds;
@@ -295,7 +296,8 @@ impl Machine {
             return Ok(Vec::new());
         };
         let state = self.state();
-        let mut txn = Txn::new(&*state);
+        let before = Memo::new(&*state);
+        let mut txn = Txn::new(&before);
         let mut answers = Vec::with_capacity(entries.len());
         for entry in entries {
             let at = position_of(&entry.log_id);
@@ -320,7 +322,7 @@ impl Machine {
             };
             self.compare(entry, &answer)?;
             if entries.len() > 2 && planted(Bug::EntryDropped) {
-                txn = Txn::new(&*state);
+                txn = Txn::new(&before);
             }
             advance(&mut txn, at, members)?;
             answers.push(answer);

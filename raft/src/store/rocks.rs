@@ -8,12 +8,17 @@ use rocksdb::{
 };
 
 use crate::error::StoreError;
+use crate::state::keys::Family;
 use crate::store::footprint::{Footprint, release_preallocated, within_memory};
 
 /// Memory for blocks of table files, per database.
 const CACHE_BYTES: usize = 32 << 20;
 /// Free space that a rewrite of files leaves alone: a write that fails for lack of space ends the member.
 const REWRITE_RESERVE: u64 = 128 << 20;
+/// Families whose write buffers have a Bloom filter: a new stream looks up several keys in them that do not exist.
+const FILTERED: [Family; 3] = [Family::System, Family::StreamNames, Family::Streams];
+/// RocksDB's default.
+const FAMILY_BUFFER_BYTES: usize = 64 << 20;
 
 fn options(recovery: DBRecoveryMode, footprint: Footprint) -> Options {
     let mut options = Options::default();
@@ -32,7 +37,7 @@ fn options(recovery: DBRecoveryMode, footprint: Footprint) -> Options {
     options
 }
 
-fn family_options(cache: &Cache, footprint: Footprint) -> Options {
+fn family_options(name: &str, cache: &Cache, footprint: Footprint) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
     table.set_bloom_filter(10.0, false);
@@ -42,6 +47,13 @@ fn family_options(cache: &Cache, footprint: Footprint) -> Options {
     options.set_compression_type(DBCompressionType::Lz4);
     // Each family that is written to takes one block at least, and all of them share the write buffer.
     options.set_arena_block_size(within_memory(footprint.write_buffer_bytes) / 32);
+    if FILTERED.iter().any(|family| family.name() == name) {
+        // The filter's size is given as a part of the family's own limit, which the shared one undercuts.
+        let filter_bytes = within_memory(footprint.write_buffer_bytes) / 256;
+        options.set_write_buffer_size(FAMILY_BUFFER_BYTES);
+        options.set_memtable_prefix_bloom_ratio(filter_bytes as f64 / FAMILY_BUFFER_BYTES as f64);
+        options.set_memtable_whole_key_filtering(true);
+    }
     // Deleted streams and finished queue entries leave runs of tombstones, which every scan would pass again.
     options.add_compact_on_deletion_collector_factory(4096, 2048, 0.5);
     options.set_ttl(0);
@@ -54,7 +66,7 @@ fn families(names: &[&'static str], footprint: Footprint) -> Vec<ColumnFamilyDes
     ["default"]
         .iter()
         .chain(names)
-        .map(|name| ColumnFamilyDescriptor::new(*name, family_options(&cache, footprint)))
+        .map(|name| ColumnFamilyDescriptor::new(*name, family_options(name, &cache, footprint)))
         .collect()
 }
 

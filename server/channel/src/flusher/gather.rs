@@ -26,9 +26,9 @@ const READS: usize = 8;
 const READ_PAUSE: Duration = Duration::from_secs(1);
 /// How often a chunk is read before the flush that needs it lets others go first.
 const READS_IN_TURN: u32 = 3;
-/// Streams that one commit names. More take several commits. Fewer would make shorter entries, but also objects so small
-/// that compaction joins them, in entries that are longer still.
-const SHARE_STREAMS_MAX: usize = 16_384;
+/// Streams that one commit names. More take several commits, each with objects of its own, because every other metadata
+/// command waits while one is applied. It must exceed half of the compactor's `JOINED_RUNS_MAX`, or that joins the objects.
+const SHARE_STREAMS_MAX: usize = 4096;
 /// A commit also ends once its tables of producers have this many bytes.
 const SHARE_PRODUCER_BYTES: usize = 1 << 20;
 

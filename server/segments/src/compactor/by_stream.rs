@@ -168,10 +168,10 @@ mod tests {
             "one that is larger"
         );
         assert_eq!(steps(walk([(1, 99), (2, 99)]), 10), [1, 1]);
-        let many = (0..20_000).map(|at| (at, 1));
+        let many = (0..10_000).map(|at| (at, 1));
         assert_eq!(
             steps(walk(many), 1 << 30),
-            [BATCH_RUNS, BATCH_RUNS, 20_000 - 2 * BATCH_RUNS]
+            [BATCH_RUNS, BATCH_RUNS, 10_000 - 2 * BATCH_RUNS]
         );
     }
 }

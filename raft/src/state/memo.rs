@@ -1,0 +1,55 @@
+//! Remembers the few rows that nearly every command reads, so that a batch gets each from the database once.
+
+use std::cell::RefCell;
+
+use crate::error::StoreError;
+use crate::state::keys::Family;
+use crate::state::kv::{Pair, Read};
+use crate::state::txn::Changes;
+
+/// Reads from `base`, which must not change while this exists.
+pub struct Memo<'a> {
+    base: &'a dyn Read,
+    rows: RefCell<Changes>,
+}
+
+impl<'a> Memo<'a> {
+    pub fn new(base: &'a dyn Read) -> Self {
+        let rows = RefCell::default();
+        Self { base, rows }
+    }
+}
+
+/// Whether many commands are likely to read this row. Those of single streams are not worth keeping.
+fn is_shared(family: Family, key: &[u8]) -> bool {
+    match family {
+        Family::Basins | Family::BasinIds | Family::Channels | Family::Epochs | Family::Nodes => true,
+        Family::System => !key.contains(&b'/'),
+        _ => false,
+    }
+}
+
+impl Read for Memo<'_> {
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        if !is_shared(family, key) {
+            return self.base.get(family, key);
+        }
+        let place = (family, key.to_vec());
+        if let Some(row) = self.rows.borrow().get(&place) {
+            return Ok(row.clone());
+        }
+        let row = self.base.get(family, key)?;
+        self.rows.borrow_mut().insert(place, row.clone());
+        Ok(row)
+    }
+
+    fn scan(
+        &self,
+        family: Family,
+        from: &[u8],
+        end: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Pair>, StoreError> {
+        self.base.scan(family, from, end, limit)
+    }
+}
