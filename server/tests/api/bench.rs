@@ -16,6 +16,8 @@ use crate::cell::{PATIENCE, TestNode, eventually, free_ports, http_get};
 
 static SHARED: LazyLock<TestNode> = LazyLock::new(|| TestNode::shared(|_| {}));
 
+const SHORT: Duration = Duration::from_millis(300);
+
 #[derive(Parser)]
 struct Cli {
     #[command(flatten)]
@@ -27,8 +29,12 @@ fn url() -> String {
 }
 
 fn plan(args: &str) -> Plan {
-    let short = "--warm-up 50ms --duration 300ms --interval 100ms --settle 0s";
-    let args = format!("bench {args} {short}");
+    plan_lasting(args, SHORT)
+}
+
+fn plan_lasting(args: &str, duration: Duration) -> Plan {
+    let millis = duration.as_millis();
+    let args = format!("bench {args} --warm-up 50ms --duration {millis}ms --interval 100ms --settle 0s");
     let cli = Cli::try_parse_from(args.split_whitespace()).expect("arguments");
     cli.bench.plan(seed()).expect("a plan")
 }
@@ -44,6 +50,20 @@ async fn measure(args: &str) -> Report {
     measure_quietly(&plan(args)).await.expect("a report")
 }
 
+/// On a busy machine nothing may happen within a short measured time. Then this measures for longer.
+async fn measure_until(args: &str, has_enough: impl Fn(&RoundReport) -> bool) -> Report {
+    let mut duration = SHORT;
+    loop {
+        let plan = plan_lasting(args, duration);
+        let report = measure_quietly(&plan).await.expect("a report");
+        if has_enough(round(&report)) {
+            return report;
+        }
+        assert!(duration < PATIENCE, "too little happened in {duration:?}");
+        duration *= 4;
+    }
+}
+
 async fn failure(args: &str) -> String {
     let error = measure_quietly(&plan(args)).await.expect_err("a failure");
     format!("{error:#}")
@@ -55,14 +75,18 @@ fn round(report: &Report) -> &RoundReport {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn append_counts_what_was_acknowledged() {
-    let report = measure(&format!(
+    let args = format!(
         "append --url {} --streams 3 --connections 2 --record-bytes 100 --batch-records 7",
         url()
-    ))
+    );
+    let report = measure_until(&args, |round| {
+        round
+            .append
+            .is_some_and(|it| it.batches > 0 && it.latency.count > 0)
+    })
     .await;
     let round = round(&report);
     let append = round.append.expect("appends");
-    assert!(append.batches > 0);
     assert_eq!(append.records, 7 * append.batches);
     assert_eq!(append.bytes, 100 * append.records);
     assert_eq!(append.latency.count % 7, 0);
@@ -74,17 +98,15 @@ async fn append_counts_what_was_acknowledged() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_record_reaches_every_follower() {
-    let report = measure(&format!(
+    let args = format!(
         "tail --url {} --streams 2 --readers 3 --batch-records 5 --record-bytes 200",
         url()
-    ))
-    .await;
+    );
+    let report = measure_until(&args, |round| round.tail.is_some_and(|it| it.latency.count > 0)).await;
     let round = round(&report);
     assert!(round.verified.records_written > 0);
     assert_eq!(round.verified.records_read, 3 * round.verified.records_written);
     assert_eq!(round.verified.chains, 6);
-    let tail = round.tail.expect("deliveries");
-    assert!(tail.latency.count > 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -109,15 +131,19 @@ async fn catch_up_reads_all_that_it_wrote_once_per_reader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mixed_reads_old_and_new_at_once() {
-    let report = measure(&format!(
+    let args = format!(
         "mixed --url {} --batch-records 5 --rate 5000 --catch-up-readers 2",
         url()
-    ))
+    );
+    let report = measure_until(&args, |round| {
+        round.append.is_some()
+            && round.tail.is_some()
+            && round.catch_up.is_some()
+            && round.verified.chains >= 1
+    })
     .await;
     let round = round(&report);
-    assert!(round.append.is_some() && round.tail.is_some() && round.catch_up.is_some());
     assert!(round.verified.records_read >= round.verified.records_written);
-    assert!(round.verified.chains >= 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
