@@ -32,6 +32,7 @@ use rustc_hash::FxHashMap;
 use tokio::time::Instant;
 
 use super::log::{ChunkLog, LogPosition};
+use super::recent::InUse;
 
 /// More chunks than this are flushed as soon as their channel was taken over: the next owner would read them again, while
 /// writers wait, and owners that follow each other quickly would never get to the end of an interval.
@@ -256,6 +257,13 @@ impl Unflushed {
     /// How many of the channel's newest frames are kept for flushes, including the one under way.
     pub fn frames(&self) -> usize {
         self.frames.len() - self.left + self.under_way.as_ref().map_or(0, |flush| flush.frames)
+    }
+
+    pub fn in_use(&self) -> InUse {
+        InUse {
+            newest: self.frames(),
+            is_all: self.under_way.is_none() && self.left == 0 && self.buffered_from == self.checkpoint,
+        }
     }
 
     /// Bytes that wait for a flush, or are in the one under way.

@@ -95,7 +95,7 @@ pub enum FlushError {
 }
 
 impl Flusher {
-    /// Segments go to the store `to`, and at once into the cache.
+    /// Segments go to the store `to`, and are offered to the cache.
     pub fn new(clock: CellClock, meta: Meta, wals: Wals, to: SegmentTarget, cache: Arc<PageCache>) -> Self {
         Self {
             clock,

@@ -103,6 +103,8 @@ pub struct ChannelLimits {
     /// The newest frames stay in memory for readers near the tail: those that wait for a flush, and at least this many
     /// bytes. 0 keeps none for readers. Both together, with their overhead, bound the memory.
     pub recent_bytes: usize,
+    /// If not, frames that are in segments leave as soon as only readers far from the tail need them.
+    pub keeps_flushed: bool,
     pub flush: FlushLimits,
     /// How long trimmed records can still be read, and by whom.
     pub trims: TrimGrace,
@@ -146,7 +148,7 @@ impl ChannelState {
         let unflushed = unflushed.map(|(stream, _)| *stream).collect();
         Self {
             epoch,
-            recent: Recent::new(limits.recent_bytes),
+            recent: Recent::new(limits.recent_bytes, limits.keeps_flushed),
             unflushed: Unflushed::new(flush, &log, unflushed, limits.flush.clone()),
             limits,
             streams,
@@ -448,7 +450,7 @@ impl ChannelState {
 
     /// Whether there are more frames in memory than the bound allows.
     pub fn has_to_evict(&self) -> bool {
-        self.recent.has_excess(self.unflushed.frames())
+        self.recent.has_excess(self.unflushed.in_use())
     }
 
     /// Drops some of the oldest frames, if there are too many.
@@ -458,7 +460,7 @@ impl ChannelState {
 
     fn evict_up_to(&mut self, frames: usize) {
         for _ in 0..frames {
-            let Some((stream, first_seq)) = self.recent.pop_excess(self.unflushed.frames()) else {
+            let Some((stream, first_seq)) = self.recent.pop_excess(self.unflushed.in_use()) else {
                 return;
             };
             if let Some(streamlet) = self.streams.get_mut(&stream) {

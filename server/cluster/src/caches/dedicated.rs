@@ -109,6 +109,7 @@ impl Dedicated {
         let of_pages = PageCacheOptions {
             capacity_bytes: options.page_bytes as u64,
             downloads_max: answering,
+            ..PageCacheOptions::default()
         };
         let chunks = ChunkReader::new(stores.wals.clone(), options.footer_bytes, options.piece_bytes, 0);
         let state = CacheState {

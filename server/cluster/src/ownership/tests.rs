@@ -87,6 +87,7 @@ fn ownership(dir: &tempfile::TempDir, meta: &Meta, in_cluster: bool) -> (Ownersh
         linger: Duration::ZERO,
         strict_linger: false,
         recent_bytes: 1 << 20,
+        keeps_flushed: true,
         flush: FlushLimits::default(),
         trims: millrace_server_base::config::TrimGrace::NONE,
         disk: millrace_server_base::space::Allowance::default(),

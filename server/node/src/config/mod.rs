@@ -536,7 +536,8 @@ pub struct Settings {
     /// Memory for the newest records, which serves tailing readers without store requests [default: 64MiB]
     ///
     /// Divided evenly among channels. More is kept while more data is waiting for a flush. 0 keeps no records
-    /// at all.
+    /// at all. With a file: or memory: store, flushed records stay only if they are among a channel's
+    /// newest 4 MiB, unless you set this.
     #[arg(long, value_name = "SIZE", env = "MILLRACE_RECENT_BYTES", help_heading = "Memory",
           hide_short_help = true)]
     pub recent_bytes: Option<ByteSize>,
@@ -552,8 +553,9 @@ pub struct Settings {
     /// Size of the page cache for recently read or written segments [default: 32MiB with a file: or memory:
     /// store, otherwise 256MiB; with --role cache, half of --memory or of the machine's memory]
     ///
-    /// Written objects are cached if they are at most half this size. Increase it if catch-up readers fetch
-    /// the same pages repeatedly. Local files are already cached by the operating system. Nodes in the same
+    /// Written objects are cached if they are at most half this size; with a file: or memory: store, only if you
+    /// set this, because the operating system caches local files. Increase it if catch-up readers fetch
+    /// the same pages repeatedly. Nodes in the same
     /// availability zone download each page only once, as long as the node responsible for the page keeps it
     /// cached. 0 is allowed. May exceed 4 GiB.
     #[arg(long, value_name = "SIZE", env = "MILLRACE_CACHE_BYTES", help_heading = "Memory",
@@ -920,6 +922,8 @@ pub struct NodeConfig {
     pub memory: MemoryConfig,
     pub appends: AppendLimits,
     pub recent_bytes: usize,
+    /// Whether all of `recent_bytes` is also for records that are in segments.
+    pub keeps_flushed: bool,
     pub read_ahead_bytes: usize,
     pub footer_cache_bytes: usize,
     pub chunk_cache_bytes: usize,
@@ -927,6 +931,8 @@ pub struct NodeConfig {
     /// `None`: it depends on the size of each volume.
     pub disk_reserve: Option<u64>,
     pub cache_bytes: usize,
+    /// Whether new segments go into the page cache before anyone reads them.
+    pub caches_written: bool,
     pub trims: TrimGrace,
     /// Of those that the role allows.
     pub tasks: Tasks,
@@ -1080,6 +1086,8 @@ impl NodeConfig {
                 timeout: settings.append_timeout.unwrap_or(Duration::from_secs(30)),
             },
             recent_bytes: bytes("recent-bytes", settings.recent_bytes, 64 * MIB, 0)?,
+            keeps_flushed: !has_local_pages || settings.recent_bytes.is_some(),
+            caches_written: !has_local_pages || settings.cache_bytes.is_some(),
             read_ahead_bytes: bytes("read-ahead-bytes", settings.read_ahead_bytes, 64 * MIB, 4 * MIB)?,
             footer_cache_bytes: bytes("footer-cache-bytes", settings.footer_cache_bytes, 32 * MIB, MIB)?,
             chunk_cache_bytes: bytes("chunk-cache-bytes", settings.chunk_cache_bytes, 32 * MIB, 0)?,

@@ -65,6 +65,7 @@ fn parts(node: &Components<'_>) -> Parts {
         linger: config.linger,
         strict_linger: config.strict_linger,
         recent_bytes: config.recent_bytes / expected,
+        keeps_flushed: config.keeps_flushed,
         flush: config.flush.clone(),
         trims: config.trims,
         disk: context.space.allowance(StorageClass::Standard),

@@ -36,6 +36,7 @@ impl Storage {
         let options = PageCacheOptions {
             capacity_bytes: config.cache_bytes as u64,
             downloads_max: config.memory.buffers.downloads,
+            caches_written: config.caches_written,
         };
         let cache = match cache_peers {
             Some(peers) => PageCache::in_zone(to.store.clone(), &options, Arc::new(peers)),

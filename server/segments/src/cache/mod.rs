@@ -67,6 +67,8 @@ pub struct PageCacheOptions {
     pub capacity_bytes: u64,
     /// Downloads under way at a time, of up to 4 MiB each.
     pub downloads_max: usize,
+    /// Whether [`PageCache::insert_fresh`] does anything.
+    pub caches_written: bool,
 }
 
 impl Default for PageCacheOptions {
@@ -74,6 +76,7 @@ impl Default for PageCacheOptions {
         Self {
             capacity_bytes: 256 << 20,
             downloads_max: 64,
+            caches_written: true,
         }
     }
 }
@@ -109,6 +112,7 @@ impl PageError {
 pub struct PageCache {
     store: Arc<dyn ZoneStore>,
     kept: Kept,
+    caches_written: bool,
     flights: Arc<SingleFlight>,
     /// The caches of other nodes in the availability zone; `None` on a node that is alone.
     zone: Option<Arc<Zone>>,
@@ -125,6 +129,7 @@ impl PageCache {
             store,
             flights: SingleFlight::new(kept.clone(), Arc::new(source), options.downloads_max),
             kept,
+            caches_written: options.caches_written,
             zone: None,
             stats,
         })
@@ -152,6 +157,7 @@ impl PageCache {
             store,
             flights: SingleFlight::new(kept.clone(), source, options.downloads_max),
             kept,
+            caches_written: options.caches_written,
             zone: Some(zone),
             stats,
         })
@@ -288,7 +294,7 @@ impl PageCache {
     /// Caches a whole object whose upload has succeeded: its readers are about to come. But none that takes more than half
     /// of the cache: it would push out what they read now, and be pushed out by the next.
     pub async fn insert_fresh(&self, object: SegmentObjectId, payload: &Payload) {
-        if payload.len() > self.kept.capacity() / 2 {
+        if !self.caches_written || payload.len() > self.kept.capacity() / 2 {
             return;
         }
         for (page, piece) in (0..).zip(payload.pieces(PAGE_BYTES)) {

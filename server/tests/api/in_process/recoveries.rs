@@ -74,6 +74,7 @@ impl Bare {
             linger: Duration::from_millis(1),
             strict_linger: false,
             recent_bytes: 1 << 20,
+            keeps_flushed: true,
             flush: FlushLimits::default(),
             trims: TrimGrace::NONE,
             disk: Allowance::default(),

@@ -16,6 +16,7 @@ pub(super) fn forgetful(unflushed_bytes_max: u64) -> Channel {
         linger: Duration::ZERO,
         strict_linger: false,
         recent_bytes: 0,
+        keeps_flushed: true,
         flush: FlushLimits {
             bytes: 1000,
             unflushed_bytes_max,

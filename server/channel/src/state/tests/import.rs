@@ -11,6 +11,7 @@ fn opened(importing: bool) -> Channel {
         linger: Duration::ZERO,
         strict_linger: false,
         recent_bytes: 1 << 20,
+        keeps_flushed: true,
         flush: FlushLimits::default(),
         trims: TrimGrace {
             readers: grace,
