@@ -10,6 +10,7 @@ import appends
 import churn
 import copy_kills
 import copy_rate
+import counts
 import followers
 import measure
 import page
@@ -24,6 +25,7 @@ BENCHMARKS = [
     *appends.BENCHMARKS,
     followers.BENCHMARK,
     churn.BENCHMARK,
+    counts.BENCHMARK,
     store_requests.BENCHMARK,
     *measure.BENCHMARKS,
     copy_rate.BENCHMARK,

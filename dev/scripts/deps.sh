@@ -2,14 +2,14 @@
 # What the machine must have besides Rust. Installs what is missing on Debian and its relatives. Elsewhere, or without
 # permission to install, it says what is missing and fails.
 #
-#   dev/scripts/deps.sh [build|s3|openssl|make|lint|browser|python|wrk|redis|netns|faults|fuse|chart|cross|qemu|dist-PART|check-PART]…      default: build
+#   dev/scripts/deps.sh [build|s3|openssl|make|lint|browser|python|wrk|redis|valgrind|netns|faults|fuse|chart|cross|qemu|dist-PART|check-PART]…      default: build
 #
 #   build   a C++ compiler and libclang with its headers: RocksDB is C++, its Rust bindings are generated
 #   s3      Python with venv, and curl: the S3 server that tests start (dev/scripts/s3-server.sh)
 #   openssl the command of that name: tests have it make a cluster's certificates (deploy/cluster-certificates.sh)
 #   lint    Python with venv, git and ShellCheck: dev/scripts/lint.sh
 #   browser Chromium and a font: dev/scripts/browser.sh
-#   wrk, redis   the load generator, strace and Redis: dev/bench
+#   wrk, redis, valgrind   the load generator, strace, Redis and Callgrind: dev/bench
 #   netns   iproute2 and curl: the Durable Streams tests of dev/scripts/clients.sh
 #   faults  iproute2 and libfaketime: partitions and clock faults of live clusters
 #   fuse    pyfuse3 and iproute2: server/tests/power
@@ -103,6 +103,7 @@ want() {
     browser) has chromium || { missing+=(chromium); packages+=(chromium fonts-dejavu-core); } ;;
     wrk) need wrk strace python3 ;;
     redis) need redis-server ;;
+    valgrind) need valgrind ;;
     netns) need ip:iproute2 curl ;;
     faults) need ip:iproute2 faketime ;;
     fuse)

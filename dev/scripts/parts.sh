@@ -139,6 +139,11 @@ part_checks-build() { ## The optimized programs that the following parts share
   use_checks
 }
 
+part_counts() { ## Allocations per request stay within their limits; also prints instructions
+  use_checks
+  MILLRACE=$MILLRACE_BIN python3 -B dev/bench/run.py counts "$@"
+}
+
 part_sim() { ## All saved simulator runs, or SEEDS=100..200
   use_checks
   local runs=(--dir jepsen/sim/bank)
