@@ -1,7 +1,7 @@
 //! Takes plain appends to their handlers without the router and its layers, which cost as much as the handler does.
 //!
 //! It takes a request only if the layers have nothing to decide: it has no `Origin`, so CORS does not apply, and its
-//! host name is allowed. The responses are too short for compression.
+//! host name is allowed. Responses are not compressed: only an error that quotes the request is long enough to gain.
 
 use std::sync::Arc;
 

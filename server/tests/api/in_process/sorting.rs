@@ -74,7 +74,7 @@ async fn objects_that_hold_a_little_of_many_streams_are_sorted_and_read_from_eve
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
-async fn a_mostly_dead_object_with_very_many_streams_is_rewritten_in_several_commits() {
+async fn of_a_flush_of_very_many_streams_only_the_mostly_dead_object_is_rewritten() {
     let node = Running::in_memory(env(), |_| {}).await;
     let (names, large): (Vec<_>, _) = ((0..8_300).map(stream).collect(), stream("large"));
     for some in names.chunks(500) {
@@ -93,7 +93,7 @@ async fn a_mostly_dead_object_with_very_many_streams_is_rewritten_in_several_com
     node.delete(&large).await;
     sleep(Duration::from_secs(180)).await;
     let channels = node.meta.state().channels().unwrap();
-    assert_eq!(channels.iter().map(|it| it.merge_seq.0).sum::<u64>(), 2);
+    assert_eq!(channels.iter().map(|it| it.merge_seq.0).sum::<u64>(), 1);
     for name in names.iter().step_by(10) {
         assert_eq!(node.all_bodies(name).await, ["small"]);
     }
