@@ -1,4 +1,4 @@
-"""Instructions and allocations per operation, counted by Callgrind. They hardly depend on the machine's load."""
+"""Instructions and allocations per operation, counted by Callgrind. They include the node's background work."""
 
 import re
 from argparse import ArgumentParser, Namespace
@@ -16,7 +16,7 @@ from servers import Server, running
 ALLOCATIONS = re.compile(r"^cfn=_rjem_(?:malloc|mallocx|calloc|realloc|rallocx)\ncalls=(\d+)", re.MULTILINE)
 INSTRUCTIONS = re.compile(r"^totals: (\d+)", re.MULTILINE)
 WARM_UP_REQUESTS = 100
-# A name, the server, its streams, and the most allocations. The limits leave a tenth for the node's background work.
+# A name, the server, its streams, and the most allocations. Each limit is a tenth above the count on a busy machine.
 # Instructions have none, because they depend on the compiler, the profile and the processor.
 OPERATIONS: list[tuple[str, posts.PostServer, int, int]] = [
     ("POST", posts.Millrace(), 1, 75),
