@@ -119,6 +119,7 @@ impl Cursor<'_> {
             }
             return Ok(batch);
         }
+        let had_session = self.live.is_some();
         let session = match &mut self.live {
             Some(session) => session,
             None => {
@@ -130,6 +131,9 @@ impl Cursor<'_> {
             }
         };
         if let Some(message) = session.next().await? {
+            if !had_session {
+                self.source.check_identity().await?;
+            }
             let batch = ReadBatch::decode(message).map_err(|error| Error::Permanent(error.to_string()))?;
             return Ok(Some(batch.records));
         }

@@ -346,6 +346,17 @@ async fn a_read_does_not_continue_in_a_recreated_stream_after_its_session_ends()
 }
 
 #[tokio::test]
+async fn a_follower_does_not_start_in_a_recreated_stream() {
+    let (shell, _, _server) = Shell::start(&QUICK_DELETION).await;
+    shell.ok("echo old | $M append $S").await;
+    let race = format!("{RECREATE}; $M close $S");
+    let ran = shell
+        .run_with_race("read $S --follow --from 1", is_session, &race, None)
+        .await;
+    assert_eq!((ran.code, ran.stdout.as_str()), (Some(3), ""));
+}
+
+#[tokio::test]
 async fn a_delete_in_doubt_is_not_sent_again() {
     let (shell, _, _server) = Shell::start(&QUICK_DELETION).await;
     shell.ok("$M create $S").await;
