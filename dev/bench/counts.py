@@ -1,6 +1,7 @@
-"""Instructions and allocations per operation, counted by Callgrind. They include the node's background work."""
+"""Instructions and allocations per operation, counted by Callgrind."""
 
 import re
+import time
 from argparse import ArgumentParser, Namespace
 from pathlib import Path
 
@@ -16,12 +17,12 @@ from servers import Server, running
 ALLOCATIONS = re.compile(r"^cfn=_rjem_(?:malloc|mallocx|calloc|realloc|rallocx)\ncalls=(\d+)", re.MULTILINE)
 INSTRUCTIONS = re.compile(r"^totals: (\d+)", re.MULTILINE)
 WARM_UP_REQUESTS = 100
-# A name, the server, its streams, and the most allocations. Each limit is a tenth above the count on a busy machine.
+# A name, the server, its streams, and the most allocations. Each limit is a tenth above the measured count.
 # Instructions have none, because they depend on the compiler, the profile and the processor.
 OPERATIONS: list[tuple[str, posts.PostServer, int, int]] = [
-    ("POST", posts.Millrace(), 1, 75),
-    ("POST, Durable Streams", posts.MillraceDurable(), 1, 101),
-    ("POST that creates its stream", posts.Millrace(), wrk.UNLIMITED, 620),
+    ("POST", posts.Millrace(), 1, 70),
+    ("POST, Durable Streams", posts.MillraceDurable(), 1, 79),
+    ("POST that creates its stream", posts.Millrace(), wrk.UNLIMITED, 420),
 ]
 
 
@@ -36,7 +37,7 @@ class Counted(Server):
 
     def command(self, directory: Path, port: int) -> list[str]:
         options = ["--tool=callgrind", "--compress-strings=no", "--callgrind-out-file=counts", "--instr-atstart=no"]
-        return [self.program(), *options, *self.server.command(directory, port)]
+        return [self.program(), *options, *self.server.command(directory, port), "--flush-interval=1h"]
 
     def is_ready(self, port: int) -> bool:
         return self.server.is_ready(port)
@@ -55,10 +56,16 @@ def measure(server: posts.PostServer, streams: int, options: Namespace) -> tuple
         server.create(node.port, Load("", warm_up=0, duration=0, streams=1, in_flight=1))
         send(0, WARM_UP_REQUESTS)
         tell("instrumentation", "on")
+        start = time.monotonic()
         send(WARM_UP_REQUESTS, options.requests)
         tell("dump")
-        profile = (node.directory / "counts.1").read_text()
-    instructions, allocations = (sum(map(int, each.findall(profile))) for each in (INSTRUCTIONS, ALLOCATIONS))
+        # Background work grows with time, so it is counted for as long again, and subtracted.
+        time.sleep(time.monotonic() - start)
+        tell("dump")
+        loaded, idle = ((node.directory / f"counts.{dump}").read_text() for dump in (1, 2))
+    instructions, allocations = (
+        sum(map(int, each.findall(loaded))) - sum(map(int, each.findall(idle))) for each in (INSTRUCTIONS, ALLOCATIONS)
+    )
     if not allocations:
         raise RuntimeError(f"{server.name}: found no allocations; the program needs jemalloc and its symbols")
     return instructions / options.requests, allocations / options.requests
