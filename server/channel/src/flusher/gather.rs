@@ -15,6 +15,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use millrace_api::id::{ChannelId, StreamId};
 use millrace_api::position::SeqNum;
+use millrace_server_segments::compactor::choose::JOINED_RUNS_MAX;
 use millrace_wal::{ChunkId, Frame, FrameKind};
 
 use crate::flush::{FlushPlan, StreamSnapshot};
@@ -27,8 +28,10 @@ const READ_PAUSE: Duration = Duration::from_secs(1);
 /// How often a chunk is read before the flush that needs it lets others go first.
 const READS_IN_TURN: u32 = 3;
 /// Streams that one commit names. More take several commits, each with objects of its own, because every other metadata
-/// command waits while one is applied. It must exceed half of the compactor's `JOINED_RUNS_MAX`, or that joins the objects.
+/// command waits while one is applied.
 const SHARE_STREAMS_MAX: usize = 4096;
+// Otherwise the compactor would join the objects of each large flush again.
+const _: () = assert!(SHARE_STREAMS_MAX as u64 > JOINED_RUNS_MAX / 2);
 /// A commit also ends once its tables of producers have this many bytes.
 const SHARE_PRODUCER_BYTES: usize = 1 << 20;
 

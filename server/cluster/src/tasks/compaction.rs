@@ -327,3 +327,63 @@ fn record(span: tracing::Span, written: Written) {
 fn pause_after(bytes: u64) -> Duration {
     Duration::from_secs(1).mul_f64(bytes as f64 / BYTES_PER_SECOND as f64)
 }
+
+#[cfg(test)]
+mod tests {
+    use millrace_api::config::StreamConfig;
+    use millrace_server_base::env::Env;
+    use millrace_server_segments::SegmentTarget;
+    use millrace_wal::{Frame, ReadRange, ZoneStore};
+
+    use super::*;
+    use crate::tasks::fixture::{CHANNEL, Fixture};
+
+    /// The flushes of earlier releases wrote such objects.
+    #[tokio::test]
+    async fn an_object_with_more_runs_than_a_commit_takes_is_rewritten_in_several() {
+        let (fixture, most) = (Fixture::new().await, choose::JOINED_RUNS_MAX);
+        let ids = 1 << 20..(1 << 20) + u128::from(most) + 100;
+        let streams = fixture.create_streams(ids, StreamConfig::default()).await;
+        let old = fixture.flush_one_record_each(&streams).await;
+        fixture
+            .store
+            .upload(&old.id.to_string(), &old.payload)
+            .await
+            .unwrap();
+        let compactor = Compactor {
+            env: Env::system(),
+            meta: fixture.cell.meta.clone(),
+            to: SegmentTarget {
+                store: fixture.store.clone(),
+                object_bytes: 64 << 20,
+                space: Default::default(),
+            },
+            cache: fixture.chains().cache,
+            small_bytes: 1 << 20,
+        };
+        let mut candidates = Candidates::new(compactor.meta.clone(), compactor.small_bytes);
+        for (seq, replaced, next) in [(1, most, Some(vec![old.id])), (2, 100, None)] {
+            let name = MergeName {
+                channel: CHANNEL,
+                epoch: old.id.epoch,
+                seq: FlushSeq(seq),
+                attempt: 0,
+            };
+            let written = compactor.merge(name, &[old.id]).await.unwrap();
+            assert_eq!(u64::from(written.replaced), replaced);
+            candidates.refresh(&[CHANNEL], false).unwrap();
+            assert_eq!(
+                choose::objects(&candidates.of(&[CHANNEL]), compactor.small_bytes),
+                next
+            );
+        }
+        fixture.store.delete(&old.id.to_string()).await.unwrap();
+        for stream in streams {
+            let chain = compactor.meta.state().chain(stream, 0, 1).unwrap();
+            let row = &chain[0].segment().unwrap().row;
+            let range = ReadRange::Range(row.place.offset..row.place.index_offset());
+            let bytes = fixture.store.get(&row.object.to_string(), range).await.unwrap();
+            assert_eq!(Frame::decode(&bytes.unwrap()).unwrap().header.stream, stream);
+        }
+    }
+}

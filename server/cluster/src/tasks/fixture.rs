@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures::future::join_all;
 use millrace_api::config::{BasinConfig, StorageClass, StreamConfig};
 use millrace_api::durable::{ContentType, Expiry, Tags};
@@ -20,9 +20,10 @@ use millrace_raft::query::{
 use millrace_raft::version::VERSION_MAX;
 use millrace_server_channel::claims::Claims;
 use millrace_wal::marker::MARKER_KEY;
+use millrace_wal::segment::SegmentObject;
 use millrace_wal::{
-    Chunk, ChunkId, ChunkKind, Marker, MemoryStore, Payload, SegmentObjectBuilder, Wal, WalOptions, Zone,
-    ZoneStore, create_marker,
+    Chunk, ChunkId, ChunkKind, FrameWriter, Marker, MemoryStore, Payload, SegmentObjectBuilder, Wal,
+    WalOptions, Zone, ZoneStore, create_marker,
 };
 
 use super::cell::Cell;
@@ -228,22 +229,26 @@ impl Fixture {
     }
 
     /// Activates these empty streams and commits one flush with a record of 100 metered bytes for each, appended in
-    /// the first millisecond. Only the metadata get it.
-    pub async fn flush_one_record_each(&self, streams: &[StreamId]) {
+    /// the first millisecond. Its one object is not uploaded.
+    pub async fn flush_one_record_each(&self, streams: &[StreamId]) -> SegmentObject {
         let (meta, channel) = (&self.cell.meta, self.channel());
         let id = self.name(SegmentOrigin::Flush, channel.flush_seq.0 + 1);
-        let mut builder = SegmentObjectBuilder::new(id);
-        builder.push(&batch(0, 1));
+        let (mut builder, mut frame) = (SegmentObjectBuilder::new(id), batch(0, 1));
+        for stream in streams {
+            frame.header.stream = *stream;
+            let mut buffer = BytesMut::new();
+            let mut writer = FrameWriter::begin(&mut buffer, 100);
+            writer.body().extend_from_slice(&frame.body());
+            builder.push(&writer.finish(frame.header.clone()));
+        }
         let object = builder.finish();
-        let len = object.payload.len();
         let streamlets = self.activate(streams).await;
         let mut flushed = Vec::new();
-        for ((stream, streamlet), number) in streams.iter().zip(streamlets).zip(0u64..) {
-            let mut place = object.runs[0].place;
-            place.offset += number * len;
+        for (run, streamlet) in object.runs.iter().zip(streamlets) {
+            let (stream, place) = (run.stream, run.place);
             flushed.push(FlushedStream {
                 producers: None,
-                stream: *stream,
+                stream,
                 streamlet,
                 records: FlushedRecords::Run(FlushedRun { part: 0, place }),
                 fencing: Fencing::default(),
@@ -259,12 +264,13 @@ impl Fixture {
             through: channel.checkpoint,
             objects: vec![FlushedObject {
                 part: 0,
-                len: len * streams.len() as u64,
+                len: object.payload.len(),
             }],
             streams: flushed,
             now_ms: 1,
         };
         meta.propose(commit).await.unwrap();
+        object
     }
 
     /// Zones from 0 on, the store among them, of which so many have each chunk.

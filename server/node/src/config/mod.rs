@@ -1395,6 +1395,19 @@ mod tests {
     }
 
     #[test]
+    fn a_local_store_keeps_flushed_records_in_memory_only_if_a_size_is_set() {
+        for (text, kept) in [
+            ("store = 's3://bucket'", (true, true)),
+            ("store = 'file:///data'", (false, false)),
+            ("store = 'file:///data'\nrecent-bytes = '64MiB'", (true, false)),
+            ("store = 'file:///data'\ncache-bytes = '32MiB'", (false, true)),
+        ] {
+            let config = NodeConfig::resolve(toml::from_str(text).unwrap()).unwrap();
+            assert_eq!((config.keeps_flushed, config.caches_written), kept, "{text}");
+        }
+    }
+
+    #[test]
     fn a_strict_linger_leaves_time_for_the_write() {
         for (text, is_valid) in [
             ("linger = '5s'", true),

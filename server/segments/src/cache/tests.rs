@@ -259,6 +259,17 @@ async fn a_fresh_object_is_read_without_a_request_and_holds_no_other_memory() {
 }
 
 #[tokio::test]
+async fn a_cache_of_a_local_store_takes_no_fresh_object() {
+    let options = PageCacheOptions {
+        caches_written: false,
+        ..PageCacheOptions::default()
+    };
+    let cache = PageCache::new(TestStore::new(), &options);
+    cache.insert_fresh(object_id(1), &content().into()).await;
+    assert_eq!(read(&cache, 0..1).await, Err(PageError::Gone(object_id(1))));
+}
+
+#[tokio::test]
 async fn a_fresh_object_does_not_take_the_whole_cache() {
     let store = TestStore::new();
     let options = PageCacheOptions {

@@ -25,7 +25,7 @@ const MERGED_BYTES_MAX: u64 = 64 << 20;
 pub(super) const MERGED_RUNS_MAX: u64 = FLUSH_STREAMS_MAX as u64;
 /// Runs in one commit of any compaction. Each may be another stream's, and all other metadata commands wait while they
 /// are applied. Small objects with more than half as many are [interleaved](super::interleaved) instead.
-pub(super) const JOINED_RUNS_MAX: u64 = 4096;
+pub const JOINED_RUNS_MAX: u64 = 4096;
 /// An object is mostly dead if less than one part in this many is live.
 const LIVE_PART_MIN: u64 = 4;
 /// One part in this many of a small object's bound: smaller objects are not worth copying, because there is little to

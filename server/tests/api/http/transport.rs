@@ -451,6 +451,9 @@ async fn appends_get_the_same_response_with_and_without_an_origin() {
         let plain = Reply::of(request()).await.expect(status);
         let routed = Reply::of(request().header("origin", "https://app.example")).await;
         assert_eq!(routed.header("access-control-allow-origin"), Some("*"), "{path}");
+        if status == 412 {
+            assert_eq!(plain.header("access-control-allow-origin"), None, "{path}");
+        }
         assert_eq!(
             (plain.status, &plain.body),
             (routed.status, &routed.body),

@@ -97,6 +97,31 @@ fn a_flush_takes_what_is_durable_and_nothing_that_is_on_its_way() {
 }
 
 #[test]
+fn on_a_local_store_old_frames_leave_memory_once_they_are_flushed() {
+    let mut channel = Channel::with_limits(ChannelLimits {
+        recent_bytes: 16 << 20,
+        keeps_flushed: false,
+        flush: none_waits(),
+        ..forgetful(0).state.limits
+    });
+    for _ in 0..8 {
+        channel.acknowledged(one(&"x".repeat(1_000_000)));
+    }
+    let first_in_memory = |channel: &mut Channel| {
+        channel.state.evict();
+        (0..8).find(|at| {
+            let reply = channel.read(Seek::SeqNum(*at), false).try_recv();
+            matches!(reply, Ok(Ok(ReadReply::Frames { .. })))
+        })
+    };
+    assert_eq!(first_in_memory(&mut channel), Some(0));
+    let plan = channel.begin_flush();
+    assert_eq!(first_in_memory(&mut channel), Some(0));
+    channel.state.flushed(plan.seq, 77);
+    assert_eq!(first_in_memory(&mut channel), Some(4));
+}
+
+#[test]
 fn a_backup_gets_the_durable_tail_and_a_flush_unless_one_has_taken_that() {
     let mut channel = forgetful(u64::MAX);
     let now = channel.now;
