@@ -51,6 +51,9 @@ jobs:
           persist-credentials: false
       - run: git config --global --add safe.directory "$PWD"
       - run: make build
+        env:
+          # A faster program, but too slow to link for the default. See docs/internals/benchmarks.md.
+          CARGO_PROFILE_RELEASE_LTO: fat
       - uses: actions/upload-artifact@v4
         with:
           name: program-${{ runner.arch }}
