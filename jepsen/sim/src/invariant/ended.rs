@@ -16,10 +16,14 @@ use crate::lifetimes::SHORT_SECS;
 
 /// A stream may go dormant, expire, and then be empty for its time, each after up to five seconds and a round of a task.
 const WITHIN: Duration = Duration::from_secs(25);
+/// A takeover restarts its channel's flush interval, and so the wait, but at most up to this multiple of it.
+const WAITS_MAX: u32 = 3;
 
 pub struct Ending {
     within: Duration,
     since: Option<Duration>,
+    /// The sum of all channels' epochs, and when it last changed.
+    epochs: (u64, Duration),
 }
 
 impl Ending {
@@ -28,6 +32,7 @@ impl Ending {
         Self {
             within: WITHIN + flush_interval,
             since: None,
+            epochs: (0, Duration::ZERO),
         }
     }
 
@@ -42,10 +47,17 @@ impl Ending {
         };
         let Some(pending) = pending else { return Ok(true) };
         let since = *self.since.get_or_insert(now);
+        if let Some(view) = view {
+            let epochs = view.channels()?.iter().map(|channel| channel.epoch.0).sum();
+            if epochs != self.epochs.0 {
+                self.epochs = (epochs, now);
+            }
+        }
+        let deadline = (since.max(self.epochs.1) + self.within).min(since + self.within * WAITS_MAX);
         anyhow::ensure!(
-            now < since + self.within,
+            now < deadline,
             "S2: {:?} after the cell has come to rest, {pending}",
-            self.within
+            deadline - since
         );
         Ok(false)
     }
@@ -137,5 +149,17 @@ mod tests {
         assert!(left(&replica).ends_with("stores 7 bytes, and its usage says 0"));
         replica.forge(|stream| stream.config.retention = RetentionPolicy::Age(1));
         assert!(left(&replica).ends_with("outlived its retention"));
+    }
+
+    #[test]
+    fn takeovers_restart_the_wait_but_not_forever() {
+        let mut replica = Replica::new();
+        replica.forge(|stream| stream.config.delete_on_empty_min_age_secs = 1);
+        let mut ending = Ending::new(Duration::ZERO);
+        for waits in 0..=WAITS_MAX {
+            replica.assign(u64::from(1 + waits % 2));
+            let checked = ending.check(WITHIN * waits, Some(&replica.view()));
+            assert_eq!(checked.is_err(), waits == WAITS_MAX, "{waits}: {checked:?}");
+        }
     }
 }
