@@ -13,6 +13,8 @@
 //!   stream never fall, so that one from a year ahead would stay for good.
 //! - The median arrives late by the transit time of heartbeats, and a client's timestamp is capped at the time for new
 //!   records. So that valid ones are not lowered, a node uses its own clock while that is only slightly ahead.
+//! - A TTL that is counted from a late median would end early. So it is counted from the node's own clock, too, unless
+//!   that is too far ahead to be explained by slow heartbeats.
 //! - A node that has not heard a median yet deletes nothing by age.
 //! - The leader's clock alone would be wrong for the whole cell when it is wrong. Refusing commands whose time is far
 //!   from the leader's would refuse every flush then. A bound on each step would hold up what is due after a week
@@ -37,6 +39,8 @@ const APART_MAX_MS: u64 = 60_000;
 /// How far a node's clock may be ahead of the median and still stamp records. It covers a slow heartbeat in both
 /// directions, and bounds how far a wrong clock can move the timestamps of a stream into the future.
 const OWN_LEAD_MAX_MS: u64 = 2_000;
+/// The same for the start of a TTL. It bounds how long a wrong clock can postpone an expiry.
+const TTL_LEAD_MAX_MS: u64 = 10_000;
 
 /// The median of several clocks, in milliseconds since the Unix epoch. Both values are equal if the number of clocks is
 /// odd.
@@ -165,6 +169,15 @@ impl CellClock {
     pub fn later_ms(&self) -> u64 {
         self.middle()
             .map_or_else(|| self.own_for_now_ms(), |middle| middle.later_ms)
+    }
+
+    /// The time from which a TTL is counted: [`CellClock::later_ms`], or later if that may have arrived late.
+    pub fn ttl_start_ms(&self) -> u64 {
+        let (later_ms, own_ms) = (self.later_ms(), self.ambient.now_ms());
+        match own_ms.checked_sub(later_ms) {
+            Some(..=TTL_LEAD_MAX_MS) => own_ms,
+            _ => later_ms,
+        }
     }
 
     /// The time for the timestamps of new records.
@@ -452,6 +465,20 @@ mod tests {
             assert_eq!(clock.records_ms(), records_ms);
             assert_eq!(clock.time_for_age(1), Some(median_ms), "deletions use the median");
             assert_eq!(clock.later_ms(), median_ms);
+        }
+    }
+
+    #[test]
+    fn a_late_median_does_not_shorten_a_ttl_and_a_wrong_clock_does_not_change_it() {
+        let clock = CellClock::among_others(Machine::new());
+        let own_ms = 100 * DAY_MS;
+        for (median_ms, start_ms) in [
+            (own_ms - 10_000, own_ms),
+            (own_ms - 10_001, own_ms - 10_001),
+            (own_ms + 4, own_ms + 4),
+        ] {
+            clock.hear(MedianClock::of(vec![median_ms]).unwrap());
+            assert_eq!(clock.ttl_start_ms(), start_ms);
         }
     }
 

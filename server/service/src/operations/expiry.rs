@@ -72,7 +72,7 @@ impl Frontend {
         {
             return Some(Step::Expire(ExpireStream { stream, now_ms }));
         }
-        let now_ms = self.clock.later_ms();
+        let now_ms = self.clock.ttl_start_ms();
         let is_due = used != Use::Inspection && now_ms > renewal_due_ms(deadline_ms, ttl_ms?, used);
         is_due.then_some(Step::Renew(RenewStream { stream, now_ms }))
     }
@@ -148,7 +148,7 @@ impl Frontend {
 
 /// The last time at which a use needs no renewal.
 fn renewal_due_ms(deadline_ms: u64, ttl_ms: u64, used: Use) -> u64 {
-    // This node's idea of the cell's time lags by the transit of a heartbeat.
+    // This node's time may lag a little behind that of the node that expires the stream.
     let lead_ms = ttl_slack_ms(ttl_ms) / if used == Use::SessionTimer { 2 } else { 3 };
     deadline_ms.saturating_sub(ttl_ms).saturating_sub(lead_ms)
 }
@@ -186,20 +186,21 @@ impl UsedStream {
     }
 
     async fn watch(self: Arc<Self>) {
+        let clock = &self.frontend.clock;
         loop {
             // Boxed, so that the tasks of many waiting readers are small.
-            let due_ms = match Box::pin(self.check(Use::SessionTimer)).await {
+            let pause_ms = match Box::pin(self.check(Use::SessionTimer)).await {
                 Ok(record) => match (record.deadline_ms, record.ttl_ms()) {
                     (Some(deadline_ms), Some(ttl_ms)) => {
-                        renewal_due_ms(deadline_ms, ttl_ms, Use::SessionTimer) + 1
+                        let due_ms = renewal_due_ms(deadline_ms, ttl_ms, Use::SessionTimer) + 1;
+                        due_ms.saturating_sub(clock.ttl_start_ms())
                     }
-                    (Some(deadline_ms), None) => deadline_ms,
+                    (Some(deadline_ms), None) => deadline_ms.saturating_sub(clock.later_ms()),
                     (None, _) => return,
                 },
                 Err(error) if error.code().is_some_and(ErrorCode::retryable) => 0,
                 Err(_) => return,
             };
-            let pause_ms = due_ms.saturating_sub(self.frontend.clock.later_ms());
             sleep(Duration::from_millis(pause_ms.clamp(PAUSE_MIN_MS, PAUSE_MAX_MS))).await;
         }
     }

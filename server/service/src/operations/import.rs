@@ -338,7 +338,12 @@ impl Frontend {
                 let _ = timeout_at(deadline, self.refresh(stream)).await;
             } else if stalled.is_none() {
                 match self
-                    .import_step(ctx, command_at(self.clock.later_ms()), operation, subject.clone())
+                    .import_step(
+                        ctx,
+                        command_at(self.clock.ttl_start_ms()),
+                        operation,
+                        subject.clone(),
+                    )
                     .await
                 {
                     Ok(reply) if is_done(&reply.stream) => return Ok(stream_import(&reply.stream)),

@@ -248,7 +248,10 @@ impl Creation<'_> {
             delete_on_empty_min_age_secs: Some(0),
             ..StreamConfig::default()
         };
-        let now_ms = frontend.clock.later_ms();
+        let now_ms = match self.put.expiry {
+            Some(Expiry::TtlSecs(_)) => frontend.clock.ttl_start_ms(),
+            _ => frontend.clock.later_ms(),
+        };
         let id = StreamId::new(now_ms, frontend.env.random_u128());
         Ok(CreateDurableStream {
             channel: frontend.first_channel(config.resolve(&defaults).storage_class, id),
