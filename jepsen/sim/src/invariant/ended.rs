@@ -157,7 +157,7 @@ mod tests {
         replica.forge(|stream| stream.config.delete_on_empty_min_age_secs = 1);
         let mut ending = Ending::new(Duration::ZERO);
         for waits in 0..=WAITS_MAX {
-            replica.assign(u64::from(1 + waits % 2));
+            replica.assign(1);
             let checked = ending.check(WITHIN * waits, Some(&replica.view()));
             assert_eq!(checked.is_err(), waits == WAITS_MAX, "{waits}: {checked:?}");
         }
