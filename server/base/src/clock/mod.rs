@@ -173,11 +173,7 @@ impl CellClock {
 
     /// The time from which a TTL is counted: [`CellClock::later_ms`], or later if that may have arrived late.
     pub fn ttl_start_ms(&self) -> u64 {
-        let (later_ms, own_ms) = (self.later_ms(), self.ambient.now_ms());
-        match own_ms.checked_sub(later_ms) {
-            Some(..=TTL_LEAD_MAX_MS) => own_ms,
-            _ => later_ms,
-        }
+        self.own_if_ahead(self.later_ms(), TTL_LEAD_MAX_MS)
     }
 
     /// The time for the timestamps of new records.
@@ -189,10 +185,15 @@ impl CellClock {
         let Some(Heard { records_ms, .. }) = self.heard() else {
             return self.own_for_now_ms();
         };
+        self.own_if_ahead(records_ms, OWN_LEAD_MAX_MS)
+    }
+
+    /// This node's clock if it is at most `lead_max_ms` ahead of `cell_ms`, and otherwise `cell_ms`.
+    fn own_if_ahead(&self, cell_ms: u64, lead_max_ms: u64) -> u64 {
         let own_ms = self.ambient.now_ms();
-        match own_ms.checked_sub(records_ms) {
-            Some(..=OWN_LEAD_MAX_MS) => own_ms,
-            _ => records_ms,
+        match own_ms.checked_sub(cell_ms) {
+            Some(lead_ms) if lead_ms <= lead_max_ms => own_ms,
+            _ => cell_ms,
         }
     }
 
