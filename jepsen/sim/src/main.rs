@@ -173,7 +173,7 @@ struct LogArgs {
     #[arg(long, default_value_t = 20)]
     seconds: u64,
 
-    /// Real seconds after which a run that is not over has failed [default: 120, and 10 for each simulated one]
+    /// Seconds of CPU time after which a run that is not over has failed [default: 120, and 10 for each simulated one]
     #[arg(long, value_name = "SECONDS")]
     limit: Option<u64>,
 
@@ -289,7 +289,7 @@ struct RunArgs {
     #[arg(long = "bug", id = "planted", value_name = "BUG", value_parser = parse_bug)]
     bug: Option<Bug>,
 
-    /// Real seconds after which a run that is not over has failed [default: 120, and 10 for each simulated one]
+    /// Seconds of CPU time after which a run that is not over has failed [default: 120, and 10 for each simulated one]
     #[arg(long, value_name = "SECONDS")]
     limit: Option<u64>,
 

@@ -28,6 +28,17 @@ fn hash(output: &Output) -> u64 {
 }
 
 #[test]
+fn a_run_that_reaches_its_limit_fails() {
+    let output = simulator(&["run", "--seed", "1", "--seconds", "3600", "--limit", "1"]);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(
+        printed(&output).contains("is not over after"),
+        "{}",
+        printed(&output)
+    );
+}
+
+#[test]
 #[ignore = "slow"]
 fn one_seed_is_one_run() {
     let twice = simulator(&["meta", "--seed", "7", "--seconds", "6"]);
