@@ -4,6 +4,11 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use millrace_api::config::StreamConfig;
+use millrace_api::durable::Expiry;
+use millrace_server_service::access::Entrance;
+use millrace_server_service::auth::Auth;
+use millrace_server_service::operations::durable::{Fork, Put, Start};
+use serde_json::{from_value, json};
 use tokio::time::sleep;
 
 use crate::cell::{Cell, batch_with, env, stream};
@@ -123,5 +128,62 @@ async fn a_timestamp_that_the_client_took_before_sending_is_kept() {
             break;
         }
     }
+    cell.stop_all().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_cluster_time_shortens_no_ttl() {
+    const TTL_SECS: u64 = 20;
+    let cell = Cell::start().await;
+    cell.finalize().await;
+    // Late by more than the slack that a deadline has anyway.
+    for node in [1, 2] {
+        cell.world(node).set_clock(-5000);
+    }
+    sleep(ROUNDS).await;
+    let (head, ()) = http::Request::new(()).into_parts();
+    let entrance = Entrance::new(cell.node(0).clone(), Auth::Open);
+    let (client, basin) = (entrance.authenticate(&head, None).await.unwrap(), &cell.basin);
+    let assert_whole_ttl = |name: &str, since_ms: u64| {
+        let left_ms = cell.record(0, &stream(name)).deadline_ms.unwrap() - since_ms;
+        assert!(left_ms >= TTL_SECS * 1000, "{name} has {left_ms} ms left");
+    };
+
+    let fork = Fork {
+        source: stream("created"),
+        offset: None,
+        sub_offset: 0,
+        bytes_max: 100,
+    };
+    for (name, fork) in [("created", None), ("forked", Some(fork))] {
+        let put = Put {
+            body: "".into(),
+            content_type: None,
+            expiry: Some(Expiry::TtlSecs(TTL_SECS)),
+            closes: false,
+            fork,
+        };
+        let since_ms = env().now_ms();
+        client.durable_create(basin, &stream(name), put).await.unwrap();
+        assert_whole_ttl(name, since_ms);
+        // The fork then has a record to copy, and its TTL begins after that.
+        cell.append(0, &stream(name), "record").await.expect("an ack");
+    }
+
+    sleep(Duration::from_secs(3)).await;
+    let (name, since_ms) = (stream("created"), env().now_ms());
+    let read = client.durable_read(basin, &name, Start::Now, false);
+    drop(read.await.unwrap());
+    assert_whole_ttl("created", since_ms);
+
+    let start = json!({"seq_num": 0, "timestamp": 0});
+    let begin = from_value(json!({"origin": "source", "start": start})).unwrap();
+    let begun = client.begin_import(basin, stream("imported"), begin).await;
+    let id = begun.unwrap().item.import.unwrap().id;
+    let export = client.export(basin, &name, false).await.unwrap();
+    let end = from_value(json!({"tail": start, "fencing_token": "", "durable": export})).unwrap();
+    let (importer, since_ms) = (client.importing(Some(id)), env().now_ms());
+    importer.end_import(basin, stream("imported"), end).await.unwrap();
+    assert_whole_ttl("imported", since_ms);
     cell.stop_all().await;
 }
