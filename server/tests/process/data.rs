@@ -90,7 +90,7 @@ impl Shell {
     async fn run_with_race(
         &self,
         args: &str,
-        mut when: impl FnMut(&Request<Incoming>) -> bool,
+        mut when: impl FnMut(&mut Request<Incoming>) -> bool,
         script: &str,
         status: Option<StatusCode>,
     ) -> Ran {
@@ -106,8 +106,8 @@ impl Shell {
         });
         let forward = async {
             let client = http_client::builder().http2_prior_knowledge().build().unwrap();
-            while let Some((request, reply)) = received.recv().await {
-                if when(&request) && !std::mem::replace(&mut has_raced, true) {
+            while let Some((mut request, reply)) = received.recv().await {
+                if when(&mut request) && !std::mem::replace(&mut has_raced, true) {
                     self.ok(script).await;
                     if let Some(status) = status {
                         _ = reply.send(Response::builder().status(status).body(Body::empty()).unwrap());
@@ -140,7 +140,7 @@ impl Shell {
 const RECREATE: &str = "$M delete $S; until $M create $S; do sleep 0.1; done; seq 3 | $M append $S";
 const QUICK_DELETION: [&str; 2] = ["--deletion-grace=1ms", "--housekeeping-interval=100ms"];
 
-fn is_session(request: &Request<Incoming>) -> bool {
+fn is_session(request: &mut Request<Incoming>) -> bool {
     request
         .headers()
         .get("content-type")
@@ -357,10 +357,33 @@ async fn a_follower_does_not_start_in_a_recreated_stream() {
 }
 
 #[tokio::test]
+async fn a_follower_does_not_reconnect_to_a_recreated_stream() {
+    let (shell, _, _server) = Shell::start(&QUICK_DELETION).await;
+    shell.ok("echo old | $M append $S").await;
+    let mut sessions = 0;
+    let is_second_session = |request: &mut Request<Incoming>| {
+        if !is_session(request) {
+            return false;
+        }
+        sessions += 1;
+        if sessions == 1 {
+            // The server ends this session after a record.
+            *request.uri_mut() = format!("{}&count=1", request.uri()).parse().unwrap();
+        }
+        sessions == 2
+    };
+    let race = format!("{RECREATE}; $M close $S");
+    let ran = shell
+        .run_with_race("read $S --follow", is_second_session, &race, None)
+        .await;
+    assert_eq!((ran.code, ran.stdout.as_str()), (Some(3), "old\n"));
+}
+
+#[tokio::test]
 async fn a_delete_in_doubt_is_not_sent_again() {
     let (shell, _, _server) = Shell::start(&QUICK_DELETION).await;
     shell.ok("$M create $S").await;
-    let is_delete = |request: &Request<Incoming>| request.method() == Method::DELETE;
+    let is_delete = |request: &mut Request<Incoming>| request.method() == Method::DELETE;
     let ran = shell
         .run_with_race("delete $S", is_delete, RECREATE, Some(StatusCode::BAD_GATEWAY))
         .await;
@@ -376,7 +399,7 @@ async fn a_trim_during_a_read_of_the_last_records_drops_only_what_it_trims() {
         .ok("seq 0 9 | $M append $S; $M trim $S --before 0; $M trim $S --before 0")
         .await;
     let mut sessions = 0;
-    let is_third = |request: &Request<Incoming>| {
+    let is_third = |request: &mut Request<Incoming>| {
         sessions += u32::from(is_session(request));
         sessions == 3
     };
