@@ -53,3 +53,45 @@ impl Read for Memo<'_> {
         self.base.scan(family, from, end, limit)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    /// Counts its reads. Every row but `absent` exists, and holds its family and key.
+    #[derive(Default)]
+    struct Counting(Cell<usize>);
+
+    impl Read for Counting {
+        fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+            self.0.set(self.0.get() + 1);
+            Ok((key != b"absent").then(|| [family.name().as_bytes(), key].concat()))
+        }
+
+        fn scan(&self, _: Family, _: &[u8], _: Option<&[u8]>, _: usize) -> Result<Vec<Pair>, StoreError> {
+            unreachable!("the test does not scan")
+        }
+    }
+
+    #[test]
+    fn shared_rows_are_read_once_and_rows_of_streams_are_not_kept() {
+        let base = Counting::default();
+        let memo = Memo::new(&base);
+        for (family, key, reads) in [
+            (Family::Basins, "a", 1),
+            (Family::Basins, "absent", 1),
+            (Family::Channels, "a", 1),
+            (Family::System, "a", 1),
+            (Family::System, "a/b", 2),
+            (Family::Streams, "a", 2),
+        ] {
+            let row = Counting::default().get(family, key.as_bytes()).unwrap();
+            for _ in 0..2 {
+                assert_eq!(memo.get(family, key.as_bytes()).unwrap(), row);
+            }
+            assert_eq!(base.0.take(), reads, "{family:?} {key}");
+        }
+    }
+}

@@ -433,15 +433,15 @@ async fn appends_get_the_same_response_with_and_without_an_origin() {
     let api = Api::new().await;
     api.post("/streams", json!({"stream": "a/ü"})).await.expect(201);
     let durable = format!("/b/{}/v1/stream/", api.basin);
-    for (path, status) in [
-        ("/v1/streams/a%2F%C3%BC/records", 412),
-        ("/v1/streams/a%2F%C3%BC/records?x=1", 412),
-        ("/v1/streams/a/%C3%BC/records", 404),
-        ("/v1/streams/missing/records", 404),
-        ("/v1/streams/%FF/records", 400),
-        (&format!("{durable}missing"), 404),
-        (&format!("{durable}%FF"), 400),
-        (&durable, 404),
+    for (path, status, takes_shortcut) in [
+        ("/v1/streams/a%2F%C3%BC/records", 412, true),
+        ("/v1/streams/a%2F%C3%BC/records?x=1", 412, true),
+        ("/v1/streams/a/%C3%BC/records", 404, false),
+        ("/v1/streams/missing/records", 404, true),
+        ("/v1/streams/%FF/records", 400, false),
+        (&format!("{durable}missing"), 404, true),
+        (&format!("{durable}%FF"), 400, true),
+        (&durable, 404, false),
     ] {
         let request = || {
             let request = api.client.post(format!("http://{}{path}", shared_addr()));
@@ -451,9 +451,8 @@ async fn appends_get_the_same_response_with_and_without_an_origin() {
         let plain = Reply::of(request()).await.expect(status);
         let routed = Reply::of(request().header("origin", "https://app.example")).await;
         assert_eq!(routed.header("access-control-allow-origin"), Some("*"), "{path}");
-        if status == 412 {
-            assert_eq!(plain.header("access-control-allow-origin"), None, "{path}");
-        }
+        let has_cors = plain.header("access-control-allow-origin").is_some();
+        assert_eq!(has_cors, !takes_shortcut, "{path}");
         assert_eq!(
             (plain.status, &plain.body),
             (routed.status, &routed.body),

@@ -143,6 +143,41 @@ async fn records_outlive_their_chunks() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn flushed_records_of_a_local_store_are_read_from_memory_only_if_a_size_is_set() {
+    let size = Some(bytesize::ByteSize::mib(64));
+    for (recent_bytes, cache_bytes, source) in [
+        (None, None, "store"),
+        (None, size, "page cache"),
+        (size, None, "channel"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let node = Running::start(dir.path(), |settings| {
+            settings.flush_interval = Some(Duration::from_millis(100));
+            settings.channels = Some(1);
+            (settings.recent_bytes, settings.cache_bytes) = (recent_bytes, cache_bytes);
+        })
+        .await;
+        let name = stream("s");
+        node.create(&name).await.unwrap();
+        for _ in 0..6 {
+            node.append(&name, &[&vec![7; 1_000_000]]).await.unwrap();
+        }
+        eventually("all is flushed", async || node.flushed_records(&name) == 6).await;
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(node.read_all(&name).await.len(), 6);
+        let downloads = node.metric("millrace_cache_downloads_total").await.unwrap();
+        let hits = node.metric("millrace_cache_hits_total").await.unwrap();
+        let found = match (downloads, hits) {
+            (0, 0) => "channel",
+            (0, _) => "page cache",
+            _ => "store",
+        };
+        assert_eq!(found, source);
+        node.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn segments_go_with_what_is_trimmed_or_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let (kept, deleted) = (stream("kept"), stream("deleted"));

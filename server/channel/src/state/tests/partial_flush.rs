@@ -266,6 +266,26 @@ fn light_streams_wait_in_memory_and_stay_counted() {
 }
 
 #[test]
+fn on_a_local_store_a_light_stream_is_read_from_memory_while_it_waits() {
+    let mut channel = Channel::with_limits(ChannelLimits {
+        recent_bytes: 16 << 20,
+        keeps_flushed: false,
+        flush: FlushLimits::new(4 << 20, Duration::from_secs(20)),
+        ..forgetful(u64::MAX).state.limits
+    });
+    channel.open_another(OTHER);
+    channel.stored(STREAM, 10);
+    for _ in 0..6 {
+        channel.stored(OTHER, 1_000_000);
+    }
+    let heavy = channel.begin_flush();
+    assert_eq!(taken(&heavy), [(OTHER, 0, 6)]);
+    channel.commit(&heavy);
+    channel.state.evict();
+    assert_eq!(frames(channel.read(Seek::SeqNum(0), false)).0, [0]);
+}
+
+#[test]
 fn a_light_stream_that_becomes_heavy_is_flushed_with_what_has_waited() {
     let mut channel = Channel::with_neighbor();
     channel.open_another(StreamId(9));
