@@ -92,7 +92,7 @@ impl Progress {
             {
                 if !self.is_excused(node, since) {
                     self.findings.add(format!(
-                        "no progress: an append through node {node} at {since:?} was not acknowledged in {BOUND:?}: {why}"
+                        "no progress: an append of writer {number} through node {node} at {since:?} was not acknowledged in {BOUND:?}: {why}"
                     ));
                 }
                 since = trace::now();

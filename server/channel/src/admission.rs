@@ -5,7 +5,8 @@
 //! - **No stream and no basin takes everything.** Each may hold up to three times as much as is free. So one that
 //!   writes all it can gets three quarters of the room, two get three sevenths each, and a newcomer always finds some.
 //! - **Who waits is served in turns**, a batch of each stream at a time, and not in the order of arrival: a quiet stream
-//!   does not wait behind the queue of a busy one. The batches of one stream keep their order.
+//!   does not wait behind the queue of a busy one. The batches of one stream keep their order. A stream that is passed
+//!   over keeps its place.
 //! - A stream that holds nothing may take what is free, so that somebody always goes on.
 //! - **No client takes everything**, however many streams and basins it writes to: it waits at seven eighths.
 //!   Meanwhile, other clients pass it in the queue of a stream.
@@ -90,6 +91,11 @@ struct Shares {
     owners: FxHashMap<NodeId, usize>,
     /// Streams that wait, each once. The first is the next to be served.
     turns: VecDeque<StreamId>,
+    /// Where in `turns` the search behind the first streams continues.
+    resume_at: usize,
+    /// Whether all that is free is kept for the stream whose turn it is: it holds nothing and lacks nothing but room.
+    /// Otherwise small batches would keep a large one waiting for ever.
+    is_reserved: bool,
     /// The number of the next one that waits.
     next: u64,
 }
@@ -234,7 +240,7 @@ impl Shares {
     /// Takes the room if the holder may have it now.
     fn take(&mut self, holder: Holder, bytes: usize) -> bool {
         let waits = self.next_of(holder.stream).is_some();
-        if waits || self.is_reserved() || !self.may_take(holder, bytes) {
+        if waits || self.is_reserved || !self.may_take(holder, bytes) {
             return false;
         }
         self.hold(holder, bytes);
@@ -255,17 +261,6 @@ impl Shares {
         let by_owner = holder.owner.and_then(|owner| self.owners.get(&owner));
         by_client.is_some_and(|held| *held > self.free.saturating_mul(CLIENT_SHARE))
             || by_owner.is_some_and(|held| *held > self.free.saturating_mul(SHARE))
-    }
-
-    /// Whether all that is free is kept for the stream whose turn it is: it holds nothing and lacks nothing but room.
-    /// Otherwise small batches would keep a large one waiting for ever.
-    fn is_reserved(&self) -> bool {
-        self.turns.front().is_some_and(|stream| {
-            self.streams.get(stream).is_some_and(|share| share.held == 0)
-                && self
-                    .next_of(*stream)
-                    .is_some_and(|(_, next)| next.bytes > self.free)
-        })
     }
 
     fn may_take(&self, holder: Holder, bytes: usize) -> bool {
@@ -337,42 +332,64 @@ impl Shares {
             return;
         };
         waiting.remove(at);
-        if waiting.is_empty() {
-            self.turns.retain(|waits| *waits != stream);
-        }
+        let was_last = waiting.is_empty();
         if share.get().is_unused() {
             share.remove();
         }
+        if was_last && let Some(turn) = self.turns.iter().position(|waits| *waits == stream) {
+            self.remove_turn(turn);
+        }
+    }
+
+    /// Keeps `resume_at` at its stream, which may have a reservation.
+    fn remove_turn(&mut self, turn: usize) {
+        self.turns.remove(turn);
+        self.resume_at -= usize::from(turn < self.resume_at);
     }
 
     /// Those whose turn has come and who fit, with the room taken for them.
     fn serve(&mut self) -> Vec<Waiting> {
         let mut served = Vec::new();
-        for _ in 0..TURNS_AT_ONCE_MAX {
-            if self.is_reserved() {
-                break;
+        self.is_reserved = false;
+        let reached = self.serve_from(0, &mut served);
+        // The first streams may all be at their shares for a long time, so each call also looks at some behind them.
+        if served.is_empty() && !self.is_reserved {
+            if !(reached..self.turns.len()).contains(&self.resume_at) {
+                self.resume_at = reached;
             }
-            let Some(stream) = self.turns.pop_front() else {
+            self.resume_at = self.serve_from(self.resume_at, &mut served);
+        }
+        served
+    }
+
+    /// Serves streams from this position in `turns` on, and returns where it stopped. Only those that it serves lose
+    /// their places.
+    fn serve_from(&mut self, mut turn: usize, served: &mut Vec<Waiting>) -> usize {
+        for _ in 0..TURNS_AT_ONCE_MAX {
+            let Some(&stream) = self.turns.get(turn) else {
                 break;
             };
-            let next = self
-                .next_of(stream)
-                .map(|(at, next)| (at, next.holder, next.bytes));
-            let fits = next.filter(|(_, holder, bytes)| self.may_take(*holder, *bytes));
-            if let Some((_, holder, bytes)) = fits {
-                self.hold(holder, bytes);
-            }
-            let Some(share) = self.streams.get_mut(&stream) else {
+            let Some((at, &Waiting { holder, bytes, .. })) = self.next_of(stream) else {
+                turn += 1;
                 continue;
             };
-            if let Some((at, ..)) = fits {
-                served.extend(share.waiting.remove(at));
+            if !self.may_take(holder, bytes) {
+                self.is_reserved = self.streams[&stream].held == 0;
+                if self.is_reserved {
+                    break;
+                }
+                turn += 1;
+                continue;
             }
-            if !share.waiting.is_empty() {
+            self.hold(holder, bytes);
+            self.remove_turn(turn);
+            let waiting = &mut self.streams.entry(stream).or_default().waiting;
+            served.extend(waiting.remove(at));
+            if !waiting.is_empty() {
                 self.turns.push_back(stream);
             }
         }
-        served
+        turn
     }
 }
 
@@ -595,6 +612,76 @@ mod tests {
         let (third, held) = next(held);
         let (fourth, _held) = next(held);
         assert_eq!([first, second, third, fourth], ['a', 'd', 'b', 'c']);
+    }
+
+    fn for_node(owner: u64, stream: u128) -> Holder {
+        Holder {
+            owner: Some(NodeId(owner)),
+            ..holder(stream)
+        }
+    }
+
+    /// Queues a batch, and returns where its permit arrives.
+    fn queue(all: &Admission, holder: Holder, bytes: usize) -> oneshot::Receiver<Permit> {
+        let (granted, mut permit) = oneshot::channel();
+        let room = all.room_of(holder);
+        room.change(|shares| shares.wait(holder, bytes, granted));
+        assert!(permit.try_recv().is_err(), "it has to wait");
+        permit
+    }
+
+    #[test]
+    fn streams_keep_their_turns_while_a_share_is_used_up() {
+        let of_client = |stream| Holder {
+            client: Some(Client::Token(1)),
+            ..holder(stream)
+        };
+        let kinds: [fn(u128) -> Holder; 2] = [of_client, |stream| for_node(2, stream)];
+        for (of, streams) in kinds.iter().flat_map(|of| [2, 7, 32, 100].map(|n| (of, n))) {
+            let (all, size) = (room(1024), batch(8 * KIB));
+            let mut held: Vec<_> = (1000..).map_while(|it| all.at_once(of(it), &size)).collect();
+            let mut queues: Vec<_> = (0..streams)
+                .map(|stream| [0, 1].map(|_| queue(&all, of(stream), 8 * KIB)))
+                .collect();
+            for round in 0..2 {
+                for (stream, queue) in queues.iter_mut().enumerate() {
+                    held.pop();
+                    held.push(queue[round].try_recv().unwrap_or_else(|_| {
+                        panic!("stream {stream} of {streams} has missed its turn in round {round}")
+                    }));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn streams_of_a_silent_node_do_not_keep_a_large_batch_for_another_node_waiting() {
+        for blocked in [1, 32, 200] {
+            let (all, small) = (room(1024), batch(8 * KIB));
+            let _unanswered: Vec<_> = (1000..)
+                .map_while(|it| all.at_once(for_node(2, it), &small))
+                .collect();
+            let _queued: Vec<_> = (0..blocked)
+                .map(|stream| queue(&all, for_node(2, stream), 8 * KIB))
+                .collect();
+            let mut held: Vec<_> = (2000..)
+                .map_while(|it| all.at_once(for_node(3, it), &small))
+                .collect();
+            let mut large = queue(&all, for_node(3, 500), 160 * KIB);
+            // Small batches take whatever is not reserved.
+            let is_served = (3000..3030).any(|stream| {
+                if stream % 3 == 0 {
+                    // The first in the queue gives up.
+                    let number = (stream - 3000) / 3;
+                    all.forwarded
+                        .change(|shares| shares.leave(StreamId(number), number as u64));
+                }
+                held.pop();
+                held.extend((stream * 100..).map_while(|it| all.at_once(for_node(3, it), &small)));
+                large.try_recv().is_ok()
+            });
+            assert!(is_served, "behind {blocked} streams");
+        }
     }
 
     #[tokio::test(start_paused = true)]
