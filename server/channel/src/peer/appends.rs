@@ -170,6 +170,8 @@ mod tests {
             tokio::spawn(handed_over);
         }
         assert!(!appends.may_come(), "more waits than the room has");
+        // Both streams queue for room while the first append still has it.
+        tokio::time::sleep(Duration::from_millis(1)).await;
         let mut order = Vec::new();
         while order.len() < 5 {
             let Some(Request::Append(append)) = requests.recv().await else {
