@@ -24,9 +24,14 @@ pub fn of(simulated_seconds: u64) -> Duration {
     BASE.saturating_add(EACH_SECOND.saturating_mul(simulated_seconds))
 }
 
-/// From the kernel, because the simulator replaces the C library's clocks.
+/// Reads a clock from the kernel, because the simulator replaces the C library's clocks.
+pub fn kernel_time(clock: ClockId) -> Duration {
+    let now = clock_gettime(clock);
+    Duration::new(now.tv_sec.unsigned_abs(), now.tv_nsec as u32)
+}
+
 fn cpu_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
+    kernel_time(ClockId::ProcessCPUTime)
 }
 
 /// Describes the limit that the run has reached, if any.

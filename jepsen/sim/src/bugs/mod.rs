@@ -299,10 +299,8 @@ fn says_something(wrong: &str) -> bool {
         && !wrong.contains("Q2:")
 }
 
-/// The machine's, which the C library does not tell in this program.
 fn real_time() -> Duration {
-    let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
-    Duration::new(now.tv_sec.unsigned_abs(), now.tv_nsec as u32)
+    crate::limit::kernel_time(rustix::time::ClockId::Monotonic)
 }
 
 /// As findings begin that are about one.
