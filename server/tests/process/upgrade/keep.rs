@@ -61,6 +61,7 @@ async fn fill(mut node: Node, between: impl AsyncFnOnce(&str) -> Result<()>) -> 
     let flushed = Life::new([server.url()], "flushed");
     flushed.begin().await?;
     secrets::add(server.url()).await?;
+    super::kept_durable::add(server.url()).await;
     flushed.go_on(12, PORTION).await?;
     between(server.url()).await?;
     sleep(CALM).await;

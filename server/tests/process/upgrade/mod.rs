@@ -3,6 +3,7 @@
 mod backup;
 mod durable;
 mod keep;
+mod kept_durable;
 mod life;
 mod members;
 mod moves;

@@ -177,6 +177,9 @@ pub async fn assert_usable(node: &Running, release: &Release) {
     if release.version >= 3 {
         secrets::assert_present(node).await;
     }
+    if release.version >= 4 {
+        super::kept_durable::assert_present(&node.url, None).await;
+    }
     Life::append_to_kept([node.url.as_str()]).await;
     assert_eq!(
         node.meta.version().unwrap().0,
@@ -276,14 +279,21 @@ async fn larger_nodes_of_earlier_releases_open_whole() {
         let dir = tempfile::tempdir().unwrap();
         releases::unpack(&archive, dir.path());
         let kept = Kept::read(&archive.with_extension("").with_extension("json"));
+        let durable = async |node: &Running| {
+            if node.meta.version().unwrap().0 >= 4 {
+                let offset = std::fs::read_to_string(archive.with_extension("").with_extension("offset"));
+                super::kept_durable::assert_present(&node.url, offset.ok()).await;
+            }
+        };
         let besides = async |node: &Running| {
+            durable(node).await;
             if node.meta.version().unwrap().0 >= 2 {
                 secrets::assert_present(node).await;
             }
         };
         assert_opens(node_in(dir.path()), &kept, besides).await;
         if dir.path().join("backup").exists() {
-            assert_restores(dir.path(), &kept, async |_| ()).await;
+            assert_restores(dir.path(), &kept, durable).await;
         }
     }
 }

@@ -28,8 +28,8 @@ pub async fn everything(node: &str) -> Value {
     for basin in api.list("basins", "").await {
         let name = basin["name"].as_str().expect("a name");
         let (status, config) = api.get(&["basins", name], "", "").await;
-        // Their records cannot be read without a key.
-        if config["stream_cipher"].is_string() {
+        // These have checks of their own, with a key or in the other protocol.
+        if config["stream_cipher"].is_string() || name == super::kept_durable::BASIN {
             continue;
         }
         let is_deleting = basin["state"] == "deleting";

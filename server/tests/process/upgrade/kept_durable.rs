@@ -1,0 +1,64 @@
+//! Streams of the Durable Streams protocol in kept data, from cluster version 4 on.
+
+use millrace_testkit::http_client;
+use reqwest::{Method, RequestBuilder, Response};
+
+pub const BASIN: &str = "kept-durable";
+const TEN_YEARS: &str = "315360000";
+
+fn request(url: &str, method: Method, path: &str) -> RequestBuilder {
+    let content_type = if matches!(path, "done" | "offset") {
+        "text/plain"
+    } else {
+        "application/json"
+    };
+    let request = http_client::new().request(method, format!("{url}/b/{BASIN}/v1/stream/{path}"));
+    request.header("content-type", content_type)
+}
+
+async fn send(request: RequestBuilder) -> Response {
+    request.send().await.unwrap().error_for_status().unwrap()
+}
+
+pub async fn add(url: &str) {
+    send(http_client::new().put(format!("{url}/v1/basins/{BASIN}"))).await;
+    let put = |name| request(url, Method::PUT, name);
+    send(put("chat").header("stream-ttl", TEN_YEARS)).await;
+    for n in 0..3 {
+        let append = request(url, Method::POST, "chat").header("producer-id", "writer");
+        let append = append.header("producer-epoch", 1).header("producer-seq", n);
+        let stored = send(append.body(format!(r#"{{"n":{n}}}"#))).await;
+        if n == 1 {
+            send(put("offset").body(stored.headers()["stream-next-offset"].as_bytes().to_vec())).await;
+            send(
+                put("branch")
+                    .header("stream-forked-from", "/v1/stream/chat")
+                    .body(r#""own""#),
+            )
+            .await;
+        }
+    }
+    send(put("done").header("stream-closed", "true").body("the end")).await;
+}
+
+/// `offset` follows the second message of `chat`. By default it is read from the stream `offset`.
+pub async fn assert_present(url: &str, offset: Option<String>) {
+    let get = async |path: &str| send(request(url, Method::GET, path)).await;
+    let offset = match offset {
+        Some(offset) => offset.trim().to_owned(),
+        None => get("offset").await.text().await.unwrap(),
+    };
+    for (name, last) in [("chat", r#"{"n":2}"#), ("branch", r#""own""#)] {
+        assert_eq!(
+            send(request(url, Method::HEAD, name)).await.headers()["stream-ttl"],
+            TEN_YEARS
+        );
+        for (from, first) in [("-1", r#"{"n":0},{"n":1},"#), (&offset, "")] {
+            let read = get(&format!("{name}?offset={from}")).await.text().await.unwrap();
+            assert_eq!(read.replace(' ', ""), format!("[{first}{last}]"));
+        }
+    }
+    let done = get("done").await;
+    assert_eq!(done.headers()["stream-closed"], "true");
+    assert_eq!(done.text().await.unwrap(), "the end");
+}
