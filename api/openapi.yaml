@@ -82,6 +82,9 @@ paths:
       operationId: ensureBasin
       tags: [basins]
       summary: Create a basin, or replace its configuration
+      description: |
+        Without `config`, an existing basin is left unchanged. With it, omitted fields return to their defaults,
+        including `stream_cipher`. Configuration at the wrong level of the body gets 400.
       security: [{token: [create-basin, reconfigure-basin]}]
       requestBody:
         content: {application/json: {schema: {$ref: "#/components/schemas/EnsureBasinRequest"}}}
@@ -164,6 +167,10 @@ paths:
       operationId: ensureStream
       tags: [streams]
       summary: Create a stream, or replace its configuration
+      description: |
+        Omitted fields take the basin's defaults, with two exceptions for an existing stream: an omitted
+        `retention_policy` never shortens the retention of a stream that has been used, and an omitted
+        `delete_on_empty` never enables or shortens it. A `config` wrapper gets 400.
       security: [{token: [create-stream, reconfigure-stream]}]
       requestBody:
         content: {application/json: {schema: {$ref: "#/components/schemas/StreamConfig"}}}
@@ -917,6 +924,13 @@ components:
         cipher: {$ref: "#/components/schemas/Cipher"}
         created_at: {type: string, format: date-time}
         deleted_at: {type: [string, "null"], format: date-time, description: Set while the stream is being deleted.}
+        content_type: {type: string, description: Present if the Durable Streams protocol created the stream.}
+        ttl_secs: {type: integer, format: int64, description: The stream is deleted after this long without use.}
+        expires_at:
+          type: string
+          format: date-time
+          description: When the stream is deleted. With `ttl_secs`, only the earliest possible time.
+        forked_from: {type: string, description: "The source of a fork, if it is within the token's scope."}
         summary: {$ref: "#/components/schemas/StreamSummary"}
     StreamSummary:
       type: object

@@ -5,9 +5,9 @@ use millrace_client::{BasinConfig, Batch, Client, Error, ReadOptions, StreamConf
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let basin = Client::from_env()?.basin("rust-basin")?;
-    basin.ensure(BasinConfig::default()).await?;
+    basin.create_if_missing(BasinConfig::default()).await?;
     let stream = basin.stream("orders")?;
-    stream.ensure(StreamConfig::default()).await?;
+    stream.create_if_missing(StreamConfig::default()).await?;
 
     let ack = stream.append(Batch::new(["first", "second"])?).await?;
     for record in stream.read(ReadOptions::from_seq_num(ack.start.seq_num)).await? {

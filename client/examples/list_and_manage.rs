@@ -1,9 +1,7 @@
 //! Create, configure, list and delete: `cargo run --example list_and_manage`
 
 use futures::TryStreamExt;
-use millrace_client::{
-    BasinConfig, Client, ListOptions, Patch, RetentionPolicy, StreamConfig, StreamReconfiguration,
-};
+use millrace_client::{Client, ListOptions, Patch, RetentionPolicy, StreamConfig, StreamReconfiguration};
 
 mod common;
 
@@ -12,11 +10,11 @@ async fn main() -> anyhow::Result<()> {
     let client = Client::builder().endpoints(common::endpoints()).build()?;
     common::stream(&client, "managed/one").await?;
     let basin = client.basin("examples")?;
-    let (outcome, info) = basin.ensure(BasinConfig::default()).await?;
-    println!("basin {}: {outcome:?}", info.name);
+    println!("{:?}", basin.config().await?);
 
+    // `create` fails if the stream exists, so this example deletes only its own.
     let stream = basin.stream("managed/two")?;
-    stream.ensure(StreamConfig::default()).await?;
+    stream.create(StreamConfig::default()).await?;
     let change = StreamReconfiguration {
         retention: Patch::Set(RetentionPolicy::Age(3600)),
         ..StreamReconfiguration::default()

@@ -13,7 +13,7 @@ use millrace_api::name::{BasinName, RequestToken, StreamName};
 
 use crate::call::Shared;
 use crate::error::Error;
-use crate::info::{BasinInfo, Outcome, StreamInfo, existed, outcome, present};
+use crate::info::{BasinInfo, Outcome, StreamInfo, existed, outcome, present, was_missing};
 use crate::list::{ListOptions, Page, pages};
 use crate::retry::Safety;
 use crate::rpc;
@@ -82,7 +82,15 @@ impl Basin {
         present(reply.basin, "basin")?.try_into()
     }
 
-    /// Creates the basin, or replaces its configuration; it is as asked for when this returns `Ok`.
+    /// Like [`create`](Self::create), but leaves an existing basin unchanged and returns `false`. Cancel safe.
+    pub async fn create_if_missing(&self, config: BasinConfig) -> Result<bool, Error> {
+        was_missing(self.create(config).await)
+    }
+
+    /// Creates the basin, or replaces its configuration. To keep an existing one, use
+    /// [`create_if_missing`](Self::create_if_missing).
+    ///
+    /// Unset fields return to their defaults, including the cipher for new streams.
     ///
     /// Cancel safety: a dropped call may have been applied; it can be made again.
     pub async fn ensure(&self, config: BasinConfig) -> Result<(Outcome, BasinInfo), Error> {

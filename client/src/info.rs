@@ -46,6 +46,14 @@ pub struct StreamInfo {
     pub deleted_at_ms: Option<u64>,
     /// What its records are encrypted with, if they are.
     pub cipher: Option<Cipher>,
+    /// Its media type, if the Durable Streams protocol created it.
+    pub content_type: Option<String>,
+    /// It is deleted after this many seconds without a read or an append.
+    pub ttl_secs: Option<u64>,
+    /// When it is deleted, in milliseconds since the Unix epoch. With a TTL, only the earliest possible time.
+    pub expires_at_ms: Option<u64>,
+    /// The source of a fork, if it is within the token's scope.
+    pub forked_from: Option<String>,
 }
 
 impl Named for BasinInfo {
@@ -92,6 +100,10 @@ impl TryFrom<grpc::StreamInfo> for StreamInfo {
             created_at_ms: info.created_at_ms,
             deleted_at_ms: info.deleted_at_ms,
             cipher,
+            content_type: info.content_type,
+            ttl_secs: info.ttl_secs,
+            expires_at_ms: info.expires_at_ms,
+            forked_from: info.forked_from,
         })
     }
 }
@@ -109,6 +121,14 @@ pub(crate) fn outcome(number: i32) -> Result<Outcome, Error> {
 pub(crate) fn unix_ms(time: SystemTime) -> u64 {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     since.as_millis().try_into().unwrap_or(u64::MAX)
+}
+
+/// The result of a creation, with `false` in place of the error for a name that is taken.
+pub(crate) fn was_missing<T>(created: Result<T, Error>) -> Result<bool, Error> {
+    match created {
+        Err(error) if error.code() == Some("resource_already_exists") => Ok(false),
+        created => created.map(|_| true),
+    }
 }
 
 /// The result of a deletion, with `false` in place of the errors that say that there was nothing to delete.

@@ -7,7 +7,7 @@
 //!
 //! let client = Client::builder().endpoints(["http://localhost:8080"]).build()?;
 //! let stream = client.basin("my-basin")?.stream("orders/eu")?;
-//! stream.ensure(StreamConfig::default()).await?;
+//! stream.create_if_missing(StreamConfig::default()).await?;
 //!
 //! let ack = stream.append(Batch::new(["first", "second"])?).await?;
 //! let mut batches = stream.read_session(ReadOptions::from_seq_num(ack.start.seq_num).count(2));

@@ -25,7 +25,7 @@ use crate::basin::{message_error, request_token};
 use crate::call::Shared;
 use crate::endpoints::Route;
 use crate::error::Error;
-use crate::info::{Outcome, StreamInfo, existed, outcome, present};
+use crate::info::{Outcome, StreamInfo, existed, outcome, present, was_missing};
 use crate::read::{ReadBatch, ReadOptions, ReadSession};
 use crate::record::{Batch, Record};
 use crate::retry::{AppendRetry, Safety};
@@ -66,7 +66,9 @@ impl Stream {
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/doc.rs"));
     /// # #[tokio::main] async fn main() { with_node(|client, basin| async move {
     /// # use millrace_client::*;
-    /// basin.ensure(BasinConfig { stream_cipher: Some(Cipher::Aegis256), ..Default::default() }).await?;
+    /// # drop(basin);
+    /// let basin = client.basin("encrypted-basin")?;
+    /// basin.create(BasinConfig { stream_cipher: Some(Cipher::Aegis256), ..Default::default() }).await?;
     /// let stream = basin.stream("secrets")?;
     /// stream.create(StreamConfig::default()).await?;
     ///
@@ -144,7 +146,16 @@ impl Stream {
         present(reply.stream, "stream")?.try_into()
     }
 
-    /// Creates the stream, or replaces its configuration; it is as asked for when this returns `Ok`.
+    /// Like [`create`](Self::create), but leaves an existing stream unchanged and returns `false`. Cancel safe.
+    pub async fn create_if_missing(&self, config: StreamConfig) -> Result<bool, Error> {
+        was_missing(self.create(config).await)
+    }
+
+    /// Creates the stream, or replaces its configuration. To keep an existing one, use
+    /// [`create_if_missing`](Self::create_if_missing).
+    ///
+    /// Unset fields take the basin's defaults, but never shorten the retention of a stream that has been used, and never
+    /// enable or shorten delete-on-empty.
     ///
     /// Cancel safety: a dropped call may have been applied; it can be made again.
     pub async fn ensure(&self, config: StreamConfig) -> Result<(Outcome, StreamInfo), Error> {

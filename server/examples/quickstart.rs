@@ -3,7 +3,7 @@
 use futures::StreamExt;
 use s2_sdk::S2;
 use s2_sdk::types::{
-    AppendInput, AppendRecord, AppendRecordBatch, BasinName, EnsureBasinInput, EnsureStreamInput, ReadFrom,
+    AppendInput, AppendRecord, AppendRecordBatch, BasinName, CreateStreamInput, EnsureBasinInput, ReadFrom,
     ReadInput, ReadLimits, ReadSessionConfig, ReadStart, ReadStop, S2Config, S2Endpoints, StreamName,
 };
 
@@ -16,7 +16,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     s2.ensure_basin(EnsureBasinInput::new(name.clone())).await?;
     let basin = s2.basin(name);
     let name: StreamName = "orders".parse()?;
-    basin.ensure_stream(EnsureStreamInput::new(name.clone())).await?;
+    if let Err(error) = basin.create_stream(CreateStreamInput::new(name.clone())).await {
+        match error.server_error() {
+            Some(refusal) if refusal.code == "resource_already_exists" => {}
+            _ => return Err(error.into()),
+        }
+    }
     let stream = basin.stream(name);
 
     let records = [AppendRecord::new("first")?, AppendRecord::new("second")?];

@@ -11,6 +11,7 @@ mod error;
 mod export;
 mod halves;
 mod import;
+mod layout;
 mod name;
 mod read;
 mod resource;
@@ -38,9 +39,10 @@ pub use import::{
     ImportInfo, ImportSupport, InvalidImportId, ListImportsResponse, SkipImportRequest, StreamImport,
     VerifiedImportRequest,
 };
+pub use layout::ConfigLayout;
 pub use read::{ReadBatch, SequencedRecord, write_read_batch};
 pub use resource::{
-    BasinInfo, CreateBasinRequest, CreateStreamRequest, EnsureBasinRequest, ListBasinsResponse,
+    BasinInfo, CreateBasinRequest, CreateStreamRequest, DurableInfo, EnsureBasinRequest, ListBasinsResponse,
     ListStreamsResponse, LocationInfo, State, StreamInfo, StreamSummary,
 };
 pub use time::Rfc3339;

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{BasinConfig, Rfc3339, StreamConfig};
 use crate::config::Cipher;
+use crate::durable::ContentType;
 use crate::name::{BasinName, ClassName, LocationName, StreamName};
 use crate::position::StreamPosition;
 
@@ -92,9 +93,25 @@ pub struct StreamInfo {
     /// Fixed when the stream was created; `None` is not encrypted.
     #[serde(default)]
     pub cipher: Option<Cipher>,
+    #[serde(flatten)]
+    pub durable: DurableInfo,
     /// Only in a list with `summary=true`. Not in S2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub summary: Option<StreamSummary>,
+}
+
+/// The settings of a stream that the Durable Streams protocol created. Empty for other streams, and not in S2.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct DurableInfo {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub content_type: Option<ContentType>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ttl_secs: Option<u64>,
+    /// With a TTL, only the earliest time at which the stream may expire.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires_at: Option<Rfc3339>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub forked_from: Option<StreamName>,
 }
 
 /// What a stream holds.

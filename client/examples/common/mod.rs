@@ -15,8 +15,8 @@ pub fn endpoints() -> Vec<String> {
 /// A stream that exists, in the basin `examples`.
 pub async fn stream(client: &Client, name: &str) -> Result<Stream, Error> {
     let basin = client.basin("examples")?;
-    basin.ensure(BasinConfig::default()).await?;
+    basin.create_if_missing(BasinConfig::default()).await?;
     let stream = basin.stream(name)?;
-    stream.ensure(StreamConfig::default()).await?;
+    stream.create_if_missing(StreamConfig::default()).await?;
     Ok(stream)
 }

@@ -112,11 +112,26 @@ fn existing(
             }
         }
         CreateMode::Ensure => {
-            let wanted = resolve(&c.config, c.class_name.clone(), basin);
+            let mut wanted = resolve(&c.config, c.class_name.clone(), basin);
+            if txn.version()?.has(Feature::KeptRetention) {
+                keep_omitted(&stream, &c.config, &mut wanted.config);
+            }
             let now_ms = txn.version()?.has(Feature::EmptyTimerReset).then_some(c.now_ms);
             replace_config(txn, stream, wanted, now_ms)
         }
         CreateMode::Auto => answer(Did::Noop, stream),
+    }
+}
+
+/// An omitted field deletes nothing sooner. As in S2, it still resets the retention of an unused stream.
+fn keep_omitted(stream: &StreamRecord, asked: &StreamConfig, wanted: &mut ResolvedStreamConfig) {
+    if asked.retention.is_none() && !stream.is_unused() && stream.retains_at_least(wanted.retention) {
+        wanted.retention = stream.config.retention;
+    }
+    if asked.delete_on_empty_min_age_secs.is_none()
+        && stream.survives_empty_at_least(wanted.delete_on_empty_min_age_secs)
+    {
+        wanted.delete_on_empty_min_age_secs = stream.config.delete_on_empty_min_age_secs;
     }
 }
 

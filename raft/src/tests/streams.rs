@@ -123,6 +123,51 @@ fn ensure_is_a_noop_when_the_effective_configuration_matches() {
 }
 
 #[test]
+fn from_version_5_an_omitted_retention_does_not_shorten_that_of_a_used_stream() {
+    const LONG: u64 = 1 << 30;
+    let default = ResolvedStreamConfig::default().retention;
+    for (version, kept) in [(4, default), (5, RetentionPolicy::Age(LONG))] {
+        let mut model = Model::with_active(&[1, 2]);
+        model.ok(SetVersion {
+            version: Version(version),
+        });
+        model.ok(model.flush_of(&[(2, 3)]));
+        model.deactivate(2, 0, 1000);
+        model.ok(create_stream("unused", 3));
+        // `s1` may have records that are not flushed.
+        for (name, expected) in [("s1", kept), ("s2", kept), ("unused", default)] {
+            let mut ensure = |config| {
+                let command = CreateStream {
+                    name: stream_name(name),
+                    ..with(CreateMode::Ensure, config)
+                };
+                model.ok(command).stream.config.retention
+            };
+            ensure(age(LONG));
+            assert_eq!(ensure(StreamConfig::default()), expected, "{name} at {version}");
+            assert_eq!(ensure(age(5)), RetentionPolicy::Age(5));
+            assert_eq!(ensure(StreamConfig::default()), default);
+        }
+    }
+}
+
+#[test]
+fn from_version_5_an_omitted_delete_on_empty_never_deletes_sooner() {
+    for (own, default, later) in [(0, 50, 0), (90, 50, 90), (10, 50, 50), (10, 0, 0)] {
+        for (version, expected) in [(4, default), (5, later)] {
+            let mut model = basin_with(delete_after(default));
+            model.ok(SetVersion {
+                version: Version(version),
+            });
+            model.ok(create_stream("s", 1));
+            model.ok(with(CreateMode::Ensure, delete_after(own)));
+            let stream = model.ok(with(CreateMode::Ensure, StreamConfig::default())).stream;
+            assert_eq!(stream.config.delete_on_empty_min_age_secs, expected);
+        }
+    }
+}
+
+#[test]
 fn ensure_keeps_an_explicit_zero_against_a_basin_default() {
     let mut model = basin_with(StreamConfig {
         delete_on_empty_min_age_secs: Some(50),

@@ -8,7 +8,7 @@ use clap::Args;
 use millrace_api::config::Cipher;
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{
-    BasinConfig, ListStreamsResponse, RetentionPolicy, Rfc3339, StreamConfig, StreamInfo,
+    BasinConfig, DurableInfo, ListStreamsResponse, RetentionPolicy, Rfc3339, StreamConfig, StreamInfo,
 };
 use millrace_api::limits::RETENTION_AGE_DEFAULT_SECS;
 use millrace_api::name::{BasinName, InvalidName};
@@ -70,7 +70,16 @@ pub async fn list(args: ListArgs) -> Result<()> {
             if is_table && !streams.is_empty() {
                 let rows: Vec<_> = streams.iter().map(stream_row).collect();
                 print(table(
-                    &["STREAM", "RECORDS", "SIZE", "LAST WRITE", "STATE"],
+                    &[
+                        "STREAM",
+                        "RECORDS",
+                        "SIZE",
+                        "LAST WRITE",
+                        "STATE",
+                        "EXPIRY",
+                        "TYPE",
+                        "FORK OF",
+                    ],
                     &rows,
                     &[1, 2],
                 ))?;
@@ -106,6 +115,9 @@ fn stream_row(stream: &StreamInfo) -> Vec<String> {
         summary.and_then(|it| size(it.bytes)),
         summary.and_then(|it| last_write(it.tail)),
         summary.map(|it| state(it.closed)),
+        expiry(&stream.durable),
+        stream.durable.content_type.as_ref().map(ToString::to_string),
+        stream.durable.forked_from.as_ref().map(ToString::to_string),
     ];
     cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())).into()
 }
@@ -214,6 +226,7 @@ async fn show_stream(stream: &Stream, json: bool) -> Result<()> {
     };
     let (created_at, cipher) = info.as_ref().map(|it| (it.created_at, it.cipher)).unzip();
     let summary = info.as_ref().and_then(|it| it.summary.as_ref());
+    let durable = info.as_ref().map(|it| it.durable.clone()).unwrap_or_default();
     let tail = match summary {
         Some(summary) => Some(summary.tail),
         None => match patiently(async || stream.api.tail().await).await {
@@ -224,9 +237,14 @@ async fn show_stream(stream: &Stream, json: bool) -> Result<()> {
     if json {
         return print_json(&json!({
             "name": name, "created_at": created_at, "cipher": cipher, "config": config, "tail": tail,
-            "summary": summary,
+            "summary": summary, "content_type": durable.content_type, "ttl_secs": durable.ttl_secs,
+            "expires_at": durable.expires_at, "forked_from": durable.forked_from,
         }));
     }
+    let expiry = match info {
+        Some(_) => expiry(&durable),
+        None => Some("unknown without the list-streams permission".to_owned()),
+    };
     print_fields([
         ("stream", Some(stream.path.to_string())),
         ("state", summary.map(|it| state(it.closed))),
@@ -236,6 +254,16 @@ async fn show_stream(stream: &Stream, json: bool) -> Result<()> {
         ("last write", tail.and_then(last_write)),
         ("created", created_at.map(|it| time(it.0))),
         ("retention", Some(retention(&config))),
+        ("expiry", expiry),
+        (
+            "earliest expiry",
+            durable.ttl_secs.and(durable.expires_at).map(|it| time(it.0)),
+        ),
+        ("content type", durable.content_type.map(|it| it.to_string())),
+        (
+            "forked from",
+            durable.forked_from.map(|it| format!("{basin}/{it}")),
+        ),
         (
             "configured class",
             config.storage_class.as_ref().map(ToString::to_string),
@@ -254,14 +282,27 @@ fn print_fields(fields: impl IntoIterator<Item = (&'static str, Option<String>)>
 }
 
 fn retention(config: &StreamConfig) -> String {
-    const DAY_SECS: u64 = 86_400;
     match config
         .retention_policy
         .unwrap_or(RetentionPolicy::Age(RETENTION_AGE_DEFAULT_SECS))
     {
         RetentionPolicy::Infinite {} => "infinite".to_owned(),
-        RetentionPolicy::Age(secs) if secs % DAY_SECS == 0 => format!("{}d", secs / DAY_SECS),
-        RetentionPolicy::Age(secs) => humantime::format_duration(Duration::from_secs(secs)).to_string(),
+        RetentionPolicy::Age(secs) => duration(secs),
+    }
+}
+
+fn expiry(info: &DurableInfo) -> Option<String> {
+    match info.ttl_secs {
+        Some(secs) => Some(format!("after {} idle", duration(secs))),
+        None => info.expires_at.map(|it| time(it.0)),
+    }
+}
+
+fn duration(secs: u64) -> String {
+    const DAY_SECS: u64 = 86_400;
+    match (secs / DAY_SECS, secs % DAY_SECS) {
+        (days @ 1.., 0) => format!("{days}d"),
+        _ => humantime::format_duration(Duration::from_secs(secs)).to_string(),
     }
 }
 

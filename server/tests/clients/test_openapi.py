@@ -161,6 +161,7 @@ class NodeTest(unittest.TestCase):
         durable = f"/b/{self.basin}/v1/stream"
         fork = {"stream-forked-from": f"{durable}/logs/eu", "stream-ttl": "3600"}
         self.http.put(f"{durable}/fork", headers=self.auth | fork).raise_for_status()
+        self.assertEqual(self.call("listStreams", prefix="fork")["streams"][0]["forked_from"], "logs/eu")
         export = self.call("exportStream", stream="fork", stream_seq=True)
         self.assertTrue(export["fork"] and export["expiry"] and export["tags"]["inherited"])
 

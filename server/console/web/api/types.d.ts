@@ -13,6 +13,11 @@ export interface Resource {
   deleted_at: string | null;
   location?: string;
   cipher?: string | null;
+  content_type?: string;
+  ttl_secs?: string;
+  /** With a TTL, only the earliest possible time. */
+  expires_at?: string;
+  forked_from?: string;
   summary?: StreamSummary;
 }
 

@@ -1,9 +1,19 @@
 /** @import { Resource } from "../api/types.js" */
 /** @import { Column } from "../ui/blocks.js" */
+import { expiryText } from "../config/fields.js";
 import { localMinute } from "../text/format.js";
 import { badge, muted, named } from "../ui/blocks.js";
 import { h } from "../ui/dom.js";
 import { icon } from "../ui/icons.js";
+
+/** The settings of a stream that the Durable Streams protocol created. @param {Resource} item */
+function durableNote(item) {
+  const expiry = expiryText(item);
+  const source = item.forked_from && [" · fork of ", named(item.forked_from)];
+  return (
+    item.content_type && h("small", { class: "muted" }, item.content_type, expiry && ` · expires ${expiry}`, source)
+  );
+}
 
 /**
  * The columns of a list of basins or streams.
@@ -24,5 +34,9 @@ export function resourceColumns(kind, link, ...details) {
           summary?.closed && badge("Closed"),
           cipher && badge(cipher, "info"),
         );
-  return [["Name", title, "main"], ...details, ["Created", (item) => muted(localMinute(item.created_at)), "number"]];
+  return [
+    ["Name", (item) => [title(item), durableNote(item)], "main"],
+    ...details,
+    ["Created", (item) => muted(localMinute(item.created_at)), "number"],
+  ];
 }

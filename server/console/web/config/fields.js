@@ -1,6 +1,6 @@
-/** @import { BasinConfig, StreamConfig } from "../api/types.js" */
+/** @import { BasinConfig, Resource, StreamConfig } from "../api/types.js" */
 /** @import { Child } from "../ui/types.js" */
-import { duration } from "../text/format.js";
+import { duration, localMinute } from "../text/format.js";
 import { parseDuration } from "../text/parse.js";
 import { checkbox, disclosure, field, input, select } from "../ui/controls.js";
 import { h } from "../ui/dom.js";
@@ -31,6 +31,11 @@ const ifAny = (fields) => (Object.values(fields).some((value) => value !== undef
 export function retentionText({ retention_policy: policy }) {
   if (!policy) return "";
   return policy.age ? duration(BigInt(policy.age)) : "forever";
+}
+
+/** @param {Resource} stream */
+export function expiryText({ ttl_secs, expires_at }) {
+  return ttl_secs ? `after ${duration(BigInt(ttl_secs))} idle` : expires_at && localMinute(expires_at);
 }
 
 /** @param {StreamConfig} config @returns {Editor} */

@@ -7,9 +7,9 @@ import { describeStream } from "../api/resources.js";
 import { keyOf, setKey } from "../api/session.js";
 import { setQuery } from "../app/location.js";
 import { firstCommands } from "../basins/first-commands.js";
-import { retentionText } from "../config/fields.js";
+import { expiryText, retentionText } from "../config/fields.js";
 import { capitalize, localMinute } from "../text/format.js";
-import { empty, facts, muted } from "../ui/blocks.js";
+import { empty, facts, muted, named } from "../ui/blocks.js";
 import { button, enable, segmented } from "../ui/controls.js";
 import { fill, h } from "../ui/dom.js";
 import { failure } from "../ui/notice.js";
@@ -167,6 +167,9 @@ export class RecordViewer {
         "Next record": this.#tailText,
         Storage: storageText(info?.summary?.storage_class, config?.storage_class),
         Retention: config && retentionText(config),
+        Expires: info && expiryText(info),
+        "Content type": info?.content_type,
+        "Forked from": info?.forked_from && named(info.forked_from),
         Encryption: info?.cipher,
         Created: info && localMinute(info.created_at),
       }),

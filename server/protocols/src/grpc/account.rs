@@ -39,12 +39,13 @@ impl AccountService for Account {
     ) -> Result<Response<EnsureBasinResponse>, Status> {
         let (access, request) = unpack(request)?;
         let name = names::basin(&request.basin)?;
-        let create = CreateBasin {
-            config: request.config.unwrap_or_default().try_into().map_err(invalid)?,
-            location: names::location(request.location)?,
-            request_token: None,
-        };
-        let done = access.ensure_basin(name, create).await?;
+        let config = request
+            .config
+            .map(TryInto::try_into)
+            .transpose()
+            .map_err(invalid)?;
+        let location = names::location(request.location)?;
+        let done = access.ensure_basin(name, config, location).await?;
         Ok(Response::new(EnsureBasinResponse {
             outcome: outcome(done.outcome).into(),
             basin: Some(info(done.item)),

@@ -124,5 +124,9 @@ fn info(stream: types::StreamInfo) -> grpc::StreamInfo {
         created_at_ms: stream.created_at_ms,
         deleted_at_ms: stream.deleted_at_ms,
         cipher: stream.cipher.map(|cipher| Cipher::from(cipher).into()),
+        content_type: stream.durable.content_type.map(|it| it.to_string()),
+        ttl_secs: stream.durable.ttl_secs,
+        expires_at_ms: stream.durable.expires_at.map(|it| it.0),
+        forked_from: stream.durable.forked_from.map(|it| it.to_string()),
     }
 }

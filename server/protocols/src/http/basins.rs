@@ -4,14 +4,14 @@ use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use millrace_api::access::Operation;
-use millrace_api::json::{self, Rfc3339};
+use millrace_api::json::{self, ConfigLayout, Rfc3339};
 use millrace_server_service::operations::types::{BasinInfo, CreateBasin};
 
 use super::provision::provisioned;
 use super::query::{ListQuery, Parsed};
 use super::stream_path::BasinPath;
 use super::{Call, headers};
-use crate::web::body::{optional_json, required_json};
+use crate::web::body::{optional_config, required_config};
 use crate::web::failure::Failure;
 use crate::web::reply;
 
@@ -27,7 +27,8 @@ pub(super) async fn list(call: Call, Parsed(query): Parsed<ListQuery>) -> Result
 pub(super) async fn create(call: Call, headers: HeaderMap, body: Body) -> Result<Response, Failure> {
     let budget = call.authorize(None, None)?;
     let request_token = headers::request_token(&headers)?;
-    let request: json::CreateBasinRequest = required_json(&budget, &headers, body).await?;
+    let request: json::CreateBasinRequest =
+        required_config(&budget, &headers, body, ConfigLayout::WrappedBasin).await?;
     let create = CreateBasin {
         config: request.config.map(Into::into).unwrap_or_default(),
         location: request.location,
@@ -46,14 +47,11 @@ pub(super) async fn ensure(
     let budget = call.authorize(Some(&basin), None)?;
     call.access
         .authorize(Operation::ReconfigureBasin, Some(&basin), None)?;
-    let request: Option<json::EnsureBasinRequest> = optional_json(&budget, &headers, body).await?;
+    let request: Option<json::EnsureBasinRequest> =
+        optional_config(&budget, &headers, body, ConfigLayout::WrappedBasin).await?;
     let request = request.unwrap_or_default();
-    let create = CreateBasin {
-        config: request.config.map(Into::into).unwrap_or_default(),
-        location: request.location,
-        request_token: None,
-    };
-    let done = call.access.ensure_basin(basin, create).await?;
+    let config = request.config.map(Into::into);
+    let done = call.access.ensure_basin(basin, config, request.location).await?;
     Ok(provisioned(done.outcome, StatusCode::OK, &info(done.item)))
 }
 
@@ -69,7 +67,8 @@ pub(super) async fn reconfigure(
     body: Body,
 ) -> Result<Response, Failure> {
     let budget = call.authorize(Some(&basin), None)?;
-    let change: json::BasinReconfiguration = required_json(&budget, &headers, body).await?;
+    let change: json::BasinReconfiguration =
+        required_config(&budget, &headers, body, ConfigLayout::Basin).await?;
     let config = call.access.reconfigure_basin(&basin, change.into()).await?;
     Ok(reply::json(StatusCode::OK, &json::BasinConfig::from(config)))
 }

@@ -5,7 +5,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use futures::future::join_all;
 use millrace_api::access::Operation;
-use millrace_api::json::{self, Rfc3339};
+use millrace_api::json::{self, ConfigLayout, Rfc3339};
 use millrace_server_service::operations::types::{CreateStream, StreamInfo};
 use serde::Deserialize;
 
@@ -14,7 +14,7 @@ use super::provision::provisioned;
 use super::query::{ListQuery, Parsed};
 use super::stream_path::StreamPath;
 use super::{Call, headers};
-use crate::web::body::{optional_json, required_json};
+use crate::web::body::{optional_config, required_config};
 use crate::web::failure::Failure;
 use crate::web::reply;
 
@@ -67,7 +67,8 @@ pub(super) async fn create(
 ) -> Result<Response, Failure> {
     let budget = call.authorize(Some(&basin), None)?;
     let request_token = headers::request_token(&headers)?;
-    let request: json::CreateStreamRequest = required_json(&budget, &headers, body).await?;
+    let request: json::CreateStreamRequest =
+        required_config(&budget, &headers, body, ConfigLayout::WrappedStream).await?;
     let create = CreateStream {
         config: request.config.map(Into::into).unwrap_or_default(),
         request_token,
@@ -86,7 +87,8 @@ pub(super) async fn ensure(
     call.access
         .authorize(Operation::ReconfigureStream, Some(&basin), Some(&stream))?;
     let budget = call.authorize(Some(&basin), Some(&stream))?;
-    let config: Option<json::StreamConfig> = optional_json(&budget, &headers, body).await?;
+    let config: Option<json::StreamConfig> =
+        optional_config(&budget, &headers, body, ConfigLayout::Stream).await?;
     let config = config.map(Into::into).unwrap_or_default();
     let done = call.access.ensure_stream(&basin, stream, config).await?;
     Ok(provisioned(done.outcome, StatusCode::OK, &info(done.item)))
@@ -109,7 +111,8 @@ pub(super) async fn reconfigure(
     body: Body,
 ) -> Result<Response, Failure> {
     let budget = call.authorize(Some(&basin), Some(&stream))?;
-    let change: json::StreamReconfiguration = required_json(&budget, &headers, body).await?;
+    let change: json::StreamReconfiguration =
+        required_config(&budget, &headers, body, ConfigLayout::Stream).await?;
     let config = call
         .access
         .reconfigure_stream(&basin, &stream, change.into())
@@ -132,6 +135,7 @@ fn info(stream: StreamInfo) -> json::StreamInfo {
         created_at: Rfc3339(stream.created_at_ms),
         deleted_at: stream.deleted_at_ms.map(Rfc3339),
         cipher: stream.cipher,
+        durable: stream.durable,
         summary: None,
     }
 }

@@ -236,9 +236,40 @@ pub(crate) async fn optional_json<T: DeserializeOwned>(
     body: Body,
 ) -> Result<Option<T>, Failure> {
     let received = receive(budget, headers, body, Kind::Json).await?;
+    parse_optional(headers, &received.bytes)
+}
+
+/// [`required_json`] that refuses misplaced configuration.
+pub(crate) async fn required_config<T: DeserializeOwned>(
+    budget: &BodyBudget,
+    headers: &HeaderMap,
+    body: Body,
+    layout: json::ConfigLayout,
+) -> Result<T, Failure> {
+    expect_json(headers)?;
+    let received = receive(budget, headers, body, Kind::Json).await?;
+    let parsed = json::parse(&received.bytes)?;
+    layout.check(&received.bytes)?;
+    Ok(parsed)
+}
+
+/// [`optional_json`] that refuses misplaced configuration.
+pub(crate) async fn optional_config<T: DeserializeOwned>(
+    budget: &BodyBudget,
+    headers: &HeaderMap,
+    body: Body,
+    layout: json::ConfigLayout,
+) -> Result<Option<T>, Failure> {
+    let received = receive(budget, headers, body, Kind::Json).await?;
+    let parsed = parse_optional(headers, &received.bytes)?;
+    layout.check(&received.bytes)?;
+    Ok(parsed)
+}
+
+fn parse_optional<T: DeserializeOwned>(headers: &HeaderMap, body: &[u8]) -> Result<Option<T>, Failure> {
     match media::content_type(headers) {
-        ContentType::Json | ContentType::Absent => Ok(json::parse_optional(&received.bytes)?),
-        _ if received.bytes.is_empty() => Ok(None),
+        ContentType::Json | ContentType::Absent => Ok(json::parse_optional(body)?),
+        _ if body.is_empty() => Ok(None),
         _ => Err(Failure::bad_json("content-type must be application/json")),
     }
 }

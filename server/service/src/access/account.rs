@@ -50,13 +50,23 @@ impl Access {
         self.frontend.create_basin(&self.ctx, name, request).await
     }
 
+    /// Without `config`, an existing basin is left unchanged.
     pub async fn ensure_basin(
         &self,
         name: BasinName,
-        request: CreateBasin,
+        config: Option<Named<BasinConfig>>,
+        location: Option<LocationName>,
     ) -> Result<Provisioned<BasinInfo>, ServiceError> {
         self.may_on_basin(Operation::CreateBasin, &name)?;
         self.may_on_basin(Operation::ReconfigureBasin, &name)?;
+        let Some(config) = config else {
+            return self.frontend.ensure_basin_exists(&self.ctx, name, location).await;
+        };
+        let request = CreateBasin {
+            config,
+            location,
+            request_token: None,
+        };
         self.frontend.ensure_basin(&self.ctx, name, request).await
     }
 

@@ -31,7 +31,7 @@ impl Access {
         let page = page.within(&names, |stream| &stream.name);
         let shown = |stream: StreamInfo| {
             let name = self.ctx.caller.shown(&stream.name)?;
-            Some(StreamInfo { name, ..stream })
+            Some(self.shown_info(name, stream))
         };
         Ok(Page {
             items: page.items.into_iter().filter_map(shown).collect(),
@@ -106,6 +106,17 @@ impl Access {
         self.shown_as(name, done)
     }
 
+    /// Hides a fork's source if it is outside the caller's scope.
+    fn shown_info(&self, name: StreamName, mut info: StreamInfo) -> StreamInfo {
+        let caller = &self.ctx.caller;
+        info.durable.forked_from = info
+            .durable
+            .forked_from
+            .filter(|source| caller.listed(|scope| &scope.streams).contain(source))
+            .and_then(|source| caller.shown(&source));
+        StreamInfo { name, ..info }
+    }
+
     fn shown_as(
         &self,
         name: StreamName,
@@ -114,7 +125,7 @@ impl Access {
         let Provisioned { outcome, item } = done.map_err(|error| self.redact_error(error))?;
         Ok(Provisioned {
             outcome,
-            item: StreamInfo { name, ..item },
+            item: self.shown_info(name, item),
         })
     }
 

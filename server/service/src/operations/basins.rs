@@ -6,7 +6,7 @@ use millrace_api::error::ErrorCode;
 use millrace_api::id::BasinId;
 use millrace_api::json;
 use millrace_api::limits::LIST_PAGE_MAX;
-use millrace_api::name::{BasinName, RequestToken};
+use millrace_api::name::{BasinName, LocationName, RequestToken};
 use millrace_raft::command::{self, CreateBasinBy, CreateMode, DeleteBasin, ReconfigureBasin};
 use millrace_raft::query::BasinRecord;
 use millrace_server_base::error::ServiceError;
@@ -16,7 +16,7 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 
 use super::convert::{basin_info, provisioned_basin};
-use super::types::{BasinInfo, CreateBasin, ListRequest, Page, Provisioned};
+use super::types::{BasinInfo, CreateBasin, ListRequest, Page, ProvisionOutcome, Provisioned};
 use super::{Frontend, change_error, read_error};
 use crate::audit::Subject;
 use crate::context::RequestContext;
@@ -69,6 +69,34 @@ impl Frontend {
         request: CreateBasin,
     ) -> Result<Provisioned<BasinInfo>, ServiceError> {
         self.provision_basin(ctx, name, request, CreateMode::Ensure).await
+    }
+
+    /// Creates the basin with the default configuration, or leaves an existing one unchanged.
+    pub async fn ensure_basin_exists(
+        &self,
+        ctx: &RequestContext,
+        name: BasinName,
+        location: Option<LocationName>,
+    ) -> Result<Provisioned<BasinInfo>, ServiceError> {
+        let request = CreateBasin {
+            location: location.clone(),
+            ..CreateBasin::default()
+        };
+        match self.create_basin(ctx, name.clone(), request).await {
+            Err(error) if error.code() == Some(ErrorCode::ResourceAlreadyExists) => {}
+            created => return created,
+        }
+        self.linearize().await?;
+        let item = basin_info(&self.basin(&name)?, &self.location);
+        if location.is_some_and(|asked| *asked != *item.location) {
+            return Err(ServiceError::invalid("the location of a basin cannot be changed"));
+        }
+        self.usage
+            .account_did(Counter::basin_provisioned(command::Outcome::Noop));
+        Ok(Provisioned {
+            outcome: ProvisionOutcome::Noop,
+            item,
+        })
     }
 
     async fn provision_basin(

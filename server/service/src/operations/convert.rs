@@ -1,8 +1,10 @@
 //! Conversions from the records of the metadata to the types of the service.
 
+use millrace_api::durable::Expiry;
+use millrace_api::json::{DurableInfo, Rfc3339};
 use millrace_api::name::LocationName;
 use millrace_raft::command::{BasinProvisioned, Outcome, StreamProvisioned};
-use millrace_raft::query::{BasinRecord, StreamEntry, StreamRecord};
+use millrace_raft::query::{BasinRecord, StreamRecord};
 
 use super::types::{BasinInfo, ProvisionOutcome, Provisioned, StreamInfo};
 
@@ -16,21 +18,30 @@ pub fn basin_info(record: &BasinRecord, cell: &LocationName) -> BasinInfo {
     }
 }
 
-pub fn stream_entry_info(entry: StreamEntry) -> StreamInfo {
-    StreamInfo {
-        name: entry.name,
-        created_at_ms: entry.created_at_ms,
-        deleted_at_ms: entry.deleted_at_ms,
-        cipher: entry.cipher,
-    }
-}
-
-fn stream_info(record: &StreamRecord) -> StreamInfo {
+pub fn stream_info(record: &StreamRecord) -> StreamInfo {
     StreamInfo {
         name: record.name.clone(),
         created_at_ms: record.created_at_ms,
         deleted_at_ms: record.deletion.map(|deletion| deletion.at_ms),
         cipher: record.cipher,
+        durable: durable_info(record),
+    }
+}
+
+fn durable_info(record: &StreamRecord) -> DurableInfo {
+    let Some(settings) = &record.durable else {
+        return DurableInfo::default();
+    };
+    let (ttl_secs, expires_at_ms) = match settings.expiry {
+        Some(Expiry::TtlSecs(secs)) => (Some(secs), record.deadline_ms),
+        Some(Expiry::AtMs(at_ms)) => (None, Some(at_ms)),
+        None => (None, None),
+    };
+    DurableInfo {
+        content_type: Some(settings.content_type.clone()),
+        ttl_secs,
+        expires_at: expires_at_ms.map(Rfc3339),
+        forked_from: settings.fork.as_ref().map(|fork| fork.source.clone()),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use millrace_api::config::{BasinConfig, Cipher, Named, StreamConfig};
+use millrace_api::json::DurableInfo;
 use millrace_api::name::{AccessTokenId, BasinName, InvalidName, LocationName, RequestToken, StreamName};
 use millrace_api::position::{SeqNum, StreamPosition};
 
@@ -22,6 +23,7 @@ pub struct StreamInfo {
     /// Set from the moment of deletion until the name is free again.
     pub deleted_at_ms: Option<u64>,
     pub cipher: Option<Cipher>,
+    pub durable: DurableInfo,
 }
 
 /// What creating or ensuring something did.

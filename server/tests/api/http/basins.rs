@@ -118,3 +118,56 @@ async fn api_032_the_location_of_a_basin_is_fixed() {
     let listed = api.get(&format!("/basins?prefix={}", api.basin)).await.json();
     assert_eq!(listed["basins"][0]["location"], "local", "{listed}");
 }
+
+#[tokio::test]
+async fn neither_a_put_nor_an_init_file_without_config_changes_a_basin() {
+    let dir = tempfile::tempdir().unwrap();
+    let (data, file) = (dir.path().join("data"), dir.path().join("init.toml"));
+    std::fs::write(&file, "[[basins]]\nname = 'kept-basin'").unwrap();
+    let start = || TestNode::start_in(&data, |settings| settings.init_file = Some(file.clone()));
+    let (node, path) = (start(), "/basins/kept-basin");
+    let mut config = retention(1 << 30);
+    config["stream_cipher"] = json!("aegis-256");
+    let config = Api::at(node.addr).patch(path, config).await.expect(200).json();
+    node.stop().await;
+
+    let node = start();
+    let api = Api::at(node.addr);
+    for body in [
+        json!(null),
+        json!({}),
+        json!({"config": null, "location": "local"}),
+    ] {
+        api.put(path, body).await.expect(200);
+        assert_eq!(api.get(path).await.json(), config);
+    }
+}
+
+#[tokio::test]
+async fn a_misplaced_or_missing_config_wrapper_is_refused() {
+    let api = Api::new().await;
+    let basin = format!("/basins/{}", api.basin);
+    let wrapped = json!({"config": {"retention_policy": {"infinite": {}}}});
+    let bare = json!({"basin": api.basin, "stream": "s", "retention_policy": {"infinite": {}}});
+    for (reply, hint) in [
+        (api.put("/streams/s", wrapped.clone()).await, "`config` wrapper"),
+        (api.patch("/streams/s", wrapped.clone()).await, "`config` wrapper"),
+        (api.patch(&basin, wrapped).await, "`config` wrapper"),
+        (
+            api.post("/streams", bare.clone()).await,
+            "`config.retention_policy`",
+        ),
+        (
+            api.post("/basins", bare).await,
+            "`config.default_stream_config.retention_policy`",
+        ),
+        (
+            api.put(&basin, json!({"stream_cipher": "aegis-256"})).await,
+            "`config.stream_cipher`",
+        ),
+    ] {
+        let error = reply.expect_error(400, "bad_json").json();
+        assert!(error["message"].as_str().unwrap().contains(hint), "{error}");
+    }
+    api.get("/streams/s").await.expect(404);
+}

@@ -9,6 +9,7 @@ mod auth_off;
 mod basins;
 mod connections;
 mod crowding;
+mod descriptions;
 mod dormant;
 mod durable;
 mod encryption;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use millrace_server_node::config::FinalizeAfter;
 use millrace_testkit::wait::eventually;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -104,6 +105,8 @@ async fn ensuring_a_stream_compares_the_effective_config() {
             (json!({}), "noop", 900),
             (json!({"storage_class": "express"}), "noop", 900),
             (min_age(0), "updated", 0),
+            (json!({}), "noop", 0),
+            (min_age(600), "updated", 600),
             (json!({}), "updated", 900),
         ] {
             let ensured = api.ok(EnsureStream(config.clone())).await;
@@ -116,6 +119,32 @@ async fn ensuring_a_stream_compares_the_effective_config() {
         }
     })
     .await;
+}
+
+#[tokio::test]
+async fn an_omitted_field_deletes_nothing_even_before_an_upgrade_is_finalized() {
+    let rule = async |api: Caller| {
+        let after =
+            |secs: u64| json!({"retention_policy": {"age": secs}, "delete_on_empty": {"min_age_secs": secs}});
+        let api = api.new_basin(basin(false, false, after(900))).await;
+        let kept = json!({"retention_policy": {"infinite": {}}, "delete_on_empty": {"min_age_secs": 0}});
+        let mut first = kept.clone();
+        first["timestamping"] = json!({"mode": "arrival"});
+        assert_eq!(api.ok(EnsureStream(first)).await["outcome"], "created");
+        api.write(&["not flushed yet"]).await;
+        for (config, outcome, effective) in [
+            (json!({}), "updated", kept.clone()),
+            (json!({}), "noop", kept),
+            (after(600), "updated", after(600)),
+            (json!({}), "updated", after(900)),
+        ] {
+            assert_eq!(api.ok(EnsureStream(config)).await["outcome"], outcome);
+            assert_config(&api, GetStream, &resolved(effective)).await;
+        }
+    };
+    through(CONTROL, &rule).await;
+    let node = TestNode::start(|settings| settings.finalize_after = Some(FinalizeAfter(None)));
+    Caller::at(node.addr).through(CONTROL, rule).await;
 }
 
 #[tokio::test]

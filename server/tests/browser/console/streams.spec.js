@@ -224,3 +224,24 @@ test("the list says what each stream holds, and a stream names its class in effe
   await ui.signIn((await stream.token(["list-streams"])).token);
   await expect(cells).toHaveText(["events", "Unknown", "Unknown", "Unknown"]);
 });
+
+test("the list and the stream's page give expiry, content type and fork source", async ({
+  ui,
+  page,
+  cluster,
+  api,
+  stream,
+}) => {
+  const create = (name, headers) => api.request("PUT", `/b/${stream.basin}/v1/stream/${name}`, { headers });
+  await create("origin", { "content-type": "text/plain", "stream-expires-at": "2099-06-15T00:00:00Z" });
+  await create("branch", {
+    "content-type": "text/plain",
+    "stream-forked-from": "/v1/stream/origin",
+    "stream-ttl": "7200",
+  });
+  await ui.open(cluster, `basins/${stream.basin}`);
+  await expect(page.getByText("text/plain · expires 2099-06")).toBeVisible();
+  await expect(page.getByText("text/plain · expires after 2h idle · fork of origin")).toBeVisible();
+  await page.getByRole("link", { name: "branch" }).click();
+  await expect(page.locator(".facts dd")).toContainText(["after 2h idle", "text/plain", "origin"]);
+});

@@ -26,7 +26,8 @@ pub struct Declaration {
 #[derive(Debug, PartialEq)]
 struct Basin {
     name: BasinName,
-    config: Named<BasinConfig>,
+    /// `None` leaves an existing basin unchanged.
+    config: Option<Named<BasinConfig>>,
     streams: Vec<(StreamName, Named<StreamConfig>)>,
 }
 
@@ -85,12 +86,16 @@ impl Declaration {
                 );
                 continue;
             }
-            let request = CreateBasin {
-                config: basin.config,
-                ..CreateBasin::default()
+            let done = match basin.config {
+                Some(config) => {
+                    let request = CreateBasin {
+                        config,
+                        ..CreateBasin::default()
+                    };
+                    retry(|| frontend.ensure_basin(ctx, basin.name.clone(), request.clone())).await
+                }
+                None => retry(|| frontend.ensure_basin_exists(ctx, basin.name.clone(), None)).await,
             };
-            let ensured = || frontend.ensure_basin(ctx, basin.name.clone(), request.clone());
-            let done = retry(ensured).await;
             converged.count(done.map_err(|cause| refused(&basin.name, cause))?.outcome);
             for (name, config) in basin.streams {
                 let ensured = || frontend.ensure_stream(ctx, &basin.name, name.clone(), config.clone());
@@ -159,7 +164,7 @@ mod tests {
     #[test]
     fn the_same_is_declared_however_it_was_written() {
         let declared = read("init.toml", TOML).unwrap();
-        let config = &declared.basins[0].config.config;
+        let config = &declared.basins[0].config.as_ref().unwrap().config;
         assert!(config.create_stream_on_append);
         let retention = config.default_stream_config.retention;
         assert_eq!(retention, Some(RetentionPolicy::Age(864_000)));
@@ -203,12 +208,11 @@ mod tests {
         let name = r#"{"name": "my-basin""#;
         let absent = read(
             "a.json",
-            format!(r#"{{"basins": [{name}, "streams": [{{"name": "s"}}]}}]}}"#),
+            format!(r#"{{"basins": [{name}, "config": {{}}, "streams": [{{"name": "s"}}]}}]}}"#),
         );
         let stream = r#"{"name": "s", "config": {"storage_class": null, "retention_policy": null,
             "timestamping": {"mode": null, "uncapped": null}, "delete_on_empty": {"min_age": null}}}"#;
         for config in [
-            "null",
             r#"{"default_stream_config": null, "stream_cipher": null, "create_stream_on_append": null,
                 "create_stream_on_read": null}"#,
             r#"{"default_stream_config": {"timestamping": null, "delete_on_empty": null}}"#,
@@ -216,6 +220,8 @@ mod tests {
             let null = format!(r#"{{"basins": [{name}, "config": {config}, "streams": [{stream}]}}]}}"#);
             assert_eq!(read("a.json", null), absent, "{config}");
         }
+        let null = read("a.json", format!(r#"{{"basins": [{name}, "config": null}}]}}"#));
+        assert_eq!(null.unwrap().basins[0].config, None);
         let nothing = Declaration { basins: Vec::new() };
         assert_eq!(read("a.json", r#"{"basins": null}"#), Ok(nothing));
         assert!(read("a.json", format!(r#"{{"basins": [{name}, "streams": null}}]}}"#)).is_ok());

@@ -100,6 +100,7 @@ impl Spec {
 impl BasinSpec {
     fn check(self) -> Result<Basin, InitError> {
         let name = BasinName::new(&self.name).map_err(bad_name(&self.name))?;
+        let has_config = self.config.is_some();
         let config = self.config.unwrap_or_default();
         let streams = self.streams.unwrap_or_default().into_iter();
         let streams = streams.map(|stream| {
@@ -118,10 +119,10 @@ impl BasinSpec {
         };
         Ok(Basin {
             streams: streams.collect::<Result<_, InitError>>()?,
-            config: Named {
+            config: has_config.then_some(Named {
                 config,
                 class_name: default.class_name,
-            },
+            }),
             name,
         })
     }
