@@ -110,6 +110,13 @@ impl MetaDir {
         let name = match std::fs::read_to_string(self.path.join(CURRENT)) {
             Ok(name) => name.trim().to_owned(),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                // The next start would delete it.
+                if let Some(state) = self.states()?.iter().find(|name| state_number(name) > Some(1)) {
+                    let why = format!(
+                        "the file {CURRENT} is missing beside {state}; restore the whole data directory"
+                    );
+                    return Err(StoreError::corrupt("state pointer", format_args!("{why}")));
+                }
                 let first = self.state_path(1);
                 self.make_current(&first)?;
                 return Ok(first);

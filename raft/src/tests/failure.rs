@@ -75,3 +75,17 @@ async fn a_corrupt_state_stops_the_member() {
         meta.shutdown().await;
     }
 }
+
+#[test]
+fn a_missing_state_pointer_deletes_no_state() {
+    let temp = tempfile::tempdir().unwrap();
+    let (dir, state) = (
+        MetaDir::open(temp.path(), NodeId(1)).unwrap(),
+        temp.path().join("state-2"),
+    );
+    std::fs::create_dir(&state).unwrap();
+    for _ in 0..2 {
+        assert!(dir.current_state().unwrap_err().to_string().contains("state-2"));
+    }
+    assert!(state.exists());
+}

@@ -81,7 +81,11 @@ impl Creation<'_> {
             }
         };
         self.enter(Phase::Finishing);
-        let committed = draft.commit(content.rows, content.objects, clock.records_ms());
+        let committed = draft.commit(
+            content.rows,
+            content.objects,
+            clock.later_ms().max(clock.records_ms()),
+        );
         let manifest = unless_canceled(cancel, committed).await?;
         let progress = *self.progress.borrow();
         Ok(Created {

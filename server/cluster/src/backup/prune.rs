@@ -86,7 +86,10 @@ async fn round(archive: &Archive, options: PruneOptions, pruned: &mut Pruned) ->
         newest: newest.id,
         options,
     };
-    let is_kept = |backup: &Manifest| backup.id == run.newest || backup.began_ms >= oldest_ms;
+    // The start may come from a clock that is behind. The end comes from the latest trusted one.
+    let is_kept = |backup: &Manifest| {
+        backup.id == run.newest || backup.began_ms >= oldest_ms || backup.finished_ms > oldest_ms
+    };
     let (kept, removed): (Vec<_>, Vec<_>) = listing.backups.into_iter().partition(is_kept);
     // Read before the files are listed, so that a condemned file that is not listed is gone.
     let mut others = Vec::new();

@@ -215,9 +215,10 @@ impl Runner {
         is_target_full: bool,
         cancel: &CancellationToken,
     ) -> Result<(), BackupError> {
+        let keep_ms = u64::try_from(schedule.keep.as_millis()).unwrap_or(u64::MAX);
         let options = PruneOptions {
             keep: schedule.keep,
-            now_ms: self.clock.earlier_ms().unwrap_or(0),
+            now_ms: self.clock.time_for_age(keep_ms).unwrap_or(0),
             dry_run: false,
             is_target_full,
         };

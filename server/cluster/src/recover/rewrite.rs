@@ -26,6 +26,8 @@ const UNRECOVERED: &str = "unrecovered/";
 pub const EPOCHS_SKIPPED: u64 = 1 << 20;
 /// Chunks that are read at a time.
 const READS: usize = 16;
+/// Covers a clock that has started at 1970. A later timestamp is in another unit, from a stream that was once uncapped.
+const CLOCK_LAG_MAX_MS: u64 = 100 * 365 * 24 * 3600 * 1000;
 
 pub async fn apply(
     setup: &Setup,
@@ -81,7 +83,19 @@ pub async fn apply(
         }
     }
 
-    let now_ms = setup.env.now_ms();
+    // Retention counts from this time, and the survivor's clock may be behind. A capped timestamp is a past cluster time.
+    let mut now_ms = setup.env.now_ms();
+    for change in plan.changes.values() {
+        if draft
+            .reader()
+            .stream_by_id(change.stream)?
+            .is_some_and(|it| !it.config.timestamping_uncapped)
+        {
+            let timestamps = change.added.iter().map(|new| new.place.last_timestamp);
+            let latest_ms = setup.env.now_ms() + CLOCK_LAG_MAX_MS;
+            now_ms = timestamps.filter(|ms| *ms < latest_ms).fold(now_ms, u64::max);
+        }
+    }
     for change in plan.changes.values() {
         draft.edit(|txn| rewrite::change_stream(txn, change, now_ms))?;
     }

@@ -32,6 +32,8 @@ impl Frontend {
         {
             return Err(ServiceError::invalid("expires_at must be in the future"));
         }
+        // The commands below delete expired tokens, which takes a time that every trusted clock has passed.
+        let now_ms = self.clock.time_for_age(0).unwrap_or(0);
         let (issuers, quotas) = self.token_quotas(token.issuers, now_ms).await?;
         let secret = Secret::random(&self.env);
         let token = AccessTokenRecord {

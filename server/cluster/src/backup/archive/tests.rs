@@ -307,6 +307,17 @@ async fn prune_keeps_the_newest_backup_even_if_its_clock_was_behind() {
 }
 
 #[tokio::test]
+async fn prune_counts_the_age_of_a_backup_from_its_end() {
+    let target = Target::new();
+    let draft = target.archive.begin(CELL, 5).await.unwrap();
+    let rows = draft.put_rows(&state()).await.unwrap();
+    draft.commit(rows, BTreeSet::new(), 490).await.unwrap();
+    target.backup(500, &[1]).await;
+    target.prune(100, 500).await;
+    assert_eq!(target.whole().await, [5, 500]);
+}
+
+#[tokio::test]
 async fn prune_changes_nothing_if_it_cannot_tell_what_a_backup_needs() {
     for damages_manifest in [true, false] {
         let target = Target::new();

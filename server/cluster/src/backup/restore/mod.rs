@@ -135,7 +135,13 @@ impl<'a> Plan<'a> {
         if let Some(first) = first.into_inner() {
             return Err(RestoreError::Broken { first, problems });
         }
-        detach::detach(&contents.rows, layout, env.now_ms()).await?;
+        // A clock that is behind would start delete-on-empty timers in the past.
+        detach::detach(
+            &contents.rows,
+            layout,
+            env.now_ms().max(request.manifest.began_ms),
+        )
+        .await?;
         let objects = copy::needed(&contents, request.scope).await?;
         if layout.has_segments_on_disks()
             && let Some(object) = objects.iter().find(|object| object.len > OBJECT_BYTES_MAX)

@@ -545,3 +545,24 @@ async fn a_chunk_counts_unless_two_zones_have_a_seal_in_its_slot() {
         assert_eq!(scene.plan().await.records, records);
     }
 }
+
+#[tokio::test]
+async fn a_survivors_slow_clock_does_not_age_the_recovered_records() {
+    let scene = Scene::after(Fixture::new().await).await;
+    let (frame, cluster_ms) = (batch(0, 1), scene.setup.env.now_ms() + 30 * 24 * 3600 * 1000);
+    let record = proto::SequencedRecord {
+        timestamp: cluster_ms,
+        ..Default::default()
+    };
+    let body = proto::ReadBatch {
+        records: vec![record],
+        ..Default::default()
+    };
+    let frame = changed(&frame, &body.encode_to_vec(), |header| {
+        (header.first_timestamp, header.last_timestamp) = (cluster_ms, cluster_ms);
+    });
+    scene.chunk(at(1, 0), vec![frame]).await;
+    scene.recover().await;
+    let chain = scene.survivor.draft.reader().chain(STREAM, 0, 1).unwrap();
+    assert_eq!(chain[0].segment().unwrap().row.appended_before_ms, cluster_ms);
+}
