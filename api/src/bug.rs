@@ -387,10 +387,18 @@ bugs! {
     CloseTrimmed => "close-trimmed",
     /// A reader gets the tail and the closedness of the same moment.
     ClosedBeforeTail => "closed-before-tail",
-    /// A use that extends a TTL is committed before it is answered.
+    /// A use extends a TTL only by a renewal that is committed.
     RenewalUncommitted => "renewal-uncommitted",
     /// An expired stream is reported missing only after its deletion is committed.
     ExpiryUncommitted => "expiry-uncommitted",
+    /// Cluster time needs the clocks of a majority of the voters, whichever nodes are alive.
+    LoneClockTrusted => "lone-clock-trusted",
+    /// A request uses its stream from its arrival until its answer, however long it waits.
+    WaitingIsNotUse => "waiting-is-not-use",
+    /// Time in which a stream cannot be used or renewed does not count toward its TTL.
+    OutageCountsAsIdle => "outage-counts-as-idle",
+    /// Expiry waits for renewals that are queued or slow to commit.
+    BacklogExpires => "backlog-expires",
     /// A deleted stream's name is reused only when no owner can answer for that stream.
     NameReusedEarly => "name-reused-early",
     /// A purge leaves a name that another stream has taken.

@@ -13,7 +13,7 @@ use std::fmt;
 pub struct Version(pub u32);
 
 /// The newest version that this program knows.
-pub const VERSION_MAX: Version = Version(4);
+pub const VERSION_MAX: Version = Version(5);
 
 macro_rules! features {
     ($($(#[$doc:meta])* $name:ident since $version:literal,)*) => {
@@ -99,6 +99,13 @@ features! {
     DurableStreams since 4,
     /// Every node accepts SSE event IDs that identify their stream.
     TaggedEventIds since 4,
+
+    /// One entry can renew the TTLs of many streams.
+    BatchedRenewals since 5,
+    /// Ensuring a stream without a retention policy does not shorten the retention of its records.
+    KeptRetention since 5,
+    /// The metadata records when the cluster was available.
+    RecordedUptime since 5,
 }
 
 impl Version {

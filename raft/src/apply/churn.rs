@@ -73,7 +73,7 @@ pub fn unless_refused(
     }
 }
 
-fn must_be_bounded(streams: usize) -> Outcome<()> {
+pub fn must_be_bounded(streams: usize) -> Outcome<()> {
     if streams > BULK_STREAMS_MAX {
         let why = format!("{streams} streams; at most {BULK_STREAMS_MAX}");
         return Err(Refused::Invalid(why).into());

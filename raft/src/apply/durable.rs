@@ -8,11 +8,11 @@ use super::stream::{self, answer};
 use super::{Outcome, basin, churn, import, placement, purge, quotas, rewrite};
 use crate::command::{
     ActivateStream, CreateDurableStream, ExpireStream, FinishFork, ForgetProducers, Outcome as Did,
-    RenewStream, Response,
+    RenewStream, RenewStreams, Response, SetUptime,
 };
 use crate::record::{Import, StreamRecord};
 use crate::refused::Refused;
-use crate::state::table::{DeletingStreams, ReadTable, ReplacedStreams, Streams};
+use crate::state::table::{DeletingStreams, ReadTable, ReplacedStreams, Streams, UptimeTable};
 use crate::state::txn::Txn;
 
 pub fn create(txn: &mut Txn<'_>, c: &CreateDurableStream, index: u64) -> Outcome<Response> {
@@ -123,6 +123,19 @@ pub fn renew(txn: &mut Txn<'_>, c: &RenewStream) -> Outcome<Response> {
     record.deadline_ms = deadline_ms;
     txn.write::<Streams>(&record.id, &record);
     answer(Did::Updated, record)
+}
+
+pub fn renew_all(txn: &mut Txn<'_>, c: &RenewStreams) -> Outcome<Response> {
+    churn::must_be_bounded(c.streams.len())?;
+    for one in &c.streams {
+        churn::unless_refused(txn, |txn| renew(txn, one))?;
+    }
+    Ok(Response::Done)
+}
+
+pub fn set_uptime(txn: &mut Txn<'_>, c: &SetUptime) -> Outcome<Response> {
+    txn.write::<UptimeTable>(&(), &c.uptime);
+    Ok(Response::Done)
 }
 
 pub fn expire(txn: &mut Txn<'_>, c: &ExpireStream, index: u64) -> Outcome<Response> {

@@ -194,6 +194,8 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::CreateDurableStream(c) => durable::create(txn, c, index),
         Command::FinishFork(c) => durable::finish_fork(txn, c),
         Command::RenewStream(c) => durable::renew(txn, c),
+        Command::RenewStreams(c) => durable::renew_all(txn, c),
+        Command::SetUptime(c) => durable::set_uptime(txn, c),
         Command::ForgetProducers(c) => durable::forget_producers(txn, c),
         Command::ExpireStream(c) => durable::expire(txn, c, index),
         Command::InstallRootToken(c) => tokens::install_root(txn, c),

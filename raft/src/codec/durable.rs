@@ -5,15 +5,17 @@ use prost::Message;
 
 use super::{DecodeError, Proto, from_proto, strictly};
 use crate::pb::{self, durable_settings};
-use crate::record::{DurableSettings, ForkRequest, ProducerEntry, Producers};
+use crate::record::{DurableSettings, ForkRequest, Period, ProducerEntry, Producers, Uptime};
 
 messages! {
     DurableSettings = pb::DurableSettings { content_type, expiry, tags, fork, has_first_append };
     ForkRequest = durable_settings::Fork { source, offset, sub_offset };
     InheritedTag = pb::InheritedTag { through, tag };
+    Period = pb::uptime::Period { since_ms, until_ms };
     ProducerEntry = pb::producers::Entry { key, epoch, first_seq, last_seq, end };
     Producers = pb::Producers { entries, forgotten, stream_seq };
     Tags = durable_settings::Tags { inherited, own };
+    Uptime = pb::Uptime { periods };
 }
 
 oneof! {
@@ -26,6 +28,7 @@ oneof! {
 required! {
     DurableSettings = pb::DurableSettings, "stream settings";
     Tags = durable_settings::Tags, "tags";
+    Uptime = pb::Uptime, "uptime";
 }
 
 impl Producers {

@@ -1,4 +1,4 @@
-//! Commands of the Durable Streams protocol. Each answers with the stream's row.
+//! Commands of the Durable Streams protocol. Those for one stream answer with its row.
 
 use millrace_api::config::{Cipher, StreamConfig};
 use millrace_api::durable::InheritedTag;
@@ -6,7 +6,7 @@ use millrace_api::id::{ChannelId, StreamId};
 use millrace_api::position::SeqNum;
 
 use super::CreateStream;
-use crate::record::DurableSettings;
+use crate::record::{DurableSettings, Uptime};
 
 /// Most streams that a fork can descend from. One deletion may have to release them all.
 pub const FORK_DEPTH_MAX: usize = 1000;
@@ -50,6 +50,18 @@ pub struct FinishFork {
 pub struct RenewStream {
     pub stream: StreamId,
     pub now_ms: u64,
+}
+
+/// At most [`BULK_STREAMS_MAX`](super::BULK_STREAMS_MAX) renewals. Streams that are gone are skipped.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RenewStreams {
+    pub streams: Vec<RenewStream>,
+}
+
+/// Replaces the recorded uptime. A late copy loses some, which only postpones expiry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SetUptime {
+    pub uptime: Uptime,
 }
 
 /// Marks a stream as deleting if it has [expired](crate::record::StreamRecord::expires_at_ms) at `now_ms`.

@@ -229,6 +229,8 @@ commands! {
     RenewStream in DurableStreams => StreamProvisioned, Response::Stream(reply) => *reply;
     ExpireStream in DurableStreams => StreamProvisioned, Response::Stream(reply) => *reply;
     ForgetProducers in DurableStreams => StreamProvisioned, Response::Stream(reply) => *reply;
+    RenewStreams in BatchedRenewals => (), Response::Done => ();
+    SetUptime in RecordedUptime => (), Response::Done => ();
     RelocateZone in ZoneRelocation => (), Response::Done => ();
     #[cfg(any(test, feature = "probe"))]
     Probe in Base and Probe::fields_need => (), Response::Done => ();

@@ -12,6 +12,7 @@ mod offers;
 mod security;
 mod segments;
 mod tokens;
+mod uptime;
 mod usage;
 
 use std::ops::Range;

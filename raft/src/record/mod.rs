@@ -1,6 +1,7 @@
 //! The records of the state, in the types of the rest of the program.
 
 mod durable;
+mod ensure;
 mod import;
 pub mod index;
 mod phase;
@@ -9,6 +10,7 @@ mod quota;
 mod security;
 pub mod segment;
 mod token;
+mod uptime;
 pub mod usage;
 
 use std::collections::BTreeMap;
@@ -31,6 +33,7 @@ pub use self::producers::{PRODUCERS_MAX, ProducerEntry, Producers};
 pub use self::quota::{Holdings, StreamCount};
 pub use self::security::Security;
 pub use self::token::{AccessTokenRecord, Issuer, SecretKey, secret_key};
+pub use self::uptime::{Period, Uptime};
 
 /// An entry's place in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -214,6 +217,11 @@ pub struct ChannelRecord {
 }
 
 impl ChannelRecord {
+    /// Whether it should serve streams, but has no owner that has recovered it.
+    pub fn is_unserved(&self) -> bool {
+        !(self.phase.is_retired() || (self.owner.is_some() && self.activated))
+    }
+
     /// Epochs since the checkpoint with a recorded end, oldest first: a replay reads these.
     pub fn sealed(&self) -> impl Iterator<Item = (Epoch, &EpochState, &Seal)> {
         self.epochs

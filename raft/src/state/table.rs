@@ -195,6 +195,7 @@ pub const CELL: &[u8] = b"cell";
 pub const VERSION: &[u8] = b"version";
 pub const SECURITY: &[u8] = b"security";
 pub const SECURITY_SET: &[u8] = b"security_set";
+pub const UPTIME: &[u8] = b"uptime";
 
 table! {
     /// How far the state follows the log.
@@ -224,6 +225,12 @@ table! {
     SecuritySetTable in System: () => ();
     key () => SECURITY_SET.to_vec(), _bytes => Ok(());
     row pb::SecuritySet;
+}
+table! {
+    /// Has a row from version 5 on, in clusters that have had a stream with a TTL.
+    UptimeTable in System: () => Uptime;
+    key () => UPTIME.to_vec(), _bytes => Ok(());
+    row pb::Uptime;
 }
 table! {
     /// The generations of [`ZoneRows`]. Writing one clears the location, which belongs to the previous generation.

@@ -244,6 +244,7 @@ fn check_tables(codecs: &mut Codecs) {
     table::<AppliedTable>(codecs, "Applied", ());
     table::<CellTable>(codecs, "Cell", ());
     table::<VersionTable>(codecs, "Version", ());
+    table::<UptimeTable>(codecs, "Uptime", ());
     table::<SecurityTable>(codecs, "Security", ());
     table::<SecuritySetTable>(codecs, "SecuritySet", ());
     table::<ZoneRows>(codecs, "Zone", 6);

@@ -340,6 +340,8 @@ fn leave_out_later(version: Version, command: &mut Command) {
         Command::CreateDurableStream(_)
         | Command::FinishFork(_)
         | Command::RenewStream(_)
+        | Command::RenewStreams(_)
+        | Command::SetUptime(_)
         | Command::ExpireStream(_) => *command = CompareState {}.into(),
         Command::IssueToken(_) | Command::RevokeToken(_) | Command::InstallRootToken(_) => {
             *command = CompareState {}.into();

@@ -17,6 +17,7 @@ use super::random_segments::one_of;
 use crate::command::*;
 use crate::query::View;
 use crate::record::{ForkRequest, Producers, StreamRecord};
+use crate::record::{Period, Uptime};
 use crate::state::kv::Read;
 use crate::state::table::{ReplacedStreams, StreamProducers};
 use crate::version::VERSION_MAX;
@@ -42,10 +43,18 @@ prop_compose! {
 }
 
 pub fn commands() -> BoxedStrategy<Command> {
+    let renewal = || (id(), 0u64..30_000).prop_map(|(stream, now_ms)| RenewStream { stream, now_ms });
     prop_oneof![
         3 => creation().prop_map(Command::from),
         2 => (id(), id(), 0u64..8).prop_map(|(fork, source, tail)| finish(fork.0, source.0, tail).into()),
-        1 => (id(), 0u64..30_000).prop_map(|(stream, now_ms)| RenewStream { stream, now_ms }.into()),
+        1 => prop_oneof![
+            renewal().prop_map(Command::from),
+            proptest::collection::vec(renewal(), 0..4).prop_map(|streams| RenewStreams { streams }.into()),
+            (1u64..9).prop_map(|since_ms| {
+                let periods = vec![Period { since_ms, until_ms: 10 }];
+                SetUptime { uptime: Uptime { periods } }.into()
+            }),
+        ],
         1 => (id(), 0u64..30_000).prop_map(|(stream, now_ms)| ExpireStream { stream, now_ms }.into()),
     ]
     .boxed()

@@ -7,12 +7,14 @@ use std::time::Duration;
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::{ChannelId, NodeId};
 use millrace_raft::group::{Leadership, Meta};
+use millrace_raft::record::Period;
 use millrace_server_base::clock::{CellClock, MedianClock};
 use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::lifecycle::condition::{Condition, Status};
 use millrace_server_base::limits::Limits;
 use millrace_server_base::space::Space;
+use millrace_server_base::ttl::Ttls;
 use millrace_server_channel::claims::VoterClaims;
 use millrace_server_channel::flusher::Flusher;
 use millrace_server_channel::lease::Lease;
@@ -31,6 +33,8 @@ use crate::registration::Registration;
 
 /// A heartbeat that was not granted is tried again after this part of the interval.
 const RETRIES_PER_BEAT: u32 = 4;
+/// The interval of heartbeats while a starting node waits for the cluster time.
+const CLOCK_RETRY: Duration = Duration::from_millis(100);
 
 /// What was written longer ago counts little in the rate that is told.
 const AVERAGED_OVER: Duration = Duration::from_secs(4);
@@ -50,6 +54,7 @@ pub struct HeartbeatTask {
     pub channels: Channels,
     pub lease: Lease,
     pub clock: CellClock,
+    pub ttls: Ttls,
     pub lifecycle: Lifecycle,
     pub limits: Limits,
     pub space: Space,
@@ -115,10 +120,15 @@ impl HeartbeatTask {
                 () = stop.cancelled() => return Ok(()),
             };
             match answer {
-                Some(Answer::Granted(granted)) => {
+                Some(Answer::Granted(mut granted)) => {
                     self.lease.grant(asked, Duration::from_millis(granted.ttl_ms));
+                    // After a suspension the answer is old, and its time would make new records look old.
+                    granted.clocks = granted.clocks.filter(|_| self.lease.is_valid());
                     replica.compare(self.meta.applied_index(), granted.applied_index, Instant::now());
                     self.act_upon(granted);
+                    if self.clock.earlier_ms().is_none() {
+                        beats.reset_after(every.min(CLOCK_RETRY));
+                    }
                     silent = false;
                     if tells {
                         self.registration.departure_is_known();
@@ -251,6 +261,10 @@ impl HeartbeatTask {
             claimed_through: self.voter_claims.as_ref().and_then(VoterClaims::claimed),
             handicap: handicap.into(),
             unreachable: probes.unreachable(),
+            uptime: self
+                .ttls
+                .own_period()
+                .map(|Period { since_ms, until_ms }| pb::Period { since_ms, until_ms }),
             wants_limits: !self.limits.has_file() && !votes(&self.meta, self.meta.node()),
         }
     }
@@ -283,12 +297,16 @@ impl HeartbeatTask {
                 later_ms: clocks.later_ms,
             });
         }
+        if let Some(pb::Period { since_ms, until_ms }) = granted.uptime {
+            self.ttls.add_uptime(Period { since_ms, until_ms });
+        }
         self.holds
             .hear(granted.hold, Duration::from_millis(granted.ttl_ms));
         self.limits.hear(limited::heard(&granted.demands));
         self.space
             .hear(self.registration.owner.node, disks::heard(&granted.disks));
-        if !self.lifecycle.is_draining() {
+        // A channel stamps its segments with the cluster time.
+        if !self.lifecycle.is_draining() && self.clock.earlier_ms().is_some() {
             let assigned = granted.wanted.into_iter().map(ChannelId);
             self.registration.assign(assigned.collect());
         }

@@ -26,6 +26,7 @@ use millrace_server_base::env::Env;
 use millrace_server_base::lifecycle::Lifecycle;
 use millrace_server_base::limits::Limits;
 use millrace_server_base::space::Space;
+use millrace_server_base::ttl::Ttls;
 use millrace_server_channel::lease::Lease;
 use millrace_server_channel::peer::directory::Peers;
 use millrace_server_channel::recovery::Owner;
@@ -159,6 +160,7 @@ pub struct Registrations {
     pub holds: Holds,
     pub margin: Duration,
     pub clock: CellClock,
+    pub ttls: Ttls,
     /// What channels are made with; each registration has a lease of its own.
     pub parts: Parts,
     /// Set while the node is registered.
@@ -261,6 +263,7 @@ impl Registrations {
             channels: self.parts.channels.clone(),
             lease,
             clock: self.clock.clone(),
+            ttls: self.ttls.clone(),
             lifecycle: self.lifecycle.clone(),
             limits: self.limits.clone(),
             space: self.space.clone(),

@@ -12,6 +12,7 @@ use crate::access::ConnectionUser;
 use crate::audit::Actor;
 use crate::auth::Caller;
 use crate::cipher::RequestKey;
+use crate::operations::RequestHolds;
 use crate::traffic::Exchange;
 
 /// The listener creates it and puts it into the request's extensions. [`crate::access`] adds the caller and what the
@@ -29,6 +30,8 @@ pub struct RequestContext {
     pub(crate) key: RequestKey,
     /// Set if the caller acts as the importer of this stream.
     pub(crate) import: Option<StreamId>,
+    /// Keeps the request's streams from expiring. `None` for the node's own requests.
+    pub(crate) holds: Option<Arc<RequestHolds>>,
 }
 
 impl RequestContext {
@@ -43,6 +46,7 @@ impl RequestContext {
             trace_parent: None,
             key: RequestKey::NONE,
             import: None,
+            holds: None,
         });
         &INTERNAL
     }

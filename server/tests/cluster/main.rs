@@ -14,6 +14,7 @@ mod clocks;
 mod cut_off;
 mod disk_full;
 mod encryption;
+mod expiry;
 mod failover;
 mod forwarding;
 mod frontends;

@@ -3,8 +3,8 @@
 //! No wall clock is trusted alone: one that is weeks ahead would delete everything, and what one that is weeks behind
 //! has stamped would go as soon as another looks at it.
 //!
-//! - In a cluster the median counts. Nodes send their time with their heartbeats, and the leader answers with the
-//!   median. One wrong clock of three changes nothing.
+//! - In a cluster the median of the voters' clocks counts. They send their time with their heartbeats, and the leader
+//!   answers with the bounds that a majority of them supports. One wrong clock of three deletes nothing early.
 //! - A node without a cluster uses its own clock, and what that would show if nobody had set it since the start. It
 //!   remembers when it was set (`past`).
 //! - Where two clocks disagree and nobody knows which is right, segments are stamped by the later, and their records
@@ -15,7 +15,7 @@
 //!   records. So that valid ones are not lowered, a node uses its own clock while that is only slightly ahead.
 //! - A TTL that is counted from a late median would end early. So it is counted from the node's own clock, too, unless
 //!   that is too far ahead to be explained by slow heartbeats.
-//! - A node that has not heard a median yet deletes nothing by age.
+//! - A node that has not heard a median yet neither serves nor owns channels, so it stamps and deletes nothing.
 //! - The leader's clock alone would be wrong for the whole cell when it is wrong. Refusing commands whose time is far
 //!   from the leader's would refuse every flush then. A bound on each step would hold up what is due after a week
 //!   without power, and a clock that stays wrong gets there all the same.
@@ -52,12 +52,18 @@ pub struct MedianClock {
 
 impl MedianClock {
     /// `None` without a clock.
-    pub fn of(mut clocks_ms: Vec<u64>) -> Option<Self> {
+    pub fn of(clocks_ms: Vec<u64>) -> Option<Self> {
+        let voters = clocks_ms.len();
+        Self::of_majority(clocks_ms, voters)
+    }
+
+    /// Bounds on the median of so many voters, whatever the missing clocks show. `None` without a majority of them.
+    pub fn of_majority(mut clocks_ms: Vec<u64>, voters: usize) -> Option<Self> {
         clocks_ms.sort_unstable();
-        let last = clocks_ms.len().checked_sub(1)?;
+        let majority = voters / 2 + 1;
         Some(Self {
-            earlier_ms: clocks_ms[last / 2],
-            later_ms: clocks_ms[last.div_ceil(2)],
+            earlier_ms: clocks_ms[clocks_ms.len().checked_sub(majority)?],
+            later_ms: clocks_ms[majority - 1],
         })
     }
 }
@@ -221,6 +227,21 @@ impl CellClock {
         }
     }
 
+    /// Saves a step of the clock at once, because the next process would otherwise take earlier records for old.
+    pub async fn remember_step(&self) {
+        if let (Some(past), Some(unset)) = (&self.past, self.heard())
+            && past.is_new_leap(self.ambient.now_ms(), unset.clocks.earlier_ms)
+        {
+            self.remember().await;
+        }
+    }
+
+    /// Whether the voters' clocks disagree, and too few of them are heard to tell which is right.
+    pub fn is_disputed(&self) -> bool {
+        self.heard()
+            .is_some_and(|it| it.clocks.later_ms.abs_diff(it.clocks.earlier_ms) > APART_MAX_MS)
+    }
+
     fn note(&self) {
         let (Some(past), Some(unset)) = (&self.past, self.heard()) else {
             return;
@@ -329,6 +350,17 @@ mod tests {
         assert_eq!(middle(&[8, 0, 7]), Some((7, 7)));
         assert_eq!(middle(&[8, 900, 7, 9]), Some((8, 9)));
         assert_eq!(middle(&[8, 900, 7, 9, 901]), Some((9, 9)));
+    }
+
+    #[test]
+    fn missing_clocks_never_let_a_minority_decide() {
+        let bounds = |clocks: &[u64], voters| {
+            MedianClock::of_majority(clocks.to_vec(), voters).map(|it| (it.earlier_ms, it.later_ms))
+        };
+        assert_eq!(bounds(&[900], 3), None);
+        assert_eq!(bounds(&[900, 901], 5), None);
+        assert_eq!(bounds(&[7, 900, 901], 5), Some((7, 901)));
+        assert_eq!(bounds(&[0, 1, 7], 5), Some((0, 7)));
     }
 
     #[test]

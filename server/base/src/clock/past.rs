@@ -82,6 +82,12 @@ impl Past {
         }
     }
 
+    /// Whether the clock has stepped ahead since the last [`note`](Self::note).
+    pub fn is_new_leap(&self, own_ms: u64, unset_ms: u64) -> bool {
+        let noted_ms = self.own_leap.lock().map_or(0, |leap| leap.by_ms);
+        own_ms.saturating_sub(unset_ms) > noted_ms + APART_MAX_MS
+    }
+
     /// Notes what the clock shows, and what it would if nobody had set it since the start. Durable on `Ok`. Blocks.
     pub fn note(&self, own_ms: u64, unset_ms: u64) -> io::Result<()> {
         let ahead_ms = own_ms.saturating_sub(unset_ms);

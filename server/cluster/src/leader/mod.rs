@@ -22,6 +22,7 @@ mod scaling;
 mod sidelines;
 mod standby;
 pub mod supply;
+mod time;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -34,7 +35,6 @@ use millrace_api::id::{ChannelId, Incarnation, NodeId};
 use millrace_raft::command::ExpireNode;
 use millrace_raft::error::{MetaError, StoreError};
 use millrace_raft::group::{Meta, Role};
-use millrace_server_base::clock::MedianClock;
 use millrace_server_base::config::{BalanceConfig, LeaseTiming};
 use millrace_server_base::limits::Limits;
 use millrace_server_base::limits::meter::Demand;
@@ -100,6 +100,7 @@ struct Term {
     /// As [`balance`] last decided.
     spare: Option<pb::SpareChannels>,
     sidelines: Sidelines,
+    stability: time::Stability,
 }
 
 /// A node's last heartbeat.
@@ -124,6 +125,7 @@ struct Report {
     claimed_through: Option<u64>,
     handicap: pb::Handicap,
     unreachable: Vec<u64>,
+    uptime: Option<pb::Period>,
 }
 
 impl Report {
@@ -144,6 +146,7 @@ impl Report {
             claimed_through: request.claimed_through,
             handicap: request.handicap(),
             unreachable: request.unreachable.clone(),
+            uptime: request.uptime,
         }
     }
 
@@ -253,6 +256,7 @@ impl Control {
                 pace: None,
                 spare: None,
                 sidelines: Sidelines::default(),
+                stability: time::Stability::default(),
             });
         }
         true
@@ -454,15 +458,20 @@ impl Control {
         }
         let now = Instant::now();
         let before = term.reports.insert(node, Report::new(request, now));
+        let before = before.filter(|before| now.duration_since(before.at) < self.patience());
+        if before.is_none() {
+            term.stability.interrupt();
+        }
         // A node that was silent may have no assignment. It would give back the channels that it still owns.
-        let as_before = before.is_some_and(|before| {
-            now.duration_since(before.at) < self.patience() && before.places_as(&term.reports[&node])
-        });
+        let as_before = before.is_some_and(|before| before.places_as(&term.reports[&node]));
         if !as_before || planted(Bug::CondemnedGranted) || term.placed_at != *meta.channels_changed().borrow()
         {
             self.place(term)?;
         }
-        let clocks = self.clocks(term)?;
+        let mut living = meta.state().nodes()?;
+        living.retain(|node| !node.expired);
+        let clocks = term.clocks(meta, &living, now);
+        let uptime = clocks.and_then(|clocks| term.uptime(&living, clocks.later_ms, now));
         let others = term.reports.iter().filter(|(other, _)| **other != node);
         let others = others.filter(|(_, report)| now.duration_since(report.at) < self.patience());
         let others = others.filter(|_| !planted(Bug::RateUnshared));
@@ -478,6 +487,7 @@ impl Control {
         Ok(Answer::Granted(pb::Granted {
             caches,
             caches_complete,
+            uptime,
             ttl_ms: u64::try_from(self.shared.timing.ttl.as_millis()).unwrap_or(u64::MAX),
             wanted: wanted.map(|channel| channel.0).collect(),
             loads: term
@@ -508,21 +518,6 @@ impl Control {
             read_links_off: self.shared.read_links_off,
             tokens_required: meta.state().security()?.is_some_and(|security| security.tokens),
         }))
-    }
-
-    /// The median of the clocks of all nodes. `None` while only one of several was heard, because that one may be
-    /// wrong. Frontends and workers do not count: many of them may start from one image with the same wrong clock.
-    fn clocks(&self, term: &Term) -> Result<Option<MedianClock>, StoreError> {
-        let nodes = self.shared.meta.state().nodes()?;
-        let living: Vec<_> = nodes
-            .iter()
-            .filter(|node| !node.expired && !node.is_transient())
-            .collect();
-        let reports = living.iter().filter_map(|node| term.reports.get(&node.node));
-        let now = Instant::now();
-        let clocks: Vec<u64> = reports.filter_map(|report| report.clock_ms(now)).collect();
-        let enough = clocks.len() > 1 || living.len() == 1;
-        Ok(MedianClock::of(clocks).filter(|_| enough))
     }
 
     fn term(&self) -> MutexGuard<'_, Option<Term>> {

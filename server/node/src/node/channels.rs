@@ -50,6 +50,8 @@ use crate::node::{Components, NodeError, Stops, ZONES_PATIENCE, waiting};
 
 /// A node that is alone waits so long for its Express channels before it serves without them.
 const EXPRESS_PATIENCE: Duration = Duration::from_secs(5);
+/// How often a starting node checks whether it has received the cluster time.
+const CLOCK_POLL: Duration = Duration::from_millis(10);
 
 /// Owns the node's channels until they are stopped, and ends once it has released them.
 type OwnershipTask = JoinHandle<Result<(), ExitReason>>;
@@ -110,7 +112,19 @@ impl Components<'_> {
     ) -> Result<(OwnershipTask, Option<Control>), NodeError> {
         let causes = || waiting::store_troubles(&self.stores.wals, &self.context.space);
         let owned = self.start_ownership(membership, tasks);
-        waiting::logged("taking over channels", causes, owned).await
+        let owned = waiting::logged("taking over channels", causes, owned).await?;
+        let has_time = async {
+            while self.context.clock.earlier_ms().is_none() {
+                sleep(CLOCK_POLL).await;
+            }
+        };
+        waiting::logged(
+            "waiting for the clocks of a majority of the voters",
+            Vec::new,
+            has_time,
+        )
+        .await;
+        Ok(owned)
     }
 
     async fn start_ownership(
@@ -217,6 +231,7 @@ impl Components<'_> {
             holds: self.context.holds.clone(),
             margin: settings.lease.margin,
             clock: self.context.clock.clone(),
+            ttls: self.frontend.ttls.clone(),
             parts: parts(self),
             registered: watch::Sender::new(false),
         };

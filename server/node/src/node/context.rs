@@ -11,6 +11,7 @@ use millrace_server_base::limits::Limits;
 use millrace_server_base::memory::Memory;
 use millrace_server_base::space::Space;
 use millrace_server_base::traces::Tracer;
+use millrace_server_base::ttl::Ttls;
 use millrace_server_base::usage::Usage;
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_cluster::backup::Backups;
@@ -23,7 +24,7 @@ use tokio::task::JoinSet;
 
 use super::certificates::Certificates;
 use super::storage::Storage;
-use super::{NodeError, Stops};
+use super::{NodeError, Stops, availability};
 use crate::config::{NodeConfig, Role};
 
 /// What a node has once its metadata is open.
@@ -74,9 +75,19 @@ impl<'a> Components<'a> {
             None if context.in_cluster => Limits::without_file(meta.clone()),
             None => Limits::default(),
         };
+        let (ttls, ttl_task) = Ttls::new(meta.clone(), context.clock.clone());
+        let can_serve = availability::check(meta.clone(), context.channels.clone(), stores.wals.clone());
+        // It also runs while the node stops, for the requests that are still accepted.
+        tasks.spawn(ttl_task.run(
+            env.clone(),
+            context.lifecycle.clone(),
+            context.in_cluster,
+            can_serve,
+        ));
         let frontend = Arc::new(Frontend::new(ServiceParts {
             env: env.clone(),
             clock: context.clock.clone(),
+            ttls,
             meta: meta.clone(),
             channels: context.channels.clone(),
             wals: stores.wals.clone(),

@@ -100,7 +100,9 @@ impl Membership {
 
     pub fn clock(&self, env: &Env, data_dir: Option<&DataDir>) -> CellClock {
         match (self, data_dir) {
-            (Self::Alone, Some(data_dir)) => CellClock::alone_with(env.ambient.clone(), data_dir.clock()),
+            (Self::Alone | Self::InStore(_), Some(data_dir)) => {
+                CellClock::alone_with(env.ambient.clone(), data_dir.clock())
+            }
             (Self::Alone | Self::InStore(_), _) => CellClock::alone(env.ambient.clone()),
             (Self::Member(_), _) => CellClock::among_others(env.ambient.clone()),
         }

@@ -2,6 +2,7 @@
 
 mod access;
 mod audit;
+mod availability;
 pub mod cache;
 pub(crate) mod certificates;
 mod channels;
@@ -468,6 +469,10 @@ impl Node {
         let leaves = role.is_transient() && !self.lifecycle.has_left_cluster();
         self.lifecycle.drain();
         self.stop.tasks.cancel();
+        self.frontend.clock.remember().await;
+        let uptime = self.frontend.ttls.record_uptime(self.frontend.in_cluster);
+        // Without it, TTLs only end later.
+        let _ = tokio::time::timeout(Duration::from_secs(1), uptime).await;
         // The others need not find out by themselves that their leader has gone.
         match tokio::time::timeout(HAND_OVER_TIMEOUT, self.meta.hand_over()).await {
             Ok(Ok(())) => {}

@@ -42,6 +42,8 @@ impl Components<'_> {
         frontend.admission().register(&mut registry);
         frontend.memory().register(&mut registry);
         frontend.limits().register(&mut registry);
+        frontend.deletions.register(&mut registry);
+        frontend.ttls.register(&mut registry);
         context.traffic.register(&mut registry);
         http.register(&mut registry);
         context.lifecycle.register(&mut registry);

@@ -121,6 +121,9 @@ impl Components<'_> {
         let small_bytes = config.small_object_bytes();
         let trimmed = MostlyTrimmed::new(small_bytes, config.trims.readers);
         let retention = Retention {
+            ttls: self.frontend.ttls.clone(),
+            deleter: self.frontend.clone(),
+            deletions: self.frontend.deletions.clone(),
             node: context.node,
             clock: context.clock.clone(),
             meta: context.meta.clone(),

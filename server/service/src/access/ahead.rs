@@ -17,7 +17,13 @@ impl Access {
         stream: Option<&StreamName>,
     ) -> Result<(), ServiceError> {
         match (basin, stream) {
-            (Some(basin), Some(stream)) => self.enter(operation, basin, stream).map(drop),
+            (Some(basin), Some(stream)) => {
+                let stream = self.enter(operation, basin, stream)?;
+                if operation == Operation::Append {
+                    self.frontend.hold_on_arrival(&self.ctx, basin, &stream);
+                }
+                Ok(())
+            }
             _ if self.ctx.caller.may_somewhere(operation, basin) => Ok(()),
             // This refuses too, and tells the audit.
             _ => self.may(operation, basin, None, None),

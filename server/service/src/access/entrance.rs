@@ -67,6 +67,7 @@ impl Entrance {
             ctx.trace_parent = TraceParent::of(&request.headers);
         }
         ctx.caller = caller;
+        ctx.holds = Some(Arc::default());
         Ok(Access {
             frontend: self.frontend.clone(),
             _open: self.memory().open(ctx.client())?,

@@ -53,6 +53,9 @@ impl Access {
         if self.ctx.import.is_some() {
             self.may(Operation::CreateStream, Some(basin), Some(&stream), None)?;
         }
+        if operation != Operation::CheckTail {
+            self.frontend.hold_on_arrival(&self.ctx, basin, &stream);
+        }
         Ok(stream)
     }
 

@@ -59,11 +59,18 @@ pub enum Detail {
     Trim {
         trim_point: SeqNum,
     },
+    /// Of a stream that the server deleted by itself.
+    Deletion {
+        cause: &'static str,
+    },
     /// A step of an import, and the sequence number that it names.
     Import {
         import: &'static str,
         #[serde(skip_serializing_if = "Option::is_none")]
         seq_num: Option<SeqNum>,
+    },
+    Fork {
+        forked_from: StreamName,
     },
     /// Of an operator's command.
     Command {

@@ -158,15 +158,17 @@ mod tests {
 
     use super::*;
     use crate::operations::{
-        AppendLimits, CellClock, Channels, ChunkReader, Env, SegmentReader, ServiceParts, Usage, Wals,
+        AppendLimits, CellClock, Channels, ChunkReader, Env, SegmentReader, ServiceParts, Ttls, Usage, Wals,
     };
 
     fn frontend(meta: &Meta) -> Frontend {
         let wals = Wals::new(meta.clone(), None);
         let pages = PageCache::new(Arc::new(MemoryStore::new()), &Default::default());
+        let clock = CellClock::alone(Env::system().ambient);
         Frontend::new(ServiceParts {
             env: Env::system(),
-            clock: CellClock::alone(Env::system().ambient),
+            ttls: Ttls::new(meta.clone(), clock.clone()).0,
+            clock,
             meta: meta.clone(),
             channels: Channels::new(NodeId(1), meta.clone(), None),
             wals: wals.clone(),

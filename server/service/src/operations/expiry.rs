@@ -1,9 +1,12 @@
-//! Streams that expire: late is allowed, early never.
+//! Requests to streams that expire: late is allowed, early never.
 //!
-//! A stream's row has a deadline. A use that would outlast it commits a later one before it is answered, and a request
-//! that finds it passed commits the deletion before it says so. `apply` lets only one of the two win.
+//! A request holds its stream from arrival to answer, which renews a TTL in the background. If the deadline does not
+//! cover the request, it also waits for a renewal. A request that finds the stream expired commits the deletion before it
+//! says so, and `apply` lets only one of the two win. [`millrace_server_base::ttl`] decides what has expired.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -12,26 +15,45 @@ use millrace_api::error::ErrorCode;
 use millrace_api::id::StreamId;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_raft::command::{ExpireStream, RenewStream};
-use millrace_raft::query::{StreamRecord, ttl_slack_ms};
+use millrace_raft::query::StreamRecord;
+use millrace_server_base::deletions::Cause;
 use millrace_server_base::error::ServiceError;
-use tokio::sync::Mutex;
+use millrace_server_base::ttl::{Arrival, Hold, needs_renewal};
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::streams::stream_not_found;
 use super::{Frontend, Lookup, change_error, read_error};
+use crate::context::RequestContext;
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bounds on the pause between two checks for an open session.
+/// Bounds on the pause between two checks of a session for its stream's fixed end.
 const PAUSE_MIN_MS: u64 = 200;
 const PAUSE_MAX_MS: u64 = 60_000;
 
-/// Makes the many readers of one stream share one command.
-pub(super) struct DeadlineLocks([Mutex<()>; 256]);
+/// The streams with a TTL that one request uses.
+#[derive(Default)]
+pub(crate) struct RequestHolds {
+    has_arrived: AtomicBool,
+    holds: Mutex<Vec<Hold>>,
+}
 
-impl Default for DeadlineLocks {
-    fn default() -> Self {
-        Self(std::array::from_fn(|_| Mutex::new(())))
+/// One lock per stream, so that its many requests share one command.
+#[derive(Default)]
+pub(super) struct DeadlineLocks {
+    locks: BTreeMap<StreamId, Arc<tokio::sync::Mutex<()>>>,
+    /// Unused locks are pruned above this count.
+    prune_above: usize,
+}
+
+impl DeadlineLocks {
+    fn of(&mut self, stream: StreamId) -> Arc<tokio::sync::Mutex<()>> {
+        if self.locks.len() > self.prune_above {
+            self.locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+            self.prune_above = 2 * self.locks.len();
+        }
+        self.locks.entry(stream).or_default().clone()
     }
 }
 
@@ -39,17 +61,13 @@ impl Default for DeadlineLocks {
 pub(super) enum Use {
     /// Does not extend the TTL.
     Inspection,
-    Request,
-    /// Has used the stream all along, so it also extends a TTL that looks overdue.
-    Session,
-    /// The same ahead of time, so that the session's answers seldom wait for it.
-    SessionTimer,
+    Records,
 }
 
 impl From<Lookup<'_>> for Use {
     fn from(lookup: Lookup<'_>) -> Self {
         if lookup.renews {
-            Self::Request
+            Self::Records
         } else {
             Self::Inspection
         }
@@ -62,19 +80,72 @@ pub(super) enum Step {
 }
 
 impl Frontend {
-    /// What has to be committed before this use of the stream is answered.
-    pub(super) fn deadline_step(&self, record: &StreamRecord, used: Use) -> Option<Step> {
-        let deadline_ms = record.deadline_ms.filter(|_| record.deletion.is_none())?;
-        let (stream, ttl_ms) = (record.id, record.ttl_ms());
-        if (ttl_ms.is_none() || matches!(used, Use::Inspection | Use::Request))
-            && let Some(now_ms) = self.clock.time_for_age(ttl_ms.unwrap_or(0))
-            && deadline_ms <= now_ms
+    /// Holds the stream before the request waits for its body, memory or a limit. Only the first call looks it up.
+    pub(crate) fn hold_on_arrival(&self, ctx: &RequestContext, basin: &BasinName, stream: &StreamName) {
+        if ctx.holds.as_ref().is_some_and(|it| !it.has_arrived.swap(true, Ordering::Relaxed))
+            // The operation reports a failed lookup.
+            && let Ok(Some(record)) = self.look_up(basin, stream)
         {
-            return Some(Step::Expire(ExpireStream { stream, now_ms }));
+            self.hold(Lookup::existing(ctx, basin, stream), &record, None);
         }
-        let now_ms = self.clock.ttl_start_ms();
-        let is_due = used != Use::Inspection && now_ms > renewal_due_ms(deadline_ms, ttl_ms?, used);
-        is_due.then_some(Step::Renew(RenewStream { stream, now_ms }))
+    }
+
+    /// Counts the stream as used until the request ends.
+    pub(super) fn hold(&self, lookup: Lookup<'_>, record: &StreamRecord, arrival: Option<&Arrival>) {
+        // Retries must not keep an abandoned fork alive.
+        if !lookup.renews || record.ttl_ms().is_none() || record.is_forking() {
+            return;
+        }
+        let hold = || self.ttls.hold(record, arrival);
+        let Some(request) = lookup
+            .ctx
+            .holds
+            .as_ref()
+            .filter(|_| !planted(Bug::WaitingIsNotUse))
+        else {
+            return drop(hold());
+        };
+        let mut holds = request.holds.lock();
+        if !holds.iter().any(|hold| hold.stream == record.id) {
+            holds.extend(hold());
+        }
+    }
+
+    /// The command to commit before this use of the stream is answered.
+    pub(super) fn deadline_step(
+        &self,
+        record: &StreamRecord,
+        used: Use,
+    ) -> Result<Option<Step>, ServiceError> {
+        if record.deadline_ms.is_none() {
+            return Ok(None);
+        }
+        self.deadline_step_at(record, used, self.clock.ttl_start_ms())
+    }
+
+    fn deadline_step_at(
+        &self,
+        record: &StreamRecord,
+        used: Use,
+        used_ms: u64,
+    ) -> Result<Option<Step>, ServiceError> {
+        let expiry = self
+            .ttls
+            .expiry(record)
+            .map_err(|error| read_error(&error.into()))?;
+        // An unfinished creation is left to the retention task, since this request may finish it.
+        if let Some(command) =
+            expiry.filter(|it| record.deletion.is_none() && record.deadline_ms <= Some(it.now_ms))
+        {
+            return Ok(Some(Step::Expire(command)));
+        }
+        let is_due = used == Use::Records && needs_renewal(record, used_ms);
+        Ok(is_due.then(|| {
+            Step::Renew(RenewStream {
+                stream: record.id,
+                now_ms: self.clock.ttl_start_ms().max(used_ms),
+            })
+        }))
     }
 
     /// Renews or expires the stream if that is due. Fails if it is deleted.
@@ -83,7 +154,7 @@ impl Frontend {
         mut record: Arc<StreamRecord>,
         used: Use,
     ) -> Result<Arc<StreamRecord>, ServiceError> {
-        if self.deadline_step(&record, used).is_some() {
+        if self.deadline_step(&record, used)?.is_some() {
             let why = "failed to update the stream's expiry in the metadata; retry";
             record = match timeout(COMMIT_TIMEOUT, self.commit_deadline(&record, used)).await {
                 Ok(Ok(latest)) => Arc::new(latest),
@@ -98,7 +169,8 @@ impl Frontend {
     }
 
     async fn commit_deadline(&self, seen: &StreamRecord, used: Use) -> Result<StreamRecord, ServiceError> {
-        let _turn = self.deadline_locks.0[usize::from(seen.id.0 as u8)].lock().await;
+        let (used_ms, lock) = (self.clock.ttl_start_ms(), self.deadline_locks.lock().of(seen.id));
+        let _turn = lock.lock().await;
         loop {
             let latest = self
                 .meta
@@ -106,64 +178,52 @@ impl Frontend {
                 .stream_by_id(seen.id)
                 .map_err(|error| read_error(&error.into()))?;
             let latest = latest.ok_or_else(|| stream_not_found(&seen.name))?;
-            match self.deadline_step(&latest, used) {
+            let committed = match self.deadline_step_at(&latest, used, used_ms)? {
                 None => return Ok(latest),
                 Some(Step::Renew(_)) if planted(Bug::RenewalUncommitted) => return Ok(latest),
                 Some(Step::Expire(_)) if planted(Bug::ExpiryUncommitted) => {
                     return Err(stream_not_found(&seen.name));
                 }
-                Some(Step::Renew(command)) => {
-                    return Ok(self
-                        .meta
-                        .propose(command)
-                        .await
-                        .map_err(|error| change_error(&error))?
-                        .stream);
-                }
+                Some(Step::Renew(command)) => self.ttls.renew(command).await,
                 // If a renewal has won, this use may still need its own.
                 Some(Step::Expire(command)) => {
-                    self.meta
-                        .propose(command)
+                    self.delete_unasked(&latest, command, Cause::of_expiry(&latest))
                         .await
-                        .map_err(|error| change_error(&error))?;
                 }
-            }
+            };
+            committed.map_err(|error| change_error(&error))?;
         }
     }
 
     /// For a session on the stream. `None` if it never expires.
     pub(super) fn renewal(self: &Arc<Self>, basin: &BasinName, record: &StreamRecord) -> Option<Renewal> {
-        record.deadline_ms?;
+        let deadline_ms = record.deadline_ms?;
         let stream = Arc::new(UsedStream {
             frontend: self.clone(),
             names: (basin.clone(), record.name.clone()),
             id: record.id,
         });
+        let timer = || AbortOnDropHandle::new(tokio::spawn(stream.clone().expire_at(deadline_ms)));
         Some(Renewal {
-            _timer: AbortOnDropHandle::new(tokio::spawn(stream.clone().watch())),
+            _hold: self.ttls.hold(record, None),
+            _timer: record.ttl_ms().is_none().then(timer),
             stream,
         })
     }
 }
 
-/// The last time at which a use needs no renewal.
-fn renewal_due_ms(deadline_ms: u64, ttl_ms: u64, used: Use) -> u64 {
-    // This node's time may lag a little behind that of the node that expires the stream.
-    let lead_ms = ttl_slack_ms(ttl_ms) / if used == Use::SessionTimer { 2 } else { 3 };
-    deadline_ms.saturating_sub(ttl_ms).saturating_sub(lead_ms)
-}
-
 /// Extends a stream's TTL until it is dropped. A stream that expires at a fixed time is deleted then.
 pub(super) struct Renewal {
     stream: Arc<UsedStream>,
-    _timer: AbortOnDropHandle<()>,
+    _hold: Option<Hold>,
+    _timer: Option<AbortOnDropHandle<()>>,
 }
 
 impl Renewal {
-    /// To be awaited before records are read or appended, because the timer may be failing. Cancel safe.
+    /// To be awaited before records are read or appended, because background renewals may be failing. Cancel safe.
     pub fn confirm(&self) -> BoxFuture<'static, Result<(), ServiceError>> {
         let stream = self.stream.clone();
-        Box::pin(async move { stream.check(Use::Session).await.map(drop) })
+        Box::pin(async move { stream.check().await })
     }
 }
 
@@ -174,51 +234,24 @@ struct UsedStream {
 }
 
 impl UsedStream {
-    async fn check(&self, used: Use) -> Result<Arc<StreamRecord>, ServiceError> {
+    async fn check(&self) -> Result<(), ServiceError> {
         let (basin, name) = &self.names;
         let found = self
             .frontend
             .look_up(basin, name)?
             .filter(|record| record.id == self.id);
-        self.frontend
-            .check_deadline(found.ok_or_else(|| stream_not_found(name))?, used)
-            .await
+        let found = found.ok_or_else(|| stream_not_found(name))?;
+        self.frontend.check_deadline(found, Use::Records).await.map(drop)
     }
 
-    async fn watch(self: Arc<Self>) {
-        let clock = &self.frontend.clock;
+    async fn expire_at(self: Arc<Self>, deadline_ms: u64) {
         loop {
-            // Boxed, so that the tasks of many waiting readers are small.
-            let pause_ms = match Box::pin(self.check(Use::SessionTimer)).await {
-                Ok(record) => match (record.deadline_ms, record.ttl_ms()) {
-                    (Some(deadline_ms), Some(ttl_ms)) => {
-                        let due_ms = renewal_due_ms(deadline_ms, ttl_ms, Use::SessionTimer) + 1;
-                        due_ms.saturating_sub(clock.ttl_start_ms())
-                    }
-                    (Some(deadline_ms), None) => deadline_ms.saturating_sub(clock.later_ms()),
-                    (None, _) => return,
-                },
-                Err(error) if error.code().is_some_and(ErrorCode::retryable) => 0,
-                Err(_) => return,
-            };
+            let pause_ms = deadline_ms.saturating_sub(self.frontend.clock.later_ms());
             sleep(Duration::from_millis(pause_ms.clamp(PAUSE_MIN_MS, PAUSE_MAX_MS))).await;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_lagging_clock_renews_in_time_and_a_renewal_is_not_due_again_at_once() {
-        const LAG_MS: u64 = 300;
-        for ttl_ms in [0, 1000, 3_600_000] {
-            for used in [Use::Request, Use::Session, Use::SessionTimer] {
-                let deadline_ms = ttl_ms + ttl_slack_ms(ttl_ms);
-                let due_ms = renewal_due_ms(deadline_ms, ttl_ms, used);
-                assert!(due_ms + LAG_MS + ttl_ms <= deadline_ms);
-                assert!(due_ms >= 500);
+            // Boxed, so that the tasks of many waiting readers are small.
+            let checked = Box::pin(self.check()).await;
+            if checked.is_err_and(|error| !error.code().is_some_and(ErrorCode::retryable)) {
+                return;
             }
         }
     }

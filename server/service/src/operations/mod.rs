@@ -17,6 +17,7 @@ mod basins;
 mod cascade;
 mod convert;
 mod cut;
+mod deleter;
 pub mod durable;
 mod expiry;
 mod export;
@@ -51,6 +52,7 @@ use millrace_raft::refused::Refused;
 use millrace_raft::version::Feature;
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::config::AppendLimits;
+use millrace_server_base::deletions::Deletions;
 use millrace_server_base::env::Env;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::lifecycle::Lifecycle;
@@ -58,6 +60,7 @@ use millrace_server_base::limits::Limits;
 use millrace_server_base::memory::Memory;
 use millrace_server_base::space::Space;
 use millrace_server_base::traces::{BASIN, STREAM, Span, TraceParent, Tracer};
+use millrace_server_base::ttl::Ttls;
 use millrace_server_base::usage::Usage;
 use millrace_server_channel::admission::Admission;
 use millrace_server_channel::chunk_reader::ChunkReader;
@@ -65,6 +68,8 @@ use millrace_server_channel::message::Refusal;
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_channel::wals::Wals;
 use millrace_server_segments::reader::SegmentReader;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use self::fan_out::TailFanOut;
@@ -72,6 +77,7 @@ use crate::audit::{Audit, Subject};
 use crate::context::RequestContext;
 
 pub(crate) use self::basins::page_limit;
+pub(crate) use self::expiry::RequestHolds;
 pub use self::fan_out::encoded::Form;
 pub use self::import::ImportOf;
 pub use self::read::{ReadMemory, ReadSession, Rendering};
@@ -84,6 +90,7 @@ pub struct ServiceParts {
     pub env: Env,
     /// Stamps what is kept and let go by age.
     pub clock: CellClock,
+    pub ttls: Ttls,
     pub meta: Meta,
     pub channels: Channels,
     pub wals: Wals,
@@ -109,7 +116,9 @@ pub struct Frontend {
     /// Shared reads at the tails of streams.
     followed: TailFanOut,
     admission: Admission,
-    deadline_locks: expiry::DeadlineLocks,
+    deadline_locks: Mutex<expiry::DeadlineLocks>,
+    background_deletions: Semaphore,
+    pub deletions: Deletions,
     idle_writers: durable::IdleWriters,
 }
 
@@ -125,6 +134,8 @@ impl Frontend {
     pub fn new(parts: ServiceParts) -> Self {
         Self {
             deadline_locks: Default::default(),
+            background_deletions: Semaphore::new(deleter::BACKGROUND_DELETIONS_MAX),
+            deletions: Deletions::default(),
             idle_writers: Default::default(),
             followed: TailFanOut::new(parts.lifecycle.clone()),
             admission: Admission::new(parts.appends.bytes_in_flight, parts.appends.timeout),

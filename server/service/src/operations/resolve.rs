@@ -174,10 +174,12 @@ impl Frontend {
         if let Ok(Some(record)) = self.look_up(lookup.basin, lookup.stream)
             && record.deletion.is_none()
             && lookup.may_use(&record)
-            && self.deadline_step(&record, lookup.into()).is_none()
         {
-            lookup.check_key(record.cipher)?;
-            return Ok(record);
+            self.hold(lookup, &record, None);
+            if self.deadline_step(&record, lookup.into())?.is_none() {
+                lookup.check_key(record.cipher)?;
+                return Ok(record);
+            }
         }
         // Boxed, so that the future of every other request stays small.
         Box::pin(self.resolve_confirmed(lookup, config)).await
@@ -190,11 +192,16 @@ impl Frontend {
         config: Named<StreamConfig>,
     ) -> Result<Arc<StreamRecord>, ServiceError> {
         let (ctx, basin_name, name) = (lookup.ctx, lookup.basin, lookup.stream);
+        let arrival = lookup.renews.then(|| self.ttls.arrival());
         // The stream may exist already, without this node knowing it.
         if !planted(Bug::MissUnconfirmed) {
             self.linearize().await.map_err(|error| unsent(error, lookup))?;
         }
         let found = self.look_up(basin_name, name)?;
+        if let Some(record) = &found {
+            self.hold(lookup, record, arrival.as_ref());
+        }
+        drop(arrival);
         if ctx.import.is_none() {
             self.require_no_import(basin_name, found.as_deref())?;
         } else if !found.as_ref().is_some_and(|record| lookup.may_use(record)) {

@@ -10,12 +10,13 @@ use millrace_api::id::{ChannelId, StreamId};
 use millrace_api::json;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_raft::command::{
-    self, CreateActiveStream, CreateMode, CreateStreamWithin, DeleteStream, ReconfigureStream,
+    self, CreateActiveStream, CreateMode, CreateStreamWithin, DeleteStream, Outcome, ReconfigureStream,
 };
 use millrace_raft::error::MetaError;
 use millrace_raft::query::StreamRecord;
 use millrace_raft::refused::Refused;
 use millrace_raft::version::Feature;
+use millrace_server_base::deletions::Cause;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::limits::LimitKey;
 use millrace_server_base::usage::counter::Counter;
@@ -23,7 +24,7 @@ use millrace_server_channel::message::Refusal;
 use tokio::time::timeout;
 
 use super::basins::{page_limit, request_key};
-use super::convert::{provisioned_stream, stream_entry_info};
+use super::convert::{provisioned_stream, stream_info};
 use super::owner::{OWNER_TIMEOUT, Search};
 use super::quotas::StreamLimit;
 use super::types::{CreateStream, ListRequest, Page, Provisioned, StreamInfo};
@@ -44,7 +45,7 @@ impl Frontend {
         let page = self
             .meta
             .state()
-            .list_streams(
+            .list_stream_records(
                 basin.id,
                 &request.prefix,
                 &request.start_after,
@@ -53,7 +54,7 @@ impl Frontend {
             .map_err(|error| read_error(&error.into()))?;
         self.usage.basin_did(&basin.name, Counter::ListStreams);
         Ok(Page {
-            items: page.items.into_iter().map(stream_entry_info).collect(),
+            items: page.items.iter().map(stream_info).collect(),
             has_more: page.has_more,
         })
     }
@@ -86,6 +87,8 @@ impl Frontend {
     }
 
     /// Creates the stream, or replaces its configuration. The configuration is in force when this returns.
+    ///
+    /// An omitted field never shortens the retention of a used stream, and never enables or shortens delete-on-empty.
     pub async fn ensure_stream(
         &self,
         ctx: &RequestContext,
@@ -93,11 +96,62 @@ impl Frontend {
         name: StreamName,
         config: Named<StreamConfig>,
     ) -> Result<Provisioned<StreamInfo>, ServiceError> {
-        let reply = self
-            .provision_stream(ctx, basin, name, config, CreateMode::Ensure, None)
-            .await?;
+        self.admit()?;
+        let reply = match self.ensure_by_patch(ctx, basin, &name, &config).await? {
+            Some(reply) => reply,
+            None => {
+                self.provision_stream(ctx, basin, name, config, CreateMode::Ensure, None)
+                    .await?
+            }
+        };
         self.refresh(&reply.stream).await?;
         Ok(provisioned_stream(&reply))
+    }
+
+    /// Without [`Feature::KeptRetention`], `Ensure` resets omitted fields, so an existing stream is patched instead. It
+    /// counts as used, because an append may overtake the patch. `None` if `Ensure` is safe.
+    async fn ensure_by_patch(
+        &self,
+        ctx: &RequestContext,
+        basin: &BasinName,
+        name: &StreamName,
+        Named { config, class_name }: &Named<StreamConfig>,
+    ) -> Result<Option<command::StreamProvisioned>, ServiceError> {
+        fn patch<T>(asked: Option<T>, keep: bool) -> Patch<T> {
+            asked.map_or(if keep { Patch::Keep } else { Patch::Clear }, Patch::Set)
+        }
+        // A missing feature is confirmed by a linearizable read, so the lookup is current.
+        if config.validate().is_err() || self.has_feature(Feature::KeptRetention).await? {
+            return Ok(None);
+        }
+        let Some(stream) = self.look_up(basin, name)? else {
+            return Ok(None);
+        };
+        let wanted = config.resolve(&self.basin(basin)?.config.default_stream_config);
+        let command = ReconfigureStream {
+            basin: basin.clone(),
+            name: name.clone(),
+            change: StreamReconfiguration {
+                storage_class: patch(config.storage_class, false),
+                retention: patch(config.retention, stream.retains_at_least(wanted.retention)),
+                timestamping_mode: patch(config.timestamping_mode, false),
+                timestamping_uncapped: patch(config.timestamping_uncapped, false),
+                delete_on_empty_min_age_secs: patch(
+                    config.delete_on_empty_min_age_secs,
+                    stream.survives_empty_at_least(wanted.delete_on_empty_min_age_secs),
+                ),
+            },
+            class_name: class_name.clone(),
+            now_ms: self.now_ms_from(Feature::EmptyTimerReset).await?,
+        };
+        let subject = Subject::stream(basin, name);
+        match self
+            .propose(ctx, command, |reply| subject.provisioned(reply.outcome))
+            .await
+        {
+            Err(MetaError::Refused(Refused::StreamNotFound(_))) => Ok(None),
+            reply => self.created(basin, name, reply).await.map(Some),
+        }
     }
 
     /// With `activate_as`, the class that a new stream will have, the same entry activates it if the cluster can.
@@ -312,6 +366,9 @@ impl Frontend {
             .propose(ctx, command, |_| Some((Operation::DeleteStream, subject)))
             .await
             .map_err(|error| change_error(&error))?;
+        if reply.outcome != Outcome::Noop {
+            self.deletions.count(Cause::Request);
+        }
         self.refresh(&reply.stream).await?;
         self.usage.basin_did(basin, Counter::DeleteStream);
         Ok(())

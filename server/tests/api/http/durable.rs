@@ -458,3 +458,38 @@ async fn other_records_at_the_same_offsets_have_another_etag() {
     }
     assert_ne!(etags[0], etags[1]);
 }
+
+#[tokio::test]
+async fn the_audit_log_names_the_cause_of_an_automatic_deletion() {
+    use crate::http::{access_tokens, audit};
+    let deleted_by = async |cause: &str| {
+        let node = access_tokens::node(|settings| {
+            settings.audit = Some("the-audit".parse().unwrap());
+            settings.housekeeping_interval = Some(std::time::Duration::from_millis(200));
+        });
+        let api = access_tokens::operator_of(&node).await;
+        let created = match cause {
+            "ttl" => send(&api, "PUT s", &[("stream-ttl", "0")], "").await,
+            "expires-at" => {
+                send(
+                    &api,
+                    "PUT s",
+                    &[("stream-expires-at", "2020-01-01T00:00:00Z")],
+                    "",
+                )
+                .await
+            }
+            _ => {
+                api.put("/streams/s", json!({"delete_on_empty": {"min_age_secs": 1}}))
+                    .await
+            }
+        };
+        created.expect(201);
+        let event = audit::event(&api, "delete-stream", "done").await;
+        assert_eq!(
+            ["basin", "stream", "cause", "by"].map(|key| event[key].as_str()),
+            [Some(&*api.basin), Some("s"), Some(cause), None]
+        );
+    };
+    futures::future::join_all(["ttl", "expires-at", "empty"].map(deleted_by)).await;
+}

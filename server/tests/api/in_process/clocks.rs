@@ -2,9 +2,13 @@
 
 use std::time::Duration;
 
+use millrace_api::access::{Expiry, Scope};
+use millrace_api::json::Rfc3339;
+use millrace_api::name::AccessTokenId;
+use millrace_server_service::auth::NewToken;
 use tokio::time::sleep;
 
-use crate::cell::{Running, Wire, World, env, stream};
+use crate::cell::{Running, Wire, World, env, internal, stream};
 use crate::in_process::segments::{hasty, settled};
 
 /// More than records are kept by default.
@@ -52,10 +56,37 @@ async fn records_from_before_a_late_clock_was_set_outlive_a_restart() {
     node.append(&name, &[b"young"]).await.unwrap();
     settled(dir.path()).await;
     machine.set_clock(0);
-    sleep(ROUNDS).await;
     node.stop().await;
     let node = Running::start_in(dir.path(), env, hasty).await;
     sleep(ROUNDS).await;
     assert_eq!(node.read_all(&name).await.len(), 1);
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn issuing_a_token_while_the_clock_is_ahead_deletes_no_other() {
+    let machine = World::new(0, Wire::default());
+    let node = Running::in_memory(machine.env(env().stores), |_| ()).await;
+    let in_an_hour = serde_json::json!(Rfc3339(env().now_ms() + 3_600_000));
+    for (id, expires_at) in [("kept", in_an_hour.as_str()), ("other", None)] {
+        let token = NewToken {
+            id: AccessTokenId::new(id).unwrap(),
+            scope: Scope::default(),
+            auto_prefix: false,
+            stream_prefix: String::new(),
+            expires_at: expires_at.map(|at| Expiry::parse(at).unwrap()),
+            issuers: Vec::new(),
+        };
+        node.frontend.issue_token(internal(), token).await.unwrap();
+        machine.set_clock(WRONG_MS);
+    }
+    let id = AccessTokenId::new("kept").unwrap();
+    assert!(
+        node.meta
+            .state()
+            .at_once(|state| state.access_token(&id))
+            .unwrap()
+            .is_some()
+    );
     node.stop().await;
 }

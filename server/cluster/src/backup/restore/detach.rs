@@ -54,7 +54,8 @@ const KEPT: [&[u8]; 17] = [
     Usage::PREFIX,
     StoredUsage::PREFIX,
 ];
-const DROPPED: [&[u8]; 3] = [
+const DROPPED: [&[u8]; 4] = [
+    table::UPTIME,
     table::USAGE_REPORTS,
     table::STREAM_INDEX,
     table::STREAM_INDEX_PROGRESS,

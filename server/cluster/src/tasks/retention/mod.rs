@@ -15,6 +15,7 @@
 mod tests;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -22,13 +23,15 @@ use millrace_api::bug::{Bug, planted};
 use millrace_api::config::RetentionPolicy;
 use millrace_api::id::{NodeId, StreamId};
 use millrace_api::position::SeqNum;
-use millrace_raft::command::{DeleteEmptyStream, ExpireStream, ForgetExpiredTokens};
+use millrace_raft::command::{DeleteEmptyStream, ForgetExpiredTokens};
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
 use millrace_raft::query::{ChainLink, StreamRecord, TrimmedSegment};
 use millrace_raft::version::Feature;
 use millrace_server_base::clock::CellClock;
 use millrace_server_base::config::Task;
+use millrace_server_base::deletions::{Cause, Deletions, StreamDeleter};
+use millrace_server_base::ttl::Ttls;
 use millrace_server_channel::peer::channels::Channels;
 use millrace_server_segments::compactor::trimmed::MostlyTrimmed;
 use millrace_server_segments::manifest::{ChainError, Chains};
@@ -59,6 +62,9 @@ const TOKEN_STEPS: usize = 100;
 pub struct Retention {
     pub node: NodeId,
     pub clock: CellClock,
+    pub ttls: Ttls,
+    pub deleter: Arc<dyn StreamDeleter>,
+    pub deletions: Deletions,
     pub meta: Meta,
     pub chains: Chains,
     pub channels: Channels,
@@ -81,7 +87,10 @@ impl Retention {
         let trims = rounds(
             TRIM_INTERVAL,
             "failed to drop trimmed segments; will retry",
-            || async { self.drop_trimmed(&mut *young.lock().await).await },
+            || async {
+                self.clock.remember_step().await;
+                self.drop_trimmed(&mut *young.lock().await).await
+            },
         );
         let passes = rounds(self.interval, "retention pass failed; will retry", || async {
             let streams_read = self.round().await?;
@@ -288,16 +297,13 @@ impl Retention {
     }
 
     async fn look_at(&self, stream: &StreamRecord, large: &Semaphore) -> Result<(), MetaError> {
-        if let Some(at_ms) = stream.expires_at_ms()
-            && let Some(now_ms) = self.clock.time_for_age(stream.ttl_ms().unwrap_or(0))
-            && at_ms <= now_ms
-        {
-            let command = ExpireStream {
-                stream: stream.id,
-                now_ms,
-            };
-            tolerate_refusal(self.meta.propose(command).await)?;
+        if let Some(command) = self.ttls.expiry(stream)? {
+            tolerate_refusal(self.deleter.delete_expired(stream, command).await)?;
             return self.tell_owner(stream.id).await;
+        }
+        // Dropping the last record starts the delete-on-empty timer at the earlier clock.
+        if stream.config.delete_on_empty_min_age_secs > 0 && self.clock.is_disputed() {
+            return Ok(());
         }
         if let RetentionPolicy::Age(age_secs) = stream.config.retention {
             let age_ms = if planted(Bug::RetainedTooShort) {
@@ -324,7 +330,7 @@ impl Retention {
                 stream: stream.id,
                 now_ms,
             };
-            if tolerate_refusal(self.meta.propose(command).await)?.is_some() {
+            if tolerate_refusal(self.deleter.delete_empty(stream, command).await)?.is_some() {
                 tracing::info!(stream = %stream.name, "deleting an empty stream (delete-on-empty)");
             }
         }
@@ -351,7 +357,9 @@ impl Retention {
             drop(turn);
             // Some of it may be gone when the rest is not.
             self.tell_owner(id).await?;
-            tolerate_unread(id, expired)?;
+            if tolerate_unread(id, expired)? {
+                self.deletions.count(Cause::Retention);
+            }
         }
         Ok(())
     }

@@ -5,22 +5,40 @@ use millrace_api::config::StreamConfig;
 use millrace_api::durable;
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
 use millrace_raft::command::{
-    CreateDurableStream, CreateMode, CreateStream, DeactivateStream, FlushedRecords, IssueToken, RenewStream,
-    SetVersion,
+    CreateDurableStream, CreateMode, CreateStream, DeactivateStream, ExpireStream, FlushedRecords,
+    IssueToken, RenewStream, SetVersion,
 };
 use millrace_raft::query::{AccessTokenRecord, DurableSettings};
+use millrace_raft::record::Period;
 use millrace_raft::version::Version;
+use millrace_server_base::clock::MedianClock;
 use millrace_server_base::env::Env;
 use millrace_wal::ReadRange;
 
 use super::*;
 use crate::tasks::fixture::{Fixture, NODE, STREAM};
 
+struct Unaudited(Meta);
+
+#[async_trait::async_trait]
+impl StreamDeleter for Unaudited {
+    async fn delete_expired(&self, _: &StreamRecord, command: ExpireStream) -> Result<(), MetaError> {
+        self.0.propose(command).await.map(drop)
+    }
+
+    async fn delete_empty(&self, _: &StreamRecord, command: DeleteEmptyStream) -> Result<(), MetaError> {
+        self.0.propose(command).await.map(drop)
+    }
+}
+
 fn retention(fixture: &Fixture) -> Retention {
-    let meta = fixture.cell.meta.clone();
+    let (meta, clock) = (fixture.cell.meta.clone(), CellClock::alone(Env::system().ambient));
     Retention {
         node: NODE,
-        clock: CellClock::alone(Env::system().ambient),
+        ttls: Ttls::new(meta.clone(), clock.clone()).0,
+        deleter: Arc::new(Unaudited(meta.clone())),
+        deletions: Deletions::default(),
+        clock,
         chains: fixture.chains(),
         channels: Channels::new(NODE, meta.clone(), None),
         meta,
@@ -133,9 +151,16 @@ async fn a_round_deletes_expired_streams_with_or_without_the_index() {
         }
         let stream = ids[1];
         meta.propose(RenewStream { stream, now_ms }).await.unwrap();
-        retention(&fixture).round().await.unwrap();
-        let deleted = ids.map(|id| record(&fixture, id).deletion.is_some());
-        assert_eq!(deleted, [true, false, true, false]);
+        let retention = retention(&fixture);
+        let deleted = || ids.map(|id| record(&fixture, id).deletion.is_some());
+        retention.round().await.unwrap();
+        assert_eq!(deleted(), [false, false, true, false], "a TTL needs uptime");
+        retention.ttls.add_uptime(Period {
+            since_ms: 0,
+            until_ms: now_ms,
+        });
+        retention.round().await.unwrap();
+        assert_eq!(deleted(), [true, false, true, false]);
     }
 }
 
@@ -150,6 +175,25 @@ async fn nothing_is_served_before_the_node_has_heard_the_time() {
     };
     assert_eq!(retention.round().await.unwrap(), 0);
     assert_eq!(record(&fixture, STREAM).trim, 0);
+}
+
+#[tokio::test]
+async fn a_disputed_clock_does_not_start_the_delete_on_empty_timer() {
+    let fixture = Fixture::new().await;
+    let streams = fixture.create_streams(1..2, deleted_when_empty_for(3600)).await;
+    fixture.flush_one_record_each(&streams).await;
+    let retention = Retention {
+        clock: CellClock::among_others(Env::system().ambient),
+        ..retention(&fixture)
+    };
+    let now_ms = Env::system().now_ms();
+    for (other_ms, trim) in [(now_ms / 2, 0), (now_ms, 1)] {
+        retention
+            .clock
+            .hear(MedianClock::of(vec![other_ms, now_ms]).unwrap());
+        retention.round().await.unwrap();
+        assert_eq!(record(&fixture, streams[0]).trim, trim);
+    }
 }
 
 #[tokio::test]

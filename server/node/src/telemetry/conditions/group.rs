@@ -180,10 +180,7 @@ fn lagging(behind: &Behind) -> Sighting {
 }
 
 fn unserved(channels: &[ChannelRecord]) -> Option<Sighting> {
-    let is_served = |channel: &&ChannelRecord| channel.owner.is_some() && channel.activated;
-    let unserved = channels
-        .iter()
-        .filter(|channel| !is_served(channel) && !channel.phase.is_retired());
+    let unserved = channels.iter().filter(|channel| channel.is_unserved());
     let numbers: Vec<_> = unserved.map(|channel| channel.channel.to_string()).collect();
     let which = match numbers.len() {
         0 => return None,

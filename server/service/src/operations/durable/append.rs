@@ -260,7 +260,6 @@ impl<'a> Delivery<'a> {
         if let Some(limited) = self.limited.filter(|_| self.charge.is_none()) {
             // A fork has no client that could retry one of its appends.
             let charge = if self.conditions.producer.is_some() || lookup.ctx.import.is_some() {
-                let _renewal = frontend.renewal(lookup.basin, &resolved.record);
                 tokio::select! {
                     charge = limited.append_within(&batch, PATIENCE) => charge,
                     () = frontend.drained() => Err(ServiceError::draining()),

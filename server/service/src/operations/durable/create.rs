@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::append::Target;
 use super::{DELETED_WITH_FORKS, DurableError, Fork, StreamState};
-use crate::audit::Subject;
+use crate::audit::{Detail, Subject};
 use crate::operations::expiry::Use;
 use crate::operations::owner::OWNER_TIMEOUT;
 use crate::operations::quotas::StreamLimit;
@@ -286,7 +286,13 @@ impl Creation<'_> {
         let Lookup {
             ctx, basin, stream, ..
         } = self.lookup;
-        let subject = Subject::stream(basin, stream);
+        let mut subject = Subject::stream(basin, stream);
+        if let Some(fork) = &command.settings.fork {
+            subject = subject.with(Detail::Fork {
+                forked_from: fork.source.clone(),
+            });
+        }
+        let arrival = self.frontend.ttls.arrival();
         let reply = self
             .frontend
             .propose(ctx, command, |reply| subject.provisioned(reply.outcome))
@@ -294,6 +300,10 @@ impl Creation<'_> {
         if reply.as_ref().is_ok_and(|reply| reply.outcome == Outcome::Noop) {
             return Ok(None);
         }
+        if let Ok(reply) = &reply {
+            self.frontend.hold(self.lookup, &reply.stream, Some(&arrival));
+        }
+        drop(arrival);
         Ok(Some(self.frontend.created(basin, stream, reply).await?.stream))
     }
 }

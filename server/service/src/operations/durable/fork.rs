@@ -165,7 +165,7 @@ impl Creation<'_> {
             frontend,
             stream: Some(id),
         };
-        let _renewal = frontend.renewal(basin, &record);
+        let _hold = frontend.ttls.hold(&record, None);
         let mut ctx = self.lookup.ctx.clone();
         ctx.import = Some(id);
         let finished = async {

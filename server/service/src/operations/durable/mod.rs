@@ -30,6 +30,7 @@ use millrace_api::position::SeqNum;
 use millrace_raft::command::{DeleteStream, Outcome};
 use millrace_raft::query::{DurableSettings, StreamRecord};
 use millrace_raft::version::Feature;
+use millrace_server_base::deletions::Cause;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::usage::counter::Counter;
 use millrace_server_channel::message::ReadView;
@@ -161,6 +162,7 @@ impl Frontend {
         if reply.outcome == Outcome::Noop {
             return Err(self.deleting(&reply.stream).await.into());
         }
+        self.deletions.count(Cause::Request);
         self.refresh(&reply.stream).await?;
         self.usage.basin_did(basin, Counter::DeleteStream);
         Ok(())

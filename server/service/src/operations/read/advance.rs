@@ -68,7 +68,8 @@ impl ReadSession {
     }
 
     async fn advance(&mut self) -> Turn {
-        if let Some(renewal) = &self.renewal {
+        // A reader that only waits is not disturbed by a failing renewal.
+        if let Some(renewal) = self.renewal.as_ref().filter(|_| !self.frames.is_empty()) {
             renewal.confirm().await?;
         }
         if !self.remaining.is_exhausted() && !self.reserve() {
@@ -192,7 +193,8 @@ impl ReadSession {
         let search = self.search.get_or_insert_with(|| Search::new(OWNER_TIMEOUT));
         search.again(&self.frontend, refused).await?;
         let (basin, stream) = &self.names;
-        let lookup = Lookup::new(&self.ctx, basin, stream, self.intent).needing_key(false);
+        // The session has its key and holds the stream already.
+        let lookup = Lookup::new(&self.ctx, basin, stream, self.intent).without_records();
         match self.frontend.resolve_settled(lookup).await {
             Ok(resolved) if resolved.stream == self.resolved.stream => self.resolved = resolved,
             Ok(_) => return Err(refusal_error(Refusal::NotFound)),

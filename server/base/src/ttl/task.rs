@@ -1,0 +1,173 @@
+//! The background work for TTLs: commits renewals in batches, extends this node's period, and records the uptime.
+
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use futures::{FutureExt, StreamExt, stream};
+use millrace_api::bug::{Bug, planted};
+use millrace_api::id::StreamId;
+use millrace_raft::command::{BULK_STREAMS_MAX, RenewStream, RenewStreams, SetUptime};
+use millrace_raft::error::{MetaError, StoreError};
+use millrace_raft::group::Role;
+use millrace_raft::refused::Refused;
+use millrace_raft::version::Feature;
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+
+use super::{Awaited, Ttls, renewal_due_ms};
+use crate::env::Env;
+use crate::lifecycle::Lifecycle;
+
+const TICK: Duration = Duration::from_millis(100);
+/// Background renewals per tick. The rest waits, so that requests' commands are not queued behind it.
+const RENEWALS_PER_TICK: usize = 4 * BULK_STREAMS_MAX;
+/// Batches in flight for waiting requests. They fit into one write of the Raft log.
+const AWAITED_BATCHES_MAX: usize = 64;
+/// A crash of all nodes counts up to this much earlier uptime as an outage.
+const RECORD_INTERVAL: Duration = Duration::from_secs(60);
+
+pub struct TtlTask {
+    pub(super) ttls: Ttls,
+    pub(super) queue: mpsc::Receiver<Awaited>,
+}
+
+impl TtlTask {
+    /// Runs until it is dropped. `can_serve` says whether clients can currently use their streams.
+    pub async fn run(
+        self,
+        env: Env,
+        lifecycle: Lifecycle,
+        in_cluster: bool,
+        mut can_serve: impl FnMut() -> bool,
+    ) {
+        let Self { ttls, mut queue } = self;
+        let batches = stream::poll_fn(move |cx| queue.poll_recv(cx)).ready_chunks(BULK_STREAMS_MAX);
+        let awaited = batches
+            .for_each_concurrent(AWAITED_BATCHES_MAX, |batch| ttls.renew_awaited(batch))
+            .boxed();
+        let ticks = async {
+            lifecycle.readied().await;
+            loop {
+                let can_serve = lifecycle.is_ready() && can_serve();
+                let period = ttls
+                    .0
+                    .state
+                    .lock()
+                    .tick(ttls.now_ms(), env.ambient.boot(), can_serve);
+                if !in_cluster {
+                    ttls.add_uptime(period);
+                }
+                sleep(TICK).await;
+            }
+        };
+        let renewals = async {
+            lifecycle.readied().await;
+            let mut was_ok = true;
+            loop {
+                sleep(TICK).await;
+                let renewed = ttls.renew_due().await;
+                if std::mem::replace(&mut was_ok, renewed.is_ok())
+                    && let Err(error) = renewed
+                {
+                    tracing::warn!(%error, "failed to renew TTLs; expiry is postponed until a retry succeeds");
+                }
+            }
+        };
+        let records = async {
+            loop {
+                sleep(RECORD_INTERVAL).await;
+                ttls.record_uptime(in_cluster).await;
+            }
+        };
+        tokio::join!(awaited, ticks, renewals, records);
+    }
+}
+
+impl Ttls {
+    async fn renew_awaited(&self, batch: Vec<Awaited>) {
+        let (renewals, waiting): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+        // After a failure the background renewal retries, and logs the error.
+        if self.commit(&renewals).await.is_ok() {
+            for done in waiting {
+                let _ = done.send(());
+            }
+        }
+    }
+
+    async fn renew_due(&self) -> Result<(), MetaError> {
+        let due = self.0.state.lock().due(self.now_ms(), RENEWALS_PER_TICK);
+        let mut renewals = Vec::new();
+        for stream in due {
+            renewals.extend(self.refresh(stream)?);
+        }
+        let commits: Vec<_> = renewals
+            .chunks(BULK_STREAMS_MAX)
+            .map(|batch| self.commit(batch))
+            .collect();
+        try_join_all(commits).await?;
+        for renewal in renewals {
+            self.refresh(renewal.stream)?;
+        }
+        Ok(())
+    }
+
+    /// Reads the stream's deadline, and returns the renewal that it still needs.
+    fn refresh(&self, stream: StreamId) -> Result<Option<RenewStream>, StoreError> {
+        let record = self.0.meta.state().stream_by_id(stream)?;
+        let due_ms = record
+            .as_ref()
+            .and_then(renewal_due_ms)
+            .filter(|_| !planted(Bug::RenewalUncommitted));
+        let (now_ms, mut state) = (self.now_ms(), self.0.state.lock());
+        state.covered(stream, due_ms.unwrap_or(u64::MAX));
+        // Finishing a fork resets its deadline, which would undo a renewal ahead of time.
+        let latest_ms = if record.is_some_and(|it| it.is_forking()) {
+            now_ms
+        } else {
+            u64::MAX
+        };
+        let used_ms = state.renewal_ms(stream, now_ms);
+        Ok(used_ms.map(|used_ms| RenewStream {
+            stream,
+            now_ms: used_ms.min(latest_ms),
+        }))
+    }
+
+    async fn commit(&self, renewals: &[RenewStream]) -> Result<(), MetaError> {
+        let (meta, streams) = (&self.0.meta, renewals.to_vec());
+        let committed = if meta.version()?.has(Feature::BatchedRenewals) {
+            meta.propose(RenewStreams { streams }).await
+        } else {
+            let each = streams.into_iter().map(|renewal| async move {
+                match meta.propose(renewal).await {
+                    Ok(_) | Err(MetaError::Refused(Refused::StreamGone)) => Ok(()),
+                    Err(error) => Err(error),
+                }
+            });
+            try_join_all(each).await.map(drop)
+        };
+        committed.inspect_err(|_| self.0.state.lock().interrupt())
+    }
+
+    /// Lets a long TTL end although nodes restart. A cluster that never had a TTL writes nothing.
+    pub async fn record_uptime(&self, in_cluster: bool) {
+        if let Err(error) = self.try_record_uptime(in_cluster).await {
+            tracing::warn!(%error, "failed to record the uptime; TTLs may end later after a restart");
+        }
+    }
+
+    async fn try_record_uptime(&self, in_cluster: bool) -> Result<(), MetaError> {
+        let meta = &self.0.meta;
+        let recorded = meta.state().uptime()?;
+        let is_responsible = match recorded {
+            Some(_) => !in_cluster || meta.metrics().role == Role::Leader,
+            None => self.0.state.lock().has_seen_ttl,
+        };
+        let recent = self.0.state.lock().uptime.clone();
+        if is_responsible && !recent.periods.is_empty() && meta.version()?.has(Feature::RecordedUptime) {
+            let uptime = recorded.unwrap_or_default().followed_by(&recent);
+            meta.propose(SetUptime { uptime }).await?;
+        }
+        Ok(())
+    }
+}
