@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::{HTTP_PORT, World, host};
+use crate::expiry::Watchers;
 use crate::invariant::{objects, timestamps};
 use crate::lifetimes::Lifetimes;
 use crate::network::Wires;
@@ -83,6 +84,8 @@ pub struct Clients {
     pub tenants: Option<Tenants>,
     /// Others that give streams and tokens short lives.
     pub lifetimes: Option<Lifetimes>,
+    /// Others that judge early deletions.
+    pub watchers: Option<Rc<Watchers>>,
     /// Others that judge progress.
     pub progress: Option<Progress>,
     /// What is left over in the stores, if that is to go.
@@ -150,12 +153,16 @@ impl Clients {
             Some(working.await)
         };
         let pressed = self.basins(progress::BASIN)?;
-        let pressure = async {
+        // A series has at most one of the two.
+        let of_series = async {
             if let Some(progress) = &self.progress {
                 progress.run(&pressed, &stop.subscribe()).await;
             }
+            if let Some(watchers) = &self.watchers {
+                watchers.run(&stop.subscribe()).await;
+            }
         };
-        let (healed, tracks, others, brief, ()) = tokio::join!(heal, working, others, brief, pressure);
+        let (healed, tracks, others, brief, ()) = tokio::join!(heal, working, others, brief, of_series);
         others?;
         let brief = brief
             .transpose()

@@ -190,7 +190,11 @@ pub(super) fn place(bug: Bug) -> Setup {
         }
         Bug::StampsNotReplayed | Bug::CloseNotReplayed | Bug::CloseTrimmed => ("durable", Drawn("crash")),
         Bug::CutWithoutProducers | Bug::CutWithoutClose => ("durable", Series("calm")),
-        Bug::ExpiryUncommitted => ("durable", Drawn("lag")),
+        Bug::LoneClockTrusted => ("plain", Series("wrong-clock")),
+        Bug::OutageCountsAsIdle => ("plain", Series("outage")),
+        Bug::WaitingIsNotUse | Bug::BacklogExpires | Bug::ExpiryUncommitted => {
+            ("plain", Series("slow-commit"))
+        }
         Bug::NameReusedEarly | Bug::ForkSkipsTrimmed => ("durable", Series("behind")),
         Bug::SealIsStale
         | Bug::SealInOneZone

@@ -83,6 +83,7 @@ impl Fault {
             Kind::Takeover => format!("a process starts on node {node}"),
             Kind::LogHold => format!("creates of node {node} in the metadata log are late"),
             Kind::LogCut => format!("node {node} loses the store after its next create in the metadata log"),
+            Kind::ClockWrong => format!("the clock of node {node} is off by {} weeks", self.weeks_off()),
             Kind::ClockStep => format!("the clock of node {node} is set by {} ms", self.step_ms),
         }
     }
@@ -162,6 +163,7 @@ impl Fault {
             Kind::LogCut => world
                 .store
                 .cut_off_after_log(self.node, self.draw.is_multiple_of(2)),
+            Kind::ClockWrong => self.shift_clock(self.weeks_off(), nodes),
             Kind::ClockStep => {
                 let stepped = nodes.iter().find(|node| node.number == self.node);
                 stepped
@@ -255,9 +257,20 @@ impl Fault {
                     .store
                     .release_creates(self.node, Creates::Log, sim.elapsed());
             }
+            Kind::ClockWrong => self.shift_clock(-self.weeks_off(), nodes),
             // Clocks stay as they are.
             Kind::ClockStep => {}
         }
+    }
+
+    fn weeks_off(&self) -> i64 {
+        [-5, -2, 2, 3, 5][(self.draw % 5) as usize]
+    }
+
+    fn shift_clock(&self, weeks: i64, nodes: &mut [SimNode]) {
+        const WEEK_MS: i64 = 7 * 24 * 3_600_000;
+        self.crashed(nodes)
+            .for_each(|node| node.machine.step_clock(weeks * WEEK_MS));
     }
 
     fn port(&self, sim: &Sim<'_>) -> SocketAddr {

@@ -62,6 +62,8 @@ pub enum Kind {
     ZoneRelocated,
     /// A wall clock is set.
     ClockStep,
+    /// A wall clock is weeks ahead or behind, and is then corrected. Drawn in the series `wrong-clock`.
+    ClockWrong,
     /// The leader of the metadata group hands over, or a node has no vote for a while.
     Membership,
     /// A stream is handed over to another channel. Drawn in the series `handover`.
@@ -104,6 +106,7 @@ impl Kind {
         all.filter(|kind| {
             !matches!(kind, Self::StoreLies | Self::Release | Self::Move | Self::Drain)
                 && !matches!(kind, Self::ChunkHold | Self::ChunkCut | Self::SegmentHold)
+                && *kind != Self::ClockWrong
                 && !kind.is_of_a_port()
                 && !kind.is_elastic()
                 && !kind.is_of_zones()
@@ -187,7 +190,7 @@ impl Kind {
             Self::HoldClients => 2,
             Self::StoreFlaky | Self::StoreSlow | Self::StoreLies => 3,
             Self::StoreCut | Self::StoreDown | Self::StoreHold | Self::LogCut => 4,
-            Self::ClockStep => 5,
+            Self::ClockStep | Self::ClockWrong => 5,
             Self::Membership => 6,
             Self::Pause => 7,
             // One zone at a time.

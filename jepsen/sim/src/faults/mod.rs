@@ -3,6 +3,7 @@
 mod ambush;
 mod effects;
 mod elastic;
+mod expiry;
 mod kind;
 mod series;
 

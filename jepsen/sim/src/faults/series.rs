@@ -67,6 +67,12 @@ pub enum Series {
     Pressure,
     /// Workers and caches come, have faults, and go.
     Scaling,
+    /// The leader's clock is weeks off and it gets no heartbeats. Then it restarts with that clock.
+    WrongClock,
+    /// All nodes or a majority are down, or an owner hangs, for longer than a TTL.
+    Outage,
+    /// All chunks, and then one node's renewals, take longer than a TTL.
+    SlowCommit,
     /// With the metadata in the store: one or two processes start while the owner runs, is cut off, or stops.
     Succession,
     /// A starter's takeover is late, until the owner has cleaned up that slot.
@@ -109,6 +115,21 @@ impl Series {
         }
     }
 
+    /// The one about expiry, for about one seed in eight. No saved seed has these remainders.
+    pub fn draw_expiry(seed: u64) -> Option<Self> {
+        match seed % 23 {
+            14 => Some(Self::WrongClock),
+            15 => Some(Self::Outage),
+            16 => Some(Self::SlowCommit),
+            _ => None,
+        }
+    }
+
+    /// Whether the clients of [`expiry`](crate::expiry) run with it.
+    pub fn is_about_expiry(self) -> bool {
+        matches!(self, Self::WrongClock | Self::Outage | Self::SlowCommit)
+    }
+
     /// The one for a run of a standalone node.
     pub fn draw_standalone(rng: &mut SmallRng) -> Option<Self> {
         use Series::{LateCreate, Loss, LostAnswer, SlowStart, Succession};
@@ -124,11 +145,13 @@ impl Series {
         )
     }
 
-    /// How long leases last, if it takes longer ones than usual: heartbeats are given up after a third of that.
+    /// How long leases last, if that matters: heartbeats are given up after a third of that.
     pub fn lease_ttl(self) -> Option<Duration> {
         match self {
             Self::SlowGrant | Self::OtherLeader | Self::Speculation => Some(Duration::from_secs(6)),
             Self::Behind | Self::FarBehind => Some(Duration::from_secs(9)),
+            // Also in haste, because expiry waits for heartbeats.
+            Self::WrongClock | Self::Outage | Self::SlowCommit => Some(Duration::from_secs(2)),
             Self::Loss | Self::Absence | Self::Handover | Self::LongHandover | Self::Pressure => None,
             Self::SpeculationExpiry | Self::Retirement | Self::Calm | Self::Scaling => None,
             Self::Succession | Self::SlowStart | Self::LostAnswer | Self::LateCreate => None,
@@ -195,6 +218,9 @@ impl Series {
             Self::Retirement => (0..ROUNDS).for_each(|_| series.retirement()),
             Self::Calm => (0..ROUNDS).for_each(|_| series.calm()),
             Self::Pressure => series.pressure(),
+            Self::WrongClock => series.wrong_clock(),
+            Self::Outage => series.outage(nodes),
+            Self::SlowCommit => series.slow_commit(nodes),
             Self::Scaling => (0..SCALINGS).for_each(|_| series.scaling()),
             Self::Succession | Self::SlowStart | Self::LostAnswer | Self::LateCreate => {
                 (0..TAKEOVERS).for_each(|number| series.takeover(self, number));

@@ -16,13 +16,15 @@ use crate::lifetimes::SHORT_SECS;
 
 /// A stream may go dormant, expire, and then be empty for its time, each after up to five seconds and a round of a task.
 const WITHIN: Duration = Duration::from_secs(25);
-/// A takeover restarts its channel's flush interval, and so the wait, but at most up to this multiple of it.
+/// A takeover restarts its channel's flush interval, and so the wait, but at most up to this multiple of it. So does
+/// a stream that has yet to expire: after an outage, an abandoned fork has its 20 s again, and 30 s more.
 const WAITS_MAX: u32 = 3;
+const UNEXPIRED: &str = "has outlived its TTL, or its creation is abandoned";
 
 pub struct Ending {
     within: Duration,
     since: Option<Duration>,
-    /// The sum of all channels' epochs, and when it last changed.
+    /// The sum of all channels' epochs, and when the wait last restarted.
     epochs: (u64, Duration),
 }
 
@@ -49,7 +51,7 @@ impl Ending {
         let since = *self.since.get_or_insert(now);
         if let Some(view) = view {
             let epochs = view.channels()?.iter().map(|channel| channel.epoch.0).sum();
-            if epochs != self.epochs.0 {
+            if epochs != self.epochs.0 || pending.ends_with(UNEXPIRED) {
                 self.epochs = (epochs, now);
             }
         }
@@ -90,7 +92,7 @@ fn outlives(stream: &Walked) -> Option<String> {
     let expires = matches!(record.config.retention, RetentionPolicy::Age(secs) if is_short(secs));
     let goes_when_empty = is_short(record.config.delete_on_empty_min_age_secs);
     let what = match (record.open.is_some(), record.trim == record.tail.seq_num) {
-        _ if record.expires_at_ms().is_some() => "has outlived its TTL, or its creation is abandoned",
+        _ if record.expires_at_ms().is_some() => UNEXPIRED,
         // The metadata do not know all of its records yet.
         (true, _) if expires || goes_when_empty => "has a short life and is not dormant",
         (false, false) if expires => "has records that have outlived its retention",

@@ -34,7 +34,7 @@ const SEED: u64 = 0x4c49_4645_5449;
 /// A retention or delete-on-empty age of up to this many seconds runs out before a run ends.
 pub const SHORT_SECS: u64 = 4;
 /// This one does not.
-const LONG_SECS: u64 = 3_600;
+pub const LONG_SECS: u64 = 3_600;
 
 pub const BASIN: &str = "sim-lifetimes";
 /// It is deleted and created again.

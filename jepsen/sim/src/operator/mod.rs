@@ -12,7 +12,7 @@ use millrace_api::config::{StorageClass, StreamConfig};
 use millrace_api::id::{NodeId, StreamId};
 use millrace_api::name::{BasinName, StreamName};
 use millrace_raft::command::{
-    CreateActiveStream, CreateMode, CreateStream, Probe, RebuildStreamIndex, RenewStream,
+    CreateActiveStream, CreateMode, CreateStream, Probe, RebuildStreamIndex, RenewStream, RenewStreams,
 };
 use millrace_raft::error::MetaError;
 use millrace_raft::group::Meta;
@@ -256,6 +256,8 @@ async fn probe(meta: &Meta, world: &World) -> bool {
             later: earlier > Version::FIRST,
         })
         .await
+    } else if earlier == Version(4) {
+        meta.propose(RenewStreams { streams: Vec::new() }).await.map(drop)
     } else {
         let (stream, now_ms) = (StreamId(1), 0);
         match meta.propose(RenewStream { stream, now_ms }).await {

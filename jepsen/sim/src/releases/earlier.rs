@@ -11,10 +11,11 @@ use crate::known::Known;
 
 /// The directories in `dev/releases/`, with the newest cluster version that each release knows. A release of the current
 /// version is left out: there is no upgrade from it to finalize.
-pub const RELEASES: [(&str, Version); 3] = [
+pub const RELEASES: [(&str, Version); 4] = [
     ("030deb2", Version::FIRST),
     ("1a52e65", Version(2)),
     ("2f63f1d", Version(3)),
+    ("6a192bc", Version(4)),
 ];
 /// The command that finalises an upgrade.
 pub const SET_VERSION: &str = "Command.33";
@@ -41,7 +42,7 @@ const ROWS: [(&str, &str); 16] = [
 ];
 
 /// The rows of the family `system`, by the start of their keys. A release knows those whose message it has.
-const SYSTEM_ROWS: [(&[u8], &str); 20] = [
+const SYSTEM_ROWS: [(&[u8], &str); 23] = [
     (b"applied", "Applied"),
     (b"cell", "Cell"),
     (b"version", "Version"),
@@ -58,6 +59,9 @@ const SYSTEM_ROWS: [(&[u8], &str); 20] = [
     (b"holdings/", "Holdings"),
     (b"basin_holders/", "BasinHolders"),
     (b"stream_count/", "StreamCount"),
+    (b"producers/", "Producers"),
+    (b"replaced_stream/", "ReplacedStream"),
+    (b"uptime", "Uptime"),
     (b"stream_index_progress", "StreamIndexProgress"),
     (b"stream_index/s", "StreamSummary"),
     (b"stream_index/b", "BasinBytes"),

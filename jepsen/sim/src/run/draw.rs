@@ -72,9 +72,19 @@ impl Run {
         let is_cluster = standalone.is_none();
         let must_recover = self.recover == Some(true);
         ensure!(
-            self.cluster_version != Some(3),
-            "--cluster-version must be 2 or 4; only an upgrade begins at version 3"
+            !matches!(self.cluster_version, Some(3 | 4)),
+            "--cluster-version must be 2 or 5; only an upgrade begins at version 3 or 4"
         );
+        let is_unspecified =
+            draws_faults && self.series.is_none() && self.workload.is_none() && self.is_ordinary();
+        let series = Series::draw_expiry(self.seed);
+        if series.is_some() && is_unspecified && is_cluster && self.nodes >= 3 && !must_recover {
+            return Self {
+                series,
+                ..self.clone()
+            }
+            .draw(rng);
+        }
         // Drawn apart, so that other seeds keep their runs.
         let draws_durable = draws_faults
             && self.series.is_none()
@@ -109,7 +119,8 @@ impl Run {
         let is_pressed = series == Some(Series::Pressure);
         // Nothing else goes wrong then, unless it is asked for.
         let is_calm = series == Some(Series::Calm) || is_pressed;
-        let draws_faults = draws_faults && !is_calm;
+        let is_about_expiry = series.is_some_and(Series::is_about_expiry);
+        let draws_faults = draws_faults && !is_calm && !is_about_expiry;
         let mixed = (hands_over && of_handovers.random_ratio(2, 3)).then_some(Workload::Mixed);
         let suited = series.and_then(|series| draw_workload_for(series, &mut of_elastic));
         let workload = chosen.or(mixed).or(suited);
@@ -143,6 +154,11 @@ impl Run {
         let mut kinds = self.faults.clone().unwrap_or_else(|| {
             if is_calm {
                 return Vec::new();
+            }
+            if is_about_expiry {
+                // Steps of several clocks would move the cluster's time away from true time.
+                let kinds = Kind::fair().into_iter().filter(|kind| *kind != Kind::ClockStep);
+                return draw_kinds(kinds.collect(), series, &mut drawn);
             }
             if !is_cluster {
                 return draw_kinds(Kind::STANDALONE.to_vec(), series, &mut drawn);
@@ -188,7 +204,8 @@ impl Run {
         let has_tenants = is_newest
             && tenants::draw(
                 self.seed,
-                self.tenants.or((must_recover || is_pressed).then_some(false)),
+                self.tenants
+                    .or((must_recover || is_pressed || series == Some(Series::SlowCommit)).then_some(false)),
             );
         // A recovery may undo the revocation of a token, and on own disks it needs new nodes.
         let can_recover = is_cluster
@@ -390,7 +407,7 @@ fn draw_workload(rng: &mut StdRng) -> Workload {
     all[rng.random_range(0..all.len())]
 }
 
-/// For a series of an elastic cell, one whose clients would notice most.
+/// For a series that is drawn before the workload, one whose clients would notice most.
 fn draw_workload_for(series: Series, rng: &mut SmallRng) -> Option<Workload> {
     use Workload::{
         Fenced, Followers, Many, Matched, Mixed, Plain, Recreate, Resting, Retention, Sessions, Skewed,
@@ -405,6 +422,8 @@ fn draw_workload_for(series: Series, rng: &mut SmallRng) -> Option<Workload> {
             Many, Many, Watched, Watched, Mixed, Resting, Recreate, Retention, Trims,
         ],
         Series::Calm | Series::Pressure => &[Mixed, Sessions, Many, Followers],
+        Series::WrongClock => &[Plain, Plain, Retention, Trims],
+        Series::Outage | Series::SlowCommit => &[Plain, Followers],
         Series::Scaling => &[
             Many, Watched, Mixed, Sessions, Followers, Recreate, Retention, Trims,
         ],
@@ -418,6 +437,9 @@ fn draw_kinds(mut kinds: Vec<Kind>, series: Option<Series>, rng: &mut SmallRng) 
     let keep = match series {
         // Names have to change hands within a moment.
         Some(Series::FarBehind) => 0,
+        // Most further faults postpone every expiry.
+        Some(Series::SlowCommit) => 0,
+        Some(series) if series.is_about_expiry() => rng.random_range(0..=1),
         Some(_) => rng.random_range(0..=2),
         None => rng.random_range(1..=4),
     };

@@ -26,6 +26,7 @@ use crate::clients::{Clients, Phase, Seen};
 use crate::cluster::{HTTP_PORT, Shape, SimNode, World, host};
 use crate::elastic::{self, Elastic};
 use crate::events::{Events, Tally};
+use crate::expiry::{self, Watchers};
 use crate::faults::{CLIENTS, Faults, Kind, Series};
 use crate::findings::Findings;
 use crate::invariant::{Ending, Invariants, Settling, calm, objects};
@@ -182,6 +183,11 @@ impl Run {
                 Versions::Upgraded if self.workload.is_none() && self.seed.is_multiple_of(4) => {
                     Some(Releases::of_version(3, self.seed, self.nodes, findings.clone()))
                 }
+                Versions::Upgraded
+                    if self.workload.is_none_or(|it| it == Workload::Durable) && self.seed % 4 == 3 =>
+                {
+                    Some(Releases::of_version(4, self.seed, self.nodes, findings.clone()))
+                }
                 Versions::Upgraded => Some(Releases::new(self.seed, self.nodes, findings.clone())),
             },
             balancer: Balancer::default(),
@@ -206,16 +212,34 @@ impl Run {
         let seen = Rc::new(RefCell::new(Seen::default()));
         // The invariants cannot read `disk://` stores.
         let sees_stores = layout != Layout::Disks;
+        let has = |kind| kinds.contains(&kind) || self.has_planned(kind);
+        // It may postpone deletions by weeks, but must not bring any forward.
+        let has_wrong_clock = has(Kind::ClockWrong) || series == Some(Series::WrongClock);
         // Sweeps may rest for days after a recovery.
         let left = haste
-            .filter(|_| sees_stores && !recovers)
+            .filter(|_| sees_stores && !recovers && !has_wrong_clock)
             .map(|_| objects::Left::default());
-        let clocks_agree = !self.has_planned(Kind::ClockStep) && !kinds.contains(&Kind::ClockStep);
+        let clocks_agree = !has(Kind::ClockStep);
         let appends = Rc::new(Appends::default());
         let door = |node| Door::new(world.wires.clone(), format!("{}:{HTTP_PORT}", host(node)));
         let progress = tight.filter(|_| series == Some(Series::Pressure));
         let progress = progress.map(|tight| Progress::new(self.nodes, tight.append_bytes, findings.clone()));
+        let is_watched = series.is_some_and(Series::is_about_expiry) && clocks_agree && !recovers;
+        let watchers = (is_watched && versions == Versions::Newest).then(|| {
+            Rc::new(Watchers {
+                doors: (1..=self.nodes)
+                    .map(|node| door(node).with_patience(expiry::PATIENCE))
+                    .collect(),
+                seed: self.seed,
+                has_tokens: has_tenants,
+                has_wrong_clock,
+                availability: RefCell::default(),
+                findings: findings.clone(),
+                trace: trace.clone(),
+            })
+        });
         let clients = Clients {
+            watchers: watchers.clone(),
             progress: progress.clone(),
             world: world.clone(),
             tenants: has_tenants.then(|| Tenants {
@@ -258,10 +282,10 @@ impl Run {
                 .filter(|_| shape.elastic.is_none_or(Elastic::all_write_manifests))
                 .map(|haste| haste.chain_rows),
             forgets: haste.is_none() && shape.lease_ttl.is_none(),
-            deletes: !recovers,
+            deletes: !recovers && !has_wrong_clock,
             since: None,
         });
-        let mut ending = Some(Ending::new(shape.flush_interval));
+        let mut ending = (!has_wrong_clock).then(|| Ending::new(shape.flush_interval));
         // A recovery and a standalone node decide for themselves which processes run.
         let builds = |it| Builds::new(it, versions == Versions::Upgraded, is_cluster && !recovers);
         let mut builds = shape.lifetimes.map(builds);
@@ -277,7 +301,7 @@ impl Run {
             trace::set_step(now);
             world.stores(|store| store.step(now));
             let is_done = over && !backups.as_ref().is_some_and(Backups::are_pending);
-            if is_done && ending.is_none() {
+            if is_done && settling.is_none() && ending.is_none() {
                 break;
             }
             let requests = world.take_requests();
@@ -341,6 +365,9 @@ impl Run {
                     phase.send_replace(Phase::Healed);
                 }
             }
+            if let Some((watchers, faults)) = watchers.as_ref().zip(faults.as_ref()) {
+                watchers.note(now, &nodes[..members], faults);
+            }
             if let Some(backups) = &mut backups {
                 let phase = *phase.borrow();
                 backups.step(now, phase, &mut sim, &nodes[..members], &world);
@@ -351,7 +378,9 @@ impl Run {
                 formed = formed.or((serving.len() >= members).then_some(now));
                 serving.retain(|(number, _)| !world.recovery.has_left_behind(*number));
                 let clock = |number| {
-                    let node = nodes.iter().find(|node| node.number == number && clocks_agree)?;
+                    let node = nodes
+                        .iter()
+                        .find(|node| node.number == number && clocks_agree && !has_wrong_clock)?;
                     Some(node.machine.now_ms())
                 };
                 invariants.check(&serving, clock, trace, findings);
@@ -427,7 +456,7 @@ impl Run {
                     oracle: oracle(&seen, workload, clocks_agree)?,
                     has_tenants,
                     has_express: class == StorageClass::Express,
-                    clocks_agree,
+                    clocks_agree: clocks_agree && !has_wrong_clock,
                 };
                 backups.audit(audit, &mut sim, &nodes[..members], &world)?
             }

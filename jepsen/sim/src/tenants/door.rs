@@ -8,12 +8,13 @@ use tokio::time::timeout;
 
 use crate::network::Wires;
 
-/// Nobody waits longer for an answer.
+/// The default wait for an answer.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 pub struct Door {
     wires: Wires,
     address: String,
+    patience: Duration,
 }
 
 pub struct Answer {
@@ -23,7 +24,15 @@ pub struct Answer {
 
 impl Door {
     pub fn new(wires: Wires, address: String) -> Self {
-        Self { wires, address }
+        Self {
+            wires,
+            address,
+            patience: PATIENCE,
+        }
+    }
+
+    pub fn with_patience(self, patience: Duration) -> Self {
+        Self { patience, ..self }
     }
 
     /// # Errors
@@ -43,7 +52,7 @@ impl Door {
         headers: &str,
         body: &str,
     ) -> io::Result<Answer> {
-        timeout(PATIENCE, self.answer(token, request, headers, body)).await?
+        timeout(self.patience, self.answer(token, request, headers, body)).await?
     }
 
     async fn answer(&self, token: &str, request: &str, headers: &str, body: &str) -> io::Result<Answer> {

@@ -28,7 +28,7 @@ use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-pub use self::door::Door;
+pub use self::door::{Answer, Door};
 use self::usage::Appends;
 use crate::findings::Findings;
 

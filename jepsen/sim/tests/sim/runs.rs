@@ -198,7 +198,7 @@ fn a_cluster_is_upgraded_and_its_nodes_cannot_go_back_afterwards() {
     };
     let lines = [
         "not finalised: node",
-        "the cluster has version 4",
+        "the cluster has version 5",
         "cannot go back to the earlier release",
     ];
     let mut runs = ["1", "2", "3"].into_iter().map(run);

@@ -197,14 +197,15 @@ impl<'a> Pair<'a> {
     /// A renewal and an expiry must not both win.
     async fn use_at_deadline(&mut self, rng: &mut SmallRng) {
         self.target.ttl = Some(Duration::from_secs(1));
+        // The server's deadline is a second later than the TTL requires, and then it waits for every node's heartbeat.
+        let at = rng.random_range(2_000..2_900);
         let requests = [
             (0..1, Request::Put(Body::default(), None)),
-            // The server's deadline is a second later than the TTL requires.
-            (1_960..2_010, Request::Get(None)),
-            (1_980..2_020, Request::Head),
-            (1_990..2_030, Request::Head),
-            (2_000..2_050, Request::Head),
-            (2_200..2_300, Request::Head),
+            (at - 40..at + 10, Request::Get(None)),
+            (at - 20..at + 20, Request::Head),
+            (at - 10..at + 30, Request::Head),
+            (at..at + 50, Request::Head),
+            (at + 200..at + 300, Request::Head),
         ];
         join_all(requests.map(|(after_ms, request)| self.send_later(after_ms, SOURCE, request, rng))).await;
     }
