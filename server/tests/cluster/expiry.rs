@@ -201,3 +201,23 @@ async fn a_leader_that_hears_no_heartbeats_does_not_trust_its_clock() {
     assert!(exists(cell.running(leader), "ttl").await);
     cell.stop_all().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_for_the_metadata_that_fails_is_not_idle_time() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Running::start(dir.path(), |_| ()).await;
+    for fails in [false, true] {
+        create(&node, "s", 2).await;
+        let arrival = node.frontend.ttls.arrival();
+        wait(5).await;
+        assert!(exists(&node, "s").await);
+        if fails {
+            drop(arrival);
+        } else {
+            arrival.resolve();
+        }
+        wait(1).await;
+        assert_eq!(exists(&node, "s").await, fails);
+    }
+    node.stop().await;
+}

@@ -13,6 +13,7 @@ mod state;
 mod task;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use millrace_api::bug::{Bug, planted};
 use millrace_api::id::StreamId;
@@ -24,7 +25,7 @@ use millrace_raft::record::{Period, Uptime};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-use self::state::State;
+use self::state::{STALL_MAX, State};
 pub use self::task::TtlTask;
 use crate::clock::CellClock;
 use crate::metrics::Registry;
@@ -93,6 +94,7 @@ impl Ttls {
         Arrival {
             ttls: self.clone(),
             at_ms,
+            is_resolved: false,
         }
     }
 
@@ -205,11 +207,25 @@ impl Drop for Hold {
 pub struct Arrival {
     ttls: Ttls,
     at_ms: u64,
+    is_resolved: bool,
+}
+
+impl Arrival {
+    /// The request holds its stream, or has none to hold.
+    pub fn resolve(mut self) {
+        self.is_resolved = true;
+    }
 }
 
 impl Drop for Arrival {
     fn drop(&mut self) {
-        self.ttls.0.state.lock().resolve(self.at_ms);
+        let waited = Duration::from_millis(self.ttls.now_ms().saturating_sub(self.at_ms));
+        let mut state = self.ttls.0.state.lock();
+        state.resolve(self.at_ms);
+        // No stream was renewed for this wait, so it counts as an outage. Any client could cause a short one.
+        if !self.is_resolved && waited > STALL_MAX {
+            state.interrupt();
+        }
     }
 }
 

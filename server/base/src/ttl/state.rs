@@ -8,7 +8,7 @@ use millrace_api::id::StreamId;
 use millrace_raft::record::{Period, Uptime};
 
 /// After a longer pause between ticks, requests may be waiting unread in sockets.
-const STALL_MAX: Duration = Duration::from_secs(1);
+pub const STALL_MAX: Duration = Duration::from_secs(1);
 /// A larger step of the cluster time is an outage. A deadline's slack covers a smaller one.
 const CLOCK_STEP_MAX_MS: u64 = 300;
 /// Streams that stay in use are renewed far enough ahead to keep to this rate.

@@ -201,7 +201,9 @@ impl Frontend {
         if let Some(record) = &found {
             self.hold(lookup, record, arrival.as_ref());
         }
-        drop(arrival);
+        if let Some(arrival) = arrival {
+            arrival.resolve();
+        }
         if ctx.import.is_none() {
             self.require_no_import(basin_name, found.as_deref())?;
         } else if !found.as_ref().is_some_and(|record| lookup.may_use(record)) {

@@ -298,12 +298,13 @@ impl Creation<'_> {
             .propose(ctx, command, |reply| subject.provisioned(reply.outcome))
             .await;
         if reply.as_ref().is_ok_and(|reply| reply.outcome == Outcome::Noop) {
+            arrival.resolve();
             return Ok(None);
         }
         if let Ok(reply) = &reply {
             self.frontend.hold(self.lookup, &reply.stream, Some(&arrival));
+            arrival.resolve();
         }
-        drop(arrival);
         Ok(Some(self.frontend.created(basin, stream, reply).await?.stream))
     }
 }
