@@ -150,7 +150,7 @@ async fn restarts_pause_a_ttl_without_resetting_it() {
 async fn renewals_share_log_entries() {
     let dir = tempfile::tempdir().unwrap();
     let node = Running::start(dir.path(), |settings| {
-        settings.flush_interval = Some(Duration::from_secs(60))
+        settings.flush_interval = Some(Duration::from_secs(60));
     })
     .await;
     let names: Vec<_> = (0..100).map(|number| number.to_string()).collect();
