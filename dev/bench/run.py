@@ -15,6 +15,7 @@ import followers
 import measure
 import page
 import store_requests
+import ttl
 import versus
 from options import add_common
 from report import publish
@@ -24,6 +25,7 @@ BENCHMARKS = [
     *versus.BENCHMARKS,
     *appends.BENCHMARKS,
     followers.BENCHMARK,
+    ttl.BENCHMARK,
     churn.BENCHMARK,
     counts.BENCHMARK,
     store_requests.BENCHMARK,
