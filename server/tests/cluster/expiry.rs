@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use millrace_api::durable::Expiry;
+use millrace_server_base::ttl::needs_renewal;
 use millrace_server_service::access::{Access, Entrance};
 use millrace_server_service::auth::Auth;
 use millrace_server_service::operations::durable::{Put, Reader, Start};
@@ -218,6 +219,24 @@ async fn a_wait_for_the_metadata_that_fails_is_not_idle_time() {
         }
         wait(1).await;
         assert_eq!(exists(&node, "s").await, fails);
+    }
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renewal_is_not_due_again_at_once_but_in_time_for_a_lagging_clock() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Running::start(dir.path(), |_| ()).await;
+    create(&node, "s", 1).await;
+    let mut record = node.record(&stream("s"));
+    // An import can set any TTL.
+    for secs in [0, 1, 3600, u64::MAX] {
+        record.durable.as_mut().unwrap().expiry = Some(Expiry::TtlSecs(secs));
+        record.deadline_ms = record.deadline_after(0);
+        assert!(!needs_renewal(&record, 500), "{secs}");
+        if let Some(ttl_ms) = secs.checked_mul(1000) {
+            assert!(needs_renewal(&record, record.deadline_ms.unwrap() - ttl_ms - 300));
+        }
     }
     node.stop().await;
 }

@@ -166,6 +166,10 @@ fn covered_until_ms(stream: &StreamRecord, divisor: u64) -> Option<u64> {
         stream.deadline_ms.filter(|_| stream.deletion.is_none())?,
         stream.ttl_ms()?,
     );
+    // A saturated deadline never comes, and no renewal could move it.
+    if deadline_ms == u64::MAX {
+        return None;
+    }
     Some(
         deadline_ms
             .saturating_sub(ttl_ms)
