@@ -62,6 +62,23 @@ test("the command passes on the exit status, and tells a Mac user what to do", (
   expect(`${spawnSync(process.execPath, ["-e", script, cli]).stderr}`).toMatch(/^millrace: .*darwin.*container/);
 });
 
+test.each(["process", "group"])("a signal to the command's %s reaches the program once", async (target) => {
+  // Node.js stands in for the program, and counts.
+  const counter = `let count = 0; process.stdin.resume();
+    process.on("SIGINT", () => console.log(++count)).on("SIGTERM", () => setTimeout(() => process.exit(count), 200));
+    console.log("ready")`;
+  writeFileSync("stand-in.cjs", `require(${JSON.stringify(installed)}).program = () => process.execPath`);
+  const command = spawn(process.execPath, ["-r", "./stand-in.cjs", cli, "-e", counter], { detached: true });
+  await once(command.stdout, "data");
+  // Two signals that are pending together would count as one.
+  if (target === "group") command.kill("SIGSTOP");
+  process.kill(Number(command.pid) * (target === "group" ? -1 : 1), "SIGINT");
+  await once(command.stdout, "data");
+  command.kill("SIGCONT");
+  command.kill("SIGTERM");
+  expect(await once(command, "exit")).toEqual([1, null]);
+});
+
 test.each(["is killed", "forgets to stop"])("nothing outlives a test that %s", async (how) => {
   const cwd = resolve(mkdtempSync("empty-"));
   const script = "require(process.argv[1]).start().then(({ pid }) => console.log(pid)); process.stdin.resume()";

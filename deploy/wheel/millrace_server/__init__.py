@@ -56,6 +56,7 @@ class Server:
         self.basin = basin
         self.access_token = access_token
         self._process = process
+        self._owner_pid = os.getpid()
         self._lines: deque[str] = deque(maxlen=_LOG_LINES)
         self._listening_or_exited = threading.Event()
         self._reader = threading.Thread(target=self._read_output, name="millrace output", daemon=True)
@@ -77,7 +78,9 @@ class Server:
         return "".join(self._lines.copy())
 
     def stop(self) -> None:
-        """Stops the server and discards its data. Further calls do nothing."""
+        """Stops the server and discards its data. Further calls do nothing, and neither does a forked child's."""
+        if os.getpid() != self._owner_pid:
+            return
         # Leaving the block closes the pipes and waits for the process.
         with self._process:
             self._process.kill()
@@ -134,6 +137,8 @@ def start(*, basin: str = "test-basin", args: Sequence[str | os.PathLike[str]] =
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
+        # A buffer has a lock, which a forked child would inherit from the reading thread and wait for forever.
+        bufsize=0,
         encoding="utf-8",
         errors="replace",
         # Ctrl-C in a debugger must not reach it.

@@ -66,6 +66,19 @@ def test_output_is_drained(millrace):
     assert "100000\n" in millrace.log and len(millrace.log) < 100_000
 
 
+def test_a_forked_child_exits_and_leaves_the_server_running() -> None:
+    script = """
+import millrace_server, os, signal, subprocess, sys
+with millrace_server.start() as server:
+    if (child := os.fork()) == 0:
+        signal.alarm(60)
+        sys.exit(0)
+    assert os.waitpid(child, 0)[1] == 0
+    subprocess.run([millrace_server.program(), "list"], env=server.env, check=True)
+"""
+    assert "test-basin" in subprocess.check_output([sys.executable, "-c", script], text=True, timeout=120)
+
+
 @pytest.mark.parametrize("killed", [True, False])
 def test_nothing_outlives_a_test_that_never_stops_its_server(tmp_path, killed):
     script = "import millrace_server, sys; print(millrace_server.start().pid, flush=True); sys.stdin.read()"
