@@ -91,7 +91,7 @@ export async function send(path, call) {
 }
 
 /**
- * Sends a request once and parses the response. An empty body gives null.
+ * Sends a request once and parses the response. An empty body gives null for a deletion, and otherwise was cut off.
  * @template T
  * @param {string} path
  * @param {Call} call
@@ -104,7 +104,7 @@ export async function request(path, call) {
     signal: call.signal ? AbortSignal.any([call.signal, timeout]) : timeout,
   });
   try {
-    return parseJson((await response.text()) || "null");
+    return parseJson((await response.text()) || (call.method === "DELETE" ? "null" : ""));
   } catch (cause) {
     throw failure(cause, call);
   }

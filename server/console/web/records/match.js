@@ -8,8 +8,11 @@ const MARGIN = 32;
 const LOSSY = new TextDecoder("utf-8", { ignoreBOM: true });
 const GRAPHEMES = new Intl.Segmenter();
 
+/** Sorting combining marks takes quadratic time, so runs that no language has go in pieces. @param {string} text */
+const normalized = (text) => Array.from(text.split(/(\p{M}{32})/u), (piece) => piece.normalize()).join("");
+
 /** Text inside binary data is found too. @param {string} base64 */
-const searchable = (base64) => (decodeText(base64) ?? LOSSY.decode(fromBase64(base64))).normalize();
+const searchable = (base64) => normalized(decodeText(base64) ?? LOSSY.decode(fromBase64(base64)));
 
 /** A match and what surrounds it, cut between whole characters. @param {RegExpExecArray} found */
 function excerpt({ input, index: start, 0: { length } }) {
@@ -32,7 +35,7 @@ function excerpt({ input, index: start, 0: { length } }) {
  * @param {boolean} matchCase
  */
 export function matcher(text, matchCase) {
-  const pattern = new RegExp(text.normalize().replace(/[$()*+.?[\\\]^{|}]/g, "\\$&"), matchCase ? "u" : "iu");
+  const pattern = new RegExp(normalized(text).replace(/[$()*+.?[\\\]^{|}]/g, "\\$&"), matchCase ? "u" : "iu");
   return (/** @type {Content} */ { headers, body }) => {
     let found = pattern.exec(searchable(body));
     const inHeader = !found;

@@ -1,5 +1,5 @@
 /** @import { AppendInput, StreamRef } from "../api/types.js" */
-import { hasCode } from "../api/errors.js";
+import { ApiError } from "../api/errors.js";
 import { append, read, tailOf } from "../api/records.js";
 import { keyOf } from "../api/session.js";
 import { streamHref } from "../app/location.js";
@@ -93,7 +93,7 @@ function newDraft(stream) {
     headers.lines,
     disclosure("Conditions and timestamp", options),
   ];
-  return { stream, content, read };
+  return { stream, content, read, attempts: { inDoubt: false } };
 }
 
 /**
@@ -117,7 +117,8 @@ async function appendWatched(ref, batch) {
     if (copy) toast(`Record ${copy.seq} is identical to ${what}. ${cause}`, true);
   };
   const seq = await append(ref, batch).catch(async (error) => {
-    if (hasCode(error, "condition_failed") && before !== null) await warnOfCopy(before + 1000n, "the refused one");
+    const isRefused = error instanceof ApiError && !error.maybeApplied;
+    if (isRefused && before !== null) await warnOfCopy(before + 1000n, "the refused one");
     throw error;
   });
   await warnOfCopy(seq, `record ${seq}`);
@@ -138,5 +139,5 @@ export function appendDialog(ref, done) {
   };
   const warning =
     keyOf(ref) && h("small", {}, "The key you entered is sent with the record. An append cannot detect a wrong key.");
-  formDialog("Append a record", { action: "Append", submit, done }, draft.content, warning);
+  formDialog("Append a record", { action: "Append", submit, done, attempts: draft.attempts }, draft.content, warning);
 }

@@ -1,18 +1,29 @@
 /** @import { Child } from "./types.js" */
+import { ApiError } from "../api/errors.js";
 import { enable } from "./controls.js";
 import { fill, h } from "./dom.js";
-import { failure } from "./notice.js";
+import { failure, notice } from "./notice.js";
 import { toast } from "./toast.js";
 
-/** @typedef {{ action: string, submit: () => unknown, danger?: boolean, cancel?: Child }} FormOptions */
+/**
+ * @typedef {object} FormOptions
+ * @property {string} action
+ * @property {() => unknown} submit
+ * @property {boolean} [danger]
+ * @property {Child} [cancel]
+ * @property {{ inDoubt: boolean }} [attempts] Whether one may have been applied. Pass it if the input outlives the form.
+ */
+
+const earlierAttempt = () =>
+  notice("warn", "An earlier attempt may have been applied", "Check the current state before you try again.");
 
 /**
  * A form that runs one submission at a time, and keeps its input after a failure.
  * @param {FormOptions} options
  * @param {Child[]} content
  */
-export function form({ action, submit, danger, cancel }, ...content) {
-  const problem = h("div", { class: "slot" });
+export function form({ action, submit, danger, cancel, attempts = { inDoubt: false } }, ...content) {
+  const problem = h("div", { class: "slot" }, attempts.inDoubt && earlierAttempt());
   const send = h("button", { class: `button ${danger ? "danger" : "primary"}`, type: "submit" }, action);
   const element = h(
     "form",
@@ -27,8 +38,11 @@ export function form({ action, submit, danger, cancel }, ...content) {
     fill(problem);
     try {
       await submit();
+      attempts.inDoubt = false;
     } catch (error) {
-      fill(problem, failure(error));
+      const maybeApplied = error instanceof ApiError && error.maybeApplied;
+      fill(problem, failure(error), attempts.inDoubt && !maybeApplied && earlierAttempt());
+      attempts.inDoubt ||= maybeApplied;
       if (element.isConnected) send.scrollIntoView({ block: "nearest" });
       else toast([`${action}:`, problem], true);
     } finally {

@@ -102,6 +102,11 @@ test("an append whose response is lost is reported and not repeated", async ({ u
   await ui.button("Cancel").click();
   await ui.button("Append").click();
   await expect(ui.field("Body")).toHaveValue("once");
+  await page.unrouteAll();
+  await page.getByText("Conditions and timestamp").click();
+  await ui.field("Expected sequence number").fill("0");
+  await ui.button("Append").click();
+  await expect(ui.alert).toContainText(["condition is not met", "An earlier attempt may have been applied"]);
   expect(await stream.records()).toMatchObject([{ body: "once" }]);
 });
 
@@ -123,6 +128,8 @@ test("a duplicate that the browser's own resend causes is pointed out", { tag: "
 for (const [status, json, shown] of [
   [502, { code: "hot_server", message: "no owner" }, "The append may have been applied"],
   [412, { seq_num_mismatch: 1 }, "Record 0 is identical to the refused one"],
+  [422, { code: "invalid", message: "the stream is closed" }, "Record 0 is identical to the refused one"],
+  [200, undefined, "The append may have been applied"],
 ]) {
   test(`a stored append whose resend gets ${status} is not reported as lost`, async ({ ui, page, cluster, stream }) => {
     await ui.open(cluster, stream.route);

@@ -85,6 +85,24 @@ test("a search is literal, and its excerpts are short and keep characters whole"
   });
 });
 
+test("a search never normalizes a long run of combining marks at once", () => {
+  const { normalize } = String.prototype;
+  let longest = 0;
+  String.prototype.normalize = function () {
+    longest = Math.max(longest, this.length);
+    return normalize.call(this);
+  };
+  try {
+    const marks = `a${"\u0301\u0316".repeat(1000)}`;
+    const record = { headers: [], body: toBase64(`${marks} e\u0301`) };
+    expect(matcher("é", true)(record).match).toBe("é");
+    expect(matcher(marks, true)(record)).not.toBeNull();
+  } finally {
+    String.prototype.normalize = normalize;
+  }
+  expect(longest).toBeLessThan(100);
+});
+
 test("text cut inside a character is still text", () => {
   expect(["", "a", "ab", "abc"].map((text) => sizeOf(toBase64(text)))).toEqual([0, 1, 2, 3]);
   expect(toText(headOf(toBase64("\ufeffa€"), 5), true)).toBe("\ufeffa");
