@@ -12,6 +12,7 @@ before a fence changes how that block is treated:
 the page, unless a comment in the block starts with its status (`# 412 ...`); then the error must occur.
 """
 
+import json
 import os
 import re
 import shlex
@@ -28,7 +29,8 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
-from urllib.parse import unquote
+from urllib.parse import quote, unquote
+from urllib.request import Request, urlopen
 
 ROOT = Path(__file__).resolve().parents[3]
 MILLRACE = Path(os.environ["MILLRACE_BIN"])
@@ -173,6 +175,20 @@ def run_examples(text: str) -> None:
             require(printed == outputs.get(block.line, printed), f"unexpected output from {context}")
 
 
+def stored_records(url: str) -> int:
+    """The number of records in all streams of a node."""
+
+    def get(path: str, basin: str | None = None) -> dict:
+        with urlopen(Request(f"{url}/v1/{path}", headers={"s2-basin": basin} if basin else {})) as response:
+            return json.load(response)
+
+    return sum(
+        get(f"streams/{quote(stream['name'], safe='')}/records/tail", basin["name"])["tail"]["seq_num"]
+        for basin in get("basins")["basins"]
+        for stream in get("streams", basin["name"])["streams"]
+    )
+
+
 def check_toml(block: Block) -> None:
     tomllib.loads(block.code)
     if block.marker != "settings":
@@ -239,6 +255,23 @@ class DocsTest(unittest.TestCase):
     def test_first_pages_work_in_turn_on_one_node(self) -> None:
         pages = ["README.md", "docs/start/quickstart.md", "docs/reference/http-api.md"]
         run_examples("\n".join((ROOT / page).read_text() for page in pages))
+
+    def test_programs_store_their_records_again_on_a_second_run(self) -> None:
+        pages = [*sorted((ROOT / "docs/start").glob("*.md")), ROOT / "docs/guides/resumable-ai-responses.md"]
+        text = "\n".join(page.read_text() for page in pages)
+        programs = [block for block in blocks(text) if block.runnable and block.language != "sh"]
+        with node("") as (home, env):
+            url, counts = env["S2_ACCOUNT_ENDPOINT"], []
+            command = ["bash", "-ec", script(programs, home, url.rpartition(":")[2])]
+            for _ in range(2):
+                with process(command, home / "work", env, home / "shell.log") as shell:
+                    require(shell.wait(HANG_SECONDS) == 0, (home / "shell.log").read_text())
+                counts.append(stored_records(url))
+        self.assertGreater(counts[0], 0)
+        self.assertEqual(counts[1], 2 * counts[0])
+
+    def test_durable_streams_commands_can_be_repeated(self) -> None:
+        run_examples(2 * (ROOT / "docs/start/durable-streams.md").read_text().partition("## With TypeScript")[0])
 
     def test_recipes_page_shows_the_tested_code(self) -> None:
         page = (ROOT / "docs/guides/recipes.md").read_text()
