@@ -190,7 +190,8 @@ impl AppendSession {
     /// Waits until every batch that was submitted before this call is acknowledged. Cancel safe.
     ///
     /// # Errors
-    /// The reason why the session ended, if it did before that.
+    /// The reason why the session ended, if it did before that. It [may have happened](Error::may_have_happened) if
+    /// any unacknowledged batch may have.
     pub async fn flush(&self) -> Result<(), Error> {
         let target = self.inbox.lock().submitted;
         let mut progress = self.progress.clone();
@@ -218,7 +219,7 @@ impl AppendSession {
     /// Cancel safety: like dropping the session, which sends what was submitted all the same.
     ///
     /// # Errors
-    /// The reason why the session ended before; the tickets say what that means for each batch.
+    /// As for [`flush`](Self::flush); the tickets say what that means for each batch.
     pub async fn close(self) -> Result<(), Error> {
         let Self {
             inbox, mut progress, ..
@@ -244,7 +245,7 @@ impl AppendSession {
         match inbox.sender.send(submitted) {
             Ok(()) => Ok(()),
             Err(refused) => {
-                inbox.submitted -= 1;
+                // It stays counted, so that a flush fails too.
                 drop(inbox);
                 let error = not_applied(&self.progress.borrow());
                 let (waiter, _) = refused.0.pending.waiter;
@@ -269,6 +270,7 @@ impl Permit<'_> {
 
 fn not_applied(progress: &Progress) -> Error {
     match &progress.ended {
+        Some(Err(Error::Unknown(cause))) => Error::NotApplied(cause.clone()),
         Some(Err(cause)) => Error::NotApplied(Arc::new(cause.clone())),
         _ => Error::Closed,
     }

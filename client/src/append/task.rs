@@ -90,9 +90,10 @@ impl Task {
         if let Err(error) = &ended {
             tracing::debug!(%error, stream = self.stream.name(), "append session failed");
         }
+        let outcome = ended.clone().map_err(|cause| self.outbox.session_error(cause));
         // First told, then closed: whoever finds the inbox closed finds the reason, too.
         self.progress
-            .send_modify(|progress| progress.ended = Some(ended.clone()));
+            .send_modify(|progress| progress.ended = Some(outcome));
         self.inbox.close();
         while let Ok(submitted) = self.inbox.try_recv() {
             self.outbox.push(submitted.pending);

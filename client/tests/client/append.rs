@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use millrace_api::grpc::ErrorDetail;
 use millrace_client::{AppendRetry, AppendSessionOptions, Batch, Error, ProducerOptions, RetryPolicy};
 
-use crate::fake::{Appends, Fake};
+use crate::fake::{Appends, Fake, refusal};
 
 async fn stream_of(fake: &Fake, retry: RetryPolicy) -> millrace_client::Stream {
     let client = millrace_client::Client::builder();
@@ -231,4 +232,57 @@ async fn a_session_that_was_idle_for_longer_than_its_patience_still_retries() {
     session.submit(one(1)).await.unwrap().await.unwrap();
     assert_eq!(fake.state().log, bodies(2));
     assert_eq!(fake.state().resumes, 1);
+}
+
+#[tokio::test]
+async fn an_append_in_doubt_stays_in_doubt_through_later_refusals() {
+    for (code, retryable) in [("permission_denied", false), ("rate_limited", true)] {
+        // It stores the first append, loses the acknowledgement, and then refuses every call.
+        let stream = async || {
+            let detail = ErrorDetail {
+                code: code.into(),
+                retryable,
+                ..ErrorDetail::default()
+            };
+            let fake = Fake::start().await;
+            fake.state().appends = Appends::BreakAfter(1);
+            fake.state().refuse_later = Some(refusal(tonic::Code::Aborted, &detail));
+            let policy = RetryPolicy {
+                appends: AppendRetry::IfMatched,
+                patience: Duration::from_millis(300),
+                ..quick()
+            };
+            stream_of(&fake, policy).await
+        };
+        let session = stream()
+            .await
+            .append_session(AppendSessionOptions::default())
+            .unwrap();
+        let producer = stream().await.producer(ProducerOptions::default()).unwrap();
+        for (call, outcome, is_in_doubt) in [
+            (
+                "append",
+                stream().await.append(one(0).match_seq_num(0)).await.map(drop),
+                true,
+            ),
+            ("close the stream", stream().await.close().await, true),
+            (
+                "ticket",
+                session.submit(one(0)).await.unwrap().await.map(drop),
+                true,
+            ),
+            ("submit afterwards", session.submit(one(1)).await.map(drop), false),
+            ("flush", session.flush().await, true),
+            ("close", session.close().await, true),
+            (
+                "produce",
+                producer.produce("0").await.unwrap().await.map(drop),
+                true,
+            ),
+            ("close the producer", producer.close().await, true),
+        ] {
+            let error = outcome.unwrap_err();
+            assert_eq!(error.may_have_happened(), is_in_doubt, "{call}: {error:?}");
+        }
+    }
 }

@@ -65,6 +65,8 @@ pub struct State {
     pub owner: Option<String>,
     /// Each call fails with this.
     pub refuse_all: Option<Status>,
+    /// Each call fails with this once a record is stored.
+    pub refuse_later: Option<Status>,
     pub window: u32,
     /// By writer: the positions of its inputs, in order of their numbers.
     writers: HashMap<u64, Vec<(u64, usize)>>,
@@ -137,7 +139,8 @@ impl Fake {
     fn called<T>(&self, message: T) -> Result<Response<T>, Status> {
         self.calls.fetch_add(1, Ordering::SeqCst);
         let state = self.state();
-        if let Some(status) = &state.refuse_all {
+        let later = state.refuse_later.as_ref().filter(|_| !state.log.is_empty());
+        if let Some(status) = state.refuse_all.as_ref().or(later) {
             return Err(status.clone());
         }
         let mut response = Response::new(message);

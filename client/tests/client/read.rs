@@ -5,9 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use millrace_client::{Client, ReadOptions, RetryPolicy, Stream};
+use prost::Message;
+use tonic::transport::server::TcpIncoming;
 
 use super::append::quick;
-use crate::fake::{Fake, Reads};
+use crate::fake::{Fake, Reads, read_response};
 
 fn stream_of(fake: &Fake) -> Stream {
     let client = Client::builder()
@@ -89,4 +91,32 @@ async fn a_start_at_the_tail_stays_where_it_was_across_a_break() {
     let mut session = stream_of(&fake).read_session(ReadOptions::from_tail_offset(1));
     let first = session.next().await.unwrap().unwrap();
     assert_eq!(first.records()[0].seq_num, 4);
+}
+
+#[tokio::test]
+async fn a_response_that_ends_without_a_status_is_not_the_end_of_the_read() {
+    let mut incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let url = format!("http://{}", incoming.local_addr().unwrap());
+    // Like a proxy that ends each response cleanly after one record.
+    tokio::spawn(async move {
+        let mut connection = h2::server::handshake(incoming.next().await.unwrap().unwrap())
+            .await
+            .unwrap();
+        let mut seq_num = 0;
+        while let Some(Ok((_, mut reply))) = connection.accept().await {
+            let message = read_response([(seq_num, Bytes::new())], None).encode_to_vec();
+            let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
+            let mut body = reply.send_response(hyper::Response::new(()), false).unwrap();
+            body.send_data(frame.into(), true).unwrap();
+            seq_num += 1;
+        }
+    });
+    let client = Client::builder().endpoints([url]).retry(quick()).build().unwrap();
+    let stream = client.basin("some-basin").unwrap().stream("s").unwrap();
+    let session = stream.read_session(ReadOptions::from_seq_num(0).count(3));
+    let read: Vec<_> = session
+        .map(|batch| batch.unwrap().records()[0].seq_num)
+        .collect()
+        .await;
+    assert_eq!(read, [0, 1, 2]);
 }

@@ -177,6 +177,15 @@ impl<T> Outbox<T> {
         !lost
     }
 
+    /// The error of the session as a whole. A refusal does not settle what an earlier call sent.
+    pub(crate) fn session_error(&self, cause: Error) -> Error {
+        if self.maybe_applied > 0 {
+            cause.after_maybe()
+        } else {
+            cause
+        }
+    }
+
     /// The session is over. Gives each input that waits what is known of it, in order.
     pub(crate) fn failed(mut self, cause: Error) -> Vec<(T, Error)> {
         let shared = Arc::new(cause.clone());
