@@ -191,7 +191,7 @@ pub fn run(args: DevArgs) -> anyhow::Result<()> {
 
 /// There is no data to save, so nothing is gained by waiting for clients.
 fn exit_at_end_of_input() {
-    let _ = io::copy(&mut io::stdin(), &mut io::sink());
+    let _ = io::copy(&mut output::Blocking(io::stdin()), &mut io::sink());
     output::note("millrace: standard input is closed, so the ephemeral node exits\n");
     output::flush();
     // SAFETY: `_exit` has no preconditions. Unlike `exit`, it destroys none of RocksDB's statics, which are still in use.

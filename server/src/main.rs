@@ -25,6 +25,7 @@ mod signals;
 
 use std::ffi::OsString;
 use std::io::{IsTerminal, Write};
+use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -44,6 +45,7 @@ use millrace_server::admin::top::TopArgs;
 use millrace_server::admin::usage::args::UsageArgs;
 use millrace_server::output;
 use millrace_server_base::env::Env;
+use rustix::fs::{OFlags, fcntl_getfl};
 
 use crate::dev::DevArgs;
 use crate::lite::LiteArgs;
@@ -179,19 +181,27 @@ fn failed(error: &anyhow::Error) -> ExitCode {
 fn exit_with(error: &clap::Error) -> ! {
     let mut code = error.exit_code();
     if !error.use_stderr() {
-        let printed = error.print().and_then(|()| std::io::stdout().flush());
-        if let Err(error) = output::written(printed) {
+        let printed = if is_blocking_terminal(std::io::stdout()) {
+            output::written(error.print().and_then(|()| std::io::stdout().flush()))
+        } else {
+            output::print(&error.to_string())
+        };
+        if let Err(error) = printed {
             failed(&error);
             code = 1;
         }
-    } else if std::io::stderr().is_terminal() {
-        // In color.
+    } else if is_blocking_terminal(std::io::stderr()) {
         let _ = error.print();
     } else {
         output::note(&error.to_string());
     }
     output::flush();
     std::process::exit(code)
+}
+
+/// Whether `clap` can print there itself, in color.
+fn is_blocking_terminal(stream: impl AsFd) -> bool {
+    stream.as_fd().is_terminal() && fcntl_getfl(stream).is_ok_and(|flags| !flags.contains(OFlags::NONBLOCK))
 }
 
 fn run_bench(args: BenchArgs) -> anyhow::Result<()> {

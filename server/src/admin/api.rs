@@ -156,6 +156,9 @@ impl Api {
                 printable::line(&error.message)
             ),
             (false, Ok(error)) => bail!("{}: {}", error.code, printable::line(&error.message)),
+            (false, Err(_)) if status.is_server_error() => {
+                bail!("{} returned HTTP {status}{outcome}", self.target)
+            }
             (false, Err(_)) => bail!("{} returned HTTP {status}", self.target),
         }
     }
@@ -178,17 +181,20 @@ impl Api {
             } => {
                 let request = client.request(method, format!("{base}{path}"));
                 let request = request.header(header::CONTENT_TYPE, "application/json");
+                let broken = || format!("request to {target} failed{outcome}");
                 let response = request.body(body).send().await.map_err(|error| {
                     let why = if error.is_connect() && error.is_timeout() {
                         format!("timed out connecting to {target} after {CONNECT_TIMEOUT:?}")
                     } else if error.is_connect() && base.starts_with("https:") {
                         format!("{unreachable} (if the node has no TLS, use http://; for a private CA, pass --tls-ca)")
-                    } else {
+                    } else if error.is_connect() {
                         unreachable.clone()
+                    } else {
+                        broken()
                     };
                     anyhow::Error::new(error).context(why)
                 })?;
-                Ok((response.status(), response.bytes().await?))
+                Ok((response.status(), response.bytes().await.with_context(broken)?))
             }
             Transport::Cluster(client) => {
                 let request = pb::CallApiRequest {

@@ -7,25 +7,24 @@
 //! | Logs, progress, errors | [`Log`], [`note`] | Queued, then dropped |
 //! | What a node says on standard output | [`announce`] | Queued, then dropped |
 
+mod blocking;
 mod queue;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, ErrorKind, Write};
-use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{LazyLock, OnceLock};
 use std::time::Duration;
 
 use anyhow::Context;
+use millrace_api::printable;
 use millrace_server_base::metrics::Counter;
-use rustix::io::Errno;
 
+pub use self::blocking::Blocking;
 use self::queue::Queue;
 
 /// How long [`flush`] waits for each of the two streams.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time between two attempts to write to a full pipe that the parent process has made non-blocking.
-const FULL_PAUSE: Duration = Duration::from_millis(10);
 
 static STDOUT: OnceLock<Queue> = OnceLock::new();
 static STDERR: OnceLock<Queue> = OnceLock::new();
@@ -34,12 +33,23 @@ static LOG_LINES_DROPPED: LazyLock<Counter> = LazyLock::new(Counter::default);
 
 /// Writes a command's result. A reader that has left, such as `head`, has read enough.
 pub fn print(text: &str) -> anyhow::Result<()> {
-    written(write_result(text.as_bytes()))
+    written(write_result(escaped(text).as_bytes()))
 }
 
 /// Writes a result that cannot be shown again, so that a reader that has left is an error too.
 pub fn print_secret(text: &str) -> anyhow::Result<()> {
-    write_result(text.as_bytes()).context("failed to write to standard output")
+    write_result(escaped(text).as_bytes()).context("failed to write to standard output")
+}
+
+/// Escapes the control and direction characters that JSON allows in strings, so that no command's `--json` has to. The
+/// value stays the same. Those below the space are the command's own layout.
+fn escaped(text: &str) -> String {
+    let is_layout = |c: char| c < ' ';
+    let parts = text.split_inclusive(is_layout).map(|part| {
+        let content = part.trim_end_matches(is_layout);
+        printable::json(content) + &part[content.len()..]
+    });
+    parts.collect()
 }
 
 /// What the outcome of writing a result to standard output means for the command.
@@ -54,7 +64,7 @@ pub fn written(outcome: io::Result<()>) -> anyhow::Result<()> {
 pub fn write_result(bytes: &[u8]) -> io::Result<()> {
     // On a terminal, the progress line is cleared first.
     flush();
-    Direct(io::stdout()).write_all(bytes)
+    Blocking(io::stdout()).write_all(bytes)
 }
 
 /// Writes to standard error. Never waits.
@@ -79,7 +89,7 @@ fn stdout() -> &'static Queue {
         } else {
             Counter::default()
         };
-        Queue::start(Direct(io::stdout()), counter, |dropped| {
+        Queue::start(Blocking(io::stdout()), counter, |dropped| {
             tracing::warn!(dropped, "standard output is writable again; lines were dropped");
         })
     })
@@ -87,7 +97,7 @@ fn stdout() -> &'static Queue {
 
 fn stderr() -> &'static Queue {
     STDERR.get_or_init(|| {
-        Queue::start(Direct(io::stderr()), log_lines_dropped(), |dropped| {
+        Queue::start(Blocking(io::stderr()), log_lines_dropped(), |dropped| {
             tracing::warn!(
                 dropped,
                 "standard error is writable again; log lines were dropped"
@@ -132,25 +142,6 @@ impl Write for Log {
             stderr().push(line);
         }
         Ok(line.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// Writes without the buffer and the lock of the standard library, which also hides some errors.
-struct Direct<F>(F);
-
-impl<F: AsFd> Write for Direct<F> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        loop {
-            match rustix::io::write(&self.0, bytes) {
-                Err(Errno::AGAIN) => std::thread::sleep(FULL_PAUSE),
-                Err(Errno::INTR) => {}
-                done => return Ok(done?),
-            }
-        }
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -156,15 +156,17 @@ impl Session {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
+        let mut outcome = "";
         loop {
             let seen = self.led().await?;
             match self.client.ask(seen.address(), &call).await {
                 Ok(answer) => return Ok(answer),
                 Err(status) if again(&status) => {
+                    outcome = "; an earlier attempt may have been applied";
                     let why = self.client.why(&status);
                     self.wait(&format!("{what}: {why}")).await?;
                 }
-                Err(status) => bail!("{what}: {}", self.client.why(&status)),
+                Err(status) => bail!("{what}: {}{outcome}", self.client.why(&status)),
             }
         }
     }

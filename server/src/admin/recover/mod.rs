@@ -2,7 +2,7 @@
 
 mod print;
 
-use std::io::IsTerminal;
+use std::io::{BufRead, BufReader, IsTerminal};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -136,7 +136,7 @@ fn ask(report: &Report) -> anyhow::Result<()> {
     output::note(&print::question(report));
     output::flush();
     let mut answer = String::new();
-    let read = std::io::stdin().read_line(&mut answer);
+    let read = BufReader::new(output::Blocking(std::io::stdin())).read_line(&mut answer);
     read.context("failed to read the answer")?;
     must_be_named(answer.trim(), &report.cluster)
 }

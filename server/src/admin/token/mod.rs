@@ -35,16 +35,14 @@ pub async fn run(args: TokenArgs, env: Env) -> anyhow::Result<()> {
             }
             let request = request(&asked, &env)?;
             let answer = api.request(Method::POST, PATH, json::to_vec(&request)).await?;
+            let lost = "the token was issued, but its secret is lost; revoke it and issue it again";
+            let issued: IssueAccessTokenResponse = json::parse(&answer).context(lost)?;
             let line = if as_json {
                 format!("{}\n", String::from_utf8_lossy(&answer))
             } else {
-                format!(
-                    "{}\n",
-                    json::parse::<IssueAccessTokenResponse>(&answer)?.access_token
-                )
+                format!("{}\n", issued.access_token)
             };
-            output::print_secret(&line)
-                .context("the token was issued, but its secret is lost; revoke it and issue it again")?;
+            output::print_secret(&line).context(lost)?;
         }
         TokenCommand::List { prefix } => {
             let tokens = list(&api, &prefix).await?;
@@ -64,10 +62,12 @@ pub async fn run(args: TokenArgs, env: Env) -> anyhow::Result<()> {
                 !answer.is_empty(),
                 "revoked only {id:?}: the node runs an earlier release, which does not support --cascade"
             );
+            let revoked = json::parse::<RevokeAccessTokensResponse>(&answer)
+                .context("the tokens were revoked, but the response is incomplete")?
+                .revoked;
             if as_json {
                 print_json(&answer)?;
             } else {
-                let revoked = json::parse::<RevokeAccessTokensResponse>(&answer)?.revoked;
                 output::print(&format!("tokens revoked: {revoked}\n"))?;
             }
         }

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::future::join_all;
-use millrace_api::printable;
 use millrace_server_base::env::Env;
 use millrace_server_base::top::{ByMeasure, Estimates, Kind, Measure};
 use millrace_server_node::admin::top::{rates, request};
@@ -168,11 +167,8 @@ async fn ask(client: &Client, kind: Kind) -> anyhow::Result<Load> {
 fn shown(args: &TopArgs, load: &Load) -> anyhow::Result<String> {
     let view = render::View::new(load, args.kind, args.by, args.limit.get());
     Ok(match (args.reach.json, args.watch) {
-        (true, true) => printable::json(&serde_json::to_string(&view)?) + "\n",
-        (true, false) => {
-            let pretty = serde_json::to_string_pretty(&view)?;
-            pretty.lines().map(|line| printable::json(line) + "\n").collect()
-        }
+        (true, true) => serde_json::to_string(&view)? + "\n",
+        (true, false) => serde_json::to_string_pretty(&view)? + "\n",
         (false, _) => view.text(),
     })
 }
