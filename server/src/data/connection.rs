@@ -46,8 +46,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Sends nothing.
-    pub fn endpoint(&self) -> Result<Shared> {
+    pub async fn endpoint(&self) -> Result<Shared> {
         // As in S2's CLI, these default to HTTPS.
         let variable = |name| {
             std::env::var(name).ok().map(|url| {
@@ -80,13 +79,12 @@ impl Connection {
             ca: self.tls_ca.as_deref(),
             insecure: self.insecure && self.tls_ca.is_none(),
         };
-        Endpoint::new(&settings, 1)
-            .map(Arc::new)
-            .map_err(|error| Exit::Invalid.because(error))
+        let endpoint = Endpoint::new(&settings, 1).map_err(|error| Exit::Invalid.because(error))?;
+        Ok(Arc::new(endpoint.negotiated(&settings).await?))
     }
 
-    pub fn stream(&self, path: &StreamPath) -> Result<Stream> {
-        let endpoint = self.endpoint()?;
+    pub async fn stream(&self, path: &StreamPath) -> Result<Stream> {
+        let endpoint = self.endpoint().await?;
         let mut api = StreamApi::new(&endpoint, &path.basin, &path.stream);
         if let Some(key) = &self.encryption_key {
             let key = HeaderValue::from_str(key.trim())

@@ -1,8 +1,10 @@
 //! Reads a stream in order across lost connections, and never continues in another stream of the same name.
 
+use std::cell::Cell;
+
 use millrace_api::command::StoredCommand;
 use millrace_api::error::ErrorCode;
-use millrace_api::json::StreamExport;
+use millrace_api::json::{Rfc3339, StreamExport, StreamInfo};
 use millrace_api::position::SeqNum;
 use millrace_api::proto::{ReadBatch, SequencedRecord};
 use millrace_copy::error::{Error, Result};
@@ -16,22 +18,47 @@ use super::failure::{self, Retry, patiently};
 /// The stream that had the name when the command started.
 pub struct Source<'a> {
     pub stream: &'a Stream,
-    identity: Option<u64>,
+    /// `None` if the token may not list streams.
+    created_at: Option<Rfc3339>,
+    /// Changes when records are lost, as in a restore. `None` on other servers, or if the token may not read.
+    tag: Cell<Option<u64>>,
+    /// Whether it accepts only JSON, if the token may see that.
+    pub is_json: Option<bool>,
 }
 
 impl<'a> Source<'a> {
     pub async fn new(stream: &'a Stream) -> Result<Self> {
+        let (info, export) = patiently(async || tokio::try_join!(info(stream), export(stream))).await?;
+        let is_listed_as_json = |info: StreamInfo| info.durable.content_type.is_some_and(|it| it.is_json());
         Ok(Self {
             stream,
-            identity: patiently(async || identity(stream).await).await?,
+            created_at: info.as_ref().map(|it| it.created_at),
+            tag: Cell::new(export.as_ref().map(|it| it.tags.own)),
+            is_json: export
+                .map(|it| it.content_type.is_json())
+                .or(info.map(is_listed_as_json)),
         })
     }
 
-    /// Fails with [`Error::Deleted`] if the name no longer belongs to this stream.
-    pub async fn check_identity(&self) -> Result<()> {
-        if self.identity.is_some() && identity(self.stream).await? != self.identity {
+    /// Fails if the name no longer belongs to this stream, or if the stream has lost records before `end`.
+    pub async fn check_identity(&self, end: SeqNum) -> Result<()> {
+        if self.created_at.is_some() && info(self.stream).await?.map(|it| it.created_at) != self.created_at {
             return Err(Error::Deleted);
         }
+        let Some(tag) = self.tag.get() else {
+            return Ok(());
+        };
+        let tags = self.stream.api.export(false).await?.tags;
+        if !tags.continues(tag, 0) {
+            return Err(Error::Deleted);
+        }
+        if !tags.continues(tag, end) {
+            return Err(Error::Permanent(format!(
+                "the stream was restored while the command ran, and has lost records before {end}; read it again \
+                 from an earlier position"
+            )));
+        }
+        self.tag.set(Some(tags.own));
         Ok(())
     }
 
@@ -48,17 +75,15 @@ impl<'a> Source<'a> {
     }
 }
 
-/// The stream's creation time, or its tag if the token may not list streams. `None` if the server tells neither.
-async fn identity(stream: &Stream) -> Result<Option<u64>> {
+/// `None` also if the token may not list streams.
+async fn info(stream: &Stream) -> Result<Option<StreamInfo>> {
     match stream
         .endpoint
         .stream_info(&stream.path.basin, &stream.path.stream)
         .await
     {
-        Err(error) if error.has_code(ErrorCode::PermissionDenied) => {
-            Ok(export(stream).await?.map(|it| it.tags.own))
-        }
-        info => Ok(info?.map(|it| it.created_at.0)),
+        Err(error) if error.has_code(ErrorCode::PermissionDenied) => Ok(None),
+        info => info,
     }
 }
 
@@ -89,7 +114,7 @@ impl Cursor<'_> {
                 Some(_) => self.retry.after(error).await?,
                 None => self.retry.forever_after(error).await?,
             }
-            attempt = match self.source.check_identity().await {
+            attempt = match self.source.check_identity(self.end.unwrap_or(self.next)).await {
                 Ok(()) => self.attempt().await,
                 Err(error) => Err(error),
             };
@@ -115,7 +140,7 @@ impl Cursor<'_> {
             let batch = reader.next_batch().await?;
             // A session stays with its stream, but each new request looks up the name again.
             if self.next < end && !(had_session && reader.has_session()) {
-                self.source.check_identity().await?;
+                self.source.check_identity(end).await?;
             }
             return Ok(batch);
         }
@@ -132,7 +157,7 @@ impl Cursor<'_> {
         };
         if let Some(message) = session.next().await? {
             if !had_session {
-                self.source.check_identity().await?;
+                self.source.check_identity(self.next).await?;
             }
             let batch = ReadBatch::decode(message).map_err(|error| Error::Permanent(error.to_string()))?;
             return Ok(Some(batch.records));

@@ -49,7 +49,7 @@ fn basin_and_prefix(text: &str) -> std::result::Result<(BasinName, String), Inva
 }
 
 pub async fn list(args: ListArgs) -> Result<()> {
-    let endpoint = args.connection.endpoint()?;
+    let endpoint = args.connection.endpoint().await?;
     let is_table = !args.json && io::stdout().is_terminal();
     let print_line = |name: &str, value| {
         if args.json {
@@ -189,9 +189,9 @@ pub struct ShowArgs {
 
 pub async fn show(args: ShowArgs) -> Result<()> {
     if let Some(path) = StreamPath::of(&args.name) {
-        return show_stream(&args.connection.stream(&path)?, args.json).await;
+        return show_stream(&args.connection.stream(&path).await?, args.json).await;
     }
-    let (endpoint, basin) = (args.connection.endpoint()?, &args.name.basin);
+    let (endpoint, basin) = (args.connection.endpoint().await?, &args.name.basin);
     let config: BasinConfig = patiently(async || {
         endpoint
             .call(endpoint.account(Method::GET, &format!("basins/{basin}")))

@@ -11,6 +11,8 @@ use tokio::time::{Instant, sleep};
 
 pub type Result<T> = std::result::Result<T, Failure>;
 
+const TOO_LARGE: u16 = 413;
+
 /// Scripts depend on these numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
@@ -54,7 +56,7 @@ impl From<Error> for Failure {
             _ if error.has_code(ErrorCode::DecryptionFailed) => Exit::Denied,
             Some(401 | 403) => Exit::Denied,
             Some(409 | 412 | 416) => Exit::Conflict,
-            Some(400 | 413 | 422) => Exit::Invalid,
+            Some(400 | TOO_LARGE | 422) => Exit::Invalid,
             _ => Exit::Other,
         };
         exit.because(match error {
@@ -62,7 +64,9 @@ impl From<Error> for Failure {
             Error::Certificate(why) => format!("{why}; pass its CA certificate with --tls-ca, or --insecure"),
             Error::Deleted => "the stream was deleted while the command ran".to_owned(),
             Error::Temporary(why) => {
-                format!("{why}; check the URL, and that the server is running and speaks HTTP/2")
+                format!(
+                    "{why}; check the URL, and that the server is running (a separate basin URL needs HTTP/2)"
+                )
             }
             error => error.to_string(),
         })
@@ -78,6 +82,7 @@ fn explain(refusal: &Refusal) -> String {
             Ok(ConditionFailed::FencingTokenMismatch(token)) => {
                 format!("fencing token mismatch: the stream's token is {token:?}")
             }
+            Err(_) if refusal.status == TOO_LARGE => "a proxy refused the request as too large (HTTP 413); raise its limit, in nginx with `client_max_body_size 8m`".to_owned(),
             Err(_) => format!("the server answered HTTP {}", refusal.status),
         };
     };
@@ -102,12 +107,14 @@ pub fn is_closed(error: &Error) -> bool {
     matches!(error, Error::Refused(Refusal { error: Some(body), .. }) if body.message == Reason::Closed.to_string())
 }
 
-/// Whether the server promises that the request had no effect. A proxy's error page promises nothing.
+/// Whether the server promises that the request had no effect. A proxy's error page promises nothing, unless it
+/// refuses the body.
 pub fn is_not_applied(error: &Error) -> bool {
     let Error::Refused(refusal) = error else {
         return false;
     };
-    refusal.status == ConditionFailed::STATUS || code(refusal).is_some_and(|code| !code.may_have_happened())
+    matches!(refusal.status, ConditionFailed::STATUS | TOO_LARGE)
+        || code(refusal).is_some_and(|code| !code.may_have_happened())
 }
 
 /// The pauses between attempts. Replace it with the default after any progress.

@@ -84,10 +84,10 @@ pub async fn create(args: CreateArgs) -> Result<()> {
                 "--create-stream-on-append, --create-stream-on-read and --cipher apply only to a basin",
             ));
         }
-        let stream = args.connection.stream(&path)?;
+        let stream = args.connection.stream(&path).await?;
         at_most_once(async || stream.api.create(config.clone()).await).await
     } else {
-        let endpoint = args.connection.endpoint()?;
+        let endpoint = args.connection.endpoint().await?;
         let body = json!({"basin": args.name.basin, "config": {
             "default_stream_config": config,
             "stream_cipher": args.cipher,
@@ -110,6 +110,7 @@ pub async fn create(args: CreateArgs) -> Result<()> {
             &json!({"created": false}),
             &format!("{name} already exists"),
         ),
+        Err(error) if error.is_held_by_forks() => Err(Exit::Conflict.because(Failure::from(error))),
         Err(error) if error.is_being_deleted() => Err(Exit::Conflict.because(format!(
             "{}; by default, the name is free again after about 10 seconds",
             Failure::from(error)
@@ -209,7 +210,7 @@ pub async fn close(args: CloseArgs) -> Result<()> {
 
 /// Fails for a missing stream, which a command might otherwise create.
 async fn existing(connection: &Connection, path: &StreamPath) -> Result<Stream> {
-    let stream = connection.stream(path)?;
+    let stream = connection.stream(path).await?;
     match patiently(async || stream.api.config().await).await {
         Err(error) if !error.has_code(ErrorCode::PermissionDenied) => Err(error.into()),
         _ => Ok(stream),
@@ -263,7 +264,7 @@ pub async fn delete(args: DeleteArgs) -> Result<()> {
         if args.recursive {
             return Err(Exit::Invalid.because("--recursive applies only to a basin"));
         }
-        let stream = args.connection.stream(&path)?;
+        let stream = args.connection.stream(&path).await?;
         at_most_once(async || {
             stream
                 .endpoint
@@ -272,7 +273,7 @@ pub async fn delete(args: DeleteArgs) -> Result<()> {
         })
         .await?;
     } else {
-        let (endpoint, basin) = (args.connection.endpoint()?, &args.name.basin);
+        let (endpoint, basin) = (args.connection.endpoint().await?, &args.name.basin);
         let mut pages = Pages::new(&endpoint, basin, "");
         while !args.recursive
             && let Some(streams) = pages.next().await?

@@ -9,7 +9,6 @@ mod connection;
 mod cursor;
 mod describe;
 mod failure;
-mod input;
 mod json_line;
 mod manage;
 mod read;

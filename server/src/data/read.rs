@@ -92,7 +92,7 @@ async fn output_closed() -> io::Result<()> {
 }
 
 async fn read(args: &ReadArgs) -> Result<()> {
-    let stream = args.connection.stream(&args.stream)?;
+    let stream = args.connection.stream(&args.stream).await?;
     let tail = stream.tail_by_reading().await?;
     let source = Source::new(&stream).await?;
     let end = stream

@@ -7,11 +7,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use millrace_api::{printable, text};
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
-use reqwest::{Certificate, Client, redirect};
+use reqwest::{Certificate, Client, Version, redirect};
 use url::Url;
 
 use super::{BASIN_PLACEHOLDER, Endpoint};
-use crate::error::Side;
+use crate::error::{self, Side};
 
 const S2_ACCOUNT_URL: &str = "https://a.s2.dev";
 const S2_BASIN_URL: &str = "https://{basin}.b.s2.dev";
@@ -41,6 +41,31 @@ pub struct Settings<'a> {
 impl Endpoint {
     /// Reads the files and checks the settings. Sends nothing.
     pub fn new(settings: &Settings<'_>, jobs: usize) -> Result<Self> {
+        Self::speaking(Version::HTTP_2, settings, jobs)
+    }
+
+    /// Changes to HTTP/1.1 if the server answers only that, as many proxies do. A request of its own finds out,
+    /// because one that failed could not always be repeated.
+    pub async fn negotiated(self, settings: &Settings<'_>) -> error::Result<Self> {
+        // One host says nothing about the others.
+        if self.url != self.basin_url {
+            return Ok(self);
+        }
+        let probe = |endpoint: &Self| endpoint.client().head(format!("{}/livez", self.url)).send();
+        let answered = self.in_time(async {
+            match probe(&self).await {
+                Ok(_) => Ok(None),
+                Err(error) if error.is_timeout() => Err(error),
+                Err(error) => match Self::speaking(Version::HTTP_11, settings, 1) {
+                    Ok(older) => probe(&older).await.map(|_| Some(older)),
+                    Err(_) => Err(error),
+                },
+            }
+        });
+        Ok(answered.await?.unwrap_or(self))
+    }
+
+    fn speaking(version: Version, settings: &Settings<'_>, jobs: usize) -> Result<Self> {
         let (side, flag) = (settings.side, settings.side.flag());
         let url = base_url(settings.url).with_context(|| format!("invalid URL of the {side}"))?;
         ensure!(
@@ -63,7 +88,7 @@ impl Endpoint {
             None => None,
         };
         let clients = (0..jobs.div_ceil(JOBS_PER_CONNECTION))
-            .map(|_| client(headers.clone(), trusted.clone(), settings.insecure))
+            .map(|_| client(version, headers.clone(), trusted.clone(), settings.insecure))
             .collect::<reqwest::Result<_>>()
             .with_context(|| {
                 format!(
@@ -74,13 +99,19 @@ impl Endpoint {
             side,
             url,
             basin_url,
+            version,
             clients,
             turn: AtomicUsize::new(0),
         })
     }
 }
 
-fn client(headers: HeaderMap, trusted: Option<Vec<Certificate>>, insecure: bool) -> reqwest::Result<Client> {
+fn client(
+    version: Version,
+    headers: HeaderMap,
+    trusted: Option<Vec<Certificate>>,
+    insecure: bool,
+) -> reqwest::Result<Client> {
     // It fails only if a provider is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let builder = Client::builder()
@@ -89,12 +120,15 @@ fn client(headers: HeaderMap, trusted: Option<Vec<Certificate>>, insecure: bool)
         .redirect(redirect::Policy::none())
         .connect_timeout(CONNECT_TIMEOUT)
         .tls_danger_accept_invalid_certs(insecure)
-        .http2_prior_knowledge()
         .http2_initial_stream_window_size(STREAM_WINDOW)
         .http2_initial_connection_window_size(CONNECTION_WINDOW)
         .http2_max_frame_size(FRAME_BYTES_MAX)
         .http2_keep_alive_interval(PING_INTERVAL)
         .http2_keep_alive_timeout(PING_INTERVAL);
+    let builder = match version {
+        Version::HTTP_2 => builder.http2_prior_knowledge(),
+        _ => builder.http1_only(),
+    };
     match trusted {
         Some(certificates) => builder.tls_certs_only(certificates).build(),
         None => builder.build(),

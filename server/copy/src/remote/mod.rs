@@ -1,4 +1,4 @@
-//! A client of S2's API over HTTP/2, for `millrace copy` and the data commands. Nothing here retries.
+//! A client of S2's API, for `millrace copy` and the data commands. Nothing here retries.
 
 mod connect;
 mod list;
@@ -14,7 +14,7 @@ use millrace_api::json;
 use millrace_api::name::BasinName;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::header::CONTENT_TYPE;
-use reqwest::{Client, Method, RequestBuilder, Response};
+use reqwest::{Client, Method, RequestBuilder, Response, Version};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -37,6 +37,7 @@ pub struct Endpoint {
     /// Without `/v1` and without a final slash, like `basin_url`.
     pub url: String,
     basin_url: String,
+    pub version: Version,
     /// One connection per host each, used in turn.
     clients: Vec<Client>,
     turn: AtomicUsize,
@@ -109,7 +110,7 @@ impl Endpoint {
         let what = if error.is_connect() {
             "failed to connect to"
         } else {
-            "lost the HTTP/2 connection to"
+            "lost the connection to"
         };
         let error = anyhow::Error::new(error.without_url());
         let message = format!("{what} the {side} at {url}: {}", error.root_cause());

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::mpsc;
+use futures::future::BoxFuture;
 use millrace_api::json::TailResponse;
 use millrace_api::position::SeqNum;
 use millrace_api::proto::{AppendAck, SequencedRecord};
@@ -25,7 +26,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Messages {
     endpoint: Shared,
     /// Sent by the first call of `open` or `next`.
-    request: Option<RequestBuilder>,
+    request: Option<BoxFuture<'static, Result<Response>>>,
     response: Option<Response>,
     decoder: FrameDecoder,
     received: Bytes,
@@ -33,24 +34,27 @@ pub struct Messages {
 
 impl Messages {
     pub fn new(endpoint: &Shared, request: RequestBuilder) -> Self {
+        let (sender, request) = (endpoint.clone(), request.header(CONTENT_TYPE, "s2s/proto"));
         Self {
             endpoint: endpoint.clone(),
-            request: Some(request.header(CONTENT_TYPE, "s2s/proto")),
+            request: Some(Box::pin(async move { sender.send(request).await })),
             response: None,
             decoder: FrameDecoder::new(),
             received: Bytes::new(),
         }
     }
 
-    /// Sends the request, unless that is done, and waits until the server has accepted it.
+    /// Sends the request, unless that is done, and waits until the server has accepted it. Cancel safe.
     pub async fn open(&mut self) -> Result<()> {
-        if let Some(request) = self.request.take() {
-            self.response = Some(self.endpoint.send(request).await?);
+        if let Some(request) = &mut self.request {
+            let response = request.await;
+            self.request = None;
+            self.response = Some(response?);
         }
         Ok(())
     }
 
-    /// `None` once the response has ended, which can be early and inside a frame. Cancel safe after [`Self::open`].
+    /// `None` once the response has ended, which can be early and inside a frame. Cancel safe.
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
         self.open().await?;
         while let Some(response) = &mut self.response {
@@ -213,6 +217,7 @@ mod tests {
             side: Side::Source,
             url: String::new(),
             basin_url: String::new(),
+            version: reqwest::Version::HTTP_2,
             clients: Vec::new(),
             turn: 0.into(),
         });

@@ -126,12 +126,26 @@ impl StreamApi {
         let request = self.read_request(from, count).await?.header(ACCEPT, PROTOBUF);
         let mut batch = match self.endpoint.fetch(request).await {
             Err(error) if error.status() == Some(TailResponse::UNREADABLE_STATUS) => return Ok(Vec::new()),
+            Ok(message) if message.is_empty() => return self.confirm_empty(from).await.map(|()| Vec::new()),
             message => self.decode_batch(message?)?,
         };
         if let Some(end) = self.hidden_from().await? {
             batch.retain(|record| record.seq_num < end);
         }
         Ok(batch)
+    }
+
+    /// In protobuf, an empty batch looks like a response that a proxy has cut after its headers. In JSON it does not.
+    async fn confirm_empty(&self, from: SeqNum) -> Result<()> {
+        let request = self.read_request(from, 1).await?;
+        match self.endpoint.call::<json::ReadBatch>(request).await {
+            Err(error) if error.status() == Some(TailResponse::UNREADABLE_STATUS) => Ok(()),
+            Ok(batch) if !batch.records.is_empty() => Err(Error::Temporary(format!(
+                "a response of the {} ended before its records",
+                self.endpoint.side
+            ))),
+            batch => batch.map(drop),
+        }
     }
 
     /// The position of the first readable record, or else `tail`, which must have been checked before this call.
@@ -146,14 +160,13 @@ impl StreamApi {
             .map_or(tail, SequencedRecord::position))
     }
 
-    /// The token in force; its record may have been trimmed. Only a failed append reveals it. This one has a wrong
-    /// token and an impossible sequence number, so it is never applied.
-    pub async fn fencing_token(&self) -> Result<FencingToken> {
+    /// Sends an append with a wrong token and an impossible sequence number, so it is never applied. A JSON stream
+    /// checks the body before these conditions.
+    async fn probe(&self, body: &'static str) -> Result<bytes::Bytes> {
         let probe = AppendInput {
             records: vec![AppendRecord {
                 timestamp: Some(0),
-                // A JSON stream checks the body before the conditions.
-                body: "null".into(),
+                body: body.into(),
                 ..AppendRecord::default()
             }],
             match_seq_num: Some(u64::MAX),
@@ -161,8 +174,24 @@ impl StreamApi {
         };
         let request = self.records_request(Method::POST, "").await?;
         let request = request.header(CONTENT_TYPE, PROTOBUF).body(probe.encode_to_vec());
+        self.endpoint.fetch(request).await
+    }
+
+    /// Whether the stream accepts only JSON. Needs no permission but `append`.
+    pub async fn requires_json(&self) -> Result<bool> {
+        match self.probe("not JSON").await {
+            Err(error) if error.is_temporary() => Err(error),
+            Err(Error::Refused(refusal)) => Ok(refusal
+                .error
+                .is_some_and(|it| it.message.contains("not one JSON value"))),
+            answer => answer.map(|_| false),
+        }
+    }
+
+    /// The token in force; its record may have been trimmed. Only a failed append reveals it.
+    pub async fn fencing_token(&self) -> Result<FencingToken> {
         let side = self.endpoint.side;
-        match self.endpoint.fetch(request).await {
+        match self.probe("null").await {
             Err(Error::Refused(refusal)) if refusal.status == ConditionFailed::STATUS => {
                 match json::parse(&refusal.body) {
                     Ok(ConditionFailed::FencingTokenMismatch(token)) => Ok(token),

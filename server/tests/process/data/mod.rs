@@ -1,12 +1,15 @@
 //! The data commands, as a shell runs them.
 
+mod input;
+mod proxies;
+
 use std::fs::File;
 use std::io::{PipeWriter, Write};
 
 use axum::body::{Body, to_bytes};
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
-use hyper::server::conn::http2;
+use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use millrace_jepsen::live::process::Process;
@@ -25,6 +28,8 @@ use crate::support::{Cluster, Node, Ran, Scratch, Server, millrace, program, run
 struct Shell {
     scratch: Scratch,
     url: String,
+    /// The proxy of `run_with_race` speaks only HTTP/1, instead of only HTTP/2.
+    has_http1_proxy: bool,
 }
 
 impl Shell {
@@ -38,6 +43,7 @@ impl Shell {
         let shell = Self {
             scratch,
             url: server.url().into(),
+            has_http1_proxy: false,
         };
         shell.ok("$M create $B --create-stream-on-append").await;
         (shell, node, server)
@@ -70,9 +76,10 @@ impl Shell {
         self.run(script).await.assert_ok().stdout
     }
 
-    /// Starts the program with a pipe as its input. Its standard output goes to the file `name`.
+    /// Starts the program with a non-blocking pipe as its input. Its standard output goes to the file `name`.
     fn spawn(&self, name: &str, args: &str) -> (Process, PipeWriter) {
         let ((input, writer), path) = (std::io::pipe().unwrap(), self.scratch.path().join(name));
+        rustix::io::ioctl_fionbio(&input, true).unwrap();
         let mut command = self.command(&format!("exec $M {args}"));
         let process = Process::spawn_with(&mut command, &path.with_extension("log"), |it| {
             it.stdin(input).stdout(File::create(&path).unwrap())
@@ -114,7 +121,8 @@ impl Shell {
                         continue;
                     }
                 }
-                let (head, body) = request.into_parts();
+                let (mut head, body) = request.into_parts();
+                head.headers.remove("host");
                 let url = format!("{}{}", self.url, head.uri.path_and_query().unwrap());
                 let body = to_bytes(Body::new(body), usize::MAX).await.unwrap();
                 let sent = client.request(head.method, url).headers(head.headers).body(body);
@@ -124,9 +132,13 @@ impl Shell {
         let accept = async {
             loop {
                 let socket = TokioIo::new(listener.accept().await.unwrap().0);
-                tokio::spawn(
-                    http2::Builder::new(TokioExecutor::new()).serve_connection(socket, service.clone()),
-                );
+                if self.has_http1_proxy {
+                    tokio::spawn(http1::Builder::new().serve_connection(socket, service.clone()));
+                } else {
+                    tokio::spawn(
+                        http2::Builder::new(TokioExecutor::new()).serve_connection(socket, service.clone()),
+                    );
+                }
             }
         };
         tokio::select! {
@@ -265,6 +277,37 @@ async fn each_kind_of_failure_has_its_exit_code() {
 }
 
 #[tokio::test]
+async fn json_output_escapes_control_characters_and_keeps_its_value() {
+    let (shell, _, _server) = Shell::start(&["--auth=tokens"]).await;
+    let name = "x\u{9b}2J\u{202e}";
+    let url = "--url $S2_ACCOUNT_ENDPOINT";
+    shell
+        .ok(&format!("$M create $B/{name}; $M token issue {name} {url}"))
+        .await;
+    for command in ["list $B", "token list"] {
+        let ran = shell.run(&format!("$M {command} --json {url}")).await.assert_ok();
+        assert!(
+            ran.stdout.is_ascii() && ran.json().to_string().contains(name),
+            "{ran:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_name_that_forks_hold_is_not_said_to_be_free_soon() {
+    let (shell, _, _server) = Shell::start(&["--default-basin=test-basin"]).await;
+    let script = "
+        curl -fsX PUT $S2_BASIN_ENDPOINT/v1/stream/s
+        curl -fsX PUT $S2_BASIN_ENDPOINT/v1/stream/branch -H 'stream-forked-from: /v1/stream/s'
+        $M delete $S";
+    shell.ok(script).await;
+    for script in ["$M create $S", "echo a | $M append $S", "$M read $S --follow"] {
+        let ran = shell.run(script).await.assert_fails("forks");
+        assert!(!ran.says("seconds") && !ran.says("retrying"), "{ran:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_writer_and_a_follower_continue_after_a_restart() {
     let (shell, node, server) = Shell::start(&[]).await;
     shell.ok("$M create $S").await;
@@ -333,6 +376,40 @@ async fn neither_a_follower_nor_a_writer_resumes_in_a_recreated_stream() {
     follower.signal(Signal::CONT).unwrap();
     assert_eq!(follower.exit().await.unwrap().code(), Some(3));
     assert_eq!(shell.ok("cat out").await, "old\n");
+}
+
+#[tokio::test]
+async fn a_follower_continues_after_a_restore_only_if_it_has_read_no_lost_record() {
+    let (shell, node, server) = Shell::start(&[]).await;
+    shell
+        .ok("echo kept | $M append $S; echo kept | $M append $B/t")
+        .await;
+    shell
+        .ok("$M backup create --to file://$PWD/backups --data-dir node-data")
+        .await;
+    shell.ok("echo lost | $M append $S").await;
+    let (mut ahead, _) = shell.spawn("ahead", "read $S --follow");
+    shell.until_printed("ahead", "lost").await;
+    let (mut intact, _) = shell.spawn("intact", "read $B/t --follow");
+    shell.until_printed("intact", "kept").await;
+    ahead.signal(Signal::STOP).unwrap();
+    server.kill().await.unwrap();
+    let restore = "$M restore --from file://$PWD/backups --data-dir node-data";
+    shell
+        .ok(&format!(
+            "rm -r node-data node-store; {restore} --store {}",
+            node.store
+        ))
+        .await;
+    let _server = node.start().await.unwrap();
+    shell
+        .ok("for s in $S $B/t; do seq 2 | $M append $s; $M close $s; done")
+        .await;
+    ahead.signal(Signal::CONT).unwrap();
+    assert_eq!(ahead.exit().await.unwrap().code(), Some(1));
+    assert!(ahead.output().contains("restored"), "{}", ahead.output());
+    assert!(intact.exit().await.unwrap().success(), "{}", intact.output());
+    assert_eq!(shell.ok("cat ahead intact | xargs").await, "kept lost kept 1 2\n");
 }
 
 #[tokio::test]
@@ -431,6 +508,7 @@ async fn every_node_of_a_cluster_knows_the_size_of_unflushed_records() {
 #[tokio::test]
 async fn an_ephemeral_node_writes_no_file_and_ends_with_its_input() {
     let (scratch, (input, writer)) = (Scratch::new("ephemeral").unwrap(), std::io::pipe().unwrap());
+    rustix::io::ioctl_fionbio(&input, true).unwrap();
     let mut command = millrace(&["dev", "--ephemeral"]);
     command.current_dir(scratch.path()).env("TMPDIR", scratch.path());
     let process = Process::spawn_with(&mut command, &scratch.path().join("log"), |it| it.stdin(input));
@@ -440,6 +518,7 @@ async fn an_ephemeral_node_writes_no_file_and_ends_with_its_input() {
     let shell = Shell {
         scratch,
         url: String::new(),
+        has_http1_proxy: false,
     };
     assert_eq!(
         shell

@@ -3,40 +3,39 @@
 //! A batch is sent again only if the server promises that it was not applied. So no record is stored twice, and the stored
 //! ones are a prefix of the input.
 
+mod input;
+mod parser;
+mod rules;
+mod session;
+
 use std::collections::VecDeque;
-use std::fs::File;
-use std::io::{self, IsTerminal, Read, Seek, SeekFrom};
-use std::ops::{ControlFlow, Range};
-use std::os::fd::AsFd;
+use std::io::{self, IsTerminal};
+use std::ops::Range;
 use std::path::PathBuf;
 
-use anyhow::Context;
 use bytes::{Bytes, BytesMut};
 use bytesize::ByteSize;
 use clap::Args;
-use futures::TryFutureExt;
+use futures::{StreamExt, TryFutureExt};
+use millrace_api::config::TimestampingMode;
+use millrace_api::error::ErrorCode;
 use millrace_api::name::FencingToken;
 use millrace_api::position::SeqNum;
-use millrace_api::proto::{AppendAck, AppendInput};
+use millrace_api::proto::AppendInput;
 use millrace_api::s2s::put_message;
 use millrace_copy::error::Error;
-use millrace_copy::remote::{Frames, Messages, StreamApi};
 use millrace_server::admin::progress::Progress;
-use prost::Message;
 use serde_json::json;
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 
+use self::input::{Batches, Input, Interrupts};
+use self::parser::{Batch, Format, Parser};
+use self::rules::Rules;
+use self::session::{Mode, Session};
 use super::args::StreamPath;
-use super::connection::Connection;
+use super::connection::{Connection, Stream};
 use super::cursor::Source;
 use super::failure::{Exit, Failure, Result, Retry, is_not_applied, patiently};
-use super::input::{Batch, Checked, Format, Parser};
-use super::{confirm, count_of_records, note};
-
-/// Batches, of up to 1 MiB each, that may await their acknowledgement.
-const IN_FLIGHT_MAX: usize = 16;
+use super::{confirm, count_of_records};
 
 /// Append lines, JSON records or a file to a stream
 ///
@@ -75,117 +74,50 @@ pub struct AppendArgs {
     connection: Connection,
 }
 
-type Batches = mpsc::Receiver<anyhow::Result<Batch>>;
-
 pub async fn run(args: AppendArgs) -> Result<()> {
-    let stream = args.connection.stream(&args.stream)?;
-    let input = args
-        .open_input()
-        .map_err(|error| Exit::Invalid.because(format!("{error:#}; nothing was appended")))?;
-    let session = patiently(async || Session::open(&stream.api).await).await?;
-    let source = Source::new(&stream).await?;
+    let invalid = |error: anyhow::Error| Exit::Invalid.because(format!("{error:#}; nothing was appended"));
+    let format = args
+        .format
+        .unwrap_or(if args.json { Format::Json } else { Format::Lines });
+    let mut rules = Rules::new(args.commands, args.match_seq_num, args.fencing_token.clone());
+    let mut input = Input::open(args.file.as_deref()).map_err(invalid)?;
+    // Before the session, which may create the stream.
+    let batches = input.check(Parser::new(format, rules.clone())).map_err(invalid)?;
 
-    let stop = CancellationToken::new();
-    let aborted = second_signal(stop.clone()).map_err(|error| Exit::Other.because(error))?;
+    let stream = args.connection.stream(&args.stream).await?;
+    let (mode, session) = patiently(async || Session::first(&stream).await).await?;
+    let source = Source::new(&stream).await?;
+    // Neither request is needed where the server would refuse the first batch.
+    rules.requires_json = match source.is_json {
+        Some(is_json) => is_json,
+        None => batches > 1 && patiently(async || stream.api.requires_json().await).await?,
+    };
+    rules.requires_timestamps = format == Format::Json && requires_timestamps(&stream).await?;
+    if rules.requires_json || rules.requires_timestamps {
+        input.check(Parser::new(format, rules.clone())).map_err(invalid)?;
+    }
+
+    let interrupts = || Interrupts::new().map_err(|error| Exit::Other.because(error));
+    let (stop, mut abort) = (interrupts()?, interrupts()?);
     let mut appender = Appender {
         next_seq_num: args.match_seq_num,
         fencing_token: args.fencing_token.clone(),
-        session: Some(session),
+        mode,
+        session,
         ..Appender::default()
     };
     let done = tokio::select! {
-        done = appender.run(&source, parse_in_background(args.parser(), input), &stop) => done,
-        () = aborted => Err(Exit::Interrupted.because("interrupted")),
+        done = appender.run(&source, input.batches(Parser::new(format, rules)), stop) => done,
+        () = abort.reach(2) => Err(Exit::Interrupted.because("interrupted")),
     };
     appender.report(&args, done)
 }
 
-impl AppendArgs {
-    fn parser(&self) -> Parser {
-        let default = if self.json { Format::Json } else { Format::Lines };
-        Parser::new(self.format.unwrap_or(default), self.commands, self.match_seq_num)
-    }
-
-    /// Also checks the input, if it can be read twice.
-    fn open_input(&self) -> anyhow::Result<Box<dyn Read + Send>> {
-        let mut file = match self.file.as_ref().filter(|path| path.as_os_str() != "-") {
-            Some(path) => File::open(path).with_context(|| format!("failed to open {path:?}"))?,
-            None => io::stdin().as_fd().try_clone_to_owned()?.into(),
-        };
-        if file.is_terminal() {
-            note("Reading from the terminal; end the input with Ctrl-D.");
-        }
-        let kind = file.metadata()?.file_type();
-        if !kind.is_file() && !kind.is_dir() {
-            return Ok(Box::new(file));
-        }
-        let (start, mut progress) = (file.stream_position()?, Progress::new());
-        self.parser().run(&file, |batch| {
-            progress.tick(&format!("checking line {}", batch.last_line));
-            ControlFlow::Continue(())
-        })?;
-        let checked = file.stream_position()? - start;
-        file.seek(SeekFrom::Start(start))?;
-        Ok(Box::new(Checked(file.take(checked))))
-    }
-}
-
-fn parse_in_background(parser: Parser, input: impl Read + Send + 'static) -> Batches {
-    let (sender, batches) = mpsc::channel(1);
-    std::thread::spawn(move || {
-        let send = |item| match sender.blocking_send(item) {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(_) => ControlFlow::Break(()),
-        };
-        if let Err(error) = parser.run(input, |batch| send(Ok(batch))) {
-            let _ = send(Err(error));
-        }
-    });
-    batches
-}
-
-/// Cancels `stop` at the first SIGINT or SIGTERM, and resolves at the second.
-fn second_signal(stop: CancellationToken) -> io::Result<impl Future<Output = ()>> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    Ok(async move {
-        for _ in 0..2 {
-            tokio::select! {
-                _ = interrupt.recv() => stop.cancel(),
-                _ = terminate.recv() => stop.cancel(),
-            }
-        }
-    })
-}
-
-struct Session {
-    frames: Frames,
-    acks: Messages,
-}
-
-impl Session {
-    /// No record is sent before the server has accepted the session, so a failure here leaves nothing in doubt.
-    async fn open(stream: &StreamApi) -> std::result::Result<Self, Error> {
-        let (frames, mut acks) = stream.append_session(IN_FLIGHT_MAX).await?;
-        acks.open().await?;
-        Ok(Self { frames, acks })
-    }
-
-    fn send(&mut self, batch: &Unacknowledged) {
-        // The queue holds all batches in flight. So this fails only if the session has ended, and its response says why.
-        let _ = self.frames.try_send(Ok(batch.frame.clone()));
-    }
-
-    /// The sequence numbers of the next batch. Cancel safe.
-    async fn next_ack(&mut self) -> std::result::Result<Range<SeqNum>, Error> {
-        let message = self
-            .acks
-            .next()
-            .await?
-            .ok_or_else(|| Error::Temporary("the server ended the session".to_owned()))?;
-        let range = AppendAck::decode(message)
-            .ok()
-            .and_then(|ack| Some(ack.start?.seq_num..ack.end?.seq_num));
-        range.ok_or_else(|| Error::Permanent("the server sent an invalid acknowledgement".to_owned()))
+/// False if the token may not see the stream's configuration.
+async fn requires_timestamps(stream: &Stream) -> Result<bool> {
+    match patiently(async || stream.api.config().await).await {
+        Err(error) if error.has_code(ErrorCode::PermissionDenied) => Ok(false),
+        config => Ok(config?.timestamping.and_then(|it| it.mode) == Some(TimestampingMode::ClientRequire)),
     }
 }
 
@@ -200,6 +132,7 @@ struct Unacknowledged {
 struct Appender {
     next_seq_num: Option<SeqNum>,
     fencing_token: Option<FencingToken>,
+    mode: Mode,
     /// While there is one, `unacknowledged` has been sent and may be stored. Without one, none of it is stored.
     session: Option<Session>,
     unacknowledged: VecDeque<Unacknowledged>,
@@ -217,12 +150,7 @@ struct Appended {
 }
 
 impl Appender {
-    async fn run(
-        &mut self,
-        source: &Source<'_>,
-        mut batches: Batches,
-        stop: &CancellationToken,
-    ) -> Result<()> {
+    async fn run(&mut self, source: &Source<'_>, mut batches: Batches, mut stop: Interrupts) -> Result<()> {
         let interrupted = || Exit::Interrupted.because("interrupted");
         // How the input ended. The batches before that are still awaited.
         let mut ended = None;
@@ -232,20 +160,27 @@ impl Appender {
                     return ended;
                 }
             } else if self.session.is_none() {
-                stop.run_until_cancelled(self.reconnect(source))
-                    .await
-                    .ok_or_else(interrupted)??;
+                tokio::select! {
+                    biased;
+                    () = stop.reach(1) => return Err(interrupted()),
+                    connected = self.reconnect(source) => connected?,
+                }
             }
-            let has_room = self.unacknowledged.len() < IN_FLIGHT_MAX;
+            let has_room = self.unacknowledged.len() < self.mode.in_flight_max();
             tokio::select! {
                 // A session that has ended while it was idle must be noticed before it gets another batch.
                 biased;
                 Some(ack) = async { Some(self.session.as_mut()?.next_ack().await) } => match ack {
-                    Ok(range) => self.acknowledged(range)?,
+                    Ok(range) => {
+                        self.acknowledged(range)?;
+                        if let Some(session) = self.session.take_if(|_| self.mode == Mode::OneBatch) {
+                            session.close().await;
+                        }
+                    }
                     Err(error) => self.session_ended(error).await?,
                 },
-                () = stop.cancelled(), if ended.is_none() => ended = Some(Err(interrupted())),
-                batch = batches.recv(), if ended.is_none() && has_room => match batch {
+                () = stop.reach(1), if ended.is_none() => ended = Some(Err(interrupted())),
+                batch = batches.next(), if ended.is_none() && has_room => match batch {
                     Some(Ok(batch)) => self.submit(batch)?,
                     Some(Err(error)) => ended = Some(Err(Exit::Invalid.because(error))),
                     None => ended = Some(Ok(())),
@@ -271,7 +206,7 @@ impl Appender {
             last_line: batch.last_line,
         };
         if let Some(session) = &mut self.session {
-            session.send(&batch);
+            session.send(&batch.frame);
         }
         self.unacknowledged.push_back(batch);
         Ok(())
@@ -300,32 +235,43 @@ impl Appender {
     }
 
     async fn session_ended(&mut self, error: Error) -> Result<()> {
-        if self.unacknowledged.is_empty() {
+        let Some(last) = self.unacknowledged.front().map(|batch| batch.last_line) else {
             // The next batch opens another one, and meets the error again if it lasts.
             self.session = None;
             return Ok(());
-        }
+        };
         if !is_not_applied(&error) {
             return Err(Exit::InDoubt.because(error));
         }
         self.session = None;
         self.progress.clear();
-        Ok(self.retry.after(error).await?)
+        let first = self.appended.last_line + 1;
+        self.retry
+            .after(error)
+            .await
+            .map_err(|error| match Failure::from(error) {
+                failure if first == last => failure.exit.because(format!("line {last}: {failure}")),
+                failure => failure
+                    .exit
+                    .because(format!("lines {first} to {last}: {failure}")),
+            })
     }
 
     async fn reconnect(&mut self, source: &Source<'_>) -> Result<()> {
         self.progress.clear();
         let mut session = loop {
             match source
-                .check_identity()
-                .and_then(|()| Session::open(&source.stream.api))
+                .check_identity(self.appended.range.as_ref().map_or(0, |it| it.end))
+                .and_then(|()| Session::open(source.stream, self.mode))
                 .await
             {
                 Ok(session) => break session,
                 Err(error) => self.retry.after(error).await?,
             }
         };
-        self.unacknowledged.iter().for_each(|batch| session.send(batch));
+        self.unacknowledged
+            .iter()
+            .for_each(|batch| session.send(&batch.frame));
         self.session = Some(session);
         Ok(())
     }

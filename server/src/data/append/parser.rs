@@ -7,12 +7,12 @@ use std::ops::ControlFlow;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use clap::ValueEnum;
-use millrace_api::command::{Command, close_record};
 use millrace_api::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX, HTTP_JSON_APPEND_MAX};
 use millrace_api::proto::AppendRecord;
 use millrace_api::text::{self, NotText};
 
-use super::json_line;
+use super::rules::{Rules, is_close};
+use crate::data::json_line;
 
 const TOO_LARGE: &str = "a record can have at most 1 MiB, including its headers and 8 bytes of overhead";
 const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
@@ -33,13 +33,13 @@ pub struct Batch {
     pub metered_bytes: usize,
     /// The line of its last record, counted from 1.
     pub last_line: u64,
+    /// Only the end of the input has ended its record.
+    pub is_unterminated: bool,
 }
 
 pub struct Parser {
     format: Format,
-    allows_commands: bool,
-    /// That of the next record, if the append is conditional.
-    seq_num: Option<u64>,
+    rules: Rules,
     /// The start of a line whose end has not arrived.
     partial: Vec<u8>,
     lines: u64,
@@ -48,11 +48,10 @@ pub struct Parser {
 }
 
 impl Parser {
-    pub fn new(format: Format, allows_commands: bool, seq_num: Option<u64>) -> Self {
+    pub fn new(format: Format, rules: Rules) -> Self {
         Self {
             format,
-            allows_commands,
-            seq_num,
+            rules,
             partial: Vec::new(),
             lines: 0,
             full: Vec::new(),
@@ -79,6 +78,9 @@ impl Parser {
                 }
             };
             self.end_batch();
+            if let Some(last) = self.full.last_mut() {
+                last.is_unterminated = chunk.is_empty();
+            }
             if self.full.drain(..).try_for_each(&mut emit).is_break() || parsed.is_err() || chunk.is_empty() {
                 return parsed;
             }
@@ -134,28 +136,14 @@ impl Parser {
     fn push(&mut self, record: AppendRecord, old_seq_num: Option<u64>) -> Result<()> {
         let bytes = record.metered_bytes();
         ensure!(bytes <= BATCH_METERED_BYTES_MAX, TOO_LARGE);
-        let closes = record.body.is_empty() && record.headers == close_record().headers;
-        let headers = record.headers.iter().map(|it| (&it.name[..], &it.value[..]));
-        let command = if closes {
-            None
-        } else {
-            Command::of(headers, &record.body)?
-        };
-        let is_command = closes || command.is_some();
-        ensure!(
-            self.allows_commands || !is_command,
-            "this record would fence, trim or close the stream; pass --commands to allow that"
-        );
-        let is_renumbered = old_seq_num.is_some() && old_seq_num != self.seq_num;
-        ensure!(
-            !(is_renumbered && matches!(command, Some(Command::Trim(_)))),
-            "this trim command could delete the wrong records, because they get new sequence numbers; leave out \
-             --commands when reading, or use `millrace copy`"
-        );
-        self.seq_num = self.seq_num.map(|it| it.saturating_add(1));
         if self.open.metered_bytes + bytes > BATCH_METERED_BYTES_MAX {
             self.end_batch();
         }
+        if self.open.records.is_empty() {
+            self.rules.check_batch()?;
+        }
+        let closes = is_close(&record);
+        self.rules.check(&record, old_seq_num)?;
         self.open.records.push(record);
         self.open.metered_bytes += bytes;
         self.open.last_line = self.lines + 1;
@@ -238,7 +226,7 @@ mod tests {
     /// The bodies in each batch, and the error.
     fn parse(format: Format, input: impl Read) -> (Vec<Vec<Bytes>>, String) {
         let mut batches = Vec::new();
-        let done = Parser::new(format, false, None).run(input, |batch| {
+        let done = Parser::new(format, Rules::default()).run(input, |batch| {
             batches.push(batch.records.into_iter().map(|it| it.body).collect());
             ControlFlow::Continue(())
         });
