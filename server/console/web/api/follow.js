@@ -16,7 +16,10 @@ import { EventParser } from "./sse.js";
 const SILENCE_MS = 25_000;
 
 export const recreated = () =>
-  new ApiError("stream_recreated", "The records read so far belong to an earlier stream of this name.");
+  new ApiError(
+    "stream_recreated",
+    "The records read so far belong to an earlier stream of this name, or were lost in a restore.",
+  );
 const broken = () => new ApiError("network", "The connection was lost.");
 
 /** @param {StreamRecord} record */
@@ -25,13 +28,12 @@ const fingerprint = ({ timestamp, headers, body }) => `${timestamp} ${headers} $
 /** @param {StreamRef} ref @param {Cursor} cursor @param {AbortSignal} signal */
 export async function checkSameStream(ref, { next, last, createdAt }, signal) {
   const { info } = await describeStream(ref, signal);
-  if (info && createdAt) {
-    if (info.created_at !== createdAt) throw recreated();
-  } else if (next > 0n) {
-    // A token that cannot list sees no creation time, so compare the last record instead.
-    const again = await recordBefore(ref, next, signal);
-    if (again && (!last || fingerprint(again) !== fingerprint(last))) throw recreated();
-  }
+  const isDated = info && createdAt;
+  if (isDated && info.created_at !== createdAt) throw recreated();
+  if (isDated && !last) return;
+  // A token that cannot list sees no creation time, and a restore keeps it, so compare the last record too.
+  const again = await recordBefore(ref, next, signal);
+  if (again && (!last || fingerprint(again) !== fingerprint(last))) throw recreated();
 }
 
 /**

@@ -136,3 +136,14 @@ test("a stream that is recreated while an empty live tail connects is noticed @s
   await expect(ui.alert).toContainText("deleted and created again");
   await expect(ui.rows).toHaveCount(0);
 });
+
+test("a live tail stops if a restore has replaced its last record", async ({ ui, page, cluster, stream }) => {
+  await stream.append(["lost"]);
+  await ui.open(cluster, `${stream.route}?follow=1`);
+  await expect(ui.live).toHaveText("Live");
+  await ui.button("Pause").click();
+  const json = { records: [{ seq_num: 0, timestamp: 1 }] };
+  await page.route(/seq_num=0&count=1$/, (route) => route.fulfill({ json }));
+  await ui.button("Resume").click();
+  await expect(ui.alert).toContainText("lost in a restore");
+});
