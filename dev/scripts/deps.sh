@@ -2,7 +2,7 @@
 # What the machine must have besides Rust. Installs what is missing on Debian and its relatives. Elsewhere, or without
 # permission to install, it says what is missing and fails.
 #
-#   dev/scripts/deps.sh [build|s3|openssl|make|lint|browser|python|wrk|redis|valgrind|netns|faults|fuse|chart|cross|qemu|dist-PART|check-PART]…      default: build
+#   dev/scripts/deps.sh [build|s3|openssl|make|lint|browser|python|wrk|redis|valgrind|netns|nginx|faults|fuse|chart|cross|qemu|dist-PART|check-PART]…      default: build
 #
 #   build   a C++ compiler and libclang with its headers: RocksDB is C++, its Rust bindings are generated
 #   s3      Python with venv, and curl: the S3 server that tests start (dev/scripts/s3-server.sh)
@@ -11,6 +11,7 @@
 #   browser Chromium and a font: dev/scripts/browser.sh
 #   wrk, redis, valgrind   the load generator, strace, Redis and Callgrind: dev/bench
 #   netns   iproute2 and curl: the Durable Streams tests of dev/scripts/clients.sh
+#   nginx   the proxy in the tests of dev/scripts/clients.sh. Its system service is left disabled
 #   faults  iproute2 and libfaketime: partitions and clock faults of live clusters
 #   fuse    pyfuse3 and iproute2: server/tests/power
 #   chart   runc, socat and iproute2: dev/scripts/chart.sh
@@ -105,6 +106,7 @@ want() {
     redis) need redis-server ;;
     valgrind) need valgrind ;;
     netns) need ip:iproute2 curl ;;
+    nginx) PATH=$PATH:/usr/sbin need nginx ;;
     faults) need ip:iproute2 faketime ;;
     fuse)
       need ip:iproute2
@@ -194,3 +196,7 @@ for package in "${packages[@]}"; do
 done
 "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${names[@]}" >&2 \
   || cannot_install "apt-get install failed"
+# Debian starts the service of a new package, which would serve port 80. The tests start their own nginx.
+if [[ " ${packages[*]} " = *" nginx "* && -d /run/systemd/system ]]; then
+  "${as_root[@]}" systemctl disable --now nginx
+fi

@@ -99,7 +99,7 @@ part_fixtures() { ## [ci] The pytest fixture, the npm package's start(), and the
   bash dev/scripts/dist/check/unpacked.sh "$MILLRACE_BIN"
 }
 
-part_durable-streams() { ## [ci] The Durable Streams conformance suite and real clients; arguments go to Vitest
+part_durable-streams() { ## [ci] The Durable Streams conformance suite and real clients, also behind nginx; arguments go to Vitest
   # CI must fail rather than skip the suite.
   [ "${CI:-}" = true ] || need_namespace
   use_dev
@@ -235,10 +235,10 @@ part_cli() { ## S2's command line and SDKs, against `millrace server` and `millr
   dev/scripts/clients.sh "$MILLRACE_BIN" lite
 }
 
-part_durable-kills() { ## The same as durable-streams, with ten kills per response and no retry of timed tests
+part_durable-kills() { ## The same as durable-streams, with ten kills per response, every cut behind nginx, and no retry of timed tests
   need_namespace
   use_checks
-  ROUNDS=${ROUNDS:-10} TIMING_RETRIES=0 dev/scripts/clients.sh "$MILLRACE_BIN" durable "$@"
+  FULL=1 ROUNDS=${ROUNDS:-10} TIMING_RETRIES=0 dev/scripts/clients.sh "$MILLRACE_BIN" durable "$@"
 }
 
 part_copy() { ## `millrace copy` from `s2 lite` under writes and kills

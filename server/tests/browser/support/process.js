@@ -52,9 +52,17 @@ export class ServerProcess {
     });
   }
 
-  /** Sends SIGKILL and waits for the exit. */
-  async kill() {
+  /** @param {NodeJS.Signals} signal */
+  signal(signal) {
+    this.#child?.kill(signal);
+  }
+
+  /**
+   * Sends the signal and waits for the exit.
+   * @param {NodeJS.Signals} signal
+   */
+  async kill(signal = "SIGKILL") {
     const child = this.#child;
-    if (child) await new Promise((resolve) => child.once("close", resolve).kill("SIGKILL"));
+    if (child) await new Promise((resolve) => child.once("close", resolve).kill(signal));
   }
 }

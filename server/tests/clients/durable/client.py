@@ -1,11 +1,15 @@
-"""The Python side of clients.test.js: client.py COMMAND URL [ARGUMENTS]."""
+"""The Python side of the tests in this directory: client.py COMMAND URL [ARGUMENTS]."""
 
+import asyncio
+import json
 import sys
+import time
+from datetime import timedelta
 from pathlib import Path
 from unittest import TestCase
 
 import httpx
-from durable_streams import DurableStream, LiveMode, SeqConflictError, StreamNotFoundError, stream
+from durable_streams import DurableStream, DurableStreamError, LiveMode, SeqConflictError, StreamNotFoundError, stream
 
 
 def round_trip(url: str, live: LiveMode) -> None:
@@ -38,5 +42,57 @@ def post(url: str, file: str, version: str) -> None:
     print(response.text, response.status_code)
 
 
+def resume(url: str, live: str, mode: str, offset: str, size: str) -> None:
+    """Prints each delivery in hex on a line. Stops a live read by size, because this client ignores closing."""
+    left = int(size)
+    while True:
+        try:
+            with stream(url, offset=offset, live=live or False, timeout=120) as response:
+                for event in response.iter_events(mode):
+                    data = event.data if mode == "bytes" else "".join(event.data).encode()
+                    print(data.hex())
+                    offset, left = event.next_offset, left - len(data)
+                    if left <= 0:
+                        return
+            # This client leaves it to its caller to reconnect when server-sent events end.
+            if live != "sse":
+                return
+        except httpx.TransportError:
+            pass
+        except DurableStreamError as error:
+            if error.status not in (502, 503):
+                raise
+        time.sleep(0.2)
+
+
+def resume_s2(origin: str, basin: str, name: str, kind: str, compression: str, count: str) -> None:
+    """The same with S2's SDK, which is slow to import."""
+    from s2_sdk import S2, Compression, Endpoints, ReadLimit, S2Error, SeqNum, Timeout
+
+    async def read(s2: S2) -> None:
+        source, records = s2.basin(basin).stream(name), []
+        while len(records) < int(count):
+            rest = {"start": SeqNum(len(records)), "limit": ReadLimit(count=int(count) - len(records))}
+            try:
+                if kind == "session":
+                    async for batch in source.read_session(**rest):
+                        records += batch.records
+                    break
+                records += (await source.read(**rest)).records
+            except S2Error:
+                await asyncio.sleep(0.2)
+        for record in records:
+            print(json.loads(record.body).encode().hex())
+
+    async def connect() -> None:
+        timeout = Timeout(request=timedelta(minutes=2), connection=timedelta(minutes=2))
+        endpoints = Endpoints(origin, origin)
+        async with S2("local", endpoints=endpoints, timeout=timeout, compression=Compression[compression]) as s2:
+            await read(s2)
+
+    asyncio.run(connect())
+
+
 if __name__ == "__main__":
-    {"round-trip": round_trip, "count": count, "post": post}[sys.argv[1]](*sys.argv[2:])
+    commands = {"round-trip": round_trip, "count": count, "post": post, "resume": resume, "resume-s2": resume_s2}
+    commands[sys.argv[1]](*sys.argv[2:])

@@ -1,20 +1,21 @@
-// What real clients rely on and the conformance suite does not check, on one node.
+// What real clients rely on and the conformance suite does not check, on one node behind nginx.
 
 import { once } from "node:events";
 import { writeFileSync } from "node:fs";
 import { connect } from "node:http2";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
-import { DurableStream, stream } from "@durable-streams/client";
+import { DurableStream, IdempotentProducer, stream } from "@durable-streams/client";
 import * as tanstack from "@durable-streams/tanstack-ai-transport";
 import { describe, expect, onTestFinished, test } from "vitest";
-import { eventually, MIB, produce, run, startCell } from "./support.js";
+import { startNginx } from "./nginx.js";
+import { eventually, MIB, produce, python, run, startCell } from "./support.js";
 import { startDocument } from "./yjs.js";
 
-const { cell, origin, urlOf } = await startCell("node", [`--limits=${import.meta.dirname}/limits.toml`]);
+const node = await startCell("node", [`--limits=${import.meta.dirname}/limits.toml`]);
+const { origin, urlOf } = await startNginx(node.origin, "documented");
 
 const numbered = (count, fields) => Array.from({ length: count }, (_, index) => ({ index, ...fields }));
-const python = (...args) => run(process.env.PYTHON, [join(import.meta.dirname, "client.py"), ...args]);
 
 /** Avoids a diff of megabytes. */
 function expectSameText(actual, expected) {
@@ -53,6 +54,31 @@ test("a rate limit delays a producer and does not stop it", async () => {
   await produce(url, messages, { maxBatchBytes: 1 });
   expect(performance.now() - began).toBeGreaterThan(2000);
   await expectHistory(url, messages);
+});
+
+describe.concurrent("a producer goes on or fails when its stream is", () => {
+  const recreate = (options) => async (handle) => {
+    await handle.delete();
+    await handle.create({ contentType: "application/json", ...options });
+  };
+  test.for([
+    ["recreated", recreate({})],
+    ["recreated as text", recreate({ contentType: "text/plain" })],
+    ["recreated and closed", recreate({ closed: true })],
+    ["closed by another writer", (handle) => handle.close()],
+  ])("%s", { timeout: 60_000 }, async ([name, change], { signal }) => {
+    const [url, errors] = [urlOf(name.replaceAll(" ", "-")), []];
+    const handle = await DurableStream.create({ url, contentType: "application/json" });
+    const producer = new IdempotentProducer(handle, "tab", { signal, onError: (error) => errors.push(error) });
+    producer.append('"before"');
+    await producer.flush();
+    expect(errors).toEqual([]);
+    await change(new DurableStream({ url }));
+    producer.append('"after"');
+    await producer.flush();
+    const stored = (await (await fetch(url)).text()).match(/after/g) ?? [];
+    expect([...stored, ...errors]).toHaveLength(1);
+  });
 });
 
 test("TanStack's transport follows a session, and loads it again", async () => {
@@ -108,7 +134,8 @@ test.for(["sse", "long-poll"])("the Python client writes, resumes, follows by %s
   await python("round-trip", urlOf(`python-${live}`), live);
 });
 
-describe("the 413 for an oversized body can be read", () => {
+describe("the 413 for an oversized body can be read without a proxy", () => {
+  const { cell, origin, urlOf } = node;
   const [url, file, body] = [urlOf("oversized"), join(cell.directory, "body"), "x".repeat(5 * MIB)];
   writeFileSync(file, body);
   const output = async (command) => (await command).stdout;

@@ -2,13 +2,15 @@
 
 import { runConformanceTests } from "@durable-streams/server-conformance-tests";
 import { beforeAll, expect, inject, test } from "vitest";
+import { startNginx } from "./nginx.js";
 import { startCell } from "./support.js";
 
 const CORE_AND_FORK_TESTS = 332;
 /** These tests sleep or give up after a fixed time, with margins as short as 100 ms. */
 const TIMED = /TTL|[Ee]xpir|[Ll]ong-?[Pp]oll|SSE|sse-/;
 
-const { origin } = await startCell(inject("shape"));
+const cell = await startCell(inject("shape"));
+const { origin } = inject("proxy") ? await startNginx(cell.origin, inject("proxy")) : cell;
 const testsIn = (task) => task.tasks?.flatMap(testsIn) ?? [task];
 
 // biome-ignore lint/correctness/noEmptyPattern: Vitest requires a pattern here.

@@ -6,14 +6,20 @@ import { Cell } from "../../browser/support/cell.js";
 
 export const BASIN = "durable-streams";
 export const MIB = 1024 * 1024;
+/** Whether to run the tests that CI leaves out. */
+export const FULL = Boolean(process.env.FULL);
 
 export const run = promisify(execFile);
+/** @param {string[]} args */
+export const python = (...args) =>
+  run(process.env.PYTHON, [`${import.meta.dirname}/client.py`, ...args], { maxBuffer: 64 * MIB });
 export const eventually = (check) => vi.waitFor(check, { timeout: 60_000, interval: 20 });
 
 /** Starts a "node" or a "cluster" for one test file. `origin` is that of the node, or of the cluster's frontend. */
-export async function startCell(shape, args = []) {
+export async function startCell(shape, args = [], auth = false) {
   const cell = new Cell();
-  const options = { auth: false, args: [`--default-basin=${BASIN}`, "--long-poll-timeout=2s", ...args] };
+  const env = { MILLRACE_DEFAULT_BASIN: BASIN, MILLRACE_LONG_POLL_TIMEOUT: "2s" };
+  const options = { auth, args, env };
   afterAll(() => cell.stop());
   beforeEach(({ onTestFailed }) => {
     onTestFailed(() => console.error(cell.nodes.map((node) => node.log.slice(-2000)).join("\n---\n")));

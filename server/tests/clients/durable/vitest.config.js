@@ -9,10 +9,10 @@ const countReporter = {
 };
 
 const project = (name, options) => ({ test: { name, hookTimeout: 120_000, ...options } });
-const conformance = (name) =>
-  project(name, {
+const conformance = (shape, proxy) =>
+  project(proxy ?? shape, {
     include: ["conformance.test.js"],
-    provide: { shape: name },
+    provide: { shape, proxy },
     testTimeout: 60_000,
     sequence: { groupOrder: 1 },
   });
@@ -25,9 +25,12 @@ export default {
     projects: [
       conformance("node"),
       conformance("cluster"),
+      // Not "caching": a cache on every request turns HEAD into GET.
+      ...(process.env.FULL ? ["default", "documented"] : []).map((proxy) => conformance("node", proxy)),
       // Their load would disturb the suite's timing, so they come after it.
       project("clients", {
-        include: ["{clients,failover}.test.js"],
+        include: ["{clients,cuts,failover,proxy}.test.js"],
+        execArgv: ["--experimental-eventsource"],
         testTimeout: 600_000,
         sequence: { groupOrder: 2 },
       }),

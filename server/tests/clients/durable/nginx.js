@@ -1,0 +1,61 @@
+// A private nginx in front of a node. dev/scripts/clients.sh provides its certificate and the manual's page.
+
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { afterAll, beforeEach, expect } from "vitest";
+import { freeAddress } from "../../browser/support/ports.js";
+import { eventually } from "./support.js";
+
+const WORK = join(import.meta.dirname, "../..");
+
+/** @param {string} directives */
+const bare = (directives) => `server {
+  listen 443 ssl http2;
+  ssl_certificate millrace.pem;
+  ssl_certificate_key millrace.key;
+  location / { proxy_pass http://127.0.0.1:8080; ${directives} }
+}`;
+
+const SERVERS = {
+  // HTTP/1.0 to the node, with requests and responses buffered.
+  default: bare(""),
+  caching: bare("proxy_cache pages;"),
+  compressing: bare("gzip_types *;"),
+  documented: /```nginx\n(.*?)```/s.exec(readFileSync(join(WORK, "deploy.md"), "utf8"))[1],
+};
+
+/**
+ * Starts nginx for one file or suite. `origin` serves HTTP/1.1, and `secureOrigin` also HTTP/2.
+ * @param {string} upstream The node's origin.
+ * @param {keyof typeof SERVERS} configuration
+ */
+export async function startNginx(upstream, configuration) {
+  const [directory, plain, secure] = [mkdtempSync(join(WORK, "nginx.")), await freeAddress(), await freeAddress()];
+  const server = SERVERS[configuration]
+    .replace("listen 443", `listen ${plain}; listen ${secure}`)
+    .replace("/var/lib/nginx", directory)
+    .replaceAll("127.0.0.1:8080", new URL(upstream).host);
+  const temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map((use) => `${use}_temp_path ${use};`);
+  // One process, so that a signal pauses all of it. The first line of `http` is from Debian's nginx.conf.
+  writeFileSync(
+    `${directory}.conf`,
+    `daemon off; master_process off; user root; pid pid; error_log errors; events {}
+    http {
+      sendfile on; tcp_nopush on; gzip on;
+      access_log off; proxy_cache_path cache keys_zone=pages:1m; ${temporary.join(" ")}
+      add_header X-Cache $upstream_cache_status;
+      ${server}
+    }`,
+  );
+  const child = spawn("nginx", ["-p", directory, "-c", `${directory}.conf`, "-e", "stderr"], { stdio: "inherit" });
+  await once(child, "spawn");
+  afterAll(() => child.kill("SIGKILL"));
+  beforeEach(({ onTestFailed }) => {
+    onTestFailed(() => console.error(readFileSync(join(directory, "errors"), "utf8").slice(-1000)));
+  });
+  const origin = `http://${plain}`;
+  await eventually(async () => expect((await fetch(`${origin}/readyz`)).status).toBe(200));
+  return { child, origin, secureOrigin: `https://${secure}`, urlOf: (name) => `${origin}/v1/stream/${name}` };
+}
