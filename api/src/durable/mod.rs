@@ -77,7 +77,7 @@ pub enum Reason {
     #[error("the stream is waiting for earlier requests of this producer; retry")]
     AwaitsEarlier,
     #[error(
-        "the stream no longer knows whether this request of the producer was stored; continue with a new epoch"
+        "the stream does not know this producer's earlier requests, and may have been recreated or restored; continue with a new epoch"
     )]
     Forgotten,
     #[error("Stream-Seq must be greater than that of the previous append")]

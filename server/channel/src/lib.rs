@@ -56,6 +56,7 @@ pub mod streamlet;
 pub mod task;
 mod traced;
 pub mod trims;
+mod unknown_producers;
 mod unsent;
 mod wal_metrics;
 pub mod wals;

@@ -4,21 +4,13 @@
 //! durable changes into the metadata together with the stream's last records. A takeover merges the stamps since the
 //! checkpoint into what the metadata has.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
 use millrace_api::bug::{Bug, planted};
 use millrace_api::durable::{Conditions, Producer, Reason};
 use millrace_api::position::SeqNum;
-use millrace_raft::query::{PRODUCERS_MAX, ProducerEntry, Producers};
+use millrace_raft::query::{ProducerEntry, Producers};
 use tokio::time::Instant;
 
-/// How long a producer that may have been forgotten waits for requests that it has overtaken.
-const ADOPTION_WAIT: Duration = Duration::from_secs(1);
-/// After this, the request with the lowest number is assumed to be given up.
-const ADOPTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// The npm client has this many requests in flight, so a lower number may be of a new producer. That waits longer.
-const IN_FLIGHT: u64 = 5;
+use crate::unknown_producers::UnknownProducers;
 
 #[derive(Debug, Clone, Default)]
 pub struct ProducerState {
@@ -26,8 +18,7 @@ pub struct ProducerState {
     assigned: Producers,
     /// Durable changes that no flush has taken.
     unflushed: Option<Box<Producers>>,
-    /// Unknown producers by key and epoch: the lowest number that each has sent, and since when it waits.
-    waiting: BTreeMap<(u128, u64), (u64, Instant)>,
+    unknown: UnknownProducers,
 }
 
 impl ProducerState {
@@ -51,9 +42,9 @@ impl ProducerState {
     }
 
     /// Judges an append that is not [stored](Self::stored).
-    pub fn judge(&mut self, conditions: &Conditions, now: Instant) -> Result<(), Reason> {
+    pub fn judge(&mut self, conditions: &Conditions, closes: bool, now: Instant) -> Result<(), Reason> {
         if let Some(request) = &conditions.producer {
-            self.judge_producer(request, now)?;
+            self.judge_producer(request, closes, now)?;
         }
         // An empty one is never accepted. Frontends rely on that to ask whether a request is stored.
         let last = self.assigned.stream_seq.as_deref().unwrap_or_default();
@@ -63,11 +54,11 @@ impl ProducerState {
         Ok(())
     }
 
-    fn judge_producer(&mut self, request: &Producer, now: Instant) -> Result<(), Reason> {
+    fn judge_producer(&mut self, request: &Producer, closes: bool, now: Instant) -> Result<(), Reason> {
         match self.assigned.get(request.key) {
             None if request.seq == 0 => Ok(()),
-            None if self.assigned.forgotten.is_none() => Err(Reason::Gap(0)),
-            None => self.adopt(request, now),
+            None if self.assigned.forgotten.is_none() => Err(self.unknown.refuse(request, now)),
+            None => self.unknown.adopt(request, closes, now),
             Some(known) if request.epoch < known.epoch => Err(Reason::StaleEpoch(known.epoch)),
             Some(known) if request.epoch > known.epoch && request.seq == 0 => Ok(()),
             Some(known) if request.epoch > known.epoch => Err(Reason::EpochNotAtZero),
@@ -77,30 +68,10 @@ impl ProducerState {
         }
     }
 
-    /// Accepts the lowest number that an unknown producer has sent within [`ADOPTION_WAIT`].
-    fn adopt(&mut self, request: &Producer, now: Instant) -> Result<(), Reason> {
-        self.waiting
-            .retain(|_, (_, since)| now < *since + ADOPTION_TIMEOUT);
-        let key = (request.key, request.epoch);
-        if self.waiting.len() < PRODUCERS_MAX || self.waiting.contains_key(&key) {
-            let (lowest, since) = self.waiting.entry(key).or_insert((request.seq, now));
-            *lowest = request.seq.min(*lowest);
-            let wait = if request.seq < IN_FLIGHT {
-                ADOPTION_TIMEOUT / 2
-            } else {
-                ADOPTION_WAIT
-            };
-            if *lowest == request.seq && now >= *since + wait {
-                return Ok(());
-            }
-        }
-        Err(Reason::AwaitsEarlier)
-    }
-
     /// An append was numbered up to `end`. Returns its stamp, which replaces all earlier stamps of the same producer.
     pub fn sequenced(&mut self, conditions: &Conditions, end: SeqNum) -> Producers {
         let entry = conditions.producer.map(|request| {
-            self.waiting.remove(&(request.key, request.epoch));
+            self.unknown.remove(&request);
             let known = self
                 .assigned
                 .get(request.key)

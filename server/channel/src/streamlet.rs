@@ -492,7 +492,10 @@ impl Streamlet {
         let Some(conditions) = conditions else {
             return Ok(());
         };
-        let judged = self.producers.get_or_insert_default().judge(conditions, now);
+        let judged = self
+            .producers
+            .get_or_insert_default()
+            .judge(conditions, batch.closes(), now);
         if judged == Err(Reason::StreamSeq) && planted(Bug::RefusalAdvancesProducer) {
             self.producers.get_or_insert_default().sequenced(conditions, tail);
         }

@@ -197,6 +197,7 @@ impl<'a> Response<'a> {
             (Post(_), 403) => Answer::StaleEpoch(self.number("producer-epoch")?),
             (Post(_), 409) if self.end()?.is_closed => Answer::Closed,
             (Post(_), 409) if self.says("Stream-Seq") => Answer::StaleStreamSeq,
+            (Post(_), 409) if self.says("does not know this producer") => Answer::Gap(0),
             (Post(_), 409) => Answer::Gap(self.number("producer-expected-seq")?),
             (Delete, 204) => Answer::Deleted,
             (Get(_), 200) if length.is_none() && !self.body.ends_with(b"]") => Answer::Failed,

@@ -80,14 +80,42 @@ fn a_forgotten_producer_is_adopted_at_its_lowest_waiting_number() {
     }
     assert_eq!(channel.outcome(by(2, 0, 0)), Err(Reason::Duplicate(0)));
     for seq in [3, 2] {
-        assert_eq!(channel.outcome(by(1, 0, seq)), Err(Reason::AwaitsEarlier));
+        assert_eq!(channel.outcome(by(1, 0, seq)), Err(Reason::Gap(0)));
     }
+    assert_eq!(channel.outcome(by(1, 0, 2)), Err(Reason::AwaitsEarlier));
     channel.now += Duration::from_secs(5);
-    assert_eq!(channel.outcome(by(1, 0, 3)), Err(Reason::AwaitsEarlier));
+    assert_eq!(channel.outcome(by(1, 0, 3)), Err(Reason::Gap(0)));
     for seq in [2, 3] {
         assert_eq!(channel.outcome(by(1, 0, seq)), Ok(()));
     }
     assert_eq!(channel.outcome(by(1, 0, 1)), Err(Reason::Forgotten));
+
+    // A new producer keeps its order, however late its first request is.
+    for seq in 1..5 {
+        assert_eq!(channel.outcome(by(5000, 0, seq)), Err(Reason::Gap(0)));
+        channel.now += Duration::from_secs(20);
+    }
+    for _ in 0..3 {
+        assert_eq!(channel.outcome(by(5000, 0, 5)), Err(Reason::AwaitsEarlier));
+        channel.now += Duration::from_secs(20);
+    }
+    for seq in 0..6 {
+        assert_eq!(channel.outcome(by(5000, 0, seq)), Ok(()));
+    }
+}
+
+#[test]
+fn a_producer_whose_first_request_never_comes_is_refused_for_good() {
+    for (seq, at_first) in [(3, Reason::Gap(0)), (40, Reason::AwaitsEarlier)] {
+        let mut channel = Channel::new();
+        assert_eq!(channel.outcome(by(1, 0, seq)), Err(at_first));
+        channel.now += Duration::from_secs(10);
+        assert_eq!(channel.outcome(by(1, 0, seq + 1)), Err(at_first));
+        for seq in [seq, seq + 1] {
+            assert_eq!(channel.outcome(by(1, 0, seq)), Err(Reason::Forgotten));
+        }
+        assert_eq!(channel.outcome(by(1, 1, 0)), Ok(()));
+    }
 }
 
 #[test]
