@@ -313,6 +313,8 @@ bugs! {
     UploadUnchecked => "upload-unchecked",
     /// A restored channel continues after its last epoch and flush, so that new objects get new keys.
     RestoreReusesEpochs => "restore-reuses-epochs",
+    /// A restored stream gets a new offset tag, so that offsets of lost records do not fit later ones.
+    RestoreKeepsOffsets => "restore-keeps-offsets",
     /// A restored channel has no history to replay, because a backup has no chunks.
     RestoreKeepsCheckpoint => "restore-keeps-checkpoint",
     /// A restore of one basin counts the live segments of each object anew.

@@ -102,10 +102,14 @@ features! {
 
     /// One entry can renew the TTLs of many streams.
     BatchedRenewals since 5,
+    /// A deleted stream counts toward its basin's limit while forks hold its name.
+    CountedForkSources since 5,
     /// Ensuring a stream without a retention policy does not shorten the retention of its records.
     KeptRetention since 5,
     /// The metadata records when the cluster was available.
     RecordedUptime since 5,
+    /// Any stream can get a new offset tag, also by a repair.
+    RenewedTags since 5,
 }
 
 impl Version {

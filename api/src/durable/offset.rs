@@ -1,4 +1,4 @@
-//! Offsets: a position, and a tag that keeps readers from resuming into a recreated stream.
+//! Offsets: a position, and a tag that keeps readers from resuming into a recreated or restored stream.
 //!
 //! ```text
 //!  0000000000000042_0123456789012000
@@ -48,7 +48,7 @@ impl fmt::Display for Offset {
 /// The tags of a stream's offsets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tags {
-    /// One for each stream that a fork descends from, the oldest first.
+    /// One for each stream that a fork descends from, and for each restore. The oldest comes first.
     pub inherited: Vec<InheritedTag>,
     pub own: u64,
 }
@@ -65,7 +65,7 @@ impl Tags {
     pub fn of(stream: StreamId) -> Self {
         Self {
             inherited: Vec::new(),
-            own: 1 + (stream.0 % u128::from(TAG_MAX)) as u64,
+            own: tag_from(stream.0),
         }
     }
 
@@ -89,6 +89,23 @@ impl Tags {
             .collect()
     }
 
+    /// The tags after the records from `tail` on were lost, so that their offsets never fit the records that replace them.
+    pub fn after_loss(&self, tail: SeqNum, random: u128) -> Self {
+        Self {
+            inherited: self.inherited_through(tail),
+            own: tag_from(random),
+        }
+    }
+
+    /// Whether a reader that has read up to `next` in the stream whose own tag was `tag` can continue in this one.
+    pub fn continues(&self, tag: u64, next: SeqNum) -> bool {
+        tag == self.own
+            || self
+                .inherited
+                .iter()
+                .any(|it| it.tag == tag && next <= it.through)
+    }
+
     pub fn offset(&self, seq_num: SeqNum) -> Offset {
         let tag = match self.inherited.iter().find(|it| seq_num <= it.through) {
             _ if seq_num == 0 => 0,
@@ -102,4 +119,8 @@ impl Tags {
     pub fn accepts(&self, offset: Offset) -> bool {
         offset.tag == 0 || offset == self.offset(offset.seq_num)
     }
+}
+
+fn tag_from(random: u128) -> u64 {
+    1 + (random % u128::from(TAG_MAX)) as u64
 }

@@ -67,6 +67,19 @@ fn tags_never_change_and_a_fork_shares_them_up_to_its_point() {
 }
 
 #[test]
+fn a_loss_invalidates_exactly_the_positions_after_the_tail() {
+    let original = Tags::of(StreamId(1));
+    let first = original.after_loss(5, 2);
+    let second = first.after_loss(8, 3);
+    for at in 0..12 {
+        for (old, kept) in [(&original, 5), (&first, 8), (&second, 12)] {
+            assert_eq!(second.accepts(old.offset(at)), at <= kept);
+            assert_eq!(second.continues(old.own, at), at <= kept);
+        }
+    }
+}
+
+#[test]
 fn large_text_is_cut_between_characters_and_large_batches_into_parts() {
     let text = format!("x{}", "😀".repeat(600_000));
     let large = parse(text.clone(), "text/plain").unwrap().unwrap();

@@ -14,6 +14,7 @@ use crate::record::{Import, StreamRecord};
 use crate::refused::Refused;
 use crate::state::table::{DeletingStreams, ReadTable, ReplacedStreams, Streams, UptimeTable};
 use crate::state::txn::Txn;
+use crate::version::Feature;
 
 pub fn create(txn: &mut Txn<'_>, c: &CreateDurableStream, index: u64) -> Outcome<Response> {
     let (id, now_ms) = (c.create.id, c.create.now_ms);
@@ -108,6 +109,9 @@ pub fn release_sources(txn: &mut Txn<'_>, deleted: &mut StreamRecord) -> Outcome
         if let Some(deletion) = source.deletion.filter(|_| source.forks == 0) {
             txn.write::<DeletingStreams>(&(deletion.log_index, id), &());
             next = source.fork_of.take();
+            if std::mem::take(&mut source.counts_while_deleted) {
+                quotas::stream_changed(txn, &source, -1)?;
+            }
         }
         txn.write::<Streams>(&id, &source);
     }
@@ -146,10 +150,15 @@ pub fn expire(txn: &mut Txn<'_>, c: &ExpireStream, index: u64) -> Outcome<Respon
     answer(Did::Updated, stream::mark(txn, record, c.now_ms, index)?)
 }
 
-pub fn forget_producers(txn: &mut Txn<'_>, c: &ForgetProducers) -> Outcome<Response> {
+pub fn forget_producers(txn: &mut Txn<'_>, c: &ForgetProducers, index: u64) -> Outcome<Response> {
     let record = import::live(txn, c.stream)?;
     rewrite::forget_producers(txn, c.stream, c.through, None)?;
-    answer(Did::Updated, record)
+    if txn.version()?.has(Feature::RenewedTags) {
+        // The old tag is random, and no other repair of this history has the index.
+        let seed = u128::from(record.durable_settings().tags.own) << 64 | u128::from(index);
+        rewrite::renew_tags(txn, c.stream, c.through, seed)?;
+    }
+    answer(Did::Updated, row(txn, c.stream)?)
 }
 
 fn row(txn: &Txn<'_>, stream: StreamId) -> Outcome<StreamRecord> {

@@ -196,7 +196,7 @@ fn decide(txn: &mut Txn<'_>, command: &Command, at: LogPosition) -> Outcome<Resp
         Command::RenewStream(c) => durable::renew(txn, c),
         Command::RenewStreams(c) => durable::renew_all(txn, c),
         Command::SetUptime(c) => durable::set_uptime(txn, c),
-        Command::ForgetProducers(c) => durable::forget_producers(txn, c),
+        Command::ForgetProducers(c) => durable::forget_producers(txn, c, index),
         Command::ExpireStream(c) => durable::expire(txn, c, index),
         Command::InstallRootToken(c) => tokens::install_root(txn, c),
         Command::RecordUsage(c) => usage::record(txn, c),

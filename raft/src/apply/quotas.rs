@@ -115,7 +115,7 @@ pub fn streams_must_be_within(txn: &Txn<'_>, basin: BasinId, most: u64) -> Outco
     Ok(())
 }
 
-/// The stream has just been created (1) or marked as deleting (-1).
+/// The stream has just been created (1) or has stopped counting (-1).
 pub fn stream_changed(txn: &mut Txn<'_>, stream: &StreamRecord, change: i64) -> Outcome<()> {
     if let Some(mut count) = txn.row::<StreamCounts>(&stream.basin)?
         && count.covers(&stream.name)
@@ -134,9 +134,13 @@ pub fn count_streams(txn: &mut Txn<'_>, c: &CountStreams) -> Outcome<Response> {
     };
     let after = before.through.map(|name| StreamNames::key(&(basin, name)));
     let step = txn.rows::<StreamNames>(&basin.to_bytes(), after.as_deref(), STREAMS_PER_STEP)?;
-    let found = step.iter().filter(|(_, entry)| entry.deleted_at_ms.is_none());
+    let mut streams = before.streams;
+    for (_, entry) in &step {
+        streams +=
+            u64::from(entry.deleted_at_ms.is_none() || stream::by_entry(txn, entry)?.counts_while_deleted);
+    }
     let count = StreamCount {
-        streams: before.streams + found.count() as u64,
+        streams,
         through: step
             .get(STREAMS_PER_STEP - 1)
             .map(|(_, entry)| entry.name.clone()),

@@ -10,6 +10,7 @@ use millrace_api::segment::{RunPlace, SegmentObjectId};
 
 use super::objects::{At, release};
 use super::segments;
+use crate::command::FORK_DEPTH_MAX;
 use crate::error::StoreError;
 use crate::record::segment::{ChainRow, SegmentObjectRow, SegmentRow};
 use crate::record::{ChannelPhase, ChannelRow, Fencing, NodeRecord, Slot, StreamRecord};
@@ -18,6 +19,7 @@ use crate::state::table::{
     StreamProducers, Streams,
 };
 use crate::state::txn::Txn;
+use crate::version::Feature;
 
 /// Streams that [`close_streams`] closes at a time.
 const CLOSED_AT_A_TIME: usize = 1024;
@@ -147,6 +149,22 @@ pub fn forget_producers(
     producers.forget_through(tail);
     producers.stream_seq = producers.stream_seq.max(stream_seq);
     txn.write::<StreamProducers>(&stream, &producers);
+    Ok(())
+}
+
+/// Invalidates the offsets after `tail`, whose records may be lost. Below cluster version 5, the row of a stream that S2's
+/// API created has no field for this.
+pub fn renew_tags(txn: &mut Txn<'_>, id: StreamId, tail: SeqNum, random: u128) -> Result<(), StoreError> {
+    let mut stream = stream(txn, id)?;
+    let mut tags = stream.durable_settings().tags.after_loss(tail, random);
+    tags.inherited
+        .drain(..tags.inherited.len().saturating_sub(FORK_DEPTH_MAX));
+    match &mut stream.durable {
+        Some(settings) => settings.tags = tags,
+        None if txn.version()?.has(Feature::RenewedTags) => stream.tags = Some(Box::new(tags)),
+        None => return Ok(()),
+    }
+    txn.write::<Streams>(&id, &stream);
     Ok(())
 }
 

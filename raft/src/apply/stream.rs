@@ -92,6 +92,8 @@ pub fn blank(c: &CreateStream, basin: &BasinRecord) -> StreamRecord {
         deadline_ms: None,
         fork_of: None,
         forks: 0,
+        tags: None,
+        counts_while_deleted: false,
     }
 }
 
@@ -244,9 +246,12 @@ pub fn mark(txn: &mut Txn<'_>, mut stream: StreamRecord, now_ms: u64, index: u64
         channel_epoch,
     });
     durable::release_sources(txn, &mut stream)?;
+    stream.counts_while_deleted = stream.forks > 0 && txn.version()?.has(Feature::CountedForkSources);
     write(txn, &stream);
     txn.write::<DeletingStreams>(&(index, stream.id), &());
-    quotas::stream_changed(txn, &stream, -1)?;
+    if !stream.counts_while_deleted {
+        quotas::stream_changed(txn, &stream, -1)?;
+    }
     Ok(stream)
 }
 

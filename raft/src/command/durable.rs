@@ -71,7 +71,8 @@ pub struct ExpireStream {
     pub now_ms: u64,
 }
 
-/// Forgets the producers of a stream that has lost its records from `through` on. No node may be serving the stream.
+/// Forgets the producers of a stream that has lost its records from `through` on, and from version 5 invalidates
+/// the offsets of those records. No node may be serving the stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForgetProducers {
     pub stream: StreamId,

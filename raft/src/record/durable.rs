@@ -12,7 +12,7 @@ use super::StreamRecord;
 /// A creation or fork that its request has left unfinished is removed after this long.
 const ABANDONED_AFTER_MS: u64 = 20_000;
 
-/// Fixed when the stream is created.
+/// Fixed when the stream is created, except that a loss of records renews the tags.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DurableSettings {
     pub content_type: ContentType,
@@ -45,7 +45,7 @@ impl StreamRecord {
             None => Cow::Owned(DurableSettings {
                 content_type: ContentType::default(),
                 expiry: None,
-                tags: Tags::of(self.id),
+                tags: self.tags.as_deref().cloned().unwrap_or_else(|| Tags::of(self.id)),
                 fork: None,
                 has_first_append: false,
             }),

@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 
 use millrace_api::command::StoredCommand;
 use millrace_api::config::{BasinConfig, Cipher, ResolvedStreamConfig, StorageClass};
+use millrace_api::durable::Tags;
 use millrace_api::id::{
     BasinId, ChannelId, ChunkSeq, Epoch, FlushSeq, Incarnation, NodeId, StreamId, StreamletId, ZoneGen,
 };
@@ -400,6 +401,10 @@ pub struct StreamRecord {
     pub fork_of: Option<StreamId>,
     /// While it has any, a deleted stream keeps its row and its name.
     pub forks: u64,
+    /// The offset tags of a stream without `durable`, once they no longer follow from its ID.
+    pub tags: Option<Box<Tags>>,
+    /// It is deleted, but counts toward its basin's limit until its forks are deleted too.
+    pub counts_while_deleted: bool,
 }
 
 /// An open streamlet of a channel, with all that the owner of the channel must know about it.

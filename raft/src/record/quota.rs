@@ -11,7 +11,8 @@ pub struct Holdings {
     pub basins: u64,
 }
 
-/// The streams of a basin that are not being deleted. Kept from the first [`crate::command::CountStreams`] on.
+/// The streams of a basin that are not being deleted, or whose names forks hold. Kept from the first
+/// [`crate::command::CountStreams`] on.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StreamCount {
     pub streams: u64,

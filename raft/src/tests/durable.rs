@@ -445,3 +445,35 @@ fn a_stream_stays_closed_through_a_trim_and_dormancy() {
         }
     );
 }
+
+#[test]
+fn a_deleted_source_counts_toward_the_limit_until_its_last_fork_is_deleted() {
+    for (version, is_counted_late) in [(4, false), (4, true), (5, false), (5, true)] {
+        let mut model = model();
+        model.ok(SetVersion {
+            version: Version(version),
+        });
+        if !is_counted_late {
+            model.ok(CountStreams { basin: basin_name() });
+        }
+        model.ok(create("s", 1));
+        model.ok(begin_fork("f", 2));
+        model.ok(finish(2, 1, 0));
+        model.ok(delete_stream("s"));
+        model.ok(SetVersion { version: Version(5) });
+        model.ok(CountStreams { basin: basin_name() });
+        let within = |most, name, id| CreateDurableStream {
+            most: Some(most),
+            ..create(name, id)
+        };
+        let counted = if version == 5 { 2 } else { 1 };
+        assert_eq!(
+            model.refused(within(counted, "a", 3)),
+            Refused::stream_limit(counted)
+        );
+        model.ok(within(counted + 1, "a", 3));
+        model.ok(delete_stream("f"));
+        assert_eq!(model.refused(within(1, "b", 4)), Refused::stream_limit(1));
+        model.ok(within(2, "b", 4));
+    }
+}

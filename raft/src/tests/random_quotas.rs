@@ -93,7 +93,9 @@ pub fn check(state: &dyn Read) {
     for (basin, count) in all_behind::<StreamCounts>(state, StreamCounts::PREFIX) {
         assert!(is_active(basin), "a deleted basin has no count");
         let mut streams = all::<Streams>(state);
-        streams.retain(|(_, it)| it.basin == basin && it.deletion.is_none() && count.covers(&it.name));
+        streams.retain(|(_, it)| {
+            it.basin == basin && (it.deletion.is_none() || it.counts_while_deleted) && count.covers(&it.name)
+        });
         assert_eq!(count.streams, streams.len() as u64);
     }
 }

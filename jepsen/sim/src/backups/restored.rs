@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use futures::future::try_join_all;
+use millrace_api::durable::Tags;
 use millrace_api::name::BasinName;
 use millrace_client::{Batch, Command, Error, FencingToken, ReadOptions, SequencedRecord, Stream};
 use millrace_jepsen::history::record_hash;
@@ -159,6 +160,9 @@ impl Cell {
         let (backups, meta) = (node.backups().clone(), node.meta().clone());
         let running = tokio::spawn(node.run(pending()));
         let using = async {
+            if manifest.version.has(Feature::RenewedTags) {
+                must_refuse_lost_offsets(&meta)?;
+            }
             self.use_streams(oracle, during).await?;
             must_be_indexed(&meta).await?;
             let again = backups.create(TARGET_URL).await;
@@ -331,4 +335,20 @@ async fn patiently<T, F: Future<Output = Result<T, Error>>>(ask: impl Fn() -> F)
             answer => return answer,
         }
     }
+}
+
+fn must_refuse_lost_offsets(meta: &Meta) -> anyhow::Result<()> {
+    let state = meta.state();
+    let basin = state.basin(&BasinName::new(BASIN)?)?.map(|it| it.id);
+    for stream in state.streams_after(None, 1000)? {
+        if Some(stream.basin) == basin && stream.deletion.is_none() {
+            let lost = Tags::of(stream.id).offset(stream.tail.seq_num + 1);
+            ensure!(
+                !stream.durable_settings().tags.accepts(lost),
+                "stream {} accepts the offset {lost}, whose record the backup does not have",
+                stream.name
+            );
+        }
+    }
+    Ok(())
 }

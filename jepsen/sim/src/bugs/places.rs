@@ -145,6 +145,7 @@ pub(super) fn place(bug: Bug) -> Setup {
         | Bug::BackupSkipsPacked
         | Bug::RestoreReusesEpochs
         | Bug::RestoreKeepsCheckpoint
+        | Bug::RestoreKeepsOffsets
         | Bug::RestoreBasinUncounted => ("plain", Drawn("none")),
         // The follower knows none of the streams.
         Bug::BackupFromStaleReplica => ("resting", Planned("hold:follower:0-14")),

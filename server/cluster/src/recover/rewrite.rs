@@ -103,6 +103,9 @@ pub async fn apply(
     for stale in plan.stale_producers {
         draft.edit(|txn| rewrite::forget_producers(txn, stale.stream, stale.tail, stale.stream_seq))?;
     }
+    for (stream, tail) in plan.uncertain_tails {
+        draft.edit(|txn| rewrite::renew_tags(txn, stream, tail, setup.env.random_u128()))?;
+    }
     for stream in plan.with_ttl {
         draft.edit(|txn| rewrite::restart_ttl(txn, stream, now_ms))?;
     }

@@ -188,24 +188,21 @@ async fn a_repair_ends_a_stream_before_its_first_lost_record_and_keeps_the_other
 }
 
 #[tokio::test]
-async fn a_repair_forgets_producers_and_the_stream_seq_of_lost_appends() -> Result<()> {
+async fn a_repair_forgets_producers_and_the_stream_seq_and_offsets_of_lost_appends() -> Result<()> {
     for metadata in ["--metadata=disk", "--metadata=store"] {
         let scratch = Scratch::new("log-producers")?;
         let node = patient(scratch.path()).with([metadata]);
         let server = node.start().await?;
         server.api().create_basin().await?;
-        let chat = Chat::write(&server.api()).await;
-        for stream_seq in ["x", "y"] {
-            let append = server
-                .api()
-                .json_stream(reqwest::Method::POST, "chat")
-                .header("stream-seq", stream_seq);
-            append
-                .body(format!("\"record-{stream_seq}\""))
-                .send()
-                .await?
-                .error_for_status()?;
-        }
+        let mut chat = Chat::write(&server.api()).await;
+        chat.append_lost(&server.api()).await;
+        let append = server.api().json_stream(reqwest::Method::POST, "chat");
+        append
+            .header("stream-seq", "y")
+            .body("5")
+            .send()
+            .await?
+            .error_for_status()?;
         server.kill().await?;
         damage(&store_dir(&node), "record-x")?;
         node.storage(&["repair", "--accept-data-loss"]).await.assert_ok();

@@ -8,6 +8,7 @@ use super::Api;
 pub struct Chat {
     after_first: String,
     branch_end: String,
+    after_lost: Option<String>,
 }
 
 impl Chat {
@@ -23,7 +24,14 @@ impl Chat {
         Self {
             after_first,
             branch_end,
+            after_lost: None,
         }
+    }
+
+    /// Appends a message that the test is going to lose.
+    pub async fn append_lost(&mut self, api: &Api) {
+        let append = api.json_stream(Method::POST, "chat").header("stream-seq", "x");
+        self.after_lost = Some(next_offset(&expect(append.body("\"record-x\""), 204).await));
     }
 
     /// Everything is as it was written, except that the producer is forgotten. Appends to `chat`.
@@ -45,6 +53,13 @@ impl Chat {
         )
         .await;
         expect(produce(api, 9).header("stream-seq", "c").body("4"), 200).await;
+        if let Some(offset) = &self.after_lost {
+            expect(
+                api.json_stream(Method::GET, &format!("chat?offset={offset}")),
+                410,
+            )
+            .await;
+        }
     }
 }
 

@@ -28,6 +28,8 @@ pub struct Plan {
     pub batches: Vec<Batch>,
     pub fillers: Vec<Filler>,
     pub stale_producers: Vec<StaleProducers>,
+    /// The tails of the streams that may have lost later records.
+    pub uncertain_tails: Vec<(StreamId, u64)>,
     /// The streams whose TTL restarts.
     pub with_ttl: Vec<StreamId>,
     /// Streams may have lost records of which the stores show nothing.

@@ -192,6 +192,9 @@ impl Plan {
                 stream_seq,
             });
         }
+        if may_have_changed || is_uncertain {
+            self.uncertain_tails.push((record.id, tail));
+        }
         if let Some(found) = reached {
             let stream = label()?;
             self.losses.push(Loss::Cut { stream, tail, found });

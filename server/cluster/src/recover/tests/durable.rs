@@ -71,5 +71,10 @@ async fn ttls_restart_and_a_dormant_stream_forgets_only_if_records_may_be_lost()
         let has_forgotten =
             [StreamId(1), StreamId(2), STREAM].map(|id| state.producers(id).unwrap().is_some());
         assert_eq!(has_forgotten, [!is_complete, true, false]);
+        let has_new_tag = [StreamId(1), StreamId(2), STREAM].map(|id| {
+            let record = state.stream_by_id(id).unwrap().unwrap();
+            !record.durable_settings().tags.inherited.is_empty()
+        });
+        assert_eq!(has_new_tag, [!is_complete, true, true]);
     }
 }

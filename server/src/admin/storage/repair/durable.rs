@@ -4,20 +4,29 @@ use futures::future::try_join_all;
 use millrace_api::id::StreamId;
 use millrace_raft::command::{ForgetProducers, RenewStream};
 use millrace_raft::group::Meta;
+use millrace_raft::version::Feature;
 
 use super::plan::Remainder;
 
 /// Streams that are changed at a time.
 const PAGE: usize = 256;
 
-/// A producer whose appends are lost would otherwise be told of a gap that it cannot fill.
+/// A producer whose appends are lost would otherwise be told of a gap that it cannot fill. The command also invalidates
+/// the offsets of the lost records.
 pub async fn forget_producers(meta: &Meta, affected: &[(StreamId, Remainder)]) -> anyhow::Result<()> {
     let state = meta.state();
+    let renews_tags = state.version()?.has(Feature::RenewedTags);
     for page in affected.chunks(PAGE) {
         let mut proposals = Vec::new();
         for &(stream, remainder) in page {
-            let is_durable = state.stream_by_id(stream)?.is_some_and(|it| it.durable.is_some());
-            if is_durable || remainder.has_stamps || state.producers(stream)?.is_some() {
+            let Some(record) = state.stream_by_id(stream)?.filter(|it| it.deletion.is_none()) else {
+                continue;
+            };
+            if renews_tags
+                || record.durable.is_some()
+                || remainder.has_stamps
+                || state.producers(stream)?.is_some()
+            {
                 let through = remainder.next;
                 proposals.push(meta.propose(ForgetProducers { stream, through }));
             }
