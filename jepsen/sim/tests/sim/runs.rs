@@ -53,7 +53,7 @@ fn two_seeds_are_two_runs() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "takes minutes"]
 fn a_few_seeds_find_nothing_wrong() {
     let bank = simulator(&["bank", "--seeds", "1..7", "--seconds", "8", "--metadata", "disk"]);
     assert!(bank.status.success(), "{}", printed(&bank));
@@ -101,7 +101,7 @@ fn ordinary_seeds_move_streams_retire_channels_and_have_workers_and_caches() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "takes minutes"]
 fn one_seed_is_one_run_with_workers_and_caches() {
     let twice = simulator(&["meta", "--seed", "7", "--seconds", "4", "--series", "scaling"]);
     assert!(twice.status.success(), "{}", printed(&twice));
@@ -132,7 +132,7 @@ fn backups_finish_and_are_restored_in_every_kind_of_deployment() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "takes minutes"]
 fn one_seed_is_one_run_with_backups_and_a_recovery() {
     let args = [
         "meta",
@@ -225,7 +225,7 @@ fn an_upgrade_builds_the_stream_index_in_many_steps_with_crashes_between_them() 
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "takes minutes"]
 fn one_seed_is_one_run_with_short_lifetimes() {
     let args = "meta --seed 7 --seconds 4 --faults crash --lifetimes true --tenants true";
     let twice = simulator(&args.split(' ').collect::<Vec<_>>());
