@@ -1,6 +1,7 @@
 //! The surroundings of a node: clocks, randomness, the network, stores, and threads for blocking work. Everything but
 //! requests comes into the node from here, so that the simulator can run the same node with another [`Env`].
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -19,9 +20,17 @@ use crate::process::Process;
 use crate::socket;
 
 /// A connection.
-pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + Any {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin + Any> Io for T {}
 pub type BoxedIo = Box<dyn Io>;
+
+/// Sets whether closing a TCP connection resets it, also if the process is killed. Other connections have no reset.
+pub fn set_reset_on_close(io: &dyn Io, resets: bool) -> io::Result<()> {
+    match (io as &dyn Any).downcast_ref::<tokio::net::TcpStream>() {
+        Some(stream) => socket2::SockRef::from(stream).set_linger(resets.then_some(Duration::ZERO)),
+        None => Ok(()),
+    }
+}
 
 /// A port that accepts connections.
 #[async_trait]

@@ -8,7 +8,7 @@ use millrace_server_protocols::http::DurableOptions;
 use super::{ConfigError, Settings};
 
 pub(super) fn resolve(settings: &Settings) -> Result<DurableOptions, ConfigError> {
-    let long_poll_timeout = settings.long_poll_timeout.unwrap_or(Duration::from_secs(30));
+    let long_poll_timeout = settings.long_poll_timeout.unwrap_or(Duration::from_secs(20));
     if !(Duration::from_millis(100)..=Duration::from_secs(600)).contains(&long_poll_timeout) {
         let got = humantime::format_duration(long_poll_timeout);
         return Err(ConfigError::Invalid(format!(

@@ -191,9 +191,9 @@ pub struct Settings {
           hide_short_help = true)]
     pub default_basin: Option<String>,
 
-    /// How long a Durable Streams long poll waits for records [default: 30s]
+    /// How long a Durable Streams long poll waits for records [default: 20s]
     ///
-    /// Keep it below the idle timeout of any proxy in front of the node. From 100ms to 10m.
+    /// Keep it below the timeouts of proxies and clients; the Python client's is 30s. From 100ms to 10m.
     #[arg(long, value_name = "DURATION", env = "MILLRACE_LONG_POLL_TIMEOUT",
           value_parser = humantime::parse_duration, help_heading = "Network", hide_short_help = true)]
     #[serde(default, with = "humantime_serde::option")]

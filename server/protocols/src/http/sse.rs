@@ -6,7 +6,7 @@ use axum::http::request::Parts;
 use bytes::Bytes;
 use millrace_api::json::Format;
 use millrace_api::name::{BasinName, StreamName};
-use millrace_api::position::StreamPosition;
+use millrace_api::position::{SeqNum, StreamPosition};
 use millrace_api::read::{ReadRequest, ReadStart};
 use millrace_api::sse::{self, LastEventId, Ping};
 use millrace_server_base::error::ServiceError;
@@ -25,11 +25,7 @@ pub(super) fn last_event_id(request: &Parts) -> Result<Option<LastEventId>, Fail
     if let Some(id) = headers::last_event_id(&request.headers)? {
         return Ok(Some(id));
     }
-    let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(&request.uri)
-        .map_err(|rejection| Failure::bad_query(rejection.body_text()))?;
-    let given = pairs
-        .iter()
-        .rfind(|(name, id)| matches!(&**name, "lastEventId" | "evs_last_event_id") && !id.is_empty());
+    let given = last_event_id_in_query(request)?;
     given
         .map(|(name, id)| {
             id.parse()
@@ -38,14 +34,23 @@ pub(super) fn last_event_id(request: &Parts) -> Result<Option<LastEventId>, Fail
         .transpose()
 }
 
+/// The parameter's name and value.
+pub(super) fn last_event_id_in_query(request: &Parts) -> Result<Option<(String, String)>, Failure> {
+    let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(&request.uri)
+        .map_err(|rejection| Failure::bad_query(rejection.body_text()))?;
+    Ok(pairs
+        .into_iter()
+        .rfind(|(name, id)| matches!(&**name, "lastEventId" | "evs_last_event_id") && !id.is_empty()))
+}
+
 /// Whether the request can be from a browser's `EventSource`, which treats event IDs as opaque. S2's clients may parse them.
 pub(super) fn is_event_source(request: &Parts) -> bool {
     let has = |name| request.headers.contains_key(name);
     links::credential(&request.uri).is_some() || !(has(AUTHORIZATION) || has(headers::BASIN))
 }
 
-/// Opens the session after the event `seen`. If that was an event of an earlier stream of this name, the session starts at
-/// the first record instead, and the flag is set.
+/// Opens the session after the event `seen`. If that was an event of an earlier stream of this name, or was lost by a restore,
+/// the session starts at the first record instead, and the flag is set.
 pub(super) async fn open(
     access: &Access,
     basin: &BasinName,
@@ -56,11 +61,12 @@ pub(super) async fn open(
     let resumed = access
         .read_session(basin, stream, seen.map_or(request, |seen| request.resume(seen)))
         .await;
-    let Some(tag) = seen.and_then(|seen| seen.stream_tag) else {
+    let Some((tag, next)) = seen.and_then(|seen| Some((seen.stream_tag?, seen.seq_num.saturating_add(1))))
+    else {
         return Ok((resumed?, false));
     };
     let past_tail = match resumed {
-        Ok(session) if session.stream_tag() == tag => return Ok((session, false)),
+        Ok(session) if session.tags().continues(tag, next) => return Ok((session, false)),
         Ok(session) => {
             // It counts against the caller's limit on sessions.
             drop(session);
@@ -74,7 +80,7 @@ pub(super) async fn open(
         .read_session(basin, stream, ReadRequest { start, ..request })
         .await?;
     match past_tail {
-        Some(error) if session.stream_tag() == tag => Err(error),
+        Some(error) if session.tags().continues(tag, next) => Err(error),
         _ => Ok((session, true)),
     }
 }
@@ -88,6 +94,8 @@ pub(super) struct Events {
     pub stream_tag: Option<u64>,
     /// Whether the response starts with a `reset` event.
     pub is_reset: bool,
+    /// Where a read relative to the tail has started, until an event has said so.
+    pub start: Option<SeqNum>,
 }
 
 impl Events {
@@ -98,11 +106,25 @@ impl Events {
             bytes: seen.map_or(0, |seen| seen.bytes),
             stream_tag: None,
             is_reset: false,
+            start: None,
         }
     }
 
     fn write(&mut self, event: ReadEvent) -> Result<Bytes, ServiceError> {
         let mut out = Vec::new();
+        if let Some((start, tag)) = self.start.take().zip(self.stream_tag)
+            && !matches!(event, ReadEvent::Batch(_))
+        {
+            // Without an ID, a reconnection would start at a later tail. No stream has the tag 0, so that resumes at 0.
+            let (seq_num, tag) = start.checked_sub(1).map_or((0, 0), |last| (last, tag));
+            let id = LastEventId {
+                seq_num,
+                count: 0,
+                bytes: 0,
+                stream_tag: Some(tag),
+            };
+            out.extend_from_slice(format!("id: {id}\n").as_bytes());
+        }
         match event {
             ReadEvent::Batch(batch) => {
                 self.count = self.count.saturating_add(batch.count as u64);

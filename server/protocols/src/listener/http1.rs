@@ -19,6 +19,7 @@ use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use millrace_relay::rare;
+use millrace_server_base::memory::extra_head_bytes;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::head_timer::HeadTimer;
@@ -30,6 +31,8 @@ use crate::web::media::{self, Protocol};
 
 /// All headers of a request together. An escaped stream name of 512 bytes takes 1.5 KiB.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
+/// A connection ends after a head that takes more memory, because it would keep the buffer while no budget counts it.
+const KEPT_HEAD_BYTES_MAX: usize = 32 * 1024;
 /// Bytes that are read, or queued for writing, at a time: a quarter of the largest batch. So large bodies take few
 /// system calls, and an idle client holds little memory.
 const BUFFER_BYTES_MAX: usize = 256 * 1024;
@@ -86,7 +89,8 @@ where
         if last_call.poll_unpin(cx).is_ready() {
             Pin::new(&mut connection).graceful_shutdown();
         }
-        if let Poll::Ready(ended) = connection.poll_without_shutdown(cx) {
+        // `poll_without_shutdown` would end before the last response has left hyper's buffer.
+        if let Poll::Ready(ended) = connection.poll_unpin(cx) {
             return Poll::Ready(ended);
         }
         // A reader that closes its side may have left. Its session must not count until a heartbeat fails.
@@ -107,7 +111,9 @@ where
     }
     // A statement of its own, so that the response is dropped before the wait.
     let io = connection.into_parts().io.into_inner();
-    linger(io).await;
+    if ended.is_ok() || !peer.is_close_delimited.load(Ordering::Relaxed) {
+        linger(io).await;
+    }
     ended
 }
 
@@ -163,6 +169,8 @@ fn answer(
     request: hyper::Request<Incoming>,
 ) -> ResponseFuture {
     let stays = asks_to_stay(&request);
+    let is_heavy = extra_head_bytes(request.uri(), request.headers()) > KEPT_HEAD_BYTES_MAX;
+    let has_chunks = request.version() != Version::HTTP_10;
     let reader = reader_has_closed.map(|has_closed| (request.uri().clone(), has_closed));
     let read = Arc::new(AtomicBool::new(request.body().is_end_stream()));
     let request = request.map(|inner| {
@@ -175,8 +183,11 @@ fn answer(
     Box::pin(async move {
         let mut response = handler.await;
         observe::response(busy.exchange(), &response);
-        if !response.status().is_success() && !read.load(Ordering::Relaxed) {
+        if is_heavy || (!response.status().is_success() && !read.load(Ordering::Relaxed)) {
             response.headers_mut().insert(header::CONNECTION, CLOSE);
+        }
+        if !has_chunks && !has_length(&response) {
+            busy.peer().is_close_delimited.store(true, Ordering::Relaxed);
         }
         persistence.tell(busy.peer(), &mut response, stays);
         let probe = reader.and_then(|(uri, has_closed)| Probe::of(&uri, response.headers(), has_closed));
@@ -186,6 +197,10 @@ fn answer(
             _busy: busy,
         }))
     })
+}
+
+fn has_length(response: &Response) -> bool {
+    response.body().size_hint().exact().is_some() || response.headers().contains_key(header::CONTENT_LENGTH)
 }
 
 /// The body of a response. The connection is busy until hyper drops it.
@@ -300,6 +315,7 @@ mod tests {
         };
         let router = Router::new()
             .route("/", get(|| async { "answer" }))
+            .route("/large", get(|| async { "x".repeat(200_000) + "answer" }))
             .route("/slow", get(slow));
         let idle_timeout = ConnectionLimits::default().idle_timeout;
         let served = tokio::spawn(serve(server, Routes::new(router), peer, idle_timeout));
@@ -370,6 +386,20 @@ mod tests {
             0,
             "one that rests is closed"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_last_response_of_a_connection_arrives_whole_through_a_full_socket() {
+        let (mut client, _served, _shutdown) = connection();
+        let answer = ask_for(&mut client, "/large", "connection: close\r\n").await;
+        assert!(answer.len() > 200_000);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_ends_after_a_very_large_head() {
+        let (mut client, _served, _shutdown) = connection();
+        let answer = ask_for(&mut client, "/", &format!("cookie: {}\r\n", "c".repeat(30_000))).await;
+        assert!(answer.contains("connection: close"), "{answer}");
     }
 
     #[tokio::test(start_paused = true)]

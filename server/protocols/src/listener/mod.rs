@@ -21,6 +21,7 @@ mod observe;
 mod peer;
 mod places;
 mod probe;
+mod reset;
 mod routes;
 mod sniff;
 mod stall;
@@ -46,6 +47,7 @@ use tokio_util::task::TaskTracker;
 use self::cut_log::CutLog;
 use self::peer::Peer;
 use self::places::Places;
+use self::reset::ResetOnCut;
 use self::routes::Routes;
 use self::stall::Impatient;
 use crate::http::Shortcut;
@@ -254,7 +256,7 @@ impl Connection {
         io: BoxedIo,
         peer: &Arc<Peer>,
     ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-        let io = Impatient::new(io, peer.congestion.clone());
+        let io = Impatient::new(ResetOnCut::new(io, peer.clone()), peer.congestion.clone());
         let io = match &self.tls {
             None => Box::new(io) as BoxedIo,
             Some(tls) => {

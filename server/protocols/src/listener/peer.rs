@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use http::Request;
@@ -25,6 +26,8 @@ pub(super) struct Peer {
     /// Once cancelled, the connection is dropped.
     pub(super) cut: CancellationToken,
     pub(super) congestion: Congestion,
+    /// Only the end of the connection marks the end of the current response.
+    pub(super) is_close_delimited: AtomicBool,
     cut_log: CutLog,
     /// `None` if its requests are not counted.
     traffic: Option<Traffic>,
@@ -56,6 +59,7 @@ impl Peer {
             closing: shutdown.child_token(),
             cut: cut.child_token(),
             congestion: Congestion::default(),
+            is_close_delimited: AtomicBool::new(false),
             cut_log,
             traffic,
             activity: Mutex::new(Activity {

@@ -38,6 +38,10 @@ pub(super) struct Probe {
 impl Probe {
     /// For the response with these headers to a read at `uri`, if it needs one.
     pub(super) fn of(uri: &Uri, response: &HeaderMap, has_closed: Arc<AtomicBool>) -> Option<Self> {
+        // This body is a stream's content, whatever its type.
+        if response.contains_key("stream-next-offset") {
+            return None;
+        }
         let comments = match response.get(header::CONTENT_TYPE)?.to_str().ok()? {
             media::EVENT_STREAM => Some(0),
             media::S2S if is_endless(uri) => None,

@@ -448,3 +448,28 @@ async fn connections_beyond_the_wide_ones_get_small_windows_and_frames() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn an_http_1_0_response_without_a_length_is_reset_unless_it_is_complete() {
+    for ending in ["complete", "failed", "dropped"] {
+        let (sender, chunks) = futures::channel::mpsc::unbounded::<io::Result<&str>>();
+        let body = Arc::new(parking_lot::Mutex::new(Some(Body::from_stream(chunks))));
+        let router = Router::new().route("/", get(move || async move { body.lock().take().unwrap() }));
+        let served = serve_with(None, router, 100).await;
+        let mut client = served.connect().await;
+        client.write_all(b"GET / HTTP/1.0\r\n\r\n").await.unwrap();
+        sender.unbounded_send(Ok("first")).unwrap();
+        read_until(&mut client, "first").await;
+        match ending {
+            "complete" => sender.close_channel(),
+            "failed" => sender.unbounded_send(Err(io::ErrorKind::Other.into())).unwrap(),
+            _ => served.server.stop(Duration::ZERO).await,
+        }
+        let error = client.read(&mut [0]).await.err().map(|it| it.kind());
+        assert_eq!(
+            error,
+            (ending != "complete").then_some(io::ErrorKind::ConnectionReset),
+            "{ending}"
+        );
+    }
+}

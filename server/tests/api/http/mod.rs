@@ -12,6 +12,7 @@ mod crowding;
 mod descriptions;
 mod dormant;
 mod durable;
+mod durable_edges;
 mod encryption;
 mod frames;
 mod imports;

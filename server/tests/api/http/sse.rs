@@ -245,3 +245,22 @@ async fn api_082_events_follow_the_format() {
     let first = &parse(std::str::from_utf8(&reply.body).unwrap())[0];
     assert_eq!(first.json()["records"][0]["body"], "bGluZQpicmVhaw==");
 }
+
+#[tokio::test]
+async fn a_browser_that_started_at_the_tail_misses_nothing_if_it_returns_before_its_first_record() {
+    let api = Api::new().await;
+    api.put("/streams/s", json!({})).await.expect(201);
+    let link = api.post("/streams/s/read-links", Value::Null).await.json();
+    let url = api.base.replace("/v1", link["path"].as_str().unwrap()) + "&wait=1";
+    let read = async |last: &str| {
+        let request = api.client.get(format!("{url}&lastEventId={last}"));
+        let reply = Reply::of(request.header("accept", "text/event-stream")).await;
+        parse(std::str::from_utf8(&reply.expect(200).body).unwrap())
+    };
+    for body in ["first", "second"] {
+        let ping = read("").await.remove(0);
+        api.append("/streams/s/records", &[body]).await;
+        let batch = read(&ping.id).await.into_iter().find(|it| it.name == "batch");
+        assert_eq!(batch.unwrap().json()["records"][0]["body"], body);
+    }
+}

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use millrace_api::access;
 use millrace_api::durable::{Conditions, ContentType, Expiry, Offset, Producer, STREAM_SEQ_LEN_MAX};
 use millrace_api::json::Rfc3339;
-use millrace_api::name::BasinName;
 use millrace_server_service::operations::durable::{Fork, StreamState};
 use sha2::{Digest, Sha256};
 
-use super::{split_path, stream_name};
+use super::{StreamRequest, split_path, stream_name};
+use crate::http::basin::in_host;
 use crate::web::failure::Failure;
 use crate::web::{self, reply};
 
@@ -29,6 +29,7 @@ pub const EXPECTED_SEQ: HeaderName = HeaderName::from_static("producer-expected-
 pub const RECEIVED_SEQ: HeaderName = HeaderName::from_static("producer-received-seq");
 pub const PRODUCER_ID: HeaderName = HeaderName::from_static("producer-id");
 pub const STREAM_SEQ: HeaderName = HeaderName::from_static("stream-seq");
+pub const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 pub const FORKED_FROM: HeaderName = HeaderName::from_static("stream-forked-from");
 pub const FORK_OFFSET: HeaderName = HeaderName::from_static("stream-fork-offset");
 pub const FORK_SUB_OFFSET: HeaderName = HeaderName::from_static("stream-fork-sub-offset");
@@ -63,12 +64,12 @@ fn single<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a [u
     }
 }
 
-fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>, Failure> {
+pub fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>, Failure> {
     single(headers, name)?;
     web::headers::text(headers, name)
 }
 
-fn number(headers: &HeaderMap, name: &HeaderName) -> Result<Option<u64>, Failure> {
+pub fn number(headers: &HeaderMap, name: &HeaderName) -> Result<Option<u64>, Failure> {
     let Some(text) = text(headers, name)? else {
         return Ok(None);
     };
@@ -140,26 +141,38 @@ pub fn conditions(headers: &HeaderMap) -> Result<Conditions, Failure> {
     })
 }
 
-pub fn fork(headers: &HeaderMap, basin: &BasinName, bytes_max: u64) -> Result<Option<Fork>, Failure> {
+pub(super) fn fork(request: &StreamRequest) -> Result<Option<Fork>, Failure> {
+    let StreamRequest {
+        app, parts, basin, ..
+    } = request;
+    let headers = &parts.headers;
     let (offset, sub_offset) = (text(headers, &FORK_OFFSET)?, number(headers, &FORK_SUB_OFFSET)?);
-    let source = match text(headers, &FORKED_FROM)?.map(split_path) {
+    let (named, source) = match text(headers, &FORKED_FROM)?.map(split_path) {
         None if offset.is_none() && sub_offset.is_none() => return Ok(None),
         None => return Err(Failure::bad_header("a fork offset needs Stream-Forked-From")),
-        Some(Some((named, name))) if named.is_none_or(|named| named == &**basin) => stream_name(name)?,
+        Some(Some((named, name))) if named.is_none_or(|named| named == &**basin) => {
+            (named, stream_name(name)?)
+        }
         Some(_) => {
             return Err(Failure::bad_header(
-                "Stream-Forked-From must be the path of a stream in the same basin, such as /v1/stream/NAME",
+                "Stream-Forked-From must be the path of a stream in the same basin, such as /b/BASIN/v1/stream/NAME",
             ));
         }
     };
     let malformed = || Failure::bad_header("Stream-Fork-Offset must be an offset that the source returned");
+    let names_basin = named.is_some() || in_host(parts, app).is_some();
     Ok(Some(Fork {
         source,
+        other_basin: app
+            .durable
+            .default_basin
+            .clone()
+            .filter(|it| !names_basin && it != basin),
         offset: offset
             .map(|text| Offset::parse(text).ok_or_else(malformed))
             .transpose()?,
         sub_offset: sub_offset.unwrap_or(0),
-        bytes_max,
+        bytes_max: app.durable.fork_bytes,
     }))
 }
 

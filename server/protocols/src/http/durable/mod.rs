@@ -75,6 +75,9 @@ fn stream_name(escaped: &str) -> Result<StreamName, Failure> {
 pub(super) async fn serve(State(app): State<App>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     let has_producer = parts.headers.contains_key(headers::PRODUCER_ID);
+    let producer_seq = headers::number(&parts.headers, &headers::PRODUCER_SEQ)
+        .ok()
+        .flatten();
     let mut response = dispatch(app, parts, body).await.unwrap_or_else(|failure| {
         // A producer takes any 403 for a stale epoch, and claims a new one.
         let failure = match failure.code() {
@@ -88,6 +91,14 @@ pub(super) async fn serve(State(app): State<App>, request: Request) -> Response 
         };
         failure.into_response()
     });
+    if let Some(seq) = producer_seq
+        && response.status() == StatusCode::CONFLICT
+        && !response.headers().contains_key(headers::EXPECTED_SEQ)
+    {
+        // Equal numbers make the npm client give up. It takes any other 409 for a gap.
+        headers::set(&mut response, headers::EXPECTED_SEQ, seq);
+        headers::set(&mut response, headers::RECEIVED_SEQ, seq);
+    }
     let map = response.headers_mut();
     map.entry(header::CACHE_CONTROL)
         .or_insert(HeaderValue::from_static("no-store"));

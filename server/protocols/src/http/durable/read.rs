@@ -1,8 +1,10 @@
 //! `GET`: catch-up reads and long polls.
 
+use std::time::Duration;
+
 use axum::body::Body;
 use axum::extract::Query;
-use axum::http::{StatusCode, header};
+use axum::http::{StatusCode, Version, header};
 use axum::response::Response;
 use bytes::Bytes;
 use millrace_api::durable::Offset;
@@ -17,13 +19,16 @@ use millrace_server_service::operations::durable::{DurableError, Page, Reader, S
 use millrace_server_service::traffic::Code;
 use serde::Deserialize;
 use tokio::task::yield_now;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::headers::{self, set};
 use super::{StreamRequest, sse};
 use crate::revocable::revocable;
 use crate::web::failure::Failure;
 use crate::web::reply;
+
+/// How long [`measure`] may delay the headers. Clients and proxies wait for them for 30 to 60 seconds.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Deserialize)]
 struct ReadQuery {
@@ -72,10 +77,19 @@ pub(super) async fn respond(request: &StreamRequest) -> Result<Response, Failure
             Failure::bad_query("offset must be -1, now, or an offset that the stream returned")
         })?),
     };
+    let resumed = match query.live {
+        Some(Live::Sse) => sse::EventId::last_seen(parts)?,
+        _ => None,
+    };
+    let start = resumed.map_or(start, |id| Start::At(id.offset));
     let mut reader = call
         .access
         .durable_read(basin, stream, start, query.live.is_some())
         .await?;
+    if resumed.is_some_and(|id| id.is_last) && reader.state.is_closed && reader.start == reader.state.end {
+        // An `EventSource` reconnects after any other success.
+        return Ok(reply::empty(StatusCode::NO_CONTENT));
+    }
     // In an event, a line break takes six bytes.
     let rendering = if query.live == Some(Live::Sse) {
         Rendering::Json
@@ -107,10 +121,18 @@ async fn catch_up(request: &StreamRequest, mut reader: Reader, start: Start) -> 
     }
     // Before the headers, so that a wrong key or a failing store gets a status.
     let mut content = Content::of(&reader);
-    let (first, is_last) = next_chunk(access, &mut reader, &mut content).await?;
+    let (mut first, is_last) = next_chunk(access, &mut reader, &mut content).await?;
     if is_last {
         *response.body_mut() = Body::from(first);
         return Ok(response);
+    }
+    if request.parts.version == Version::HTTP_10 {
+        let first_len = std::mem::take(&mut first).len();
+        if let Ok(rest_len) = timeout(MEASURE_TIMEOUT, measure(access, &mut reader, &mut content)).await {
+            set(&mut response, header::CONTENT_LENGTH, first_len + rest_len?);
+        }
+        reader.rewind();
+        content = Content::of(&reader);
     }
     let session = access.for_session();
     *response.body_mut() = written_by(|output| async move {
@@ -127,6 +149,20 @@ async fn catch_up(request: &StreamRequest, mut reader: Reader, start: Start) -> 
         }
     });
     Ok(revocable(access, response))
+}
+
+/// Reads the rest only to learn its length. Without one, nothing but a TCP reset shows a cut in HTTP/1.0, and relays such as
+/// Docker's port proxy do not pass that on.
+async fn measure(access: &Access, reader: &mut Reader, content: &mut Content) -> Result<usize, Failure> {
+    let mut len = 0;
+    loop {
+        let (chunk, is_last) = next_chunk(access, reader, content).await?;
+        len += chunk.len();
+        if is_last {
+            return Ok(len);
+        }
+        yield_now().await;
+    }
 }
 
 /// Also returns whether it is the last one.
@@ -155,20 +191,12 @@ async fn long_poll(request: &StreamRequest, mut reader: Reader, start: Start) ->
         let page = page?;
         if is_binary(&reader) && may_end_within_append(&page) {
             // The headers need an end, and only the tail is known to lie between two appends.
-            let offset = Start::At(reader.state.offset(reader.start));
-            drop((page, reader));
-            let mut reader = access
-                .durable_read(&request.basin, &request.stream, offset, false)
-                .await?;
-            reader.reserve_in(access.read_memory(Rendering::Protobuf));
+            drop(page);
+            reader.rewind();
             return catch_up(request, reader, start).await;
         }
         if has_content(&page) {
-            let caching = match start {
-                Start::At(Offset { tag: 1.., .. }) if access.has_token() => "private, max-age=60",
-                Start::At(Offset { tag: 1.., .. }) => "public, max-age=60",
-                _ => "no-cache",
-            };
+            let caching = page_caching(request, &reader, start, &page);
             let mut response = head(request, &reader, start, &page, caching);
             if response.status() == StatusCode::OK {
                 *response.body_mut() =
@@ -186,6 +214,20 @@ async fn long_poll(request: &StreamRequest, mut reader: Reader, start: Start) ->
         set(&mut response, headers::UP_TO_DATE, true);
     }
     Ok(response)
+}
+
+fn page_caching(request: &StreamRequest, reader: &Reader, start: Start, page: &Page) -> &'static str {
+    // With any other tag, the URL may also fit a later stream of this name, such as another fork of the same source.
+    // No request follows a closing page, so its reader would never learn of a restore.
+    if page.is_closed || !matches!(start, Start::At(offset) if offset.tag == reader.state.settings().tags.own)
+    {
+        "no-cache"
+    } else if request.call.access.has_token() || request.parts.headers.contains_key(header::AUTHORIZATION) {
+        // A gateway may have checked the header.
+        "private, max-age=60"
+    } else {
+        "public, max-age=60"
+    }
 }
 
 /// The status and headers of a response that ends with `page`.
@@ -215,15 +257,25 @@ fn head(request: &StreamRequest, reader: &Reader, start: Start, page: &Page, cac
     set(&mut response, header::ETAG, etag);
     if !reader.state.is_encrypted() {
         set(&mut response, header::CACHE_CONTROL, caching);
+        // A gateway may have removed the header after checking it.
+        set(&mut response, header::VARY, header::AUTHORIZATION);
     }
     response
 }
 
 /// Fails when the node stops or the caller's token ends. Cancel safe.
 pub(super) async fn next_page(access: &Access, reader: &mut Reader) -> Result<Page, Failure> {
+    next_page_unless(access.ended(), access, reader).await
+}
+
+pub(super) async fn next_page_unless(
+    ended: impl Future<Output = ServiceError>,
+    access: &Access,
+    reader: &mut Reader,
+) -> Result<Page, Failure> {
     let page = tokio::select! {
         biased;
-        why = access.ended() => return Err(why.into()),
+        why = ended => return Err(why.into()),
         page = reader.next_page() => page,
     };
     page.map_err(|error| match error {

@@ -1,17 +1,20 @@
 //! Live reads as server-sent events: each page is a `data` event and a `control` event, sent together. The pages of
 //! one large binary append share these events.
 //!
-//! The protocol has no event for errors. The response ends, and the client gets a status when it reconnects.
+//! The protocol has no event for errors. The response ends, and the client gets a status when it reconnects. Inside an
+//! event the response is aborted instead, because clients deliver half an event at a normal end.
 
+use std::io::Write;
 use std::time::Duration;
 
 use axum::http::header;
+use axum::http::request::Parts;
 use axum::response::Response;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use millrace_api::durable::BODY_BYTES_MAX;
-use millrace_api::position::SeqNum;
+use millrace_api::durable::Offset;
+use millrace_api::position::{SeqNum, Timestamp};
 use millrace_server_base::rpc::output::{Broken, Output, written_by};
 use millrace_server_service::access::Access;
 use millrace_server_service::operations::durable::{Page, Reader};
@@ -19,7 +22,10 @@ use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
 use super::headers::{self, set};
-use super::read::{Content, has_content, is_binary, may_end_within_append, next_page, note_failure, send};
+use super::read::{
+    Content, has_content, is_binary, may_end_within_append, next_page, next_page_unless, note_failure, send,
+};
+use crate::http::sse::last_event_id_in_query;
 use crate::revocable::revocable;
 use crate::web::failure::Failure;
 use crate::web::{media, reply};
@@ -39,6 +45,42 @@ struct Control {
     stream_closed: bool,
 }
 
+/// What an `EventSource` sends back when it reconnects to its first URL. It is also a valid offset.
+#[derive(Clone, Copy)]
+pub(super) struct EventId {
+    pub offset: Offset,
+    /// The event reports that the stream is closed.
+    pub is_last: bool,
+}
+
+impl EventId {
+    /// Replaces the digits that an offset ignores.
+    const LAST: &str = "999";
+
+    pub fn last_seen(request: &Parts) -> Result<Option<Self>, Failure> {
+        let in_query = last_event_id_in_query(request)?;
+        let in_header = headers::text(&request.headers, &headers::LAST_EVENT_ID)?.filter(|id| !id.is_empty());
+        let Some(id) = in_header.or(in_query.as_ref().map(|(_, id)| id.as_str())) else {
+            return Ok(None);
+        };
+        let invalid = || Failure::bad_header("Last-Event-ID must be the ID of an event of this stream");
+        Ok(Some(Self {
+            offset: Offset::parse(id).ok_or_else(invalid)?,
+            is_last: id.ends_with(Self::LAST),
+        }))
+    }
+
+    /// Writes the end of an event. A `data` event has an ID too, since a cut can part it from its `control` event.
+    fn end_event(self, out: &mut Vec<u8>) {
+        write!(out, "id: {}", self.offset).expect("a vector grows");
+        if self.is_last {
+            out.truncate(out.len() - Self::LAST.len());
+            out.extend_from_slice(Self::LAST.as_bytes());
+        }
+        out.extend_from_slice(b"\n\n");
+    }
+}
+
 struct Events {
     reader: Reader,
     cursor: u64,
@@ -49,35 +91,42 @@ struct Events {
     unfinished: Option<BinaryEvent>,
 }
 
-/// A `data` event with a line of base64 for each page. Clients discard it if the response ends after such a line.
+/// A `data` event with a line of base64 for each page.
 #[derive(Default)]
 struct BinaryEvent {
-    len: usize,
+    /// The position after its last record, and that record's timestamp.
+    next: SeqNum,
+    timestamp: Timestamp,
     /// Up to two bytes that wait for the next line, since only the last one may be padded.
     rest: Vec<u8>,
 }
 
 impl BinaryEvent {
-    /// Returns the event if the next page continues it.
+    /// All records of an append have the same timestamp.
+    fn ends_before(&self, page: &Page) -> bool {
+        page.first_timestamp()
+            .is_some_and(|first| first != self.timestamp)
+    }
+
+    /// Returns the event if the next page may continue it.
     fn write(mut self, out: &mut Vec<u8>, page: &Page) -> Option<Self> {
-        if self.len == 0 {
-            out.extend_from_slice(b"event: data\n");
-        }
         let mut bytes = std::mem::take(&mut self.rest);
-        for body in page.bodies() {
-            bytes.extend_from_slice(body);
-            self.len += body.len();
-        }
-        let is_waiting = !has_content(page) && !page.is_up_to_date && !page.is_closed;
-        let continues = is_waiting || (may_end_within_append(page) && self.len < BODY_BYTES_MAX);
+        page.bodies().for_each(|body| bytes.extend_from_slice(body));
+        let is_waiting = page.first_timestamp().is_none() && !page.is_up_to_date && !page.is_closed;
+        let continues = is_waiting || may_end_within_append(page);
         if continues {
             self.rest = bytes.split_off(bytes.len() / 3 * 3);
+            (self.next, self.timestamp) = (page.next, self.timestamp.max(page.timestamp));
         }
-        out.extend_from_slice(b"data:");
-        out.extend_from_slice(BASE64_STANDARD.encode(bytes).as_bytes());
-        out.extend_from_slice(if continues { b"\n" } else { b"\n\n" });
+        write_base64(out, &bytes);
         continues.then_some(self)
     }
+}
+
+fn write_base64(out: &mut Vec<u8>, bytes: &[u8]) {
+    out.extend_from_slice(b"data:");
+    out.extend_from_slice(BASE64_STANDARD.encode(bytes).as_bytes());
+    out.push(b'\n');
 }
 
 pub(super) async fn respond(access: &Access, reader: Reader, cursor: u64) -> Result<Response, Failure> {
@@ -99,6 +148,7 @@ pub(super) async fn respond(access: &Access, reader: Reader, cursor: u64) -> Res
     let body = written_by(|output| events.run(access.for_session(), first, output));
     let mut response = reply::stream(media::EVENT_STREAM, body);
     set(&mut response, header::CACHE_CONTROL, caching);
+    set(&mut response, header::VARY, headers::LAST_EVENT_ID);
     if is_base64 {
         set(&mut response, headers::SSE_ENCODING, "base64");
     }
@@ -125,11 +175,15 @@ impl Events {
                 }
             }
         }
-        Ok(())
+        self.unfinished.map_or(Ok(()), |_| Err(Broken))
     }
 
     async fn next(&mut self, access: &Access) -> Result<Bytes, Failure> {
-        let page = next_page(access, &mut self.reader).await?;
+        let page = match self.unfinished {
+            // A stopping node completes the event, because the npm client reconnects only after a normal end.
+            Some(_) => next_page_unless(access.ending(), access, &mut self.reader).await?,
+            None => next_page(access, &mut self.reader).await?,
+        };
         let is_known = self
             .told
             .is_some_and(|told| told >= (page.next, page.is_up_to_date));
@@ -144,27 +198,46 @@ impl Events {
 
     fn encode(&mut self, page: &Page) -> Vec<u8> {
         let mut out = Vec::new();
+        if let Some(event) = self.unfinished.take_if(|event| event.ends_before(page)) {
+            write_base64(&mut out, &event.rest);
+            self.id(event.next, false).end_event(&mut out);
+            self.write_control(&mut out, self.id(event.next, false), false);
+        }
         if self.unfinished.is_some() || (self.is_base64 && has_content(page)) {
+            if self.unfinished.is_none() {
+                out.extend_from_slice(b"event: data\n");
+            }
             self.unfinished = self.unfinished.take().unwrap_or_default().write(&mut out, page);
             if self.unfinished.is_some() {
                 return out;
             }
+            self.id(page.next, false).end_event(&mut out);
         } else if has_content(page) {
-            write_event(&mut out, "data", &Content::of(&self.reader).render(page, true));
+            let content = Content::of(&self.reader).render(page, true);
+            write_event(&mut out, "data", &content, self.id(page.next, false));
         }
-        let control = Control {
-            stream_next_offset: self.reader.state.offset(page.next).to_string(),
-            stream_cursor: (!page.is_closed).then(|| self.cursor.to_string()),
-            up_to_date: page.is_up_to_date,
-            stream_closed: page.is_closed,
-        };
-        write_event(&mut out, "control", &millrace_api::json::to_vec(&control));
+        self.write_control(&mut out, self.id(page.next, page.is_closed), page.is_up_to_date);
         out
+    }
+
+    fn id(&self, next: SeqNum, is_last: bool) -> EventId {
+        let offset = self.reader.state.offset(next);
+        EventId { offset, is_last }
+    }
+
+    fn write_control(&self, out: &mut Vec<u8>, id: EventId, up_to_date: bool) {
+        let control = Control {
+            stream_next_offset: id.offset.to_string(),
+            stream_cursor: (!id.is_last).then(|| self.cursor.to_string()),
+            up_to_date,
+            stream_closed: id.is_last,
+        };
+        write_event(out, "control", &millrace_api::json::to_vec(&control), id);
     }
 }
 
 /// Every line of the payload gets a field of its own, so that content cannot pose as an event.
-fn write_event(out: &mut Vec<u8>, name: &str, mut payload: &[u8]) {
+fn write_event(out: &mut Vec<u8>, name: &str, mut payload: &[u8], id: EventId) {
     out.extend_from_slice(format!("event: {name}\n").as_bytes());
     loop {
         let len = payload.iter().position(|byte| matches!(byte, b'\r' | b'\n'));
@@ -178,7 +251,7 @@ fn write_event(out: &mut Vec<u8>, name: &str, mut payload: &[u8]) {
         out.extend_from_slice(line);
         out.push(b'\n');
         match rest {
-            [] => return out.push(b'\n'),
+            [] => return id.end_event(out),
             [b'\r', b'\n', rest @ ..] | [_, rest @ ..] => payload = rest,
         }
     }

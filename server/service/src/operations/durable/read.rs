@@ -47,10 +47,14 @@ pub struct Page {
     /// Nothing will ever follow.
     pub is_closed: bool,
     /// Of its last record.
-    timestamp: Timestamp,
+    pub timestamp: Timestamp,
 }
 
 impl Page {
+    pub fn first_timestamp(&self) -> Option<Timestamp> {
+        self.records.first().map(|record| record.timestamp)
+    }
+
     pub fn bodies(&self) -> impl Iterator<Item = &Bytes> {
         self.records
             .iter()
@@ -97,7 +101,7 @@ impl Frontend {
             Start::Now => state.end,
             Start::At(offset) if !state.settings().tags.accepts(offset) => {
                 return Err(DurableError::Gone(
-                    "the offset belongs to another stream, such as a deleted one with this name",
+                    "the offset belongs to another stream with this name, or to records that a restore or repair has lost; read from -1",
                 ));
             }
             Start::At(offset) if offset.seq_num > state.end => {
@@ -133,6 +137,19 @@ impl Reader {
     pub(super) fn stop_at(&mut self, stop: SeqNum) {
         self.stop = Some(stop);
         self.session.limit_to(stop - self.start);
+    }
+
+    /// Starts over. A live read becomes one that ends at the latest known end.
+    pub fn rewind(&mut self) {
+        let view = self.session.view();
+        // Without an owner, the view ends with the segments.
+        if self.stop.is_none() && view.end() > self.state.end {
+            self.state = StreamState::new(self.state.record.clone(), view);
+            self.tail_timestamp = view.tail.timestamp;
+        }
+        self.next = self.start;
+        self.session
+            .rewind(self.start..*self.stop.get_or_insert(self.state.end));
     }
 
     /// From now on each page has a reservation, which [`until_sent`](Self::until_sent) moves to its encoded form.
@@ -192,13 +209,19 @@ impl Reader {
     }
 
     /// Identifies a response from the start through `page`. A restore or a lossy recovery reuses sequence numbers, but in
-    /// another cell or with other timestamps.
+    /// another cell or with another tag or other timestamps.
     pub fn etag(&self, page: &Page) -> String {
         let flags = u64::from(page.is_up_to_date) | u64::from(page.is_closed) << 1;
         let mut hash = Sha256::new();
         hash.update(self.cell.unwrap_or(0).to_be_bytes());
         hash.update(self.state.record.id.to_bytes());
-        for number in [self.start, page.next, page.timestamp, flags] {
+        for number in [
+            self.start,
+            page.next,
+            self.state.offset(page.next).tag,
+            page.timestamp,
+            flags,
+        ] {
             hash.update(number.to_be_bytes());
         }
         format!("\"{:.32x}\"", hash.finalize())

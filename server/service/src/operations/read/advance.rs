@@ -111,11 +111,12 @@ impl ReadSession {
     }
 
     fn deliver(&mut self, batch: RecordBatch) -> ReadEvent {
-        if !self.extent.is_one_reply() {
-            self.meter.add(Instant::now(), 1, batch.metered_bytes);
+        let metered_bytes = self.meter.uncounted(batch.metered_bytes);
+        if !self.extent.is_one_reply() && metered_bytes > 0 {
+            self.meter.add(Instant::now(), 1, metered_bytes);
         }
         if let Some(limited) = self.read_limits() {
-            limited.has_read(batch.metered_bytes);
+            limited.has_read(metered_bytes);
         }
         self.timers.silent_since = None;
         self.schedule_heartbeat();

@@ -12,8 +12,10 @@ mod state;
 mod unowned;
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
+use millrace_api::durable::Tags;
 use millrace_api::error::ErrorCode;
 use millrace_api::limits::{BATCH_METERED_BYTES_MAX, BATCH_RECORDS_MAX};
 use millrace_api::name::{BasinName, StreamName};
@@ -106,9 +108,21 @@ struct Meter {
     tally: Tally,
     /// Set if the node has a limits file.
     limited: Option<LimitedSession>,
+    /// Metered bytes since the start or the last rewind.
+    delivered: usize,
+    /// Metered bytes that were counted before a rewind, and are not delivered again yet.
+    credit: usize,
 }
 
 impl Meter {
+    /// The part of a batch that has not been counted before.
+    fn uncounted(&mut self, metered_bytes: usize) -> usize {
+        let counted = self.credit.min(metered_bytes);
+        self.credit -= counted;
+        self.delivered += metered_bytes;
+        metered_bytes - counted
+    }
+
     fn add(&mut self, now: Instant, batches: u64, metered_bytes: usize) {
         self.used.streamed(batches, metered_bytes);
         self.tally.read(now, batches, metered_bytes);
@@ -147,6 +161,8 @@ impl ReadSession {
                 used: frontend.used(basin),
                 tally: Tally::default(),
                 limited: None,
+                delivered: 0,
+                credit: 0,
             },
             memory: None,
             intent,
@@ -198,9 +214,14 @@ impl ReadSession {
         self.view.expect("the session has started")
     }
 
-    /// Tells the stream from others that had its name. It survives a copy and a restore.
-    pub fn stream_tag(&self) -> u64 {
-        self.record().durable_settings().tags.own
+    /// Tell the stream from others that had its name, and from what a restore has lost.
+    pub fn tags(&self) -> Tags {
+        self.record().durable_settings().into_owned().tags
+    }
+
+    /// The next record of a session that did not start at a timestamp.
+    pub fn position(&self) -> SeqNum {
+        self.wanted.seq_num
     }
 
     /// Whether every node could resume this session from an event ID with the stream's tag.
@@ -217,6 +238,17 @@ impl ReadSession {
             count: usize::try_from(count).ok(),
             ..ReadLimits::default()
         });
+    }
+
+    /// Goes back to read these records again, without following. What it has delivered is not metered a second time.
+    pub(super) fn rewind(&mut self, records: Range<SeqNum>) {
+        self.meter.credit += std::mem::take(&mut self.meter.delivered);
+        self.frames.clear();
+        (self.source, self.confirming, self.read_without_owner) = (Source::Unknown, None, 0);
+        self.release_memory();
+        (self.seek, self.wanted) = (Seek::SeqNum(records.start), FirstRecord::at(records.start));
+        self.phase = Phase::UpToTail;
+        self.limit_to(records.end - records.start);
     }
 
     /// Whether the stream is closed and has nothing more for the session.

@@ -1,0 +1,176 @@
+//! What proxies, caches, browsers and the protocol's clients rely on in Durable Streams.
+
+use std::time::Duration;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use reqwest::Version;
+use serde_json::json;
+
+use crate::http::durable::{CLOSE, FORK, JSON, get, offset, producer, send};
+use crate::http::support::{Api, Reply, TestNode};
+
+const RECORD_BYTES_MAX: usize = (1 << 20) - 8;
+
+/// The name, data and ID of each event.
+fn events(reply: &Reply) -> Vec<[String; 3]> {
+    let text = std::str::from_utf8(&reply.body).unwrap();
+    let parse = |event: &str| {
+        ["event: ", "data:", "id: "].map(|field| {
+            event
+                .lines()
+                .filter_map(|line| line.strip_prefix(field))
+                .collect()
+        })
+    };
+    text.split_terminator("\n\n").map(parse).collect()
+}
+
+fn url(api: &Api, name: &str) -> String {
+    api.base
+        .replace("/v1", &format!("/b/{}/v1/stream/{name}", api.basin))
+}
+
+#[tokio::test]
+async fn a_read_of_several_pages_has_a_length_in_http_1_0() {
+    let api = Api::new().await;
+    let (messages, bytes) = (json!(vec![7; 2500]).to_string(), "x".repeat(2_500_000));
+    send(&api, "PUT json", &[JSON], &messages).await.expect(201);
+    send(&api, "PUT bytes", &[], &bytes).await.expect(201);
+    for (name, body) in [
+        ("json", &messages),
+        ("bytes", &bytes),
+        ("bytes?offset=-1&live=long-poll", &bytes),
+    ] {
+        let reply = Reply::of(api.client.get(url(&api, name)).version(Version::HTTP_10)).await;
+        assert_eq!(
+            reply.header("content-length"),
+            Some(&*body.len().to_string()),
+            "{name}"
+        );
+        assert!(reply.body == *body, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_binary_append_is_one_event_also_after_appends_of_the_largest_record_size() {
+    let api = Api::new().await;
+    let sizes = [RECORD_BYTES_MAX, RECORD_BYTES_MAX, 4_000_000];
+    send(&api, "PUT s", &[], "").await.expect(201);
+    for size in sizes {
+        send(
+            &api,
+            "POST s",
+            &[("content-type", "application/octet-stream")],
+            &"x".repeat(size),
+        )
+        .await
+        .expect(204);
+        // Appends with the same timestamp may share an event.
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+    send(&api, "POST s", &[CLOSE], "").await.expect(204);
+    let events = events(&get(&api, "s?offset=-1&live=sse").await);
+    let data = events.iter().filter(|[name, ..]| name == "data");
+    let lengths: Vec<_> = data
+        .map(|[_, data, _]| BASE64_STANDARD.decode(data).unwrap().len())
+        .collect();
+    assert_eq!(lengths, sizes);
+}
+
+#[tokio::test]
+async fn an_event_source_resumes_after_any_event_and_stops_after_the_last() {
+    let (api, line) = (Api::new().await, "GET s?offset=-1&live=sse");
+    send(&api, "PUT s", &[JSON, CLOSE], &json!(vec![7; 1500]).to_string())
+        .await
+        .expect(201);
+    let all = events(&send(&api, line, &[], "").await);
+    let data = |events: &[[String; 3]]| {
+        events
+            .iter()
+            .filter(|it| it[0] == "data")
+            .cloned()
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(data(&all).len(), 2);
+    for (at, [.., id]) in all.iter().enumerate() {
+        for reply in [
+            send(&api, line, &[("last-event-id", id)], "").await,
+            send(&api, &format!("{line}&lastEventId={id}"), &[], "").await,
+        ] {
+            let rest = &all[at + 1..];
+            let resumed = events(&reply.expect(if rest.is_empty() { 204 } else { 200 }));
+            assert_eq!((data(&resumed), resumed.last()), (data(rest), rest.last()));
+        }
+    }
+    send(&api, line, &[("last-event-id", "7")], "").await.expect(400);
+}
+
+#[tokio::test]
+async fn a_page_at_an_offset_that_another_fork_could_have_must_be_revalidated() {
+    let api = Api::new().await;
+    send(&api, "PUT s", &[JSON], "1").await.expect(201);
+    let mut at = offset(send(&api, "PUT f", &[FORK], "").await);
+    for caching in ["no-cache", "public, max-age=60"] {
+        send(&api, "POST f", &[JSON], "2").await.expect(204);
+        let page = get(&api, &format!("f?live=long-poll&offset={at}")).await;
+        assert_eq!(page.header("cache-control"), Some(caching));
+        at = offset(page);
+    }
+}
+
+#[tokio::test]
+async fn a_conflict_that_is_no_gap_does_not_make_a_producer_wait() {
+    let api = Api::new().await;
+    send(&api, "PUT bytes", &[], "").await.expect(201);
+    send(&api, "PUT closed", &[JSON, CLOSE], "").await.expect(201);
+    for line in ["POST bytes", "POST closed"] {
+        let reply = send(&api, line, &producer("3"), "1").await.expect(409);
+        assert_eq!(reply.header("producer-expected-seq"), Some("3"), "{line}");
+    }
+}
+
+#[tokio::test]
+async fn a_source_in_the_default_basin_is_not_taken_for_a_local_stream() {
+    let node = TestNode::start(|settings| settings.default_basin = Some("the-default".into()));
+    let api = Api::on(&node).await;
+    let default = Api {
+        basin: "the-default".into(),
+        ..api.clone()
+    };
+    send(&api, "PUT s", &[JSON], "1").await.expect(201);
+    send(&api, "PUT unambiguous", &[FORK], "").await.expect(201);
+    send(&default, "PUT s", &[JSON], "2").await.expect(201);
+    send(&api, "PUT f", &[FORK], "").await.expect(400);
+    let source = format!("/b/{}/v1/stream/s", api.basin);
+    send(&api, "PUT f", &[(FORK.0, &source)], "").await.expect(201);
+    assert_eq!(get(&api, "f").await.json(), json!([1]));
+}
+
+#[tokio::test]
+async fn every_request_for_a_name_that_forks_hold_says_so() {
+    let api = Api::new().await;
+    send(&api, "PUT s", &[JSON], "1").await.expect(201);
+    send(&api, "PUT f", &[FORK], "").await.expect(201);
+    send(&api, "DELETE s", &[], "").await.expect(204);
+    let import = json!({"origin": "o", "start": {"seq_num": 0, "timestamp": 0}});
+    for reply in [
+        get(&api, "s").await,
+        send(&api, "PUT s", &[], "").await,
+        send(&api, "POST s", &[JSON], "2").await,
+        api.post("/streams", json!({"stream": "s"})).await,
+        api.put("/streams/s", json!({})).await,
+        api.patch("/streams/s", json!({})).await,
+        api.get("/streams/s").await,
+        api.put("/streams/s/import", import).await,
+        api.get("/streams/s/records?seq_num=0").await,
+        api.get("/streams/s/records/tail").await,
+        api.post("/streams/s/records", json!({"records": [{"body": "2"}]}))
+            .await,
+    ] {
+        assert!(
+            reply.json()["message"].as_str().unwrap().contains("forks"),
+            "{reply:?}"
+        );
+    }
+}
