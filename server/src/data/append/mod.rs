@@ -18,7 +18,6 @@ use bytesize::ByteSize;
 use clap::Args;
 use futures::{StreamExt, TryFutureExt};
 use millrace_api::config::TimestampingMode;
-use millrace_api::error::ErrorCode;
 use millrace_api::name::FencingToken;
 use millrace_api::position::SeqNum;
 use millrace_api::proto::AppendInput;
@@ -113,10 +112,10 @@ pub async fn run(args: AppendArgs) -> Result<()> {
     appender.report(&args, done)
 }
 
-/// False if the token may not see the stream's configuration.
+/// False if the token or a gateway does not allow reading the stream's configuration.
 async fn requires_timestamps(stream: &Stream) -> Result<bool> {
     match patiently(async || stream.api.config().await).await {
-        Err(error) if error.has_code(ErrorCode::PermissionDenied) => Ok(false),
+        Err(error) if error.status().is_some() && !error.is_temporary() => Ok(false),
         config => Ok(config?.timestamping.and_then(|it| it.mode) == Some(TimestampingMode::ClientRequire)),
     }
 }

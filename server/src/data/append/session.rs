@@ -63,8 +63,12 @@ impl Session {
         let mut session = Self::new(stream, mode).await?;
         if mode == Mode::Pipelined {
             session.acks.open().await?;
+            return Ok(session);
         }
-        Ok(session)
+        // An empty session finds an outage, which would leave a batch in doubt.
+        session.frames.close_channel();
+        session.acks.next().await?;
+        Self::new(stream, mode).await
     }
 
     async fn new(stream: &Stream, mode: Mode) -> Result<Self> {
