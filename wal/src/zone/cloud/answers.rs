@@ -4,7 +4,7 @@
 //! |---|---|
 //! | 404 | The store's code for a missing key, bucket or upload |
 //! | 401, 403 | Any error code of a store |
-//! | Success of a read | An ETag or a modification time, and no HTML |
+//! | Success of a read | An ETag or a modification time. If its type is HTML, a second read must show that this was a guess |
 //! | Success of a write or delete | An empty body. The client library also requires the ETag of a write |
 //! | Success of a listing | A listing in the body, with a continuation token if it is truncated |
 //!
@@ -16,13 +16,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::select;
-use http::header::{CONTENT_TYPE, ETAG, LAST_MODIFIED};
+use http::header::{CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG, LAST_MODIFIED, RANGE};
 use http::response::Parts;
-use http::{Method, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
 use millrace_api::bug::{Bug, planted};
 use object_store::client::{HttpClient, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService};
 use tokio::time::{sleep, timeout};
 
+use super::checksum::Api;
 use crate::zone::failure::error_code;
 
 /// Time for one request of a listing. Some stores need a minute.
@@ -41,7 +42,7 @@ const QUOTED_MAX: usize = 200;
 
 /// A client that passes on only what the store itself has said.
 #[derive(Debug)]
-pub(super) struct CheckedAnswers(pub HttpClient);
+pub(super) struct CheckedAnswers(pub HttpClient, pub Api);
 
 #[async_trait]
 impl HttpService for CheckedAnswers {
@@ -57,12 +58,11 @@ impl HttpService for CheckedAnswers {
         {
             return self.list(request).await;
         }
-        let method = request.method().clone();
-        let answer = self.0.execute(request).await?;
-        match method {
+        let answer = self.0.execute(request.clone()).await?;
+        match *request.method() {
             Method::GET | Method::HEAD if answer.status().is_success() => {
                 let (head, body) = answer.into_parts();
-                Ok(if is_object(&head) {
+                Ok(if self.is_object(request, &head).await? {
                     HttpResponse::from_parts(head, body)
                 } else {
                     foreign(head, "not an object")
@@ -77,6 +77,31 @@ impl HttpService for CheckedAnswers {
 }
 
 impl CheckedAnswers {
+    /// Whether a successful answer to `read` has the bytes of an object.
+    ///
+    /// If an object was stored without a type, a proxy may guess one from the first bytes of each answer, and a range
+    /// can begin in a record of HTML. A static page has an ETag and serves ranges too. But a single byte is never guessed
+    /// to be HTML, whereas a page keeps its type or, if that is a guess too, begins like HTML. No stored format does.
+    async fn is_object(&self, mut read: HttpRequest, head: &Parts) -> Result<bool, HttpError> {
+        if !head.headers.contains_key(ETAG) && !head.headers.contains_key(LAST_MODIFIED) {
+            return Ok(false);
+        }
+        if !is_html(head) {
+            return Ok(true);
+        }
+        *read.method_mut() = Method::GET;
+        read.headers_mut()
+            .insert(RANGE, HeaderValue::from_static("bytes=0-0"));
+        let signed = self.1.sign_again(&mut read).await;
+        signed.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?;
+        let (first_byte, body) = self.0.execute(read).await?.into_parts();
+        if !first_byte.status.is_success() || is_html(&first_byte) || identity(&first_byte) != identity(head)
+        {
+            return Ok(false);
+        }
+        Ok(matches!(body.bytes().await?[..], [byte] if byte != b'<' && !byte.is_ascii_whitespace()))
+    }
+
     async fn list(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let send =
             |request: HttpRequest| async move { check(self.0.execute(request).await?, is_listing).await };
@@ -120,10 +145,20 @@ async fn check(answer: HttpResponse, is_success: fn(&str) -> bool) -> Result<Htt
     })
 }
 
-fn is_object(head: &Parts) -> bool {
+fn is_html(head: &Parts) -> bool {
     let kind = head.headers.get(CONTENT_TYPE);
-    let is_page = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/html"));
-    !is_page && (head.headers.contains_key(ETAG) || head.headers.contains_key(LAST_MODIFIED))
+    kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/html"))
+}
+
+/// The ETag, modification time and full length of the object that was read.
+fn identity(head: &Parts) -> [Option<&str>; 3] {
+    let header = |name| head.headers.get(name)?.to_str().ok();
+    let total = header(CONTENT_RANGE).and_then(|range| range.rsplit('/').next());
+    [
+        header(ETAG),
+        header(LAST_MODIFIED),
+        total.or(header(CONTENT_LENGTH)),
+    ]
 }
 
 /// S3 may send `200 OK` before it fails. A server that knows only the first version of the listing API sends no token,

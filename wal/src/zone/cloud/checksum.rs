@@ -102,7 +102,7 @@ impl HttpService for Checksummed {
 
 impl Api {
     /// Replaces a signature by one for the same region or account. Tokens do not depend on the headers.
-    async fn sign_again(&self, request: &mut HttpRequest) -> object_store::Result<()> {
+    pub async fn sign_again(&self, request: &mut HttpRequest) -> object_store::Result<()> {
         let header = |name: &str| {
             let value = request.headers().get(name).and_then(|value| value.to_str().ok());
             value.unwrap_or_default().to_owned()

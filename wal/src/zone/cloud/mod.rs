@@ -133,6 +133,8 @@ impl Purpose {
     /// as time without an answer.
     fn client(self) -> ClientOptions {
         let client = ClientOptions::new()
+            // Otherwise some proxies guess a type for each read.
+            .with_default_content_type("application/octet-stream")
             .with_connect_timeout(Duration::from_secs(2))
             .with_pool_idle_timeout(Duration::from_secs(30));
         match self {

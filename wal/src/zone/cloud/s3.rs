@@ -8,10 +8,10 @@ use super::checksum::Api;
 use super::credentials::from_machine;
 use super::settings::{is_on, last};
 use super::transport::{Connector, StoreConnector};
-use super::{Opened, Purpose, Settings, StoreError, is_in, refused};
+use super::{Opened, Purpose, Settings, StoreError, refused};
 
 /// Where AWS has its services.
-const AWS: [&str; 2] = ["amazonaws.com", "amazonaws.com.cn"];
+const AWS: [&str; 2] = [".amazonaws.com", ".amazonaws.com.cn"];
 /// How the names of directory buckets end, which have the class S3 Express One Zone.
 const DIRECTORY_BUCKET: &str = "--x-s3";
 
@@ -189,8 +189,28 @@ fn asks_machine(settings: &[(Key, String)], disabled: bool) -> Result<bool, Stor
     }
 }
 
+/// Whether the endpoint is Amazon S3. Customers' own servers have names in the same domains, through EC2, load balancers
+/// and gateways.
 fn is_aws(endpoint: Option<&str>) -> bool {
-    endpoint.is_none_or(|endpoint| is_in(endpoint, &AWS))
+    let Some(endpoint) = endpoint else { return true };
+    let url = Url::parse(endpoint).ok();
+    let service = url.as_ref().and_then(Url::host_str).and_then(aws_service);
+    service.is_some_and(|service| matches!(service.split('-').next(), Some("s3" | "s3express")))
+}
+
+/// The service in `[NAME.]SERVICE[.dualstack][.REGION][.vpce].amazonaws.com`. Customers choose only the name.
+fn aws_service(host: &str) -> Option<&str> {
+    // `s3-us-west-2` is a service, and so is `compute-1`.
+    let is_region = |label: &str| {
+        !label.starts_with("s3")
+            && label.split('-').count() > 2
+            && label.ends_with(|last: char| last.is_ascii_digit())
+    };
+    let mut labels = AWS
+        .iter()
+        .find_map(|domain| host.strip_suffix(domain))?
+        .rsplit('.');
+    labels.find(|label| !matches!(*label, "vpce" | "dualstack") && !is_region(label))
 }
 
 #[cfg(test)]
@@ -250,6 +270,30 @@ mod tests {
             &[]
         ));
         assert!(!ordered("s3://zone--use1-az4--x-s3?region=us-east-1", &[]));
+    }
+
+    #[test]
+    fn a_server_that_is_hosted_on_aws_is_not_amazon_s3() {
+        for (host, is_s3) in [
+            ("s3", true),
+            ("s3-us-west-2", true),
+            ("my.elb.s3.eu-west-1", true),
+            ("s3-fips.dualstack.us-gov-west-1", true),
+            ("bucket.vpce-1a2b-3c4d.s3.us-east-1.vpce", true),
+            ("s3express-use1-az4.us-east-1", true),
+            ("ec2-192-0-2-1.compute-1", false),
+            ("ec2-192-0-2-1.eu-west-1.compute", false),
+            ("s3-1234567890.us-east-1.elb", false),
+            ("s3-1a2b3c.elb.us-east-1", false),
+            ("s3abc.execute-api.us-east-1", false),
+            ("vpce-1a2b-3c4d.vpce-svc-5e6f7.us-east-1.vpce", false),
+        ] {
+            for domain in AWS {
+                let bucket = bucket(&format!("s3://a?endpoint=https://{host}{domain}"), &[]).unwrap();
+                let has_crc = last(&bucket.settings, Key::Checksum).is_some();
+                assert_eq!((bucket.lists_in_order(), has_crc), (is_s3, is_s3), "{host}");
+            }
+        }
     }
 
     #[test]

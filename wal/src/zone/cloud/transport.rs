@@ -93,7 +93,7 @@ pub(super) struct StoreConnector(pub Connector, pub Api);
 
 impl HttpConnector for StoreConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let client = HttpClient::new(CheckedAnswers(self.0.connect(options)?));
+        let client = HttpClient::new(CheckedAnswers(self.0.connect(options)?, self.1.clone()));
         Ok(HttpClient::new(Checksummed(client, self.1.clone())))
     }
 }

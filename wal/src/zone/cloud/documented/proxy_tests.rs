@@ -83,6 +83,69 @@ async fn the_page_of_a_proxy_proves_nothing_whatever_its_status() {
     .await;
 }
 
+/// Serves `content` with an ETag and ranges, as stores and web servers do.
+fn served(request: &Request, content: &'static str, is_html: bool) -> HttpResponse {
+    let mut served = read(&Asked::new(request), &content.into(), answer(416, ""));
+    if is_html {
+        let html = HeaderValue::from_static("text/html; charset=utf-8");
+        served.headers_mut().insert("content-type", html);
+    }
+    served
+}
+
+fn reads_one_byte(request: &Request) -> bool {
+    Asked::new(request).header("range") == Some("bytes=0-0")
+}
+
+#[tokio::test]
+async fn an_object_is_read_although_a_proxy_guesses_that_it_is_html() {
+    for cloud in CLOUDS {
+        let guess = |request: &mut Request| Some(served(request, "MRW <p>b", !reads_one_byte(request)));
+        let (_server, store) = behind(cloud, guess).await;
+        for (range, bytes) in [
+            (ReadRange::Full, "MRW <p>b"),
+            (ReadRange::Range(4..7), "<p>"),
+            (ReadRange::Suffix(4), "<p>b"),
+        ] {
+            assert_eq!(store.get("key", range).await, Ok(Some(bytes.into())), "{cloud:?}");
+        }
+        assert_eq!(
+            store.get_pieces("key", 4..8, 4).await,
+            Ok(Some(vec!["<p>b".into()]))
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_static_page_is_no_object_even_if_the_store_answers_in_between() {
+    const PAGE: &str = "<html>maintenance</html>";
+    let first_bytes = [(PAGE, true), (PAGE, false), ("an object", false)];
+    join_all(first_bytes.map(async |(content, is_html)| {
+        let (_server, store) = behind(Cloud::S3, move |request| {
+            Some(if reads_one_byte(request) {
+                served(request, content, is_html)
+            } else {
+                served(request, PAGE, true)
+            })
+        })
+        .await;
+        for range in [ReadRange::Full, ReadRange::Range(2..6)] {
+            assert!(store.get("key", range).await.unwrap_err().retryable());
+        }
+    }))
+    .await;
+}
+
+#[tokio::test]
+async fn an_object_is_stored_with_a_type() {
+    let (server, store) = behind(Cloud::S3, |_| None).await;
+    store.create("chunk", &small()).await.unwrap();
+    store.upload("large", &large()).await.unwrap();
+    for request in &server.requests()[..2] {
+        assert_eq!(request.headers["content-type"], "application/octet-stream");
+    }
+}
+
 #[tokio::test]
 async fn a_404_to_head_does_not_hide_an_object() {
     for cloud in CLOUDS {
