@@ -29,6 +29,8 @@ struct Check {
     keys: Vec<String>,
     passed: Vec<&'static str>,
     latencies: Latencies,
+    /// The temporary errors of concurrent creates.
+    undecided: Vec<StoreError>,
 }
 
 #[derive(Default)]
@@ -52,6 +54,7 @@ pub async fn run(url: &str, as_json: bool, env: &Env) -> anyhow::Result<bool> {
         keys: Vec::new(),
         passed: Vec::new(),
         latencies: Latencies::default(),
+        undecided: Vec::new(),
     };
     let error = until_interrupted(check.all(), "the check is incomplete")
         .await
@@ -62,6 +65,13 @@ pub async fn run(url: &str, as_json: bool, env: &Env) -> anyhow::Result<bool> {
     let mut warnings = Vec::from_iter(deleted.err().map(|error| {
         format!("failed to delete the objects under probe/; without deletes a store only grows: {error}")
     }));
+    if let Some(first) = check.undecided.first() {
+        warnings.push(format!(
+            "{} of the concurrent creates got a temporary error, so a race may have gone unnoticed. This is normal \
+             for a store that limits the writes to one key. The first error: {first}",
+            check.undecided.len()
+        ));
+    }
     if millrace_wal::zone::is_exclusive(url) {
         warnings
             .push("with exclusive=true, the store's conditional writes are neither used nor tested".into());
@@ -111,20 +121,33 @@ impl Check {
         key
     }
 
-    /// No racer wins if the winner's answer is lost.
+    /// No racer wins if the winner's answer is lost. Racers do not retry: they would no longer be concurrent, and some
+    /// stores take only one write a second to a key.
     async fn race(&mut self) -> anyhow::Result<()> {
         let key = self.new_key();
         let store = self.store.retrying();
         let payloads: Vec<Payload> = (0..RACERS)
             .map(|racer| Bytes::from(vec![racer; SMALL_BYTES]).into())
             .collect();
-        let outcomes = join_all(payloads.iter().map(|payload| store.create(&key, payload))).await;
+        let outcomes = join_all(
+            payloads
+                .iter()
+                .map(|payload| self.store.once().create(&key, payload)),
+        )
+        .await;
         let stored = store.get(&key, ReadRange::Full).await?;
         for (payload, outcome) in payloads.iter().zip(outcomes) {
-            ensure!(
-                outcome? == CreateOutcome::Exists || stored == Some(payload.to_bytes()),
-                "the store accepted several concurrent creates of one key, so a failover could lose acknowledged records"
-            );
+            match outcome {
+                Err(error @ StoreError::Retry(_)) => self.undecided.push(error),
+                outcome => ensure!(
+                    outcome? == CreateOutcome::Exists || stored == Some(payload.to_bytes()),
+                    "the store accepted several concurrent creates of one key, so a failover could lose acknowledged records"
+                ),
+            }
+        }
+        if stored.is_none() {
+            // All were refused, but a writer that retries must get through.
+            store.create(&key, &payloads[0]).await?;
         }
         Ok(())
     }
