@@ -144,6 +144,9 @@ pub struct CopyArgs {
 
     #[arg(skip)]
     pub(crate) only_stream: Option<StreamName>,
+
+    #[arg(skip)]
+    pub(crate) original_name: Option<StreamName>,
 }
 
 /// The target of [`CopyArgs::for_stream`].
@@ -153,6 +156,8 @@ pub struct Target {
     pub token_file: Option<PathBuf>,
     pub ca: Option<PathBuf>,
     pub keys: Option<PathBuf>,
+    /// The stream's name in the backup, under which `keys` has its key.
+    pub original_name: StreamName,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -184,6 +189,7 @@ impl CopyArgs {
             keys: to.keys,
             basins: vec![basin],
             only_stream: Some(stream),
+            original_name: Some(to.original_name),
             finish: true,
             jobs: 1,
             retry_for: Duration::from_secs(120),

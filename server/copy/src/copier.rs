@@ -184,7 +184,10 @@ async fn greet(endpoint: &Endpoint) -> anyhow::Result<()> {
             let flag = endpoint.side.flag();
             bail!("{why}; to trust a private CA, pass {flag}-ca")
         }
-        Err(Error::Temporary(why)) => bail!("{why}; check the URL and that the server is running"),
+        Err(Error::Temporary(why)) => bail!(
+            "{why}; check the URL, and that the server is running and speaks HTTP/2 (a copy cannot go through an \
+             HTTP/1 proxy)"
+        ),
         Err(error) if error.status() == Some(404) => bail!("{error}; {} is not an S2 endpoint", endpoint.url),
         Err(error) if !error.is_temporary() => Err(error.into()),
         _ => Ok(()),

@@ -113,6 +113,22 @@ impl Error {
         self.has_code(ErrorCode::StreamDeletionPending) || self.has_code(ErrorCode::BasinDeletionPending)
     }
 
+    /// Whether the server keeps a deleted stream's name for its forks, so that waiting does not free it. Only the message
+    /// says so, outside the quoted name.
+    pub fn is_held_by_forks(&self) -> bool {
+        let Self::Refused(Refusal {
+            side: Side::Target | Side::Server,
+            error: Some(error),
+            ..
+        }) = self
+        else {
+            return false;
+        };
+        let mut parts = error.message.split('"');
+        let mut unquoted = [parts.next(), parts.next_back()].into_iter().flatten();
+        self.has_code(ErrorCode::StreamDeletionPending) && unquoted.any(|part| part.contains("forks"))
+    }
+
     pub fn is_not_found(&self) -> bool {
         self.has_code(ErrorCode::StreamNotFound) || self.has_code(ErrorCode::BasinNotFound)
     }
@@ -127,7 +143,7 @@ impl Error {
             || matches!(self.status(), Some(408 | 429 | 499 | 500 | 502..=599))
             || self.has_code(ErrorCode::TransactionConflict)
             // The name becomes free again.
-            || (self.is_from(Side::Target) && self.is_being_deleted())
+            || (self.is_from(Side::Target) && self.is_being_deleted() && !self.is_held_by_forks())
     }
 }
 
@@ -171,6 +187,16 @@ mod tests {
             let expected = code.retryable() || code == ErrorCode::ClientHangup;
             assert_eq!(refused(Side::Source, code).is_temporary(), expected, "{code}");
         }
+    }
+
+    #[test]
+    fn a_stream_named_forks_is_not_held_by_forks() {
+        let is_held = |message: &str| {
+            let body = ErrorBody::new(ErrorCode::StreamDeletionPending, message.to_owned());
+            Error::refused(Side::Target, 409, json::to_vec(&body).into()).is_held_by_forks()
+        };
+        assert!(is_held(r#"stream "a" is deleted, but has forks"#));
+        assert!(!is_held(r#"stream "forks" is being deleted"#));
     }
 
     #[test]

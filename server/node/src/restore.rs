@@ -57,6 +57,7 @@ pub async fn restore(config: &NodeConfig, env: &Env, request: Request<'_>) -> Re
                 .rows
                 .write_to_store(store.clone(), env.random_u128())
                 .await?;
+            filled.stores.confirm().await?;
         }
         _ => return Err(RestoreError::Settings("the metadata has no place; set data-dir")),
     }

@@ -1,11 +1,14 @@
 //! `millrace backup` and `millrace restore`, as an operator runs them.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 
 use anyhow::Result;
 use millrace_testkit::http_client;
-use millrace_wal::zone::documented::{Cloud, DocumentedStore, Weather};
+use millrace_wal::zone::documented::{Cloud, DocumentedStore, Weather, refusal};
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
 
@@ -52,9 +55,10 @@ async fn backups_are_listed_verified_repaired_restored_by_time_and_basin_and_pru
     for basin in BASINS {
         append(&server, basin, "first").await?;
     }
-    let chat = Chat::write(&server.api().in_basin(BASINS[0])).await;
+    let mut chat = Chat::write(&server.api().in_basin(BASINS[0])).await;
     let first = succeed(&create).await;
     let object = files(&dir.join("backups/objects")).remove(0);
+    chat.append_lost(&server.api().in_basin(BASINS[0])).await;
     append(&server, BASINS[0], "second").await?;
     let second = succeed(&create).await;
     let listed = succeed(&list).await;
@@ -268,6 +272,14 @@ async fn tokens_fences_encryption_and_imports_come_back_from_a_bucket() -> Resul
     let read = answer(root.read(SECRET_BASIN, "s").header("s2-encryption-key", KEY)).await?;
     assert_eq!(read["records"][0]["body"], "a secret record");
     assert!(!contains(&dir.join("restored-store"), "a secret record"));
+    fs::write(dir.join("keys"), format!("'secret-basin/s' = '{KEY}'"))?;
+    let mut renaming = millrace(&["restore", "--stream=secret-basin/s", "--as=secret-basin/t"]);
+    renaming.args(["--from", &target, "--to", server.url(), "--to-token", ROOT]);
+    support::run(renaming.arg("--keys").arg(dir.join("keys")))
+        .await
+        .assert_ok();
+    let renamed = answer(root.read(SECRET_BASIN, "t").header("s2-encryption-key", KEY)).await?;
+    assert_eq!(renamed["records"], read["records"]);
     assert_eq!(status(root.append(plain, "copied", &imported(101))).await?, 502);
     answer(
         root.append(plain, "copied", &imported(101))
@@ -312,7 +324,7 @@ async fn a_deleted_stream_comes_back_and_the_rest_of_its_basin_stays_as_it_is() 
     api.append("sibling", "before").await?;
     let chats = server.api();
     chats.create_basin().await?;
-    let chat = Chat::write(&chats).await;
+    let mut chat = Chat::write(&chats).await;
     let target = format!("file://{}/backups", scratch.path().display());
     succeed(&[
         "backup",
@@ -323,6 +335,7 @@ async fn a_deleted_stream_comes_back_and_the_rest_of_its_basin_stays_as_it_is() 
         &node.data_dir.to_string_lossy(),
     ])
     .await;
+    chat.append_lost(&chats).await;
     api.append("sibling", "after").await?;
     let (caller, config) = (Caller(&server, "any"), format!("basins/{basin}"));
     let changed = answer(
@@ -374,8 +387,31 @@ async fn a_deleted_stream_comes_back_and_the_rest_of_its_basin_stays_as_it_is() 
         );
     }
 
-    for (name, path) in [("branch", "test-basin/branch"), ("chat", "test-basin/chat")] {
-        answer(chats.json_stream(Method::DELETE, name)).await?;
+    answer(chats.json_stream(Method::DELETE, "chat")).await?;
+    let held = restore("test-basin/chat");
+    run(&held)
+        .await
+        .assert_fails("delete those forks, or restore under another name with --as");
+    run(&[&held[..], &["--as=wanted-basin/a"]].concat())
+        .await
+        .assert_fails("in basin test-basin");
+    succeed(&[&held[..], &["--as=test-basin/saved"]].concat()).await;
+    assert_eq!(
+        answer(chats.json_stream(Method::GET, "saved")).await?,
+        json!([1, 2])
+    );
+    part.api().create_basin().await?;
+    part.api().append("chat", "other").await?;
+    for mode in ["--renumber", "--finish"] {
+        let copy = ["copy", part.url(), server.url(), "--basin=test-basin", mode];
+        run(&copy)
+            .await
+            .assert_fails("delete those forks, or leave it out");
+    }
+    succeed(&["copy", part.url(), server.url(), "--abandon"]).await;
+
+    answer(chats.json_stream(Method::DELETE, "branch")).await?;
+    for path in ["test-basin/branch", "test-basin/chat"] {
         succeed(&restore(path)).await;
     }
     chat.assert_kept(&chats).await;
@@ -405,4 +441,99 @@ async fn storage_check_finds_a_store_whose_concurrent_creates_all_succeed() {
         );
         assert_eq!(bucket.keys(), [""; 0]);
     }
+}
+
+#[tokio::test]
+async fn storage_check_passes_a_store_that_throttles_its_race() {
+    let written = Mutex::new(BTreeSet::new());
+    let bucket = DocumentedStore::behind(Cloud::S3, Weather::FAIR, move |request| {
+        let is_limited = request.method == Method::PUT && request.path.contains('-');
+        let is_repeated = is_limited && !written.lock().unwrap().insert(request.path.clone());
+        is_repeated.then(|| refusal(429, "SlowDown"))
+    })
+    .await;
+    let checked = succeed(&["storage", "check", &bucket.url("cell")]).await;
+    assert!(checked["warnings"].to_string().contains("429"), "{checked}");
+}
+
+#[tokio::test]
+async fn a_backup_and_a_store_cannot_overlap_through_another_name_or_a_variable() -> Result<()> {
+    let scratch = Scratch::new("backup-overlap")?;
+    let bucket = DocumentedStore::start(Cloud::S3, Weather::FAIR).await;
+    let mut node = Node::local(scratch.path(), "node");
+    node.store = bucket.url("cell").replace("127.0.0.1", "localhost");
+    let _server = node.start().await?;
+    let data_dir = format!("--data-dir={}", node.data_dir.display());
+    let create = async |prefix| run(&["backup", "create", &data_dir, "--to", &bucket.url(prefix)]).await;
+    create("cell/inside").await.assert_fails("overlaps");
+    create("backups").await.assert_ok();
+
+    let store = bucket.url("backups/inside");
+    let (store, endpoint) = store.split_once("&endpoint=").unwrap();
+    let mut restore = millrace(&["restore", "--metadata=store", "--store", store]);
+    restore
+        .args(["--from", &bucket.url("backups")])
+        .env("AWS_ENDPOINT_URL_S3", endpoint);
+    support::run(&mut restore).await.assert_fails("overlaps");
+    assert!(!bucket.keys().iter().any(|key| key.contains("inside")));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_backup_gets_the_space_that_an_interrupted_one_kept_from_a_prune() -> Result<()> {
+    let scratch = Scratch::new("backup-full")?;
+    let is_full = Arc::new(AtomicBool::new(false));
+    let bucket = DocumentedStore::behind(Cloud::S3, Weather::FAIR, {
+        let is_full = is_full.clone();
+        move |request| {
+            let is_part = request.path.contains("/parts/");
+            is_full.fetch_and(!(is_part && request.method == Method::DELETE), Relaxed);
+            if request.path.contains("3-") && request.path.ends_with(".manifest") && !is_full.load(Relaxed) {
+                return (request.method == Method::PUT).then(|| refusal(403, "AccessDenied"));
+            }
+            let is_refused = is_part && request.method == Method::PUT && is_full.load(Relaxed);
+            is_refused.then(|| refusal(507, "XMinioStorageFull"))
+        }
+    })
+    .await;
+    let node = Node::local(scratch.path(), "node");
+    let server = node.start().await?;
+    let (target, data_dir) = (bucket.url("b"), node.data_dir.display().to_string());
+    let create = ["backup", "create", "--to", &target, "--data-dir", &data_dir];
+    // The third cannot write its manifest, and leaves the target as a kill does.
+    for completes in [true, true, false] {
+        assert_eq!(run(&create).await.is_ok(), completes);
+        append(&server, BASINS[0], "a record").await?;
+    }
+    is_full.store(true, Relaxed);
+    let pruned = succeed(&["backup", "prune", "--from", &target, "--keep=0s"]).await;
+    assert!(pruned["waits_for"].is_string(), "{pruned}");
+    let created = succeed(&create).await;
+    assert_eq!(
+        succeed(&["backup", "verify", "--from", &target]).await["id"],
+        created["id"]
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_copy_does_not_join_the_records_from_before_and_after_a_restore() -> Result<()> {
+    let scratch = Scratch::new("backup-copy")?;
+    let (dir, basin) = (scratch.path(), BASINS[0]);
+    let (node, other) = (Node::local(dir, "source"), Node::local(dir, "target"));
+    let (source, target) = (node.start().await?, other.start().await?);
+    let backups = format!("file://{}/backups", dir.display());
+    source.api().in_basin(basin).write("kept").await?;
+    let data_dir = node.data_dir.display().to_string();
+    succeed(&["backup", "create", "--to", &backups, "--data-dir", &data_dir]).await;
+    source.api().in_basin(basin).write("lost").await?;
+    succeed(&["copy", source.url(), target.url()]).await;
+
+    let restored = restore_to(&Node::local(dir, "restored"), &backups, &[]).await?;
+    restored.api().in_basin(basin).write("new").await?;
+    let finish = ["copy", restored.url(), target.url(), "--finish", "--quiet-for=0s"];
+    run(&finish).await.assert_fails("--recopy");
+    succeed(&[&finish[..], &["--recopy"]].concat()).await;
+    assert_eq!(target.api().in_basin(basin).bodies("s").await?, ["kept", "new"]);
+    Ok(())
 }

@@ -66,6 +66,23 @@ pub async fn prune(archive: &Archive, options: PruneOptions) -> Result<Pruned, A
     Ok(pruned)
 }
 
+/// For a full target: gives up unfinished backups, and deletes the files that prunes had to leave because of them.
+/// Otherwise those would wait for a complete backup, which needs their space. Keeps every complete backup, and returns
+/// the number of deleted files.
+pub(super) async fn release_unfinished(archive: &Archive) -> Result<u64, ArchiveError> {
+    archive.new_fences(&archive.controls().await?)?;
+    if archive.list().await?.unfinished.is_empty() {
+        return Ok(0);
+    }
+    let keep_all = PruneOptions {
+        keep: Duration::MAX,
+        now_ms: 0,
+        dry_run: false,
+        is_target_full: true,
+    };
+    Ok(prune(archive, keep_all).await?.files)
+}
+
 /// Returns whether it has deleted only some files, to make room for the list of the others.
 async fn round(archive: &Archive, options: PruneOptions, pruned: &mut Pruned) -> Result<bool, ArchiveError> {
     let mut listing = archive.list().await?;
@@ -119,6 +136,10 @@ async fn round(archive: &Archive, options: PruneOptions, pruned: &mut Pruned) ->
     }
     pruned.removed.extend(removed);
     if !options.dry_run && pruned.waits_for.is_none() {
+        if options.is_target_full {
+            // Tombstones replace start markers first, or the list could take the last free block.
+            run.settle(&kept).await?;
+        }
         let mut lists = match run.condemn(&garbage).await {
             Err(error) if error.is_full() && garbage.len() > CONDEMNED_WHEN_FULL => {
                 garbage = garbage.into_iter().take(CONDEMNED_WHEN_FULL).collect();

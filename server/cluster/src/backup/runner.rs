@@ -25,7 +25,7 @@ use super::archive::{Archive, ArchiveError, Writer};
 use super::create::{Creation, unless_canceled};
 use super::handle::{Order, Stats};
 use super::known_target::KnownTarget;
-use super::prune::{PruneOptions, prune};
+use super::prune::{PruneOptions, prune, release_unfinished};
 use super::{BackupError, Created, Orders, OwnPlaces, Progress, Schedule};
 use crate::holds::Holds;
 use crate::tasks::cell::Cell;
@@ -98,8 +98,21 @@ impl Runner {
     async fn carry_out(&self, order: Order, stats: &Stats) {
         let created = async {
             let archive = unless_canceled(&order.cancel, self.open(&order.url)).await?;
-            self.create(&archive, &order.url, &order.progress, stats, &order.cancel)
-                .await
+            let create = || self.create(&archive, &order.url, &order.progress, stats, &order.cancel);
+            let full = match create().await {
+                Err(BackupError::Archive(error)) if error.is_full() => error,
+                created => return created,
+            };
+            match unless_canceled(&order.cancel, release_unfinished(&archive)).await {
+                Ok(0) => {}
+                Ok(files) => {
+                    tracing::info!(files, "gave up unfinished backups to make room in the target");
+                    order.progress.send_replace(Progress::default());
+                    return create().await;
+                }
+                Err(error) => tracing::warn!(%error, "failed to make room in the backup target"),
+            }
+            Err(full.into())
         };
         let created = created.await;
         let to = redacted(&order.url);
@@ -251,7 +264,7 @@ impl Runner {
             rate: self.rate,
             schedule: schedule.cloned(),
         };
-        let (mut own, stores, url) = (self.own.clone(), self.env.stores.clone(), url.to_owned());
+        let (mut own, stores, target) = (self.own.clone(), self.env.stores.clone(), url.to_owned());
         // The settings do not name a store that replaced a zone by URL.
         for zone in zone_numbers(StorageClass::Express) {
             let row = self.cell.meta.state().zone_row(zone)?;
@@ -259,16 +272,20 @@ impl Runner {
         }
         // A directory may be on a network file system that hangs.
         let opened = self.env.blocking.run(move || {
-            Ok(own.check(&url).and_then(|()| {
-                let opened = stores.open_backup(&url, Use::Together);
+            Ok(own.check(&target).and_then(|()| {
+                let opened = stores
+                    .open_backup(&target, Use::Together)
+                    .map(|store| (own, store));
                 opened.map_err(|error| BackupError::Target {
-                    url: redacted(&url),
+                    url: redacted(&target),
                     why: error.to_string(),
                 })
             }))
         });
-        let store = opened.await??;
-        Ok(Archive::new(store, &self.env).written_by(writer))
+        let (own, store) = opened.await??;
+        let archive = Archive::new(store, &self.env).written_by(writer);
+        own.check_aliases(url, &archive, &self.env).await?;
+        Ok(archive)
     }
 
     async fn create(

@@ -2,9 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
+use millrace_server_base::env::Env;
+use millrace_wal::ReadRange;
 use url::Url;
 
 use super::BackupError;
+use super::archive::{Archive, ArchiveError};
 use crate::zones::redacted;
 
 /// Where a node keeps its own data.
@@ -34,6 +38,49 @@ impl OwnPlaces {
     /// The same without a look at the file system, where the target's mount may hang.
     pub fn check_spelling(&self, target: &str) -> Result<(), BackupError> {
         self.check_by(target, Path::to_path_buf)
+    }
+
+    /// Completes [`check`](Self::check) for stores whose bucket and prefix overlap the target's, but whose URLs name the
+    /// server differently. Variables, host names and proxies can lead both to the same one, so this writes an object to
+    /// such a store and looks for it in `archive`, the opened target.
+    pub async fn check_aliases(&self, target: &str, archive: &Archive, env: &Env) -> Result<(), BackupError> {
+        for url in &self.stores {
+            let Some(prefixes) = shared_prefix(url, target) else {
+                continue;
+            };
+            let nonce = env.random_u128();
+            let [own_key, target_key] = prefixes.map(|prefix| format!("{prefix}probe/{nonce:032x}"));
+            let name = redacted(url);
+            let (stores, url) = (env.stores.clone(), url.clone());
+            let own = env.blocking.run(move || Ok(stores.open(&url))).await?;
+            let written = async {
+                let own = own?;
+                let probe = Bytes::from_static(b"probe").into();
+                own.retrying().create(&own_key, &probe).await.map(|_| own.clone())
+            };
+            let own = match written.await {
+                Ok(own) => own,
+                // A full store or a lost replica store must not prevent backups.
+                Err(error) => {
+                    tracing::warn!(store = name, %error, "failed to check that the backup target is outside the store");
+                    continue;
+                }
+            };
+            let found = archive.store.retrying().get(&target_key, ReadRange::Full).await;
+            if let Err(error) = own.retrying().delete(&own_key).await {
+                tracing::warn!(store = name, key = own_key, %error, "failed to delete a probe");
+            }
+            if found.map_err(ArchiveError::Store)?.is_some() {
+                return Err(BackupError::Target {
+                    url: redacted(target),
+                    why: format!(
+                        "it overlaps the cell's own store {name}, because both URLs lead to the same server; choose a \
+                         separate bucket or prefix"
+                    ),
+                });
+            }
+        }
+        Ok(())
     }
 
     fn check_by(&self, target: &str, resolve: Resolve) -> Result<(), BackupError> {
@@ -90,6 +137,24 @@ impl Place {
     }
 }
 
+/// The prefix that two URLs would share if their buckets were on one server, relative to each of them.
+fn shared_prefix(first: &str, second: &str) -> Option<[String; 2]> {
+    let (first, second) = (Url::parse(first).ok()?, Url::parse(second).ok()?);
+    if first.host_str()? != second.host_str()? {
+        return None;
+    }
+    let [first, second] = [first, second].map(|url| match url.path().trim_matches('/') {
+        "" => String::new(),
+        path => format!("{path}/"),
+    });
+    let longer = if first.len() > second.len() {
+        &first
+    } else {
+        &second
+    };
+    Some([longer.strip_prefix(&first)?, longer.strip_prefix(&second)?].map(str::to_owned))
+}
+
 /// Without symbolic links. The directory need not exist.
 fn resolved(path: &Path) -> PathBuf {
     let resolved = path.ancestors().find_map(|ancestor| {
@@ -101,7 +166,33 @@ fn resolved(path: &Path) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
+    use millrace_wal::zone::documented::{Cloud, DocumentedStore, Weather};
+
     use super::*;
+
+    #[tokio::test]
+    async fn the_store_is_recognized_under_another_name_of_its_server() {
+        let env = Env::system();
+        let server = DocumentedStore::start(Cloud::S3, Weather::FAIR).await;
+        let other = DocumentedStore::start(Cloud::S3, Weather::FAIR).await;
+        let own = OwnPlaces {
+            data_dir: None,
+            stores: vec![server.url("a/cell").replace("127.0.0.1", "localhost")],
+        };
+        for (target, overlaps) in [
+            (server.url("a/cell/backups"), true),
+            (server.url("a/cell/"), true),
+            (server.url(""), true),
+            (server.url("a/cell-backups"), false),
+            (other.url("a/cell/backups"), false),
+        ] {
+            let archive = Archive::new(env.stores.open(&target).unwrap(), &env);
+            let checked = own.check_aliases(&target, &archive, &env).await;
+            let said = checked.err().map(|error| error.to_string().contains("overlaps"));
+            assert_eq!(said, overlaps.then_some(true), "{target}");
+            assert!(server.keys().is_empty() && other.keys().is_empty());
+        }
+    }
 
     #[test]
     fn a_prefix_must_be_apart_from_the_store() {

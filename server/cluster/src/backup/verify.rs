@@ -31,10 +31,20 @@ pub async fn verify(
     scratch: Option<&Path>,
     report: &(dyn Fn(VerifyEvent) + Sync),
 ) -> Result<Checked, ArchiveError> {
-    Contents::load(archive, manifest, scratch)
-        .await?
-        .check(report)
-        .await
+    let checked = async {
+        Contents::load(archive, manifest, scratch)
+            .await?
+            .check(report)
+            .await
+    }
+    .await;
+    if checked
+        .as_ref()
+        .map_or_else(ArchiveError::is_bad_file, |checked| checked.broken > 0)
+    {
+        archive.ensure_not_pruned(manifest.id).await?;
+    }
+    checked
 }
 
 /// A backup as a cell: its metadata and its objects.

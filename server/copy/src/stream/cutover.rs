@@ -1,7 +1,7 @@
 //! The two steps of the cut-over that follow the copy.
 
 use millrace_api::durable::ContentType;
-use millrace_api::json::{EndImportRequest, StreamExport, StreamImport};
+use millrace_api::json::{EndImportRequest, ImportId, StreamExport, StreamImport};
 use millrace_api::name::FencingToken;
 use millrace_api::position::StreamPosition;
 use reqwest::Method;
@@ -72,6 +72,13 @@ pub async fn open(stream: &mut Stream<'_>) -> Result<Visited> {
     let mut durable = known.export.map(|export| *export);
     if let Some(export) = durable.take_if(|_| !stream.copier.keeps_durable()) {
         warn_of_lost_state(stream, &export);
+    }
+    // A backup from before cluster version 5 cannot give every stream a new tag. An import's ID is random.
+    if let (Some(export), Some(ImportId(id))) = (&mut durable, known.import)
+        && stream.copier.selection.only_stream.is_some()
+        && export.tags.inherited.is_empty()
+    {
+        export.tags = export.tags.after_loss(tail.seq_num, id.0);
     }
     if imports {
         import::drop_expired(stream, tail, false).await?;

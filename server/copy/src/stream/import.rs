@@ -137,9 +137,13 @@ pub async fn attach(stream: &mut Stream<'_>) -> Result<Attached> {
                 None => stream.target.tail().await?,
             };
             let known = stream.known().filter(|known| known.import == Some(id));
+            let trusted = match known {
+                Some(known) => verified.max(known.verified),
+                None => still_verified(stream, verified).await?.max(start),
+            };
             Ok(Attached::Copying {
                 tail: tail.seq_num,
-                verified: verified.max(known.map_or(start, |known| known.verified)),
+                verified: trusted,
                 noted: verified,
             })
         }
@@ -151,6 +155,19 @@ pub async fn attach(stream: &mut Stream<'_>) -> Result<Attached> {
             "the stream is being deleted at the target".to_owned(),
         )),
     }
+}
+
+/// How much of what earlier runs verified need not be compared again. A source that was restored or repaired since has
+/// the same origin, but other records from the point at which its offsets got a new tag.
+async fn still_verified(stream: &Stream<'_>, verified: SeqNum) -> Result<SeqNum> {
+    if verified == 0 || stream.copier.mode != Mode::Finish || !stream.copier.source_has_durable {
+        return Ok(verified);
+    }
+    let inherited = stream.source.export(false).await?.tags.inherited;
+    Ok(inherited
+        .iter()
+        .map(|tag| tag.through)
+        .fold(verified, SeqNum::min))
 }
 
 /// Whether the copy gets the JSON type, which the target allows only if it has checked every record.

@@ -69,6 +69,12 @@ async fn attempt(copier: &Copier, job: &Job, step: Step) -> Result<Visited> {
         if step == Step::Open && error.is_deleted_at_source() {
             return only_at_target(copier, job, step).await;
         }
+        if error.is_held_by_forks() {
+            return Err(Error::Permanent(format!(
+                "at the target, this name belongs to a deleted stream that still has forks; delete those forks, or {}",
+                other_remedy(copier)
+            )));
+        }
         if import::has_just_ended(copier, job, error).await? {
             return Err(Error::Temporary(error.to_string()));
         }
@@ -163,14 +169,19 @@ async fn ensure_deleted(copier: &Copier, job: &Job) -> Result<()> {
     }
 }
 
-fn foreign(copier: &Copier, why: &str) -> Error {
-    let other_remedy = if copier.selection.only_stream.is_some() {
-        ""
+/// The alternative to freeing a name at the target.
+fn other_remedy(copier: &Copier) -> &'static str {
+    if copier.selection.only_stream.is_some() {
+        "restore under another name with --as"
     } else {
-        ", or leave it out with --exclude"
-    };
+        "leave it out with --exclude"
+    }
+}
+
+fn foreign(copier: &Copier, why: &str) -> Error {
     Error::Permanent(format!(
-        "the target already has a stream of this name {why}; remove it there{other_remedy}"
+        "the target already has a stream of this name {why}; remove it there, or {}",
+        other_remedy(copier)
     ))
 }
 
@@ -192,7 +203,8 @@ impl<'a> Stream<'a> {
         source.is_auto_created = basin.config.create_stream_on_read;
         source.ends_before_close = copier.source_has_durable && !copier.target_has_durable;
         if info.cipher.is_some() {
-            source.key = copier.keys.get(&basin.name, &info.name).cloned();
+            let name = copier.args.original_name.as_ref().unwrap_or(&info.name);
+            source.key = copier.keys.get(&basin.name, name).cloned();
             target.key.clone_from(&source.key);
         }
         Self {

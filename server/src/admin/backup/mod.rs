@@ -191,7 +191,8 @@ async fn run_prune(target: &Target, options: PruneOptions, env: &Env) -> anyhow:
     );
     if let Some(id) = pruned.waits_for {
         text += &format!(
-            "backup {id} may still be running, so files stay until a prune after the next complete backup, or with --target-full\n"
+            "backup {id} may still be running, so files stay until a prune after the next complete backup, or until a \
+             backup needs their space. To give it up and delete them now, pass --target-full\n"
         );
     }
     let removed: Vec<Value> = pruned.removed.iter().map(backup_json).collect();

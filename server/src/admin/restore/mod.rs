@@ -81,8 +81,14 @@ pub async fn run(args: &RestoreArgs, config: &NodeConfig, env: Env) -> anyhow::R
 async fn run_to_end(args: &RestoreArgs, config: &NodeConfig, env: &Env) -> anyhow::Result<()> {
     let (from, console) = (redacted(&args.target.from), Console::new(args.target.json));
     let archive = open(&args.target.from, env).with_context(|| from.clone())?;
-    if let Err(BackupError::Target { why, .. }) = config.own_places().check(&args.target.from) {
-        bail!("cannot restore from {from}: {why}");
+    let own = config.own_places();
+    let apart = async {
+        own.check(&args.target.from)?;
+        own.check_aliases(&args.target.from, &archive, env).await
+    };
+    match apart.await {
+        Err(BackupError::Target { why, .. }) => bail!("cannot restore from {from}: {why}"),
+        checked => checked.with_context(|| from.clone())?,
     }
     let manifest = choose(&archive, args.at, &console, env)
         .await
@@ -94,14 +100,19 @@ async fn run_to_end(args: &RestoreArgs, config: &NodeConfig, env: &Env) -> anyho
         manifest: &manifest,
         scope: Scope {
             basin: args.basin.as_ref(),
-            stream: None,
             skips_damaged: args.skip_damaged,
+            ..Scope::default()
         },
         scratch: Some(scratch.path()),
         report: &|step| show(&console, step),
     };
     let restored = restore(config, env, request).await?;
-    let warnings = warnings(config, &restored, &from);
+    let mut warnings = warnings(config, &restored, &from);
+    if !restored.gaps.is_empty()
+        && let Err(error) = archive.ensure_not_pruned(manifest.id).await
+    {
+        warnings.push(format!("the missing records may not be due to damage: {error}"));
+    }
     for warning in &warnings {
         console.note(&format!("warning: {warning}"));
     }

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_copy::{CopyArgs, Name, Target};
@@ -27,10 +27,15 @@ use crate::output;
 pub struct StreamArgs {
     /// Restore only this stream, into the running cluster at --to
     ///
-    /// That cluster must not have a stream of this name. Needs temporary space for the stream's records.
+    /// That cluster must not have a stream of this name, unless --as gives another. Needs temporary space for the
+    /// stream's records.
     #[arg(long, value_name = "BASIN/STREAM", value_parser = stream_name, requires = "to",
           conflicts_with_all = ["basin", "skip_damaged"])]
     pub stream: Option<(BasinName, StreamName)>,
+
+    /// With --stream: restore it under this name, in the same basin
+    #[arg(long = "as", value_name = "BASIN/STREAM", value_parser = stream_name, requires = "stream")]
+    new_name: Option<(BasinName, StreamName)>,
 
     /// With --stream: URL of the cluster's API, such as http://localhost:8080
     #[arg(long, value_name = "URL", requires = "stream")]
@@ -66,11 +71,17 @@ pub async fn run(args: &RestoreArgs, env: Env) -> anyhow::Result<()> {
     let (Some((basin, stream)), Some(url)) = (&own.stream, own.to.clone()) else {
         bail!("--stream and --to are required");
     };
+    let (new_basin, new_name) = own.new_name.clone().unwrap_or((basin.clone(), stream.clone()));
+    ensure!(
+        new_basin == *basin,
+        "--as must name a stream in basin {basin} (got basin {new_basin})"
+    );
     let scratch = Scratch::new(args.settings.data_dir.as_deref(), &env)?;
     let token = format!("{:032x}{:032x}", env.random_u128(), env.random_u128());
     let scope = Scope {
         basin: Some(basin),
         stream: Some(stream),
+        new_name: Some(&new_name),
         skips_damaged: false,
     };
     let node = until_interrupted(
@@ -86,15 +97,9 @@ pub async fn run(args: &RestoreArgs, env: Env) -> anyhow::Result<()> {
         token_file: own.to_token_file.clone(),
         ca: own.to_ca.clone(),
         keys: own.keys.clone(),
+        original_name: stream.clone(),
     };
-    let copy = CopyArgs::for_stream(
-        source,
-        token,
-        target,
-        stream.clone(),
-        basin.clone(),
-        args.target.json,
-    );
+    let copy = CopyArgs::for_stream(source, token, target, new_name, basin.clone(), args.target.json);
     let console = millrace_copy::Console {
         print: output::print,
         note: output::note,

@@ -45,10 +45,15 @@ pub enum ArchiveError {
     #[error("no complete backup began at or before {}; the oldest began at {}", Rfc3339(*.at_ms), Rfc3339(*.oldest_ms))]
     NoBackupThen { at_ms: u64, oldest_ms: u64 },
     #[error(
-        "a prune gave up this backup, because a later one completed first or it ran for more than a week; take \
-         another"
+        "a prune gave up this backup, because a later one completed first, the target was full, or it ran for more \
+         than a week; take another"
     )]
     Abandoned,
+    #[error(
+        "backup {0} was pruned while it was being read. Run the command again with another backup; see `millrace \
+         backup list`"
+    )]
+    Pruned(BackupId),
     #[error(
         "the target belongs to a cluster from which `millrace recover` has removed node {0}, and this node is not \
          part of that cluster. Stop this node. If that recovery was abandoned, use another directory or prefix"

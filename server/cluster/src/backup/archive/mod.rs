@@ -34,7 +34,7 @@ const FILE_BYTES_MAX: u64 = 256 << 20;
 /// A backup target.
 #[derive(Clone)]
 pub struct Archive {
-    store: Arc<dyn ZoneStore>,
+    pub(super) store: Arc<dyn ZoneStore>,
     ambient: Arc<dyn Ambient>,
     pub(super) blocking: Blocking,
     /// The newest cluster version whose rows this release can read.
@@ -183,6 +183,14 @@ impl Archive {
             Some((Content::Tombstone, _)) => Ok(Outcome::Abandoned),
             Some(_) => Err(ArchiveError::misplaced(key)),
             None => Ok(Outcome::Absent),
+        }
+    }
+
+    /// Tells a prune from damage, after files of a backup were found missing: a prune deletes the manifest first.
+    pub async fn ensure_not_pruned(&self, id: BackupId) -> Result<(), ArchiveError> {
+        match self.outcome(id).await? {
+            Outcome::Complete(_) => Ok(()),
+            Outcome::Abandoned | Outcome::Absent => Err(ArchiveError::Pruned(id)),
         }
     }
 

@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 
 use super::*;
 use crate::backup::format::ObjectRef;
-use crate::backup::prune::{PruneOptions, Pruned, prune};
+use crate::backup::prune::{PruneOptions, Pruned, prune, release_unfinished};
 use crate::tasks::fixture::{CHANNEL, batch};
 
 const CELL: u128 = 7;
@@ -76,12 +76,12 @@ impl Target {
         Archive::new(Arc::new(store), &Env::system())
     }
 
-    async fn backup(&self, began_ms: u64, objects: &[u64]) -> Manifest {
+    pub async fn backup(&self, began_ms: u64, objects: &[u64]) -> Manifest {
         let draft = self.archive.begin(CELL, began_ms).await.unwrap();
         finish(draft, objects).await.unwrap()
     }
 
-    async fn prune(&self, keep_ms: u64, now_ms: u64) -> Pruned {
+    pub async fn prune(&self, keep_ms: u64, now_ms: u64) -> Pruned {
         prune(&self.archive, options(keep_ms, now_ms)).await.unwrap()
     }
 
@@ -523,6 +523,7 @@ enum Defect {
     NoDeletes,
     Hides(String),
     RoomFor(u64),
+    FilesMax(usize),
 }
 
 #[async_trait::async_trait]
@@ -530,6 +531,7 @@ impl ZoneStore for Defective {
     async fn create(&self, key: &str, payload: &Payload) -> Result<CreateOutcome, StoreError> {
         match self.1 {
             Defect::RoomFor(bytes) if payload.len() > bytes => Err(StoreError::Full("test".into())),
+            Defect::FilesMax(files) if self.0.object_count() >= files => Err(StoreError::Full("test".into())),
             _ => self.0.create(key, payload).await,
         }
     }
@@ -630,4 +632,24 @@ async fn a_backup_fails_if_the_target_is_emptied_under_it() {
         target.store.delete(&key).await.unwrap();
     }
     assert!(matches!(finish(draft, &[1]).await, Err(ArchiveError::Vanished)));
+}
+
+#[tokio::test]
+async fn releasing_unfinished_backups_needs_room_for_one_file_and_keeps_all_complete_ones() {
+    let target = Target::new();
+    for number in 1..=3 {
+        target.backup(10 * number, &[number]).await;
+    }
+    let (failed, (copied, bytes)) = (target.archive.begin(CELL, 35).await.unwrap(), object(4));
+    failed.put(&copied, bytes).await.unwrap();
+    failed.abort().await;
+    // The next backup can reuse that object.
+    assert_eq!(release_unfinished(&target.archive).await.unwrap(), 0);
+    let killed = target.archive.begin(CELL, 40).await.unwrap();
+    assert_eq!(target.prune(10, 50).await.files, 0);
+    let full = with(&target, Defect::FilesMax(target.store.object_count() + 1));
+    // Objects 1 and 4, and the first backup's list of objects.
+    assert_eq!(release_unfinished(&full.archive).await.unwrap(), 3);
+    assert!(matches!(finish(killed, &[1]).await, Err(ArchiveError::Abandoned)));
+    assert_eq!(target.whole().await, [20, 30]);
 }

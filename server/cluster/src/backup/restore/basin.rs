@@ -11,7 +11,7 @@ use millrace_api::bug::{Bug, planted};
 use millrace_api::durable::Expiry;
 use millrace_api::id::StreamId;
 use millrace_api::json::Rfc3339;
-use millrace_api::name::{BasinName, StreamName};
+use millrace_api::name::BasinName;
 use millrace_api::segment::{SegmentObjectId, SegmentRow};
 use millrace_raft::command::PackChain;
 use millrace_raft::error::StoreError;
@@ -28,7 +28,7 @@ use millrace_server_segments::manifest;
 use millrace_wal::segment::{Run, SegmentFooter, SegmentSuffix};
 use millrace_wal::{FormatError, Frame, Payload, SegmentObjectBuilder};
 
-use super::RestoreError;
+use super::{RestoreError, Scope};
 use crate::backup::archive::ArchiveError;
 use crate::backup::verify::{Contents, Objects, empty_rows};
 
@@ -39,7 +39,7 @@ const PAGE: usize = if cfg!(test) { 2 } else { 1000 };
 pub async fn select(
     all: &Contents,
     name: &BasinName,
-    only: Option<&StreamName>,
+    scope: Scope<'_>,
     scratch: Option<&Path>,
     now_ms: u64,
 ) -> Result<Rows, RestoreError> {
@@ -50,10 +50,14 @@ pub async fn select(
     let basin = basin.ok_or_else(|| RestoreError::NoBasin(name.clone()))?;
     let rows = empty_rows(scratch, "basin")?;
     add_basin(&all.rows, &rows, &basin)?;
-    if let Some(only) = only {
+    if let Some(only) = scope.stream {
         let entry = all.rows.row::<StreamNames>(&(basin.id, only.clone()))?;
-        let entry = entry.ok_or_else(|| RestoreError::NoStream(only.clone()))?;
-        add(all, &rows, &entry, alone(stream_of(all, &entry)?, now_ms)?).await?;
+        let mut entry = entry.ok_or_else(|| RestoreError::NoStream(only.clone()))?;
+        let mut stream = alone(stream_of(all, &entry)?, now_ms)?;
+        if let Some(name) = scope.new_name {
+            (entry.name, stream.name) = (name.clone(), name.clone());
+        }
+        add(all, &rows, &entry, stream).await?;
         return Ok(rows);
     }
     let mut after: Option<Vec<u8>> = None;

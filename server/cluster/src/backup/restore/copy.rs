@@ -64,10 +64,19 @@ pub async fn copy(
             .unwrap_or(MIB_MAX)
             .min(MIB_MAX - 1)
             + 1;
-        let _room = room.acquire_many(mib).await.expect("it is never closed");
+        let permit = room.acquire_many(mib).await.expect("it is never closed");
         match copy_one(contents, object, stores, strips).await {
             Err(RestoreError::Archive(error)) if request.scope.skips_damaged && error.is_bad_file() => {
                 Ok((object, None))
+            }
+            Err(error) if error.is_bad_file() => {
+                // The caller may empty the stores, so no upload may still be under way or begin.
+                drop(permit);
+                room.acquire_many(MIB_MAX)
+                    .await
+                    .expect("it is never closed")
+                    .forget();
+                Err(error)
             }
             stored => stored.map(|stored| (object, Some(stored))),
         }

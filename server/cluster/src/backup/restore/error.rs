@@ -8,6 +8,7 @@ use millrace_api::segment::SegmentObjectId;
 use millrace_raft::error::{MetaError, StoreError as StateError};
 
 use crate::backup::archive::ArchiveError;
+use crate::backup::format::BackupId;
 use crate::backup::verify::Broken;
 use crate::zones::disk::OBJECT_BYTES_MAX;
 
@@ -40,6 +41,11 @@ pub enum RestoreError {
          store, the same backup (--at) and basin"
     )]
     StoreInUse { store: String, key: String },
+    #[error(
+        "backup {id} was pruned while it was being read, and the partial copy could not be deleted. Restore another \
+         backup to an empty store or prefix. Cause: {cause}"
+    )]
+    NotReleased { id: BackupId, cause: Box<RestoreError> },
     #[error("store {store}: {cause}")]
     Store { store: String, cause: String },
     #[error(
@@ -59,6 +65,13 @@ pub enum RestoreError {
     Directory(String),
     #[error("metadata: {0}")]
     Meta(#[from] MetaError),
+}
+
+impl RestoreError {
+    /// Whether a file of the backup is damaged or missing.
+    pub(super) fn is_bad_file(&self) -> bool {
+        matches!(self, Self::Broken { .. }) || matches!(self, Self::Archive(error) if error.is_bad_file())
+    }
 }
 
 impl From<StateError> for RestoreError {

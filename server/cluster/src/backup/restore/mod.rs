@@ -31,7 +31,7 @@ use self::stores::Origin;
 pub use self::stores::{Layout, Marked, Place};
 use millrace_server_base::env::Env;
 
-use super::archive::Archive;
+use super::archive::{Archive, ArchiveError};
 use super::format::{Manifest, ObjectRef};
 use super::verify::{Contents, VerifyEvent};
 use crate::tasks::verify::Promise;
@@ -55,6 +55,8 @@ pub struct Scope<'a> {
     pub basin: Option<&'a BasinName>,
     /// Only this stream of the basin, to be copied from there. It does not expire meanwhile.
     pub stream: Option<&'a StreamName>,
+    /// Another name for that stream.
+    pub new_name: Option<&'a StreamName>,
     /// Leaves out the objects that are damaged or missing.
     pub skips_damaged: bool,
 }
@@ -95,10 +97,32 @@ pub struct Filled {
     pub security: Security,
 }
 
+impl Request<'_> {
+    /// Keeps the files that a prune has deleted meanwhile from being reported as damage, or skipped.
+    async fn unless_pruned<T>(
+        &self,
+        result: Result<T, RestoreError>,
+        has_skipped: bool,
+    ) -> Result<T, RestoreError> {
+        if result
+            .as_ref()
+            .map_or_else(RestoreError::is_bad_file, |_| has_skipped)
+        {
+            self.archive.ensure_not_pruned(self.manifest.id).await?;
+        }
+        result
+    }
+}
+
 impl<'a> Plan<'a> {
     /// Reads every byte that is to be restored. Writes only to the scratch directory.
     pub async fn new(request: Request<'a>, layout: &'a Layout, env: &'a Env) -> Result<Self, RestoreError> {
         layout.check(Origin::of(&request, layout), env).await?;
+        let plan = Self::load(request, layout, env).await;
+        request.unless_pruned(plan, request.scope.skips_damaged).await
+    }
+
+    async fn load(request: Request<'a>, layout: &'a Layout, env: &'a Env) -> Result<Self, RestoreError> {
         let mut contents = Contents::load(request.archive, request.manifest, request.scratch).await?;
         let security = match contents.rows.reader().security()? {
             Some(recorded) => recorded,
@@ -112,14 +136,8 @@ impl<'a> Plan<'a> {
             },
         };
         if let Some(name) = request.scope.basin {
-            contents.rows = basin::select(
-                &contents,
-                name,
-                request.scope.stream,
-                request.scratch,
-                env.now_ms(),
-            )
-            .await?;
+            contents.rows =
+                basin::select(&contents, name, request.scope, request.scratch, env.now_ms()).await?;
         }
         let first = Mutex::new(None);
         let report = |event: VerifyEvent| {
@@ -163,6 +181,21 @@ impl<'a> Plan<'a> {
 
     /// Fills the stores. If it is interrupted, a restore of the same backup continues where it stopped.
     pub async fn copy(self) -> Result<Filled, RestoreError> {
+        let (request, layout, env) = (self.request, self.layout, self.env);
+        // A copy with gaps is kept, because it may be all that is left.
+        let filled = request.unless_pruned(self.fill().await, false).await;
+        if matches!(filled, Err(RestoreError::Archive(ArchiveError::Pruned(_))))
+            && let Err(cause) = layout.release(Origin::of(&request, layout), env).await
+        {
+            return Err(RestoreError::NotReleased {
+                id: request.manifest.id,
+                cause: cause.into(),
+            });
+        }
+        filled
+    }
+
+    async fn fill(self) -> Result<Filled, RestoreError> {
         let stores = self
             .layout
             .mark(Origin::of(&self.request, self.layout), self.env)
@@ -173,7 +206,7 @@ impl<'a> Plan<'a> {
         let gaps = gaps::find(&self.contents, &skipped).await?;
         detach::attach(&self.contents.rows, &stores)?;
         // After the objects, which may take longer to copy than a TTL.
-        durable::restart(&self.contents.rows, self.env.now_ms()).await?;
+        durable::restart(&self.contents.rows, self.env).await?;
         let expired_streams = expired::count(&self.contents.rows.reader(), self.env.now_ms()).await?;
         Ok(Filled {
             gaps,

@@ -19,8 +19,8 @@ use millrace_server_base::config::{STANDARD_ZONE, zone_numbers};
 use millrace_server_base::env::Env;
 use millrace_wal::marker::MARKER_KEY;
 use millrace_wal::{
-    DiskOptions, LogSettings, Marker, Payload, StoreError, Use, ZoneStore, create_marker, preflight,
-    read_marker,
+    CreateOutcome, DiskOptions, LogSettings, Marker, Payload, ReadRange, StoreError, Use, ZoneStore,
+    create_marker, preflight, read_marker,
 };
 use sha2::{Digest, Sha256};
 
@@ -181,6 +181,36 @@ impl Layout {
         })
     }
 
+    /// Deletes what a restore has written that can never finish, so that the stores accept another backup.
+    ///
+    /// Another run of the same restore may have copied everything. Each side writes before it looks for the other: this
+    /// one a notice, and that one its metadata, followed by [`Marked::confirm`].
+    pub(super) async fn release(&self, origin: Origin<'_>, env: &Env) -> Result<(), RestoreError> {
+        // A data directory can start over by itself. Without one, there are no replica stores.
+        let (None, Some(url)) = (origin.cell, &self.store) else {
+            return Ok(());
+        };
+        let place = Place::Url(url.clone());
+        let open = || Opened::open(STANDARD_ZONE, &place, Use::Together, origin, env);
+        let before = open().await?;
+        let Some(marker) = before.marker else {
+            return Ok(());
+        };
+        let (notice, empty) = (release_key(marker.cell), Payload::from(Vec::new()));
+        let created = before.store.retrying().create(&notice, &empty).await;
+        if created.map_err(|error| failed(&before.name, error))? == CreateOutcome::Exists {
+            return Err(before.in_use(&notice));
+        }
+        let mut store = open().await?;
+        if let Some(key) = store.metadata.first() {
+            return Err(store.in_use(key));
+        }
+        if store.marker == before.marker {
+            store.unmark().await?;
+        }
+        store.delete(&notice).await
+    }
+
     /// The stores that this machine can write to, with their numbers. The standard store comes first.
     fn places(&self) -> Vec<(u32, Place)> {
         let standard = self.store.clone().map(|url| (STANDARD_ZONE, Place::Url(url)));
@@ -188,6 +218,28 @@ impl Layout {
         let all = standard.into_iter().chain(express);
         all.filter(|(_, place)| !matches!(place, Place::OtherDisk(_)))
             .collect()
+    }
+}
+
+impl Marked {
+    /// Call it after the metadata is written to the store. Fails if another run may have emptied that meanwhile.
+    pub async fn confirm(&self) -> Result<(), RestoreError> {
+        for Opened { store, name, .. } in &self.segments {
+            // In this order, because the notice is deleted after the marker.
+            let notice = store
+                .retrying()
+                .get(&release_key(self.cell), ReadRange::Full)
+                .await;
+            let notice = notice.map_err(|error| failed(name, error))?;
+            let marker = store.retrying().run(read_marker).await;
+            let marker = marker.map_err(|error| failed(name, error))?;
+            if notice.is_some() || marker.is_none_or(|marker| marker.cell != self.cell) {
+                let why = "a concurrent restore found the backup pruned and began to empty this store. Restore \
+                           another backup to an empty store or prefix";
+                return Err(failed(name, why));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -267,24 +319,34 @@ impl Opened {
 
     /// Returns the marker that the store has afterwards.
     async fn mark(&mut self, marker: Marker, env: &Env) -> Result<Marker, RestoreError> {
-        let store = self.store.retrying();
-        let fit = preflight(store, env.random_u128()).await;
+        let fit = preflight(self.store.retrying(), env.random_u128()).await;
         fit.map_err(|error| failed(&self.name, error))?;
-        let mut obsolete = std::mem::take(&mut self.metadata);
+        for key in std::mem::take(&mut self.metadata) {
+            self.delete(&key).await?;
+        }
         if self
             .marker
             .is_some_and(|found| found.cell == marker.cell && found != marker)
         {
-            // This directory began to restore something else. The marker goes last.
-            obsolete.extend(std::mem::take(&mut self.objects).iter().map(ToString::to_string));
-            obsolete.push(MARKER_KEY.into());
+            // This directory began to restore something else.
+            self.unmark().await?;
         }
-        for key in &obsolete {
-            let deleted = store.delete(key).await;
-            deleted.map_err(|error| failed(&self.name, error))?;
-        }
+        let store = self.store.retrying();
         let standing = store.run(|store| create_marker(store, &marker)).await;
         standing.map_err(|error| failed(&self.name, error))
+    }
+
+    /// Deletes the objects, and the marker last.
+    async fn unmark(&mut self) -> Result<(), RestoreError> {
+        for id in std::mem::take(&mut self.objects) {
+            self.delete(&id.to_string()).await?;
+        }
+        self.delete(MARKER_KEY).await
+    }
+
+    async fn delete(&self, key: &str) -> Result<(), RestoreError> {
+        let deleted = self.store.retrying().delete(key).await;
+        deleted.map_err(|error| failed(&self.name, error))
     }
 
     pub fn has(&self, id: SegmentObjectId) -> bool {
@@ -309,6 +371,10 @@ impl Opened {
             },
         }
     }
+}
+
+fn release_key(cell: u128) -> String {
+    format!("probe/release-{cell:032x}")
 }
 
 fn failed(store: &str, cause: impl fmt::Display) -> RestoreError {

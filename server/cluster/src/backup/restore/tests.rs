@@ -84,15 +84,28 @@ impl Case {
     }
 
     async fn restore_in(&self, layout: &Layout, scope: Scope<'_>) -> Result<Filled, RestoreError> {
-        let env = Env::system();
-        let request = Request {
+        Plan::new(self.request(scope), layout, &Env::system())
+            .await?
+            .copy()
+            .await
+    }
+
+    fn request<'a>(&'a self, scope: Scope<'a>) -> Request<'a> {
+        Request {
             archive: &self.target.archive,
             manifest: &self.manifest,
             scope,
             scratch: None,
             report: &|_| {},
-        };
-        Plan::new(request, layout, &env).await?.copy().await
+        }
+    }
+
+    /// Deletes the backup, as far as a prune that has removed one of its objects.
+    async fn begin_prune(&self) {
+        for prefix in ["backups/", "objects/"] {
+            let key = self.target.keys(prefix).await.remove(0);
+            self.target.store.delete(&key).await.unwrap();
+        }
     }
 
     async fn refusal(&self, layout: &Layout, basin: Option<&str>) -> String {
@@ -498,6 +511,61 @@ async fn everything_but_a_damaged_object_is_restored_and_its_records_are_named()
         found,
         expected.map(|(gaps, objects)| (gaps.to_owned(), objects)).into()
     );
+}
+
+#[tokio::test]
+async fn a_prune_is_not_taken_for_damage_and_the_stores_then_accept_another_backup() {
+    for (cell, skips_damaged) in [(None, false), (Some(1), false), (Some(1), true)] {
+        let (mut case, env) = (Case::new().await, Env::system());
+        let layout = Layout {
+            cell,
+            ..case.on_store()
+        };
+        let scope = Scope {
+            skips_damaged,
+            ..Scope::default()
+        };
+        let is_pruned = |result| matches!(result, Err(RestoreError::Archive(ArchiveError::Pruned(_))));
+        let plan = Plan::new(case.request(scope), &layout, &env).await.unwrap();
+        case.begin_prune().await;
+        match plan.copy().await {
+            filled if skips_damaged => assert!(!filled.unwrap().gaps.is_empty()),
+            filled => assert!(is_pruned(filled)),
+        }
+        for _ in ["during the prune", "after it"] {
+            assert!(is_pruned(case.restore_in(&layout, scope).await));
+            assert!(case.problems().await.last().unwrap().contains("was pruned"));
+            case.target.backup(10, &[]).await;
+            case.target.prune(0, 10).await;
+        }
+        case.manifest = back_up(&case.cell, &case.target).await;
+        assert_eq!(verified(&case.restore(&layout, None).await.unwrap()).await, 5);
+    }
+}
+
+#[tokio::test]
+async fn a_store_with_metadata_is_never_released() {
+    for key in ["meta/state/1", "meta/log/1"] {
+        let (case, env) = (Case::new().await, Env::system());
+        let layout = case.on_store();
+        let filled = case.restore(&layout, None).await.unwrap();
+        let store = filled.stores.store.as_ref().unwrap();
+        store.upload(key, &bytes::Bytes::new().into()).await.unwrap();
+        let origin = Origin::of(&case.request(Scope::default()), &layout);
+        assert!(layout.release(origin, &env).await.is_err());
+        assert_eq!(verified(&filled).await, 5);
+    }
+}
+
+#[tokio::test]
+async fn a_restore_fails_if_another_run_has_released_its_store() {
+    let case = Case::new().await;
+    let layout = case.on_store();
+    let stores = case.restore(&layout, None).await.unwrap().stores;
+    stores.confirm().await.unwrap();
+    let origin = Origin::of(&case.request(Scope::default()), &layout);
+    layout.release(origin, &Env::system()).await.unwrap();
+    assert!(stores.confirm().await.is_err());
 }
 
 const FORK: StreamId = StreamId(12);
