@@ -21,7 +21,8 @@ const node = process.env.MILLRACE_URL;
 // Without endpoints the SDK would turn to S2's own service.
 assert.ok(node, "MILLRACE_URL names the node to test: `make clients` starts one");
 const token = process.env.MILLRACE_TOKEN;
-const s2 = new S2({ accessToken: token, endpoints: { account: node, basin: node } });
+// After its default timeout of 5 s, the SDK would append again on a busy machine.
+const s2 = new S2({ accessToken: token, endpoints: { account: node, basin: node }, requestTimeoutMillis: 60_000 });
 const name = `typescript-${randomUUID().slice(0, 13)}`;
 const basin = s2.basin(name);
 

@@ -22,7 +22,7 @@ const SERVERS = {
   // HTTP/1.0 to the node, with requests and responses buffered.
   default: bare(""),
   caching: bare("proxy_cache pages;"),
-  compressing: bare("gzip_types *;"),
+  compressing: bare("gzip_types text/plain text/event-stream application/json application/octet-stream;"),
   documented: /```nginx\n(.*?)```/s.exec(readFileSync(join(WORK, "deploy.md"), "utf8"))[1],
 };
 
@@ -49,7 +49,8 @@ export async function startNginx(upstream, configuration) {
       ${server}
     }`,
   );
-  const child = spawn("nginx", ["-p", directory, "-c", `${directory}.conf`, "-e", "stderr"], { stdio: "inherit" });
+  const child = spawn("nginx", ["-p", directory, "-c", `${directory}.conf`, "-e", "stderr"]);
+  child.stderr.pipe(process.stderr);
   await once(child, "spawn");
   afterAll(() => child.kill("SIGKILL"));
   beforeEach(({ onTestFailed }) => {

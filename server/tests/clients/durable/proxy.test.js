@@ -12,7 +12,7 @@ const caching = await startNginx(node.origin, "caching");
 const documented = await startNginx(node.origin, "documented");
 const contentType = "application/json";
 
-/** Catches up, and then gets `message` by a long poll. Also returns the URL of that poll. */
+/** Catches up on one message, and then gets `message` by a long poll. Also returns the URL of that poll. */
 async function follow(url, message, headers) {
   const [messages, requests] = [[], []];
   const response = await stream({
@@ -24,8 +24,8 @@ async function follow(url, message, headers) {
       return fetch(target, request);
     },
   });
-  await new DurableStream({ url, contentType }).close({ body: JSON.stringify(message) });
-  for await (const item of response.jsonStream()) messages.push(item);
+  await new DurableStream({ url, contentType }).append(JSON.stringify(message));
+  for await (const item of response.jsonStream()) if (messages.push(item) === 2) break;
   return { messages, poll: requests[1] };
 }
 
