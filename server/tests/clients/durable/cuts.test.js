@@ -5,12 +5,14 @@
 
 import { randomBytes, randomUUID } from "node:crypto";
 import { DurableStream } from "@durable-streams/client";
-import { beforeAll, describe, expect, test } from "vitest";
-import { startNginx } from "./nginx.js";
+import { beforeAll, describe, expect, inject, test } from "vitest";
+import { startNginx, WORK } from "./nginx.js";
 import { eventually, FULL, MIB, run, startCell } from "./support.js";
 import { APPEND_SESSION, TRANSFERS } from "./transfers.js";
 
-const { cell, origin, urlOf } = await startCell("node", ["--stop-timeout=2s", "--long-poll-timeout=50s"]);
+// Over TLS, nginx takes a reset for a normal end.
+const tls = inject("tls") ? [`--tls-cert=${WORK}/millrace.pem`, `--tls-key=${WORK}/millrace.key`] : [];
+const { cell, origin, urlOf } = await startCell("node", ["--stop-timeout=2s", "--long-poll-timeout=50s", ...tls]);
 const [node] = cell.nodes;
 
 // Random, so that a compressed response also exceeds the socket buffers.
@@ -39,14 +41,26 @@ async function write(name, content) {
   }
 }
 
-/** The bytes that are queued in each of the node's client connections. */
-async function sockets() {
-  const { stdout } = await run("ss", ["-Htn", "state", "established", "src", new URL(origin).host]);
+/** The bytes that are queued in each of the node's client connections, at its own end (src) or the other (dst). */
+async function sockets(end) {
+  const { stdout } = await run("ss", ["-Htn", "state", "established", end, new URL(origin).host]);
   return [...stdout.matchAll(/^(\d+) +(\d+)/gm)].map(([, unread, unsent]) => ({ unread: +unread, unsent: +unsent }));
 }
 
-const untilSockets = (count, matches) =>
-  eventually(async () => expect((await sockets()).filter(matches).length).toBeGreaterThanOrEqual(count));
+const untilSockets = (count, matches, end = "src") =>
+  eventually(async () => expect((await sockets(end)).filter(matches).length).toBeGreaterThanOrEqual(count));
+
+/** Lets the node and nginx take turns for the two round trips of TLS 1.2. Leaves the node paused before the requests. */
+async function finishHandshakes(nginx, count) {
+  for (let trip = 0; trip < 2; trip++) {
+    nginx.child.kill("SIGSTOP");
+    node.signal("SIGCONT");
+    await untilSockets(count, ({ unread }) => unread > 0, "dst");
+    node.signal("SIGSTOP");
+    nginx.child.kill("SIGCONT");
+    await untilSockets(count, ({ unread }) => unread > 0);
+  }
+}
 
 const CUTS = {
   SIGKILL: () => node.kill(),
@@ -78,6 +92,7 @@ async function cutAll(nginx, transfers, cut) {
   for (const result of results) result.catch(() => {});
   try {
     await untilSockets(transfers.length, ({ unread }) => unread > 0);
+    if (inject("tls")) await finishHandshakes(nginx, transfers.length);
     nginx.child.kill("SIGSTOP");
     node.signal("SIGCONT");
     const responses = transfers.filter(([, content]) => WRITTEN_FIRST.includes(content));
@@ -95,8 +110,9 @@ async function cutAll(nginx, transfers, cut) {
   return results;
 }
 
+const PROXIES = inject("tls") ? ["default"] : ["default", "caching", "compressing", "documented"];
 const SCENARIOS = FULL
-  ? ["default", "caching", "compressing", "documented"].flatMap((proxy) => Object.keys(CUTS).map((cut) => [proxy, cut]))
+  ? PROXIES.flatMap((proxy) => Object.keys(CUTS).map((cut) => [proxy, cut]))
   : [
       ["default", "SIGTERM"],
       ["caching", "SIGKILL"],

@@ -8,7 +8,7 @@ import { afterAll, beforeEach, expect } from "vitest";
 import { freeAddress } from "../../browser/support/ports.js";
 import { eventually } from "./support.js";
 
-const WORK = join(import.meta.dirname, "../..");
+export const WORK = join(import.meta.dirname, "../..");
 
 /** @param {string} directives */
 const bare = (directives) => `server {
@@ -36,6 +36,7 @@ export async function startNginx(upstream, configuration) {
   const server = SERVERS[configuration]
     .replace("listen 443", `listen ${plain}; listen ${secure}`)
     .replace("/var/lib/nginx", directory)
+    .replace("http://127.0.0.1:8080", upstream)
     .replaceAll("127.0.0.1:8080", new URL(upstream).host);
   const temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map((use) => `${use}_temp_path ${use};`);
   // One process, so that a signal pauses all of it. The first line of `http` is from Debian's nginx.conf.
@@ -45,6 +46,8 @@ export async function startNginx(upstream, configuration) {
     http {
       sendfile on; tcp_nopush on; gzip on;
       access_log off; proxy_cache_path cache keys_zone=pages:1m; ${temporary.join(" ")}
+      # A fixed number of round trips, for cuts.test.js.
+      proxy_ssl_protocols TLSv1.2; proxy_ssl_session_reuse off;
       add_header X-Cache $upstream_cache_status;
       ${server}
     }`,

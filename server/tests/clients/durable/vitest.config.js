@@ -34,6 +34,9 @@ export default {
         testTimeout: 600_000,
         sequence: { groupOrder: 2 },
       }),
+      ...(process.env.FULL
+        ? [project("tls", { include: ["cuts.test.js"], provide: { tls: true }, sequence: { groupOrder: 2 } })]
+        : []),
     ],
   },
 };
