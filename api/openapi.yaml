@@ -596,7 +596,10 @@ paths:
       tags: [imports]
       summary: End an import and open the stream to all clients
       security: [{token: [create-stream]}]
-      description: With a fencing token or `durable.closed_at`, the request also needs the `fence` permission.
+      description: >-
+        A fencing token or `durable.closed_at` also needs the `fence` permission, and `durable.expiry` needs
+        `delete-stream`. A retention age or `delete_on_empty` needs `reconfigure-stream`, without which an omitted
+        retention stays infinite.
       parameters:
         - $ref: "#/components/parameters/BasinHeader"
         - $ref: "#/components/parameters/Stream"
@@ -620,7 +623,7 @@ paths:
         - $ref: "#/components/parameters/Stream"
         - name: stream_seq
           in: query
-          description: Flush the stream, and also report `stream_seq`.
+          description: Flush the stream, and also report `stream_seq`. More than one flush per second can get 429.
           schema: {type: boolean}
       responses:
         "200":

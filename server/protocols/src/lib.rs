@@ -10,11 +10,12 @@
 //!    `authorize` before reading a body. Reuse the service's `session` loops for streaming.
 //! 3. Map each `ServiceError` without losing whether the request may have been applied.
 //! 4. In `server/node/src/node/routes.rs`, merge the router into the routes passed to `web::router`, which adds CORS,
-//!    compression, `cache-control` and the 404 and 405 responses. To bypass these, merge it into the result, as `grpc`
-//!    does. A layer that appends need must also be applied in `http/shortcut.rs`.
+//!    compression, `cache-control`, `cutoff` and the 404 and 405 responses. To bypass these, merge it into the result
+//!    and apply `cutoff` yourself, as `grpc` does. A layer that appends need must also be applied in `http/shortcut.rs`.
 //! 5. If it has sessions, give it a `classify` function for their metrics, and call that in `listener/observe.rs`.
 //! 6. Add node tests, its parsers to `server/tests/api/linear.rs`, and a reference page.
 
+mod cutoff;
 pub mod grpc;
 pub mod http;
 mod intake;

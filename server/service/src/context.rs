@@ -4,13 +4,14 @@ use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 
 use http::Extensions;
+use millrace_api::config::{Named, StreamConfig};
 use millrace_api::id::StreamId;
 use millrace_server_base::memory::Client;
 use millrace_server_base::traces::TraceParent;
 
 use crate::access::ConnectionUser;
 use crate::audit::Actor;
-use crate::auth::Caller;
+use crate::auth::{Caller, Revocation};
 use crate::cipher::RequestKey;
 use crate::operations::RequestHolds;
 use crate::traffic::Exchange;
@@ -26,10 +27,13 @@ pub struct RequestContext {
     /// Reports to the metrics, `millrace top` and the access log when the request ends.
     pub(crate) exchange: Exchange,
     pub(crate) caller: Caller,
+    pub revocation: Revocation,
     pub(crate) trace_parent: Option<TraceParent>,
     pub(crate) key: RequestKey,
     /// Set if the caller acts as the importer of this stream.
     pub(crate) import: Option<StreamId>,
+    /// For a stream that the request creates automatically.
+    pub(crate) stream_config: Option<Arc<Named<StreamConfig>>>,
     /// Keeps the request's streams from expiring. `None` for the node's own requests.
     pub(crate) holds: Option<Arc<RequestHolds>>,
 }
@@ -43,9 +47,11 @@ impl RequestContext {
             connection: None,
             exchange: Exchange::default(),
             caller: Caller::anybody(),
+            revocation: Revocation::default(),
             trace_parent: None,
             key: RequestKey::NONE,
             import: None,
+            stream_config: None,
             holds: None,
         });
         &INTERNAL
@@ -57,6 +63,7 @@ impl RequestContext {
             address: Some(address),
             connection: Some(connection),
             exchange,
+            revocation: Revocation::of_new_request(),
             ..Self::internal().clone()
         }
     }

@@ -12,13 +12,15 @@ use tokio::time::Instant;
 
 use super::meter::{Each, Exceeded};
 use super::named::Named;
-use super::{LimitKey, Shared};
+use super::{LimitKey, Shared, StorageRoom};
 use crate::error::ServiceError;
 
 /// A session has nothing to say to a reader for at most so long: clients give silent ones up after twenty seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// What a client that has too many sessions open is told to wait.
 const SESSION_PAUSE: Duration = Duration::from_secs(1);
+/// A producer's request that overtook another gives its charge back, and waits only briefly for the other.
+const PRODUCER_RECHECK: Duration = Duration::from_millis(500);
 
 /// The limits on what one caller does with one stream, in one request or session.
 #[derive(Clone)]
@@ -111,21 +113,53 @@ impl Limited {
         patience: Duration,
     ) -> Result<Charge, ServiceError> {
         self.check_storage(batch)?;
+        let recheck = batch.conditions().map_or(Duration::MAX, |_| PRODUCER_RECHECK);
+        self.retry(patience, recheck, || self.charge(batch)).await
+    }
+
+    /// Refuses an append of about `bytes` if too much was appended before. Takes nothing.
+    pub fn may_append(&self, bytes: u64) -> Result<(), ServiceError> {
+        self.ask(&[bytes, 1, 0])
+            .map_err(|exceeded| self.too_much(exceeded))
+    }
+
+    /// The same for a producer, which is refused only if `patience` is not enough.
+    pub async fn may_append_within(&self, bytes: u64, patience: Duration) -> Result<(), ServiceError> {
+        self.retry(patience, PRODUCER_RECHECK, || self.ask(&[bytes, 1, 0]))
+            .await
+    }
+
+    async fn retry<T>(
+        &self,
+        patience: Duration,
+        recheck: Duration,
+        attempt: impl Fn() -> Result<T, Exceeded>,
+    ) -> Result<T, ServiceError> {
         let deadline = Instant::now() + patience;
         loop {
-            let exceeded = match self.charge(batch) {
-                Ok(charge) => return Ok(charge),
+            let exceeded = match attempt() {
+                Ok(allowed) => return Ok(allowed),
                 Err(exceeded) => exceeded,
             };
             if Instant::now() + exceeded.after > deadline {
                 return Err(self.too_much(exceeded));
             }
-            // A request that overtook this one of a producer gives its charge back, and waits only briefly for this one.
-            let recheck = batch
-                .conditions()
-                .map_or(Duration::MAX, |_| Duration::from_millis(500));
             tokio::time::sleep(exceeded.after.min(recheck)).await;
         }
+    }
+
+    /// The room under the tightest storage limit, if there is one. It can be several seconds old.
+    pub fn storage_room(&self) -> Result<Option<StorageRoom>, ServiceError> {
+        self.names().try_fold(None, |least: Option<StorageRoom>, named| {
+            let room = self.0.limits.storage_room(named)?;
+            Ok(least.into_iter().chain(room).min_by_key(|it| it.bytes))
+        })
+    }
+
+    /// The same as of the last flush.
+    pub fn current_storage_room(&self) -> Result<Option<StorageRoom>, ServiceError> {
+        self.names().for_each(|named| *named.stored.lock() = None);
+        self.storage_room()
     }
 
     /// Refuses a read before it begins, if too much was read before. Takes nothing: the read may wait, or find nothing.
@@ -159,14 +193,8 @@ impl Limited {
         Ok(LimitedSession(self))
     }
 
-    /// Counts a refusal, and returns its error.
-    fn too_much(&self, Exceeded { key, after, why }: Exceeded) -> ServiceError {
-        self.0.limits.refused(key);
-        ServiceError::Code {
-            code: ErrorCode::RateLimited,
-            message: why,
-            retry_after: Some(after),
-        }
+    fn too_much(&self, exceeded: Exceeded) -> ServiceError {
+        self.0.limits.too_much(exceeded)
     }
 
     /// Those that have limits now.
@@ -210,7 +238,24 @@ impl Limited {
     }
 }
 
+impl Shared {
+    /// Counts a refusal, and returns its error.
+    pub(super) fn too_much(&self, Exceeded { key, after, why }: Exceeded) -> ServiceError {
+        self.refused(key);
+        ServiceError::Code {
+            code: ErrorCode::RateLimited,
+            message: why,
+            retry_after: Some(after),
+        }
+    }
+}
+
 impl LimitedSession {
+    /// See [`Limited::may_read`].
+    pub fn may_read(&self) -> Result<(), ServiceError> {
+        self.0.may_read()
+    }
+
     /// See [`Limited::append_within`].
     pub async fn append(&self, batch: &AppendBatch, patience: Duration) -> Result<Charge, ServiceError> {
         self.0.append_within(batch, patience).await

@@ -47,6 +47,7 @@ use self::meter::Demand;
 use self::named::{Name, Named};
 pub use self::refusals::LimitKey;
 use self::rules::{Kind, Limit, Rules};
+pub use self::storage::StorageRoom;
 pub use self::streams::StreamTurn;
 use crate::error::ServiceError;
 use crate::metrics::Counter;
@@ -214,6 +215,21 @@ impl Limits {
         let names = Name::all(tokens, basin, stream).into_iter();
         let names: Vec<_> = names.filter_map(|name| shared.limited(name)).collect();
         (!names.is_empty()).then(|| Limited::new(shared.clone(), names, basin, stream))
+    }
+
+    /// [`Limited::may_append`] for a request whose stream and size are not known yet.
+    pub fn may_append<'a>(
+        &self,
+        tokens: impl Iterator<Item = &'a AccessTokenId>,
+    ) -> Result<(), ServiceError> {
+        let Some(shared) = self.in_use() else {
+            return Ok(());
+        };
+        Name::of_tokens(tokens)
+            .into_iter()
+            .filter_map(|name| shared.limited(name))
+            .try_for_each(|named| named.meter.ask(&[1, 1, 0], Instant::now()))
+            .map_err(|exceeded| shared.too_much(exceeded))
     }
 
     /// Begins a session, if there are not too many. It also counts for names without limits, because a reload may give

@@ -34,6 +34,15 @@ impl Name {
         basin: &BasinName,
         stream: &StreamName,
     ) -> Vec<Self> {
+        let mut names = Self::of_tokens(tokens);
+        names.extend([
+            Self::Basin(basin.clone()),
+            Self::Stream(basin.clone(), stream.clone()),
+        ]);
+        names
+    }
+
+    pub fn of_tokens<'a>(tokens: impl Iterator<Item = &'a AccessTokenId>) -> Vec<Self> {
         let mut names = Vec::new();
         for (depth, id) in tokens.enumerate() {
             let is_root = id.as_str() == ROOT;
@@ -44,10 +53,6 @@ impl Name {
                 }
             }
         }
-        names.extend([
-            Self::Basin(basin.clone()),
-            Self::Stream(basin.clone(), stream.clone()),
-        ]);
         names
     }
 

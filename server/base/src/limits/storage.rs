@@ -1,5 +1,8 @@
 //! The limit on stored bytes.
 
+use std::sync::Arc;
+
+use bytesize::ByteSize;
 use millrace_api::batch::AppendBatch;
 use millrace_api::command::Command;
 use millrace_api::name::{BasinName, StreamName};
@@ -7,19 +10,38 @@ use millrace_raft::error::StoreError;
 use millrace_raft::query::{Holder, StreamRecord, View};
 
 use super::named::{Name, Named, ReadOff};
+use super::rules::Kind;
 use super::{LimitKey, Shared, unread, used_up};
 use crate::error::ServiceError;
 
+/// What a basin or stream could still store at one moment.
+pub struct StorageRoom {
+    limits: Arc<Shared>,
+    kind: Kind,
+    most: ByteSize,
+    pub bytes: u64,
+}
+
+impl StorageRoom {
+    /// Counts a refusal, and returns its error.
+    pub fn refuse(&self, remedy: &str) -> ServiceError {
+        self.limits.refused(LimitKey::Storage);
+        let (kind, most) = (self.kind.as_str(), self.most);
+        used_up(format!(
+            "storage limit reached: the {kind} is limited to {most}; {remedy}"
+        ))
+    }
+
+    pub fn refuse_append(&self) -> ServiceError {
+        self.refuse("delete streams, or send a trim in a batch of its own")
+    }
+}
+
 impl Shared {
-    /// Refuses a batch for this stream if `named` has stored all that it may, unless the batch makes room.
-    pub(super) fn check_storage(
-        &self,
-        named: &Named,
-        (basin, stream): (&BasinName, &StreamName),
-        batch: &AppendBatch,
-    ) -> Result<(), ServiceError> {
+    /// `None` if `named` has no storage limit.
+    pub(super) fn storage_room(self: &Arc<Self>, named: &Named) -> Result<Option<StorageRoom>, ServiceError> {
         let Some(most) = named.meter.limit().storage else {
-            return Ok(());
+            return Ok(None);
         };
         let known = *named.stored.lock();
         let stored = match known.filter(|stored| stored.is_believed(most.0)) {
@@ -29,25 +51,34 @@ impl Shared {
                 *named.stored.lock().insert(ReadOff::now(stored))
             }
         };
+        Ok(Some(StorageRoom {
+            limits: self.clone(),
+            kind: named.name.kind(),
+            most,
+            bytes: most.0.saturating_sub(stored.value),
+        }))
+    }
+
+    /// Refuses a batch for this stream if `named` has stored all that it may, unless the batch makes room.
+    pub(super) fn check_storage(
+        self: &Arc<Self>,
+        named: &Named,
+        (basin, stream): (&BasinName, &StreamName),
+        batch: &AppendBatch,
+    ) -> Result<(), ServiceError> {
+        let Some(room) = self.storage_room(named)? else {
+            return Ok(());
+        };
         // A stream takes one `close`, and its readers wait without it.
-        if stored.value < most.0 || (batch.closes() && batch.len() == 1) {
+        if room.bytes > 0 || (batch.closes() && batch.len() == 1) {
             return Ok(());
         }
-        let remedy = match lone_trim(batch) {
-            Some(to) => {
-                let stream = self.stream(basin, stream).map_err(|error| unread(&error))?;
-                if to > stream.map_or(0, |stream| stream.trim) {
-                    return Ok(());
-                }
-                "the stream is already trimmed to this point; trim further or delete streams"
-            }
-            None => "delete streams, or send a trim in a batch of its own",
-        };
-        self.refused(LimitKey::Storage);
-        let kind = named.name.kind().as_str();
-        Err(used_up(format!(
-            "storage limit reached: the {kind} is limited to {most}; {remedy}"
-        )))
+        let to = lone_trim(batch).ok_or_else(|| room.refuse_append())?;
+        let stream = self.stream(basin, stream).map_err(|error| unread(&error))?;
+        if to > stream.map_or(0, |stream| stream.trim) {
+            return Ok(());
+        }
+        Err(room.refuse("the stream is already trimmed to this point; trim further or delete streams"))
     }
 
     fn stream(&self, basin: &BasinName, name: &StreamName) -> Result<Option<StreamRecord>, StoreError> {
@@ -91,8 +122,9 @@ fn indexed(view: View<'_>, name: &Name) -> Result<Option<u64>, StoreError> {
     let bytes = match stream {
         None => view.indexed_basin_bytes(basin.id)?,
         Some(stream) => match view.stream(basin.id, stream)? {
-            Some(stream) => view.indexed_bytes(stream.id)?.unwrap_or(0),
-            None => 0,
+            // A deleted stream does not count against its successor.
+            Some(stream) if stream.deletion.is_none() => view.indexed_bytes(stream.id)?.unwrap_or(0),
+            _ => 0,
         },
     };
     Ok(Some(bytes))

@@ -13,6 +13,9 @@ mod held;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use http::request::Parts;
+use http::{HeaderMap, Uri};
+
 pub use self::budget::{Account, Budget, Lease};
 pub use self::buffers::Buffers;
 pub use self::held::Held;
@@ -89,8 +92,11 @@ impl Memory {
     }
 
     /// Counts the state of a request or session for as long as it is open, or refuses it at once.
-    pub fn open(&self, client: Client) -> Result<Option<Held>, ServiceError> {
-        let lease = |budget: &Budget| budget.of(client).lease_now(OPEN_REQUEST_BYTES).map(Held::new);
+    pub fn open(&self, client: Client, head: &Parts) -> Result<Option<Held>, ServiceError> {
+        let lease = |budget: &Budget| {
+            let bytes = OPEN_REQUEST_BYTES + extra_head_bytes(&head.uri, &head.headers);
+            budget.of(client).lease_now(bytes).map(Held::new)
+        };
         self.open.as_ref().map(lease).transpose()
     }
 
@@ -118,6 +124,19 @@ impl Memory {
             .map(|budget| (vec![("budget", budget.name().to_owned())], read(budget)))
             .collect()
     }
+}
+
+/// The memory that a request's URI and headers take beyond those of an ordinary request.
+pub fn extra_head_bytes(uri: &Uri, headers: &HeaderMap) -> usize {
+    const ORDINARY_BYTES: usize = 4096;
+    const FIELD_OVERHEAD_BYTES: usize = 128;
+    let target = uri.path_and_query().map_or(0, |it| it.as_str().len());
+    let host = uri.authority().map_or(0, |it| it.as_str().len());
+    let fields = headers
+        .iter()
+        .map(|(name, value)| name.as_str().len() + value.len() + FIELD_OVERHEAD_BYTES);
+    // Twice, because the buffer that they were decoded from stays alive.
+    2 * (target + host + fields.sum::<usize>()).saturating_sub(ORDINARY_BYTES)
 }
 
 /// Who has a share of a budget.

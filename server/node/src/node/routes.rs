@@ -3,8 +3,6 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::http::header::CONTENT_TYPE;
-use axum::routing::get;
 use millrace_server_base::metrics::Registry;
 use millrace_server_cluster::leader::balance::MoveLog;
 use millrace_server_protocols::web::{self, HttpOptions};
@@ -76,13 +74,8 @@ impl Components<'_> {
             options.cors.clone(),
             options.local_domains.clone(),
         );
-        let openapi = async || {
-            (
-                [(CONTENT_TYPE, "application/yaml")],
-                include_str!("../../openapi.yaml"),
-            )
-        };
-        let routes = routes.route("/openapi.yaml", get(openapi));
+        let openapi = web::yaml_file(include_str!("../../openapi.yaml"));
+        let routes = routes.route("/openapi.yaml", openapi);
         (
             web::router(routes, frontend.clone(), options).merge(grpc),
             shortcut,

@@ -26,12 +26,11 @@ use millrace_server_base::rpc::framing::put_message;
 use millrace_server_base::rpc::incoming::Incoming;
 use millrace_server_base::rpc::reply;
 use millrace_server_channel::message::AppendAck;
-use millrace_server_service::access::{Access, CreateFor};
+use millrace_server_service::access::Access;
 use millrace_server_service::operations::{AppendSession, PendingAck, SESSION_WINDOW, Writer};
 use millrace_server_service::session::append::{self, Protocol};
 use tonic::Status;
 
-use super::auto_create::AutoCreate;
 use super::names;
 use super::stream::decode;
 
@@ -42,11 +41,9 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) async fn reply(
     access: &Access,
     mut requests: Incoming<AppendSessionRequest>,
-    create: AutoCreate,
 ) -> Result<Response, Status> {
     let open = first(access, &mut requests).await?;
     let (basin, stream) = (names::basin(&open.basin)?, names::stream(&open.stream)?);
-    create.apply(access, &basin, &stream, CreateFor::Append).await?;
     let resumed = open.writer.as_ref().map(writer).transpose()?;
     let (session, writer) = access.open_writer(&basin, &stream, resumed).await?;
     let access = access.for_session();

@@ -1,6 +1,6 @@
 //! What stands between a call's head and its service: authentication, authorization, and the memory of its messages.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 
 use axum::BoxError;
@@ -8,9 +8,10 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{Extensions, HeaderMap};
 use axum::middleware::Next;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http_body::Frame;
+use millrace_api::s2s::Compression;
 use millrace_server_base::memory::{Account, Client, Held, Memory};
 use millrace_server_base::rpc::error::status;
 use millrace_server_base::rpc::reply::Refusal;
@@ -21,6 +22,7 @@ use tonic::Status;
 
 use super::compression;
 use super::methods::Method;
+use crate::cutoff::{self, Cutoff};
 use crate::intake::{BodyBudget, Intake, Messages, Unreceived};
 
 /// For `millrace.v1`. Names are in the messages, so only the operation can be refused before those are read.
@@ -29,18 +31,23 @@ pub(super) async fn authorized(
     request: Request,
     next: Next,
 ) -> Result<Response, Refusal> {
-    let (mut parts, body) = request.into_parts();
-    let operation = Method::of(parts.uri.path()).operation;
+    let (parts, body) = request.into_parts();
+    let method = Method::of(parts.uri.path());
+    let operation = method.operation;
     let access = entrance.authenticate(&parts, operation).await?;
     // An unknown method is refused without reading a message.
     if let Some(operation) = operation {
         access.authorize(operation, None, None)?;
     }
-    let payer = access.payer();
-    parts.extensions.insert(access);
     let mut request = Request::from_parts(parts, body);
     compression::take(&mut request);
-    Ok(bounded(entrance.memory(), payer, request, next).await)
+    if method.is_unary_append() && compression::of(&request) != Compression::None {
+        access.check_token_rates()?;
+    }
+    let (payer, revocation) = (access.payer(), cutoff::revocation(&request));
+    request.extensions_mut().insert(access);
+    let handler = pin!(bounded(entrance.memory(), payer, request, next));
+    Ok(Cutoff::new(revocation, handler, |why| Refusal::from(why).into_response()).await)
 }
 
 /// The caller's access to the service. A handler that is not behind [`authorized`] gets none.

@@ -69,6 +69,10 @@ impl Method {
         }
     }
 
+    pub fn is_unary_append(self) -> bool {
+        matches!(self.kind, Kind::Append)
+    }
+
     /// Whether its replies may be long, and are counted once they are built. Reads reserve before that.
     pub fn has_long_replies(self) -> bool {
         matches!(self.kind, Kind::LongReply | Kind::Reflection)

@@ -17,13 +17,12 @@ use millrace_server_base::error::ServiceError;
 use millrace_server_base::rpc::error::invalid;
 use millrace_server_base::rpc::incoming::Incoming;
 use millrace_server_base::rpc::reply::{self, Refusal};
-use millrace_server_service::access::{Access, CreateFor};
+use millrace_server_service::access::Access;
 use millrace_server_service::operations::Rendering;
 use prost::Message;
 use tonic::Status;
 
-use super::auto_create::{self, AutoCreate};
-use super::{SMALL_LEN_MAX, append_session, compression, gate, names, read_session};
+use super::{SMALL_LEN_MAX, append_session, auto_create, compression, gate, names, read_session};
 use crate::revocable::revocable;
 
 /// The full name of the service, as declared in `api/proto`.
@@ -46,38 +45,37 @@ fn routes(service: &str) -> Router {
 }
 
 /// The head of a call that carries records.
-fn begin(request: &mut Request) -> Result<(Access, AutoCreate), Status> {
+fn begin(request: &mut Request) -> Result<Access, Status> {
     let mut access = gate::access(request.extensions_mut())?;
     access.read_key(request.headers())?;
-    Ok((access, AutoCreate::of(request)?))
+    access.set_stream_config(auto_create::config(request)?);
+    Ok(access)
 }
 
 async fn append(mut request: Request) -> Reply {
-    let (access, create) = begin(&mut request)?;
+    let access = begin(&mut request)?;
     let request: AppendRequest = Incoming::new(request, GRPC_APPEND_LEN_MAX)?.only().await?;
     let (basin, stream) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
     // The message counts for as long as a part of it lives.
     let batch = decode(request.input.clone())?;
-    create.apply(&access, &basin, &stream, CreateFor::Append).await?;
     let ack = Some((&access.append(&basin, &stream, batch).await?).into());
     Ok(reply::message(&AppendResponse { ack }))
 }
 
 async fn append_session(mut request: Request) -> Reply {
-    let (access, create) = begin(&mut request)?;
+    let access = begin(&mut request)?;
     let requests = Incoming::new(request, GRPC_APPEND_LEN_MAX)?;
-    let reply = append_session::reply(&access, requests, create).await?;
+    let reply = append_session::reply(&access, requests).await?;
     Ok(revocable(&access, reply))
 }
 
 async fn begin_read(
     mut request: Request,
 ) -> Result<(Access, BasinName, StreamName, read::ReadRequest), Status> {
-    let (access, create) = begin(&mut request)?;
+    let access = begin(&mut request)?;
     let request: ReadRequest = small(request).await?;
     let (basin, stream) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
     let request = read::ReadRequest::try_from(&request).map_err(invalid)?;
-    create.apply(&access, &basin, &stream, CreateFor::Read).await?;
     Ok((access, basin, stream, request))
 }
 
@@ -100,12 +98,10 @@ async fn read_session(request: Request) -> Reply {
 }
 
 async fn check_tail(mut request: Request) -> Reply {
-    let (access, create) = (gate::access(request.extensions_mut())?, AutoCreate::of(&request)?);
+    let mut access = gate::access(request.extensions_mut())?;
+    access.set_stream_config(auto_create::config(&request)?);
     let request: CheckTailRequest = small(request).await?;
     let (basin, stream) = (names::basin(&request.basin)?, names::stream(&request.stream)?);
-    create
-        .apply(&access, &basin, &stream, CreateFor::CheckTail)
-        .await?;
     let tail = Some(access.check_tail(&basin, &stream).await?.into());
     Ok(reply::message(&CheckTailResponse { tail }))
 }

@@ -12,7 +12,6 @@ use millrace_api::name::{BasinName, StreamName};
 use millrace_api::proto;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::rpc::output::written_by;
-use millrace_server_service::access::CreateFor;
 use prost::Message;
 
 use super::basin::Basin;
@@ -35,9 +34,11 @@ pub(super) async fn records(
     request: Request,
 ) -> Result<Response, Failure> {
     let budget = call.authorize(Some(&basin), Some(&stream))?;
+    let budget = budget.gated(call.access.append_gate(&basin, &stream));
     let (basin, stream) = (&basin, &stream);
     let (parts, body) = request.into_parts();
     call.access.read_key(&parts.headers)?;
+    call.read_stream_config(&parts.headers)?;
     // The batch counts until it is answered.
     let (batch, _lease) = match media::content_type(&parts.headers) {
         ContentType::S2s => {
@@ -52,13 +53,6 @@ pub(super) async fn records(
             body::json_append(&budget, &parts.headers, body, format).await?
         }
     };
-    let next = if batch.has_only_commands() {
-        CreateFor::Commands
-    } else {
-        CreateFor::Append
-    };
-    call.create_if_missing(basin, stream, next, &parts.headers)
-        .await?;
     let ack = call.access.append(basin, stream, batch).await?;
     Ok(match media::reply_encoding(&parts.headers) {
         Encoding::Json => reply::json(
@@ -80,8 +74,6 @@ async fn session(
     budget: &BodyBudget,
     body: Body,
 ) -> Result<Response, Failure> {
-    call.create_if_missing(basin, stream, CreateFor::Append, &parts.headers)
-        .await?;
     let session = call.access.append_session(basin, stream).await?;
     let (access, intake) = (call.access.for_session(), Intake::new(budget, body));
     let body = written_by(|output| append_session::run(access, session, intake, output));

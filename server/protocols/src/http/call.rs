@@ -6,7 +6,7 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use millrace_api::access::Operation;
 use millrace_api::name::{BasinName, StreamName};
-use millrace_server_service::access::{Access, CreateFor};
+use millrace_server_service::access::Access;
 use serde::Serialize;
 
 use super::{App, headers, links};
@@ -60,18 +60,9 @@ impl Call {
         Ok(self.budget.clone())
     }
 
-    /// Creates a missing stream with the configuration in the headers, if there is one.
-    pub async fn create_if_missing(
-        &self,
-        basin: &BasinName,
-        stream: &StreamName,
-        next: CreateFor,
-        headers: &HeaderMap,
-    ) -> Result<(), Failure> {
-        if let Some(config) = headers::stream_config(headers)? {
-            // Boxed, since it is rare.
-            Box::pin(self.access.create_if_missing(basin, stream, next, config)).await?;
-        }
+    /// Takes the configuration for a stream that the request creates automatically.
+    pub fn read_stream_config(&mut self, headers: &HeaderMap) -> Result<(), Failure> {
+        self.access.set_stream_config(headers::stream_config(headers)?);
         Ok(())
     }
 

@@ -6,12 +6,11 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
 use millrace_api::json;
 use millrace_api::name::{BasinName, StreamName};
-use millrace_api::read::{InvalidRead, ReadQuery, ReadRequest};
+use millrace_api::read::{InvalidRead, ReadQuery, ReadRequest, ReadStart};
 use millrace_api::s2s::Compression;
 use millrace_api::scan::ScanError;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::rpc::output::written_by;
-use millrace_server_service::access::CreateFor;
 use millrace_server_service::operations::Rendering;
 use millrace_server_service::operations::types::RecordBatch;
 
@@ -58,6 +57,7 @@ pub(super) async fn respond(
     let headers = &parts.headers;
     call.authorize(Some(basin), Some(stream))?;
     call.access.read_key(headers)?;
+    call.read_stream_config(headers)?;
     match media::read_protocol(headers) {
         Protocol::S2s => session(&call, basin, stream, query, headers).await,
         Protocol::EventStream => events(&call, basin, stream, query, parts).await,
@@ -74,8 +74,6 @@ async fn session(
 ) -> Result<Response, Failure> {
     let request = ReadRequest::session(query)?;
     let compression = accepted_compression(headers);
-    call.create_if_missing(basin, stream, CreateFor::Read, headers)
-        .await?;
     let session = call.access.read_session(basin, stream, request).await?;
     let body =
         written_by(|output| read_session::run(call.access.for_session(), session, compression, output));
@@ -98,12 +96,8 @@ async fn events(
         // Where the stream ends by now does not matter to it.
         return Ok(nothing_left());
     }
-    let opened = async {
-        call.create_if_missing(basin, stream, CreateFor::Read, headers)
-            .await?;
-        Ok::<_, Failure>(sse::open(&call.access, basin, stream, request, seen).await?)
-    };
-    let (mut session, is_reset) = match opened.await {
+    let opened = sse::open(&call.access, basin, stream, request, seen).await;
+    let (mut session, is_reset) = match opened.map_err(Failure::from) {
         Ok(opened) => opened,
         Err(failure) if failure.is_importing() => return Ok(failure.into_event()),
         Err(failure) => return Err(failure),
@@ -126,8 +120,10 @@ async fn events(
     }
     let mut events = sse::Events::new(format, seen.filter(|_| !is_reset));
     events.is_reset = is_reset;
+    events.start =
+        (seen.is_none() && matches!(request.start, ReadStart::TailOffset(_))).then(|| session.position());
     events.stream_tag =
-        (sse::is_event_source(parts) && session.may_tag_event_ids()).then(|| session.stream_tag());
+        (sse::is_event_source(parts) && session.may_tag_event_ids()).then(|| session.tags().own);
     let body = written_by(|output| sse::run(call.access.for_session(), session, first, events, output));
     Ok(revocable(&call.access, reply::stream(media::EVENT_STREAM, body)))
 }
@@ -149,8 +145,6 @@ async fn unary(
     let request = ReadRequest::unary(query)?;
     // Protobuf carries bytes as they are, so that the format does not matter; a wrong one is an error even then.
     let format = headers::format(headers)?;
-    call.create_if_missing(basin, stream, CreateFor::Read, headers)
-        .await?;
     let mut memory = call.access.read_memory(match encoding {
         Encoding::Protobuf => Rendering::Protobuf,
         Encoding::Json => Rendering::Json,

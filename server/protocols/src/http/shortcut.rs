@@ -15,6 +15,7 @@ use percent_encoding::percent_decode_str;
 use super::basin::Basin;
 use super::stream_path::StreamPath;
 use super::{App, Call, append, durable, routes};
+use crate::cutoff::{self, Cutoff};
 use crate::web::media::{self, ContentType};
 use crate::web::{hosts, reply};
 
@@ -28,6 +29,14 @@ pub struct Shortcut {
 impl Shortcut {
     /// Starts the request's handler and takes the request, or leaves it as it is for the router.
     pub(crate) fn take(&self, request: &mut Request) -> Option<BoxFuture<'static, Response>> {
+        if !request.headers().contains_key(header::AUTHORIZATION) {
+            return self.handler(request);
+        }
+        let (revocation, handler) = (cutoff::revocation(request), self.handler(request)?);
+        Some(Box::pin(Cutoff::new(revocation, handler, cutoff::http_answer)))
+    }
+
+    fn handler(&self, request: &mut Request) -> Option<BoxFuture<'static, Response>> {
         let is_foreign = |domains| !hosts::is_for_local_host(request, domains);
         if request.method() != Method::POST
             || request.headers().contains_key(header::ORIGIN)

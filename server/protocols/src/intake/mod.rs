@@ -27,6 +27,7 @@ pub(crate) use self::inflow::{Backlog, Inflow};
 pub(crate) use self::messages::{Framing, Messages};
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::memory::{Account, Client, Held, Lease, Memory};
+use millrace_server_service::access::AppendGate;
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 /// Patience is used up in steps of this length.
@@ -41,9 +42,15 @@ const GROWTH: usize = 4;
 pub(crate) struct BodyBudget {
     account: Account,
     inflow: Option<Inflow>,
+    pub gate: Option<AppendGate>,
 }
 
 impl BodyBudget {
+    /// For a body of records.
+    pub fn gated(self, gate: Option<AppendGate>) -> Self {
+        Self { gate, ..self }
+    }
+
     /// From now on, the request's unread input counts for the client too.
     pub fn new(memory: &Memory, client: Client, request: &Extensions) -> Self {
         let inflow = request.get::<Inflow>().cloned();
@@ -53,6 +60,7 @@ impl BodyBudget {
         Self {
             account: memory.requests.of(client),
             inflow,
+            gate: None,
         }
     }
 }

@@ -30,7 +30,7 @@ use super::{hangup, last_call, observe};
 use crate::web::media::{self, Protocol};
 
 /// All headers of a request together. An escaped stream name of 512 bytes takes 1.5 KiB.
-const HEAD_BYTES_MAX: usize = 64 * 1024;
+pub(super) const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// A connection ends after a head that takes more memory, because it would keep the buffer while no budget counts it.
 const KEPT_HEAD_BYTES_MAX: usize = 32 * 1024;
 /// Bytes that are read, or queued for writing, at a time: a quarter of the largest batch. So large bodies take few

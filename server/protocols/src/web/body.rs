@@ -1,17 +1,23 @@
 //! Bodies of unary requests: read whole, then decompressed. Both lengths are limited; `intake` limits memory and time.
 
 use std::io::Read;
+use std::pin::pin;
+use std::task::Poll;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode, header};
 use bytes::Bytes;
+use futures::poll;
 use http_body::Body as _;
 use millrace_api::batch::AppendBatch;
 use millrace_api::durable::{BODY_BYTES_MAX, MESSAGES_MAX};
 use millrace_api::error::ErrorCode;
 use millrace_api::json::{self, BadJson, Format};
 use millrace_api::limits::{HTTP_BODY_MAX, HTTP_JSON_APPEND_MAX};
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::limits::StorageRoom;
 use millrace_server_base::memory::Lease;
+use millrace_server_service::access::AppendGate;
 use serde::de::DeserializeOwned;
 
 use super::failure::Failure;
@@ -21,6 +27,8 @@ use crate::intake::{BodyBudget, Intake, Unreceived};
 
 /// The largest window that a zstd frame may ask for, as a power of two. Every decoder is expected to support it.
 const ZSTD_WINDOW_LOG_MAX: u32 = 23;
+/// A longer body is not just the trim or close that a full basin or stream still accepts.
+const COMMANDS_BYTES_MAX: usize = 8 * 1024;
 
 /// The content of a body. It decides how long the body may be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,6 +82,11 @@ impl Kind {
         }
     }
 
+    /// The memory that a decompressed body needs.
+    fn memory(self, body: &[u8]) -> usize {
+        body.len() + self.overhead(|| 1 + body.iter().filter(|byte| **byte == b',').count())
+    }
+
     fn unreceived(self, why: Unreceived) -> Failure {
         match why {
             Unreceived::Broken(_) => self.malformed("the request body is incomplete"),
@@ -109,10 +122,45 @@ pub(crate) async fn receive(
     };
     let mut intake = Intake::new(budget, body);
     let received = collect(&mut intake, kind, len_max, expansion).await?;
-    let bytes = coding.decode(received, kind)?;
     let mut lease = intake.take_lease();
-    lease.shrink(bytes.len() + kind.overhead(|| 1 + bytes.iter().filter(|byte| **byte == b',').count()));
+    let full = match budget.gate.as_ref().filter(|_| !received.is_empty()) {
+        // Boxed, since few requests have limits.
+        Some(gate) => Box::pin(pass(gate, &mut lease, &received, coding, kind)).await?,
+        None => None,
+    };
+    let bytes = match full {
+        Some(full) => coding
+            .decode(received, kind, COMMANDS_BYTES_MAX)?
+            .ok_or_else(|| full.refuse_append())?,
+        None => coding
+            .decode(received, kind, max)?
+            .ok_or_else(|| kind.too_large())?,
+    };
+    lease.shrink(kind.memory(&bytes));
     Ok(Received { bytes, lease })
+}
+
+/// [`AppendGate::pass`], without holding the memory for decompression during a wait.
+async fn pass(
+    gate: &AppendGate,
+    lease: &mut Lease,
+    received: &[u8],
+    coding: Coding,
+    kind: Kind,
+) -> Result<Option<StorageRoom>, ServiceError> {
+    let mut passing = pin!(gate.pass(received.len()));
+    if let Poll::Ready(passed) = poll!(&mut passing) {
+        return passed;
+    }
+    if coding == Coding::Identity {
+        lease.shrink(kind.memory(received));
+        return passing.await;
+    }
+    let reserved = lease.bytes();
+    lease.shrink(received.len());
+    let full = passing.await?;
+    lease.grow_in_time(reserved).await?;
+    Ok(full)
 }
 
 /// A body of at most `len_max` bytes, with `expansion` more reserved. Does not copy one that comes in one piece and has
@@ -169,13 +217,13 @@ impl Coding {
         }
     }
 
-    /// Never waits, so that only as many decoders exist as threads.
-    fn decode(self, received: Bytes, kind: Kind) -> Result<Bytes, Failure> {
+    /// Never waits, so that only as many decoders exist as threads. `None` if the result is longer than `max`.
+    fn decode(self, received: Bytes, kind: Kind, max: usize) -> Result<Option<Bytes>, Failure> {
         let unreadable = |_| {
             kind.malformed("failed to decompress the request body: it does not match its content-encoding")
         };
         let decoder: Box<dyn Read + '_> = match self {
-            Self::Identity => return Ok(received),
+            Self::Identity => return Ok((received.len() <= max).then_some(received)),
             Self::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(&received[..])),
             Self::Zstd => {
                 let mut decoder = zstd::Decoder::with_buffer(&received[..]).map_err(unreadable)?;
@@ -185,12 +233,12 @@ impl Coding {
         };
         let mut bytes = Vec::new();
         // One byte more than allowed is enough to recognise a body that is too long.
-        let read = decoder.take(kind.bytes_max() as u64 + 1).read_to_end(&mut bytes);
-        if read.map_err(unreadable)? > kind.bytes_max() {
-            return Err(kind.too_large());
+        let read = decoder.take(max as u64 + 1).read_to_end(&mut bytes);
+        if read.map_err(unreadable)? > max {
+            return Ok(None);
         }
         bytes.shrink_to_fit();
-        Ok(bytes.into())
+        Ok(Some(bytes.into()))
     }
 }
 

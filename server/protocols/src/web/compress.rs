@@ -7,15 +7,20 @@
 //! A reply is compressed at once, so that a client that does not read it holds its bytes and no compressor.
 
 use std::convert::Infallible;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::header;
+use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodRouter, get};
+use bytes::Bytes;
 use futures::future::{self, AndThen, BoxFuture, Either, Ready, TryFutureExt};
 use http_body_util::BodyExt;
 use millrace_api::error::ErrorCode;
+use millrace_api::s2s::Compression as Coding;
+use millrace_api::s2s::encode::compress;
 use millrace_server_base::memory::Held;
 use tower::{Layer, Service};
 use tower_http::CompressionLevel;
@@ -29,7 +34,31 @@ use crate::http::durable;
 /// Shorter replies are not compressed.
 const COMPRESS_ABOVE: u16 = 1024;
 
-type Which = And<SizeAbove, NotForContentType>;
+const YAML: &str = "application/yaml";
+
+type Which = And<And<SizeAbove, NotForContentType>, NotForContentType>;
+
+/// Serves a file that needs no token, and so is compressed only once.
+pub fn yaml_file(text: &'static str) -> MethodRouter {
+    let cache = Arc::<[OnceLock<Option<Bytes>>; 2]>::default();
+    get(move |headers: HeaderMap| {
+        let (plain, accepted) = (Bytes::from(text), headers.get(header::ACCEPT_ENCODING));
+        let coding =
+            Coding::from_accept_encoding(accepted.and_then(|it| it.to_str().ok()).unwrap_or_default());
+        let cached = |index: usize, name| {
+            let bytes = cache[index].get_or_init(|| compress(&[text.into()], text.len(), coding));
+            Some(([(header::CONTENT_ENCODING, name)], bytes.clone()?))
+        };
+        let (encoding, body) = match coding {
+            Coding::None => None,
+            Coding::Gzip => cached(0, "gzip"),
+            Coding::Zstd => cached(1, "zstd"),
+        }
+        .unzip();
+        let headers = [(header::CONTENT_TYPE, YAML), (header::VARY, "accept-encoding")];
+        future::ready((headers, encoding, body.unwrap_or(plain)))
+    })
+}
 
 /// Wraps a service in [`Compress`].
 #[derive(Clone)]
@@ -69,7 +98,11 @@ where
         let mut compression = Compression::new(&mut self.0)
             // At level 1, gzip has only fixed Huffman codes, which save nothing on base64.
             .quality(CompressionLevel::Precise(2))
-            .compress_when(SizeAbove::new(COMPRESS_ABOVE + 1).and(NotForContentType::SSE));
+            .compress_when(
+                SizeAbove::new(COMPRESS_ABOVE + 1)
+                    .and(NotForContentType::SSE)
+                    .and(NotForContentType::const_new(YAML)),
+            );
         Either::Right(compression.call(request).and_then(finish as Finish))
     }
 }

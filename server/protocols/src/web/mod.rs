@@ -24,10 +24,12 @@ use axum::middleware::map_request_with_state;
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use futures::future::BoxFuture;
+use tower::layer::layer_fn;
 use tower::util::{MapResponseLayer, option_layer};
 
 pub use self::cache::of_cache;
 use self::compress::CompressLayer;
+pub use self::compress::yaml_file;
 use self::failure::Failure;
 pub use self::media::Exposition;
 pub(crate) use self::operate::PROBES;
@@ -38,6 +40,7 @@ use millrace_server_service::access::Entrance;
 use millrace_server_service::auth::Auth;
 use millrace_server_service::operations::Frontend;
 
+use crate::cutoff::WithCutoff;
 use crate::grpc;
 
 /// Gives the JSON of `/v1/cell`.
@@ -85,6 +88,7 @@ pub fn router(routes: Router, frontend: Arc<Frontend>, options: HttpOptions) -> 
         option_layer(cors::layer(options.cors)),
         MapResponseLayer::new(reply::uncached),
         CompressLayer,
+        layer_fn(WithCutoff),
     );
     let mut routes = routes.merge(operate);
     if let Some(domains) = options.local_domains {

@@ -1,14 +1,62 @@
 //! What is settled before a request's body is read: whether its sender may do such a thing, and whose memory it takes.
 
+use std::time::Duration;
+
 use millrace_api::access::Operation;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_server_base::error::ServiceError;
+use millrace_server_base::lifecycle::Lifecycle;
+use millrace_server_base::limits::{Limited, StorageRoom};
 use millrace_server_base::memory::{Account, Client, Memory};
 
 use super::Access;
 use crate::operations::{ReadMemory, Rendering};
 
+/// How long a producer's request waits for its rate. A single append is paid for within a minute.
+const PRODUCER_PATIENCE: Duration = Duration::from_secs(120);
+
+/// The limits that an append must pass before its body is decompressed and parsed. It is charged later.
+#[derive(Clone)]
+pub struct AppendGate {
+    limited: Limited,
+    /// Set if the request waits for its rate, which it does until the node stops.
+    waits: Option<Lifecycle>,
+}
+
+impl AppendGate {
+    /// Passes a body of this length. If storage is full, returns that limit: only a trim or a close can succeed then.
+    pub async fn pass(&self, bytes: usize) -> Result<Option<StorageRoom>, ServiceError> {
+        match &self.waits {
+            None => self.limited.may_append(bytes as u64)?,
+            Some(lifecycle) => tokio::select! {
+                biased;
+                allowed = self.limited.may_append_within(bytes as u64, PRODUCER_PATIENCE) => allowed?,
+                () = lifecycle.drained() => return Err(ServiceError::draining()),
+            },
+        }
+        Ok(self.limited.storage_room()?.filter(|room| room.bytes == 0))
+    }
+}
+
 impl Access {
+    /// For an append that is authorized. `None` if it has no limits.
+    pub fn append_gate(&self, basin: &BasinName, stream: &StreamName) -> Option<AppendGate> {
+        let limited = self.limited(basin, &self.ctx.caller.whole(stream).ok()?)?;
+        Some(AppendGate { limited, waits: None })
+    }
+
+    /// The same for a producer, which waits for its rate.
+    pub fn producer_gate(&self, basin: &BasinName, stream: &StreamName) -> Option<AppendGate> {
+        let mut gate = self.append_gate(basin, stream)?;
+        gate.waits = Some(self.frontend.lifecycle().clone());
+        Some(gate)
+    }
+
+    /// Refuses an append by the token's rates alone, for a request whose stream is not known yet.
+    pub fn check_token_rates(&self) -> Result<(), ServiceError> {
+        self.frontend.limits.may_append(self.ctx.caller.lineage())
+    }
+
     /// Refuses an operation as far as the names in a request's head allow. The operation itself checks again.
     pub fn authorize(
         &self,

@@ -1,6 +1,7 @@
 //! The operations of the Durable Streams protocol.
 
 use millrace_api::access::Operation;
+use millrace_api::durable::Producer;
 use millrace_api::name::{BasinName, StreamName};
 use millrace_server_base::error::ServiceError;
 
@@ -39,6 +40,28 @@ impl Access {
         creation.run().await.map_err(|error| self.redact(error))
     }
 
+    /// For a `PUT` whose body a limit has refused: the stream, if it already exists. Creates nothing.
+    pub async fn durable_find_created(
+        &self,
+        basin: &BasinName,
+        stream: &StreamName,
+        mut put: Put,
+    ) -> Result<Option<StreamState>, DurableError> {
+        let whole = self.enter(Operation::CreateStream, basin, stream)?;
+        self.may_append(basin, stream, put.closes)?;
+        if let Some(fork) = &mut put.fork {
+            fork.source = self.enter(Operation::Read, basin, &fork.source)?;
+        }
+        let creation = Creation {
+            frontend: &self.frontend,
+            lookup: Lookup::existing(&self.ctx, basin, &whole),
+            put,
+            limited: None,
+            source_limits: None,
+        };
+        creation.find_existing().await.map_err(|error| self.redact(error))
+    }
+
     pub async fn durable_append(
         &self,
         basin: &BasinName,
@@ -52,6 +75,18 @@ impl Access {
         );
         let appended = self.frontend.durable_append(lookup, post, limited.as_ref()).await;
         self.explained(lookup, appended)
+    }
+
+    /// The answer to a producer's request if it is already stored. Appends nothing.
+    pub async fn durable_find_stored(
+        &self,
+        basin: &BasinName,
+        stream: &StreamName,
+        producer: Producer,
+    ) -> Result<Option<Appended>, DurableError> {
+        let whole = self.enter(Operation::Append, basin, stream)?;
+        let lookup = Lookup::existing(&self.ctx, basin, &whole);
+        self.explained(lookup, self.frontend.find_stored(lookup, Some(producer)).await)
     }
 
     /// Unless it is `live`, the reader ends where the stream ends now.

@@ -66,11 +66,12 @@ impl Entrance {
         if self.frontend.tracer.is_on() {
             ctx.trace_parent = TraceParent::of(&request.headers);
         }
+        ctx.revocation.watch(&caller);
         ctx.caller = caller;
         ctx.holds = Some(Arc::default());
         Ok(Access {
             frontend: self.frontend.clone(),
-            _open: self.memory().open(ctx.client())?,
+            _open: self.memory().open(ctx.client(), request)?,
             ctx,
             link_deadline: None,
         })

@@ -4,8 +4,8 @@ use millrace_api::access::Operation;
 use millrace_api::error::ErrorCode;
 use millrace_api::id::StreamId;
 use millrace_api::json::{
-    BasinImport, BeginImportRequest, EndImportRequest, IMPORT_HEADER, ImportId, ImportSupport, StreamExport,
-    StreamImport,
+    BasinImport, BeginImportRequest, EndImportRequest, IMPORT_HEADER, ImportId, ImportSupport,
+    RetentionPolicy, StreamExport, StreamImport,
 };
 use millrace_api::name::{BasinName, StreamName};
 use millrace_api::position::{SeqNum, StreamPosition};
@@ -161,7 +161,12 @@ impl Access {
     ) -> Result<StreamImport, ServiceError> {
         let (ref stream, id) = self.enter_import(basin, &name)?;
         let import = ImportOf { basin, stream, id };
-        self.import_shown_as(name, self.frontend.note_import_verified(import, verified).await)
+        self.import_shown_as(
+            name,
+            self.frontend
+                .note_import_verified(&self.ctx, import, verified)
+                .await,
+        )
     }
 
     pub async fn end_import(
@@ -178,10 +183,40 @@ impl Access {
         if closes || !request.fencing_token.is_empty() {
             self.may(Operation::Fence, Some(basin), Some(stream), None)?;
         }
+        self.limit_deletions(basin, stream, &mut request)?;
         let step = self
             .frontend
             .end_import(&self.ctx, ImportOf { basin, stream, id }, request);
         self.import_shown_as(name, step.await)
+    }
+
+    /// The records may be another token's, so settings that delete them take a right that could do so later. Without
+    /// such a right, an omitted retention stays infinite, as it is during the import.
+    fn limit_deletions(
+        &self,
+        basin: &BasinName,
+        stream: &StreamName,
+        request: &mut EndImportRequest,
+    ) -> Result<(), ServiceError> {
+        let require = |operation| self.may(operation, Some(basin), Some(stream), None);
+        if request.durable.as_ref().is_some_and(|it| it.expiry.is_some()) {
+            require(Operation::DeleteStream)?;
+        }
+        if self
+            .ctx
+            .caller
+            .may(Operation::ReconfigureStream, Some(basin), Some(stream), None)
+            .is_ok()
+        {
+            return Ok(());
+        }
+        let (config, infinite) = (&mut request.config, RetentionPolicy::Infinite {});
+        if *config.retention_policy.get_or_insert(infinite) != infinite
+            || config.delete_on_empty.is_some_and(|it| it.min_age_secs > 0)
+        {
+            require(Operation::ReconfigureStream)?;
+        }
+        Ok(())
     }
 
     pub async fn abandon_import(&self, basin: &BasinName, name: &StreamName) -> Result<(), ServiceError> {

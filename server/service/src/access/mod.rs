@@ -25,15 +25,15 @@ use millrace_api::error::ErrorCode;
 use millrace_api::name::{AccessTokenId, BasinName, StreamName};
 use tokio::time::Instant;
 
+pub use self::ahead::AppendGate;
 pub use self::connection::{ConnectionUser, User};
 pub use self::entrance::Entrance;
 pub use self::links::{LinkExpiry, ReadLink};
-pub use self::records::CreateFor;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::memory::Held;
 
 use crate::audit::Subject;
-use crate::auth::Ending;
+use crate::auth::{Ending, Revocation};
 use crate::context::RequestContext;
 use crate::operations::types::ListRequest;
 use crate::operations::{Frontend, page_limit};
@@ -81,6 +81,10 @@ impl Access {
     /// Notes the error that a session ends with, for protocols that send it in the body of the response.
     pub fn session_failed(&self, code: Code) {
         self.ctx.exchange.failed(code);
+    }
+
+    pub(crate) fn revocation(&self) -> &Revocation {
+        &self.ctx.revocation
     }
 
     pub(crate) fn exchange(&self) -> &Exchange {

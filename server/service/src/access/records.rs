@@ -14,17 +14,7 @@ use millrace_server_channel::message::AppendAck;
 use super::Access;
 use crate::cipher::RequestKey;
 use crate::operations::types::RecordBatch;
-use crate::operations::{AppendSession, Intent, Lookup, ReadMemory, ReadSession, Writer};
-
-/// The operation for which a request creates its stream.
-#[derive(Debug, Clone, Copy)]
-pub enum CreateFor {
-    Append,
-    /// An append of commands only, which needs no encryption key.
-    Commands,
-    Read,
-    CheckTail,
-}
+use crate::operations::{AppendSession, ReadMemory, ReadSession, Writer};
 
 impl Access {
     /// Takes the encryption key from the request's headers.
@@ -79,33 +69,9 @@ impl Access {
         self.frontend.limits.on(self.ctx.caller.lineage(), basin, stream)
     }
 
-    /// Creates a missing stream with `config`, if the basin lets `next` create streams. An existing stream stays as it is.
-    pub async fn create_if_missing(
-        &self,
-        basin: &BasinName,
-        stream: &StreamName,
-        next: CreateFor,
-        config: Named<StreamConfig>,
-    ) -> Result<(), ServiceError> {
-        let (operation, intent, needs_key) = match next {
-            CreateFor::Append => (Operation::Append, Intent::Append, true),
-            CreateFor::Commands => (Operation::Append, Intent::Append, false),
-            CreateFor::Read => (Operation::Read, Intent::Read, true),
-            CreateFor::CheckTail => (Operation::CheckTail, Intent::Read, false),
-        };
-        let stream = self.enter_records(operation, basin, stream)?;
-        let lookup = Lookup::new(&self.ctx, basin, &stream, intent).needing_key(needs_key);
-        let found = self
-            .frontend
-            .find_or_create(
-                Lookup {
-                    renews: false,
-                    ..lookup
-                },
-                config,
-            )
-            .await;
-        found.map(drop).map_err(|error| self.redact_error(error))
+    /// Sets the configuration of a stream that the request creates automatically, once it has passed its limits.
+    pub fn set_stream_config(&mut self, config: Option<Named<StreamConfig>>) {
+        self.ctx.stream_config = config.map(Into::into);
     }
 
     pub async fn append(

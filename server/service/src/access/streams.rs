@@ -108,12 +108,10 @@ impl Access {
 
     /// Hides a fork's source if it is outside the caller's scope.
     fn shown_info(&self, name: StreamName, mut info: StreamInfo) -> StreamInfo {
-        let caller = &self.ctx.caller;
         info.durable.forked_from = info
             .durable
             .forked_from
-            .filter(|source| caller.listed(|scope| &scope.streams).contain(source))
-            .and_then(|source| caller.shown(&source));
+            .and_then(|source| self.ctx.caller.shown(&source));
         StreamInfo { name, ..info }
     }
 

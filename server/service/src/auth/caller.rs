@@ -91,6 +91,12 @@ impl Caller {
         }
     }
 
+    pub(super) fn has_expired(&self) -> bool {
+        self.0
+            .as_ref()
+            .is_some_and(|known| known.tokens.has_expired(&known.token))
+    }
+
     /// Whether the operation can be allowed at all, in this basin if that is known.
     pub fn may_somewhere(&self, operation: Operation, basin: Option<&BasinName>) -> bool {
         self.own().is_none_or(|own| {
@@ -148,8 +154,13 @@ impl Caller {
         }
     }
 
-    /// What the caller calls a stream; `None` for one that they cannot name.
+    /// What the caller calls a stream; `None` for one that they cannot name, or that is outside their scope.
     pub fn shown(&self, stream: &StreamName) -> Option<StreamName> {
+        if let Some(own) = self.own()
+            && !own.scope.streams.as_ref()?.contain(stream)
+        {
+            return None;
+        }
         match self.stream_prefix() {
             "" => Some(stream.clone()),
             prefix => StreamName::new(stream.strip_prefix(prefix)?).ok(),

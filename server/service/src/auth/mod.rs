@@ -13,6 +13,7 @@
 
 mod caller;
 pub(crate) mod link;
+mod revocation;
 pub mod root;
 mod secret;
 mod tokens;
@@ -24,6 +25,7 @@ use http::HeaderMap;
 use millrace_server_base::error::ServiceError;
 
 pub use self::caller::{Caller, Commands, ISSUERS_MAX, NewToken};
+pub use self::revocation::Revocation;
 pub use self::secret::Secret;
 pub use self::tokens::missing;
 pub use self::tokens::{Ending, Tokens, now_ms};

@@ -194,6 +194,10 @@ impl Tokens {
         Ok(found.filter(|token| !token.is_over(now_ms)))
     }
 
+    pub(super) fn has_expired(&self, token: &AccessTokenRecord) -> bool {
+        token.is_over(now_ms(&self.env, &self.clock))
+    }
+
     fn is_current(&self) -> bool {
         let at = self.current_at.load(Ordering::Acquire);
         let passed = nanos(self.env.boot()).saturating_sub(at);

@@ -101,6 +101,7 @@ impl Frontend {
         let permit = self.admission.permit(holder, &batch).await?;
         let place = resolved.channel.place().await;
         ctx.caller.check()?;
+        ctx.revocation.submitting();
         drop(room);
         let trace = span.map(Span::below);
         let reply = place.append(resolved.stream, batch, source, permit, trace);

@@ -29,6 +29,8 @@ impl Frontend {
         if !self.keeps_counts().await? {
             return Err(too_early("revoking with cascade"));
         }
+        // The caller may be among the revoked, and could not repeat an interrupted cascade.
+        ctx.revocation.must_finish();
         let mut revoked = 0;
         for top in self.tops(&id, |token| ctx.caller.sees(token).is_some()).await? {
             loop {

@@ -11,7 +11,7 @@ use millrace_server_channel::message::Refusal;
 use super::durable::DurableError;
 use super::owner::{OWNER_TIMEOUT, Search};
 use super::streams::stream_not_found;
-use super::{Frontend, Lookup, read_error};
+use super::{Frontend, Lookup, flushes, read_error};
 
 impl Frontend {
     /// An unfinished creation or fork counts as missing. This does not extend a TTL.
@@ -50,6 +50,12 @@ impl Frontend {
 
     /// Has the stream flushed, which takes the value into the metadata. It is exact unless there are appends meanwhile.
     async fn last_stream_seq(&self, lookup: Lookup<'_>) -> Result<Option<StreamSeq>, ServiceError> {
+        let caller = &lookup.ctx.caller;
+        let is_exempt = caller.is_operator()
+            && self
+                .limits
+                .on(caller.lineage(), lookup.basin, lookup.stream)
+                .is_none();
         let (mut search, mut first_tail) = (Search::new(OWNER_TIMEOUT), None);
         loop {
             let (resolved, tail) = self.owner_and_tail(lookup.without_records()).await?;
@@ -60,6 +66,19 @@ impl Frontend {
             let flushed = record.ok_or_else(|| stream_not_found(lookup.stream))?.tail;
             if flushed.seq_num >= first_tail.get_or_insert(tail).seq_num {
                 return Ok(producers.and_then(|it| it.stream_seq).map(StreamSeq));
+            }
+            if !is_exempt
+                && self
+                    .take_early_flush(lookup.ctx, resolved.channel.id())?
+                    .is_some()
+            {
+                return Err(ServiceError::Code {
+                    code: ErrorCode::RateLimited,
+                    message:
+                        "rate limit exceeded: stream_seq takes a flush, of which a client gets one per second"
+                            .into(),
+                    retry_after: Some(flushes::INTERVAL),
+                });
             }
             // Whatever the owner says, the metadata show whether it has worked.
             let _ = resolved.channel.flush(id).await;

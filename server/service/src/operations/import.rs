@@ -31,7 +31,7 @@ use millrace_raft::version::Feature;
 use millrace_server_base::error::ServiceError;
 use millrace_server_base::usage::counter::Counter;
 use millrace_server_channel::message::Refusal;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::basins::page_limit;
 use super::convert::outcome;
@@ -237,6 +237,7 @@ impl Frontend {
 
     pub async fn note_import_verified(
         &self,
+        ctx: &RequestContext,
         import: ImportOf<'_>,
         verified: SeqNum,
     ) -> Result<StreamImport, ServiceError> {
@@ -245,6 +246,7 @@ impl Frontend {
             stream: import.id,
             verified,
         };
+        ctx.revocation.submitting();
         let reply = self.meta.propose(command).await;
         let reply = reply.map_err(|error| change_error(&error))?;
         Ok(stream_import(&reply.stream))
@@ -324,6 +326,10 @@ impl Frontend {
         let deadline = Instant::now() + OWNER_TIMEOUT;
         let mut search = Search::new(OWNER_TIMEOUT);
         let mut found = Some(self.imported(import).await?);
+        let is_limited = self
+            .limits
+            .on(ctx.caller.lineage(), import.basin, import.stream)
+            .is_some();
         // In any other state the command is decided at once.
         let must_rest = |stream: &StreamRecord| {
             let is_active = stream.open.is_some() && !planted(Bug::ImportEndedActive);
@@ -334,6 +340,13 @@ impl Frontend {
         loop {
             stalled = stalled.filter(|stream| found.as_ref() == Some(stream));
             if let Some(stream) = found.as_ref().filter(|stream| must_rest(stream)) {
+                if let Some(open) = stream.open.as_ref().filter(|_| is_limited)
+                    && let Some(slot) = self.take_early_flush(ctx, open.channel)?
+                {
+                    // At most a second. All who wait go on together, and the first one pays.
+                    sleep_until(slot).await;
+                    self.take_early_flush(ctx, open.channel)?;
+                }
                 // Whatever the owner says, the metadata show whether it has worked.
                 let _ = timeout_at(deadline, self.refresh(stream)).await;
             } else if stalled.is_none() {

@@ -22,6 +22,7 @@ pub mod durable;
 mod expiry;
 mod export;
 pub(crate) mod fan_out;
+mod flushes;
 mod import;
 mod links;
 mod locations;
@@ -120,6 +121,7 @@ pub struct Frontend {
     background_deletions: Semaphore,
     pub deletions: Deletions,
     idle_writers: durable::IdleWriters,
+    early_flushes: Mutex<flushes::EarlyFlushes>,
 }
 
 impl Deref for Frontend {
@@ -137,6 +139,7 @@ impl Frontend {
             background_deletions: Semaphore::new(deleter::BACKGROUND_DELETIONS_MAX),
             deletions: Deletions::default(),
             idle_writers: Default::default(),
+            early_flushes: Mutex::default(),
             followed: TailFanOut::new(parts.lifecycle.clone()),
             admission: Admission::new(parts.appends.bytes_in_flight, parts.appends.timeout),
             parts,
@@ -202,6 +205,7 @@ impl Frontend {
         P: Proposal<Reply: Send + 'static> + Send + 'static,
         C: IntoIterator<Item = (Operation, Subject)> + 'static,
     {
+        ctx.revocation.submitting();
         self.audit.propose(ctx, &self.meta, command, changed).await
     }
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use millrace_api::bug::{Bug, planted};
-use millrace_api::config::{BasinConfig, Cipher, Named, StorageClass, StreamConfig};
+use millrace_api::config::{BasinConfig, Cipher, StorageClass};
 use millrace_api::error::ErrorCode;
 use millrace_api::id::StreamId;
 use millrace_api::name::{BasinName, StreamName};
@@ -159,17 +159,13 @@ impl Dormant {
 impl Frontend {
     /// Finds the stream and its channel.
     pub(super) async fn resolve(&self, lookup: Lookup<'_>) -> Result<Resolved, ServiceError> {
-        let record = self.find_or_create(lookup, Named::default()).await?;
+        let record = self.find_or_create(lookup).await?;
         self.placed(record)
     }
 
-    /// Finds the stream, or creates it with `config` if the basin allows that. Concurrent first requests get the same
+    /// Finds the stream, or creates it if the basin allows that. Concurrent first requests get the same
     /// stream. An importer creates none, and neither does a request whose key is of no use.
-    pub(crate) async fn find_or_create(
-        &self,
-        lookup: Lookup<'_>,
-        config: Named<StreamConfig>,
-    ) -> Result<Arc<StreamRecord>, ServiceError> {
+    async fn find_or_create(&self, lookup: Lookup<'_>) -> Result<Arc<StreamRecord>, ServiceError> {
         self.admit()?;
         if let Ok(Some(record)) = self.look_up(lookup.basin, lookup.stream)
             && record.deletion.is_none()
@@ -182,15 +178,11 @@ impl Frontend {
             }
         }
         // Boxed, so that the future of every other request stays small.
-        Box::pin(self.resolve_confirmed(lookup, config)).await
+        Box::pin(self.resolve_confirmed(lookup)).await
     }
 
     /// For a stream that this node's metadata do not show as usable.
-    async fn resolve_confirmed(
-        &self,
-        lookup: Lookup<'_>,
-        config: Named<StreamConfig>,
-    ) -> Result<Arc<StreamRecord>, ServiceError> {
+    async fn resolve_confirmed(&self, lookup: Lookup<'_>) -> Result<Arc<StreamRecord>, ServiceError> {
         let (ctx, basin_name, name) = (lookup.ctx, lookup.basin, lookup.stream);
         let arrival = lookup.renews.then(|| self.ttls.arrival());
         // The stream may exist already, without this node knowing it.
@@ -217,6 +209,7 @@ impl Frontend {
                     return Err(stream_not_found(name));
                 }
                 lookup.check_key(basin.stream_cipher)?;
+                let config = ctx.stream_config.as_deref().cloned().unwrap_or_default();
                 let class = config.config.resolve(&basin.default_stream_config).storage_class;
                 let activate_as = (lookup.intent == Intent::Append).then_some(class);
                 let created = self.provision_stream(

@@ -10,13 +10,14 @@
 //! - The first failure ends the session, after all earlier acknowledgements. Nothing that came later is applied.
 //! - After the client has ended its side, the remaining acknowledgements are delivered, and the session ends.
 //! - A node that stops takes no further input, delivers the remaining acknowledgements, and reports `server_draining`. The
-//!   same happens when the caller's token is not valid any more, with `authn`.
+//!   same happens when the caller's token is not valid any more, with `authn`, unless the acknowledgements take too long:
+//!   see [`Revocation`](crate::auth::Revocation).
 
 use std::pin::pin;
 use std::task::Poll;
 
 use bytes::BytesMut;
-use futures::future::try_join;
+use futures::future::{OptionFuture, try_join};
 use futures::{FutureExt, poll};
 use millrace_relay::rare;
 use millrace_server_base::error::ServiceError;
@@ -73,11 +74,19 @@ pub async fn run<P: Protocol>(
 ) -> Result<Option<P::Failure>, Broken> {
     let (owed, to_deliver) = queue(SESSION_WINDOW as usize);
     let mut deliver = pin!(deliver::<P>(frontend, to_deliver, output));
+    frontend.revocation().submitting();
+    let mut cutoff = OptionFuture::from(frontend.revocation().cutoff().map(rare));
     tokio::select! {
         // In the order that the queue asks for.
         biased;
-        () = take_inputs(frontend, session, protocol, owed) => deliver.await,
-        delivered = deliver.as_mut() => delivered,
+        () = take_inputs(frontend, session, protocol, owed) => {}
+        delivered = deliver.as_mut() => return delivered,
+        Some(why) = &mut cutoff => return Ok(Some(why.into())),
+    }
+    tokio::select! {
+        biased;
+        delivered = deliver => delivered,
+        Some(why) = cutoff => Ok(Some(why.into())),
     }
 }
 

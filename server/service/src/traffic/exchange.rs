@@ -43,6 +43,8 @@ struct State {
     append: Option<(StorageClass, Instant)>,
     appended_bytes: u64,
     read_bytes: u64,
+    /// The parts of those two that a session has reported already. A fork is a unary request with a read session.
+    streamed: (u64, u64),
 }
 
 impl Exchange {
@@ -68,6 +70,7 @@ impl Exchange {
                 append: None,
                 appended_bytes: 0,
                 read_bytes: 0,
+                streamed: (0, 0),
             }),
         })))
     }
@@ -147,7 +150,7 @@ impl Exchange {
 
     /// The metered bytes of a unary read.
     pub(crate) fn read(&self, bytes: usize) {
-        self.update(|state| state.read_bytes = bytes as u64);
+        self.update(|state| state.read_bytes += bytes as u64);
     }
 
     /// One batch of an append session has its outcome. One that failed ends the session, which counts the error.
@@ -168,6 +171,7 @@ impl Exchange {
         let mut state = record.state.lock();
         state.appended_bytes += appended;
         state.read_bytes += read;
+        state.streamed = (state.streamed.0 + appended, state.streamed.1 + read);
         traffic.top.add(now, &state.source, amounts);
         traffic.counts.update(|counts| {
             counts.appended_bytes += appended;
@@ -188,12 +192,10 @@ impl Drop for Record {
         let ended = state.answered.filter(|_| !is_session);
         let ended = ended.unwrap_or_else(Instant::now);
         let took = ended.saturating_duration_since(self.began);
-        // A session has reported its bytes already.
-        let (appended, read) = if is_session {
-            (0, 0)
-        } else {
-            (state.appended_bytes, state.read_bytes)
-        };
+        let (appended, read) = (
+            state.appended_bytes - state.streamed.0,
+            state.read_bytes - state.streamed.1,
+        );
         traffic.counts.update(|counts| {
             let route = counts.route(state.action, protocol);
             route.requests[code.index()] += 1;

@@ -14,16 +14,20 @@ use crate::http::support::{Api, Reply, TestNode, unique};
 pub const ROOT: &str = "the-root-token-of-the-tests-of-tokens";
 
 pub fn node(change: impl FnOnce(&mut millrace_server_node::config::Settings)) -> TestNode {
+    TestNode::start(|settings| {
+        require_tokens(settings);
+        change(settings);
+    })
+}
+
+pub fn require_tokens(settings: &mut millrace_server_node::config::Settings) {
     static FILE: LazyLock<tempfile::NamedTempFile> = LazyLock::new(|| {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), format!("{ROOT}\n")).expect("it is written");
         file
     });
-    TestNode::start(|settings| {
-        settings.auth = Some(millrace_server_node::config::AuthMode::Tokens);
-        settings.root_token_file = Some(FILE.path().to_owned());
-        change(settings);
-    })
+    settings.auth = Some(millrace_server_node::config::AuthMode::Tokens);
+    settings.root_token_file = Some(FILE.path().to_owned());
 }
 
 static NODE: LazyLock<TestNode> = LazyLock::new(|| node(|_| {}));

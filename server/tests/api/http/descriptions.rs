@@ -1,5 +1,7 @@
 //! A stream's expiry, content type and fork source in lists, in `millrace show` and in the audit log.
 
+use millrace_api::s2s::Compression;
+use millrace_api::s2s::decode::decompress;
 use millrace_client::{BasinConfig, Client, ListOptions, StreamConfig};
 use serde_json::json;
 
@@ -96,4 +98,22 @@ async fn a_forks_source_is_audited_and_listed_only_within_the_scope() {
             .any(|it| it.contains(r#""stream":"a/fork","forked_from":"a/source""#))
     })
     .await;
+}
+
+#[tokio::test]
+async fn the_openapi_file_is_the_same_in_every_encoding() {
+    let url = format!("http://{}/openapi.yaml", crate::http::support::shared_addr());
+    let get = async |accepted, expected| {
+        let request = millrace_testkit::http_client::new()
+            .get(&url)
+            .header("accept-encoding", accepted);
+        let reply = crate::http::support::Reply::of(request).await.expect(200);
+        assert_eq!(reply.header("content-encoding"), expected);
+        reply.body
+    };
+    // The compression layer knows this alias, and must leave the file alone.
+    let plain = get("x-gzip", None).await;
+    for (name, coding) in [("gzip", Compression::Gzip), ("zstd", Compression::Zstd)] {
+        assert_eq!(decompress(coding, get(name, Some(name)).await).unwrap(), plain);
+    }
 }

@@ -11,22 +11,24 @@ use millrace_testkit::wait::eventually;
 use reqwest::Method;
 use serde_json::{Value, json};
 
+use crate::cell::Running;
 use crate::http::access_tokens::{issue, node, operator_of, with};
 use crate::http::limits;
 use crate::http::support::{Api, Reply, TestNode, input, open};
+use crate::in_process::durable::leave_unfinished;
 
 type Header<'a> = (&'a str, &'a str);
 
-const JSON: Header = ("content-type", "application/json");
-const CLOSE: Header = ("stream-closed", "true");
-const FORK: Header = ("stream-forked-from", "/v1/stream/s");
+pub const JSON: Header = ("content-type", "application/json");
+pub const CLOSE: Header = ("stream-closed", "true");
+pub const FORK: Header = ("stream-forked-from", "/v1/stream/s");
 const KEY: Header = (
     "s2-encryption-key",
     "BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc=",
 );
 
 /// `line` is a method and a stream's name.
-async fn send(api: &Api, line: &str, headers: &[Header<'_>], body: &str) -> Reply {
+pub async fn send(api: &Api, line: &str, headers: &[Header<'_>], body: &str) -> Reply {
     let (method, name) = line.split_once(' ').unwrap();
     let url = api
         .base
@@ -43,11 +45,11 @@ async fn send(api: &Api, line: &str, headers: &[Header<'_>], body: &str) -> Repl
     .await
 }
 
-async fn get(api: &Api, name: &str) -> Reply {
+pub async fn get(api: &Api, name: &str) -> Reply {
     send(api, &format!("GET {name}"), &[], "").await
 }
 
-fn producer(seq: &str) -> [Header<'_>; 4] {
+pub fn producer(seq: &str) -> [Header<'_>; 4] {
     [
         JSON,
         ("producer-id", "p"),
@@ -56,7 +58,7 @@ fn producer(seq: &str) -> [Header<'_>; 4] {
     ]
 }
 
-fn offset(reply: Reply) -> String {
+pub fn offset(reply: Reply) -> String {
     reply.header("stream-next-offset").unwrap().to_owned()
 }
 
@@ -143,12 +145,13 @@ async fn a_recreated_stream_refuses_old_offsets_and_etags_and_only_put_creates()
 
 #[tokio::test]
 async fn a_creation_whose_append_failed_is_missing_until_another_finishes_or_replaces_it() {
-    let (node, _file) = limits::node("[basins.'*']\nappend-bytes = '1KiB'");
-    let api = Api::on(&node).await;
-    send(&api, "PUT debt", &[], &"x".repeat(1_000_000))
-        .await
-        .expect(201);
-    send(&api, "PUT s", &[JSON], "1").await.expect(429);
+    let dir = tempfile::tempdir().unwrap();
+    let node = Running::start(dir.path(), |_| {}).await;
+    leave_unfinished(&node, "s").await;
+    let api = Api {
+        basin: node.basin.to_string(),
+        ..Api::at(node.http)
+    };
     api.get("/streams/s").await.expect(200);
     for line in ["GET s", "HEAD s", "DELETE s", "PUT f"] {
         send(&api, line, &[FORK], "").await.expect(404);
@@ -400,11 +403,14 @@ async fn a_stream_over_its_quota_still_recognizes_a_retry_and_can_be_closed() {
     .await;
     send(&api, "POST s", &producer("1"), "2").await.expect(507);
     send(&api, "POST s", &producer("0"), "1").await.expect(204);
+    let unparsed = "[".repeat(10_000);
+    send(&api, "POST s", &producer("1"), &unparsed).await.expect(507);
+    send(&api, "POST s", &producer("0"), &unparsed).await.expect(204);
     assert_eq!(offset(send(&api, "POST s", &[CLOSE], "").await.expect(204)), end);
 }
 
 #[tokio::test]
-async fn shared_caches_may_keep_a_long_poll_only_without_authentication() {
+async fn shared_caches_may_keep_a_long_poll_only_without_credentials() {
     let node = node(|_| {});
     let operator = operator_of(&node).await;
     let poll = async |api: &Api| {
@@ -426,8 +432,19 @@ async fn shared_caches_may_keep_a_long_poll_only_without_authentication() {
         assert_eq!(reply.header("cache-control"), Some("private, max-age=60"));
     }
     let api = Api::new().await;
-    let reply = get(&api, &poll(&api).await).await;
-    assert_eq!(reply.header("cache-control"), Some("public, max-age=60"));
+    let url = poll(&api).await;
+    assert_eq!(
+        get(&api, &url).await.header("cache-control"),
+        Some("public, max-age=60")
+    );
+    let gated = send(
+        &api,
+        &format!("GET {url}"),
+        &[("authorization", "Basic eDp5")],
+        "",
+    )
+    .await;
+    assert_eq!(gated.header("cache-control"), Some("private, max-age=60"));
 }
 
 #[tokio::test]

@@ -334,7 +334,12 @@ async fn another_cipher_than_the_basins_takes_the_right_to_reconfigure_the_basin
 async fn an_import_that_becomes_a_json_stream_takes_only_json_and_closing_it_takes_the_right_to_fence() {
     let node = audited();
     let operator = operator_of(&node).await;
-    let api = user(&operator, &["create-stream", "append"], json!({})).await;
+    let api = user(
+        &operator,
+        &["create-stream", "append", "delete-stream"],
+        json!({}),
+    )
+    .await;
     let body = json!({"origin": "source", "start": at(7, 5), "json": true});
     let importer = Importer::of(&api, api.put("/streams/s/import", body).await.expect(201));
     importer.append(7, "{").await.expect_error(422, "invalid");

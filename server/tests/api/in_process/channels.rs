@@ -2,8 +2,6 @@
 
 use millrace_raft::command::CloseChannel;
 use millrace_raft::query::ChannelPhase;
-use millrace_server_service::access::{CreateFor, Entrance};
-use millrace_server_service::auth::Auth;
 
 use crate::cell::{Running, stream};
 
@@ -52,29 +50,5 @@ async fn a_channel_that_was_left_closing_is_reopened_and_serves_its_streams() {
     assert_eq!(phase, Some(ChannelPhase::Open));
     assert_eq!(node.count(&name).await, 1);
     assert_eq!(node.append(&name, &[b"y"]).await.unwrap().start.seq_num, 1);
-    node.stop().await;
-}
-
-/// The append or read that follows waits for an owner; this step must not refuse it first.
-#[tokio::test]
-async fn a_stream_configuration_in_a_request_needs_no_channel_owner() {
-    let dir = tempfile::tempdir().unwrap();
-    let (node, name) = (Running::start(dir.path(), |_| {}).await, stream("s"));
-    node.create(&name).await.unwrap();
-    node.append(&name, &[b"x"]).await.unwrap();
-    let owned = node.channels.owned();
-    for (channel, owned) in owned.iter() {
-        node.channels.remove(*channel, owned.epoch);
-    }
-    let (head, ()) = http::Request::new(()).into_parts();
-    let access = Entrance::new(node.frontend.clone(), Auth::Open)
-        .authenticate(&head, None)
-        .await
-        .unwrap();
-    let ensured = access.create_if_missing(&node.basin, &name, CreateFor::Append, Default::default());
-    ensured.await.unwrap();
-    owned
-        .values()
-        .for_each(|owned| node.channels.insert(owned.clone()));
     node.stop().await;
 }

@@ -3,8 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use millrace_api::durable::{Conditions, ContentType, Expiry, Producer, Reason};
+use millrace_api::durable::{Conditions, ContentType, Expiry, Producer, Reason, Tags};
 use millrace_api::error::ErrorCode;
+use millrace_api::id::StreamId;
+use millrace_raft::command::{CreateDurableStream, CreateMode, CreateStream};
+use millrace_raft::query::DurableSettings;
 use millrace_server_service::access::{Access, Entrance};
 use millrace_server_service::auth::Auth;
 use millrace_server_service::operations::durable::{Fork, Post, Put};
@@ -48,6 +51,36 @@ pub async fn create(node: &Running, name: &str, put: Put) -> Result<(), Option<E
     created.map(drop).map_err(|error| error.code())
 }
 
+/// Leaves the row of a `PUT` whose node crashed before it appended the body.
+pub async fn leave_unfinished(node: &Running, name: &str) {
+    let now_ms = node.frontend.env.now_ms();
+    let id = StreamId::new(now_ms, 1);
+    let command = CreateDurableStream {
+        create: CreateStream {
+            basin: node.basin.clone(),
+            name: stream(name),
+            id,
+            config: Default::default(),
+            class_name: None,
+            mode: CreateMode::CreateOnly { request_key: None },
+            now_ms,
+        },
+        settings: DurableSettings {
+            content_type: ContentType::default(),
+            expiry: None,
+            tags: Tags::of(id),
+            fork: None,
+            has_first_append: true,
+        },
+        channel: None,
+        most: None,
+        replaces: None,
+        start: 0,
+        cipher: None,
+    };
+    node.meta.propose(command).await.unwrap();
+}
+
 async fn produce(node: &Running, epoch: u64, closes: bool) -> Result<Option<Reason>, Option<ErrorCode>> {
     let post = Post {
         body: "x".into(),
@@ -77,6 +110,7 @@ async fn the_ttl_of_a_fork_begins_after_its_flush() {
     let fork = Put {
         expiry: Some(Expiry::TtlSecs(2)),
         fork: Some(Fork {
+            other_basin: None,
             source: stream("s"),
             offset: None,
             sub_offset: 0,

@@ -9,7 +9,7 @@ mod copies;
 mod damage;
 mod deletion;
 mod disk_full;
-mod durable;
+pub mod durable;
 mod dying;
 mod express;
 mod fairness;

@@ -49,10 +49,12 @@ async fn endpoints(url: &str) -> BTreeSet<String> {
         &Path::new(env!("CARGO_MANIFEST_DIR")).join("protocols/src"),
         &mut paths,
     );
-    // `http::durable` has the table of the Durable Streams protocol.
-    paths.retain(|path| !path.ends_with("/v1/stream/{*name}"));
+    // The same handlers as below `/b/{basin}`.
+    paths.remove("/v1/stream/{*name}");
     let mut endpoints: BTreeSet<_> = rpcs().iter().map(|path| format!("POST {path}")).collect();
     let client = http_client::new();
+    // Elsewhere, `HEAD` is answered by the handler of `GET`.
+    endpoints.insert("HEAD /b/{basin}/v1/stream/{*name}".into());
     for path in paths {
         for method in [
             Method::GET,

@@ -1,10 +1,15 @@
 //! Every request of `table`, through every transport, with every way to restrict a token.
 //!
-//! The least that a row needs must succeed. Anything less must be refused, and must change nothing.
+//! The least that a row needs must succeed. Anything less must be refused, and must change nothing. The same rows are
+//! tested for their `limits`, their `effects` and their `revocation`.
 
 mod coverage;
+mod effects;
+mod limits;
+mod revocation;
 mod scopes;
 mod table;
+mod trial;
 mod world;
 
 use std::cell::RefCell;
@@ -80,6 +85,7 @@ fn transports(row: &Row) -> Vec<Transport> {
         Request::Call(_) | Request::Named(_) => CONTROL.into(),
         Request::Append(_) => [UNARY, APPEND_SESSIONS].concat(),
         Request::Read => ALL.into(),
+        Request::Durable(_) => vec![Transport::Json, Transport::Protobuf],
     }
 }
 
@@ -115,7 +121,7 @@ impl Checker {
     /// Sends the row's request, and expects `ok` or an error code. Returns whether the transport could send it.
     async fn expect(&self, world: &World<'_>, api: &Caller, expected: &str, case: &str) -> bool {
         let actual = match timeout(PATIENCE, world.send(api).boxed_local()).await {
-            Ok(Ok(())) => "ok".into(),
+            Ok(Ok(_)) => "ok".into(),
             Ok(Err(Refusal::Unsupported)) => return false,
             Ok(Err(Refusal::Code(code, _))) if code == expected => code,
             other => format!("{other:?}"),
@@ -282,7 +288,10 @@ impl Checker {
                 .caller(&self.anybody, transport)
                 .with(|it| it.options.link = Some(link.into()))
         };
-        let is_read = matches!(row.request, Request::Read);
+        let is_read = matches!(
+            row.request,
+            Request::Read | Request::Durable(Durable(Method::GET, ..))
+        );
         // These two routes do not look for links.
         let ignores_links = matches!(
             row.request,

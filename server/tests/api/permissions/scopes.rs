@@ -2,7 +2,7 @@
 
 use millrace_api::access::{Group, Groups, Names, Operation, Right, Scope};
 
-use super::table::{Reach, Row};
+use super::table::{Reach, Row, Setup};
 
 /// The prefix of the stream's name, which a token with an automatic prefix leaves out.
 pub const PREFIX: &str = "tenant/";
@@ -78,6 +78,9 @@ pub fn least(row: &Row, way: Least, used: [&str; 3]) -> Grant {
             (Reach::Any, Least::Prefixes) => Some(Names::Prefix("unrelated".into())),
             (Reach::Any | Reach::AllOrNone, _) => None,
         };
+    }
+    if row.setup == Setup::Source {
+        scope.streams = Some(Names::Prefix(used[1].into()));
     }
     match way {
         Least::AutoPrefix => with_auto_prefix(scope),

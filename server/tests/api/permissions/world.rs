@@ -8,7 +8,7 @@ use super::scopes::{Grant, PREFIX};
 use super::table::{IMPORT_START, Request, Row, Setup};
 use crate::http::support::unique;
 use crate::rules::batch;
-use crate::transport::{Call, Caller, List, Options, Refusal, Result, Transport, grpc};
+use crate::transport::{Call, Caller, List, Options, Refusal, Result, Transport, durable, grpc};
 
 pub struct World<'a> {
     pub row: &'a Row,
@@ -36,7 +36,15 @@ impl<'a> World<'a> {
             root.ok(Call::CreateBasin(config)).await;
         }
         match row.setup {
-            Setup::Stream | Setup::Writer => drop(root.ok(Call::CreateStream(json!({}))).await),
+            Setup::Stream | Setup::Writer | Setup::Source => {
+                let suffix = if row.setup == Setup::Source { "-source" } else { "" };
+                let api = root.on(&format!("{}{suffix}", root.stream));
+                api.ok(Call::CreateStream(json!({"retention_policy": {"infinite": {}}})))
+                    .await;
+                if row.read().is_some() {
+                    api.write(&["x"]).await;
+                }
+            }
             Setup::Token => drop(issue(&root, &root.basin, &Scope::all().into()).await),
             Setup::Import => {
                 let body = json!({"origin": "source", "start": {"seq_num": IMPORT_START, "timestamp": 5}});
@@ -72,21 +80,23 @@ impl<'a> World<'a> {
         api.on(self.root.stream.strip_prefix(prefix).unwrap())
     }
 
-    pub async fn send(&self, api: &Caller) -> Result<()> {
+    /// Returns the answer as text.
+    pub async fn send(&self, api: &Caller) -> Result<String> {
         let api = &mut api.clone();
         if self.row.setup == Setup::Writer {
             api.options.writer = Some(grpc::new_writer(&self.root).await);
         }
         match &self.row.request {
-            Request::Call(call) => api.call(call.clone()).await.map(drop),
-            Request::Named(call) => api.call(call(api)).await.map(drop),
+            Request::Call(call) => api.call(call.clone()).await.map(|it| it.to_string()),
+            Request::Named(call) => api.call(call(api)).await.map(|it| it.to_string()),
+            Request::Durable(request) => durable(api, request).await,
             Request::Append(records) => {
                 let mut input = batch(records.clone());
                 input.match_seq_num = (self.row.setup == Setup::Import).then_some(IMPORT_START);
-                api.append(input).await.map(drop)
+                api.append(input).await.map(|it| format!("{it:?}"))
             }
             Request::Read => match api.read("seq_num=0").await {
-                Ok(_) | Err(Refusal::PastTail(_)) => Ok(()),
+                answer @ (Ok(_) | Err(Refusal::PastTail(_))) => Ok(format!("{answer:?}")),
                 Err(refusal) => Err(refusal),
             },
         }

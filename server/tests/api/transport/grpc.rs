@@ -85,7 +85,7 @@ fn refusal(status: Status) -> Refusal {
         }
     };
     let actual = (status.code(), detail.retryable, detail.may_have_happened);
-    assert_eq!(actual, (code, retryable, false), "{refusal:?}");
+    assert_eq!(actual, (code, retryable, code == Code::Unknown), "{refusal:?}");
     refusal
 }
 
@@ -100,6 +100,9 @@ async fn open(api: &Caller, method: &str, messages: BoxStream<'static, Bytes>) -
     let metadata = request.metadata_mut();
     if let Some(token) = &api.token {
         metadata.insert("authorization", format!("Bearer {token}").parse().unwrap());
+    }
+    for (name, value) in &options.headers {
+        metadata.insert(*name, value.parse().unwrap());
     }
     if let Some(key) = options.key {
         metadata.insert("s2-encryption-key", STANDARD.encode(key).parse().unwrap());

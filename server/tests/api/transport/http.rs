@@ -26,7 +26,9 @@ const RECORDS: &str = "/v1/streams/{stream}/records";
 fn request(api: &Caller, method: Method, target: &str) -> Result<RequestBuilder> {
     let (options, connections) = (&api.options, &api.connections);
     // A gate needs a body to hold back.
-    if options.writer.is_some() || options.gate.is_some() && matches!(method, Method::GET | Method::DELETE) {
+    if options.writer.is_some()
+        || options.gate.is_some() && matches!(method, Method::GET | Method::HEAD | Method::DELETE)
+    {
         return Err(Refusal::Unsupported);
     }
     let target = target.replace("{basin}", &api.basin);
@@ -59,7 +61,10 @@ fn request(api: &Caller, method: Method, target: &str) -> Result<RequestBuilder>
             request = request.header(name, value);
         }
     }
-    Ok(request)
+    Ok(options
+        .headers
+        .iter()
+        .fold(request, |request, (name, value)| request.header(*name, value)))
 }
 
 fn with_body(api: &Caller, request: RequestBuilder, content_type: &str, body: Vec<u8>) -> RequestBuilder {
@@ -188,6 +193,46 @@ pub async fn call(api: &Caller, call: Call) -> Result<Value> {
         (_, Some(outcome)) => provisioned(&outcome, body),
         _ => body,
     })
+}
+
+/// A request of the Durable Streams protocol: method, query, headers and body. A header may contain `{stream}`.
+#[derive(Clone)]
+pub struct Durable(
+    pub Method,
+    pub &'static str,
+    pub &'static [(&'static str, &'static str)],
+    pub &'static str,
+);
+
+/// Returns the response's headers and the beginning of its body.
+pub async fn durable(api: &Caller, Durable(method, query, headers, body): &Durable) -> Result<String> {
+    let mut request = request(
+        api,
+        method.clone(),
+        &format!("/b/{{basin}}/v1/stream/{{stream}}?{query}"),
+    )?;
+    for (name, value) in *headers {
+        request = request.header(*name, value.replace("{stream}", &api.stream));
+    }
+    if matches!(*method, Method::PUT | Method::POST) {
+        request = with_body(api, request, "application/octet-stream", body.as_bytes().into());
+    }
+    let mut response = request.send().await.unwrap();
+    if response.status().is_success() {
+        let first = response.chunk().await.unwrap();
+        return Ok(format!("{:?} {first:?}", response.headers()));
+    }
+    let reply = Reply::from_response(response).await;
+    if method != Method::HEAD {
+        // The protocol has its own statuses.
+        return Err(refusal(None, &reply.body));
+    }
+    let mut codes = ["authn", "permission_denied", "hot_server"].into_iter();
+    let code = codes.find(|code| reply.status == mapping(code, "no body").http);
+    Err(Refusal::Code(
+        code.unwrap_or(reply.status.as_str()).into(),
+        String::new(),
+    ))
 }
 
 pub async fn append(api: &Caller, input: AppendInput) -> Result<AppendAck> {

@@ -30,6 +30,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use self::Transport::*;
 pub use self::call::{Call, List};
+pub use self::http::{Durable, durable};
 pub use self::outcome::{Refusal, Refused, Result};
 pub use self::session::{Appender, Follower};
 use crate::http::support::{input, shared_addr, texts, unique};
@@ -133,6 +134,7 @@ pub struct Options {
     /// The writer that a gRPC append session resumes.
     pub writer: Option<Writer>,
     pub gate: Option<Gate>,
+    pub headers: Vec<(&'static str, String)>,
 }
 
 /// Holds back the body of a request.
@@ -237,7 +239,11 @@ impl Caller {
     fn check_sdk_options(&self) -> Result<()> {
         let it = &self.options;
         let texts = [&it.request_token, &it.import, &it.link];
-        if texts.iter().any(|it| it.is_some()) || it.writer.is_some() || it.gate.is_some() {
+        if texts.iter().any(|it| it.is_some())
+            || it.writer.is_some()
+            || it.gate.is_some()
+            || !it.headers.is_empty()
+        {
             return Err(Refusal::Unsupported);
         }
         Ok(())

@@ -18,7 +18,7 @@ pub enum Refusal {
     Unsupported,
 }
 
-/// What accompanies an error code. None of these errors may have had an effect.
+/// What accompanies an error code. Only `other` may have had an effect.
 pub struct Mapping {
     pub http: u16,
     pub grpc: Code,
@@ -37,11 +37,14 @@ pub fn mapping(code: &str, message: &str) -> Mapping {
         "resource_already_exists" => (409, Code::AlreadyExists),
         "basin_deletion_pending" | "stream_deletion_pending" => (409, Code::FailedPrecondition),
         "invalid" => (422, Code::InvalidArgument),
+        "quota_exhausted" => (403, Code::ResourceExhausted),
+        "rate_limited" => (429, Code::ResourceExhausted),
+        "other" => (500, Code::Unknown),
         "hot_server" => (502, Code::Unavailable),
         "server_draining" => (503, Code::Unavailable),
         _ => panic!("unexpected error {code}: {message}"),
     };
-    let retryable = http >= 502;
+    let retryable = http >= 429;
     Mapping {
         http,
         grpc,

@@ -31,7 +31,19 @@ async fn receive(request: &StreamRequest, budget: &BodyBudget, body: Body) -> Re
         while let Ok(Ok(Some(_))) = timeout(DISCARD_PAUSE_MAX, intake.chunk(true)).await {}
         return Err(DurableError::from(InvalidBody::TooLarge).into());
     }
-    body::receive(budget, &request.parts.headers, body, Kind::Durable).await
+    let (access, parts) = (&request.call.access, &request.parts);
+    let gate = if parts.headers.contains_key(headers::PRODUCER_ID) {
+        access.producer_gate(&request.basin, &request.stream)
+    } else {
+        access.append_gate(&request.basin, &request.stream)
+    };
+    body::receive(
+        &budget.clone().gated(gate),
+        &request.parts.headers,
+        body,
+        Kind::Durable,
+    )
+    .await
 }
 
 pub(super) async fn create(
@@ -46,14 +58,28 @@ pub(super) async fn create(
         basin,
         stream,
     } = request;
-    let Received { bytes, lease: _lease } = receive(request, budget, body).await?;
+    let received = match receive(request, budget, body).await {
+        Err(over)
+            if matches!(
+                over.code(),
+                Some(ErrorCode::RateLimited | ErrorCode::QuotaExhausted)
+            ) =>
+        {
+            Err(over)
+        }
+        received => Ok(received?),
+    };
     let put = Put {
-        body: bytes,
+        body: received.as_ref().map(|it| it.bytes.clone()).unwrap_or_default(),
         content_type: headers::content_type(&parts.headers)?,
         expiry: headers::expiry(&parts.headers)?,
         closes: headers::closes(&parts.headers)?,
-        fork: headers::fork(&parts.headers, basin, app.durable.fork_bytes)?,
+        fork: headers::fork(request)?,
     };
+    if let Err(over) = received {
+        let existing = call.access.durable_find_created(basin, stream, put).await?;
+        return Ok(headers::describe(StatusCode::OK, &existing.ok_or(over)?));
+    }
     let mut created = call.access.durable_create(basin, stream, put.clone()).await;
     let lacks_basin = created
         .as_ref()
@@ -95,7 +121,12 @@ pub(super) async fn append(
             "pages of this origin may not append; list it in cors-origins",
         ));
     }
-    let Received { bytes, lease: _lease } = receive(request, budget, body).await?;
+    let Received { bytes, lease: _lease } = match receive(request, budget, body).await {
+        Err(full) if full.code() == Some(ErrorCode::QuotaExhausted) => {
+            return Box::pin(unless_stored(request, full)).await;
+        }
+        received => received?,
+    };
     let has_body = !bytes.is_empty();
     let post = Post {
         body: bytes,
@@ -108,11 +139,27 @@ pub(super) async fn append(
         conditions: headers::conditions(map)?,
     };
     let producer = post.conditions.producer;
-    let Appended { state, declined } = request
+    let appended = request
         .call
         .access
         .durable_append(&request.basin, &request.stream, post)
         .await?;
+    Ok(answer(appended, has_body, producer))
+}
+
+/// A producer's retry of a stored request succeeds although storage is full.
+async fn unless_stored(request: &StreamRequest, full: Failure) -> Result<Response, Failure> {
+    let Some(producer) = headers::conditions(&request.parts.headers)?.producer else {
+        return Err(full);
+    };
+    let stored = request
+        .call
+        .access
+        .durable_find_stored(&request.basin, &request.stream, producer);
+    Ok(answer(stored.await?.ok_or(full)?, true, Some(producer)))
+}
+
+fn answer(Appended { state, declined }: Appended, has_body: bool, producer: Option<Producer>) -> Response {
     let refusal = |reason: Reason, status: StatusCode| {
         Failure::new(ErrorCode::Invalid, reason.to_string())
             .with_status(status)
@@ -130,7 +177,7 @@ pub(super) async fn append(
     if let Some(producer) = producer {
         set_producer_headers(&mut response, producer, declined);
     }
-    Ok(response)
+    response
 }
 
 fn set_producer_headers(
@@ -142,10 +189,8 @@ fn set_producer_headers(
         None => [(PRODUCER_EPOCH, epoch), (PRODUCER_SEQ, seq)],
         Some(Reason::Duplicate(highest)) => [(PRODUCER_EPOCH, epoch), (PRODUCER_SEQ, highest)],
         Some(Reason::StaleEpoch(current)) => return set(response, PRODUCER_EPOCH, current),
-        Some(Reason::EpochNotAtZero) => return,
         Some(Reason::Gap(expected)) => [(EXPECTED_SEQ, expected), (RECEIVED_SEQ, seq)],
-        // Equal numbers make the npm client give up. After any other 409 it retries without a pause.
-        Some(_) => [(EXPECTED_SEQ, seq), (RECEIVED_SEQ, seq)],
+        Some(_) => return,
     };
     for (name, number) in headers {
         set(response, name, number);

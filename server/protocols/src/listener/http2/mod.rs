@@ -21,7 +21,7 @@ use std::time::Duration;
 use h2::server::{Builder, Connection};
 use h2::{Ping, PingPong, Reason};
 use millrace_relay::rare;
-use millrace_server_base::memory::Account;
+use millrace_server_base::memory::{Account, extra_head_bytes};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep_until, timeout};
 
@@ -53,6 +53,8 @@ const SEND_BUFFER_BYTES_MAX: usize = 1024 * 1024;
 const CONCURRENT_STREAMS_MAX: u32 = 250;
 /// All headers of a request together, as for HTTP/1.1.
 const HEADER_LIST_BYTES_MAX: u32 = 64 * 1024;
+/// A request with large headers counts as one more stream for each such amount of their memory.
+const HEAD_BYTES_PER_STREAM: usize = 8 * 1024;
 /// A client that vanished without closing is noticed after both times together.
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
@@ -147,7 +149,9 @@ async fn accept<T: AsyncRead + AsyncWrite + Unpin>(
         loop {
             match connection.poll_accept(cx)? {
                 Poll::Ready(Some((request, mut respond))) => {
-                    let Ok(counted) = streams.map(|streams| streams.lease_now(1)).transpose() else {
+                    let weight =
+                        || 1 + extra_head_bytes(request.uri(), request.headers()) / HEAD_BYTES_PER_STREAM;
+                    let Ok(counted) = streams.map(|streams| streams.lease_now(weight())).transpose() else {
                         respond.send_reset(Reason::REFUSED_STREAM);
                         continue;
                     };

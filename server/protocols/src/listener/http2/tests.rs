@@ -404,4 +404,9 @@ async fn streams_beyond_the_share_of_an_address_are_refused_before_any_handler()
     drop(open);
     sleep(IDLE).await;
     assert_eq!(budget.used(), 0);
+
+    let large = Request::post("http://test/").header("cookie", "c".repeat(20_000));
+    let _open = requests.send_request(large.body(()).unwrap(), true).unwrap();
+    sleep(IDLE).await;
+    assert_eq!(budget.used(), 4);
 }

@@ -25,7 +25,7 @@ use crate::operations::{Frontend, Lookup, refusal_error};
 /// How long an append is delayed by rate limits, and how long it is resent. Node's `fetch` gives up after five minutes.
 const PATIENCE: Duration = Duration::from_secs(120);
 const RESEND_PAUSE: Duration = Duration::from_millis(100);
-/// Added while a forgotten producer waits, because each attempt sends the whole body.
+/// Added while an unknown producer waits, because each attempt sends the whole body.
 const ADOPTION_PAUSE: Duration = Duration::from_millis(400);
 /// What fits a message between nodes. It also holds on a single node, so that no client depends on more.
 const INPUT_BYTES_MAX: usize = MESSAGE_MAX - 4096;
@@ -97,7 +97,7 @@ impl Frontend {
 
     /// The answer to a producer's request if it is already stored. An append with an empty `Stream-Seq` finds that out, since
     /// it is never accepted.
-    async fn find_stored(
+    pub(crate) async fn find_stored(
         self: &Arc<Self>,
         lookup: Lookup<'_>,
         producer: Option<Producer>,
@@ -334,7 +334,14 @@ impl<'a> Delivery<'a> {
             ) if self.is_in_doubt && self.conditions.producer.is_some() => {
                 return Err(refusal_error(refused).into());
             }
-            Err(Refusal::Declined(it)) => (it.end, it.is_closed, Some(it.reason)),
+            Err(Refusal::Declined(it)) => {
+                if it.reason == Reason::Gap(0) {
+                    // On a recreated stream, the npm client repeats this request without a pause of its own.
+                    self.refund();
+                    sleep(RESEND_PAUSE).await;
+                }
+                (it.end, it.is_closed, Some(it.reason))
+            }
             Err(Refusal::WriterUnknown) if !self.is_in_doubt => {
                 frontend.idle_writers.clear(stream);
                 asking.refused(Refusal::NotHere { applied: 0 }).await?;

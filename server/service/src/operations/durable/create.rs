@@ -13,7 +13,7 @@ use millrace_api::id::StreamId;
 use millrace_raft::command::{CreateDurableStream, CreateMode, CreateStream, Outcome};
 use millrace_raft::query::{DurableSettings, StreamRecord};
 use millrace_server_base::error::ServiceError;
-use millrace_server_base::limits::{Limited, LimitedSession};
+use millrace_server_base::limits::{Charge, Limited, LimitedSession};
 use tokio::time::{Instant, sleep};
 
 use super::append::Target;
@@ -80,6 +80,12 @@ enum Holder {
     Changing,
 }
 
+/// The records of a `PUT`. They are charged before the stream is created, so that a refusal leaves no row.
+struct FirstAppend {
+    batch: AppendBatch,
+    charge: Option<Charge>,
+}
+
 impl Creation<'_> {
     /// Returns the stream, and whether this request created it.
     pub async fn run(mut self) -> Result<(StreamState, bool), DurableError> {
@@ -112,6 +118,14 @@ impl Creation<'_> {
         }
         let why = "another request is still creating or deleting a stream with this name; retry";
         Err(ServiceError::new(ErrorCode::Unavailable, why).into())
+    }
+
+    /// The answer if the stream already exists, which does not depend on the body.
+    pub async fn find_existing(self) -> Result<Option<StreamState>, DurableError> {
+        match self.holder().await? {
+            Holder::Stream(state) if !state.is_unfinished() => Ok(Some(self.compare(state)?.0)),
+            _ => Ok(None),
+        }
     }
 
     async fn holder(&self) -> Result<Holder, DurableError> {
@@ -179,7 +193,7 @@ impl Creation<'_> {
             ));
         }
         command.settings.has_first_append = batch.is_some();
-        if batch.as_ref().is_some_and(|batch| !batch.has_only_commands()) {
+        if batch.as_ref().is_some_and(|it| !it.batch.has_only_commands()) {
             self.check_key(None)?;
         }
         match (self.propose(command).await?, batch) {
@@ -193,31 +207,38 @@ impl Creation<'_> {
         }
     }
 
-    fn first_append(&self) -> Result<Option<AppendBatch>, DurableError> {
+    fn first_append(&self) -> Result<Option<FirstAppend>, DurableError> {
         let conditions = Conditions {
             is_first: true,
             ..Conditions::default()
         };
         let content_type = self.put.content_type.clone().unwrap_or_default();
-        Ok(parse_body(
-            &self.put.body,
-            &content_type,
-            self.put.closes,
-            conditions,
-        )?)
+        let Some(batch) = parse_body(&self.put.body, &content_type, self.put.closes, conditions)? else {
+            return Ok(None);
+        };
+        let charge = self.limited.as_ref().map(|it| it.append(&batch)).transpose()?;
+        Ok(Some(FirstAppend { batch, charge }))
     }
 
     /// `None` if another request has finished or replaced the stream.
     async fn finish(
         &self,
         stream: StreamId,
-        batch: AppendBatch,
+        FirstAppend { batch, charge }: FirstAppend,
     ) -> Result<Option<StreamState>, DurableError> {
-        match self
+        let charge = charge.map(Charge::sent);
+        let sent = self
             .frontend
-            .send_durable(self.lookup, Target::Only(stream), batch, self.limited.as_ref())
-            .await
-        {
+            .send_durable(self.lookup, Target::Only(stream), batch, None)
+            .await;
+        let is_refused = match &sent {
+            Err(DurableError::Service(error)) => !error.may_have_happened(),
+            sent => sent.is_err(),
+        };
+        if let Some(charge) = charge.filter(|_| is_refused) {
+            charge.refund();
+        }
+        match sent {
             Ok(appended) => Ok(Some(appended.state)),
             Err(DurableError::Service(ServiceError::SeqNumMismatch { .. })) => Ok(None),
             Err(error) if error.is_missing() => Ok(None),

@@ -9,12 +9,13 @@ use millrace_api::bug::{Bug, planted};
 use millrace_api::durable::{Conditions, Offset, parse_body};
 use millrace_api::error::ErrorCode;
 use millrace_api::id::StreamId;
-use millrace_api::name::StreamName;
+use millrace_api::name::{BasinName, StreamName};
 use millrace_api::position::SeqNum;
 use millrace_api::proto::{AppendRecord, SequencedRecord};
 use millrace_raft::command::{AbandonImport, FORK_DEPTH_MAX, FinishFork};
 use millrace_raft::query::{ChainLink, ForkRequest};
 use millrace_server_base::error::ServiceError;
+use millrace_server_base::limits::{Limited, StorageRoom};
 use prost::encoding::message;
 
 use super::append::Target;
@@ -29,6 +30,8 @@ const APPEND_BYTES: usize = 512 << 10;
 #[derive(Clone)]
 pub struct Fork {
     pub source: StreamName,
+    /// The default basin, if the source's path could also mean a stream there.
+    pub other_basin: Option<BasinName>,
     /// `None` for the end of the source.
     pub offset: Option<Offset>,
     /// JSON messages or bytes to take after the offset.
@@ -50,7 +53,12 @@ impl Fork {
         self.offset.map_or(source.state.end, |offset| offset.seq_num)
     }
 
-    fn check_size(&self, bytes: u64) -> Result<(), DurableError> {
+    fn check_size(&self, bytes: u64, room: Option<&StorageRoom>) -> Result<(), DurableError> {
+        if let Some(room) = room.filter(|room| bytes > room.bytes) {
+            return Err(room
+                .refuse("the fork's copy does not fit; delete or trim streams")
+                .into());
+        }
         if bytes <= self.bytes_max {
             return Ok(());
         }
@@ -64,10 +72,12 @@ impl Fork {
 impl Creation<'_> {
     /// Begins to read the source, and refuses what can be refused without a copy.
     pub(super) async fn open_source(&mut self, fork: &Fork) -> Result<Reader, DurableError> {
+        self.check_unambiguous(fork)?;
         let lookup = Lookup {
             stream: &fork.source,
             ..self.lookup
         };
+        self.source_limits.as_ref().map_or(Ok(()), |it| it.may_read())?;
         let opened = self
             .frontend
             .durable_read(lookup, Start::First, false, self.source_limits.take())
@@ -101,7 +111,6 @@ impl Creation<'_> {
                 "forks can be nested at most {FORK_DEPTH_MAX} deep"
             )));
         }
-        self.check_flushed_size(fork, &source)?;
         self.check_key(source.state.record.cipher)?;
         if fork.sub_offset == 0 {
             source.stop_at(point);
@@ -115,8 +124,69 @@ impl Creation<'_> {
         Ok(source)
     }
 
+    /// A stream outside the caller's scope is not considered, since that would reveal it.
+    fn check_unambiguous(&self, fork: &Fork) -> Result<(), DurableError> {
+        let caller = &self.lookup.ctx.caller;
+        let Some(other) = fork
+            .other_basin
+            .as_ref()
+            .filter(|it| caller.may_somewhere(Operation::Read, Some(it)))
+        else {
+            return Ok(());
+        };
+        match self.frontend.look_up(other, &fork.source) {
+            Ok(Some(_)) => Err(DurableError::BadRequest(format!(
+                "Stream-Forked-From names a stream of the default basin, but a fork must be in the basin of its \
+                 source; for a source in this basin, use /b/{}/v1/stream/NAME",
+                self.lookup.basin
+            ))),
+            Err(error) if error.code() != Some(ErrorCode::BasinNotFound) => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses a fork that its limits do not allow now, before it has a row. Returns the room for its copy.
+    async fn admit(
+        &self,
+        fork: &Fork,
+        source: &mut Reader,
+        own: Option<&AppendBatch>,
+    ) -> Result<Option<StorageRoom>, DurableError> {
+        let limited = self.limited.as_ref();
+        let room = limited.map_or(Ok(None), Limited::current_storage_room)?;
+        // Not their sum: a flush in between could count records twice.
+        let bytes = self
+            .flushed_size(fork, source)?
+            .max(self.unflushed_size(fork, source).await);
+        fork.check_size(bytes.max(fork.point(source) - source.start), room.as_ref())?;
+        if let Some(limited) = limited {
+            limited.may_append(APPEND_BYTES as u64)?;
+            // Dropping the charge gives it back.
+            own.map(|batch| limited.append(batch)).transpose()?;
+        }
+        Ok(room)
+    }
+
+    /// Counts the unflushed records if all of them would be copied. A source that does not answer fails the copy.
+    async fn unflushed_size(&self, fork: &Fork, source: &mut Reader) -> u64 {
+        let lookup = Lookup {
+            stream: &fork.source,
+            ..self.lookup
+        };
+        let Ok((resolved, view)) = self.frontend.owner_and_view(lookup).await else {
+            return 0;
+        };
+        let are_copied = resolved.stream == source.state.record.id
+            && (source.start + view.unflushed.records..=fork.point(source)).contains(&view.tail.seq_num);
+        if are_copied {
+            view.unflushed.metered_bytes
+        } else {
+            0
+        }
+    }
+
     /// Counts the segments that would be copied whole.
-    fn check_flushed_size(&self, fork: &Fork, source: &Reader) -> Result<(), DurableError> {
+    fn flushed_size(&self, fork: &Fork, source: &Reader) -> Result<u64, DurableError> {
         let links = self
             .frontend
             .meta
@@ -130,7 +200,7 @@ impl Creation<'_> {
             ChainLink::Segment(segment) => segment.row.place.metered_bytes,
             ChainLink::Index(manifest) => manifest.row.metered_bytes,
         });
-        fork.check_size(sizes.sum())
+        Ok(sizes.sum())
     }
 
     /// `None` if another stream has the name.
@@ -148,6 +218,7 @@ impl Creation<'_> {
             self.put.closes,
             Conditions::default(),
         )?;
+        let room = self.admit(fork, source, own.as_ref()).await?;
         let mut command = self.command(replaces).await?;
         command.settings.content_type = inherited.content_type;
         command.settings.expiry = self.put.expiry.or(inherited.expiry);
@@ -169,7 +240,12 @@ impl Creation<'_> {
         let mut ctx = self.lookup.ctx.clone();
         ctx.import = Some(id);
         let finished = async {
-            let prefix = self.copy(fork, source, &ctx).await?;
+            // Nothing of an unfinished fork is ever visible, so this is a refusal.
+            let prefix = tokio::select! {
+                biased;
+                why = ctx.caller.ending() => return Err(why.into()),
+                prefix = self.copy(fork, source, &ctx, room.as_ref()) => prefix?,
+            };
             let tail = prefix.tail + own.as_ref().map_or(0, |batch| batch.len() as u64);
             if let Some(batch) = own {
                 self.import(&ctx, batch).await?;
@@ -209,6 +285,7 @@ impl Creation<'_> {
         fork: &Fork,
         source: &mut Reader,
         ctx: &RequestContext,
+        room: Option<&StorageRoom>,
     ) -> Result<Prefix, DurableError> {
         let mut prefix = Prefix {
             point: fork.point(source),
@@ -225,7 +302,7 @@ impl Creation<'_> {
                 page => page?,
             };
             page.records.into_iter().for_each(|record| prefix.push(record));
-            fork.check_size(prefix.metered_bytes)?;
+            fork.check_size(prefix.metered_bytes, room)?;
             if page.is_up_to_date && !prefix.is_complete() {
                 return Err(sub_offset_beyond_end());
             }

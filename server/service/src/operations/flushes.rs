@@ -1,0 +1,92 @@
+//! Limits how often one client makes a channel flush early, which writes the records of all its tenants.
+//!
+//! Requests that wait for the same flush count once. Each node counts its own clients.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use millrace_api::id::{ChannelId, FlushSeq};
+use millrace_server_base::error::ServiceError;
+use millrace_server_base::memory::Client;
+use tokio::time::Instant;
+
+use super::{Frontend, read_error};
+use crate::context::RequestContext;
+
+/// The time between two flushes after a burst.
+pub(super) const INTERVAL: Duration = Duration::from_secs(1);
+const BURST: u32 = 10;
+
+#[derive(Default)]
+pub(super) struct EarlyFlushes {
+    accounts: BTreeMap<(Client, ChannelId), Account>,
+    /// Idle accounts are pruned above this count.
+    prune_above: usize,
+}
+
+struct Account {
+    paid_at: Instant,
+    /// The channel's latest flush when the client last asked for another.
+    asked_after: FlushSeq,
+}
+
+impl EarlyFlushes {
+    /// Counts a flush, or returns when the next one is allowed.
+    fn take(&mut self, key: (Client, ChannelId), latest: FlushSeq, now: Instant) -> Option<Instant> {
+        if self.accounts.len() > self.prune_above {
+            self.accounts.retain(|_, account| account.paid_at > now);
+            self.prune_above = 2 * self.accounts.len();
+        }
+        let paid_at = match self.accounts.get(&key) {
+            Some(account) if account.asked_after == latest => return None,
+            account => account.map_or(now, |it| it.paid_at.max(now)) + INTERVAL,
+        };
+        let is_allowed = paid_at <= now + BURST * INTERVAL;
+        if is_allowed {
+            self.accounts.insert(
+                key,
+                Account {
+                    paid_at,
+                    asked_after: latest,
+                },
+            );
+        }
+        (!is_allowed).then(|| paid_at - BURST * INTERVAL)
+    }
+}
+
+impl Frontend {
+    /// Counts the channel's next flush for the caller. If they have caused too many, returns when to ask again.
+    pub(super) fn take_early_flush(
+        &self,
+        ctx: &RequestContext,
+        channel: ChannelId,
+    ) -> Result<Option<Instant>, ServiceError> {
+        let found = self.meta.state().at_once(|view| view.channel(channel));
+        let found = found.map_err(|error| read_error(&error.into()))?;
+        let key = (ctx.client().family(), channel);
+        Ok(found.and_then(|it| self.early_flushes.lock().take(key, it.flush_seq, Instant::now())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_gets_a_burst_and_then_one_flush_per_interval() {
+        let (mut flushes, now) = (EarlyFlushes::default(), Instant::now());
+        let mut take = |token, latest, at| {
+            flushes
+                .take((Client::Token(token), ChannelId(1)), FlushSeq(latest), at)
+                .is_none()
+        };
+        for latest in 0..10 {
+            assert!(take(1, latest, now) && take(1, latest, now));
+        }
+        assert!(!take(1, 10, now));
+        assert!(take(2, 10, now));
+        assert!(take(1, 10, now + INTERVAL));
+        assert!(!take(1, 11, now + INTERVAL));
+    }
+}
