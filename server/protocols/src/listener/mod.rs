@@ -274,7 +274,13 @@ impl Connection {
             () = last_call(&peer.closing) => return Ok(()),
         };
         match sniffed {
-            sniff::Sniffed::Http1(io) => {
+            sniff::Sniffed::Http1(mut io) => {
+                if self.tls.is_some() {
+                    tokio::select! {
+                        read = tokio::time::timeout(self.idle_timeout, io.upgrade_proxy_request()) => read??,
+                        () = last_call(&peer.closing) => return Ok(()),
+                    }
+                }
                 http1::serve(io, self.routes, peer.clone(), self.idle_timeout).await?;
             }
             sniff::Sniffed::Http2(io) => {

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
+use super::http1::HEAD_BYTES_MAX;
+
 /// What an HTTP/2 client sends before anything else (RFC 9113, 3.4). No HTTP/1.1 request begins like it.
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
@@ -29,9 +31,7 @@ pub(super) async fn sniff<T: AsyncRead + Unpin>(mut io: T, idle_timeout: Duratio
         return Ok(Sniffed::Closed);
     }
     let rewound = Rewound {
-        head,
-        start: 0,
-        end: len,
+        head: head[..len].to_vec(),
         io,
     };
     if head == *PREFACE {
@@ -58,10 +58,51 @@ async fn read_while_preface<T: AsyncRead + Unpin>(
 
 /// A connection whose first bytes were read already, and are read again first.
 pub(super) struct Rewound<T> {
-    head: [u8; PREFACE.len()],
-    start: usize,
-    end: usize,
+    head: Vec<u8>,
     io: T,
+}
+
+impl<T: AsyncRead + Unpin> Rewound<T> {
+    /// Turns a first request in HTTP/1.0 into HTTP/1.1 if it has `Connection: close`, which only HTTP/1.1 defines.
+    ///
+    /// That is how nginx asks by default. Over TLS it takes even a reset for the end of a response, so only chunks can show
+    /// it a cut. It decodes them, although RFC 9112 does not allow them in this answer.
+    pub(super) async fn upgrade_proxy_request(&mut self) -> io::Result<()> {
+        const VERSION: &[u8] = b" HTTP/1.0\r\n";
+        let Some(first_end) = self
+            .line_end(0)
+            .await?
+            .filter(|end| self.head[..*end].ends_with(VERSION))
+        else {
+            return Ok(());
+        };
+        let mut start = first_end;
+        while let Some(end) = self.line_end(start).await? {
+            let line = self.head[start..end].trim_ascii();
+            if line.is_empty() {
+                break;
+            }
+            if line.eq_ignore_ascii_case(b"connection: close") {
+                self.head[first_end - b"0\r\n".len()] = b'1';
+                break;
+            }
+            start = end;
+        }
+        Ok(())
+    }
+
+    /// `None` if the head ends early or is too long, which hyper reports.
+    async fn line_end(&mut self, mut from: usize) -> io::Result<Option<usize>> {
+        loop {
+            if let Some(at) = self.head[from..].iter().position(|byte| *byte == b'\n') {
+                return Ok(Some(from + at + 1));
+            }
+            from = self.head.len();
+            if from >= HEAD_BYTES_MAX || self.io.read_buf(&mut self.head).await? == 0 {
+                return Ok(None);
+            }
+        }
+    }
 }
 
 impl<T: AsyncRead + Unpin> AsyncRead for Rewound<T> {
@@ -70,10 +111,10 @@ impl<T: AsyncRead + Unpin> AsyncRead for Rewound<T> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.start < self.end {
-            let len = buf.remaining().min(self.end - self.start);
-            buf.put_slice(&self.head[self.start..self.start + len]);
-            self.start += len;
+        if !self.head.is_empty() {
+            let len = buf.remaining().min(self.head.len());
+            buf.put_slice(&self.head[..len]);
+            self.head = self.head[len..].to_vec();
             return Poll::Ready(Ok(()));
         }
         Pin::new(&mut self.io).poll_read(cx, buf)
@@ -162,6 +203,36 @@ mod tests {
             assert_eq!(bytes, sent);
         }
         assert_eq!(sniff_pieces(&[]).await.0, "closed");
+    }
+
+    #[tokio::test]
+    async fn only_a_first_http_1_0_head_that_asks_to_close_is_upgraded() {
+        for (sent, is_upgraded) in [
+            (
+                "GET / HTTP/1.0\r\nHost: x\r\nConnection: close\r\n\r\nHTTP/1.0",
+                true,
+            ),
+            ("GET / HTTP/1.0\r\nHost: x\r\n\r\nConnection: close\r\n", false),
+            (
+                "GET / HTTP/1.1\r\nVia: HTTP/1.0\r\nConnection: close\r\n\r\n",
+                false,
+            ),
+            ("GET / HTTP/1.0\r\nConnection: cl", false),
+        ] {
+            for at in 0..sent.len() {
+                let (head, io) = sent.as_bytes().split_at(at);
+                let (mut io, mut read) = (
+                    Rewound {
+                        head: head.to_vec(),
+                        io,
+                    },
+                    String::new(),
+                );
+                io.upgrade_proxy_request().await.unwrap();
+                io.read_to_string(&mut read).await.unwrap();
+                assert_eq!(read, sent.replacen("1.0", "1.1", usize::from(is_upgraded)));
+            }
+        }
     }
 
     #[tokio::test(start_paused = true)]
