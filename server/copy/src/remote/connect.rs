@@ -52,9 +52,16 @@ impl Endpoint {
             return Ok(self);
         }
         let probe = |endpoint: &Self| endpoint.client().head(format!("{}/livez", self.url)).send();
+        let mut is_nginx = false;
         let answered = self.in_time(async {
             match probe(&self).await {
-                Ok(_) => Ok(None),
+                Ok(response) => {
+                    is_nginx = response
+                        .headers()
+                        .get("server")
+                        .is_some_and(|it| it.as_bytes().starts_with(b"nginx"));
+                    Ok(None)
+                }
                 Err(error) if error.is_timeout() => Err(error),
                 Err(error) => match Self::speaking(Version::HTTP_11, settings, 1) {
                     Ok(older) => probe(&older).await.map(|_| Some(older)),
@@ -62,7 +69,8 @@ impl Endpoint {
                 },
             }
         });
-        Ok(answered.await?.unwrap_or(self))
+        let older = answered.await?;
+        Ok(older.unwrap_or(Self { is_nginx, ..self }))
     }
 
     fn speaking(version: Version, settings: &Settings<'_>, jobs: usize) -> Result<Self> {
@@ -100,6 +108,7 @@ impl Endpoint {
             url,
             basin_url,
             version,
+            is_nginx: false,
             clients,
             turn: AtomicUsize::new(0),
         })

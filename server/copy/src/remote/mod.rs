@@ -38,6 +38,8 @@ pub struct Endpoint {
     pub url: String,
     basin_url: String,
     pub version: Version,
+    /// Whether [`negotiated`](Self::negotiated) met nginx.
+    pub is_nginx: bool,
     /// One connection per host each, used in turn.
     clients: Vec<Client>,
     turn: AtomicUsize,

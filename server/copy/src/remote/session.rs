@@ -218,6 +218,7 @@ mod tests {
             url: String::new(),
             basin_url: String::new(),
             version: reqwest::Version::HTTP_2,
+            is_nginx: false,
             clients: Vec::new(),
             turn: 0.into(),
         });

@@ -45,7 +45,8 @@ impl Session {
     /// Finds the mode that works. In either, the server has accepted a session and so created a missing stream.
     pub async fn first(stream: &Stream) -> Result<(Mode, Option<Self>)> {
         let mut session = Self::new(stream, Mode::Pipelined).await?;
-        if stream.endpoint.version == Version::HTTP_2 {
+        // Even with `grpc_pass`, nginx holds the headers back until the first acknowledgement.
+        if stream.endpoint.version == Version::HTTP_2 && !stream.endpoint.is_nginx {
             if let Ok(opened) = tokio::time::timeout(ACCEPT_TIMEOUT, session.acks.open()).await {
                 return opened.map(|()| (Mode::Pipelined, Some(session)));
             }
