@@ -158,16 +158,16 @@ pub async fn attach(stream: &mut Stream<'_>) -> Result<Attached> {
 }
 
 /// How much of what earlier runs verified need not be compared again. A source that was restored or repaired since has
-/// the same origin, but other records from the point at which its offsets got a new tag.
+/// the same origin, but may have other records. So may another stream that is restored under the same name.
 async fn still_verified(stream: &Stream<'_>, verified: SeqNum) -> Result<SeqNum> {
+    if stream.copier.selection.only_stream.is_some() {
+        return Ok(0);
+    }
     if verified == 0 || stream.copier.mode != Mode::Finish || !stream.copier.source_has_durable {
         return Ok(verified);
     }
     let inherited = stream.source.export(false).await?.tags.inherited;
-    Ok(inherited
-        .iter()
-        .map(|tag| tag.through)
-        .fold(verified, SeqNum::min))
+    Ok(if inherited.is_empty() { verified } else { 0 })
 }
 
 /// Whether the copy gets the JSON type, which the target allows only if it has checked every record.

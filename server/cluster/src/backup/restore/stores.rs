@@ -201,10 +201,15 @@ impl Layout {
         if created.map_err(|error| failed(&before.name, error))? == CreateOutcome::Exists {
             return Err(before.in_use(&notice));
         }
-        let mut store = open().await?;
-        if let Some(key) = store.metadata.first() {
-            return Err(store.in_use(key));
+        let unused = open().await.and_then(|store| match store.metadata.first() {
+            Some(key) => Err(store.in_use(key)),
+            None => Ok(store),
+        });
+        if unused.is_err() {
+            // Nothing is deleted, so the other run's result is intact.
+            before.delete(&notice).await?;
         }
+        let mut store = unused?;
         if store.marker == before.marker {
             store.unmark().await?;
         }
