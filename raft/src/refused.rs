@@ -136,7 +136,7 @@ impl Refused {
     /// The basin has all the streams that it may have.
     pub fn stream_limit(most: u64) -> Self {
         Refused::LimitReached(format!(
-            "stream limit reached: the basin is limited to {most} streams; delete streams and their forks, or raise the limit"
+            "stream limit reached: the basin is limited to {most} streams; delete streams or raise the limit"
         ))
     }
 

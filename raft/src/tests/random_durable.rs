@@ -129,7 +129,15 @@ pub fn check_step(command: &Command, before: &Seen, after: &Seen) {
             "a closed stream stays closed"
         );
         if !was.is_importing() {
-            assert_eq!(is.durable, was.durable);
+            let mut expected = was.durable.clone();
+            if let (Command::ForgetProducers(c), Some(expected)) = (command, &mut expected)
+                && c.stream == *id
+            {
+                let tags = is.durable_settings().into_owned().tags;
+                assert!(tags.continues(expected.tags.own, c.through));
+                expected.tags = tags;
+            }
+            assert_eq!(is.durable, expected);
             assert!(is.deadline_ms >= was.deadline_ms, "a deadline never moves back");
         }
         assert!(
