@@ -150,6 +150,7 @@ async fn a_late_cluster_time_shortens_no_ttl() {
     };
 
     let fork = Fork {
+        other_basin: None,
         source: stream("created"),
         offset: None,
         sub_offset: 0,

@@ -261,17 +261,28 @@ impl Frontend {
         name: &StreamName,
         created: Result<command::StreamProvisioned, MetaError>,
     ) -> Result<command::StreamProvisioned, ServiceError> {
-        if let Err(MetaError::Refused(Refused::StreamDeletionPending(_))) = &created {
-            self.linearize().await?;
-            if let Some(stream) = self.look_up(basin, name)?.filter(|it| it.deletion.is_some()) {
-                return Err(self.deleting(&stream).await);
-            }
-        }
+        self.report_deletion(basin, name, &created).await?;
         let created = created.inspect_err(|error| self.limits.note_failure(LimitKey::Streams, error));
         let reply = created.map_err(|error| change_error(&error))?;
         self.usage
             .basin_did(basin, Counter::stream_provisioned(reply.outcome));
         Ok(reply)
+    }
+
+    /// Fails with [`deleting`](Self::deleting) if a command was refused because of that.
+    async fn report_deletion(
+        &self,
+        basin: &BasinName,
+        name: &StreamName,
+        reply: &Result<command::StreamProvisioned, MetaError>,
+    ) -> Result<(), ServiceError> {
+        if let Err(MetaError::Refused(Refused::StreamDeletionPending(_))) = reply {
+            self.linearize().await?;
+            if let Some(stream) = self.look_up(basin, name)?.filter(|it| it.deletion.is_some()) {
+                return Err(self.deleting(&stream).await);
+            }
+        }
+        Ok(())
     }
 
     pub async fn stream_config(
@@ -326,8 +337,9 @@ impl Frontend {
         let subject = Subject::stream(basin, name);
         let reply = self
             .propose(ctx, command, |_| Some((Operation::ReconfigureStream, subject)))
-            .await
-            .map_err(|error| change_error(&error))?;
+            .await;
+        self.report_deletion(basin, name, &reply).await?;
+        let reply = reply.map_err(|error| change_error(&error))?;
         self.refresh(&reply.stream).await?;
         self.usage.basin_did(basin, Counter::ReconfigureStream);
         Ok(config_of(reply.stream))
@@ -384,7 +396,11 @@ impl Frontend {
                 return ServiceError::new(ErrorCode::Unavailable, why);
             }
         }
-        let message = format!("stream {:?} is being deleted", stream.name);
+        let state = match stream.forks {
+            0 => "is being deleted",
+            _ => "is deleted, and its name stays taken until its forks are deleted",
+        };
+        let message = format!("stream {:?} {state}", stream.name);
         ServiceError::new(ErrorCode::StreamDeletionPending, message)
     }
 
