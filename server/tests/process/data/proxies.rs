@@ -29,17 +29,27 @@ async fn a_batch_whose_response_is_lost_over_http1_is_in_doubt() {
         (StatusCode::BAD_GATEWAY, 7),
         (StatusCode::PAYLOAD_TOO_LARGE, 2),
     ] {
-        // The first session is empty.
+        // The first session is empty, and so is one before each batch.
         let mut sessions = 0;
         let is_second_batch = |request: &mut Request<Incoming>| {
             sessions += u32::from(is_session(request));
-            sessions == 3
+            sessions == 5
         };
         let ran = shell
             .run_with_race("append $S lines", is_second_batch, "", Some(status))
             .await;
         assert_eq!(ran.assert_fails("including line 1000").code, Some(code));
     }
+    let mut sessions = 0;
+    let is_between_batches = |request: &mut Request<Incoming>| {
+        sessions += u32::from(is_session(request));
+        sessions == 4
+    };
+    let outage = Some(StatusCode::BAD_GATEWAY);
+    shell
+        .run_with_race("append $S lines", is_between_batches, "", outage)
+        .await
+        .assert_ok();
 }
 
 #[tokio::test]
