@@ -52,6 +52,7 @@ def declared_routes() -> set[tuple[str, str]]:
     source = "".join((ROOT / "server" / file).read_text() for file in [*files, "node/src/node/routes.rs"])
     constants = dict(re.findall(r'const (\w+): &str = "(/.*)";', source))
     routes = re.findall(r'\(\s*(?:"(/[^"]*)"|(?:\w+::)?([A-Z_]+)),\s*(get|head|put|post|patch|delete)\(', source)
+    routes += [(path, "", "get") for path in re.findall(r'\.route\("(/\w+\.yaml)"', source)]
     return {(path or constants[name], method) for path, name, method in routes}
 
 
