@@ -56,18 +56,21 @@ def add_options(parser: ArgumentParser) -> None:
 
 def run(options: Namespace) -> list[Table]:
     # Fails now instead of after the measurement.
-    for block in BLOCKS:
+    for block in ["conditions", *BLOCKS]:
         replace_block(options.page.read_text(), block, "")
     results = []
     for block, (names, plotted) in BLOCKS.items():
         tables = [table for name in names for table in measure(name, options)]
-        parts = [conditions(options), *(table.markdown() for table in tables)]
+        parts = [table.markdown() for table in tables if "version" not in table.rows[0]]
         if plotted:
             plot = options.page.with_name(f"{options.page.stem}-{block}.svg")
             plot.write_text(bars(tables[-1].rows, plotted))
             parts.append(f"![Bar charts of {' and '.join(plotted)} from the table above]({plot.name})")
         options.page.write_text(replace_block(options.page.read_text(), block, "\n\n".join(parts)))
         results += tables
+    servers = {row["server"]: row for table in results for row in table.rows if "version" in row}
+    text = f"{conditions(options)}\n\n{Table(servers.values()).markdown()}"
+    options.page.write_text(replace_block(options.page.read_text(), "conditions", text))
     return results
 
 
