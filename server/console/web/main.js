@@ -34,11 +34,11 @@ function enter() {
   void render();
 }
 
-/** Leaves the URL alone, so that signing in returns to it. @param {boolean} hadToken */
-function signIn(hadToken) {
+/** Leaves the URL alone, so that signing in returns to it. @param {ApiError | null} refusal */
+function signIn(refusal) {
   leave();
   frame = null;
-  document.body.replaceChildren(signInPage(hadToken, enter));
+  document.body.replaceChildren(signInPage(refusal, enter));
   document.querySelector("input")?.focus();
 }
 
@@ -64,5 +64,5 @@ addEventListener("keydown", (event) => {
 
 // Fetches the first page's code while the node is asked about tokens.
 void pageFor(parseRoute(location.hash).path);
-if (!token() && (await needsToken())) signIn(false);
+if (!token() && (await needsToken())) signIn(null);
 else enter();

@@ -39,6 +39,10 @@ export class ApiError extends Error {
     return this.code === "bad_header" && /encryption/.test(this.message);
   }
 
+  get tokenExpired() {
+    return this.code === "authn" && this.message.includes("access token has expired");
+  }
+
   /** Even a code that promises no effect may answer the browser's own resend of a request that was applied. */
   get maybeApplied() {
     return this.effect !== "read" && this.temporary;

@@ -98,7 +98,7 @@ export async function follow(ref, cursor, signal, on) {
       });
     } catch (error) {
       if (signal.aborted) return;
-      if (hasCode(error, "authn")) refused(token());
+      if (error instanceof ApiError && error.code === "authn") refused(token(), error);
       // The tail of a stream never moves back.
       if (hasCode(error, "beyond_tail")) throw recreated();
       if (!(error instanceof ApiError && error.temporary)) throw error;

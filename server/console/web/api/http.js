@@ -15,7 +15,7 @@ import { refused, token } from "./session.js";
  * @property {string | null} [candidate] A token to try instead of the session's.
  */
 
-const TIMEOUT_MS = 45_000;
+export const TIMEOUT_MS = 45_000;
 /** @type {number | undefined} */
 let clockOffsetMs;
 
@@ -83,7 +83,7 @@ export async function send(path, call) {
     const error = errorFrom(response.status, await response.text());
     error.retryAfterMs =
       Number(response.headers.get("retry-after-ms")) || Number(response.headers.get("retry-after")) * 1000 || 0;
-    if (error.code === "authn" && call.candidate === undefined) refused(secret);
+    if (error.code === "authn" && call.candidate === undefined) refused(secret, error);
     throw error;
   } catch (cause) {
     throw failure(cause, call);

@@ -1,5 +1,6 @@
 /** @import { AppendInput, Batch, StreamRef, WireBatch, WirePosition } from "./types.js" */
 import { ApiError, nullIfDenied } from "./errors.js";
+import { segment, send, TIMEOUT_MS } from "./http.js";
 import { parseJson } from "./json.js";
 import { streamRequest } from "./resources.js";
 import { keyOf } from "./session.js";
@@ -61,6 +62,20 @@ export async function tailOf(ref, signal) {
   if (checked) return BigInt(checked.tail.seq_num);
   const { records, tail } = await read(ref, { tail_offset: 0, count: 1 }, signal);
   return tail ?? records[0]?.seq ?? 0n;
+}
+
+/**
+ * The content type for a token that cannot list streams, from an empty Durable Streams read. That protocol reports
+ * "none" as `application/octet-stream`. A failure is left for the read of the records to report.
+ * @param {StreamRef} ref
+ * @param {AbortSignal} leave
+ */
+export async function contentTypeOf(ref, leave) {
+  const signal = AbortSignal.any([leave, AbortSignal.timeout(TIMEOUT_MS)]);
+  const call = { headers: { "s2-encryption-key": keyOf(ref) }, query: { offset: "now" }, signal, needs: "read" };
+  const response = await send(`../b/${segment(ref.basin)}/v1/stream/${segment(ref.stream)}`, call).catch(() => null);
+  const type = response?.headers.get("content-type");
+  return type && type !== "application/octet-stream" ? type : undefined;
 }
 
 /**

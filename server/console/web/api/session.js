@@ -1,8 +1,9 @@
+/** @import { ApiError } from "./errors.js" */
 /** @import { StreamRef } from "./types.js" */
 
 /** @type {Map<string, string>} Encryption keys never leave memory. */
 const keys = new Map();
-/** @type {((hadToken: boolean) => void) | undefined} */
+/** @type {((refusal: ApiError | null) => void) | undefined} */
 let listener;
 
 // Clusters under different path prefixes of one origin must not receive each other's token.
@@ -23,17 +24,17 @@ export function signOut() {
   location.reload();
 }
 
-/** @param {(hadToken: boolean) => void} callback */
+/** @param {(refusal: ApiError | null) => void} callback Gets null if no token was in use. */
 export function onRefused(callback) {
   listener = callback;
 }
 
-/** Reports a 401. A late one for an earlier token is ignored. @param {string | null} secret */
-export function refused(secret) {
+/** Reports a 401. A late one for an earlier token is ignored. @param {string | null} secret @param {ApiError} error */
+export function refused(secret, error) {
   if (secret !== token()) return;
   sessionStorage.removeItem(storageKey());
   keys.clear();
-  listener?.(secret !== null);
+  listener?.(secret === null ? null : error);
 }
 
 /** @param {StreamRef} ref */

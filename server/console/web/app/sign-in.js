@@ -1,3 +1,4 @@
+/** @import { ApiError } from "../api/errors.js" */
 import { probe } from "../api/resources.js";
 import { setToken } from "../api/session.js";
 import { InputError } from "../text/parse.js";
@@ -7,8 +8,8 @@ import { form } from "../ui/form.js";
 import { notice } from "../ui/notice.js";
 import { brand } from "./shell.js";
 
-/** @param {boolean} hadToken @param {() => void} done */
-export function signInPage(hadToken, done) {
+/** @param {ApiError | null} refusal @param {() => void} done */
+export function signInPage(refusal, done) {
   document.title = "Sign in · Millrace";
   const secret = input({ type: "password", required: true });
   const submit = async () => {
@@ -18,9 +19,10 @@ export function signInPage(hadToken, done) {
     setToken(candidate);
     done();
   };
+  const reason = refusal?.tokenExpired ? "Your token has expired" : "Your token has expired or was revoked";
   const content = [
     h("h1", {}, "Sign in"),
-    hadToken && notice("warn", "Your token has expired or was revoked", "Sign in to return to where you were."),
+    refusal && notice("warn", reason, "Sign in to return to where you were."),
     field("Access token", secret, "It is kept in this tab only. The console can do only what the token allows."),
   ];
   return h(

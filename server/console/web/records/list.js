@@ -1,40 +1,31 @@
 /** @import { StreamRecord } from "../api/types.js" */
 import { h } from "../ui/dom.js";
-import { RecordBuffer } from "./buffer.js";
+import { RecordBuffer, ROW_LIMITS } from "./buffer.js";
 import { columnHeads, recordRow } from "./row.js";
+import { Scroller } from "./scroller.js";
 
 const ROW_PX = 28;
 const ROWS_PER_FRAME = 50;
 
 /** The scrolling list. Its rows are always the newest of its records, with none left out in between. */
-export class RecordList {
+export class RecordList extends Scroller {
+  limits = ROW_LIMITS;
   #buffer = new RecordBuffer();
   /** @type {Map<StreamRecord, HTMLElement>} */
   #rows = new Map();
-  #list = h("ol", { class: "records" });
+  #list;
   #format;
-  #pinnedAt = 0;
   #completing = 0;
-  /** Holds what is shown instead of records. */
-  placeholder = h("div", { class: "slot" }, h("p", { class: "loading" }, "Loading…"));
-  element = h(
-    "div",
-    { class: "scroller", tabindex: 0, role: "group", "aria-label": "Records. Use the arrow keys to select one." },
-    columnHeads(),
-    this.#list,
-    this.placeholder,
-  );
 
   /** @param {string} format @param {() => void} inspect Called when the user turns to a record or scrolls back. */
   constructor(format, inspect) {
+    const list = h("ol", { class: "records" });
+    super("Records. Use the arrow keys to select one.", [columnHeads(), list], inspect);
+    this.#list = list;
     this.#format = format;
     this.#list.addEventListener("focusin", inspect);
     this.#list.addEventListener("click", inspect);
     this.element.addEventListener("keydown", (event) => this.#move(event));
-    this.element.addEventListener("scroll", () => {
-      const { scrollTop, scrollHeight, clientHeight } = this.element;
-      if (scrollTop < Math.min(this.#pinnedAt, scrollHeight - clientHeight) - 4) inspect();
-    });
   }
 
   get records() {
@@ -46,7 +37,7 @@ export class RecordList {
     this.#buffer = new RecordBuffer();
     this.#buffer.push(records);
     this.#draw(this.records);
-    this.#scroll(0);
+    this.scroll(0);
     if (atEnd) this.scrollToEnd();
   }
 
@@ -68,20 +59,15 @@ export class RecordList {
     line?.click();
   }
 
-  scrollToEnd() {
-    if (this.#rows.size > 0) this.#scroll(this.element.scrollHeight);
-  }
-
   /** Gives every record a row, a few per frame, without moving what is on the screen. */
   complete() {
-    const below = this.element.scrollHeight - this.element.scrollTop;
-    this.#draw(this.records.slice(-this.#rows.size - ROWS_PER_FRAME));
-    this.#scroll(this.element.scrollHeight - below);
+    this.growUpward(() => this.#draw(this.records.slice(-this.#rows.size - ROWS_PER_FRAME)));
     if (this.#rows.size < this.records.length) this.#completing = requestAnimationFrame(() => this.complete());
   }
 
   /** @param {string} format */
   setFormat(format) {
+    if (format === this.#format) return;
     this.#format = format;
     for (const [record, old] of this.#rows) {
       const row = recordRow(record, format, old.querySelector("details")?.open);
@@ -103,12 +89,6 @@ export class RecordList {
     this.#rows = rows;
     this.placeholder.hidden = rows.size > 0;
     this.element.style.setProperty("--digits", String(Math.max(String(records.at(-1)?.seq ?? 0).length, 3)));
-  }
-
-  /** @param {number} top */
-  #scroll(top) {
-    this.element.scrollTop = top;
-    this.#pinnedAt = this.element.scrollTop;
   }
 
   /** @param {KeyboardEvent} event */

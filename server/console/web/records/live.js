@@ -1,5 +1,6 @@
 /** @import { Cursor } from "../api/follow.js" */
 /** @import { StreamRef } from "../api/types.js" */
+/** @import { Limits } from "./buffer.js" */
 import { follow } from "../api/follow.js";
 import { plural } from "../text/format.js";
 import { RecordBuffer } from "./buffer.js";
@@ -14,11 +15,12 @@ const RATE_MS = 2000;
  * over once the signal has aborted, so a pause freezes exactly what is on the screen.
  * @param {StreamRef} ref
  * @param {Cursor} cursor
+ * @param {Limits} limits
  * @param {AbortSignal} signal
  * @param {(fresh: RecordBuffer, progress: Progress) => void} paint
  */
-export async function liveTail(ref, cursor, signal, paint) {
-  let fresh = new RecordBuffer();
+export async function liveTail(ref, cursor, limits, signal, paint) {
+  let fresh = new RecordBuffer(limits);
   /** @type {Progress["state"]} */
   let state = "Connecting";
   let problem = "";
@@ -32,7 +34,7 @@ export async function liveTail(ref, cursor, signal, paint) {
     if (now - sample.since >= RATE_MS)
       sample = { since: now, records: 0, rate: Math.round((sample.records * 1000) / (now - sample.since)) };
     paint(fresh, { state, tail, note: problem || (sample.rate > 0 ? `${plural(sample.rate, "record")}/s` : "") });
-    fresh = new RecordBuffer();
+    fresh = new RecordBuffer(limits);
   }
 
   const timer = setInterval(() => document.hidden || flush(), PAINT_MS);

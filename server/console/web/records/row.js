@@ -24,6 +24,9 @@ export function columnHeads() {
   );
 }
 
+/** @param {bigint} seq */
+export const gapNote = (seq) => h("p", { class: "gap" }, `Records before ${seq} were trimmed or have expired`);
+
 /** One line that expands. @param {StreamRecord} record @param {string} format */
 export function recordRow(record, format, open = false) {
   const { seq, timestamp, headers, body, afterGap } = record;
@@ -42,6 +45,5 @@ export function recordRow(record, format, open = false) {
     if (details.open) details.append(recordDetail(record, format));
     if (line.matches(":focus")) details.scrollIntoView({ block: "nearest" });
   });
-  const gone = `Records before ${seq} were trimmed or have expired`;
-  return h("li", {}, afterGap && h("p", { class: "gap" }, gone), details);
+  return h("li", {}, afterGap && gapNote(seq), details);
 }

@@ -1,4 +1,5 @@
 /** @import { StreamRecord, StreamRef } from "../api/types.js" */
+/** @import { Finder, Hit } from "./match.js" */
 import { Scan } from "../api/scan.js";
 import { count, localTime, plural } from "../text/format.js";
 import { badge } from "../ui/blocks.js";
@@ -7,22 +8,32 @@ import { resultDialog } from "../ui/dialog.js";
 import { fill, h } from "../ui/dom.js";
 import { inlineForm } from "../ui/form.js";
 import { failure, notice } from "../ui/notice.js";
-import { matcher } from "./match.js";
+import { joinedFinder } from "./joined/find.js";
+import { recordFinder } from "./match.js";
 import { scanProgress } from "./progress.js";
 
 const PAGE_SIZE = 200;
 
-/** @typedef {{ scan: Scan, find: ReturnType<typeof matcher>, found: number }} Query */
+/**
+ * @typedef {object} Query
+ * @property {Scan} scan
+ * @property {Finder} find
+ * @property {number} found
+ * @property {bigint | null} [visited] The last record given to `find`, or null after the end.
+ * @property {ReturnType<Finder>} [rest] Its matches that are not listed yet.
+ * @property {IteratorResult<Hit, void>} [next] The first of them.
+ */
 
 /** The search dialog. Closing it stops the search, but keeps the results for the next time that it opens. */
 export class RecordSearch {
   #ref;
   #leave;
   #choose;
+  #joined = false;
   #task = new AbortController();
   /** @type {HTMLDialogElement | undefined} */
   #dialog;
-  #text = input({ "aria-label": "Text to find", placeholder: "Text in a body or header", required: true });
+  #text = input({ "aria-label": "Text to find", required: true });
   #matchCase = checkbox("Match case");
   #progress = scanProgress();
   #action = h("div", { class: "slot" });
@@ -31,11 +42,23 @@ export class RecordSearch {
   /** @type {HTMLElement} */
   #focus = this.#text;
 
-  /** @param {StreamRef} ref @param {AbortSignal} leave @param {(seq: bigint) => void} choose */
+  /** @param {StreamRef} ref @param {AbortSignal} leave @param {(hit: Hit) => void} choose */
   constructor(ref, leave, choose) {
     this.#ref = ref;
     this.#leave = leave;
     this.#choose = choose;
+  }
+
+  /** Chooses between searching the joined text and each record. A change discards the results. @param {boolean} joined */
+  setJoined(joined) {
+    this.#text.placeholder = joined ? "Text, also across records" : "Text in a body or header";
+    if (joined === this.#joined) return;
+    this.#joined = joined;
+    this.#focus = this.#text;
+    const started = !this.#progress.element.hidden;
+    this.#progress.element.hidden = true;
+    for (const slot of [this.#hits, this.#action, this.#problem]) fill(slot);
+    if (started && this.#dialog?.open && this.#text.value) this.#start();
   }
 
   open() {
@@ -54,7 +77,7 @@ export class RecordSearch {
 
   #start() {
     fill(this.#hits);
-    const find = matcher(this.#text.value, this.#matchCase.box.checked);
+    const find = (this.#joined ? joinedFinder : recordFinder)(this.#text.value, this.#matchCase.box.checked);
     void this.#run({ scan: new Scan(this.#ref), find, found: 0 });
   }
 
@@ -82,12 +105,11 @@ export class RecordSearch {
       if (!signal.aborted) fill(this.#problem, failure(error));
     }
     if (task !== this.#task) return;
+    const done = scan.done && this.#visit(query, null);
     const shown = this.#hits.childElementCount;
     const page = shown < query.found ? ` Showing the last ${shown}.` : "";
-    this.#progress.show(scan, `${scan.done ? "Found" : "Stopped after"} ${matches()}.${page}`);
-    this.#offer(
-      !scan.done && button(this.#full ? "Next matches" : "Continue", () => this.#run(query), { kind: "small" }),
-    );
+    this.#progress.show(scan, `${done ? "Found" : "Stopped after"} ${matches()}.${page}`);
+    this.#offer(!done && button(this.#full ? "Next matches" : "Continue", () => this.#run(query), { kind: "small" }));
     if (scan.missed > 0n) {
       const why = "The stream was trimmed, or records expired, during the search.";
       this.#problem.append(notice("warn", `${plural(scan.missed, "record")} could not be searched`, why));
@@ -101,13 +123,34 @@ export class RecordSearch {
     if (focused) (action || this.#text).focus();
   }
 
-  /** @param {Query} query @param {StreamRecord} record */
+  /**
+   * Returns false if the page filled up. The scan then repeats this record, unless it is trimmed first.
+   * @param {Query} query
+   * @param {StreamRecord | null} record
+   */
   #visit(query, record) {
-    const hit = query.find(record);
-    if (!hit) return true;
-    if (this.#full) return false;
-    query.found++;
-    const { seq, timestamp } = record;
+    if (!this.#listRest(query)) return false;
+    const seq = record?.seq ?? null;
+    if (seq === query.visited) return true;
+    query.visited = seq;
+    query.rest = query.find(record);
+    query.next = query.rest.next();
+    return this.#listRest(query);
+  }
+
+  /** Returns whether all remaining matches fit on the page. @param {Query} query */
+  #listRest(query) {
+    for (; query.next && !query.next.done; query.next = query.rest?.next()) {
+      if (this.#full) return false;
+      query.found++;
+      this.#list(query.next.value);
+    }
+    return true;
+  }
+
+  /** @param {Hit} hit */
+  #list(hit) {
+    const { seq, timestamp } = hit;
     const text = h("span", { class: "text" }, hit.before, h("mark", {}, hit.match), hit.after);
     const line = h(
       "button",
@@ -119,10 +162,9 @@ export class RecordSearch {
     line.addEventListener("click", () => {
       this.#focus = line;
       this.#dialog?.close();
-      this.#choose(seq);
+      this.#choose(hit);
     });
     this.#hits.style.setProperty("--digits", String(String(seq).length));
     this.#hits.append(line);
-    return true;
   }
 }

@@ -1,8 +1,9 @@
 /** @import { StreamRecord, StreamRef } from "../api/types.js" */
 /** @import { QueryChanges, View } from "../app/location.js" */
+/** @import { Hit } from "./match.js" */
 
 import { ApiError, hasCode } from "../api/errors.js";
-import { recordBefore } from "../api/records.js";
+import { contentTypeOf, recordBefore } from "../api/records.js";
 import { describeStream } from "../api/resources.js";
 import { keyOf, setKey } from "../api/session.js";
 import { setQuery } from "../app/location.js";
@@ -15,29 +16,35 @@ import { fill, h } from "../ui/dom.js";
 import { failure } from "../ui/notice.js";
 import { commandName } from "./content.js";
 import { followControl, positionForm } from "./controls.js";
+import { FORMATS, formatOfContent, formatOfType } from "./format.js";
+import { JoinedText } from "./joined/view.js";
 import { keyBar } from "./key.js";
 import { RecordList } from "./list.js";
 import { liveTail } from "./live.js";
-import { readPage } from "./paging.js";
+import { readLead, readPage } from "./paging.js";
 import { RecordSearch } from "./search.js";
 
-const FORMATS = { text: "Text", json: "JSON", hex: "Hex" };
+/** Records shown before a match in joined text. Fewer than a page of rows, so that the other formats show it too. */
+const BEFORE_MATCH = 50n;
 const LATEST = { seq: null, time: null, before: null, follow: null };
 
 /** @param {string | undefined} inEffect @param {string | null | undefined} configured */
 function storageText(inEffect, configured) {
-  if (!inEffect) return configured && muted(`${capitalize(configured)} requested`);
-  return [
-    capitalize(inEffect),
-    configured && configured !== inEffect && muted(` (${capitalize(configured)} requested)`),
-  ];
+  // Express is the default, so it does not show that anyone asked for it.
+  const overridden = configured === "standard" && inEffect !== configured;
+  return inEffect && [capitalize(inEffect), overridden && muted(" (Standard requested)")];
 }
 
 /** A stream's records: one page of them, or the live tail. */
 export class RecordViewer {
   #ref;
   #view;
-  #list;
+  /** @type {RecordList | JoinedText} */
+  #list = new RecordList("text", () => this.#pause());
+  #formats = segmented("Format", FORMATS, "", (format) => {
+    setQuery(this.#view, { format });
+    if (this.#setFormat(format)) void this.#load();
+  });
   /** Ends the current load or live tail. */
   #task = new AbortController();
   /** @type {"loading" | "page" | "following" | "paused" | "failed"} */
@@ -64,12 +71,6 @@ export class RecordViewer {
   constructor(ref, view) {
     this.#ref = ref;
     this.#view = view;
-    const format = Object.keys(FORMATS).find((name) => name === view.query.get("format")) ?? "text";
-    this.#list = new RecordList(format, () => this.#pause());
-    const formats = segmented("Format", FORMATS, format, (value) => {
-      setQuery(view, { format: value });
-      this.#list.setFormat(value);
-    });
     const position = positionForm(
       view.query,
       (to) => this.#jump(to),
@@ -80,7 +81,7 @@ export class RecordViewer {
     this.element = h(
       "section",
       { class: "card viewer" },
-      h("div", { class: "toolbar" }, this.#live.element, formats, position),
+      h("div", { class: "toolbar" }, this.#live.element, this.#formats, position),
       this.#key,
       this.#problem,
       this.#list.element,
@@ -100,11 +101,51 @@ export class RecordViewer {
   }
 
   search() {
-    this.#search ??= new RecordSearch(this.#ref, this.#view.signal, async (seq) => {
-      await this.#jump({ seq });
-      this.#list.expand(seq);
-    });
+    this.#search ??= new RecordSearch(this.#ref, this.#view.signal, (hit) => this.#showMatch(hit));
+    this.#search.setJoined(this.#list instanceof JoinedText);
     this.#search.open();
+  }
+
+  /** @param {Hit} hit */
+  async #showMatch(hit) {
+    const earlier = hit.seq > BEFORE_MATCH ? hit.seq - BEFORE_MATCH : 0n;
+    // Large records can fill the page before it reaches the match.
+    for (const seq of hit.range ? [earlier, hit.seq] : [hit.seq]) {
+      await this.#jump({ seq });
+      if (this.#mode !== "page") return;
+      if (this.#list instanceof RecordList) return this.#list.expand(hit.seq);
+      if (this.#list.mark(hit)) return;
+    }
+  }
+
+  /** The format that the user chose, if any. */
+  get #chosenFormat() {
+    return Object.keys(FORMATS).find((name) => name === this.#view.query.get("format"));
+  }
+
+  /** Returns whether the records have to be loaded again. @param {string} format */
+  #setFormat(format) {
+    for (const radio of this.#formats.querySelectorAll("input")) radio.checked = radio.value === format;
+    const [old, joined] = [this.#list, format === "joined"];
+    if (old instanceof RecordList && !joined) old.setFormat(format);
+    if (joined === old instanceof JoinedText) return false;
+    const pause = () => this.#pause();
+    this.#list = joined ? new JoinedText(pause) : new RecordList(format, pause);
+    this.#list.element.ariaBusy = "true";
+    old.element.replaceWith(this.#list.element);
+    this.#search?.setJoined(joined);
+    return true;
+  }
+
+  /** Reads the selected page in the format that suits it. @param {string | undefined} type @param {AbortSignal} signal */
+  async #readPage(type, signal) {
+    const format = () => this.#chosenFormat ?? formatOfType(type);
+    this.#setFormat(format() ?? "text");
+    const page = await readPage(this.#ref, this.#view.query, this.#list.limits, signal);
+    const lead = this.#list instanceof JoinedText ? await readLead(this.#ref, page.records[0], signal) : [];
+    signal.throwIfAborted();
+    if (!format()) this.#setFormat(formatOfContent(page.records));
+    return { ...page, lead };
   }
 
   #restart() {
@@ -127,9 +168,9 @@ export class RecordViewer {
     this.#live.show("");
     this.#updatePager();
     try {
-      const { encrypted, closed } = await this.#describe(signal);
+      const { encrypted, closed, type } = await this.#describe(signal);
       if (encrypted && !keyOf(this.#ref)) return this.#lock();
-      const { records, next, tail } = await readPage(this.#ref, query, signal);
+      const { records, next, tail, lead } = await this.#readPage(type, signal);
       const follow = query.get("follow") === "1";
       if (follow && records.length === 0) this.#preceding = await recordBefore(this.#ref, next, signal);
       signal.throwIfAborted();
@@ -144,7 +185,7 @@ export class RecordViewer {
             )
           : empty("No records here", "This position is past the end, or its records were trimmed or have expired."),
       );
-      this.#list.show(records, !query.has("seq") && !query.has("time"));
+      this.#list.show(records, !query.has("seq") && !query.has("time"), lead);
       this.#updatePager();
       if (follow) void this.#follow();
       else if (closed || records.some(({ headers }) => commandName(headers) === "close")) this.#showClosed();
@@ -159,6 +200,8 @@ export class RecordViewer {
   /** Shows what is known of the stream. @param {AbortSignal} signal */
   async #describe(signal) {
     const { info, config } = await describeStream(this.#ref, signal, { summary: "true" });
+    const type = info ? info.content_type : await contentTypeOf(this.#ref, signal);
+    signal.throwIfAborted();
     if (this.#createdAt && this.#createdAt !== info?.created_at) this.#search = undefined;
     this.#createdAt = info?.created_at;
     fill(
@@ -168,7 +211,7 @@ export class RecordViewer {
         Storage: storageText(info?.summary?.storage_class, config?.storage_class),
         Retention: config && retentionText(config),
         Expires: info && expiryText(info),
-        "Content type": info?.content_type,
+        "Content type": type,
         "Forked from": info?.forked_from && named(info.forked_from),
         Encryption: info?.cipher,
         Created: info && localMinute(info.created_at),
@@ -177,7 +220,7 @@ export class RecordViewer {
     if (info && !info.cipher) setKey(this.#ref, null);
     const encrypted = Boolean(info?.cipher ?? keyOf(this.#ref));
     this.#offerKey(encrypted);
-    return { encrypted, closed: info?.summary?.closed };
+    return { encrypted, closed: info?.summary?.closed, type };
   }
 
   /** @param {boolean} offer */
@@ -241,7 +284,7 @@ export class RecordViewer {
     this.#list.scrollToEnd();
     const cursor = { next: this.#next, last: this.#list.records.at(-1) ?? this.#preceding, createdAt: this.#createdAt };
     try {
-      await liveTail(this.#ref, cursor, signal, (fresh, { state, note, tail }) => {
+      await liveTail(this.#ref, cursor, this.#list.limits, signal, (fresh, { state, note, tail }) => {
         this.#live.show(state, note);
         if (fresh.records.length === 0 && tail <= this.#tail) return;
         if (tail > this.#tail) this.#tail = tail;

@@ -76,7 +76,7 @@ export function checkbox(label, checked = false) {
 export function segmented(label, options, current, change) {
   const name = uniqueId();
   const choices = Object.entries(options).map(([value, text]) => {
-    const radio = h("input", { type: "radio", name, checked: value === current });
+    const radio = h("input", { type: "radio", name, value, checked: value === current });
     radio.addEventListener("change", () => change(value));
     return h("label", { class: "segment" }, radio, text);
   });

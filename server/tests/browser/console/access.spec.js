@@ -54,7 +54,7 @@ test("an expired or revoked token leads to sign-in and back", async ({ ui, page,
     await page.keyboard.press("Enter");
     await expect(ui.live).toHaveText("Live", { timeout: lifetime });
   }).toPass();
-  await expect(ui.alert).toContainText("expired or was revoked");
+  await expect(ui.alert.locator("strong")).toHaveText("Your token has expired");
   await expect(ui.rows).toHaveCount(0);
 
   await ui.signIn(cluster.rootToken);

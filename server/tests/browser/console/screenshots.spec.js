@@ -47,6 +47,8 @@ async function populate(api) {
   ].map(([name, body]) => ({ headers: [["", base64(name)]], body: base64(body) }));
   await api.append(BASIN, "webhooks/inbound", [...bodies.map((body) => ({ body: base64(body) })), ...commands], BASE64);
   await api.append(BASIN, "webhooks/inbound", [{ headers: [["", "close"]] }]);
+  await api.request("PUT", "/b/agent-sessions/v1/stream/answer", { headers: { "content-type": "text/plain" } });
+  await api.append("agent-sessions", "answer", "Your order left Zürich today.\n\nIt arrives on Monday.".split(/\b/));
   const scope = { basins: { exact: BASIN }, streams: { prefix: "orders/" } };
   const expires_at = new Date(Date.now() + 30 * 86_400_000).toISOString();
   await api.issueToken(
@@ -84,6 +86,7 @@ async function tour(ui, page, cell, limited) {
     "basin-settings": `basins/${BASIN}/settings`,
     "stream-usage": `${ORDERS}/usage`,
     "stream-settings": `${ORDERS}/settings`,
+    "stream-text": streamRoute("agent-sessions", "answer"),
     "stream-empty": streamRoute(BASIN, "webhooks/failed"),
     "stream-encrypted": streamRoute("customer-data", "profiles"),
     "stream-missing": streamRoute(BASIN, "orders/uk"),

@@ -8,6 +8,7 @@ import { EventParser } from "../../../console/web/api/sse.js";
 import { href, parseRoute } from "../../../console/web/app/location.js";
 import { causes } from "../../../console/web/cell/causes.js";
 import { RecordBuffer } from "../../../console/web/records/buffer.js";
+import { joinedFinder } from "../../../console/web/records/joined/find.js";
 import { matcher } from "../../../console/web/records/match.js";
 import { headOf, sizeOf, toBase64, toText } from "../../../console/web/text/bytes.js";
 import { duration, localTime } from "../../../console/web/text/format.js";
@@ -83,6 +84,26 @@ test("a search is literal, and its excerpts are short and keep characters whole"
     before: `…${"🙂".repeat(29)} `,
     after: ` ${"🙂".repeat(30)}…`,
   });
+});
+
+test("a search of joined text finds the same matches however the text is cut, and none across a gap", () => {
+  const find = (text, bodies, afterGap = false) => {
+    const finder = joinedFinder(text, false);
+    const records = bodies.map((body, seq) => ({ seq, headers: [], body: toBase64(body), afterGap }));
+    return [...records, null].flatMap((record) => [...finder(record)]);
+  };
+  const excerpts = (hits) => hits.map(({ before, match, after }) => [before, match, after]);
+  const bytes = Buffer.from(Array.from({ length: 40 }, (_, n) => `${"🙂".repeat(n * 3)}(É🙂(e\u0301🙂`).join(""));
+  const whole = excerpts(find("(é🙂", [bytes]));
+  expect(whole).toHaveLength(80);
+  for (const size of [1, 3, 7, 500]) {
+    const cut = (_, n) => bytes.subarray(n * size, (n + 1) * size);
+    const hits = find("(é🙂", Array.from({ length: Math.ceil(bytes.length / size) }, cut));
+    expect(excerpts(hits)).toEqual(whole);
+    expect(hits.at(-1).seq).toBe(Math.floor(bytes.lastIndexOf("(") / size));
+  }
+  expect(find("aa", [..."a".repeat(999)])).toHaveLength(499);
+  expect(find("ab", ["aba", "bab"], true).map(({ seq, range }) => `${seq}+${range.offset}`)).toEqual(["0+0", "1+1"]);
 });
 
 test("a search never normalizes a long run of combining marks at once", () => {
