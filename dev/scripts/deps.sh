@@ -2,7 +2,7 @@
 # What the machine must have besides Rust. Installs what is missing on Debian and its relatives. Elsewhere, or without
 # permission to install, it says what is missing and fails.
 #
-#   dev/scripts/deps.sh [build|s3|openssl|make|lint|browser|python|wrk|redis|valgrind|netns|nginx|faults|fuse|chart|cross|qemu|dist-PART|check-PART]…      default: build
+#   dev/scripts/deps.sh [build|s3|openssl|make|lint|browser|python|wrk|redis|valgrind|netns|nginx|faults|fuse|chart|systemd|cross|qemu|dist-PART|check-PART]…      default: build
 #
 #   build   a C++ compiler and libclang with its headers: RocksDB is C++, its Rust bindings are generated
 #   s3      Python with venv, and curl: the S3 server that tests start (dev/scripts/s3-server.sh)
@@ -12,9 +12,10 @@
 #   wrk, redis, valgrind   the load generator, strace, Redis and Callgrind: dev/bench
 #   netns   iproute2 and curl: the Durable Streams tests of dev/scripts/clients.sh
 #   nginx   the proxy in the tests of dev/scripts/clients.sh. Its system service is left disabled
-#   faults  iproute2 and libfaketime: partitions and clock faults of live clusters
+#   faults  iproute2, iptables and libfaketime: partitions and clock faults of live clusters
 #   fuse    pyfuse3 and iproute2: server/tests/power
-#   chart   runc, socat and iproute2: dev/scripts/chart.sh
+#   chart   containerd and its network tools: dev/scripts/chart.sh. Its system service is left disabled
+#   systemd Podman and debootstrap: server/tests/systemd
 #   cross   the compilers that build for ARM64 on x86-64
 #   qemu    QEMU and Debian's arm64 libraries, to package and run that build. Adds the architecture to dpkg
 #   make    make itself, for those who came without it
@@ -107,12 +108,13 @@ want() {
     valgrind) need valgrind ;;
     netns) need ip:iproute2 curl ;;
     nginx) PATH=$PATH:/usr/sbin need nginx ;;
-    faults) need ip:iproute2 faketime ;;
+    faults) PATH=$PATH:/usr/sbin need ip:iproute2 iptables faketime ;;
     fuse)
       need ip:iproute2
       /usr/bin/python3 -c 'import pyfuse3' 2>/dev/null || { missing+=(pyfuse3); packages+=(python3-pyfuse3); }
       ;;
-    chart) want openssl; want dist-image; need runc socat ip:iproute2 ;;
+    chart) want openssl; want dist-image; need curl runc containerd catatonit iptables socat pkill:procps ip:iproute2 /usr/lib/cni/bridge:containernetworking-plugins ;;
+    systemd) want s3; want check-compose; need debootstrap socat ssh-keygen:openssh-client ;;
     cross)
       want build
       need aarch64-linux-gnu-g++:g++-aarch64-linux-gnu
@@ -134,7 +136,7 @@ want() {
     check-tarball | check-cargo) need curl jq ;;
     check-wheel | check-npm) want python; need curl jq ;;
     check-arm) want qemu; want python; need curl jq skopeo umoci ;;
-    check-deb) need curl jq runc debootstrap lintian ;;
+    check-deb) need lintian ;;
     check-image) want python; need curl jq runc skopeo umoci ip:iproute2 dnsmasq:dnsmasq-base ;;
     check-compose) need curl jq runc podman iptables ip:iproute2 /usr/lib/podman/{netavark:netavark,aardvark-dns:aardvark-dns} ;;
     *) sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//p}' "$0"; exit 2 ;;
@@ -196,7 +198,7 @@ for package in "${packages[@]}"; do
 done
 "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${names[@]}" >&2 \
   || cannot_install "apt-get install failed"
-# Debian starts the service of a new package, which would serve port 80. The tests start their own nginx.
-if [[ " ${packages[*]} " = *" nginx "* && -d /run/systemd/system ]]; then
-  "${as_root[@]}" systemctl disable --now nginx
-fi
+# Debian starts the service of a new package. The tests start their own.
+for service in nginx containerd; do
+  [[ " ${packages[*]} " != *" $service "* || ! -d /run/systemd/system ]] || "${as_root[@]}" systemctl disable --now $service
+done

@@ -48,7 +48,7 @@ use_checks() {
 # Partitions and clock faults need root anyway. Without it they are reported as skipped.
 install_fault_tools() { [ "$EUID" -ne 0 ] || dev/scripts/deps.sh faults; }
 
-part_check() { ## Formatting, lints and types
+part_check() { ## Formatting, lints, types and licenses
   local status=0
   dev/scripts/deps.sh build
   cargo fmt --all -- --check || status=1
@@ -79,10 +79,10 @@ part_slow-tests() { ## [ci] Clusters, real processes, short live faults, models,
   return $status
 }
 
-part_doc-tests() { ## [ci] Examples in Rust documentation, and that every crate can be packaged
+part_doc-tests() { ## [ci] Examples in Rust documentation, warnings in the client's, and that every crate can be packaged
   no_arguments "$@"
   use_dev
-  dev/scripts/test.sh --doc --quiet
+  RUSTDOC=$PWD/dev/scripts/rustdoc.sh dev/scripts/test.sh --doc --quiet
   dev/scripts/package.sh crates --no-verify --quiet
 }
 
@@ -112,10 +112,9 @@ part_browser() { ## [ci] The console, read links and the chat example in Chromiu
   dev/scripts/browser.sh "$MILLRACE_BIN" "$@"
 }
 
-part_runbooks() { ## [ci] The commands of docs/operate/runbooks.md on real nodes; -k NAME selects
-  use_dev
-  dev/scripts/deps.sh s3 openssl
-  python3 -B server/tests/runbooks/test_runbooks.py "$@"
+part_rustdoc() { ## `cargo doc` has no warnings in any crate
+  dev/scripts/deps.sh build
+  JEMALLOC_OVERRIDE=/dev/null RUSTDOCFLAGS='-D warnings' cargo doc --locked --workspace --all-features --no-deps --keep-going "$@"
 }
 
 part_bench-tests() { ## Tests of the benchmark runner
@@ -259,8 +258,16 @@ part_monitoring() { ## Alerts and dashboard queries, on a Prometheus that scrape
   dev/scripts/monitoring.sh "$MILLRACE_BIN"
 }
 
-part_chart() { ## The Helm chart on a Kubernetes control plane; Values, Standalone or Cluster selects
-  need_root
+part_systemd() { ## The Debian package and the deploy, backup and runbook pages on systemd hosts; -k NAME selects
+  dev/scripts/sandbox.sh true
+  [ -n "${PROGRAM:-}" ] || use_checks
+  strip -o "$work/millrace" "${PROGRAM:-$MILLRACE_BIN}"
+  DPKG_DEB_COMPRESSOR_LEVEL=0 dev/scripts/dist/build.sh "$work/millrace" "$work/dist" deb
+  server/tests/systemd/run.sh "$work"/dist/*.deb "$@"
+}
+
+part_chart() { ## The Helm chart and its manual page on three kubelets; Values, Standalone, Cluster or Restore selects
+  dev/scripts/sandbox.sh true
   command -v micromamba > /dev/null || skip "needs micromamba"
   dev/scripts/deps.sh chart
   use_checks

@@ -6,9 +6,9 @@
 #   tarball   unpacked under a prefix
 #   wheel     installed by pip in a new venv, and run by uvx; its fixture under pytest
 #   npm       installed in a new project; start() under Vitest
-#   deb       installed, upgraded, removed and purged in a Debian root that runs systemd; lintian. Needs root
-#   image     run by runc without privileges, as `server` and as `lite`, also on an S3 server. Needs root
-#   compose   both Compose files, run by Podman. Needs root, and Compose 2 or later
+#   deb       lintian; with cgroup v1, also installed, upgraded, removed and purged under systemd. Needs root
+#   image     run by runc without privileges, as `lite`, also on an S3 server. Needs root
+#   compose   the image and both Compose files, run by Podman. Needs root, and Compose 2 or later
 #   cargo     `cargo install --git` of the current commit. INSTALL_OPTIONS are passed to it
 #   arm       the ARM64 packages under QEMU. Needs x86-64, Linux 6.7, and the packages of both architectures
 set -euo pipefail
