@@ -129,17 +129,14 @@ export class RecordSearch {
    * @param {StreamRecord | null} record
    */
   #visit(query, record) {
-    if (!this.#listRest(query)) return false;
     const seq = record?.seq ?? null;
-    if (seq === query.visited) return true;
-    query.visited = seq;
-    query.rest = query.find(record);
-    query.next = query.rest.next();
-    return this.#listRest(query);
-  }
-
-  /** Returns whether all remaining matches fit on the page. @param {Query} query */
-  #listRest(query) {
+    if (seq !== query.visited) {
+      // Matches are left over only if their record was trimmed.
+      while (query.next && !query.next.done) query.next = query.rest?.next();
+      query.visited = seq;
+      query.rest = query.find(record);
+      query.next = query.rest.next();
+    }
     for (; query.next && !query.next.done; query.next = query.rest?.next()) {
       if (this.#full) return false;
       query.found++;

@@ -1,12 +1,11 @@
 // Content types, and text streams as joined text.
-import { BASE64, base64, expect, numbers, streamPath, streamRoute, test, trimRecord } from "./support.js";
+import { BASE64, base64, expect, numbers, streamRoute, test, trimRecord } from "./support.js";
 
-const NAME = "answer/é 1";
 const format = (ui, name) => ui.page.getByRole("radio", { name });
 const shown = (ui) => expect.poll(async () => (await ui.page.locator(".passage").allTextContents()).join("(gap)"));
 const byteByByte = (text) => Array.from(Buffer.from(text), (byte) => [byte]);
 
-async function create(api, basin, type = "text/plain", name = NAME) {
+async function create(api, basin, type = "text/plain", name = "answer/é 1") {
   await api.request("PUT", `/b/${basin}/v1/stream/${name}`, { headers: { "content-type": type } });
   const record = (body) => (body.headers ? body : { body: base64(body) });
   return { route: streamRoute(basin, name), append: (bodies) => api.append(basin, name, bodies.map(record), BASE64) };
@@ -75,12 +74,11 @@ test("joined text is bounded, and paging loses no character or match", async ({ 
   const last = `${filler}${numbers(0, 201).map((n) => `needle ${n}`)}`;
   await ui.open(cluster, `${route}?follow=1`);
   await expect(ui.live).toHaveText("Live");
-  await append(["trimmed", [...Buffer.from(filler), 0xc3], [0xa9, ...Buffer.from(last)], trimRecord(1)]);
-  await page.getByText("Records 2 to 3").waitFor();
+  await append(["trimmed", [...Buffer.from(filler), 0xc3], [0xa9, ...Buffer.from(last)]]);
+  await page.getByText("Records 2 to 2").waitFor();
   await ui.button("Pause").click();
   await shown(ui).toBe(`é${last}`);
-  const oldest = () => api.request("GET", `${streamPath(NAME)}/records?seq_num=0&count=1`, { basin: stream.basin });
-  await expect.poll(async () => (await oldest()).records[0].seq_num).toBe(1);
+  await append([trimRecord(1)]);
   await ui.button("Older").click();
   await shown(ui).toBe(filler);
   await expect(page.locator(".gap")).toContainText("before 1 were trimmed");
